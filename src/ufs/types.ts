@@ -10,6 +10,7 @@ import type { ObjectTimes } from "../rpc/inode-rules/object-versions.ts";
 import type { EncodedAcls } from "../rpc/inode-rules/acl.ts";
 import type { ClientProperties } from "../lib/object-properties.ts";
 import type { Priority } from "../lib/ufs-rate-limits.ts";
+import type { Rights, RightsPatch } from "../rpc/inode-rules/rights.ts";
 
 /**
  * An object store's description of an object. It is opaque: a caller only hands it back to the UFS
@@ -22,7 +23,7 @@ export interface UfsTimestamp {
   readonly nsec: number;
 }
 
-export interface UfsStat {
+export interface UfsStat extends Rights {
   readonly kind:
     | "file"
     | "directory"
@@ -32,9 +33,6 @@ export interface UfsStat {
     | "charDevice"
     | "blockDevice";
   readonly size: number;
-  readonly mode: number;
-  readonly uid: number;
-  readonly gid: number;
   /** Valid POSIX ACLs that agree with `mode`. Absent if the UFS cannot store any. */
   readonly acls?: EncodedAcls | undefined;
   readonly mtime: UfsTimestamp;
@@ -172,15 +170,12 @@ export interface TreeDirectory {
   readonly self: UfsListEntry | undefined;
 }
 
-export interface UfsAttributes {
-  readonly mode?: number | undefined;
+export interface UfsAttributes extends RightsPatch {
   /**
    * Replaces both ACLs, and requires `mode`. A UFS that cannot store them stores a mode that grants
    * no more. Default: a written file has none, and other entries keep theirs.
    */
   readonly acls?: EncodedAcls | undefined;
-  readonly uid?: number | undefined;
-  readonly gid?: number | undefined;
   readonly mtime?: UfsTimestamp | undefined;
   /** See `UfsStat`. Only object stores record it. */
   readonly isCopiedTime?: true | undefined;
@@ -340,7 +335,7 @@ export interface ReadOptions {
   readonly onAttributes?: ((attributes: ReadAttributes) => void) | undefined;
 }
 
-export type ReadAttributes = Pick<UfsStat, "mode" | "uid" | "gid" | "mtime">;
+export type ReadAttributes = Rights & Pick<UfsStat, "mtime">;
 
 export interface WriteOptions extends Conditional {
   /** Exact length of the source, in bytes. */
@@ -377,7 +372,7 @@ export interface WriteOptions extends Conditional {
 /** A small file for `createFiles`. */
 export interface NewFile {
   readonly path: string;
-  readonly attributes: ReadAttributes & Pick<UfsAttributes, "acls">;
+  readonly attributes: ReadAttributes;
   readonly bytes: Uint8Array;
 }
 

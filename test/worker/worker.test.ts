@@ -343,9 +343,7 @@ describe("worker", () => {
       kind: "persist",
       path: "deep/down/file",
       layout: layoutOf(blockFileOf(5), bytes.length, [1 as WorkerId]),
-      mode: 0o640,
-      uid: process.getuid!(),
-      gid: process.getgid!(),
+      rights: { mode: 0o640, uid: process.getuid!(), gid: process.getgid!() },
       mtime: { sec: 1_000_000, nsec: 0 },
     };
     const persist = (changed: object) =>
@@ -397,9 +395,7 @@ describe("worker", () => {
         kind: "persist",
         path: "file",
         layout: layoutOf(blockFileOf(99), 5000, [9 as WorkerId]),
-        mode: 0o640,
-        uid: 0,
-        gid: 0,
+        rights: { mode: 0o640, uid: 0, gid: 0 },
         mtime: zero,
       },
     } as Omit<Task, "taskId">);

@@ -46,6 +46,7 @@ import type { Freshness } from "./freshness.ts";
 import type { Fact, ResponseOrder } from "./response-order.ts";
 import { type Listing, type ListRequest, pageLength, type UfsLister } from "./ufs-lister.ts";
 import { stoppedWaiting } from "./wait-policy.ts";
+import { pickRights } from "../../rpc/inode-rules/rights.ts";
 
 /** Entries added or removed per command. Applying them takes a few milliseconds. */
 const namesPerCommand = 250;
@@ -282,8 +283,8 @@ export class Reconciler {
   ): Promise<void> {
     const { reader, freshness } = this.#options;
     const inodes = seen.map(({ inode, entry }) => {
-      const { mode, uid, gid, mtime } = entry ?? inode;
-      const { acls, hasMarker, hasGuessedRights } = entry ?? {};
+      const { mtime } = entry ?? inode;
+      const rights = pickRights({ ...(entry ?? inode), directoryId: undefined });
       const now = inodeOf(reader, inode.id) ?? inode;
       // Attributes are loaded only once, so this does not replace other rights.
       if (entry?.kind === "directory" && !showsOtherRights(reader, now, now.link, entry)) {
@@ -292,7 +293,7 @@ export class Reconciler {
         freshness.noteRights(inode.id, startedAtMs, entry);
       }
       const { version } = now.source?.fingerprint === entry?.fingerprint ? now : inode;
-      return { inode: inode.id, version, mode, uid, gid, mtime, acls, hasMarker, hasGuessedRights };
+      return { inode: inode.id, version, rights, mtime, hasMarker: entry?.hasMarker };
     });
     const facts = seen.flatMap((each) => each.facts);
     await this.#commit({ kind: "loadAttributes", inodes }, facts, signal);

@@ -84,17 +84,13 @@ export async function workOf(
       const rights = earlier ? withLaterRestrictions(reader, file, earlier) : current;
       // Later bytes may rely on a chmod or move that the UFS has not seen yet.
       const isEarly = isOther && precedes(reader, op, "closedOp");
-      const { mode, uid, gid, acls } = isEarly ? forOwner(rights) : rights;
       return {
         action: {
           kind: "persist",
           path: action.path,
           layout: withOriginalPath(reader, op, layout),
-          mode,
-          uid,
-          gid,
+          rights: isEarly ? forOwner(rights) : rights,
           mtime,
-          ...(acls && { acls }),
           base,
           salvage: action.salvage,
           properties: unwrittenProperties(file),
@@ -142,18 +138,8 @@ export async function workOf(
       });
     }
     case "mkdir": {
-      const { path, mode, uid, gid, mtime, hasMarker, acls, isExclusive } = action;
-      return anywhere({
-        kind: "mkdir",
-        path,
-        mode,
-        uid,
-        gid,
-        hasMarker,
-        ...(acls && { acls }),
-        ...(mtime && { mtime }),
-        ...(isExclusive && { isExclusive }),
-      });
+      const { path, rights, mtime, hasMarker, isExclusive } = action;
+      return anywhere({ kind: "mkdir", path, rights, mtime, hasMarker, isExclusive });
     }
     case "symlink": {
       const link = inodeOf(reader, action.inode);
@@ -175,7 +161,7 @@ export async function workOf(
     case "setAttributes": {
       const change = permittedChange(reader, op, action);
       if (change === undefined) return undefined;
-      const { path, mode, uid, gid, mtime, acls } = change;
+      const { path, rights, mtime } = change;
       const inode = inodeOf(reader, action.inode);
       const isDirectory = inode?.kind === "directory";
       // An observed object may be replaced or deleted, but it is not this file's to change.
@@ -196,11 +182,8 @@ export async function workOf(
       return anywhere({
         kind: "setAttributes",
         path,
-        mode,
-        uid,
-        gid,
+        rights,
         mtime,
-        ...(acls && { acls }),
         hasMarker: action.hasMarker,
         baseRights: inode && baseRightsOf(reader, inode, sourceNameOf(op)),
         base: own,
@@ -335,7 +318,7 @@ export function attemptOf(
   if (action.kind !== "persist") return mergeable ? [{ kind: "ufsAttempt", op, revision }] : [];
   if (action.isConditional === true) return [];
   const { size, version } = action.layout.status;
-  const upload = { size, mtime: action.mtime, op, version, uid: action.uid };
+  const upload = { size, mtime: action.mtime, op, version, uid: action.rights.uid };
   if (isDeepStrictEqual(action.base?.uploads.at(-1), upload)) return [];
   return [{ kind: "ufsAttempt", ...upload, revision }];
 }

@@ -21,7 +21,28 @@ export interface Rights {
   readonly hasGuessedRights?: boolean | undefined;
 }
 
+/** A change of some rights. Absent fields stay as they are. */
+export interface RightsPatch {
+  readonly mode?: number | undefined;
+  readonly uid?: number | undefined;
+  readonly gid?: number | undefined;
+  /** The ACLs that go with `mode`. A mode without them removes the existing ones. */
+  readonly acls?: EncodedAcls | undefined;
+}
+
 const sticky = 0o1000;
+
+export function changesRights({ mode, uid, gid }: RightsPatch): boolean {
+  return (mode ?? uid ?? gid) !== undefined;
+}
+
+/** Applies a patch to rights, or combines it with an earlier patch. */
+export function patchRights(rights: Rights, patch: RightsPatch): Rights;
+export function patchRights(rights: RightsPatch, patch: RightsPatch): RightsPatch;
+export function patchRights(rights: RightsPatch, patch: RightsPatch): RightsPatch {
+  const { mode = rights.mode, uid = rights.uid, gid = rights.gid } = patch;
+  return { mode, uid, gid, acls: patch.mode === undefined ? rights.acls : patch.acls };
+}
 
 /** Returns only the rights of a status or listing entry. The result shares no memory with it. */
 export function pickRights(entry: Rights): Rights {

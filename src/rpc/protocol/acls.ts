@@ -13,3 +13,11 @@ export const rights = struct({
   directoryId: appended(text),
   hasGuessedRights: appended(boolean),
 });
+
+/** The schema of `RightsPatch` (rpc/inode-rules/rights.ts). */
+export const rightsPatch = struct({
+  mode: appended(unsigned()),
+  uid: appended(unsigned()),
+  gid: appended(unsigned()),
+  acls: appended(encodedAcls),
+});

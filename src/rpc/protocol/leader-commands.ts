@@ -280,15 +280,11 @@ export const leaderCommands = {
     inodes: list(
       struct({
         inode,
-        mode: unsigned(),
-        uid: unsigned(),
-        gid: unsigned(),
+        rights,
         mtime: timestamp,
         hasMarker: appended(boolean),
-        acls: appended(encodedAcls),
         /** The file's version that the attributes belong to. Any other version ignores them. */
         version: appended(unsigned()),
-        hasGuessedRights: appended(boolean),
       }),
     ),
   },

@@ -18,7 +18,7 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
-import { encodedAcls, rights } from "./acls.ts";
+import { rights, rightsPatch } from "./acls.ts";
 import { localDisks } from "./disks.ts";
 import { baseVersion, knownDirectory, objectVersion, ufsObstacle } from "./conflicts.ts";
 import { attemptOutput, ufsEntry } from "./leader-commands.ts";
@@ -44,9 +44,7 @@ import { bucketVersion, pinnedObject } from "./lineage/bucket-versions.ts";
 
 const loadedObject = struct({
   /** The object's file attributes, if the UFS returned them along with its content. */
-  attributes: optional(
-    struct({ mode: unsigned(), uid: unsigned(), gid: unsigned(), mtime: timestamp }),
-  ),
+  attributes: optional(struct({ rights, mtime: timestamp })),
 });
 
 /** Bytes [from, to) of a block file. */
@@ -110,11 +108,8 @@ export const ufsAction = union({
   persist: {
     path: name,
     layout: fileLayout,
-    mode: unsigned(),
-    uid: unsigned(),
-    gid: unsigned(),
+    rights,
     mtime: timestamp,
-    acls: appended(encodedAcls),
     base: appended(baseVersion),
     /**
      * Write zeros for ranges that cannot be read because the file's previous UFS object is gone.
@@ -179,10 +174,7 @@ export const ufsAction = union({
   },
   mkdir: {
     path: name,
-    mode: unsigned(),
-    uid: unsigned(),
-    gid: unsigned(),
-    acls: appended(encodedAcls),
+    rights,
     /** False if an object store must not get a directory marker. */
     hasMarker: appended(boolean),
     /** Conflicts with a prefix that has keys and no stored rights, unless it shows this owner. */
@@ -209,12 +201,8 @@ export const ufsAction = union({
   setProperties: { path: name, properties: clientProperties, base: optional(baseVersion) },
   setAttributes: {
     path: name,
-    mode: optional(unsigned()),
-    uid: optional(unsigned()),
-    gid: optional(unsigned()),
+    rights: rightsPatch,
     mtime: optional(timestamp),
-    /** The ACLs that go with `mode`. A mode without them removes those of the UFS entry. */
-    acls: appended(encodedAcls),
     /** The rights that the entry must still have. */
     baseRights: appended(rights),
     base: appended(baseVersion),

@@ -6,10 +6,11 @@ import { blockFileName } from "../../blocks/types.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { bulkLoadConcurrency } from "../../rpc/protocol/bulk-reads.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
-import type { ReadAttributes } from "../../ufs/types.ts";
+import type { ReadAttributes, UfsTimestamp } from "../../ufs/types.ts";
 import type { Others } from "../ufs-load/block-loader.ts";
 import type { CopyOptions } from "./replicate-task.ts";
 import type { CompactOptions } from "./rewrite-task.ts";
+import type { Rights } from "../../rpc/inode-rules/rights.ts";
 
 /**
  * Prefetches that start in one turn of the event loop. Their responses arrive at the same rate, so
@@ -23,7 +24,7 @@ type LoadOptions = Pick<CopyOptions, "blockStore" | "loader">;
 
 /** The state that a batch shares with the promotion of one of its objects. */
 interface Load {
-  attributes?: ReadAttributes;
+  attributes?: { readonly rights: Rights; readonly mtime: UfsTimestamp };
   onAttributes?: () => void;
   /** A promotion has sent the request, and the batch has yet to report the object as loaded. */
   isUnreported?: boolean;
@@ -72,7 +73,7 @@ export class ObjectLoads {
     const load = this.#recent.get(key) ?? {};
     this.#recent.set(key, load, { noUpdateTTL: true });
     const onAttributes = ({ mode, uid, gid, mtime }: ReadAttributes) => {
-      load.attributes = { mode, uid, gid, mtime };
+      load.attributes = { rights: { mode, uid, gid }, mtime };
       load.isUnreported = isPromotion;
       load.onAttributes?.();
     };

@@ -221,14 +221,11 @@ export class BaseChecks {
   }
 
   /** Returns whether `path` is another program's directory, which must not get `wanted`. */
-  async isOthersDirectory(
-    path: string,
-    wanted: Rights & { readonly isExclusive?: boolean | undefined },
-  ): Promise<boolean> {
+  async isOthersDirectory(path: string, wanted: Rights, isExclusive = false): Promise<boolean> {
     const seen = await this.#ufs.stat(path);
     if (seen?.kind !== "directory") return false;
     requireMetadata(this.#ufs, path, seen);
-    const { uid, gid, isExclusive = false } = wanted;
+    const { uid, gid } = wanted;
     if (seen.hasDefaultRights === true)
       return isExclusive && uid !== seen.uid && this.#hasEntries(path);
     if ((uid === seen.uid || uid === 0) && isStoredForm(seen, wanted)) return false;

@@ -89,12 +89,12 @@ async function createNewFiles(
   let isReadable = true;
   const read = async (action: UfsAction) => {
     if (!isReadable || action.kind !== "persist" || action.base?.object !== undefined) return;
-    const { path, layout } = action;
+    const { path, layout, rights, mtime } = action;
     const chunks: Uint8Array[] = [];
     for await (const chunk of readFile(layout, attempt.signal)) chunks.push(chunk);
     const bytes = chunks.length === 1 ? chunks[0]! : Buffer.concat(chunks);
     if (bytes.length === layout.status.size)
-      files.push({ action, path, attributes: action, bytes });
+      files.push({ action, path, attributes: { ...rights, mtime }, bytes });
   };
   await pMap(actions, (action) => read(action).catch(() => (isReadable = false)), limit);
   if (files.length === 0) return created;

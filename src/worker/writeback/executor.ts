@@ -39,7 +39,13 @@ import { mayActFirst } from "./act-first.ts";
 import { BaseChecks, type Seen } from "./base-checks.ts";
 import { portableOf } from "../../ufs/object-store/client-properties.ts";
 import { afterChange, hasWorkersOwner, outsideRights } from "./rights-checks.ts";
-import { areSameRights, pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
+import {
+  areSameRights,
+  changesRights,
+  patchRights,
+  pickRights,
+  type Rights,
+} from "../../rpc/inode-rules/rights.ts";
 import { conflictError, requireMetadata } from "../../ufs/conditions.ts";
 import { moveDirectory, moveRemaining } from "./denied-files.ts";
 import { restoreParents } from "./parents.ts";
@@ -153,14 +159,13 @@ export class WritebackExecutor {
           ? this.#renameDirectory(action)
           : this.#renameFile(action, actsFirst);
       case "mkdir": {
-        const { mode, uid, gid, mtime, acls, hasMarker } = action;
-        if (!actsFirst && (await this.#checks.isOthersDirectory(action.path, action)))
-          return occupied(action.path);
+        const { path, rights: wanted, mtime, hasMarker, isExclusive } = action;
+        if (!actsFirst && (await this.#checks.isOthersDirectory(path, wanted, isExclusive)))
+          return occupied(path);
         const { written, onWritten } = storeTime();
         const control = { ...attempt, onWritten, ...(actsFirst && { expected: null }) };
-        await ufs.mkdir(action.path, { mode, uid, gid, mtime, acls, hasMarker }, control);
-        const rights = await this.#checks.storedRights(action.path, action);
-        return { rights, ...markerTime(written) };
+        await ufs.mkdir(path, { ...wanted, mtime, hasMarker }, control);
+        return { rights: await this.#checks.storedRights(path, wanted), ...markerTime(written) };
       }
       case "symlink": {
         const { path, target, base, attributes } = action;
@@ -287,7 +292,7 @@ export class WritebackExecutor {
     layout: FileLayout,
     { lost, actsFirst }: { lost?: WriteId | undefined; actsFirst?: boolean } = {},
   ): Promise<Outcome | { readonly readError: unknown }> {
-    const { path, base, mode, uid, gid, mtime, acls, properties, isConditional } = action;
+    const { path, base, rights: wanted, mtime, properties, isConditional } = action;
     const { readFile, holeBytesOf } = this.#files;
     const { signal, onProgress } = this.#attempt;
     const { size } = layout.status;
@@ -302,7 +307,7 @@ export class WritebackExecutor {
     }
     try {
       const isIdentical = async (seen: Seen) =>
-        (await this.#checks.hasRights(seen, action)) && this.#checks.hasBytes(seen, size, bytes);
+        (await this.#checks.hasRights(seen, wanted)) && this.#checks.hasBytes(seen, size, bytes);
       let expected: Expected | false;
       if (actsFirst === true) expected = base?.object?.fingerprint ?? null;
       else if (isConditional === true) {
@@ -346,7 +351,7 @@ export class WritebackExecutor {
         expected,
         onWritten,
         clientProperties: properties,
-        attributes: { mode, uid, gid, mtime, acls },
+        attributes: { ...wanted, mtime },
         retainAt: await this.#pathToRetainAt(action),
         keeps: replacedSource(layout, path),
         holeBytes: () => holeBytesOf(layout, signal),
@@ -360,7 +365,7 @@ export class WritebackExecutor {
       };
       const uploaded = await uploadOnce({ ufs, checks }, action, expected, write);
       const { fingerprint } = uploaded;
-      const rights = await checks.storedRights(path, action, fingerprint);
+      const rights = await checks.storedRights(path, wanted, fingerprint);
       return { fingerprint, stored: { ...uploaded, size, mtime }, rights };
     } catch (thrown) {
       if (readError === undefined || signal.aborted) throw thrown;
@@ -382,7 +387,7 @@ export class WritebackExecutor {
     if (!isBase || hasRightsInMetadata(this.#ufs)) return undefined;
     const seen = await this.#checks.lookAgain(action.path, found);
     requireMetadata(this.#ufs, action.path, seen);
-    return seen && outsideRights(seen, rights, action);
+    return seen && outsideRights(seen, rights, action.rights);
   }
 
   /**
@@ -542,18 +547,20 @@ export class WritebackExecutor {
   }
 
   /** Creates or deletes a directory's marker. Its prefix may have no objects yet, or no longer. */
-  async #setMarker({ path, ...attributes }: ActionOf<"setAttributes">): Promise<Outcome> {
+  async #setMarker(action: ActionOf<"setAttributes">): Promise<Outcome> {
+    const { path, rights, mtime, hasMarker } = action;
+    const attributes = { ...rights, mtime, hasMarker };
     const seen = await this.#checks.look(path);
     if (seen === undefined) await this.#ufs.mkdir(path, attributes, this.#attempt);
     else if (seen.kind !== "directory") return skipped;
     else {
-      const changed = outsideRights(seen, attributes.baseRights, attributes);
+      const changed = outsideRights(seen, action.baseRights, rights);
       if (changed !== undefined) return otherRights(path, changed);
-      const changes = attributes.hasMarker === true ? attributes : { hasMarker: false };
+      const changes = hasMarker === true ? attributes : { hasMarker: false };
       await this.#ufs.setAttributes(path, changes, this.#attempt);
     }
-    if (attributes.hasMarker !== true) return {};
-    const wanted = afterChange(seen ?? defaultDirectory, attributes);
+    if (hasMarker !== true) return {};
+    const wanted = afterChange(seen ?? defaultDirectory, rights);
     return { rights: await this.#checks.storedRights(path, wanted) };
   }
 
@@ -562,7 +569,7 @@ export class WritebackExecutor {
    * changed its rights.
    */
   async #setAttributes(action: ActionOf<"setAttributes">): Promise<Outcome> {
-    const { path, base, mode, uid, gid, acls } = action;
+    const { path, base, rights: patch } = action;
     const seen = await (base
       ? this.#checks.lookAtFile(path, base)
       : this.#checks.lookAtDirectory(path));
@@ -579,13 +586,13 @@ export class WritebackExecutor {
       base === undefined
         ? seen.kind === "directory"
         : (await this.#checks.isOurs(seen, base)) ||
-          (await this.#checks.isRetimed(seen, base, action));
+          (await this.#checks.isRetimed(seen, base, { ...patch, mtime: action.mtime }));
     if (!isOurs) return skipped;
     // After an upload of unknown outcome, the base rights may be those of the previous object.
     const isBase =
       !base?.uploads.length ||
       contentPart(seen.fingerprint) === contentPart(base.object?.fingerprint ?? "");
-    const changed = isBase ? outsideRights(seen, action.baseRights, action) : undefined;
+    const changed = isBase ? outsideRights(seen, action.baseRights, patch) : undefined;
     if (changed !== undefined) return otherRights(path, changed);
     const { written, onWritten } = storeTime();
     const options = {
@@ -597,8 +604,8 @@ export class WritebackExecutor {
     const hasMarker = (!capabilitiesOf(this.#ufs).hasDirectories && seen.hasMarker) || undefined;
     const fingerprint =
       seen.hasHardLinks && mtime !== undefined
-        ? await this.#separate(seen, { mode, uid, gid, mtime, acls })
-        : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime, acls, hasMarker }, options);
+        ? await this.#separate(seen, { ...patchRights(seen, patch), mtime })
+        : await this.#ufs.setAttributes(path, { ...patch, mtime, hasMarker }, options);
     // A mount without attributes changes nothing, and returns no fingerprint.
     const isIgnored = fingerprint === undefined && mayIgnoreAttributes(this.#ufs);
     const now = isLater
@@ -607,14 +614,14 @@ export class WritebackExecutor {
     const stored = versionOf({ ...now, fingerprint: fingerprint ?? seen.fingerprint });
     const isCopied = seen.hasHardLinks === true && mtime !== undefined;
     const marker = hasMarker && markerTime(written);
-    if ((mode ?? uid ?? gid) === undefined && !isCopied) {
+    if (!changesRights(patch) && !isCopied) {
       const { baseRights: rights } = action;
       const hasBaseRights = marker && rights && areSameRights(rights, seen);
       return { fingerprint, stored, ...(hasBaseRights && { rights, ...marker }) };
     }
     const rights = await this.#checks.storedRights(
       path,
-      afterChange(seen, action),
+      afterChange(seen, patch),
       stored && fingerprint,
     );
     return { fingerprint, stored, rights, ...marker };
@@ -627,18 +634,11 @@ export class WritebackExecutor {
    */
   #separate(seen: Seen, attributes: UfsAttributes): Promise<string> {
     const { path, size, fingerprint } = seen;
-    const {
-      mode = seen.mode,
-      uid = seen.uid,
-      gid = seen.gid,
-      acls = seen.acls,
-      mtime,
-    } = attributes;
     const range = { offset: 0, length: size, fingerprint, signal: this.#attempt.signal };
     return this.#ufs.write(path, this.#ufs.read(path, range), {
       size,
       expected: fingerprint,
-      attributes: { mode, uid, gid, acls, mtime },
+      attributes,
       ...this.#attempt,
     });
   }
@@ -686,8 +686,8 @@ function timeTestOf(base: BaseVersion | undefined): TimeTest | undefined {
 
 /** In a task, a mode without ACLs means that there are none. A UFS would keep those it has. */
 function withExplicitAcls(action: UfsAction): UfsAction {
-  if (!("mode" in action)) return action;
-  return { ...action, acls: action.mode === undefined ? undefined : (action.acls ?? {}) };
+  if (!("rights" in action) || action.rights.mode === undefined) return action;
+  return { ...action, rights: { ...action.rights, acls: action.rights.acls ?? {} } } as UfsAction;
 }
 
 function occupied(path: string): Outcome {

@@ -23,9 +23,9 @@ export async function uploadOnce(
   found: Expected,
   write: () => Promise<Uploaded>,
 ): Promise<Uploaded> {
-  const { path, mode, uid, gid, mtime, acls, properties, retainAt, contentId } = action;
+  const { path, rights, mtime, properties, retainAt, contentId } = action;
   if (contentId === undefined) return write();
-  const key = JSON.stringify([path, contentId, mode, uid, gid, mtime, acls, properties, retainAt]);
+  const key = JSON.stringify([path, contentId, rights, mtime, properties, retainAt]);
   const known = finished.get(ufs) ?? lru<string, Uploaded>(maxRemembered);
   finished.set(ufs, known);
   const earlier = known.get(key);
@@ -33,7 +33,7 @@ export async function uploadOnce(
     // An object keeps its fingerprint when another program changes its attributes.
     const seen = await checks.lookAgain(path, found);
     const isSame = seen?.fingerprint === found && isStoredAs(mtime, seen.mtime);
-    if (isSame && (await checks.hasRights(seen, action))) return earlier;
+    if (isSame && (await checks.hasRights(seen, rights))) return earlier;
   }
   const uploaded = await write();
   known.set(key, uploaded);

@@ -4,13 +4,15 @@
  */
 import {
   haveSamePermissions,
+  patchRights,
   pickRights,
   type Rights,
+  type RightsPatch,
   withMode,
   withoutAcls,
 } from "../../rpc/inode-rules/rights.ts";
 import { storedMode, unfinishedDirectoryMode } from "../../ufs/local/attributes.ts";
-import type { UfsAttributes, UfsStat } from "../../ufs/types.ts";
+import type { UfsStat } from "../../ufs/types.ts";
 import { modeForOtherGroup } from "../../ufs/permissions.ts";
 
 /** The owner of what root creates on NFS with `root_squash`, and an unknown HDFS user. */
@@ -39,9 +41,8 @@ function hasPermissions(seen: UfsStat, wanted: Rights): boolean {
 }
 
 /** Returns `rights` after a change of some of them. */
-export function afterChange(rights: Rights, change: UfsAttributes): Rights {
-  const { mode = rights.mode, uid = rights.uid, gid = rights.gid, acls = rights.acls } = change;
-  return withMode({ mode, uid, gid, acls }, mode);
+export function afterChange(rights: Rights, change: RightsPatch): Rights {
+  return withMode(patchRights(rights, change), change.mode ?? rights.mode);
 }
 
 /**
@@ -51,7 +52,7 @@ export function afterChange(rights: Rights, change: UfsAttributes): Rights {
 export function outsideRights(
   seen: UfsStat,
   base: Rights | undefined,
-  change: UfsAttributes,
+  change: RightsPatch,
 ): Rights | undefined {
   if (base === undefined || seen.hasDefaultRights === true) return undefined;
   const known = [base, afterChange(base, change)];

@@ -20,7 +20,7 @@ import {
 import { s3Store } from "./support/s3-store.ts";
 import { type TestBucket, useStore } from "./support/store.ts";
 
-const mkdir = (path: string) => ({ kind: "mkdir", path, ...rights }) as const;
+const mkdir = (path: string) => ({ kind: "mkdir", path, rights }) as const;
 
 describe("Requests of write-back to MinIO", function () {
   this.timeout(60_000);
@@ -173,7 +173,12 @@ describe("Requests of write-back to MinIO", function () {
 
   it("changes a directory's attributes with three requests", async () => {
     await perform(mkdir("d"));
-    const change = { kind: "setAttributes", path: "d", ...rights, mode: 0o700, mtime } as const;
+    const change = {
+      kind: "setAttributes",
+      path: "d",
+      rights: { ...rights, mode: 0o700 },
+      mtime,
+    } as const;
     assert.equal(await methodsOf({ ...change, base: undefined }), "HEAD HEAD PUT");
     const stat = await ufs.stat("d");
     assert.deepEqual([stat?.mode, stat?.mtime], [0o700, mtime]);

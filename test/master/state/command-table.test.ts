@@ -78,7 +78,11 @@ describe("command descriptors", () => {
     const named = { tag: "user", id: 9, permissions: 4 } as const;
     const mask = { tag: "mask", permissions: 4 } as const;
     const acls = { access: encodeAcl([owner!, named, others[0]!, mask, others[1]!]) };
-    const loaded = { inode, mode: 0o644, uid: 7, gid: 8, mtime: { sec: 5, nsec: 0 }, acls };
+    const loaded = {
+      inode,
+      rights: { mode: 0o644, uid: 7, gid: 8, acls },
+      mtime: { sec: 5, nsec: 0 },
+    };
     const keys = machine.state.entries("garbage/").map(([key]) => key);
     machine.apply(
       requestOf([

@@ -80,7 +80,7 @@ describe("The trash", () => {
     const { id } = machine.at("/d/a");
     assert.equal(remove("/d/a")[0]!.status!.nlink, 0);
     assert.deepEqual(queued(), ["mkdir KEPT", "rename d/a KEPT/N"]);
-    assert.equal((machine.pending()[0]!.action as { mode: number }).mode, 0o700);
+    assert.equal((machine.pending()[0]!.action as { rights: { mode: number } }).rights.mode, 0o700);
     assert.deepEqual(keptUsageOf(machine.state, rootInodeId), { bytes: 250, inodes: 1 });
     machine.settle();
     assert.equal(machine.done(restoring("/d/a")).status!.nlink, 1);

@@ -391,7 +391,8 @@ describe("merging of write-back operations", () => {
     write("f", directory);
     for (const change of [{ mtime }, { uid: 7 }, { mode: 0o755 }]) set(directory, change);
     const { action } = world.machine.pending()[0]!;
-    assert.deepEqual(action, { ...action, mtime, uid: 7, mode: 0o755 });
+    assert.ok(action.kind === "mkdir");
+    assert.deepEqual([action.mtime, action.rights.uid, action.rights.mode], [mtime, 7, 0o755]);
     assert.deepEqual(await drain(), ["mkdir d", "persist d/f"]);
     for (const change of [{ uid: 8 }, { mode: 0o750 }]) set(directory, change);
     assert.deepEqual(await drain(), ["setAttributes d"]);

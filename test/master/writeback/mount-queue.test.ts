@@ -7,7 +7,7 @@ const inode = 7 as InodeId;
 const failed = { error: "no", attempts: 5, sinceMs: 0, code: undefined };
 
 function make(id: number, path: string): WritebackOp {
-  return opOf(id, { kind: "mkdir", path, inode, mode: 0o755, uid: 0, gid: 0 });
+  return opOf(id, { kind: "mkdir", path, inode, rights: { mode: 0o755, uid: 0, gid: 0 } });
 }
 
 function remove(id: number, path: string): WritebackOp {
@@ -121,7 +121,7 @@ describe("MountQueue", () => {
   });
 
   for (const path of ["", "d"]) {
-    const change = { path, inode, mode: 0o750, uid: undefined, gid: undefined, mtime: undefined };
+    const change = { path, inode, rights: { mode: 0o750 } };
     const chmod = (id: number, access: Partial<WritebackOp>) => ({
       ...opOf(id, { kind: "setAttributes", ...change }),
       ...access,

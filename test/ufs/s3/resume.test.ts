@@ -257,9 +257,9 @@ describe("an interrupted multipart upload [needs: s3]", function () {
   });
 
   it("is not repeated if only its result was lost, unless its rights have changed", async () => {
-    const attributes = { mode: 0o600, uid: 1, gid: 1, mtime: { sec: 7, nsec: 7 } };
+    const attributes = { rights: { mode: 0o600, uid: 1, gid: 1 }, mtime: { sec: 7, nsec: 7 } };
     const layout = { status: { size } };
-    const base = { uploads: [{ size, ...attributes }] };
+    const base = { uploads: [{ size, uid: 1, mtime: attributes.mtime }] };
     const action = { kind: "persist", path: "f", layout, base, contentId: "v1", ...attributes };
     const files = { readFile: () => sourceOf(), holeBytesOf: async () => 0 };
     const { signal } = new AbortController();

@@ -99,7 +99,7 @@ describe("a persist that completed but was never reported", () => {
       assert.equal(result.kind, "ufsDone", JSON.stringify(result));
     };
     const persist = async () => {
-      const attributes = { mode: 0o644, uid: 0, gid: 0, mtime: { sec: 1, nsec: 0 } };
+      const attributes = { rights: { mode: 0o644, uid: 0, gid: 0 }, mtime: { sec: 1, nsec: 0 } };
       await execute({ kind: "persist", path: "f", layout: await layoutOf(inode), ...attributes });
     };
 

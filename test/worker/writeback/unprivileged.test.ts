@@ -80,7 +80,7 @@ describe("A worker that may not change owners [needs: root]", () => {
   const setsTime = async (path: string, base: BaseVersion) => {
     const { signal } = new AbortController();
     const executor = new WritebackExecutor(ufs, {} as FileSources, { signal });
-    const change = { mode: undefined, uid: undefined, gid: undefined, mtime: { sec: 9, nsec: 0 } };
+    const change = { rights: {}, mtime: { sec: 9, nsec: 0 } };
     const { skipped } = await executor.perform({ kind: "setAttributes", path, base, ...change });
     return skipped !== true;
   };

@@ -30,7 +30,7 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
-import { encodedAcls, rights } from "../../../rpc/protocol/acls.ts";
+import { rights, rightsPatch } from "../../../rpc/protocol/acls.ts";
 import { localDisks } from "../../../rpc/protocol/disks.ts";
 import {
   actor,
@@ -819,10 +819,7 @@ export const writebackOpAction = union({
   mkdir: {
     path: name,
     inode: inodeId,
-    mode: unsigned(),
-    uid: unsigned(),
-    gid: unsigned(),
-    acls: appended(encodedAcls),
+    rights,
     /** False if an object store must not get a directory marker. */
     hasMarker: appended(boolean),
     /** Conflicts with a prefix that has keys and no stored rights, unless it shows this owner. */
@@ -843,14 +840,10 @@ export const writebackOpAction = union({
   setAttributes: {
     path: name,
     inode: inodeId,
-    mode: optional(unsigned()),
-    uid: optional(unsigned()),
-    gid: optional(unsigned()),
-    mtime: optional(timestamp),
+    rights: rightsPatch,
+    mtime: appended(timestamp),
     /** If set, the operation changes these and no attributes. */
     properties: appended(clientProperties),
-    /** The ACLs that go with `mode`. A mode without them removes those of the UFS entry. */
-    acls: appended(encodedAcls),
     /** Also creates or deletes a directory's marker in an object store. */
     hasMarker: appended(boolean),
   },

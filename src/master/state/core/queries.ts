@@ -21,7 +21,6 @@ import {
   type Acl,
   decodeAcl,
   defaultAclName,
-  type EncodedAcls,
 } from "../../../rpc/inode-rules/acl.ts";
 import {
   type Actor,
@@ -311,15 +310,10 @@ export function defaultAclOf(reader: PointReader, inode: Inode): Acl | undefined
     : readAcl(reader, inode.id, defaultAclName);
 }
 
-/** Returns the inode's ACLs as the field of a write-back action, or no field if it has none. */
-export function aclsFieldOf(reader: PointReader, { id, acl }: Inode): { acls?: EncodedAcls } {
-  if (acl === undefined) return {};
+export function rightsOf(reader: PointReader, { id, mode, uid, gid, acl }: Inode): Rights {
+  if (acl === undefined) return { mode, uid, gid };
   const access = xattrOf(reader, id, accessAclName);
-  return { acls: { access, defaults: xattrOf(reader, id, defaultAclName) } };
-}
-
-export function rightsOf(reader: PointReader, inode: Inode): Rights {
-  return { mode: inode.mode, uid: inode.uid, gid: inode.gid, ...aclsFieldOf(reader, inode) };
+  return { mode, uid, gid, acls: { access, defaults: xattrOf(reader, id, defaultAclName) } };
 }
 
 function readAcl(reader: PointReader, id: InodeId, name: string): Acl {

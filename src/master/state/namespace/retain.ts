@@ -71,7 +71,7 @@ function keptDirectoryOf(context: Context, mountId: MountId): InodeId {
   const rights = { mode: 0o700, uid: 0, gid: 0 };
   const { id } = createInode(context, { kind: "directory", ...rights, mountId });
   const path = keptPath(id, ufsOwnerOf(context.state));
-  const action = { kind: "mkdir", path, inode: id, ...rights } as const;
+  const action = { kind: "mkdir", path, inode: id, rights } as const;
   const persistOp = queue(context, { mountId, action, directories: [] });
   patchInode(context, id, { hiddenPath: path, persistence: "pending", persistOp });
   patchMount(context, mountId, { kept: id });

@@ -19,8 +19,7 @@ import { queueAttributes } from "./queue.ts";
 export function setMarker(context: Context, { id, mountId }: Inode, hasMarker: boolean): void {
   const directory = patchInode(context, id, { hasMarker });
   if (writeCapabilitiesOf(mountOf(context.state, mountId)).hasDirectories) return;
-  const { mode, uid, gid } = directory;
-  queueAttributes(context, directory, { mode, uid, gid, mtime: undefined, hasMarker });
+  queueAttributes(context, directory, { rights: directory, hasMarker });
 }
 
 /** Returns whether only a marker can preserve the rights of a directory in `parent`. */
@@ -36,7 +35,7 @@ export function createsPrivateMarker(
   { action, mountId }: WritebackOp,
 ): boolean {
   if (action.kind !== "mkdir" || action.hasMarker === false) return false;
-  const isPublic = (withoutAcls(action).mode & 0o055) === 0o055;
+  const isPublic = (withoutAcls(action.rights).mode & 0o055) === 0o055;
   return !isPublic && storesRightsInMarkers(mountOf(reader, mountId));
 }
 

@@ -29,6 +29,8 @@ import { baseOf, isVacant, targetPathOf } from "./base-versions.ts";
 import { type AccessChange, noteAccessChange, precedesPathChange } from "./overtaking.ts";
 import { putOp, dequeueOp, isWritable, noteLostName, ufsMayHold } from "./queue-rows.ts";
 import { seal, setMergeable } from "./sealing.ts";
+import { changesRights, patchRights, type RightsPatch } from "../../../rpc/inode-rules/rights.ts";
+import type { AttributeChange } from "./private-objects.ts";
 
 /** An upload moves to the end of the queue at most this often, so a busy file still gets its turn. */
 const maxRequeues = 8;
@@ -48,11 +50,6 @@ export interface Withdrawn {
   /** The unlinked file whose object the successor overwrites. */
   readonly replaces?: InodeId | undefined;
 }
-
-type AttributeChange = Pick<
-  Extract<WritebackOp["action"], { kind: "setAttributes" }>,
-  "mode" | "uid" | "gid" | "mtime" | "acls"
->;
 
 /** Returns `WritebackOp.mergeable` for a new operation that follows `requeues` withdrawn ones. */
 export function mergeableOn(context: Context, mountId: MountId, requeues = 0) {
@@ -200,19 +197,19 @@ export function withdrawCreation(context: Context, inode: Inode, link: Link): bo
 export function mergeAttributes(
   context: Context,
   id: InodeId,
-  change: AttributeChange,
+  change: Pick<AttributeChange, "rights" | "mtime">,
   access: AccessChange,
 ): boolean {
   const { state } = context;
   const inode = inodeOf(state, id)!;
   const creations = mergeableCreations(context, inode);
-  const ops = creations ?? mergeableUpdate(context, inode, change);
+  const ops = creations ?? mergeableUpdate(context, inode, change.rights);
   if (ops === undefined || !isCurrent(ops[0]!, inode)) return false;
   // In a file system, the operations inside a directory change its mtime and depend on its rights.
   const { hasDirectories } = capabilitiesOf(mountOf(state, inode.mountId));
   if (inode.kind === "directory" && hasDirectories && !isLast(context, ops[0]!)) return false;
-  const changesRights = (change.mode ?? change.uid ?? change.gid) !== undefined;
-  if (changesRights && creations?.some((op) => precedesPathChange(state, op))) return false;
+  if (changesRights(change.rights) && creations?.some((op) => precedesPathChange(state, op)))
+    return false;
   for (const op of ops) {
     const action = withChange(context, op, inode, change);
     const { grants = op.grants, revokes = op.revokes } = creations === undefined ? access : op;
@@ -227,26 +224,21 @@ function withChange(
   { state }: Context,
   { action }: WritebackOp,
   inode: Inode,
-  change: AttributeChange,
+  change: Pick<AttributeChange, "rights" | "mtime">,
 ): WritebackOp["action"] {
   if (action.kind === "persist") return { ...action, rights: rightsOf(state, inode) };
   if (action.kind !== "mkdir" && action.kind !== "setAttributes") return action;
-  const { mode, acls, uid, gid, mtime } = change;
-  return {
-    ...action,
-    ...(mode !== undefined && { mode, acls }),
-    ...(uid !== undefined && { uid }),
-    ...(gid !== undefined && { gid }),
-    ...(mtime !== undefined && { mtime }),
-  };
+  const rights = patchRights(action.rights, change.rights);
+  // The rights of a mkdir are complete, and stay so.
+  return { ...action, rights, mtime: change.mtime ?? action.mtime } as typeof action;
 }
 
 /** Returns a directory's latest attribute update, if it can take the change too. */
-function mergeableUpdate(context: Context, inode: Inode, { mode, uid, gid }: AttributeChange) {
+function mergeableUpdate(context: Context, inode: Inode, rights: RightsPatch) {
   const op = inode.attributesOp && writebackOpOf(context.state, inode.attributesOp);
   if (op?.mergeable === undefined || op.id < (inode.rightsFromOp ?? 0)) return undefined;
   // New rights must not take effect before the operations that were queued under the old ones.
-  return isLast(context, op) || (mode ?? uid ?? gid) === undefined ? [op] : undefined;
+  return isLast(context, op) || !changesRights(rights) ? [op] : undefined;
 }
 
 function isLast({ state }: Context, { id }: WritebackOp): boolean {

@@ -44,7 +44,7 @@ export function hideObjects(context: Context, { id: inode, mountId, mode, nlink 
     if (path === undefined) continue;
     const attributesOp = queue(context, {
       mountId,
-      action: { kind: "setAttributes", path, inode, ...ownerOnly(mode), mtime: undefined },
+      action: { kind: "setAttributes", path, inode, rights: ownerOnly(mode) },
       directories: [link.parent],
       hides: true,
     });

@@ -31,12 +31,12 @@ export function hasPendingAttributes(reader: PointReader, inode: InodeId): boole
 }
 
 export function loadAttributes(context: Context, { inodes }: CommandOf<"loadAttributes">): void {
-  for (const { inode: id, mtime, hasMarker, version, ...entry } of inodes) {
+  for (const { inode: id, mtime, hasMarker, version, rights: found } of inodes) {
     const inode = inodeOf(context.state, id);
     if (inode?.attributesPending !== true) continue;
     if (inode.kind === "file" && inode.version !== (version ?? inode.version)) continue;
     const ctime = inode.kind === "directory" ? laterOf(inode.ctime, mtime) : inode.ctime;
-    const rights = pickRights(entry);
+    const rights = pickRights(found);
     if (rights.hasGuessedRights === true && inode.link !== undefined)
       context.notes.events.push({ kind: "ufsLoaded", directory: inode.link.parent });
     adoptRights(context, id, rights);

@@ -8,7 +8,13 @@
  *    owner alone. Waiting for the next upload would starve the directory of a file that keeps changing.
  * 3. A change of rights grants access only to the version for which it was queued.
  */
-import { forOwner, limitedTo, type Rights, withMode } from "../../../rpc/inode-rules/rights.ts";
+import {
+  forOwner,
+  limitedTo,
+  patchRights,
+  type RightsPatch,
+  withMode,
+} from "../../../rpc/inode-rules/rights.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInternal, patchMount } from "../context/context.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
@@ -19,11 +25,6 @@ import { dequeueOp, putOp } from "./queue-rows.ts";
 
 export type AttributeChange = Extract<WritebackOp["action"], { kind: "setAttributes" }>;
 
-export function withChange(rights: Rights, change: AttributeChange): Rights {
-  const { mode = rights.mode, uid = rights.uid, gid = rights.gid } = change;
-  return { mode, uid, gid, acls: change.mode === undefined ? rights.acls : change.acls };
-}
-
 /** Returns whether an operation, now that its turn has come, replaces or restricts an object. */
 export function guardsObject(reader: PointReader, op: WritebackOp): boolean {
   const { action } = op;
@@ -33,7 +34,7 @@ export function guardsObject(reader: PointReader, op: WritebackOp): boolean {
   if (action.kind !== "setAttributes") return action.kind === "persist";
   if (op.forVersion === undefined) return false;
   if (rights === undefined) return true;
-  const changed = withChange(rights, action);
+  const changed = patchRights(rights, action.rights);
   // A later chmod may rely on the new group.
   return changed.gid !== rights.gid || admitsMore(rights, changed);
 }
@@ -49,17 +50,16 @@ export function limitedToVersion(
     return change;
   const { rights, uploads } = baseOf(reader, targetNameOf(op));
   // After an upload of unknown outcome, the object's rights are unknown too.
-  if (uploads.length > 0) return { ...change, ...ownerOnly(change.mode) };
+  if (uploads.length > 0) return { ...change, rights: ownerOnly(change.rights.mode) };
   if (rights === undefined) return change;
-  const wanted = withChange(rights, change);
+  const wanted = patchRights(rights, change.rights);
   if (!admitsMore(wanted, rights)) return change;
   const limited = limitedTo(rights, wanted);
-  const { mode, uid, gid, acls } = withMode(limited, limited.mode & (wanted.mode | 0o1777));
-  return { ...change, mode, uid, gid, acls };
+  return { ...change, rights: withMode(limited, limited.mode & (wanted.mode | 0o1777)) };
 }
 
-export function ownerOnly(mode = 0o600) {
-  return { mode: mode & 0o700, uid: undefined, gid: undefined, acls: undefined };
+export function ownerOnly(mode = 0o600): RightsPatch {
+  return { mode: mode & 0o700 };
 }
 
 /** Removes a failed operation whose work a later one takes over. */
@@ -93,12 +93,11 @@ export function hideOldObject(context: Context, op: WritebackOp): void {
   // A sync must not take the new mode for an outside change.
   if (owner !== undefined && owner.attributesOp === undefined)
     patchInternal(context, inode, { attributesOp: id });
-  const change = { ...ownerOnly(mode), mtime: undefined };
   patchMount(context, mountId, { pendingOps: mountOf(state, mountId)!.pendingOps + 1 });
   putOp(context, {
     id,
     mountId,
-    action: { kind: "setAttributes", path: targetPathOf(op), inode, ...change },
+    action: { kind: "setAttributes", path: targetPathOf(op), inode, rights: ownerOnly(mode) },
     directories: [link.parent],
     tombstone: undefined,
     moves: false,

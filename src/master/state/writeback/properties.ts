@@ -76,13 +76,8 @@ export function queueProperties(context: Context, inode: Inode): void {
   const earlier = inode.properties?.op && writebackOpOf(context.state, inode.properties.op);
   if (earlier?.failed !== undefined) dequeueOp(context, earlier);
   const op = nextId(context.state, "WritebackOp") as WritebackOpId;
-  queueAttributes(context, inode, {
-    mode: undefined,
-    uid: undefined,
-    gid: undefined,
-    mtime: undefined,
-    properties: inode.kind === "file" ? { ...change, headers: undefined } : change,
-  });
+  const properties = inode.kind === "file" ? { ...change, headers: undefined } : change;
+  queueAttributes(context, inode, { properties });
   if (nextId(context.state, "WritebackOp") === op) return;
   patchInternal(context, inode.id, { properties: { ...inode.properties!, op } });
 }

@@ -37,11 +37,10 @@ import {
   withdrawUploads,
 } from "./merging.ts";
 import { type AccessChange, accessChangeOf, noteAccessChange, noteMove } from "./overtaking.ts";
-import type { Rights } from "../../../rpc/inode-rules/rights.ts";
-import { dropFailed } from "./private-objects.ts";
+import { changesRights, type Rights } from "../../../rpc/inode-rules/rights.ts";
+import { type AttributeChange, dropFailed } from "./private-objects.ts";
 import { enterNames } from "./pending-names.ts";
 import {
-  aclsFieldOf,
   inodeOf,
   isMove,
   linksOf,
@@ -160,8 +159,7 @@ export function knownDirectoryOf(
 ): { directory?: KnownDirectory } {
   const base = inode?.baseRights?.rights;
   if (inode === undefined || base?.directoryId === undefined) return {};
-  const { mode, uid, gid } = inode;
-  return { directory: { path, base, rights: { mode, uid, gid, ...aclsFieldOf(reader, inode) } } };
+  return { directory: { path, base, rights: rightsOf(reader, inode) } };
 }
 
 function isOnlyName(context: Context, inode: Inode, { parent, name }: Link): boolean {
@@ -298,7 +296,7 @@ export function queueCreate(context: Context, node: Inode): void {
   const path = ufsPathOfLink(context.state, link);
   if (path === undefined) return;
   ensureParents(context, link.parent);
-  const { id: inode, mode, uid, gid } = node;
+  const { id: inode, mountId } = node;
   const { hasDirectories } = writeCapabilitiesOf(mountOf(context.state, node.mountId));
   const getsMarker = node.kind === "directory" && !hasDirectories;
   const hasMarker = node.hasMarker ?? (getsMarker || undefined);
@@ -308,15 +306,11 @@ export function queueCreate(context: Context, node: Inode): void {
           kind: "mkdir",
           path,
           inode,
-          mode,
-          uid,
-          gid,
+          rights: rightsOf(context.state, node),
           hasMarker,
           ...(wouldTakePrefix(context.state, node) && { isExclusive: true }),
-          ...aclsFieldOf(context.state, node),
         }
       : { kind: "symlink", path, inode, target: node.target! };
-  const { mountId } = node;
   const isNew = !ufsMayHold(node) && node.baseRights === undefined && hasMarker !== false;
   const mergeable = isNew ? mergeableOn(context, mountId) : undefined;
   const op = queue(context, { mountId, action, directories: [link.parent], mergeable });
@@ -443,22 +437,19 @@ export function persistFile(context: Context, inode: Inode): void {
 }
 
 /**
- * Queues an attribute update for the UFS object of each of the inode's links. `before` is a
- * directory's rights before the change.
+ * Queues an attribute update for the UFS object of each of the inode's links. A mode is queued
+ * with the inode's current ACLs. `before` is a directory's rights before the change.
  */
 export function queueAttributes(
   context: Context,
   inode: Inode,
-  attributes: Pick<
-    Extract<WritebackOpAction, { kind: "setAttributes" }>,
-    "mode" | "uid" | "gid" | "mtime" | "properties" | "hasMarker"
-  >,
+  { rights: given = {}, ...attributes }: Partial<Omit<AttributeChange, "kind" | "path" | "inode">>,
   before?: Rights,
 ): void {
   const isPlain = (attributes.hasMarker ?? attributes.properties) === undefined;
   if (isPlain) ensureMarker(context, inode, before);
-  const changesRights = (attributes.mode ?? attributes.uid ?? attributes.gid) !== undefined;
-  const isStored = ufsMayHold(inode) || (changesRights && isRootWithUfsRights(context, inode));
+  const hasRights = changesRights(given);
+  const isStored = ufsMayHold(inode) || (hasRights && isRootWithUfsRights(context, inode));
   if (!isStored || !isWritable(context, inode.mountId)) return;
   const [first, ...others] = linksOf(context.state, inode.id);
   requireEntryBudget(context, others.length + 1);
@@ -469,14 +460,14 @@ export function queueAttributes(
   // A queued upload may narrow the mode for the earlier owner and group (overtaking.ts).
   const mayAwaitUpload =
     inode.kind === "file" && (inode.persistOp !== undefined || others.length > 0);
-  const mode = attributes.mode ?? (changesRights && mayAwaitUpload ? inode.mode : undefined);
+  const mode = given.mode ?? (hasRights && mayAwaitUpload ? inode.mode : undefined);
   const isPaired = mode !== undefined && modeDependsOnGroup(context, inode);
-  const gid = attributes.gid ?? (isPaired ? inode.gid : undefined);
-  const acls = mode === undefined ? {} : aclsFieldOf(context.state, inode);
-  const change = { ...attributes, mode, gid, ...acls };
+  const gid = given.gid ?? (isPaired ? inode.gid : undefined);
+  const acls = mode === undefined ? undefined : rightsOf(context.state, inode).acls;
+  const change = { ...attributes, rights: { mode, uid: given.uid, gid, acls } };
   // A new marker alone only records the rights that its directory already has.
   const changesAccess =
-    inode.kind === "directory" && changesRights && (isPlain || before !== undefined);
+    inode.kind === "directory" && hasRights && (isPlain || before !== undefined);
   const access = changesAccess ? accessChangeOf(before, rightsOf(context.state, inode)) : {};
   if (isPlain && mergeAttributes(context, inode.id, change, access)) return;
   const mergeable =
@@ -489,7 +480,7 @@ export function queueAttributes(
       directories: link === undefined || inode.mountPoint ? [] : [link.parent],
       mergeable,
       ...access,
-      forVersion: changesRights && inode.kind === "file" ? inode.version : undefined,
+      forVersion: hasRights && inode.kind === "file" ? inode.version : undefined,
     });
     patchInternal(context, inode.id, { attributesOp: op });
   }
@@ -522,13 +513,7 @@ function isRootWithUfsRights(
 function ensureMarker(context: Context, { id, mountId, hasMarker }: Inode, before?: Rights): void {
   if (hasMarker !== false || !storesRightsInMarkers(mountOf(context.state, mountId))) return;
   const directory = patchInode(context, id, { hasMarker: true, isImplicit: false });
-  const { mode, uid, gid } = directory;
-  queueAttributes(
-    context,
-    directory,
-    { mode, uid, gid, mtime: undefined, hasMarker: true },
-    before,
-  );
+  queueAttributes(context, directory, { rights: directory, hasMarker: true }, before);
 }
 
 /**

@@ -22,6 +22,7 @@ import {
   isInOtherLayer,
   isReplacement,
   limitedTo,
+  patchRights,
   pickRights,
   replacedRootReason,
   type Rights,
@@ -41,7 +42,7 @@ import {
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import { inodeOf, mountOf, nextId, rightsOf } from "../core/queries.ts";
 import { baseOf, patchBase, sourceNameOf } from "./base-versions.ts";
-import { type AttributeChange, limitedToVersion, withChange } from "./private-objects.ts";
+import { type AttributeChange, limitedToVersion } from "./private-objects.ts";
 import { queueAttributes, queueCreate } from "./queue.ts";
 import { hasCtime, mayBeSameObject } from "../mounts/fingerprints.ts";
 import { privateRights } from "../mounts/private-mounts.ts";
@@ -140,8 +141,7 @@ export function cancelQueuedRights(context: Context, { id, attributesOp }: Inode
 /** Queues the write-back of all of an inode's current rights. */
 export function queueRights(context: Context, id: InodeId): void {
   const inode = inodeOf(context.state, id)!;
-  const { mode, uid, gid } = inode;
-  queueAttributes(context, inode, { mode, uid, gid, mtime: undefined });
+  queueAttributes(context, inode, { rights: inode });
 }
 
 export function baseRightsOf(
@@ -322,14 +322,12 @@ export function permittedChange(
   // The directory's mkdir has failed or was discarded, so one at its path is somebody else's.
   if (inode.kind === "directory" && !inode.mountPoint && inode.persistence === "none")
     return undefined;
-  if (op.id < (inode.rightsFromOp ?? 0)) {
-    return { ...change, mode: undefined, uid: undefined, gid: undefined, acls: undefined };
-  }
+  if (op.id < (inode.rightsFromOp ?? 0)) return { ...change, rights: {} };
   if (inode.oldObject?.inode !== inode.id || op.forVersion === undefined)
     return limitedToVersion(reader, op, inode, change);
   const old = rightsOfOldObject(reader, inode);
-  const rights = limitedTo(old, withChange(old, change));
-  return limitedToVersion(reader, op, inode, { ...change, acls: undefined, ...rights });
+  const rights = limitedTo(old, patchRights(old, change.rights));
+  return limitedToVersion(reader, op, inode, { ...change, rights });
 }
 
 /**

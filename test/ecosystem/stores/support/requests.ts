@@ -23,7 +23,7 @@ export function performOn(ufs: UnderFileSystem, action: UfsAction) {
 
 export function upload(path: string, object?: ObjectVersion): UfsAction {
   const layout = { status: { size: 4 }, segments: [] } as unknown as FileLayout;
-  return { kind: "persist", path, layout, ...rights, mtime, base: baseOf(object) };
+  return { kind: "persist", path, layout, rights, mtime, base: baseOf(object) };
 }
 
 export function rename(
@@ -37,7 +37,13 @@ export function rename(
 }
 
 export function chmod(path: string, object?: ObjectVersion): UfsAction {
-  return { kind: "setAttributes", path, ...rights, mode: 0o600, mtime, base: baseOf(object) };
+  return {
+    kind: "setAttributes",
+    path,
+    rights: { ...rights, mode: 0o600 },
+    mtime,
+    base: baseOf(object),
+  };
 }
 
 type Counts = Record<"create" | "overwrite" | "chmod" | "rename", number>;

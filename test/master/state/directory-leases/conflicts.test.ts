@@ -157,7 +157,10 @@ describe("directory leases in the state machine", () => {
     machine.done(pageOf(id("/a/d"), [entry]));
     acquire("exclusive");
     machine.settle();
-    machine.done({ kind: "loadAttributes", inodes: [{ ...entry, inode: id("/a/d/s3") }] });
+    machine.done({
+      kind: "loadAttributes",
+      inodes: [{ inode: id("/a/d/s3"), rights: entry, mtime: entry.mtime }],
+    });
     machine.done(pageOf(id("/a/d"), [entry], { startedAtMs: 1000 }));
     assert.equal(held()!.recall, undefined);
     machine.refused("Busy", pageOf(id("/a/d"), [{ ...entry, fingerprint: "new" }]));
@@ -263,7 +266,10 @@ describe("directory leases in the state machine", () => {
     it("are granted only on its root, and are not recalled by loading", () => {
       const acls = { access: undefined, default: encodeAcl(aclOfMode(0o750)) };
       machine.done(pageOf(id("/b/set/d/e"), [{ ...directory("acl"), acls }]));
-      machine.done({ kind: "loadAttributes", inodes: [{ ...pending, inode: id("/b/set/d/f") }] });
+      machine.done({
+        kind: "loadAttributes",
+        inodes: [{ inode: id("/b/set/d/f"), rights: pending, mtime: pending.mtime }],
+      });
       assert.equal(held("/b/set")!.recall, undefined);
       assert.equal(acquire("shared", {}, "/b/set/d/e"), undefined);
     });

@@ -222,7 +222,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     const inode = present.id(present.inodes((inode) => inode.attributesPending === true));
     return {
       kind: "loadAttributes",
-      inodes: [{ inode, mode: 0o755, uid: 0, gid: 0, mtime: { sec: 1, nsec: 0 } }],
+      inodes: [{ inode, rights: { mode: 0o755, uid: 0, gid: 0 }, mtime: { sec: 1, nsec: 0 } }],
     };
   },
   markPrefixes: (present) => ({

@@ -75,11 +75,15 @@ describe("a refresh listing", () => {
     const entries = [entryOf("c", { attributesPending: true, mtime: { sec: 9, nsec: 0 } })];
     machine.done(refreshOf(machine, root, [], { entries }));
     const shownMs = () => modifiedAt(statusOf(machine.at("/m/c"))).getTime();
-    const rights = { inode: machine.at("/m/c").id, mode: 0o644, uid: 0, gid: 0 };
-    machine.done({ kind: "loadAttributes", inodes: [{ ...rights, mtime: { sec: 5, nsec: 0 } }] });
+    const [inode, rights] = [machine.at("/m/c").id, { mode: 0o644, uid: 0, gid: 0 }];
+    machine.done({
+      kind: "loadAttributes",
+      inodes: [{ inode, rights, mtime: { sec: 5, nsec: 0 } }],
+    });
     assert.equal(shownMs(), 9000);
     machine.done({
       kind: "setAttributes",
+      inode,
       ...rights,
       atime: undefined,
       mtime: { sec: 7, nsec: 0 },

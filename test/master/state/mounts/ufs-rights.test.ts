@@ -34,7 +34,7 @@ describe("the rights of a UFS entry", () => {
       machine.pending().map((op) => workOf(context, op, () => Promise.resolve(undefined))),
     );
     return all.flatMap((work) =>
-      work?.action.kind === "setAttributes" ? (work.action.mode ?? []) : [],
+      work?.action.kind === "setAttributes" ? (work.action.rights.mode ?? []) : [],
     );
   };
 

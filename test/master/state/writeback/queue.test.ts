@@ -401,7 +401,7 @@ describe("write-back operations", () => {
     const queued = () =>
       machine.pending().map(({ action }) => {
         if (action.kind !== "setAttributes") return action.kind;
-        return [action.mode, action.uid];
+        return [action.rights.mode, action.rights.uid];
       });
     set({ mode });
     assert.deepEqual(queued(), ["persist"], "the write brings the mode with it");
@@ -958,7 +958,7 @@ describe("an operation rejected by the UFS", () => {
     machine.done({ kind: "retryWriteback", op });
     const modes = machine
       .pending()
-      .map(({ action }) => action.kind === "setAttributes" && action.mode);
+      .map(({ action }) => action.kind === "setAttributes" && action.rights.mode);
     assert.deepEqual(modes, [0o700, 0o700]);
   });
 

@@ -206,7 +206,7 @@ export function dropPrivileges(context: Context, inode: Inode): void {
   const mode = modeAfterWrite(context, inode);
   if (mode === inode.mode) return;
   const changed = patchInode(context, inode.id, { mode });
-  queueAttributes(context, changed, { mode, uid: undefined, gid: undefined, mtime: undefined });
+  queueAttributes(context, changed, { rights: { mode } });
 }
 
 /**
@@ -240,7 +240,7 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Stat
     const touched = patchInode(context, inode.id, { mtime, ctime: mtime });
     // Send the new mtime to the UFS, unless a later upload of the file will set it anyway.
     if (inode.persistence !== "none" && !isUnfinished(inode)) {
-      queueAttributes(context, touched, { mode: undefined, uid: undefined, gid: undefined, mtime });
+      queueAttributes(context, touched, { mtime });
     }
     return statusResult(context, inode.id);
   }

@@ -10,7 +10,15 @@ import type { PointReader } from "../../../metastore/types.ts";
 import { putXattr } from "../../access/xattrs.ts";
 import { type Context, patchInode, refuse, requireAtMost } from "../../context/context.ts";
 import type { Inode, Lineage } from "../../core/model.ts";
-import { inodeOf, lineageOf, may, pathOf, primaryLinkOf, xattrOf } from "../../core/queries.ts";
+import {
+  inodeOf,
+  lineageOf,
+  may,
+  pathOf,
+  primaryLinkOf,
+  rightsOf,
+  xattrOf,
+} from "../../core/queries.ts";
 import { defaultsBelow } from "../../core/path-policies.ts";
 import { outputModes } from "./hidden-outputs.ts";
 import { callerOf } from "../../lineage/input-commands.ts";
@@ -22,15 +30,8 @@ import { sourceOf } from "../../lineage/runs.ts";
  * Returns the rights that a new output inherits. A file loses its setuid and setgid bits, as it would
  * after a write.
  */
-function inheritedRights(reader: PointReader, { id, kind, mode, uid, gid, acl }: Inode): Rights {
-  const acls =
-    acl === undefined
-      ? undefined
-      : {
-          access: xattrOf(reader, id, accessAclName),
-          defaults: xattrOf(reader, id, defaultAclName),
-        };
-  return { mode: kind === "directory" ? mode : mode & 0o777, uid, gid, acls };
+function inheritedRights(reader: PointReader, old: Inode): Rights {
+  return { ...rightsOf(reader, old), mode: old.kind === "directory" ? old.mode : old.mode & 0o777 };
 }
 
 function hasRights(reader: PointReader, node: Inode, rights: Rights): boolean {

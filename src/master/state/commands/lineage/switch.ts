@@ -170,7 +170,7 @@ function remove(context: Context, old: Inode, link: Link): void {
 function hideReplacedDirectory(context: Context, old: Inode, link: Link): void {
   // Make the directory private first, because after the move the permissions of its former
   // ancestors no longer protect it.
-  queueAttributes(context, old, { mode: 0o700, uid: undefined, gid: undefined, mtime: undefined });
+  queueAttributes(context, old, { rights: { mode: 0o700 } });
   const from = ufsPathOfLink(context.state, link)!;
   const { above } = disksAround(context, link);
   const to = exchangePath(

@@ -104,6 +104,11 @@ import { patchPrevious } from "../../extents/previous-content.ts";
 import { noteEdit, protectBelow, protectMoved } from "../../writeback/exposed-drafts.ts";
 import { beginPart, requirePlainUnnamed } from "../../multipart/parts.ts";
 import { moveToTrash } from "../../trash/deletion.ts";
+import {
+  changesRights,
+  patchRights,
+  type RightsPatch,
+} from "../../../../rpc/inode-rules/rights.ts";
 
 /** Returns a result with the inode's current status. */
 export function statusResult({ state }: Context, id: InodeId): StatusResult {
@@ -559,16 +564,15 @@ export function setAttributes(context: Context, command: CommandOf<"setAttribute
   if ((added & 0o444) !== 0) patchPrevious(context, inode.id, { isReadable: false });
   if ((added & 0o011) !== 0) protectBelow(context, inode.id);
   const mustResend = mayDifferInUfs(context, inode, { mode, uid, gid });
-  const updates = {
+  const rights = {
     mode: changed.mode === inode.mode && !mustResend ? undefined : mode,
     uid: changed.uid === inode.uid && !mustResend ? undefined : uid,
     gid: changed.gid === inode.gid && !mustResend ? undefined : gid,
-    mtime: isSameTime(changed.mtime, inode.mtime) ? undefined : changed.mtime,
   };
-  if (changed.gid !== inode.gid && modeDependsOnGroup(context, inode)) updates.mode = changed.mode;
-  if (Object.values(updates).some((each) => each !== undefined)) {
-    queueAttributes(context, changed, updates, before);
-  }
+  const newMtime = isSameTime(changed.mtime, inode.mtime) ? undefined : changed.mtime;
+  if (changed.gid !== inode.gid && modeDependsOnGroup(context, inode)) rights.mode = changed.mode;
+  if (changesRights(rights) || newMtime !== undefined)
+    queueAttributes(context, changed, { rights, mtime: newMtime }, before);
   return statusResult(context, inode.id);
 }
 
@@ -580,15 +584,14 @@ export function setAttributes(context: Context, command: CommandOf<"setAttribute
 function mayDifferInUfs(
   { state }: Context,
   { mountId, persistence, attributesOp }: Inode,
-  given: Pick<CommandOf<"setAttributes">, "mode" | "uid" | "gid">,
+  given: RightsPatch,
 ): boolean {
   if (persistence !== "persisted") return false;
   const queued = attributesOp && state.read(writebackOp, writebackOpKey(mountId, attributesOp));
   if (queued?.action.kind !== "setAttributes") return true;
-  const { mode, uid, gid } = queued.action;
-  const isQueued = (requested: number | undefined, is: number | undefined) =>
-    requested === undefined || requested === is;
-  return !isQueued(given.mode, mode) || !isQueued(given.uid, uid) || !isQueued(given.gid, gid);
+  const { rights } = queued.action;
+  const { mode, uid, gid } = patchRights(rights, given);
+  return mode !== rights.mode || uid !== rights.uid || gid !== rights.gid;
 }
 
 function isSameTime(a: Timestamp, b: Timestamp): boolean {

@@ -132,9 +132,7 @@ function setAcl(context: Context, inode: Inode, name: string, acl: Acl | undefin
   const fields = putXattr(context, inode, name, isStored ? encodeAcl(acl) : undefined);
   const changed = patchInode(context, inode.id, { ...fields, mode, ctime });
   // `cp -p` sets a minimal ACL on every file, which need not cost a request to the UFS.
-  if (mode !== inode.mode || (inode.acl ?? changed.acl) !== undefined) {
-    const update = { mode, uid: undefined, gid: undefined, mtime: undefined };
-    queueAttributes(context, changed, update, before);
-  }
+  if (mode !== inode.mode || (inode.acl ?? changed.acl) !== undefined)
+    queueAttributes(context, changed, { rights: { mode } }, before);
   return statusResult(context, inode.id);
 }

@@ -219,13 +219,12 @@ export function retryWriteback(context: Context, command: CommandOf<"retryWriteb
       }
       // Retry with the inode's current attributes. The failed operation's own values could undo
       // later changes that have already reached the UFS.
-      const now = <K extends "mode" | "uid" | "gid" | "mtime" | "hasMarker">(field: K) =>
-        action[field] === undefined ? undefined : inode[field];
-      const attributes = { mode: now("mode"), uid: now("uid"), gid: now("gid") };
+      const now = (field: "mode" | "uid" | "gid") =>
+        action.rights[field] === undefined ? undefined : inode[field];
       queueAttributes(context, inode, {
-        ...attributes,
-        mtime: now("mtime"),
-        hasMarker: now("hasMarker"),
+        rights: { mode: now("mode"), uid: now("uid"), gid: now("gid") },
+        mtime: action.mtime && inode.mtime,
+        hasMarker: action.hasMarker === undefined ? undefined : inode.hasMarker,
       });
       break;
     }

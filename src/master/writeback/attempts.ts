@@ -44,7 +44,8 @@ import type { WritebackPacer } from "./pacer.ts";
 import { findUpload } from "./lost-uploads.ts";
 import { executeBatch } from "./small-batch.ts";
 import { deleteFileBatch } from "./batch-delete.ts";
-import { MountQueue, pathsOf, type PendingWriteback } from "./mount-queue.ts";
+import { type MountQueue, pathsOf } from "./mount-queue.ts";
+import type { PendingWriteback } from "./pending-op.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
@@ -66,8 +67,6 @@ const recomputeDelayMs = 5000;
 const migrationAttempts = 3;
 /** A conditional write is given up early, because its client waits and its name is reserved. */
 const conditionalAttempts = 3;
-/** Interval for rechecking a delayed operation. */
-const awaitedPauseMs = 500;
 
 /** The part of a mount's state that attempts update. */
 export interface MountProgress {
@@ -94,11 +93,6 @@ export interface AttemptOptions extends LeaderContext {
   readonly onUploaded?: ((layout: FileLayout) => void) | undefined;
   /** Recomputes a lost file from lineage. Rejects if that is impossible. */
   readonly recompute: (inode: InodeId) => Promise<unknown>;
-  /**
-   * Returns whether to postpone the operation, either to combine several writes into one upload or
-   * because a job still needs the UFS object that it would replace.
-   */
-  readonly isAwaited: (op: WritebackOp) => boolean;
   /** Whether recorded jobs need the content of a deleted file. */
   readonly isNeeded: (inode: InodeId) => boolean;
   /** Starts a background sync of one path with the UFS. */
@@ -151,7 +145,7 @@ export class WritebackAttempts {
       },
       onResponse: () => this.#setReachable(batch[0]!.op, true),
       onFailure: (pending, error) => {
-        if (writeback.get(pending.op.id) === pending) this.#failed(pending, error);
+        if (writeback.isCurrent(pending)) this.#failed(pending, error);
       },
     });
   }
@@ -174,11 +168,6 @@ export class WritebackAttempts {
     pending.cancel = cancel;
     pending.beganMs = this.#options.clock.monotonicMs();
     try {
-      if (this.#options.isAwaited(op) && !isSuperseded(reader, op)) {
-        pending.notBeforeMs = this.#options.clock.monotonicMs() + awaitedPauseMs;
-        this.#pause(pending);
-        return;
-      }
       const work = isSuperseded(reader, op)
         ? undefined
         : await workOf(this.#options, op, () => layoutOf(op));
@@ -265,7 +254,7 @@ export class WritebackAttempts {
         throw new WeirError("PermissionDenied", message);
       const narrowed = { op: op.id, obstacle, affected: [], scannedUpTo: op.id };
       await this.#propose([pending], [{ kind: "ufsConflict", ...narrowed }]);
-      this.#pause(pending);
+      this.#stop(pending);
       return;
     }
     logger.warn(
@@ -273,7 +262,7 @@ export class WritebackAttempts {
       "write-back conflicts with a change in the UFS",
     );
     await this.#propose([pending], [await conflictCommand(reader, op, obstacle)]);
-    this.#pause(pending);
+    this.#stop(pending);
     resync(op.mountId, obstacle.path);
   }
 
@@ -317,7 +306,7 @@ export class WritebackAttempts {
       if (leaderTerm.signal.aborted) return;
       const error = toWeirError(thrown, "Cannot write back to the UFS");
       for (const pending of files) {
-        if (queue.writeback.get(pending.op.id) === pending) this.#failed(pending, error);
+        if (queue.writeback.isCurrent(pending)) this.#failed(pending, error);
       }
     }
   }
@@ -336,7 +325,7 @@ export class WritebackAttempts {
     const failure = failureClassOf(error);
     if (failure === "outage" || failure === "throttled") this.#setReachable(op, false);
     if (isSuperseded(reader, op)) {
-      this.#pause(pending);
+      this.#stop(pending);
       return;
     }
     // If a heavily fragmented file is being written, it can change before the worker has fetched
@@ -344,7 +333,7 @@ export class WritebackAttempts {
     // defragment the file. open-file-writeback.ts queues a new upload later.
     const isTooQuick = error.code === "Stale" && hasMovedOn(reader, op);
     if (isTooQuick || (error.code === "NameTooLong" && isObjectDelete(reader, op))) {
-      this.#propose([pending], [done(op, {})]).catch(() => this.#pause(pending));
+      this.#propose([pending], [done(op, {})]).catch(() => this.#stop(pending));
       return;
     }
     pending.attempts++;
@@ -357,18 +346,19 @@ export class WritebackAttempts {
     const { attempts } = pending;
     // Do not increase the backoff after `Cancelled`, which a worker also reports when it merely
     // loses contact with the leader.
-    if (error.code !== "Cancelled" || pending.pauses === 0) pending.pauses++;
-    pending.notBeforeMs = clock.monotonicMs() + backoffMs(policies.background, pending.pauses - 1);
+    if (error.code !== "Cancelled" || pending.backoffs === 0) pending.backoffs++;
+    const untilMs = clock.monotonicMs() + backoffMs(policies.background, pending.backoffs - 1);
+    pending.pause = { reason: "backoff", untilMs };
     if (op.isConditional === true && attempts >= conditionalAttempts) {
       this.#propose([pending], [done(op, { error: error.message })]).then(
         () => this.#resync(op),
-        () => this.#pause(pending),
+        () => this.#stop(pending),
       );
       return;
     }
     if (op.action.kind === "migrate" && attempts >= migrationAttempts) {
       const { message } = error;
-      this.#propose([pending], [done(op, { error: message })]).catch(() => this.#pause(pending));
+      this.#propose([pending], [done(op, { error: message })]).catch(() => this.#stop(pending));
       return;
     }
     // Retrying refused tags would delay the uploads that are queued behind them.
@@ -395,14 +385,14 @@ export class WritebackAttempts {
       const failed = { kind: "ufsFailed" as const, op: op.id, error: message, attempts, code };
       // A retry uploads the file under its current name.
       const retry = needsNewName ? [{ kind: "retryWriteback" as const, op: op.id }] : [];
-      this.#propose([pending], [failed, ...retry]).catch(() => this.#pause(pending));
+      this.#propose([pending], [failed, ...retry]).catch(() => this.#stop(pending));
       return;
     }
     logger.warn(
       { op: op.id, attempts, error: error.message },
       "write-back operation failed; retrying",
     );
-    this.#pause(pending);
+    this.#stop(pending);
   }
 
   /**
@@ -454,7 +444,7 @@ export class WritebackAttempts {
       });
   }
 
-  #pause(pending: PendingWriteback): void {
+  #stop(pending: PendingWriteback): void {
     this.#queues.get(pending.op.mountId)?.writeback.stop(pending);
     this.#planRound();
   }
@@ -462,11 +452,12 @@ export class WritebackAttempts {
   /** Commits the results. Applying them removes or updates the queued operations. */
   async #propose(ended: readonly PendingWriteback[], commands: readonly Command[]): Promise<void> {
     const { propose, leaderTerm, reader, clock } = this.#options;
-    for (const pending of ended) pending.phase = "done";
+    for (const pending of ended) this.#queues.get(pending.op.mountId)?.writeback.commit(pending);
     await propose(commands, leaderTerm.signal).catch((thrown: unknown) => {
       // Back off, because a Raft log that is full or busy would reject an immediate retry too.
-      const soonestMs = clock.monotonicMs() + policies.background.firstMs;
-      for (const pending of ended) pending.notBeforeMs = Math.max(pending.notBeforeMs, soonestMs);
+      const untilMs = clock.monotonicMs() + policies.background.firstMs;
+      for (const pending of ended)
+        if ((pending.pause?.untilMs ?? 0) < untilMs) pending.pause = { reason: "backoff", untilMs };
       throw thrown;
     });
     for (const { op } of ended) {

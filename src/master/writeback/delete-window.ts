@@ -20,6 +20,12 @@ export class DeleteWindow {
   /** Since when ready deletes have been waiting. */
   #openedMs: number | undefined;
 
+  /** The last result of `holds`. */
+  get isOpen(): boolean {
+    return this.#openedMs !== undefined;
+  }
+
+  /** Announces a delete that becomes ready at the monotonic time `dueMs`. */
   expect(dueMs: number): void {
     this.#lastDueMs = Math.max(this.#lastDueMs, dueMs);
   }

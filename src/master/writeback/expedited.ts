@@ -3,7 +3,8 @@
  * it depends on. A write-through file would otherwise wait for all that a yield window has gathered.
  */
 import type { WritebackOpId } from "../../lib/ids.ts";
-import type { MountQueue, PendingWriteback } from "./mount-queue.ts";
+import type { Decide, MountQueue } from "./mount-queue.ts";
+import type { PendingWriteback } from "./pending-op.ts";
 import { maxOps } from "./yield-window.ts";
 
 /** They run in addition to the usual limits, so that they cannot starve the backlog. */
@@ -34,16 +35,16 @@ export class ExpeditedOps {
     return Math.max(...this.#ids) > (this.#queue.lastId ?? 0);
   }
 
-  /** Starts and returns the next step of each operation, unless that step is in `barred`. */
-  start(barred: ReadonlySet<WritebackOpId>): PendingWriteback[] {
+  /** Starts and returns the next step of each operation, as far as `decide` allows. */
+  start(decide: Decide): PendingWriteback[] {
     const started: PendingWriteback[] = [];
     for (const id of this.#ids) {
       if (id > (this.#queue.lastId ?? 0)) continue;
       const head = this.#queue.headOf(id);
+      // A chain that is stuck gives up its place, which another caller can use.
       if (head === undefined || head.attempts > 0 || head.op.failed !== undefined) {
         this.#ids.delete(id);
-      } else if (head.phase === "ready" && !barred.has(head.op.id)) {
-        this.#queue.expedite(head);
+      } else if (head.phase === "ready" && this.#queue.offer(head, "expedited", decide) === "now") {
         started.push(head);
       }
     }

@@ -1,19 +1,17 @@
 /**
- * The in-memory part of one mount's write-back queue, which decides the order of execution. It may
- * hold millions of operations, so scheduling one never scans the others.
+ * The in-memory part of one mount's write-back queue. It may hold millions of operations, so it files
+ * them by phase (pending-op.ts), and a round asks `decideStart` only about the first `ready` ones.
  *
  * Invariants
  * 1. An operation waits for all earlier ones on the same path, an ancestor or a descendant. A
  *    permanently failed operation blocks others only if it moves, deletes, replaces or restricts
  *    an entry.
  * 2. Operations are loaded from the metastore until `lookAhead` of them can run. Blocked and failed
- *    operations do not count. Retries may use at most half of the concurrency limit.
+ *    operations do not count.
  * 3. File deletions and small operations run in batches, and count less toward `lookAhead`. An
  *    operation that could not run in a batch runs individually from then on.
  * 4. Uploads of the same file run in order, even if they use different paths.
  */
-import { assert } from "../../lib/assert.ts";
-import type { ErrorCode } from "../../lib/errors.ts";
 import { getHeapStatistics } from "node:v8";
 import type { WritebackOpId } from "../../lib/ids.ts";
 import { SortedIds } from "../../lib/collections/sorted-ids.ts";
@@ -21,7 +19,16 @@ import { maxExamples } from "../../rpc/protocol/problems.ts";
 import type { WritebackOp } from "../state/core/model.ts";
 import { remainingPathsOf } from "../state/core/queries.ts";
 import { PathOrder } from "./path-order.ts";
+import {
+  enter,
+  type Lane,
+  laneOf,
+  type Pause,
+  type PendingWriteback,
+  type Phase,
+} from "./pending-op.ts";
 import { RunningPaths } from "./running-paths.ts";
+import { type Start, type StartLane, stopsLane } from "./start-decision.ts";
 
 const lookAhead = 256;
 const checksPerCount = 8;
@@ -46,34 +53,8 @@ export interface StuckOps {
   }[];
 }
 
-export interface PendingWriteback {
-  readonly op: WritebackOp;
-  /**
-   * `waiting`: blocked by an earlier operation, or failed until an operator intervenes. `paused`:
-   * delayed until `notBeforeMs`. `done`: executed, but its result is not in the Raft log yet.
-   */
-  phase: "waiting" | "paused" | "ready" | "inFlight" | "done";
-  attempts: number;
-  error: string | undefined;
-  /** The code of `error`, if the UFS refused the last attempt. */
-  refusal?: ErrorCode | undefined;
-  /** True if the last attempt found that the file's data is lost. */
-  isLost: boolean;
-  /** Earliest monotonic time for the next attempt. */
-  notBeforeMs: number;
-  /** Monotonic start time of the latest attempt. */
-  beganMs: number;
-  /** The failures that count toward the backoff. */
-  pauses: number;
-  /** True for an operation that can be batched. */
-  isBatchable: boolean;
-  /** True during an attempt that passes the backlog (expedited.ts). */
-  isExpedited: boolean;
-  /** Cancels the attempt in flight. */
-  cancel: AbortController | undefined;
-}
-
-type ReadyIds = SortedIds<WritebackOpId> | Set<WritebackOpId>;
+/** Asks `decideStart` about an operation, with the facts of the current round. */
+export type Decide = (pending: PendingWriteback, lane: StartLane) => Start;
 
 export class MountQueue {
   /** All loaded operations, in id order. */
@@ -83,14 +64,15 @@ export class MountQueue {
    * still blocks later operations (see `blocksOthers`).
    */
   readonly #order = new PathOrder<WritebackOpId>();
-  /**
-   * Operations that can start now, in four queues: ordinary first attempts, deletions to
-   * batch, small operations to batch, and retries.
-   */
-  readonly #ready = new SortedIds<WritebackOpId>();
-  readonly #readyDeletes = new SortedIds<WritebackOpId>();
-  readonly #readySmall = new SortedIds<WritebackOpId>();
-  readonly #retries = new Set<WritebackOpId>();
+  /** The `ready` operations. Retries take turns; the other lanes are in id order. */
+  readonly #lanes = {
+    single: new SortedIds<WritebackOpId>(),
+    retry: new Set<WritebackOpId>(),
+    small: new SortedIds<WritebackOpId>(),
+    deletes: new SortedIds<WritebackOpId>(),
+  };
+  /** The number of batches in flight. The scheduler keeps it, because it forms the tasks. */
+  readonly batches = { small: 0, deletes: 0 };
   /** Operations that failed permanently or keep failing. */
   readonly #stuck = new Set<PendingWriteback>();
   /**
@@ -103,6 +85,7 @@ export class MountQueue {
   #pausedUntilMs = Infinity;
   readonly #started = new Set<PendingWriteback>();
   readonly #startedInBatches = new Set<PendingWriteback>();
+  /** The `failed` operations that block no others. */
   readonly #failed = new Set<PendingWriteback>();
   readonly #runningPaths = new RunningPaths();
   #lastId: WritebackOpId | undefined;
@@ -123,8 +106,8 @@ export class MountQueue {
 
   /** The number of deletions that are ready for a batch, and the oldest one. */
   get readyDeletes(): { readonly count: number; readonly oldest: WritebackOpId | undefined } {
-    const [oldest] = this.#readyDeletes;
-    return { count: this.#readyDeletes.size, oldest };
+    const [oldest] = this.#lanes.deletes;
+    return { count: this.#lanes.deletes.size, oldest };
   }
 
   /** Number of operations that may be loaded from the metastore next. Zero if memory is low. */
@@ -134,12 +117,12 @@ export class MountQueue {
 
   /** True if enough runnable operations are loaded, or memory is low. */
   get isFull(): boolean {
-    return this.#running() >= lookAhead || this.space <= 0;
+    return this.#runnableCount() >= lookAhead || this.space <= 0;
   }
 
   /** True if more operations should be loaded from the metastore. */
   get isLow(): boolean {
-    return this.#running() <= lookAhead / 2 && this.space > 0;
+    return this.#runnableCount() <= lookAhead / 2 && this.space > 0;
   }
 
   get(id: WritebackOpId): PendingWriteback | undefined {
@@ -208,23 +191,23 @@ export class MountQueue {
       (pending) =>
         pending.phase === "paused" ||
         this.#failed.has(pending) ||
-        (pending.phase === "waiting" && pending.op.failed?.keepsPlace === true),
+        (pending.phase === "failed" && pending.op.failed?.keepsPlace === true),
     );
   }
 
   /** Appends a new operation, or replaces a changed one without altering its position. */
-  put(op: WritebackOp, notBeforeMs: number, isSmall = false): void {
+  put(op: WritebackOp, pause?: Pause, isSmall = false): void {
     const former = this.#pending.get(op.id);
     if (former !== undefined) this.#discard(former);
     const pending: PendingWriteback = {
       op,
-      phase: "waiting",
+      phase: op.failed === undefined ? "blocked" : "failed",
       attempts: 0,
       error: undefined,
       isLost: false,
-      notBeforeMs,
+      pause,
       beganMs: 0,
-      pauses: 0,
+      backoffs: 0,
       isBatchable: isSmall || (isFileDelete(op) && op.isConditional !== true),
       isExpedited: false,
       cancel: undefined,
@@ -249,74 +232,52 @@ export class MountQueue {
     this.#order.delete(id);
   }
 
-  /**
-   * Starts ready operations, oldest first, until `max` are in flight. Skips the operations in
-   * `barred`, and mergeable ones with an id of `heldFrom` or higher.
-   */
-  startReady(
-    now: number,
-    max: number,
-    barred: ReadonlySet<WritebackOpId>,
-    heldFrom = Infinity,
-  ): PendingWriteback[] {
+  /** Starts the operations that run alone, as far as `decide` allows. Retries go first. */
+  startReady(now: number, decide: Decide): PendingWriteback[] {
     if (this.#isBlocked) this.#detachAttributeChanges();
-    let retrySlots = Math.ceil(max / 2);
-    for (const { attempts } of this.#started) if (attempts > 0) retrySlots--;
-    retrySlots = Math.min(retrySlots, max - this.#started.size);
-    const retries = this.#startFrom(this.#retries, now, retrySlots, barred);
-    const has = (id: WritebackOpId) =>
-      barred.has(id) || (id >= heldFrom && this.#pending.get(id)!.op.mergeable !== undefined);
-    return [...retries, ...this.#startFrom(this.#ready, now, max - this.#started.size, { has })];
+    return [...this.startLane("retry", now, decide), ...this.startLane("single", now, decide)];
   }
 
-  /**
-   * Starts a batch of up to `max` ready deletions. Skips those in `barred`, and those with an
-   * id of `heldFrom` or higher, which are being postponed.
-   */
-  startDeletes(
-    now: number,
-    max: number,
-    barred: ReadonlySet<WritebackOpId>,
-    heldFrom = Infinity,
-  ): PendingWriteback[] {
-    return this.#startFrom(this.#readyDeletes, now, max, barred, heldFrom);
-  }
-
-  /** Like `startDeletes`, but starts a batch of small operations, such as uploads of small files. */
-  startSmall(
-    now: number,
-    max: number,
-    barred: ReadonlySet<WritebackOpId>,
-    heldFrom: number,
-  ): PendingWriteback[] {
-    return this.#startFrom(this.#readySmall, now, max, barred, heldFrom);
-  }
-
-  #startFrom(
-    ready: ReadyIds,
-    now: number,
-    max: number,
-    barred: Pick<ReadonlySet<WritebackOpId>, "has">,
-    heldFrom = Infinity,
-  ): PendingWriteback[] {
+  /** Starts up to `max` operations of a lane, as far as `decide` allows. */
+  startLane(lane: Lane, now: number, decide: Decide, max = Infinity): PendingWriteback[] {
     this.#takeFree();
     this.#endPauses(now);
     const started: PendingWriteback[] = [];
-    for (const id of ready) {
-      if (started.length >= max || id >= heldFrom) break;
-      if (barred.has(id)) continue;
-      ready.delete(id);
+    for (const id of this.#lanes[lane]) {
       const pending = this.#pending.get(id)!;
-      // Check for blockers again. After this operation became ready, an earlier operation's paths
-      // may have changed so that the two now overlap.
-      if (!this.#order.isFree(id)) {
-        pending.phase = "waiting";
-        continue;
-      }
-      this.start(pending);
-      started.push(pending);
+      const start = this.offer(pending, lane, decide);
+      if (start === "now" ? started.push(pending) === max : stopsLane(start, lane)) break;
     }
     return started;
+  }
+
+  /**
+   * Asks whether a `ready` or `failed` operation may start, and moves it to the phase that follows
+   * from the result. After "now", the caller must execute it.
+   */
+  offer(pending: PendingWriteback, lane: StartLane, decide: Decide): Start {
+    const start = decide(pending, lane);
+    if (start === "now") {
+      this.#start(pending, lane === "expedited");
+    } else if (start.reason === "earlierOp") {
+      // Since it became ready, a conflict has changed an earlier operation's paths to overlap its own.
+      this.#moveTo(pending, "blocked");
+      this.#order.checkFree(pending.op.id);
+    } else if (start.reason === "coalescing" || start.reason === "jobInput") {
+      pending.pause = start;
+      this.#moveTo(pending, "paused");
+      pending.isBatchable = false;
+    }
+    return start;
+  }
+
+  #start(pending: PendingWriteback, isExpedited: boolean): void {
+    // A failed operation starts only to be dropped, which needs no order.
+    if (pending.op.failed === undefined) this.#runningPaths.add(pending.op, pathsOf(pending.op));
+    this.#moveTo(pending, "inFlight");
+    pending.isExpedited = isExpedited;
+    pending.isBatchable &&= !isExpedited;
+    (pending.isBatchable ? this.#startedInBatches : this.#started).add(pending);
   }
 
   /** No delayed operation is due before this monotonic time. */
@@ -324,14 +285,14 @@ export class MountQueue {
     return this.#pausedUntilMs;
   }
 
-  start(pending: PendingWriteback): void {
-    const isRunning = this.#started.has(pending) || this.#startedInBatches.has(pending);
-    assert(!isRunning, "a write-back operation has two attempts at once");
-    // A failed operation starts only to be dropped, which needs no order.
-    if (pending.op.failed === undefined) this.#runningPaths.add(pending.op, pathsOf(pending.op));
-    this.#failed.delete(pending);
-    (pending.isBatchable ? this.#startedInBatches : this.#started).add(pending);
-    pending.phase = "inFlight";
+  /** See `StartFacts.inFlight`. */
+  inFlight(lane: Lane): number {
+    if (lane === "retry") return [...this.#started].filter(({ attempts }) => attempts > 0).length;
+    return lane === "single" ? this.#started.size : this.batches[lane];
+  }
+
+  blockerOf(id: WritebackOpId): WritebackOpId | undefined {
+    return this.#order.blockerOf(id);
   }
 
   /** Returns the operation that must run next for `id` to get its turn, which may be `id` itself. */
@@ -341,37 +302,34 @@ export class MountQueue {
     return head && this.#pending.get(head);
   }
 
-  /** Starts a ready operation on its own, ahead of older ones. */
-  expedite(pending: PendingWriteback): void {
-    this.#forget(pending);
-    pending.isBatchable = false;
-    pending.isExpedited = true;
-    this.start(pending);
+  /** Returns false if the operation has ended or changed since `pending` was made for it. */
+  isCurrent(pending: PendingWriteback): boolean {
+    return this.#pending.get(pending.op.id) === pending;
   }
 
   /** Takes an operation out of its batch and requeues it to run individually. */
   separate(pending: PendingWriteback): void {
-    if (this.#pending.get(pending.op.id) !== pending) return;
-    this.#forget(pending);
     pending.isBatchable = false;
-    this.#makeReady(pending);
+    if (this.isCurrent(pending)) this.#moveTo(pending, "ready");
   }
 
-  /** Ends an attempt and schedules the next one for `notBeforeMs`. */
+  /** Records that an attempt's result is being committed. The operation keeps its slot meanwhile. */
+  commit(pending: PendingWriteback): void {
+    if (this.isCurrent(pending)) enter(pending, "committing");
+  }
+
+  /** Ends an attempt. The next one follows after the operation's `pause`. */
   stop(pending: PendingWriteback): void {
-    // The operation may have been replaced or removed during the attempt.
-    if (this.#pending.get(pending.op.id) !== pending) return;
-    this.#forget(pending);
+    if (!this.isCurrent(pending)) return;
     if (pending.attempts >= stuckAttempts) this.#stuck.add(pending);
-    if (pending.op.failed === undefined) this.#pause(pending);
-    else if (!blocksOthers(pending.op)) this.#failed.add(pending);
+    this.#moveTo(pending, pending.op.failed === undefined ? "paused" : "failed");
   }
 
   /** Makes a delayed operation due immediately. */
   wake(id: WritebackOpId): void {
     const pending = this.#pending.get(id);
     if (pending?.phase !== "paused") return;
-    pending.notBeforeMs = 0;
+    pending.pause = undefined;
     this.#pausedUntilMs = 0;
   }
 
@@ -379,58 +337,38 @@ export class MountQueue {
   tryAgain(batch: Iterable<PendingWriteback> = this.#pending.values()): void {
     for (const pending of batch) {
       if (pending.error === undefined) continue;
-      pending.notBeforeMs = 0;
-      pending.pauses = 0;
+      pending.pause = undefined;
+      pending.backoffs = 0;
     }
     this.#pausedUntilMs = 0;
   }
 
   /** Counts the operations that are in flight or ready. */
-  #running(): number {
+  #runnableCount(): number {
     // Check only a few waiting operations, because this method is called on every enqueue.
     this.#takeFree(checksPerCount);
-    const files = this.#startedInBatches.size + this.#readyDeletes.size + this.#readySmall.size;
-    return this.#started.size + this.#ready.size + Math.ceil(files / batchedPerOp);
+    const { single, small, deletes } = this.#lanes;
+    const batched = this.#startedInBatches.size + deletes.size + small.size;
+    return this.#started.size + single.size + Math.ceil(batched / batchedPerOp);
   }
 
   #takeFree(maxChecks?: number): void {
     for (const id of this.#order.takeFree(maxChecks)) {
       const pending = this.#pending.get(id);
-      if (pending?.phase !== "waiting" || pending.op.failed !== undefined) continue;
-      if (pending.notBeforeMs > 0) this.#pause(pending);
-      else this.#makeReady(pending);
+      if (pending?.phase === "blocked") this.#moveTo(pending, pending.pause ? "paused" : "ready");
     }
-  }
-
-  #pause(pending: PendingWriteback): void {
-    pending.phase = "paused";
-    this.#paused.add(pending);
-    this.#pausedUntilMs = Math.min(this.#pausedUntilMs, pending.notBeforeMs);
   }
 
   #endPauses(now: number): void {
     if (now < this.#pausedUntilMs) return;
     this.#pausedUntilMs = Infinity;
     for (const pending of this.#paused) {
-      if (pending.notBeforeMs > now) {
-        this.#pausedUntilMs = Math.min(this.#pausedUntilMs, pending.notBeforeMs);
-        continue;
-      }
-      this.#paused.delete(pending);
-      this.#makeReady(pending);
+      const untilMs = pending.pause?.untilMs ?? 0;
+      if (untilMs > now) this.#pausedUntilMs = Math.min(this.#pausedUntilMs, untilMs);
+      else this.#moveTo(pending, "ready");
     }
     const restMs = Math.floor(this.#paused.size / pausedPerRestMs);
     this.#pausedUntilMs = Math.max(this.#pausedUntilMs, now + restMs);
-  }
-
-  #makeReady(pending: PendingWriteback): void {
-    pending.phase = "ready";
-    this.#readyOf(pending).add(pending.op.id);
-  }
-
-  #readyOf({ op, isBatchable, attempts }: PendingWriteback): ReadyIds {
-    if (isBatchable) return op.action.kind === "delete" ? this.#readyDeletes : this.#readySmall;
-    return attempts > 0 ? this.#retries : this.#ready;
   }
 
   /**
@@ -452,25 +390,33 @@ export class MountQueue {
     }
   }
 
+  /** Changes an operation's phase, and files it accordingly. `#start` files one that is in flight. */
+  #moveTo(pending: PendingWriteback, phase: Phase): void {
+    const from = pending.phase;
+    enter(pending, phase);
+    this.#unfile(pending, from);
+    if (phase === "ready") this.#lanes[laneOf(pending)].add(pending.op.id);
+    if (phase === "failed" && !blocksOthers(pending.op)) this.#failed.add(pending);
+    if (phase !== "paused") return;
+    this.#paused.add(pending);
+    this.#pausedUntilMs = Math.min(this.#pausedUntilMs, pending.pause?.untilMs ?? 0);
+  }
+
   /** Removes an operation from every collection except `#pending` and `#order`. */
   #discard(pending: PendingWriteback): void {
-    this.#forget(pending);
+    this.#unfile(pending);
     this.#stuck.delete(pending);
     this.#attributeChanges.delete(pending);
   }
 
-  /**
-   * Removes an operation from the ready, delayed, running and failed sets, and marks it as waiting.
-   */
-  #forget(pending: PendingWriteback): void {
-    if (pending.phase === "ready") this.#readyOf(pending).delete(pending.op.id);
+  /** Removes an operation from the collections of the phase that it leaves. */
+  #unfile(pending: PendingWriteback, phase = pending.phase): void {
+    if (phase === "ready") this.#lanes[laneOf(pending)].delete(pending.op.id);
+    if (this.#started.delete(pending) || this.#startedInBatches.delete(pending))
+      this.#runningPaths.delete(pending.op);
     this.#paused.delete(pending);
-    this.#runningPaths.delete(pending.op);
-    this.#started.delete(pending);
-    this.#startedInBatches.delete(pending);
     this.#failed.delete(pending);
     pending.isExpedited = false;
-    pending.phase = "waiting";
   }
 }
 

@@ -57,6 +57,8 @@ export class WritebackPacer {
   /** Delayed operations in id order, each with the earliest time of its start. */
   #held: { readonly id: WritebackOpId; readonly dueMs: number }[] = [];
   #lastDueMs = -Infinity;
+  /** When the timer releases operations, unless the burst has gone on by then. */
+  #heldUntilMs = 0;
   #cancelTimer: (() => void) | undefined;
   readonly #commits = new Set<() => void>();
   readonly #windows = new Map<MountId, YieldWindow>();
@@ -69,12 +71,9 @@ export class WritebackPacer {
     return this.#count >= burstOps;
   }
 
-  /**
-   * Id of the first delayed operation, or Infinity if there is none. Operations with this id or
-   * higher must not start yet.
-   */
-  get heldFrom(): number {
-    return this.#held[0]?.id ?? Infinity;
+  /** The operations, of all mounts, that wait for further changes. `onRelease` reports the end. */
+  get hold(): Hold | undefined {
+    return this.#held[0] && { from: this.#held[0].id, untilMs: this.#heldUntilMs };
   }
 
   /** Returns the operations of a mount that yield to a program now. No event reports the end. */
@@ -156,7 +155,8 @@ export class WritebackPacer {
     const { clock, mayDelay } = this.#options;
     const nowMs = clock.monotonicMs();
     const pauseMs = Math.max(this.#lastMs + this.#quietMs, this.#lastDueMs);
-    const waitMs = Math.min(pauseMs, latestMs) - nowMs;
+    this.#heldUntilMs = Math.min(pauseMs, latestMs);
+    const waitMs = this.#heldUntilMs - nowMs;
     if (!mayDelay()) this.#release();
     else if (waitMs <= 0) this.#release(nowMs);
     else this.#cancelTimer = clock.after(waitMs, () => this.#holdUntil(latestMs));

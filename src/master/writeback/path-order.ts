@@ -53,7 +53,7 @@ export class PathOrder<Id extends number> {
       }
     }
     this.#entries.set(id, { id, nodes, reach, blocker: undefined, watchers: undefined });
-    if (this.isFree(id)) this.#free.push(id);
+    if (this.checkFree(id)) this.#free.push(id);
   }
 
   delete(id: Id): void {
@@ -72,10 +72,10 @@ export class PathOrder<Id extends number> {
   }
 
   /**
-   * Returns whether an operation may start now. If not, a later `takeFree` call returns it once it
-   * is unblocked.
+   * Returns whether no earlier operation blocks this one. Otherwise registers it with its blocker, so
+   * that a later `takeFree` call returns it.
    */
-  isFree(id: Id): boolean {
+  checkFree(id: Id): boolean {
     const entry = this.#entries.get(id);
     if (entry === undefined) return false;
     const blocker = this.#entries.get(latestBlocker(entry));
@@ -84,6 +84,12 @@ export class PathOrder<Id extends number> {
     entry.blocker = blocker;
     (blocker.watchers ??= new Set()).add(entry);
     return false;
+  }
+
+  /** Returns the newest operation that `id` must wait for. Unlike `checkFree`, changes nothing. */
+  blockerOf(id: Id): Id | undefined {
+    const entry = this.#entries.get(id);
+    return entry && this.#entries.get(latestBlocker(entry))?.id;
   }
 
   /** Follows an operation's blockers to one that is free. Gives up on a very long chain. */
@@ -122,7 +128,7 @@ export class PathOrder<Id extends number> {
     for (let checks = 0; checks < maxChecks && this.hasUnchecked; checks++) {
       const next = this.#unchecked.at(-1)!.next();
       if (next.done === true) this.#unchecked.pop();
-      else if (this.isFree(next.value.id)) free.push(next.value.id);
+      else if (this.checkFree(next.value.id)) free.push(next.value.id);
     }
     return free;
   }

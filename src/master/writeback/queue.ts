@@ -1,6 +1,7 @@
 /**
- * Loads queued write-back operations and decides when they start; attempts.ts executes them.
- * Runs for one leader term. The queue itself is replicated, and mount-queue.ts orders it.
+ * The write-back scheduler, which runs for one leader term. It loads operations from the replicated
+ * queue into mount-queue.ts. In rounds, it starts those that start-decision.ts allows, and attempts.ts
+ * executes them. A round follows every event that may end a wait, and the earliest `untilMs`.
  *
  * Invariant: an attempt starts only when no earlier attempt of the same operation is running,
  * whether for this leader or an earlier one.
@@ -27,20 +28,20 @@ import { pendingWritebackOpsPage } from "../reads/listings.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { capabilitiesOf, writeCapabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { deletesPerTask, DeleteWindow } from "./delete-window.ts";
-import { isFileDelete, MountQueue, type PendingWriteback, type StuckOps } from "./mount-queue.ts";
+import { type Decide, isFileDelete, MountQueue, type StuckOps } from "./mount-queue.ts";
+import { type BatchLane, laneOf, type Pause, type PendingWriteback } from "./pending-op.ts";
+import {
+  decideStart,
+  gainsFromWaiting,
+  hasSlot,
+  inFlightPerMount,
+  recheckMs,
+  type Start,
+  type StartFacts,
+} from "./start-decision.ts";
 
-/** Maximum operations in flight per mount. */
-const inFlightPerMount = 64;
-/** Concurrent delete tasks per mount. */
-const removalsPerMount = 4;
-/** Concurrent batches of small operations per mount. */
-const batchesPerMount = 8;
-/** The in-flight limit for an unreachable UFS, so that it does not tie up the workers. */
-const inFlightUnreachable = 4;
 /** Delay at the start of a leader term, so that waiting clients are served first. */
 const startupDelayMs = 100;
-/** Polling interval while operations are still running for earlier leaders. */
-const fencePauseMs = 50;
 /** Interval and batch size for checking whether stuck operations have been superseded. */
 const stuckCheckIntervalMs = 1000;
 const stuckPerCheck = 500;
@@ -49,8 +50,6 @@ const stuckPerCheck = 500;
  * have the file open, in which case the object is kept at a hidden path for them.
  */
 const deleteDelayMs = 2000;
-/** Interval for rechecking deletes that wait for a larger batch. */
-const heldDeletesPauseMs = 100;
 const reloadDelayMs = 1000;
 
 /** The current leader's progress on an operation. */
@@ -71,17 +70,15 @@ interface MountState extends MountProgress {
    */
   late: WritebackOpId[] | undefined;
   readonly expedited: ExpeditedOps;
-  /** Number of batch delete tasks in flight. */
-  removals: number;
   /** Only for a bucket, where a batch saves requests. */
   readonly deletes: DeleteWindow | undefined;
-  /** Number of batches of small operations in flight. */
-  batches: number;
   /** When to check next whether later changes have made any failing operations obsolete. */
-  lookMs: number;
+  stuckCheckMs: number;
 }
 
-export interface WritebackQueueOptions extends AttemptOptions {
+export interface WritebackQueueOptions
+  extends AttemptOptions,
+    Pick<StartFacts, "isCoalescing" | "replacesJobInput"> {
   /** Returns the operations still running for earlier leaders, or undefined if not known yet. */
   readonly endingElsewhere: () => ReadonlySet<WritebackOpId> | undefined;
 }
@@ -191,6 +188,16 @@ export class WritebackQueue {
     return { isInFlight: phase === "inFlight", attempts, error, refusal };
   }
 
+  /** Returns why a queued operation waits, or "now" if it has started or is about to. */
+  startOf({ mountId, id }: WritebackOp): Start {
+    const { clock, endingElsewhere } = this.#options;
+    const pending = this.#queues.get(mountId)?.writeback.get(id);
+    if (pending === undefined) return { reason: "notLoaded", untilMs: Infinity };
+    if (pending.phase === "inFlight" || pending.phase === "committing") return "now";
+    const facts = this.#factsOf(mountId, clock.monotonicMs(), endingElsewhere());
+    return decideStart(pending, laneOf(pending), facts);
+  }
+
   /** Returns the newest loaded operation on exactly this path. */
   latestAt(mount: MountId, path: string): WritebackOp | undefined {
     return this.#queues.get(mount)?.writeback.latestAt(path);
@@ -265,12 +272,14 @@ export class WritebackQueue {
     this.#planRoundFor(mount, id);
   }
 
-  /** Plans a round, unless the operation yields until after the next one. */
+  /**
+   * Plans a round for a new or changed operation. A busy program queues thousands that all yield to
+   * it, so no round is planned for these if the timer brings one by the end of the yielding.
+   */
   #planRoundFor(mount: MountId, id: WritebackOpId): void {
     if (this.#roundPlanned) return;
     const pending = this.#queueOf(mount).writeback.get(id);
-    const mayYield =
-      pending === undefined || pending.isBatchable || pending.op.mergeable !== undefined;
+    const mayYield = pending === undefined || gainsFromWaiting(pending.op, laneOf(pending));
     const hold = mayYield ? this.#options.pacer?.yieldOf(mount) : undefined;
     if (hold === undefined || id < hold.from || this.#nextRoundMs > hold.untilMs) this.#planRound();
   }
@@ -292,7 +301,7 @@ export class WritebackQueue {
     // An operation that hides an object takes the id of one that has just ended.
     if (op !== undefined && id <= (writeback.lastId ?? 0)) {
       const staysBatched = former?.isBatchable === true && isSmall(this.#options.reader, op);
-      writeback.put(op, this.#notBeforeMs(op), staysBatched);
+      writeback.put(op, this.#pauseForReaders(op), staysBatched);
     }
     this.#planRoundFor(mount, id);
   }
@@ -324,12 +333,10 @@ export class WritebackQueue {
         complete: false,
         late: undefined,
         isUfsUnreachable: false,
-        removals: 0,
         deletes: writeCapabilitiesOf(mountOf(this.#options.reader, mount)).deletesInBatches
           ? new DeleteWindow()
           : undefined,
-        batches: 0,
-        lookMs: 0,
+        stuckCheckMs: 0,
         endedMs: this.#options.clock.monotonicMs(),
         interrupted: new Set(),
       };
@@ -345,26 +352,28 @@ export class WritebackQueue {
     const isBusy =
       pacer !== undefined &&
       (pacer.isInBurst || (mountOf(reader, op.mountId)?.pendingOps ?? 0) > inFlightPerMount);
-    const dueMs = this.#notBeforeMs(op);
-    if (op.action.kind === "delete") deletes?.expect(dueMs);
+    const pause = this.#pauseForReaders(op);
+    if (op.action.kind === "delete") deletes?.expect(pause?.untilMs ?? 0);
     // If a file is saved often, the next save would supersede every upload that waits for a batch.
     const previous = writeback.latestAt(targetPathOf(op));
     const isSavedAgain =
       previous !== undefined &&
       ([previous, op].some(standsForRename) ||
         (previous.action.kind === "setAttributes" && !writeback.get(previous.id)!.isBatchable));
-    writeback.put(op, dueMs, isBusy && !isSavedAgain && isSmall(reader, op));
+    writeback.put(op, pause, isBusy && !isSavedAgain && isSmall(reader, op));
   }
 
-  #notBeforeMs(op: WritebackOp): number {
+  /** Returns the `openReaders` pause of an operation that deletes or replaces a file's object. */
+  #pauseForReaders(op: WritebackOp): Pause | undefined {
     const { queuedMs, mountId, isConditional } = op;
     const { reader, clock, clusterTimeMs } = this.#options;
     const takesObject = fileRemovedBy(op) !== undefined;
-    if (!takesObject || queuedMs === undefined || isConditional === true) return 0;
+    if (!takesObject || queuedMs === undefined || isConditional === true) return undefined;
     // A local UFS needs no delay. It always moves a deleted file to a hidden path, where clients
     // that have it open can still read it.
-    if (capabilitiesOf(mountOf(reader, mountId)).retainsDeleted) return 0;
-    return clock.monotonicMs() + Math.max(0, queuedMs + deleteDelayMs - clusterTimeMs());
+    if (capabilitiesOf(mountOf(reader, mountId)).retainsDeleted) return undefined;
+    const leftMs = Math.max(0, queuedMs + deleteDelayMs - clusterTimeMs());
+    return { reason: "openReaders", untilMs: clock.monotonicMs() + leftMs };
   }
 
   #planRound(): void {
@@ -377,26 +386,34 @@ export class WritebackQueue {
   }
 
   #round(): void {
-    const { clock, endingElsewhere, pacer } = this.#options;
+    const { clock, endingElsewhere } = this.#options;
     const now = clock.monotonicMs();
-    const ending = endingElsewhere();
-    // Poll, because no event signals when workers finish the operations that an earlier leader
-    // started.
-    let nextMs = ending === undefined || ending.size > 0 ? now + fencePauseMs : Infinity;
+    const fenced = endingElsewhere();
+    let nextMs = Infinity;
     for (const [mount, queue] of this.#queues) {
-      const { from = Infinity, untilMs = Infinity } = pacer?.yieldOf(mount) ?? {};
-      const dueMs = this.#start(queue, now, ending, Math.min(from, pacer?.heldFrom ?? Infinity));
-      // Each delete of a burst is due at its own time, which would cost a round that starts nothing.
-      const earliestMs = from === Infinity ? now : now + heldDeletesPauseMs;
-      nextMs = Math.min(
-        nextMs,
-        untilMs,
-        Math.max(dueMs, earliestMs),
-        this.#startSuperseded(queue, now),
+      const { writeback, expedited } = queue;
+      const facts = this.#factsOf(mount, now, fenced);
+      const decide: Decide = (pending, lane) => {
+        const start = decideStart(pending, lane, facts);
+        if (start !== "now") nextMs = Math.min(nextMs, start.untilMs);
+        return start;
+      };
+      for (const pending of [...expedited.start(decide), ...writeback.startReady(now, decide)])
+        void this.#attempts.execute(pending);
+      this.#startDeletes(queue, facts, decide);
+      this.#startSmall(queue, facts, decide);
+      const stuckCheckMs = this.#dropSuperseded(queue, now, decide);
+      // While `rm -r` runs, each delete ends its pause at its own time, and then yields to the
+      // program. A round for each of them would start nothing.
+      const { busyProgram } = facts;
+      const dueMs = Math.max(
+        writeback.pausedUntilMs,
+        now + (busyProgram ? recheckMs.deleteBatch : 0),
       );
-      if (queue.writeback.hasUnchecked) this.#planRound();
-      const { complete, writeback, expedited } = queue;
-      if (!complete && (writeback.isLow || (expedited.hasUnloaded && writeback.space > 0)))
+      // `#planRoundFor` relies on a round at the end of the yielding, even if nothing is ready yet.
+      nextMs = Math.min(nextMs, dueMs, stuckCheckMs, busyProgram?.untilMs ?? Infinity);
+      if (writeback.hasUnchecked) this.#planRound();
+      if (!queue.complete && (writeback.isLow || (expedited.hasUnloaded && writeback.space > 0)))
         void this.#refill(mount, queue);
     }
     this.#cancelTimer?.();
@@ -405,112 +422,93 @@ export class WritebackQueue {
       nextMs === Infinity ? undefined : clock.after(nextMs - now, () => this.#planRound());
   }
 
-  /** Starts the ready operations and returns the time at which the next delayed one is due. */
-  #start(
-    queue: MountState,
-    now: number,
-    ending: ReadonlySet<WritebackOpId> | undefined,
-    heldFrom: number,
-  ): number {
-    const { writeback, isUfsUnreachable } = queue;
-    const max =
-      ending === undefined ? 0 : isUfsUnreachable ? inFlightUnreachable : inFlightPerMount;
-    const barred = ending ?? new Set();
-    if (ending !== undefined && !isUfsUnreachable)
-      for (const pending of queue.expedited.start(barred)) void this.#attempts.execute(pending);
-    for (const pending of writeback.startReady(now, max, barred, heldFrom))
-      void this.#attempts.execute(pending);
-    if (ending === undefined) return writeback.pausedUntilMs;
-    const deletesMs = this.#startDeletes(queue, now, barred, heldFrom);
-    this.#startSmall(queue, now, barred, heldFrom);
-    return Math.min(deletesMs, writeback.pausedUntilMs);
+  #factsOf(mount: MountId, nowMs: number, fenced: StartFacts["fenced"]): StartFacts {
+    const { reader, pacer, isCoalescing, replacesJobInput } = this.#options;
+    const { writeback, deletes, isUfsUnreachable } = this.#queueOf(mount);
+    return {
+      nowMs,
+      fenced,
+      isUfsUnreachable,
+      busyProgram: pacer?.yieldOf(mount),
+      moreChanges: pacer?.hold,
+      blockerOf: (id) => writeback.blockerOf(id),
+      inFlight: (lane) => writeback.inFlight(lane),
+      isGatheringDeletes: () => deletes?.isOpen === true,
+      isSuperseded: (op) => isSuperseded(reader, op),
+      isCoalescing,
+      replacesJobInput,
+    };
   }
 
-  #startSmall(
-    queue: MountState,
-    now: number,
-    barred: ReadonlySet<WritebackOpId>,
-    heldFrom: number,
-  ): void {
-    while (queue.batches < batchesPerMount) {
-      const batch = queue.writeback.startSmall(now, opsPerBatch, barred, heldFrom);
+  #startSmall(queue: MountState, { nowMs }: StartFacts, decide: Decide): void {
+    for (;;) {
+      const batch = queue.writeback.startLane("small", nowMs, decide, opsPerBatch);
       if (batch.length === 0) return;
-      this.#runSmall(queue, batch, now, "batches");
+      this.#runSmall(queue, batch, "small");
     }
   }
 
-  #runSmall(
-    queue: MountState,
-    batch: readonly PendingWriteback[],
-    now: number,
-    counter: "batches" | "removals",
-  ): void {
+  #runSmall(queue: MountState, batch: readonly PendingWriteback[], lane: BatchLane): void {
+    // Alone, the operations fall under the low limit of concurrency for an unreachable UFS.
     if (queue.isUfsUnreachable) {
       for (const pending of batch) queue.writeback.separate(pending);
       this.#planRound();
       return;
     }
-    for (const pending of batch) pending.beganMs = now;
-    queue[counter]++;
-    void this.#attempts.executeSmall(queue, batch).finally(() => {
-      queue[counter]--;
+    for (const pending of batch) pending.beganMs = this.#options.clock.monotonicMs();
+    this.#countBatch(queue, lane, this.#attempts.executeSmall(queue, batch));
+  }
+
+  /** Takes one of the lane's slots until `batch` has ended. */
+  #countBatch({ writeback }: MountState, lane: BatchLane, batch: Promise<void>): void {
+    writeback.batches[lane]++;
+    void batch.finally(() => {
+      writeback.batches[lane]--;
       this.#planRound();
     });
   }
 
-  /** Starts batches of deletes. Returns when to check again on those that wait for a larger one. */
-  #startDeletes(
-    queue: MountState,
-    now: number,
-    barred: ReadonlySet<WritebackOpId>,
-    heldFrom: number,
-  ): number {
-    const { writeback } = queue;
-    const { pacer } = this.#options;
-    while (queue.removals < removalsPerMount) {
+  #startDeletes(queue: MountState, facts: StartFacts, decide: Decide): void {
+    const { writeback, deletes } = queue;
+    for (;;) {
       const { count, oldest } = writeback.readyDeletes;
-      const maxWaitMs = (oldest && pacer?.deleteWindowMs(oldest)) ?? 0;
-      if (queue.deletes?.holds(now, { count, maxWaitMs }, queue.removals > 0) === true)
-        return now + heldDeletesPauseMs;
-      const started = writeback.startDeletes(now, deletesPerTask, barred, heldFrom);
-      if (started.length === 0) break;
+      const maxWaitMs = (oldest && this.#options.pacer?.deleteWindowMs(oldest)) ?? 0;
+      // The window's time limit must not run while the deletes could not start anyway.
+      if (hasSlot("deletes", facts))
+        deletes?.holds(facts.nowMs, { count, maxWaitMs }, writeback.batches.deletes > 0);
+      const started = writeback.startLane("deletes", facts.nowMs, decide, deletesPerTask);
+      if (started.length === 0) return;
       const directories = started.filter(({ op }) => !isFileDelete(op));
       for (const batch of batchesOf(directories, opsPerBatch))
-        this.#runSmall(queue, batch, now, "removals");
+        this.#runSmall(queue, batch, "deletes");
       // Do not batch the deletion of a file that is still open. Its object may first have to be
-      // copied to a hidden path for the readers, which is slow.
-      const isHeld = ({ op }: PendingWriteback) =>
+      // copied to its unlinked path for the readers, which is slow.
+      const isOpen = ({ op }: PendingWriteback) =>
         isFileDelete(op) && isStillRead(this.#options, op);
-      for (const pending of started.filter(isHeld)) writeback.separate(pending);
+      for (const pending of started.filter(isOpen)) writeback.separate(pending);
       const files = started.filter(({ op, isBatchable }) => isBatchable && isFileDelete(op));
-      queue.removals++;
-      void this.#attempts.removeFiles(queue, files).finally(() => {
-        queue.removals--;
-        this.#planRound();
-      });
+      this.#countBatch(queue, "deletes", this.#attempts.removeFiles(queue, files));
     }
-    return Infinity;
   }
 
   /**
    * Removes failing operations that later changes have made obsolete. Returns when to check again.
    */
-  #startSuperseded(queue: MountState, now: number): number {
-    const { writeback, lookMs } = queue;
+  #dropSuperseded(queue: MountState, now: number, decide: Decide): number {
+    const { writeback, stuckCheckMs } = queue;
     if (!writeback.hasStuck) return Infinity;
-    if (now < lookMs) return lookMs;
-    queue.lookMs = now + stuckCheckIntervalMs;
+    if (now < stuckCheckMs) return stuckCheckMs;
+    queue.stuckCheckMs = now + stuckCheckIntervalMs;
     for (const pending of writeback.nextStuck(stuckPerCheck)) {
-      if (!isSuperseded(this.#options.reader, pending.op)) continue;
-      if (pending.phase === "paused") {
+      if (pending.phase === "failed") {
+        if (writeback.offer(pending, "retry", decide) === "now")
+          void this.#attempts.execute(pending);
+      } else if (isSuperseded(this.#options.reader, pending.op)) {
         writeback.tryAgain([pending]);
         this.#planRound();
-      } else {
-        writeback.start(pending);
-        void this.#attempts.execute(pending);
       }
     }
-    return queue.lookMs;
+    return queue.stuckCheckMs;
   }
 
   async #refill(mount: MountId, queue: MountState): Promise<void> {

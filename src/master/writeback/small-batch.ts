@@ -15,7 +15,7 @@ import { targetPathOf } from "../state/writeback/base-versions.ts";
 import { fileToUpload, isSuperseded } from "../state/writeback/superseded.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
-import type { PendingWriteback } from "./mount-queue.ts";
+import type { PendingWriteback } from "./pending-op.ts";
 import {
   assertSealed,
   attemptOf,
@@ -43,7 +43,6 @@ const maxPathBytes = 1024;
 export interface BatchOptions extends LeaderContext {
   readonly dispatcher: TaskDispatcher;
   readonly layoutOf: (op: WritebackOp) => Promise<FileLayout | undefined>;
-  readonly isAwaited: (op: WritebackOp) => boolean;
   readonly isNeeded: (inode: InodeId) => boolean;
   readonly resync: (mount: MountId, path: string) => void;
   /** Requeues an operation to run individually. */
@@ -118,7 +117,6 @@ async function prepare(
   options: BatchOptions,
 ): Promise<WritebackWork | "unusual" | undefined> {
   if (isSuperseded(options.reader, op)) return undefined;
-  if (options.isAwaited(op)) return "unusual";
   const work = await workOf(options, op, () => options.layoutOf(op));
   if (work?.action.kind === "persist" && work.action.retainAt !== undefined) return "unusual";
   // The file may have grown since the operation was queued.

@@ -111,7 +111,8 @@ class Leader {
       propose: (commands) => world.propose(this, commands),
       layoutOf: (op) => this.layouts.layoutToPersist(op),
       recompute: async () => undefined,
-      isAwaited: () => false,
+      isCoalescing: () => false,
+      replacesJobInput: () => false,
       isNeeded: () => true,
       endingElsewhere: () =>
         fencedOps({

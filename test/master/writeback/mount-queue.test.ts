@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
-import type { InodeId, MountId, WritebackOpId } from "../../../src/lib/ids.ts";
-import { MountQueue } from "../../../src/master/writeback/mount-queue.ts";
-import type { WritebackOp, WritebackOpAction } from "../../../src/master/state/core/model.ts";
+import type { InodeId, WritebackOpId } from "../../../src/lib/ids.ts";
+import { type Decide, MountQueue } from "../../../src/master/writeback/mount-queue.ts";
+import type { WritebackOp } from "../../../src/master/state/core/model.ts";
+import { decideStart, type StartFacts } from "../../../src/master/writeback/start-decision.ts";
+import { idleMount, mergeable, opOf } from "../support/start-facts.ts";
 
 const inode = 7 as InodeId;
 const failed = { error: "no", attempts: 5, sinceMs: 0, code: undefined };
@@ -14,27 +16,22 @@ function remove(id: number, path: string): WritebackOp {
   return opOf(id, { kind: "delete", path, of: "emptyDirectory", inode: undefined });
 }
 
-function opOf(id: number, action: WritebackOpAction): WritebackOp {
-  const none = { tombstone: undefined, arrival: undefined, tombstoneChain: undefined };
-  return {
-    id: id as WritebackOpId,
-    mountId: 1 as MountId,
-    action,
-    directories: [],
-    moves: false,
-    ...none,
-    queuedMs: 0,
-    failed: undefined,
-    arrivalChain: undefined,
-  };
-}
-
 describe("MountQueue", () => {
   let writeback: MountQueue;
-  const start = (now: number, max = 64, barred: number[] = []) =>
-    writeback
-      .startReady(now, max, new Set(barred as WritebackOpId[]))
-      .map(({ op }) => op.id as number);
+  const decideBy =
+    (facts: Partial<StartFacts>): Decide =>
+    (pending, lane) =>
+      decideStart(pending, lane, {
+        ...idleMount,
+        blockerOf: (id) => writeback.blockerOf(id),
+        inFlight: (each) => writeback.inFlight(each),
+        ...facts,
+      });
+  const start = (nowMs: number, facts: Partial<StartFacts> = {}) =>
+    writeback.startReady(nowMs, decideBy({ nowMs, ...facts })).map(({ op }) => op.id as number);
+  /** Leaves only `count` of the 64 slots to this queue. */
+  const slots = (count: number) => ({ inFlight: () => 64 - count + writeback.inFlight("single") });
+  const backoff = (untilMs: number) => ({ reason: "backoff", untilMs }) as const;
   const end = (id: number) => writeback.delete(id as WritebackOpId);
 
   beforeEach(() => {
@@ -42,30 +39,29 @@ describe("MountQueue", () => {
   });
 
   it("starts the oldest runnable operation first", () => {
-    for (const op of [make(1, "a"), make(2, "a/b"), make(3, "c"), make(4, "d")])
-      writeback.put(op, 0);
-    assert.deepEqual(start(0, 1), [1]);
+    for (const op of [make(1, "a"), make(2, "a/b"), make(3, "c"), make(4, "d")]) writeback.put(op);
+    assert.deepEqual(start(0, slots(1)), [1]);
     end(1);
-    assert.deepEqual(start(0, 2), [2, 3]);
-    assert.deepEqual(start(0, 2), []);
+    assert.deepEqual(start(0, slots(2)), [2, 3]);
+    assert.deepEqual(start(0, slots(2)), []);
   });
 
   it("skips fenced operations and their dependents", () => {
-    for (const op of [make(1, "a"), make(2, "a/b"), make(3, "c")]) writeback.put(op, 0);
-    assert.deepEqual(start(0, 64, [1]), [3]);
+    for (const op of [make(1, "a"), make(2, "a/b"), make(3, "c")]) writeback.put(op);
+    assert.deepEqual(start(0, { fenced: new Set([1 as WritebackOpId]) }), [3]);
     assert.deepEqual(start(0), [1]);
   });
 
   it("honors backoff and reports when it ends", () => {
-    writeback.put(make(1, "a"), 50);
-    writeback.put(make(2, "b"), 30);
+    writeback.put(make(1, "a"), backoff(50));
+    writeback.put(make(2, "b"), backoff(30));
     assert.deepEqual(start(29), []);
     assert.equal(writeback.pausedUntilMs, 30);
     assert.deepEqual(start(30), [2]);
     assert.equal(writeback.pausedUntilMs, 50);
     const pending = writeback.get(2 as WritebackOpId)!;
     pending.error = "no answer";
-    pending.notBeforeMs = 1000;
+    pending.pause = backoff(1000);
     writeback.stop(pending);
     assert.deepEqual(start(50), [1]);
     writeback.tryAgain();
@@ -74,33 +70,33 @@ describe("MountQueue", () => {
 
   it("lets a failed operation block others only if it removes something", () => {
     for (const op of [make(1, "a"), make(2, "a/b"), remove(3, "c"), make(4, "c")]) {
-      writeback.put(op, 0);
+      writeback.put(op);
     }
     assert.deepEqual(start(0), [1, 3]);
-    writeback.put({ ...make(1, "a"), failed }, 0);
-    writeback.put({ ...remove(3, "c"), failed }, 0);
+    writeback.put({ ...make(1, "a"), failed });
+    writeback.put({ ...remove(3, "c"), failed });
     assert.deepEqual(start(0), [2]);
     assert.deepEqual(
       writeback.nextStuck(9).map(({ op }) => op.id),
       [1],
     );
-    writeback.put(remove(3, "c"), 0);
+    writeback.put(remove(3, "c"));
     assert.deepEqual(start(0), [3], "it is tried again at its old place");
     end(3);
     assert.deepEqual(start(0), [4]);
   });
 
   it("accepts new operations behind any number of failed ones [slow]", () => {
-    for (let id = 1; id <= 110_000; id++) writeback.put({ ...make(id, String(id)), failed }, 0);
+    for (let id = 1; id <= 110_000; id++) writeback.put({ ...make(id, String(id)), failed });
     assert.ok(writeback.isLow && !writeback.isFull);
     assert.equal(writeback.stuck().count, 110_000);
   });
 
   it("starts an independent operation behind 110,000 that wait, and these after the failure [slow]", () => {
-    writeback.put({ ...remove(1, "d"), failed }, 0);
-    for (let id = 2; id <= 110_001; id++) writeback.put(make(id, `d/${String(id)}`), 0);
+    writeback.put({ ...remove(1, "d"), failed });
+    for (let id = 2; id <= 110_001; id++) writeback.put(make(id, `d/${String(id)}`));
     assert.ok(writeback.isLow && !writeback.isFull);
-    writeback.put(make(200_000, "other"), 0);
+    writeback.put(make(200_000, "other"));
     assert.deepEqual(start(0), [200_000]);
     end(1);
     let count = 0;
@@ -109,15 +105,15 @@ describe("MountQueue", () => {
   }).timeout(60_000);
 
   it("leaves half of the slots to new operations, however many are retried", () => {
-    for (let id = 1; id <= 1000; id++) writeback.put(make(id, String(id)), 0);
-    for (const pending of writeback.startReady(0, 1000, new Set())) {
+    for (let id = 1; id <= 1000; id++) writeback.put(make(id, String(id)));
+    for (const pending of writeback.startReady(0, () => "now")) {
       pending.attempts++;
       writeback.stop(pending);
     }
-    assert.deepEqual(start(10, 4), [1, 2]);
+    assert.deepEqual(start(10, { isUfsUnreachable: true }), [1, 2]);
     assert.ok(writeback.isLow);
-    writeback.put(make(1001, "new"), 0);
-    assert.deepEqual(start(10, 4), [1001]);
+    writeback.put(make(1001, "new"));
+    assert.deepEqual(start(10, { isUfsUnreachable: true }), [1001]);
   });
 
   for (const path of ["", "d"]) {
@@ -128,12 +124,12 @@ describe("MountQueue", () => {
     });
 
     it(`does not chain other files to a stuck one by a chmod of directory "${path}"`, () => {
-      writeback.put(remove(1, "d/bad"), 0);
-      writeback.put(chmod(2, { revokes: true }), 0);
-      writeback.put(make(3, "d/good"), 0);
-      writeback.put(remove(4, "d"), 0);
+      writeback.put(remove(1, "d/bad"));
+      writeback.put(chmod(2, { revokes: true }));
+      writeback.put(make(3, "d/good"));
+      writeback.put(remove(4, "d"));
       assert.deepEqual(start(0), [1]);
-      writeback.put({ ...remove(1, "d/bad"), failed }, 0);
+      writeback.put({ ...remove(1, "d/bad"), failed });
       assert.deepEqual(start(0), [2]);
       end(2);
       assert.deepEqual(start(0), [3]);
@@ -141,7 +137,7 @@ describe("MountQueue", () => {
 
     it(`opens directory "${path}" only after a stuck removal, and lets other files pass`, () => {
       const stuck = { ...remove(1, "d/secret"), failed };
-      for (const op of [stuck, chmod(2, { grants: true }), make(3, "d/e")]) writeback.put(op, 0);
+      for (const op of [stuck, chmod(2, { grants: true }), make(3, "d/e")]) writeback.put(op);
       assert.deepEqual(start(0), [3]);
       end(1);
       assert.deepEqual(start(0), [2]);
@@ -149,7 +145,7 @@ describe("MountQueue", () => {
   }
 
   it("returns failed operations in rotation", () => {
-    for (const id of [1, 2, 3]) writeback.put({ ...make(id, String(id)), failed }, 0);
+    for (const id of [1, 2, 3]) writeback.put({ ...make(id, String(id)), failed });
     const next = (max: number) => writeback.nextStuck(max).map(({ op }) => op.id);
     assert.deepEqual(
       [next(2), next(2), next(5)],
@@ -162,29 +158,48 @@ describe("MountQueue", () => {
   });
 
   it("blocks a runnable operation again if an earlier one takes its path", () => {
-    for (const op of [make(1, "a"), remove(2, "b"), make(3, "c")]) writeback.put(op, 0);
-    assert.deepEqual(start(0, 1), [1]);
-    writeback.put(remove(2, "c"), 0);
+    for (const op of [make(1, "a"), remove(2, "b"), make(3, "c")]) writeback.put(op);
+    assert.deepEqual(start(0, slots(1)), [1]);
+    writeback.put(remove(2, "c"));
     assert.deepEqual(start(0), [2]);
     end(2);
     assert.deepEqual(start(0), [3]);
   });
 
   it("asserts that an operation starts once, and after the earlier ones above it", () => {
-    for (const op of [make(1, "a"), make(2, "a/b/c"), make(3, "ab")]) writeback.put(op, 0);
+    for (const op of [make(1, "a"), make(2, "a/b/c"), make(3, "ab")]) writeback.put(op);
     assert.deepEqual(start(0), [1, 3]);
-    const force = (id: number) => () => writeback.start(writeback.get(id as WritebackOpId)!);
-    assert.throws(force(1), /two attempts at once/);
+    const force = (id: number) => () =>
+      writeback.offer(writeback.get(id as WritebackOpId)!, "single", () => "now");
+    assert.throws(force(1), /from inFlight to inFlight/);
     assert.throws(force(2), /overtakes an earlier one/);
     end(1);
     assert.deepEqual(start(0), [2]);
   });
 
+  it("takes a delayed upload out of its batch, and goes on with the others", () => {
+    for (const id of [1, 2, 3]) writeback.put(make(id, String(id)), undefined, true);
+    const decide = decideBy({ isCoalescing: ({ id }) => id === 2 });
+    assert.deepEqual(
+      writeback.startLane("small", 0, decide).map(({ op }) => op.id),
+      [1, 3],
+    );
+    assert.deepEqual(start(499), []);
+    assert.deepEqual(start(500), [2]);
+  });
+
+  it("starts other operations while a mergeable one is held", () => {
+    writeback.put({ ...make(1, "a"), mergeable });
+    writeback.put(make(2, "b"));
+    assert.deepEqual(start(0, { moreChanges: { from: 1 as WritebackOpId, untilMs: 9 } }), [2]);
+    assert.deepEqual(start(9), [1]);
+  });
+
   it("counts only runnable operations toward its limit", () => {
-    writeback.put(make(1, "d"), 0);
-    for (let id = 2; id <= 1000; id++) writeback.put(make(id, `d/${String(id)}`), 0);
+    writeback.put(make(1, "d"));
+    for (let id = 2; id <= 1000; id++) writeback.put(make(id, `d/${String(id)}`));
     assert.ok(!writeback.isFull && writeback.isLow);
-    for (let id = 1001; id < 1256; id++) writeback.put(make(id, String(id)), 0);
+    for (let id = 1001; id < 1256; id++) writeback.put(make(id, String(id)));
     assert.ok(writeback.isFull && !writeback.isLow);
     for (let id = 1001; id < 1256; id++) end(id);
     assert.ok(!writeback.isFull && writeback.isLow);

@@ -56,7 +56,8 @@ describe("files kept open for writing", () => {
         return layouts.layoutToPersist(op);
       },
       recompute: async () => undefined,
-      isAwaited: () => false,
+      isCoalescing: () => false,
+      replacesJobInput: () => false,
       isNeeded: () => false,
       endingElsewhere: () => new Set(),
       clusterTimeMs: () => machine.clusterTimeMs,

@@ -86,7 +86,7 @@ describe("PathOrder", () => {
             for (const id of order.takeFree()) told.add(id);
             const wanted = free(held);
             assert.deepEqual(
-              [...held.keys()].filter((id) => order.isFree(id)).sort((a, b) => a - b),
+              [...held.keys()].filter((id) => order.checkFree(id)).sort((a, b) => a - b),
               wanted,
             );
             assert.ok(
@@ -97,7 +97,7 @@ describe("PathOrder", () => {
         }
         for (const id of held.keys()) remove(id);
         put(++last, [""]);
-        assert.ok(order.isFree(last), "it waits for what has left");
+        assert.ok(order.checkFree(last), "it waits for what has left");
       }),
       { numRuns: 1000 },
     );

@@ -47,7 +47,8 @@ describe("WritebackQueue", () => {
       propose,
       layoutOf: (op) => layouts.layoutToPersist(op),
       recompute: (inode) => remake(inode),
-      isAwaited: () => false,
+      isCoalescing: () => false,
+      replacesJobInput: () => false,
       isNeeded: () => false,
       endingElsewhere: () => ending,
       clusterTimeMs: () => machine.clusterTimeMs,
@@ -139,6 +140,28 @@ describe("WritebackQueue", () => {
     queue.expedite(machine.pending().at(-1)!);
     await eventually("the upload", () => machine.at("/awaited/f").persistence === "persisted");
     assert.deepEqual(seen.slice(2), ["mkdir awaited", "persist awaited/f"]);
+  });
+
+  it("tells why each queued operation waits, also behind a backlog", async () => {
+    const { machine, clock } = fixture;
+    machine.isChecked = false;
+    const { seen } = recorder(() => new Promise(() => undefined));
+    const queue = makeQueue();
+    for (const path of ["/a", "/a/b"]) machine.mkdir(path);
+    for (let i = 0; i < 1000; i++) machine.mkdir(`/${i}`);
+    const ops = machine.pending();
+    const reasonOf = (index: number) => {
+      const start = queue.startOf(ops.at(index)!);
+      return start === "now" ? start : start.reason;
+    };
+    ending = undefined;
+    clock.advance(restMs);
+    await eventually("the first page", () => reasonOf(0) === "unreportedWorkers");
+    ending = new Set([ops[2]!.id]);
+    clock.advance(50);
+    await eventually("a task", () => seen.length > 0);
+    const reasons = ["now", "earlierOp", "earlierLeader", "noSlot", "notLoaded"];
+    assert.deepEqual([0, 1, 2, 200, -1].map(reasonOf), reasons);
   });
 
   it("orders new operations after the inherited ones that it is still reading", async () => {

@@ -65,7 +65,8 @@ export function startWriteback(
     // the write-back.
     recompute: (inode) =>
       withRedactedError(reader, "nobody", inode, () => recovery.recover(inode, leaderTerm.signal)),
-    isAwaited: (op) => writebackDelay.isDelayed(op) || checkpoints.isAwaited(op),
+    isCoalescing: (op) => writebackDelay.isDelayed(op),
+    replacesJobInput: (op) => checkpoints.isAwaited(op),
     isNeeded: (inode) => checkpoints.isNeeded(inode),
     endingElsewhere: () => fencedOps(shared),
   });

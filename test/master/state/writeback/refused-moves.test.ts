@@ -124,7 +124,7 @@ class World {
       if (failed !== undefined && !holdsUp) continue;
       const paths = action.kind === "rename" ? [action.from, action.to] : [action.path];
       order.put(id, paths);
-      if (failed !== undefined || !order.isFree(id) || left-- <= 0) continue;
+      if (failed !== undefined || !order.checkFree(id) || left-- <= 0) continue;
       const code = isSuperseded(this.machine.state, op) ? undefined : this.store.execute(op);
       if (code === undefined) {
         this.machine.ufsDone(id, { fingerprint: "print" });

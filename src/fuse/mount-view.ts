@@ -219,7 +219,10 @@ export class MountView extends DerivedFiles {
     paths: readonly string[],
     signal?: AbortSignal,
   ): Promise<void> {
-    // The kernel does not check these paths, so the caller could load files in closed directories.
+    // With the `uid` or `gid` option, this call runs as a user with rights that the caller lacks.
+    // Normally the kernel stops the caller at a directory that it may not search. These paths come
+    // in an ioctl, which the kernel does not check, so the caller could load files that it cannot
+    // open.
     if (this.#isElevated)
       throw new WeirError(
         "NotSupported",

@@ -254,6 +254,8 @@ export class Commits {
       session,
     });
     const refused = results.findIndex((each) => !each.ok && each.code !== "Cancelled");
+    // The batch is atomic, so nothing was applied. Send the commands before the refused one again.
+    // The caller then starts the next batch with that one, where it gets the leader's full checks.
     if (refused > 0) return this.#send(operations.slice(0, refused), commands.slice(0, refused));
     const first = results[0]!;
     if (!first.ok && first.code === "Stale" && commands[0]?.kind === "createFile") {

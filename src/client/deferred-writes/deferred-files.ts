@@ -185,7 +185,9 @@ export class DeferredFiles extends OverlaidFiles {
     const isPrepared = (await planner?.prepareName(target)) === true;
     guard();
     if (isPrepared && this.#enqueue(planner?.rename(source, target, options))) return;
-    // The masters decide which of several errors a rename reports.
+    // This lookup only finds out whether a directory moves. If the source is missing and the
+    // target's directory is wrong too, reporting the lookup's error would give another errno than a
+    // mount without this layer. So the masters get the rename anyway, and choose the error.
     const moved = await this.lookup(source.parent, source.name).catch(
       undefinedOn("NotFound", "NameTooLong"),
     );

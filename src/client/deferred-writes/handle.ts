@@ -111,7 +111,8 @@ export class DeferredHandle implements FileHandle {
     // file`, the shell closes a duplicate descriptor before `cmd` writes anything, and that close
     // must not cause an empty file to be written to the UFS.
     if (file !== undefined && (file.status.size > 0 || file.hasFinalTime)) this.#finish();
-    // A draft would cost an empty lock file three more log entries.
+    // A lock file or mkstemp(3) file often stays empty, and no shell opens one, so this close is
+    // its last. Finishing it takes one command. As a draft it would cost three more log entries.
     if (file?.creation.options.isTemporary === true && !this.#closesAtOnce) this.#finish();
     if (!this.#closesAtOnce) await (await this.#committed()).flush(isLastClose);
   }

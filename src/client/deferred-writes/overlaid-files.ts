@@ -41,7 +41,10 @@ export abstract class OverlaidFiles extends DerivedFiles {
       try {
         if (child === undefined) return await super.lookup(parent, name, options);
         const status = await this.getStatus(child);
-        // After a lost lease, the change may have been committed, and the name changed by others.
+        // This mount queues `mkdir d`, and the masters commit it, but the response is delayed. The
+        // lease is revoked meanwhile, and another client renames `d`. The overlay still has the old
+        // name. For a directory, a link or a fresh lookup, it therefore counts only under the
+        // lease.
         const needsLease = needsNameLease(status) || options?.fresh === true;
         if (!needsLease || this.#isLeased(parent)) return status;
       } catch (error) {
@@ -107,7 +110,9 @@ export abstract class OverlaidFiles extends DerivedFiles {
   override keepUnchanged(status: FileStatus, wantedMs: number): number {
     const { overlay, files } = this.pending;
     if (!overlay.has(status.inode)) return this.below.keepUnchanged(status, wantedMs);
-    // Most programs call fstat(2) on a new file. Its first write invalidates the size and times.
+    // Most programs call fstat(2) right after they create a file, so the kernel may cache the
+    // attributes of an empty one. That is safe, because the kernel drops the size and times by
+    // itself at the first write.
     const file = files.get(status.inode);
     if (file?.isBuffering !== true || file.status.size > 0) return 0;
     return this.#promise(file.creation.effects.created!.parent, wantedMs);

@@ -234,8 +234,9 @@ export class Planner {
   }
 
   /**
-   * Returns a new directory's status if a chown would only advance a ctime that was just set. `cp -a`
-   * makes that call on every directory. An older one may have another owner in the UFS by now.
+   * Returns a new directory's status if a chown would only advance a ctime that was just set. `cp
+   * -a` makes that call on every directory. An older directory is excluded: another program may
+   * have changed its owner in the UFS by now, and the chown would then have an effect.
    */
   unchangedByChown(inode: InodeId, changes: AttributeChanges): FileStatus | undefined {
     const status = this.#directory(inode);
@@ -274,7 +275,12 @@ export class Planner {
     return may(this.caller, status, permission.write | permission.execute) ? status : undefined;
   }
 
-  /** Asks both leases, because the older one may date from before the masters found a disk. */
+  /**
+   * Returns whether a file can be moved or linked between two directories. The masters may have
+   * found a second disk in the UFS after they granted the first lease. That lease still says that
+   * there is one disk, and the queued change would fail after the program was told that it
+   * succeeded. So both leases must agree.
+   */
   #shareDisk(a: InodeId, b: InodeId): boolean {
     return a === b || [a, b].every((each) => this.#terms(each)?.spansDisks === false);
   }
@@ -292,7 +298,9 @@ export class Planner {
     if (child === undefined || this.#isInUse(inode)) return undefined;
     if ((child.lineageId ?? child.draft) !== undefined) return undefined;
     if (child.attributesPending === true && this.caller !== "superuser") return undefined;
-    // No lease covers a file with several names, but no other client knows a new one.
+    // A lease covers only files with one link. Another client could change this file through its
+    // other name, unseen, and the prediction would be wrong. A file whose creation is still queued
+    // is safe, because no other client knows any of its names.
     if (child.kind !== "directory" && child.nlink !== 1 && !isNew) return undefined;
     return isDeniedBySticky(this.caller, parent, child) ? undefined : child;
   }

@@ -123,7 +123,9 @@ export class OpenFiles {
 
   async open(inode: InodeId, requested: OpenOptions): Promise<FileHandle> {
     const options = { ...requested };
-    // If the file goes to the trash, only sessions that are older than that may still write it.
+    // The masters let only sessions that are older than a deletion write to a file in the trash. If
+    // the session began with the first write, a program could open the file, another client delete
+    // it, and that write fail. So the session must exist before the open.
     if (options.write && this.#session.current === undefined) await this.#session.ensure();
     const index = options.resolved?.appliedIndex ?? this.#cache.mark().index;
     const status = await this.#opened(inode, options).catch((error: unknown) => {

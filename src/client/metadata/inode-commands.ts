@@ -226,7 +226,9 @@ export abstract class InodeCommands extends InodeMetadata {
     // open at all.
     const file =
       this.files.size === 0 ? undefined : this.files.get((await this.lookup(parent, name)).inode);
-    // close(2) returns before a mount has ended the overwrite, which the trash would then undo.
+    // A program overwrites a file, closes it and removes it. close(2) returns before the mount has
+    // ended the overwrite, so the unlink could reach the masters first. They would take the
+    // overwrite for interrupted, and put the previous content in the trash.
     await file?.closed;
     // The unlink may take effect even if its response is lost.
     if (file !== undefined) file.mayBeHeld = true;

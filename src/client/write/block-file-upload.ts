@@ -207,7 +207,9 @@ export class BlockFileUpload {
       const extents = await this.#extentsOf(pieces);
       try {
         const blockFile = this.#blockFile!;
-        // Put the data on disk before committing: it may replace bytes that were already fsynced.
+        // Put the data on disk before committing. A program may have fsynced these offsets and then
+        // overwritten them. If the commit came first, a power loss would leave the file pointing at
+        // new bytes that were only in memory, and the synced ones would be gone too.
         const isDurable = flush.sync && (await this.#makeDurable(blockFile));
         if (spills && !isDurable) {
           await commit(extents, blockFile.writer.workers, true);
@@ -265,12 +267,15 @@ export class BlockFileUpload {
           endMs = clock.monotonicMs() + operationTimeoutMs;
           wait = new OutageWait(this.#targets.outages);
           lastError = error;
-          // `spaceWait` has paused. The count makes the next chain start at another worker.
+          // `spaceWait` has already paused, so only count the failure. `chooseChain` rotates the
+          // workers by that count, so that the writer does not keep starting at the same full one.
           retry.count();
           continue;
         }
         const isFirst = retry.failures === 0;
-        // The data could have been committed, so the retry must not fail for lack of time.
+        // A slow first flush can use up most of the timeout, and succeed on too few workers. That
+        // data could be committed as it is, and the retry only seeks another replica. It gets a
+        // whole timeout, so that it does not fail a close that would otherwise have succeeded.
         if (isFirst && error instanceof TooFewReplicas && !this.#isStrict())
           endMs = clock.monotonicMs() + operationTimeoutMs;
         if (isFirst) endMs = this.#withTimeForAnother(endMs);
@@ -334,7 +339,9 @@ export class BlockFileUpload {
         throw new WeirError("NoSpace", `Cannot write inode ${this.#inode}: a worker is full`);
       }
     }
-    // A stream can fail without its worker, as when a data thread ends on either side.
+    // A worker can drop out of the chain and still be healthy, as when a data thread ends on either
+    // side. If no other worker can take its place, avoiding it would commit the data with a replica
+    // too few. The data is sent to it again instead, up to `maxResends` times.
     if (isHealthy && !isFull && !(await targets.hasOthers(chain))) this.#resends++;
     else {
       targets.avoid(dropped);
@@ -601,7 +608,8 @@ export class BlockFileUpload {
     const [first, ...chain] = blockFile.writer.workers;
     if (first === undefined || chain.length === 0) return false;
     const { clock, operationTimeoutMs, logger } = this.#targets;
-    // If only the stream has failed, the next commit needs this worker for its replicas.
+    // The stream to the first worker has failed, but the worker may be healthy. If it were avoided,
+    // the next commit in a cluster without a spare worker would have a replica too few.
     if (!(await this.#targets.isAnyHealthy([first]))) this.#targets.avoid([first]);
     const endMs = clock.monotonicMs() + operationTimeoutMs;
     try {

@@ -113,14 +113,18 @@ export class Draft {
 export async function revertTruncation(inode: InodeId, targets: WriteTargets): Promise<void> {
   const session = targets.session.current;
   if (session === undefined) return;
-  // The draft's version is unknown, so a new draft of this session would be mistaken for it.
+  // The response was lost, so this ends whichever draft the session has on the file. If the program
+  // opened the file with O_TRUNC again meanwhile, its new draft would be rolled back instead. New
+  // writers therefore wait.
   const endRollback = targets.cleanup.beginRollback(inode);
   const end = (version: number) => {
     const command = { kind: "endDraft", inode, outcome: "interrupted", version } as const;
     return targets.session.execute(command, `Cannot restore inode ${inode}`, { session });
   };
   await retry(targets.session, session, async () => {
-    // The first command ends nothing. Unlike a read, it follows a truncation that is still queued.
+    // The truncation may still be queued at the masters. A read could overtake it and return the
+    // old version, but a session's commands run in order. So a first command, whose version 0
+    // matches no draft, fetches the version for the second.
     const { status, ...at } = await end((await end(0)).status.version);
     targets.onCommitted(status, at, status.version);
   });
@@ -144,7 +148,8 @@ export async function finishCreate(
     return targets.session.execute(command, `Cannot finish creating inode ${inode}`, { session });
   };
   await retry(targets.session, session, async () => {
-    // This command ends nothing. Unlike a read, it follows a create that is still queued.
+    // The create may still be queued at the masters, and a lookup could overtake it and find
+    // nothing. A session's commands run in order, so send one without an effect first.
     await end(parent, 0);
     const found = await find();
     if (found?.draft === "new") await end(found.inode, found.version);

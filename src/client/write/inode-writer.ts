@@ -303,7 +303,10 @@ export class InodeWriter {
     return overlaid(target, offset, { layers: [this.#pending, this.#committing], log: this.#log });
   }
 
-  /** The running background commit. Await it before changing attributes. Never rejects. */
+  /**
+   * The running background commit, which never rejects. Await it before changing attributes, so
+   * that the masters apply the earlier writes first, in the program's order.
+   */
   get committingAhead(): Promise<void> | undefined {
     return this.#committingAhead;
   }
@@ -370,6 +373,8 @@ export class InodeWriter {
       const sent = leasing ? this.#leaseAndTruncate(size, flags) : this.#sendTruncate(size, flags);
       const changed = await sent.catch((thrown: unknown) => {
         const error = toWeirError(thrown, this.#truncating(size));
+        // The masters may have emptied the file and begun a draft, while the program sees a failed
+        // call and will write nothing. Restore the old content, and let no write build on it.
         if (draft && error.outcome === "unknown") {
           this.lose(error);
           void revertTruncation(this.#inode, this.#targets);
@@ -477,8 +482,10 @@ export class InodeWriter {
   }
 
   /**
-   * Commits and starts a new lease, without the write-back that a release causes. Workers can then
-   * move the closed block file, and a waiting writer's next attempt sends a new recall.
+   * Commits and starts a new lease, for a bulk writer that pauses or may have missed a recall.
+   * Releasing the lease would upload the whole unfinished file each time. Keeping it unchanged
+   * would keep the block file open, which workers cannot move, and a missed recall would not be
+   * repeated. With a new lease, a waiting writer's next attempt sends a new recall.
    */
   #renew(): void {
     void this.#exclusively(async () => {
@@ -680,8 +687,9 @@ export class InodeWriter {
   #staysDurable({ release }: { readonly release: boolean }): boolean {
     if (isMemoryOnly(this.#status)) return false;
     if (this.#targets.synced.has(this.#inode)) return true;
-    // The only commit of an unnamed file endangers nothing. Its data is synced later, when the
-    // block file is closed and can share an fsync with others.
+    // An HTTP upload writes an unnamed file, which is synced as a whole before it gets its name. A
+    // power loss before then loses nothing that was acknowledged. Its last commit therefore leaves
+    // the sync until the block file is closed, when it can share an fsync with others.
     return this.#syncsEveryCommit && !(release && this.#syncsLater);
   }
 

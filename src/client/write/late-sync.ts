@@ -96,7 +96,8 @@ export async function moveToDisk(
       return syncAt(worker, { inode, writeIds: [writeId], dirty, toDisk: true, ...parts }, round);
     };
     await move(blockFile.token);
-    // Giving up would let the commit replace fsynced bytes with bytes that are only in memory.
+    // A worker refuses the token once its secret is retired. If the move were given up, the commit
+    // would go ahead, and replace bytes that were fsynced with bytes that are only in memory.
     if (round.needsToken && blockFile.token) await move(await parts.renew(blockFile.token));
     return round.synced.has(writeId) ? [worker] : [];
   });
@@ -181,7 +182,8 @@ async function syncAt(
       for (const [place, writeId] of page.entries()) if (!failed.has(place)) synced.add(writeId);
     }
   } catch (error) {
-    // After a refused token, the next round waits at the masters for a new one.
+    // A worker that refuses the token counts as unreachable, so the sync is repeated instead of
+    // failing. The next round fetches the layout again, which brings a new token.
     if (hasCode(error, "Unavailable", "DeadlineExceeded", "Unauthenticated", "PermissionDenied"))
       unreachable.add(worker);
     if (hasCode(error, "PermissionDenied")) round.needsToken = true;

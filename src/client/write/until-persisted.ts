@@ -84,7 +84,9 @@ export async function untilPersisted(
       error !== undefined ||
       status.persistence === "none" ||
       quietMs > attemptTimeoutMs + status.size / slowestBytesPerMs;
-    // An upload may take longer than the limit of an outage before it meets one.
+    // Restart the outage limit while the upload makes progress. A large upload can run for longer
+    // than that limit and then meet an outage, and would otherwise have no time left to wait it
+    // out.
     if (!isStuck) wait = new OutageWait(options.outages);
     const isLate = isStuck && waitedMs + pauseMs >= attemptTimeoutMs;
     // The upload may be assigned to a silent worker, or need the data that it holds.

@@ -18,9 +18,12 @@ const pollIntervalMs = 100;
 const graceMs = 2000;
 
 /**
- * READ is missing because EINTR for a page of a mapped file becomes SIGBUS, and READDIR because it
- * advances a stream. So is GETXATTR: the kernel would take the error for a file without capabilities
- * to remove.
+ * Requests that may get EINTR although they run to their end. Three others without an effect on the
+ * file are left out:
+ * 1. READ. If it serves a page fault in a mapped file, the error becomes SIGBUS.
+ * 2. READDIR. It advances the handle's stream, whose calls must not overlap with a repeated one.
+ * 3. GETXATTR. Before a write, the kernel asks whether the file has capabilities to remove. It
+ *    would take the error to mean that there are none.
  */
 const queries: ReadonlySet<Body["kind"]> = new Set([
   ...(["lookup", "getattr", "access", "readlink", "opendir"] as const),

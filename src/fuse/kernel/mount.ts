@@ -99,8 +99,10 @@ export async function mountKernel(
     device.close();
     throw error;
   }
-  // The kernel does not check a squashed user's permission to search a directory, so a cached name
-  // would bypass that check. With `all_squash`, all callers have the same rights, which leases cover.
+  // The kernel does not check a squashed user's permission to search a directory; only the LOOKUP
+  // does. If user A's lookup left the name cached, a squashed root could follow it into a directory
+  // that is closed to it. With `all_squash`, all callers have the same rights, so names may be
+  // cached under a lease, which another client's change of those rights recalls.
   const nameMs = options.rootSquash || options.allSquash ? 0 : kernelCacheMs;
   const leasedNameMs = options.rootSquash ? 0 : kernelCacheMs;
   const lifetimes = { nameMs, attributesMs: kernelCacheMs };

@@ -58,7 +58,8 @@ export class OpenDirectories {
   ): { handle: number; flags: number } {
     const { flags, names } = this.#listings.open(inode, by.files);
     const usesCache = (flags & openFlag.cacheDirectory) !== 0;
-    // If the kernel loses its cache during a pass, it asks for the rest.
+    // The kernel may return the first names from its cache, lose that cache, and send READDIR for
+    // the rest. The stream has returned nothing by then, so it needs these names to find its place.
     const cursor = names && { from: 0, names };
     const saved = { inode, caller: by.caller, status, usesCache, cursor };
     this.#enter(this.#nextHandle, by, saved);

@@ -35,8 +35,10 @@ export class OpenRetries {
   /** The expected retries by thread id, oldest first. */
   readonly #tries = new Map<number, Try>();
   /**
-   * By `inode/counter`, the highest value for which an unknown thread was refused. Any other such
-   * thread can end the shared entry in `#tries`, so only this protects the retry.
+   * By `inode/counter`, the highest value for which an unknown thread was refused. Threads of other
+   * PID namespaces all have the id 0, and so share one entry in `#tries`. Thread A is refused, and
+   * thread B's unrelated open ends that entry before A retries. A's retry would then be refused
+   * again. To prevent that, no unknown thread is refused twice for the same move or version.
    */
   readonly #refusedUpTo = lru<string, number>(maxRefusals);
 

@@ -234,7 +234,9 @@ export class KernelServer implements DeviceListener {
     try {
       response = await service.serve(header, body, waiting?.signal);
       if (response.mayBeLate === true) {
-        // The request counts as in flight until then, for restarts and crashes.
+        // Another thread sends a large reply, and the request stays in flight until it is done.
+        // Otherwise a handover could see no work left and exit before the kernel has the reply, and
+        // after a crash the supervisor would not know that the request is unanswered.
         seal(response.reply, unique);
         const sending = device.sendOnThread?.(response.reply.length, response.pieces!);
         if (sending !== undefined) isDelivered = await sending;

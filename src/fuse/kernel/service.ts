@@ -2,6 +2,19 @@
  * Executes FUSE requests with the caller's credentials and builds the replies. Attribute reads,
  * calls on open handles and the kernel's own queries use the mount's credentials.
  *
+ * Most of the hard cases come from the kernel's caches. It keeps names, attributes and pages that
+ * another client can make outdated, and this process cannot safely invalidate them (device.ts).
+ * They are therefore checked when a file is opened:
+ *
+ * 1. Another client runs `mv f f.bak` and creates a new `f`.
+ * 2. A program here opens `f` for writing. The kernel still has the old name, so it sends OPEN for
+ *    the node of `f.bak`, without a LOOKUP.
+ * 3. The masters' response shows that the file has moved, and the open fails with ESTALE.
+ * 4. The kernel looks `f` up again and repeats the open in the same thread. It does so only once,
+ *    so this retry must not get ESTALE too. open-retries.ts recognizes it.
+ *
+ * An outdated size and a conflict over passthrough take the same path.
+ *
  * Invariant: a handle is closed again if the reply that opened it cannot be delivered.
  */
 import { needsNameLease } from "../../client/directory-leases/path-leases.ts";
@@ -88,7 +101,11 @@ export type Served = Exclude<
 
 type BodyOf<K extends Body["kind"]> = Extract<Body, { kind: K }>;
 
-/** A program sends one of these before it gets any name. Unlike I/O, they always have a caller. */
+/**
+ * The requests that give file names to the kernel. `CachedNames` must learn of a caller without a
+ * thread id before it grants that caller's first name. Other requests would mislead it, because the
+ * kernel's own I/O can lack a thread id too.
+ */
 const namingKinds: ReadonlySet<Served["kind"]> = new Set(["lookup", "create", "readdirplus"]);
 
 const done: KernelResponse = { reply: emptyReply };
@@ -196,9 +213,14 @@ export class Service {
     this.#cachedNames = new CachedNames(lifetimes.nameMs, clock, state);
     this.#acls = new CachedAcls(operations.files, lifetimes.nameMs, clock);
     const nameMsOf = (status: FileStatus) => this.#cachedNames.grant(status);
-    // No lookup precedes a stat of the root or of ".", so a cached owner could be another caller's.
+    // Under `all_squash`, each caller is shown as the owner. Suppose that user A stats the root or
+    // ".", and then user B does. No LOOKUP precedes either call, so with cached attributes B would
+    // get no reply of its own, and would see A as the owner.
     const attributesMs = this.#owners === undefined ? lifetimes.attributesMs : 0;
     this.#lifetimes = { ...lifetimes, attributesMs, generationOf, fileMsOf, nameMsOf };
+    // Another client writes and unlocks, and a program here then gets the lock through a handle
+    // that was open all along. Its next read must see that data, so pages of an older version are
+    // dropped before the lock is granted.
     const onLocked = async (handle: number, status: FileStatus) => {
       passthrough?.onLocked(handle, status);
       if (passthrough?.has(handle) === true) return;
@@ -265,7 +287,7 @@ export class Service {
       case "create":
         return this.#openRetries.track(pid, node, this.#create(header, body));
       case "flush":
-        return this.#published(node, this.#flush(header, body));
+        return this.#replyToCommit(node, this.#flush(header, body));
       case "release":
         if (body.handle === dropperHandle) return done;
         if (this.#pages.close(body.handle)) this.#dropPages(node);
@@ -273,13 +295,13 @@ export class Service {
         this.#privileges.closed(body.handle);
         this.#direct.delete(body.handle);
         this.#synchronous.delete(body.handle);
-        return this.#published(node, this.#release(node, body));
+        return this.#replyToCommit(node, this.#release(node, body));
       case "getlk":
         return this.#locks.test(node, body);
       case "setlk":
         return this.#locks.set(node, body, signal);
       case "fsync":
-        return this.#published(node, this.#own.sync(body.handle));
+        return this.#replyToCommit(node, this.#own.sync(body.handle));
       case "setattr":
         return this.#setAttributes(header, body);
       case "opendir":
@@ -339,7 +361,7 @@ export class Service {
           this.#asCaller(header).setXattr(node, body.name, body.value, body.flags),
         );
         this.#privileges.onSet(body.name);
-        if (body.name.startsWith(accessLists)) await this.#untilClosed(node);
+        if (body.name.startsWith(accessLists)) await this.#waitIfUnsearchable(node);
         return done;
       case "getxattr":
         return this.#getXattr(header, body);
@@ -393,7 +415,11 @@ export class Service {
     }
   }
 
-  async #published(node: InodeId, work: Promise<void>): Promise<KernelResponse> {
+  /**
+   * Awaits a call that commits a file's writes. If it fails, the kernel's pages may hold bytes that
+   * were never stored, under an unchanged version. The next open must then drop them.
+   */
+  async #replyToCommit(node: InodeId, work: Promise<void>): Promise<KernelResponse> {
     try {
       await work;
       return done;
@@ -404,7 +430,8 @@ export class Service {
   }
 
   async #read(node: InodeId, { handle, offset, size }: ReadBody): Promise<KernelResponse> {
-    // A failed read may still write to the buffer, so it is only reused after success.
+    // A read can time out while a hung disk still has its buffer. If the buffer went back to the
+    // pool, that disk could later overwrite another reply. It is therefore reused only on success.
     const buffer = this.#buffers.take(size);
     const target = buffer.subarray(outHeader.bytes, outHeader.bytes + size);
     const gather = new Gather();
@@ -487,7 +514,9 @@ export class Service {
     }
     const place = { parent: node, name };
     const nameMs = this.#owners?.areMixed === true ? 0 : this.#leasedNameMs;
-    // The open that follows a retry's lookup does not check the name again.
+    // A retried open is accepted without checking its name, because a second ESTALE would reach the
+    // program. If this lookup were answered from the client's cache, it could return a file that
+    // has been renamed, and the retry would then write to it.
     const fresh = this.#openRetries.isPending(pid);
     try {
       const status = await this.#asCaller(header).files.lookup(node, name, { fresh });
@@ -499,7 +528,10 @@ export class Service {
       if (!isRetry) return this.#entry(header, status);
       this.#passthrough?.retireBackedNode(status.inode);
       this.#cachedNames.grant(status);
-      // If the retry has ended unseen, a later open must not pass for it without a lookup.
+      // The thread's next open of this file now counts as the retry, and skips the checks. But the
+      // retry may never arrive: the kernel can deny it by itself, after this lookup. If the name
+      // were cached, another client could then move the file, and a later open by the same thread
+      // would use the old name unchecked. With a lifetime of 0, that open needs a new lookup.
       return {
         reply: entryReply(this.#shown(header, status), { ...this.#lifetimes, nameMsOf: () => 0 }),
       };
@@ -518,6 +550,9 @@ export class Service {
       return { reply: openReply(dropperHandle, openFlag.directIo | openFlag.noFlush) };
     }
     const { node, pid } = header;
+    // Suppose that another client has appended to the file, and the kernel still has the old size.
+    // An open does not refresh attributes, so the program would not see the new end of the file.
+    // ESTALE makes the kernel look the file up, which brings the current size.
     const isOutdated = (version: number) => this.#cachedAttributes.isOutdated(node, version);
     const refuses = this.#openRetries.refusal(pid, node, "version", isOutdated);
     const handle = await this.#openNamed(header, flags);
@@ -546,6 +581,9 @@ export class Service {
     const local = isCandidate
       ? await this.#own.localFile(handle).catch(() => undefined)
       : undefined;
+    // Another thread may be about to retry an open of this node, perhaps to write. If this open
+    // gave the node a backing file first, that retry would conflict with it and get a second
+    // ESTALE.
     const isCached = this.#pages.isOpen(node) || this.#openRetries.isAwaited(node, { by: pid });
     const backing =
       passthrough?.enter(handle, {
@@ -693,19 +731,24 @@ export class Service {
     if (Object.values(changes).some((each) => each !== undefined)) {
       const change = by.setAttributes(node, changes);
       status = await (changes.mode === undefined ? change : this.#acls.changing(change));
-      if (changes.mode !== undefined) await this.#untilClosed(node);
+      if (changes.mode !== undefined) await this.#waitIfUnsearchable(node);
     }
     if (body.killsSetId && (await this.#privileges.drop(node))) status = undefined;
-    // `cp -a` opens no directory. It sets the times, and then the ACL.
+    // `cp -a` sets a directory's times and then its ACL, without opening it. If another user's
+    // `stat` came between the two, the kernel would store that user as the owner and deny the ACL.
+    // So setting the times claims the inode, as an open for writing does.
     if (changes.mtime !== undefined) this.#owners?.claim(header, node);
     return this.#attributes(header, status ?? (await this.#statusOf(node, handle)));
   }
 
   /**
-   * Under `all_squash`, waits out the cached names in a directory that its owner has just made
-   * unsearchable. The kernel does not check that right, and an own change recalls no lease.
+   * Under `all_squash`, delays the reply to a change of rights that has made a directory
+   * unsearchable. After `chmod 0 d`, a program expects `d/sub` to fail. But the kernel checks no
+   * permissions on such a mount, and would still resolve the names that it has cached in `d`.
+   * Another client's chmod waits for them to expire, through the lease recall. This mount's own
+   * chmod recalls nothing, so it waits here.
    */
-  async #untilClosed(node: InodeId): Promise<void> {
+  async #waitIfUnsearchable(node: InodeId): Promise<void> {
     if (this.#squashed === undefined) return;
     const status = await this.#own.files.getStatus(node).catch(undefinedOn("NotFound"));
     if (status?.kind === "directory" && (status.mode & ownerSearches) === 0)
@@ -747,7 +790,8 @@ export class Service {
   }
 
   async #openDirectory(header: Header): Promise<KernelResponse> {
-    // A listing would lead a program that cleans the temporary directory to the real files.
+    // A root alias is first mounted in a temporary directory (attach.ts). If that mount could be
+    // listed, a program that cleans /tmp would descend into it and delete the users' files.
     if (this.#isAboveAlias(header)) return { ...done, errno: errnoOf.NotFound };
     // Let the open succeed even if the directory has been removed. READDIR reports the error later.
     const status = await this.#own.files.getStatus(header.node).catch(undefinedOn("NotFound"));
@@ -778,8 +822,11 @@ export class Service {
     while (position >= 2) {
       const entry = await stream.at(position - 2);
       if (entry === undefined) break;
-      // Omit attributes that may be stale, since they would overwrite newer ones in the kernel's
-      // cache. Likewise, a name that only LOOKUP grants would lose the time that it has left.
+      // The kernel stores what READDIRPLUS returns, so two kinds of entry go without attributes.
+      // 1. An entry may have been listed before a chmod or write whose result the kernel already
+      //    has. Its attributes would replace the newer ones.
+      // 2. Only LOOKUP grants a lifetime to the name of a directory or link. This reply would carry
+      //    a lifetime of 0, and so end the one that the kernel has.
       const isOmitted = entry.isDated === true || needsNameLease(entry.status);
       const attributes = isOmitted ? undefined : this.#shown(header, entry.status);
       if (!reply.add(entry.name, entry.status, position + 1, attributes)) break;

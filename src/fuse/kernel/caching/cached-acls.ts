@@ -26,7 +26,11 @@ export class CachedAcls {
     this.#clock = clock;
   }
 
-  /** Awaits a change of rights through this mount. Two changes can have the same ctime. */
+  /**
+   * Awaits a change of rights through this mount, and then ends the use of all cached ACLs. The
+   * ctime in the key is not enough, because two changes can have the same one. `setfacl` would then
+   * read the ACL from before the second, and write a revoked entry back.
+   */
   changing<T>(change: Promise<T>): Promise<T> {
     return change.finally(() => this.#changeCount++);
   }

@@ -84,7 +84,11 @@ export class CachedListings {
     void this.#invalidate(directory);
   }
 
-  /** Must be awaited before the reply that ends a pass, with which the kernel's cache is complete. */
+  /**
+   * Must be awaited before the empty reply that ends a pass. A handle whose time has expired still
+   * refills the kernel's cache as it reads, and that reply marks the cache as complete. A later
+   * rewinddir(3) would be answered from it without a lease, so it is dropped first.
+   */
   async ended(directory: InodeId): Promise<void> {
     if (this.#used.get(directory) === "expired")
       await waitAtMost(maxDropWaitMs, this.#invalidate(directory));

@@ -37,8 +37,9 @@ export class CachedNames {
   }
 
   /**
-   * Stops the caching of file names once a thread without an id asks for one. Its retry could not be
-   * told from another open that came through an old name.
+   * Stops the caching of file names once a thread without an id asks for one. Suppose that two such
+   * threads open a moved file by its old, cached name. The first is refused. The second cannot be
+   * told from the first one's retry, so it would be accepted, and write to the moved file.
    */
   noteCaller(thread: number): void {
     this.#hasUnknownThreads ||= thread === unknownThread;
@@ -46,7 +47,9 @@ export class CachedNames {
 
   /** Records that the kernel gets a name of the inode. Returns its lifetime in milliseconds. */
   grant(status: FileStatus): number {
-    // Only LOOKUP grants these. A listing would delay other clients in all its subdirectories.
+    // The name of a directory or link is cached only under a lease, whose recall then waits for the
+    // name to expire. LOOKUP grants that. If READDIRPLUS did too, one `ls` would make other clients
+    // wait before they could change any of the subdirectories.
     if (needsNameLease(status)) return 0;
     const { inode, dataSet, movedIndex = 0 } = status;
     this.#rotate();
@@ -67,7 +70,9 @@ export class CachedNames {
 
   #rotate(): void {
     const nowMs = this.#clock.monotonicMs();
-    // Start with the first request, which may have waited for a slow restart.
+    // An open can use a name from the previous process, and then wait in the kernel's queue for as
+    // long as a restart takes. Counting from the start of this process could forget the inherited
+    // names before that open arrives, so the time starts with the first request.
     this.#rotatedMs ??= nowMs;
     if (nowMs - this.#rotatedMs < this.#nameMs + marginMs) return;
     [this.#old, this.#young, this.#rotatedMs] = [this.#young, new Generation(), nowMs];

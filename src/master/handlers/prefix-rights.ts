@@ -13,6 +13,7 @@ import { inodeOf, mountOf } from "../state/core/queries.ts";
 import { storesRightsInMarkers } from "../state/mounts/object-stores.ts";
 import type { MasterParts } from "./context.ts";
 import { descriptorOf } from "../state/command-table.ts";
+import { patchRights } from "../../rpc/inode-rules/rights.ts";
 
 const pageLength = 500;
 
@@ -37,7 +38,7 @@ export function inheritedChanges(
     if (caller !== "superuser" && caller.uid !== before.uid) return [];
     if (change.isAcl === true)
       return [{ after: { ...before, mode: before.mode | 0o055 }, mayOpen: true }];
-    const { mode = before.mode, uid = before.uid, gid = before.gid } = change;
+    const { mode, uid, gid } = patchRights(before, change);
     const isGiven = uid !== before.uid || gid !== before.gid;
     if (!isGiven && ((mode ^ before.mode) & 0o755) === 0) return [];
     const mayOpen = isGiven || (mode & ~before.mode & 0o755) !== 0;

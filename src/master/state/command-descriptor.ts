@@ -12,12 +12,10 @@ import type { Link } from "./core/model.ts";
 import type { Claim } from "./directory-leases/claims.ts";
 import type { RangePlan } from "./ranges.ts";
 import type { Target } from "./core/targets.ts";
+import type { RightsPatch } from "../../rpc/inode-rules/rights.ts";
 
-export interface AttributeChange {
+export interface AttributeChange extends RightsPatch {
   readonly inode: InodeId;
-  readonly mode?: number | undefined;
-  readonly uid?: number | undefined;
-  readonly gid?: number | undefined;
   readonly mtime?: Timestamp | undefined;
   readonly touch?: boolean | undefined;
   readonly isAcl?: boolean;

@@ -20,6 +20,7 @@ import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import { isMoving, type SyncContext } from "./context.ts";
 import { isFreshSince } from "./freshness.ts";
+import { changesRights } from "../../rpc/inode-rules/rights.ts";
 
 /** An append skips its UFS check if the file was checked at open less than this long ago. */
 const openIsRecentMs = 1000;
@@ -64,8 +65,8 @@ export function namesToCheck(sync: SyncContext, commands: readonly Command[]): N
     const { revalidates, attributes } = descriptorOf(command);
     revalidates?.(check, command, reader);
     if (attributes === undefined) continue;
-    const { inode, mode, uid, gid, mtime, touch, isAcl } = attributes(command);
-    const setsRights = isAcl === true || (mode ?? uid ?? gid) !== undefined;
+    const { inode, mtime, touch, isAcl, ...rights } = attributes(command);
+    const setsRights = isAcl === true || changesRights(rights);
     if (setsRights || mtime !== undefined || touch === true) check.file(inode);
     if (setsRights) check.directory(inode);
   }

@@ -53,8 +53,8 @@ export function serveJobLookup(server: MasterServer, parts: MasterParts, time: T
       for (const { path, inode } of files) {
         await time.rest(signal);
         const at = resolve(path);
-        // Also compare `lineageId`: a write to an output clears it, so a match shows that the file
-        // still has the job's content.
+        // Also compare the producer: a write to an output clears it, so a match shows that the
+        // file still has the job's content.
         if (at.found && at.inode.id === inode && at.inode.lineage?.producer === lineage) continue;
         if (count++ < maxShownChanges)
           changes.push({ path, change: at.found ? "modified" : "removed" });

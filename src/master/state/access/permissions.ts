@@ -25,6 +25,7 @@ import type { Inode } from "../core/model.ts";
 import { may } from "../core/queries.ts";
 import { isVisible } from "./visibility.ts";
 import { unremovableReason } from "../context/frozen.ts";
+import type { RightsPatch } from "../../../rpc/inode-rules/rights.ts";
 
 const groupExecute = 0o010;
 
@@ -164,19 +165,8 @@ export function requireLinkable(context: Context, inode: Inode): void {
   );
 }
 
-/** Requested attribute changes. */
-interface AttributeChanges {
-  readonly mode?: number | undefined;
-  readonly uid?: number | undefined;
-  readonly gid?: number | undefined;
-}
-
 /** Requires permission to set this owner or group. */
-export function requireMayChown(
-  context: Context,
-  inode: Inode,
-  { uid, gid }: AttributeChanges,
-): void {
+export function requireMayChown(context: Context, inode: Inode, { uid, gid }: RightsPatch): void {
   const { caller } = context;
   if (caller === "superuser") return;
   if (uid !== undefined && (uid !== inode.uid || caller.uid !== inode.uid)) {
@@ -193,7 +183,7 @@ export function requireMayChown(
 }
 
 /** Returns the mode that results from a permitted attribute change. */
-export function modeAfter(context: Context, inode: Inode, requested: AttributeChanges): number {
+export function modeAfter(context: Context, inode: Inode, requested: RightsPatch): number {
   const { mode, uid, gid } = requested;
   if (mode !== undefined) return chmodMode(context.caller, mode & 0o7777, gid ?? inode.gid);
   const isChown = uid !== undefined || gid !== undefined;

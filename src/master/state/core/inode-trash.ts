@@ -3,7 +3,7 @@
  *
  * Invariants
  * 1. The record is absent if none of its fields is set (`withPatch`).
- * 2. `retained` is set exactly if the inode's primary link is in its mount's `kept` directory.
+ * 2. `retained` is set exactly if the inode's only link is in its mount's `kept` directory.
  * 3. A spare link is the last of several links. Once it is the only one, `retained` replaces `spare`.
  */
 import {

@@ -9,15 +9,9 @@
 import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
 import type { Priority, Resource } from "../../lib/ufs-rate-limits.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
+import { type CompleteUfs, intercept } from "../interceptor.ts";
 import type { GuardedUfs } from "../resilience/guarded.ts";
-import type {
-  FileStart,
-  OperationControl,
-  Pace,
-  ReadOptions,
-  UnderFileSystem,
-  WriteOptions,
-} from "../types.ts";
+import type { FileStart, OperationControl, Pace, ReadOptions, WriteOptions } from "../types.ts";
 import type { Throttle } from "./throttle.ts";
 
 /** A transfer pays for this much before it starts. That covers a stripe, or an upload's only part. */
@@ -26,11 +20,7 @@ const upFrontBytes = maxSingleUploadBytes;
 type Cost = Partial<Record<Resource, number>>;
 type Control = Pick<OperationControl, "signal">;
 
-export function throttledView(
-  ufs: GuardedUfs,
-  throttle: Throttle,
-  own: Priority,
-): Required<UnderFileSystem> {
+export function throttledView(ufs: GuardedUfs, throttle: Throttle, own: Priority): CompleteUfs {
   const priority = () => own;
   // An open circuit breaker refuses the call without a request.
   const mustWait = () => throttle.isLimited && ufs.health.unhealthy === undefined;
@@ -38,18 +28,17 @@ export function throttledView(
     mustWait() ? throttle.admit(cost, priority, control?.signal) : undefined;
   const call = <T>(run: () => Promise<T>, control?: Control, cost?: Cost) =>
     wait(control, cost)?.then(run) ?? run();
-  const paced = <C extends Control>(control: C): C & { pace: Pace } => ({
-    ...control,
-    pace: (bytes = 0) => wait(control, { bytes }),
-  });
+  function paceOf(control: Control): Pace {
+    return (bytes = 0) => wait(control, { bytes });
+  }
   // A local UFS has no requests to count, so each file of a batch stands for one.
   const { usesSystemCalls, hasS3Limits } = capabilitiesOf(ufs);
 
   return {
-    uri: ufs.uri,
-    readOnly: ufs.readOnly,
-    list: (path, options) => call(() => ufs.list(path, paced(options)), options),
-    listTree: (path, options) => call(() => ufs.listTree(path, paced(options)), options),
+    ...intercept(ufs, (each) => {
+      const { control, traits } = each;
+      return call(() => each.run(ufs, traits.isPaced && { pace: paceOf(control) }), control);
+    }),
     stat: (path, hint, start) =>
       call(async () => {
         if (start === undefined || !throttle.bytes.isLimited) return ufs.stat(path, hint, start);
@@ -63,13 +52,6 @@ export function throttledView(
         const refund = () => throttle.bytes.give(unused, own);
         return ufs.stat(path, hint, { ...start, take }).finally(refund);
       }),
-    propertiesOf: (path) => call(() => ufs.propertiesOf(path)),
-    intendedOwnerOf: (path, fingerprint) => call(() => ufs.intendedOwnerOf(path, fingerprint)),
-    clientPropertiesOf: (path, of) => call(() => ufs.clientPropertiesOf(path, of)),
-    setClientProperties: (path, change, options) =>
-      call(() => ufs.setClientProperties(path, change, options), options),
-    previousFingerprints: (path, print) => call(() => ufs.previousFingerprints(path, print)),
-    versionOf: (path, fingerprint) => call(() => ufs.versionOf(path, fingerprint)),
     read: (path, options) =>
       mustWait() || options.length > upFrontBytes ? read(path, options) : ufs.read(path, options),
     write: (path, source, options) =>
@@ -87,20 +69,10 @@ export function throttledView(
     },
     // This change checks no lease, so it must not be delayed. It pays afterwards.
     forgetReplaced: (path, fingerprint) => ufs.forgetReplaced(path, fingerprint),
-    sweep: (path, options) => call(() => ufs.sweep(path, paced(options)), options),
-    delete: (path, options) => call(() => ufs.delete(path, paced(options)), options),
     deleteFiles: (files, control) =>
-      call(() => ufs.deleteFiles(files, paced(control)), control, {
+      call(() => ufs.deleteFiles(files, { ...control, pace: paceOf(control) }), control, {
         requests: usesSystemCalls ? files.length : 1,
       }),
-    deleteDirectories: (directories, control) =>
-      call(() => ufs.deleteDirectories(directories, paced(control)), control),
-    rename: (from, to, options) => call(() => ufs.rename(from, to, paced(options)), options),
-    mkdir: (path, attributes, control) => call(() => ufs.mkdir(path, attributes, control), control),
-    symlink: (path, target, control) => call(() => ufs.symlink(path, target, control), control),
-    setAttributes: (path, attributes, control) =>
-      call(() => ufs.setAttributes(path, attributes, control), control),
-    checkWritable: () => call(() => ufs.checkWritable()),
     newDisks: (listed) => ufs.newDisks(listed),
     close: () => ufs.close(),
   };

@@ -15,38 +15,17 @@ import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { cancellation, refuseIfAborted } from "../errors.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
-import { cannot, cannotRename } from "../paths.ts";
+import { cannot } from "../paths.ts";
 import { CircuitBreaker } from "./circuit-breaker.ts";
+import { type CompleteUfs, intercept, type UfsCall } from "../interceptor.ts";
 import type {
-  Conditional,
   CreateOptions,
-  DirectoryToRemove,
-  FileDeleteResult,
-  FileToRemove,
-  FoundProperties,
-  LinkOptions,
-  ListOptions,
-  TreeOptions,
-  LocalDisk,
-  MkdirOptions,
-  Move,
   NewFile,
   OperationControl,
-  PortableProperties,
-  PropertyTarget,
   ReadOptions,
-  Removal,
-  StartRequest,
-  StatHint,
-  SweepOptions,
-  SweepPage,
-  UfsAttributes,
-  UfsPage,
-  UfsStat,
   UnderFileSystem,
   WriteOptions,
 } from "../types.ts";
-import type { ClientProperties } from "../../lib/object-properties.ts";
 import { durationText } from "../../lib/units.ts";
 import type { RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
@@ -78,25 +57,48 @@ const throttled: RetryPolicy = { firstMs: 1000, maxMs: 1000 };
 /** Throttling lowers the concurrency limit to no less than this share. */
 const minConcurrencyShare = 1 / 8;
 
-type Change<T> = (ufs: UnderFileSystem, signal: AbortSignal) => Promise<T>;
-
 /** Aborts a call. Creating a signal is costly, so it exists only once it has been accessed. */
 type LazySignal = Pick<AbortController, "signal">;
 
 /** Stops a call's timeout during a wait for the rate limit, and then restarts it. */
 type Untimed = (waiting: Promise<void> | undefined) => Promise<void> | undefined;
 
-export class GuardedUfs implements UnderFileSystem {
+interface GuardOptions {
   readonly uri: string;
   readonly readOnly: boolean;
+  readonly open: () => Promise<UnderFileSystem>;
+  readonly clock: Clock;
+  readonly limits: GuardLimits;
+  /** Called for each chunk that a write passes to the UFS. */
+  readonly onWritten?: (bytes: number) => void;
+}
+
+export type GuardedUfs = CompleteUfs & Pick<Guard, "health" | "retire">;
+
+export function guardUfs(options: GuardOptions): GuardedUfs {
+  const guard = new Guard(options);
+  const calls = intercept(options, (call) => guard.run(call));
+  return {
+    ...calls,
+    // A call that never reaches the server must not count as its response.
+    newDisks: capabilitiesOf(options).isHostDirectory ? calls.newDisks : () => Promise.resolve([]),
+    read: (...args) => guard.read(...args),
+    write: (...args) => guard.write(...args),
+    createFiles: (...args) => guard.createFiles(...args),
+    close: () => guard.close(),
+    retire: () => guard.retire(),
+    health: guard.health,
+  };
+}
+
+class Guard {
+  readonly uri: string;
   readonly health: CircuitBreaker;
   readonly #open: () => Promise<UnderFileSystem>;
   readonly #clock: Clock;
   readonly #limits: GuardLimits;
   readonly #onWritten: ((bytes: number) => void) | undefined;
   #ufs: Promise<UnderFileSystem> | undefined;
-  /** The result of `#ufs`, for calls that must not wait until it is open. */
-  #ready: UnderFileSystem | undefined;
   #inFlight = 0;
   /** The current concurrency limit, at most `limits.inFlight`. */
   #maxInFlight: number;
@@ -105,17 +107,8 @@ export class GuardedUfs implements UnderFileSystem {
   #isRetired = false;
   readonly #waiting: (() => void)[] = [];
 
-  constructor(options: {
-    uri: string;
-    readOnly: boolean;
-    open: () => Promise<UnderFileSystem>;
-    clock: Clock;
-    limits: GuardLimits;
-    /** Called for each chunk that a write passes to the UFS. */
-    onWritten?: (bytes: number) => void;
-  }) {
+  constructor(options: GuardOptions) {
     this.uri = options.uri;
-    this.readOnly = options.readOnly;
     this.#open = options.open;
     this.#clock = options.clock;
     this.#limits = options.limits;
@@ -124,76 +117,13 @@ export class GuardedUfs implements UnderFileSystem {
     this.health = new CircuitBreaker(options.clock, () => this.#probe());
   }
 
-  listTree(path: string, options: TreeOptions) {
-    return this.#lookup(
-      cannot(this, "list", path),
-      options.signal,
-      async (ufs, { signal }, onProgress, untimed) =>
-        ufs.listTree?.(path, {
-          ...options,
-          signal,
-          onProgress,
-          pace: () => untimed(options.pace?.()),
-        }),
-    );
-  }
-
-  list(path: string, options: ListOptions): Promise<UfsPage> {
-    return this.#lookup(
-      cannot(this, "list", path),
-      options.signal,
-      (ufs, { signal }, onProgress, untimed) =>
-        ufs.list(path, { ...options, signal, onProgress, pace: () => untimed(options.pace?.()) }),
-    );
-  }
-
-  stat(path: string, hint?: StatHint, start?: StartRequest): Promise<UfsStat | undefined> {
-    return this.#lookup(cannot(this, "stat", path), undefined, (ufs, _, onProgress) =>
-      ufs.stat(path, hint, start, { onProgress }),
-    );
-  }
-
-  propertiesOf(path: string): Promise<PortableProperties | undefined> {
-    return this.#lookup(cannot(this, "stat", path), undefined, async (ufs) =>
-      ufs.propertiesOf?.(path),
-    );
-  }
-
-  intendedOwnerOf(path: string, fingerprint: string): Promise<number | undefined> {
-    return this.#lookup(cannot(this, "stat", path), undefined, async (ufs) =>
-      ufs.intendedOwnerOf?.(path, fingerprint),
-    );
-  }
-
-  clientPropertiesOf(path: string, of: Move["of"]): Promise<FoundProperties | undefined> {
-    return this.#lookup(cannot(this, "stat", path), undefined, async (ufs) =>
-      ufs.clientPropertiesOf?.(path, of),
-    );
-  }
-
-  setClientProperties(
-    path: string,
-    change: ClientProperties,
-    options: PropertyTarget,
-  ): Promise<number | undefined> {
-    const operation = cannot(this, "change the properties of", path);
-    return this.#change(operation, options, async (ufs, signal) =>
-      ufs.setClientProperties?.(path, change, { ...options, signal }),
-    );
-  }
-
-  previousFingerprints(path: string, fingerprint: string): Promise<readonly string[]> {
-    return this.#lookup(
-      cannot(this, "stat", path),
-      undefined,
-      async (ufs) => (await ufs.previousFingerprints?.(path, fingerprint)) ?? [],
-    );
-  }
-
-  versionOf(path: string, fingerprint: string) {
-    return this.#lookup(cannot(this, "stat", path), undefined, async (ufs) =>
-      ufs.versionOf?.(path, fingerprint),
-    );
+  /** Runs any call but a read or an upload, whose timeouts follow the content. */
+  run(call: UfsCall): Promise<unknown> {
+    const { kind } = call.traits;
+    if (kind === "lookup") return this.#lookup(call);
+    // In S3, copying an object or waiting for its name can outlast any fixed timeout.
+    const isLong = kind === "longChange" || (kind === "objectChange" && this.uri.startsWith("s3:"));
+    return isLong ? this.#longChange(call) : this.#change(call);
   }
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
@@ -310,106 +240,6 @@ export class GuardedUfs implements UnderFileSystem {
     return created;
   }
 
-  forgetReplaced(path: string, fingerprint: string): Promise<void> {
-    return this.#change(cannot(this, "delete the previous version of", path), {}, (ufs) =>
-      ufs.forgetReplaced(path, fingerprint),
-    );
-  }
-
-  sweep(path: string, options: SweepOptions): Promise<SweepPage> {
-    return this.#longChange(
-      cannot(this, "clean up", path),
-      options,
-      async (ufs, signal) =>
-        (await ufs.sweep?.(path, { ...options, signal })) ?? { candidates: [] },
-    );
-  }
-
-  delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult> {
-    return this.#longChange(cannot(this, "delete", path), options, (ufs, signal) =>
-      ufs.delete(path, { ...options, signal }),
-    );
-  }
-
-  deleteFiles(
-    files: readonly FileToRemove[],
-    control: OperationControl,
-  ): Promise<readonly FileDeleteResult[]> {
-    const operation = cannot(this, "delete the batch starting with", files[0]?.path ?? "");
-    return this.#longChange(operation, control, (ufs, signal) =>
-      ufs.deleteFiles(files, { ...control, signal }),
-    );
-  }
-
-  deleteDirectories(
-    directories: readonly DirectoryToRemove[],
-    control: OperationControl,
-  ): Promise<readonly string[]> {
-    const operation = cannot(this, "delete the batch starting with", directories[0]?.path ?? "");
-    return this.#longChange(
-      operation,
-      control,
-      async (ufs, signal) =>
-        (await ufs.deleteDirectories?.(directories, { ...control, signal })) ?? [],
-    );
-  }
-
-  rename(
-    from: string,
-    to: string,
-    options: Move & OperationControl,
-  ): Promise<{ movedToUnlinkedPath: boolean }> {
-    const operation = cannotRename(this, from, to);
-    return this.#longChange(operation, options, (ufs, signal) =>
-      ufs.rename(from, to, { ...options, signal }),
-    );
-  }
-
-  mkdir(path: string, attributes?: UfsAttributes, control: MkdirOptions = {}): Promise<void> {
-    return this.#change(cannot(this, "make directory", path), control, (ufs, signal) =>
-      ufs.mkdir(path, attributes, { ...control, signal }),
-    );
-  }
-
-  symlink(path: string, target: string, control: LinkOptions = {}): Promise<void> {
-    return this.#objectChange(cannot(this, "make symbolic link", path), control, (ufs, signal) =>
-      ufs.symlink(path, target, { ...control, signal }),
-    );
-  }
-
-  setAttributes(
-    path: string,
-    attributes: UfsAttributes,
-    control: Conditional = {},
-  ): Promise<string | undefined> {
-    return this.#objectChange(cannot(this, "change attributes of", path), control, (ufs, signal) =>
-      ufs.setAttributes(path, attributes, { ...control, signal }),
-    );
-  }
-
-  /** In S3, copying an object or waiting for its name can outlast any fixed timeout. */
-  #objectChange<T>(operation: string, control: OperationControl, run: Change<T>): Promise<T> {
-    return this.uri.startsWith("s3:")
-      ? this.#longChange(operation, control, run)
-      : this.#change(operation, control, run);
-  }
-
-  checkWritable(): Promise<void> {
-    return this.#lookup(`Cannot write to ${this.uri}`, undefined, async (ufs) => {
-      if (!ufs.readOnly) await ufs.checkWritable?.();
-    });
-  }
-
-  async newDisks(listed?: string): Promise<readonly LocalDisk[]> {
-    // A call that never reaches the server must not count as its response.
-    if (!capabilitiesOf(this).isHostDirectory) return [];
-    return this.#lookup(
-      cannot(this, "list", listed ?? ""),
-      undefined,
-      async (ufs) => (await ufs.newDisks?.(listed)) ?? [],
-    );
-  }
-
   /** Closes the UFS once it is idle. Existing users may finish their calls and start new ones. */
   retire(): void {
     this.health.close();
@@ -445,47 +275,41 @@ export class GuardedUfs implements UnderFileSystem {
     if (this.#ufs === undefined) {
       const opening = this.#open();
       this.#ufs = opening;
-      opening.then(
-        (ufs) => (this.#ready = ufs),
-        () => {
-          if (this.#ufs === opening) this.#ufs = undefined;
-        },
-      );
+      opening.catch(() => {
+        if (this.#ufs === opening) this.#ufs = undefined;
+      });
     }
     return this.#ufs;
   }
 
-  #lookup<T>(
-    operation: string,
-    signal: AbortSignal | undefined,
-    run: (
-      ufs: UnderFileSystem,
-      own: LazySignal,
-      onProgress: () => void,
-      untimed: Untimed,
-    ) => Promise<T>,
-  ): Promise<T> {
+  #lookup(call: UfsCall): Promise<unknown> {
+    const operation = call.operation();
+    const { signal, pace } = call.control;
+    const lookUp = async (own: LazySignal, onProgress: () => void, untimed: Untimed) => {
+      const paced = call.traits.isPaced && { signal: own.signal, pace: () => untimed(pace?.()) };
+      return call.run(await this.#opened(), { onProgress, ...paced });
+    };
     return this.#whileThrottled(operation, signal, () =>
-      this.#step(operation, this.#limits.callMs, signal, async (own, onProgress, untimed) =>
-        run(await this.#opened(), own, onProgress, untimed),
-      ),
+      this.#step(operation, this.#limits.callMs, signal, lookUp),
     );
   }
 
-  async #change<T>(operation: string, control: OperationControl, run: Change<T>): Promise<T> {
+  async #change(call: UfsCall): Promise<unknown> {
+    const { control } = call;
     const changing = async ({ signal }: LazySignal) => {
-      const change = run(await this.#opened(), signal);
+      const change = call.run(await this.#opened(), { signal });
       reportIfStillRunning(control, change, signal);
       return change;
     };
-    return this.#step(operation, this.#limits.callMs, control.signal, changing).promise;
+    return this.#step(call.operation(), this.#limits.callMs, control.signal, changing).promise;
   }
 
   /**
    * Runs a UFS modification that may take arbitrarily long. Instead of applying a timeout, it
    * probes the UFS periodically and aborts if a probe fails.
    */
-  async #longChange<T>(operation: string, control: OperationControl, run: Change<T>): Promise<T> {
+  async #longChange(call: UfsCall): Promise<unknown> {
+    const [operation, control] = [call.operation(), call.control];
     this.health.refuseIfUnhealthy(operation);
     const controller = new AbortController();
     const { signal, unlink } = joinSignals(control.signal, controller.signal);
@@ -504,7 +328,7 @@ export class GuardedUfs implements UnderFileSystem {
     this.#calls++;
     try {
       const ufs = await raced(this.#opened(), controller.signal);
-      const change = run(ufs, signal);
+      const change = call.run(ufs, { signal });
       reportIfStillRunning(control, change, signal);
       const done = await raced(change, signal);
       this.health.recordResponse();

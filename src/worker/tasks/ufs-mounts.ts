@@ -6,10 +6,15 @@ import type { Clock } from "../../lib/clock.ts";
 import { WeirError, hasCode } from "../../lib/errors.ts";
 import { type MountId, rootMountId } from "../../lib/ids.ts";
 import type { MountTarget, UnhealthyMount, WrongClock } from "../../rpc/protocol/tasks.ts";
-import { defaultLimits, GuardedUfs, type GuardLimits } from "../../ufs/resilience/guarded.ts";
+import {
+  defaultLimits,
+  type GuardedUfs,
+  type GuardLimits,
+  guardUfs,
+} from "../../ufs/resilience/guarded.ts";
 import { StoreClock } from "../../ufs/object-store/clock.ts";
 import type { HiddenKey } from "../../ufs/object-store/encrypting-store.ts";
-import { TimedUfs, type UfsObserver } from "../../ufs/timed.ts";
+import { timedView, type UfsObserver } from "../../ufs/timed.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { type Priority, rateLimitOptions, rateLimitsOf } from "../../lib/ufs-rate-limits.ts";
@@ -200,16 +205,16 @@ export class UfsMounts {
     const { uri, readOnly } = target;
     const inFlight = capabilitiesOf(target).usesSystemCalls ? localInFlight : remoteInFlight;
     const storeClock = new StoreClock();
-    const options = {
+    const guard = guardUfs({
       uri,
       readOnly,
       clock,
       open: () => open(target, () => this.#requireHiddenKey(), storeClock, throttle.onRequest),
       onWritten: (bytes: number) => void (this.writtenBytes += bytes),
       limits: { ...defaultLimits, inFlight, ...limits },
-    };
-    const guard = observe === undefined ? new GuardedUfs(options) : new TimedUfs(options, observe);
-    const viewOf = (view: View) => throttledView(guard, throttle, view);
+    });
+    const timed = observe === undefined ? guard : timedView(guard, observe);
+    const viewOf = (view: View) => throttledView(timed, throttle, view);
     return { guard, storeClock, viewOf };
   }
 

@@ -8,7 +8,7 @@ import { pathToFileURL } from "node:url";
 import { types } from "node:util";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
-import { GuardedUfs } from "../../../src/ufs/resilience/guarded.ts";
+import { type GuardedUfs, guardUfs } from "../../../src/ufs/resilience/guarded.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem, WriteOptions } from "../../../src/ufs/types.ts";
 import { chunksOf, describeUfsContract, put, readWhole } from "../../contract/ufs.ts";
@@ -35,7 +35,7 @@ describe("a guarded UFS", () => {
         const ufs = await openFresh();
         const open = () => Promise.resolve(ufs);
         const { uri, readOnly } = ufs;
-        return new GuardedUfs({ uri, readOnly, open, clock: systemClock, limits });
+        return guardUfs({ uri, readOnly, open, clock: systemClock, limits });
       },
     });
   });
@@ -43,7 +43,7 @@ describe("a guarded UFS", () => {
   it("retains nothing in a signal that outlives its calls", async () => {
     const ufs = await openFresh();
     const open = () => Promise.resolve(ufs);
-    const guarded = new GuardedUfs({
+    const guarded = guardUfs({
       uri: ufs.uri,
       readOnly: false,
       open,
@@ -76,7 +76,7 @@ describe("a guarded UFS", () => {
       clock = new ManualClock();
       stubborn = new StubbornStore(await openFresh());
       opened = 0;
-      guarded = new GuardedUfs({
+      guarded = guardUfs({
         uri: "file:///store",
         readOnly: false,
         clock,
@@ -144,7 +144,7 @@ describe("a guarded UFS", () => {
     it("lets a listing continue while it makes progress", async () => {
       let tell: (() => void) | undefined;
       let finish: (() => void) | undefined;
-      const slow = new GuardedUfs({
+      const slow = guardUfs({
         uri: "file:///store",
         readOnly: false,
         clock,
@@ -315,7 +315,7 @@ describe("a guarded UFS", () => {
         return Promise.resolve();
       };
       const open = async () => Object.assign(Object.create(ufs) as UnderFileSystem, { close });
-      const former = new GuardedUfs({ uri: ufs.uri, readOnly: false, open, clock, limits });
+      const former = guardUfs({ uri: ufs.uri, readOnly: false, open, clock, limits });
       const reading = former.read("f", { offset: 0, length: 7 })[Symbol.asyncIterator]();
       assert.equal((await reading.next()).done, false);
       former.retire();
@@ -340,7 +340,7 @@ describe("a guarded UFS", () => {
         close: () => Promise.resolve(),
       };
       const open = () => Promise.resolve(store as unknown as UnderFileSystem);
-      const full = new GuardedUfs({ uri: "s3://b", readOnly: false, open, clock, limits });
+      const full = guardUfs({ uri: "s3://b", readOnly: false, open, clock, limits });
       const written = full.write("f", chunksOf("1"), { size: 1 });
       written.catch(() => undefined);
       await reached();
@@ -356,7 +356,7 @@ describe("a guarded UFS", () => {
         untimed!(new Promise<never>(() => undefined));
       const ufs = { write, stat: away } as unknown as UnderFileSystem;
       const open = () => Promise.resolve(ufs);
-      const of = new GuardedUfs({ uri: "s3://b", readOnly: false, open, clock, limits });
+      const of = guardUfs({ uri: "s3://b", readOnly: false, open, clock, limits });
       const written = of.write("f", chunksOf("1"), { size: 1 });
       written.catch(() => undefined);
       for (let i = 0; i < 3; i++) await assert.rejects(of.stat("f"));
@@ -417,7 +417,7 @@ describe("a guarded UFS", () => {
         });
       const ufs = { delete: slow("delete"), list: slow("list") } as unknown as UnderFileSystem;
       const open = () => Promise.resolve(ufs);
-      const of = new GuardedUfs({ uri: "file:///slow", readOnly: false, open, clock, limits });
+      const of = guardUfs({ uri: "file:///slow", readOnly: false, open, clock, limits });
       const before = clock.waiting;
       const removing = of.delete("f", { of: "file" });
       await turn();
@@ -435,7 +435,7 @@ describe("a guarded UFS", () => {
       await Promise.all([guarded.stat("f"), guarded.stat("f")]);
       assert.equal(opened, 1);
       let fails = true;
-      const late = new GuardedUfs({
+      const late = guardUfs({
         uri: "file:///store",
         readOnly: false,
         clock,

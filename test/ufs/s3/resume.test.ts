@@ -6,7 +6,7 @@ import type { UfsAction } from "../../../src/rpc/protocol/tasks.ts";
 import { obsolete } from "../../../src/ufs/errors.ts";
 import { smallestPartBytes } from "../../../src/ufs/object-store/parts.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
-import { defaultLimits, GuardedUfs } from "../../../src/ufs/resilience/guarded.ts";
+import { defaultLimits, guardUfs } from "../../../src/ufs/resilience/guarded.ts";
 import type { UnderFileSystem, WriteOptions } from "../../../src/ufs/types.ts";
 import { WritebackExecutor } from "../../../src/worker/writeback/executor.ts";
 import { readWhole } from "../../contract/ufs.ts";
@@ -248,7 +248,7 @@ describe("an interrupted multipart upload [needs: s3]", function () {
     const clock = new ManualClock();
     const limits = { ...defaultLimits, inFlight: 4 };
     const open = async () => ufs;
-    const guarded = new GuardedUfs({ uri: ufs.uri, readOnly: false, open, clock, limits });
+    const guarded = guardUfs({ uri: ufs.uri, readOnly: false, open, clock, limits });
     tap.afterCall = async (request) => {
       if (partOf(request) > 0) clock.advance(2 * limits.stepMs);
     };

@@ -28,6 +28,7 @@ import type { Transfers } from "./batch/transfers.ts";
 import type { Commits } from "./commit/commits.ts";
 import type { Prefetcher } from "./prefetch/prefetcher.ts";
 import type { ClientTraffic } from "./traffic.ts";
+import { isWriteThrough } from "./write/until-persisted.ts";
 
 interface Dependencies extends LocalState {
   readonly workers: Workers;
@@ -92,8 +93,7 @@ export class InodeClient extends InodeCommands implements FileSystem {
 
   /** Whether closing a new file waits for the UFS, unless a path policy says otherwise. */
   get isWriteThrough(): boolean {
-    const { writeType } = this.options.config.client;
-    return writeType === "THROUGH" || writeType === "CACHE_THROUGH";
+    return isWriteThrough(this.options.config.client.writeType);
   }
 
   isOpen(inode: InodeId): boolean {

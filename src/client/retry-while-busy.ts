@@ -5,6 +5,7 @@ import { policies } from "../lib/retry/policies.ts";
 import { Retry } from "../lib/retry/retry.ts";
 import { type Outages, OutageWait } from "../rpc/leader-discovery/outages.ts";
 
+/** How long a client's call may wait: for the operation timeout, which an outage extends. */
 export interface RetryLimits {
   readonly clock: Clock;
   readonly operationTimeoutMs: number;

@@ -17,7 +17,7 @@ import type { BlockToken } from "../../security/block-tokens.ts";
 import { objectWindow, readAs, segmentAt, segmentEnd } from "../read/layouts.ts";
 import { chooseRoutes } from "../read/routes.ts";
 import { blockOffsetOf } from "../read/segment-reader.ts";
-import type { MountCounters } from "../../rpc/mount-counters.ts";
+import type { ClientTraffic } from "../traffic.ts";
 import type { LocatedPages } from "../read/located-pages.ts";
 import type { Owners } from "../read/owners.ts";
 import type { ReplicaChoice } from "../read/replica-choice.ts";
@@ -47,12 +47,10 @@ interface Route {
 
 type Redirect = (piece: Piece, relay: WorkerId) => void;
 
-interface Sources {
+interface Sources extends Pick<ClientTraffic, "readBytes" | "byMount"> {
   readonly owners: Owners;
   readonly replicas: ReplicaChoice;
   readonly pages: LocatedPages;
-  readonly readBytes: { local: number; remote: number };
-  readonly byMount: MountCounters;
 }
 
 /** Yields the pieces of a range within a file, without its holes. */

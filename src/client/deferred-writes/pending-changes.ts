@@ -13,20 +13,17 @@ import type { FileStatus, Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { BufferedFile } from "./buffered-file.ts";
 import { CountedMap, type Effects, Overlay } from "./overlay.ts";
 import { CommitQueue } from "./queue.ts";
-import type { Outages } from "../../rpc/leader-discovery/outages.ts";
+import type { RetryLimits } from "../retry-while-busy.ts";
 
 const maxTracked = 10_000;
 
-export interface DeferralOptions {
-  readonly clock: Clock;
+export interface DeferralOptions extends RetryLimits {
   readonly logger: Logger;
   /**
    * Whether close, mkdir, unlink and rename may return before they are committed
    * (`fuse.deferCommits`).
    */
   readonly deferCommits: boolean;
-  readonly operationTimeoutMs: number;
-  readonly outages?: Outages | undefined;
   /**
    * A flag that survives a restart of the mount process. It is set while there are queued changes
    * or unreported errors. `inherited` is the value that the previous process left.
@@ -68,14 +65,12 @@ export class PendingChanges {
   #isAcknowledged = true;
 
   constructor(options: DeferralOptions) {
-    const { clock, operationTimeoutMs, outages, deferCommits, unsynced } = options;
+    const { clock, deferCommits, unsynced } = options;
     this.#options = options;
     this.clock = clock;
     this.queue = new CommitQueue({
+      ...options,
       overlay: this.overlay,
-      clock,
-      operationTimeoutMs,
-      outages,
       isOrdered: deferCommits,
       onFailure: (effects, error) => this.#onFailure(effects, error),
       onEmptyChanged: () => this.#save(),

@@ -10,7 +10,7 @@
  * 3. A link to a file whose creation failed is cancelled too. It would publish an empty file.
  */
 import { assert } from "../../lib/assert.ts";
-import { type Clock, waitAtMost } from "../../lib/clock.ts";
+import { waitAtMost } from "../../lib/clock.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -19,7 +19,8 @@ import type { InodeClient } from "../inode-client.ts";
 import { GroupCommit } from "./group-commit.ts";
 import type { Effects, Overlay } from "./overlay.ts";
 import { Salvage } from "./salvage.ts";
-import { type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
+import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
+import type { RetryLimits } from "../retry-while-busy.ts";
 
 /** How long the first change of a batch waits for others. */
 const batchDelayMs = 85;
@@ -54,12 +55,9 @@ interface Queued extends Change {
   readonly end: () => void;
 }
 
-interface QueueOptions {
+interface QueueOptions extends RetryLimits {
   readonly overlay: Overlay;
-  readonly clock: Clock;
   readonly isOrdered: boolean;
-  readonly operationTimeoutMs: number;
-  readonly outages?: Outages | undefined;
   readonly onFailure: (effects: Effects, error: WeirError) => void;
   /** Called whenever the value of `isEmpty` changes. */
   readonly onEmptyChanged: () => void;

@@ -18,6 +18,7 @@ import type { OwnVersions } from "./own-versions.ts";
 import type { SharedFiles } from "./shared-files.ts";
 import type { WriteTargets } from "../write/targets.ts";
 import { untilStaged } from "../write/until-staged.ts";
+import type { BlockToken } from "../../security/block-tokens.ts";
 
 interface HostDependencies {
   readonly inodes: InodeCommands;
@@ -52,7 +53,7 @@ export function makeFileHost(
     if (isMemoryOnly(status)) throw diskError;
     if (isUnnamed && status.nlink === 0) {
       const stage = () => inodes.read(masterApi.stageUnnamed, { inode });
-      await untilStaged(status, stage, { clock, timeoutMs: operationTimeoutMs, outages });
+      await untilStaged(status, stage, { clock, operationTimeoutMs, outages });
       return status.version;
     }
     // Do not persist an unlinked file, since nobody could open it after a power loss.
@@ -97,6 +98,8 @@ export function makeWriteTargets(
   const { operationTimeoutMs, writeReplicas, strictWriteReplicas, placement } = config.client;
   const attemptTimeoutMs = Math.max(config.master.recoveryWaitMs, operationTimeoutMs);
   const { outages } = masters;
+  const renew = async (token: BlockToken) =>
+    (await inodes.read(masterApi.renewBlockToken, { token })).token;
   let turn = 0;
   return {
     session,
@@ -127,22 +130,13 @@ export function makeWriteTargets(
     isAnyFull: async (ids) =>
       (await Promise.all(ids.map((id) => workers.isFull(id)))).includes(true),
     spaceOutlook: (inode) => inodes.read(masterApi.spaceOutlook, { inode }),
-    moveToDisk: (blockFile, end, holders, token) =>
-      moveToDisk(
-        blockFile,
-        { end, holders: new Set(holders), token },
-        {
-          workers,
-          operationTimeoutMs,
-          renew: async (old) => {
-            const limits = { deadlineMs: operationTimeoutMs, idempotent: true };
-            return (await masters.call(masterApi.renewBlockToken, { token: old }, limits)).token;
-          },
-        },
-      ),
+    moveToDisk: (blockFile, end, holders, token) => {
+      const dirty = { end, holders: new Set(holders), token };
+      return moveToDisk(blockFile, dirty, { workers, operationTimeoutMs, renew });
+    },
     stageSealed: (inode, size) => {
       const stage = () => inodes.read(masterApi.stageSealed, { inode });
-      return untilStaged({ inode, size }, stage, { clock, timeoutMs: operationTimeoutMs, outages });
+      return untilStaged({ inode, size }, stage, { clock, operationTimeoutMs, outages });
     },
     blockSizeBytes: (inode) => inodes.layouts.blockSizeBytes(inode),
     fetchStatus: (inode) => inodes.fetchStatus(inode),

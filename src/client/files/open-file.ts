@@ -30,6 +30,7 @@ import type {
 } from "../file-system.ts";
 import { type FlushOptions, InodeWriter } from "../write/inode-writer.ts";
 import type { WriteTargets } from "../write/targets.ts";
+import { isWriteThrough } from "../write/until-persisted.ts";
 
 /** The parts of the client that a file handle depends on. */
 export interface FileHost {
@@ -381,7 +382,7 @@ export class OpenFile implements FileHandle {
     const mayComplete =
       this.draft === "overwrite" &&
       this.#wrote &&
-      this.#isWriteThrough &&
+      isWriteThrough(this.#writeType) &&
       this.#file.writer?.draft.holders.size === 1;
     const completes = mayComplete && (await isLastClose?.()) !== false;
     const endDraft = completes ? "complete" : undefined;
@@ -390,7 +391,7 @@ export class OpenFile implements FileHandle {
 
   async sync(): Promise<void> {
     // Ending the lease queues the upload that write-through waits for.
-    const release = this.#isWriteThrough && this.#options.skipsWriteThrough !== true;
+    const release = isWriteThrough(this.#writeType) && this.#options.skipsWriteThrough !== true;
     await this.#publish({ release, sync: true, endDraft: "complete" });
     const { writer, inode } = this.#file;
     const { synced } = this.#host.writes;
@@ -541,13 +542,9 @@ export class OpenFile implements FileHandle {
     return this.#reader.status.writeType ?? this.#host.defaultWriteType;
   }
 
-  get #isWriteThrough(): boolean {
-    return this.#writeType === "CACHE_THROUGH" || this.#writeType === "THROUGH";
-  }
-
   /** For write-through types, waits until all of this client's commits are in the UFS. */
   async #untilPersisted(): Promise<void> {
-    if (!this.#isWriteThrough || this.#options.skipsWriteThrough === true) return;
+    if (!isWriteThrough(this.#writeType) || this.#options.skipsWriteThrough === true) return;
     const { unpersistedVersion } = this.#file;
     if (unpersistedVersion <= this.#awaitedVersion) return;
     // Report a write-back failure only once.

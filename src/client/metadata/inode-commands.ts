@@ -20,7 +20,7 @@ import { untilRemoved } from "./until-removed.ts";
 import { maxLoweredDirectories, type ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import type { Observation } from "../../rpc/protocol/conflicts.ts";
-import { type RetryLimits, retryWhileBusy } from "../retry-while-busy.ts";
+import { retryWhileBusy } from "../retry-while-busy.ts";
 import { untilApplied } from "../write/until-persisted.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Done } from "../../rpc/protocol/command-result.ts";
@@ -70,16 +70,13 @@ export interface PruneOptions {
 
 export abstract class InodeCommands extends InodeMetadata {
   readonly #session: Session;
-  readonly #limits: RetryLimits;
   /** Write type for new files when neither the caller nor a path policy sets one. */
   readonly #ownWriteType: WriteType | undefined;
 
   constructor(options: InodeClientOptions, state: LocalState) {
     super(options, state);
-    const { masters, session, config, clock } = options;
-    const { writeType, operationTimeoutMs } = config.client;
-    this.#limits = { clock, operationTimeoutMs, outages: masters.outages };
-    this.#session = session;
+    const { writeType } = options.config.client;
+    this.#session = options.session;
     this.#ownWriteType = writeType === "ASYNC_THROUGH" ? undefined : writeType;
   }
 
@@ -202,12 +199,12 @@ export abstract class InodeCommands extends InodeMetadata {
 
   /** Executes a command that may have to wait for another client's write lease. */
   #execute<C extends ClientCommand>(command: C, operation: string): Promise<Executed<C>> {
-    return retryWhileBusy(this.#limits, () => this.#session.execute(command, operation));
+    return retryWhileBusy(this.limits, () => this.#session.execute(command, operation));
   }
 
   async #untilApplied(inode: InodeId, place: PathPlace, operation: string): Promise<FileStatus> {
     const poll = () => this.read(masterApi.awaitConditional, { inode });
-    const { status, appliedIndex } = await untilApplied(poll, this.#limits, operation);
+    const { status, appliedIndex } = await untilApplied(poll, this.limits, operation);
     this.cache.invalidateStatus(inode, appliedIndex);
     this.#invalidateName(place.parent, place.name, appliedIndex);
     return status;
@@ -254,7 +251,7 @@ export abstract class InodeCommands extends InodeMetadata {
   /** See the command `restoreTrash`. */
   async restoreTrash(fields: Omit<CommandOf<"restoreTrash">, "kind">): Promise<FileStatus> {
     const { item, parent, name } = fields;
-    const { status, ...at } = await retryWhileBusy(this.#limits, () =>
+    const { status, ...at } = await retryWhileBusy(this.limits, () =>
       this.#session.execute({ kind: "restoreTrash", ...fields }, `Cannot restore "${item.path}"`),
     );
     this.#invalidateName(parent, name, at.index);
@@ -312,7 +309,7 @@ export abstract class InodeCommands extends InodeMetadata {
     const { index, treeOp } = await this.#session.execute(command, operation);
     this.#invalidateName(parent, name, index);
     if (treeOp === undefined) return;
-    const endIndex = await untilRemoved(treeOp, operation, this, this.#limits.clock);
+    const endIndex = await untilRemoved(treeOp, operation, this, this.limits.clock);
     if (endIndex !== undefined) this.#invalidateName(parent, name, endIndex);
     else if (await this.lookup(parent, name).catch(undefinedOn("NotFound"))) {
       throw new WeirError(

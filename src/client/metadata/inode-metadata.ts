@@ -32,9 +32,15 @@ import { noSuchName } from "./no-such-name.ts";
 import type { InodeClientOptions } from "../inode-client-options.ts";
 import type { SharedFiles } from "../files/shared-files.ts";
 import type { Atimes } from "./atimes.ts";
-import { type PersistProgress, untilPersisted, untilTagged } from "../write/until-persisted.ts";
+import {
+  isWriteThrough,
+  type PersistProgress,
+  untilPersisted,
+  untilTagged,
+} from "../write/until-persisted.ts";
 import type { Layouts } from "../read/layouts.ts";
 import { directoryPages } from "./directory-pages.ts";
+import type { RetryLimits } from "../retry-while-busy.ts";
 
 const listPageSize = 500;
 
@@ -53,6 +59,7 @@ export abstract class InodeMetadata {
   protected readonly files: SharedFiles;
   protected readonly atimes: Atimes;
   protected readonly cache: MetadataCache;
+  protected readonly limits: RetryLimits;
   /** The requests in flight for statuses that were missing from the cache. */
   readonly #fetching = new Map<InodeId, Promise<FileStatus>>();
   #identity:
@@ -60,7 +67,9 @@ export abstract class InodeMetadata {
     | undefined;
 
   constructor(options: InodeClientOptions, { files, atimes, layouts }: LocalState) {
-    const { masters, cache, leaseHolder } = options;
+    const { masters, cache, leaseHolder, clock, config } = options;
+    const { operationTimeoutMs } = config.client;
+    this.limits = { clock, operationTimeoutMs, outages: masters.outages };
     this.leases = leaseHolder && new DirectoryLeases(options, leaseHolder, this);
     this.layouts = layouts.through(masters);
     this.options = options;
@@ -361,34 +370,21 @@ export abstract class InodeMetadata {
 
   /** Waits until the UFS has at least `version` (default: current). See `untilPersisted`. */
   waitPersisted(inode: InodeId, version?: number, conflictIndex?: number): Promise<void> {
-    const { clock, config, masters } = this.options;
-    const { outages } = masters;
-    const { operationTimeoutMs: attemptTimeoutMs } = config.client;
     const progress = (inode: InodeId) => this.#persistProgress(inode);
-    return untilPersisted(inode, {
-      clock,
-      version,
-      conflictIndex,
-      attemptTimeoutMs,
-      outages,
-      progress,
-    });
+    return untilPersisted(inode, { ...this.limits, version, conflictIndex, progress });
   }
 
   /** Returns whether a directory's path policy, or else this client's default, is write-through. */
   async writesThrough(directory: InodeId): Promise<boolean> {
     const { policyWriteType } = await this.#persistProgress(directory);
-    const type = policyWriteType ?? this.options.config.client.writeType;
-    return type === "CACHE_THROUGH" || type === "THROUGH";
+    return isWriteThrough(policyWriteType ?? this.options.config.client.writeType);
   }
 
   /** See `untilTagged`. */
   waitTagged(status: FileStatus): Promise<void> {
-    const { clock, config, masters } = this.options;
-    const { outages } = masters;
-    const { operationTimeoutMs: timeoutMs, writeType: defaultWriteType } = config.client;
+    const defaultWriteType = this.options.config.client.writeType;
     const progress = (inode: InodeId) => this.#persistProgress(inode);
-    return untilTagged(status, { clock, defaultWriteType, timeoutMs, outages, progress });
+    return untilTagged(status, { ...this.limits, defaultWriteType, progress });
   }
 
   /** Returns `status` adjusted for this client's uncommitted writes and access times. */

@@ -12,7 +12,6 @@
 import pMap from "p-map";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { sourceOf } from "../../blocks/read/layout-reader.ts";
-import type { Clock } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { policies } from "../../lib/retry/policies.ts";
@@ -23,7 +22,7 @@ import {
   type FileStatus,
   layoutWindowBytes,
 } from "../../rpc/protocol/namespace.ts";
-import type { MountCounters } from "../../rpc/mount-counters.ts";
+import type { ClientTraffic } from "../traffic.ts";
 import type { BytesTaker, LocalFile, OpenOptions, ReadRange } from "../file-system.ts";
 import type { Gather } from "./gather.ts";
 import { firstIn, isMoved, type Layouts, objectWindow } from "./layouts.ts";
@@ -38,7 +37,8 @@ import {
   SegmentReader,
   type SegmentSources,
 } from "./segment-reader.ts";
-import { isSilence, type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
+import { isSilence, OutageWait } from "../../rpc/leader-discovery/outages.ts";
+import type { RetryLimits } from "../retry-while-busy.ts";
 
 /**
  * Limit on how much of a file's block locations are fetched in advance, in ranges of
@@ -49,18 +49,14 @@ const maxWindows = 256;
 /** Number of concurrent layout requests. The leader serves them with one quorum round trip. */
 const windowsAtOnce = 8;
 
+type ReadCounters = Pick<ClientTraffic, "readBytes" | "byMount">;
+
 /** Dependencies shared by all readers of a client. */
-export interface ReadSources extends SegmentSources {
+export interface ReadSources extends SegmentSources, RetryLimits, ReadCounters {
   readonly layouts: Layouts;
   readonly prefetcher: Prefetcher | undefined;
   readonly budget: ReadBudget;
-  /** Counters that the readers update. */
-  readonly readBytes: { local: number; remote: number };
-  readonly byMount: MountCounters;
-  readonly clock: Clock;
-  readonly operationTimeoutMs: number;
   readonly recoveryWaitMs: number;
-  readonly outages?: Outages | undefined;
 }
 
 /** The state that all readers of one inode share. */

@@ -3,7 +3,6 @@
  * Active writers sync their own data.
  */
 import type { BlockFileId } from "../../blocks/types.ts";
-import type { Clock } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { policies } from "../../lib/retry/policies.ts";
@@ -12,21 +11,19 @@ import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { DirtyBlockFile, Layouts } from "../read/layouts.ts";
 import type { Workers } from "../workers.ts";
-import { type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
+import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
 import { isSilent } from "../../rpc/protocol/worker-silence.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
+import type { RetryLimits } from "../retry-while-busy.ts";
 
 /** Block files per RPC. */
 const pageLength = 1000;
 
 type DirtyBlockFiles = ReadonlyMap<WriteId, DirtyBlockFile>;
 
-interface SyncParts {
+interface SyncParts extends RetryLimits {
   readonly layouts: Pick<Layouts, "dirtyBlockFiles">;
   readonly workers: Workers;
-  readonly clock: Clock;
-  readonly operationTimeoutMs: number;
-  readonly outages?: Outages | undefined;
 }
 
 /** The result of one attempt to sync a file on all workers that store its data. */

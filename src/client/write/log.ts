@@ -9,6 +9,7 @@
  */
 import { untilFree } from "../../lib/os/guarded-file.ts";
 import type { Loan } from "../file-system.ts";
+import { bisect } from "../../lib/collections/sorted-ids.ts";
 
 const chunkBytes = 1024 * 1024;
 /** Writes of at least this size borrow the caller's buffer, if offered, to avoid a copy. */
@@ -138,14 +139,8 @@ export class WriteLog {
 
   /** Returns the index of the chunk at `position`, or of the last chunk if it is past the end. */
   #indexOf(position: number): number {
-    let low = 0;
-    let high = this.#chunks.length - 1;
-    while (low < high) {
-      const middle = (low + high + 1) >>> 1;
-      if (this.#chunks[middle]!.position <= position) low = middle;
-      else high = middle - 1;
-    }
-    return low;
+    const chunks = this.#chunks;
+    return Math.max(0, bisect(chunks.length, (i) => chunks[i]!.position <= position) - 1);
   }
 }
 

@@ -9,6 +9,7 @@
 import type { WriteId } from "../../lib/ids.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
 import type { WriteLog } from "./log.ts";
+import { bisect } from "../../lib/collections/sorted-ids.ts";
 
 /** Bytes [fileOffset, fileOffset + length) of the file are at `logOffset` of the log. */
 export interface Piece {
@@ -100,15 +101,8 @@ export class PendingExtents {
 
   /** Returns the index of the first piece that ends after `offset`. */
   #firstEndingAfter(offset: number): number {
-    let low = 0;
-    let high = this.#pieces.length;
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      const piece = this.#pieces[middle]!;
-      if (piece.fileOffset + piece.length > offset) high = middle;
-      else low = middle + 1;
-    }
-    return low;
+    const pieces = this.#pieces;
+    return bisect(pieces.length, (i) => pieces[i]!.fileOffset + pieces[i]!.length <= offset);
   }
 }
 

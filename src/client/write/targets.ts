@@ -1,6 +1,5 @@
 /** The client services that a file writer uses. */
 import type { BlockFileId } from "../../blocks/types.ts";
-import type { Clock } from "../../lib/clock.ts";
 import type { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -13,15 +12,12 @@ import type { WriteBudget } from "./budget.ts";
 import type { WriterCleanup } from "./cleanup.ts";
 import type { Lru } from "../../lib/collections/lru.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
-import type { Outages } from "../../rpc/leader-discovery/outages.ts";
+import type { RetryLimits } from "../retry-while-busy.ts";
 
-export interface WriteTargets {
+export interface WriteTargets extends RetryLimits {
   readonly session: Pick<Session, "current" | "ensure" | "mutate" | "execute">;
   readonly blockFiles: Pick<BlockFileOpener, "openBlockFile">;
-  readonly clock: Clock;
   readonly logger: Logger;
-  readonly operationTimeoutMs: number;
-  readonly outages?: Outages | undefined;
   readonly budget: WriteBudget;
   readonly cleanup: WriterCleanup;
   /** The last fully synced version of recent files, used to skip repeated fsyncs. */

@@ -1,6 +1,6 @@
 /** Waits for write-back of a file to the UFS. */
 import { endWait, startWait } from "../../lib/waits.ts";
-import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { sleepOn } from "../../lib/clock.ts";
 import { knownCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
@@ -9,7 +9,7 @@ import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
-import { type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
+import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
 import type { RetryLimits } from "../retry-while-busy.ts";
 
 /** Write-back below this throughput counts as stalled. */
@@ -21,26 +21,28 @@ export type PersistProgress = Omit<
   "appliedIndex"
 >;
 
+/** Returns whether a write of this type is acknowledged only once the UFS has it. */
+export function isWriteThrough(type: WriteType): boolean {
+  return type === "CACHE_THROUGH" || type === "THROUGH";
+}
+
 /**
  * Waits until the UFS has at least `version` (default: the current one). There is no time limit
  * while write-back makes progress.
  * @throws WeirError the UFS's error if it rejected the file; `DeadlineExceeded` if write-back
- *   fails for `attemptTimeoutMs`, or stalls for that plus an allowance for the file's size; `Busy`
- *   during an overwrite; `Conflict` if the file has become a conflict copy
+ *   fails for `operationTimeoutMs`, or stalls for that plus an allowance for the file's size;
+ *   `Busy` during an overwrite; `Conflict` if the file has become a conflict copy
  */
 export async function untilPersisted(
   inode: InodeId,
-  options: {
-    readonly clock: Clock;
+  options: RetryLimits & {
     readonly version?: number | undefined;
     /** The file's `conflictIndex` before it was written. Without it, conflicts are ignored. */
     readonly conflictIndex?: number | undefined;
-    readonly attemptTimeoutMs: number;
-    readonly outages?: Outages | undefined;
     progress(inode: InodeId): Promise<PersistProgress>;
   },
 ): Promise<void> {
-  const { clock, attemptTimeoutMs } = options;
+  const { clock, operationTimeoutMs } = options;
   const beganMs = clock.monotonicMs();
   let wait = new OutageWait(options.outages);
   let target = options.version;
@@ -60,7 +62,7 @@ export async function untilPersisted(
     const detail = error === undefined ? "" : `: ${error}`;
     if (status.draft === "new" && status.size === 0) return;
     if (status.draft === "overwrite") {
-      if (clock.monotonicMs() - beganMs >= attemptTimeoutMs) {
+      if (clock.monotonicMs() - beganMs >= operationTimeoutMs) {
         throw new WeirError(
           "Busy",
           `${operation}: it is being overwritten; close or fsync it first`,
@@ -83,12 +85,12 @@ export async function untilPersisted(
     const isStuck =
       error !== undefined ||
       status.persistence === "none" ||
-      quietMs > attemptTimeoutMs + status.size / slowestBytesPerMs;
+      quietMs > operationTimeoutMs + status.size / slowestBytesPerMs;
     // Restart the outage limit while the upload makes progress. A large upload can run for longer
     // than that limit and then meet an outage, and would otherwise have no time left to wait it
     // out.
     if (!isStuck) wait = new OutageWait(options.outages);
-    const isLate = isStuck && waitedMs + pauseMs >= attemptTimeoutMs;
+    const isLate = isStuck && waitedMs + pauseMs >= operationTimeoutMs;
     // The upload may be assigned to a silent worker, or need the data that it holds.
     if (isLate && (await wait.isOver())) {
       const reason = `it is still queued after ${ageText(waitedMs)}${detail}`;
@@ -106,22 +108,18 @@ export async function untilPersisted(
  */
 export async function untilTagged(
   { inode, writeType }: FileStatus,
-  options: {
-    readonly clock: Clock;
+  options: RetryLimits & {
     readonly defaultWriteType: WriteType;
-    readonly timeoutMs: number;
-    readonly outages?: Outages | undefined;
     progress(inode: InodeId): Promise<PersistProgress>;
   },
 ): Promise<void> {
-  const { clock, defaultWriteType, timeoutMs } = options;
-  const waits = (type: WriteType) => type === "CACHE_THROUGH" || type === "THROUGH";
-  if (writeType !== undefined && !waits(writeType)) return;
+  const { clock, defaultWriteType, operationTimeoutMs: timeoutMs } = options;
+  if (writeType !== undefined && !isWriteThrough(writeType)) return;
   const wait = new OutageWait(options.outages);
   const unknown = { outcome: "unknown" } as const;
   for (const retry = new Retry(policies.poll, { clock, timeoutMs }); ; ) {
     const tagging = (await options.progress(inode).catch(undefinedOn("NotFound")))?.tagging;
-    if (tagging === undefined || !waits(tagging.writeType ?? defaultWriteType)) return;
+    if (tagging === undefined || !isWriteThrough(tagging.writeType ?? defaultWriteType)) return;
     if (tagging.failure !== undefined)
       throw new WeirError("NotSupported", tagging.failure, unknown);
     if (retry.isLate && (await wait.isUfsWaitOver())) {

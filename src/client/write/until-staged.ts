@@ -1,30 +1,22 @@
 /** Makes unpublished data durable without a disk tier, by spilling it to the UFS. */
-import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import type { StagingProgress } from "../../rpc/protocol/durability.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { slowestBytesPerMs } from "./until-persisted.ts";
-import { type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
+import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
+import type { RetryLimits } from "../retry-while-busy.ts";
 
 /**
  * Calls `stage` until all the file's data is in staging objects.
- * @throws WeirError `Unavailable` if the uploads fail for `timeoutMs`, or take longer than that
- *   plus an allowance for the file's size
+ * @throws WeirError `Unavailable` if the uploads fail for the operation timeout, or take longer
+ *   than that plus an allowance for the file's size
  */
 export async function untilStaged(
   { inode, size }: Pick<FileStatus, "inode" | "size">,
   stage: () => Promise<StagingProgress>,
-  {
-    clock,
-    timeoutMs,
-    outages,
-  }: {
-    readonly clock: Clock;
-    readonly timeoutMs: number;
-    readonly outages?: Outages | undefined;
-  },
+  { clock, operationTimeoutMs: timeoutMs, outages }: RetryLimits,
 ): Promise<void> {
   const endMs = clock.monotonicMs() + timeoutMs + size / slowestBytesPerMs;
   const wait = new OutageWait(outages);

@@ -6,7 +6,7 @@ import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
 
 const inode = 5 as InodeId;
-const attemptTimeoutMs = 30_000;
+const operationTimeoutMs = 30_000;
 
 /**
  * Waits for persistence and returns the seconds taken. `tell` maps elapsed seconds to the
@@ -32,7 +32,7 @@ async function wait(
     };
   };
   let isOver = false;
-  const waiting = untilPersisted(inode, { clock, attemptTimeoutMs, progress }).finally(() => {
+  const waiting = untilPersisted(inode, { clock, operationTimeoutMs, progress }).finally(() => {
     isOver = true;
   });
   waiting.catch(() => undefined);
@@ -87,6 +87,6 @@ describe("waiting for persistence", () => {
     assert((await wait(() => ({ status: { nlink: 0, persistence: "none" } }))) < 1);
     const gone = new WeirError("NotFound", "Cannot find inode 5");
     const progress = () => Promise.reject(gone);
-    await untilPersisted(inode, { clock: new ManualClock(), attemptTimeoutMs, progress });
+    await untilPersisted(inode, { clock: new ManualClock(), operationTimeoutMs, progress });
   });
 });

@@ -6,7 +6,7 @@ import { randomBytes, randomUUID } from "node:crypto";
 import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
 import { AwakeClock } from "../lib/awake-clock.ts";
-import { type Clock, sleep, systemClock, systemRandom, timeoutSignal } from "../lib/clock.ts";
+import { sleep, systemClock as clock, systemRandom, timeoutSignal } from "../lib/clock.ts";
 import type { ClusterSecret } from "../lib/config/cluster-secret.ts";
 import { type Config, heartbeatTicks, type MasterAddress } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
@@ -131,48 +131,88 @@ export async function startMaster(
       `Cannot start master "${name}": the configuration names ${known}`,
     );
   }
-  const opened: { close(): Promise<void> }[] = [];
+  const opened: Startup["opened"] = [];
   try {
-    return await start({ config, own, logger, monitor }, opened);
+    return await start({ config, own, logger, monitor, opened, late: {} });
   } catch (error) {
-    for (const each of opened.reverse()) await each.close().catch(() => undefined);
+    for (const each of opened.reverse()) await Promise.allSettled([each.close()]);
     throw error;
   }
 }
 
-async function start(
-  options: {
-    readonly config: Config;
-    readonly own: MasterAddress;
-    readonly logger: Logger;
-    readonly monitor: Monitor | undefined;
-  },
-  opened: { close(): Promise<void> }[],
-): Promise<RunningMaster> {
-  const { config, own, logger, monitor } = options;
-  const metrics = monitor?.metrics;
-  const syncs = metrics?.histogram("weir_journal_sync_duration_seconds");
-  const commits = metrics?.histogram("weir_raft_commit_duration_seconds");
-  const observeCall = metrics && rpcObserver(metrics);
-  await checkMasterFormat(config.master.dataDir);
-  const credentials = loadCredentials(config, "master");
-  credentials?.revocations.keepIn(config.master.dataDir, logger);
-  const keyring = Keyring.open(config, credentials?.revocations);
-  const clock: Clock = systemClock;
+/** The inputs of every step of `start`. */
+interface Startup {
+  readonly config: Config;
+  readonly own: MasterAddress;
+  readonly logger: Logger;
+  readonly monitor: Monitor | undefined;
+  /** Closed in reverse order, at shutdown or if a later step fails. */
+  readonly opened: { close(): unknown }[];
+  /** Components that callbacks need, but that are created after those callbacks. */
+  readonly late: { services?: LeaderServices | undefined; raft?: RaftNode; server?: RpcServer };
+}
+
+type Storage = Awaited<ReturnType<typeof openStorage>>;
+type Replica = ReturnType<typeof createReplica>;
+
+async function start(startup: Startup): Promise<RunningMaster> {
+  const { config, logger, opened, late } = startup;
   let fail: (error: Error) => void = () => undefined;
-  const failure = new Promise<Error>((resolve) => {
-    fail = resolve;
-  });
+  const failure = new Promise<Error>((resolve) => (fail = resolve));
   const end = (error: Error) => {
     // Fail the waiting calls, which can no longer complete.
-    leadership.stop();
+    replica.leadership.stop();
     fail(error);
   };
+  const storage = await openStorage(startup, { onRetired: fail, onFailure: end });
+  const replica: Replica = createReplica(startup, storage);
+  const raft = (late.raft = await startRaft(startup, storage, replica, end));
+  opened.push({ close: () => raft.stop() });
+  const identities = await Identities.open({
+    security: config.security,
+    ownUid: process.geteuid?.() ?? 0,
+    ownGid: process.getegid?.() ?? 0,
+    clock,
+    logger,
+  });
+  const leaderLink = new LeaderLink(replica.leadership, storage.credentials);
+  opened.push(leaderLink);
+  const renewToken = (token: string) => logins.renew(token);
+  const parts = createParts(startup, storage, { ...replica, raft, leaderLink, renewToken });
+  const { server, metadataOps } = await listen(startup, storage, parts, identities);
+  const logins: Logins = new Logins(parts, leaderLink);
+  const statistics = new Statistics(parts, leaderLink, metadataOps);
+  opened.push(statistics);
+  serveAll(startup, storage, { server, parts, logins, statistics });
+  return {
+    rpcPort: server.port,
+    raftPort: raft.port,
+    ready: raft.ready,
+    failure,
+    async stop() {
+      await handOver(raft, replica.machine);
+      replica.leadership.stop();
+      replica.registry.releasePolls();
+      for (const each of opened.toReversed()) await each.close();
+    },
+  };
+}
+
+/** Opens the master's files: its credentials, journal, metastore and audit log. */
+async function openStorage(
+  { config, own, logger, monitor, opened }: Startup,
+  { onRetired, onFailure }: Record<"onRetired" | "onFailure", (error: Error) => void>,
+) {
+  const syncs = monitor?.metrics?.histogram("weir_journal_sync_duration_seconds");
+  const directory = config.master.dataDir;
+  await checkMasterFormat(directory);
+  const credentials = loadCredentials(config, "master");
+  credentials?.revocations.keepIn(directory, logger);
+  const keyring = Keyring.open(config, credentials?.revocations);
   credentials?.revocations.onChange(() => {
     // A master that has missed a rotation could win an election, and would then sign nothing.
-    if (keyring!.accepted.length === 0) fail(new WeirError("ConfigInvalid", allRetired));
+    if (keyring!.accepted.length === 0) onRetired(new WeirError("ConfigInvalid", allRetired));
   });
-  const directory = config.master.dataDir;
   await mkdir(directory, { recursive: true, mode: 0o700 });
   checkRestored(directory);
   const journal = await openJournal({
@@ -191,9 +231,25 @@ async function start(
     logger,
     cacheBytes: config.master.cacheBytes,
     scrubs: true,
-    onFailure: (error) => end(error),
+    onFailure,
   });
   opened.push(metastore);
+  const audit = new AuditLog(config.security.audit, { name: own.name, directory }, logger);
+  // Closed last, so that its failure cannot keep the state from being flushed.
+  opened.unshift(audit);
+  const skipped = await readSkippedEntries(directory);
+  return { credentials, keyring, journal, metastore, audit, skipped };
+}
+
+/**
+ * Creates the components that apply log entries and follow them, and those that propose entries
+ * and start the leader's services once Raft has elected this master.
+ */
+function createReplica(
+  { config, logger, monitor, late }: Startup,
+  { credentials, keyring, metastore, skipped }: Storage,
+) {
+  const commits = monitor?.metrics?.histogram("weir_raft_commit_duration_seconds");
   let revocationCount = 0;
   const learnRevocations = () => {
     const all = revocationsOf(metastore);
@@ -201,9 +257,6 @@ async function start(
     revocationCount = all.length;
   };
   learnRevocations();
-
-  const audit = new AuditLog(config.security.audit, { name: own.name, directory }, logger);
-  opened.push(audit);
   const feed = new ChangeFeed(metastore, metastore.appliedIndex);
   const locations = new Locations();
   const registry = new WorkerRegistry({
@@ -213,8 +266,6 @@ async function start(
   });
   const moves = new PendingMoves(metastore);
   const recallTimers = new RecallTimers(metastore, clock);
-  /** Filled in later. The callbacks below need these components, which cannot be created yet. */
-  const late: { services?: LeaderServices | undefined; raft?: RaftNode; server?: RpcServer } = {};
   let checkedTerm: number | undefined;
   const checkBookmarks = () => {
     const startedMs = latestTermOf(metastore)?.startedMs;
@@ -224,7 +275,7 @@ async function start(
 
   const machine = new MachineHost({
     metastore,
-    skipped: await readSkippedEntries(directory),
+    skipped,
     onApplied: (event: AppliedEvent) => {
       const { index, term, applied } = event;
       learnRevocations();
@@ -310,8 +361,18 @@ async function start(
       else late.raft.beforeTurn(callback);
     },
   });
+  const lastIndex = () => late.raft!.status.lastIndex;
+  const historyGuard: HistoryGuard = new HistoryGuard({ metastore, leadership, lastIndex, clock });
+  return { machine, leadership, proposer, feed, locations, registry, historyGuard, moves };
+}
 
-  const node = await RaftNode.start({
+function startRaft(
+  { config, own, logger }: Startup,
+  { credentials, journal, audit }: Storage,
+  { machine, leadership }: Replica,
+  onFatal: (error: Error) => void,
+): Promise<RaftNode> {
+  return RaftNode.start({
     name: own.name,
     clusterName: config.clusterName,
     peers: config.masters.map((each) => ({
@@ -333,77 +394,45 @@ async function start(
     maxGraceTicks: config.master.electionGraceTicks,
     retainedEntries: config.master.retainedEntries,
     retainedBytes: config.master.retainedBytes,
-    snapshotDirectory: join(directory, "incoming"),
+    snapshotDirectory: join(config.master.dataDir, "incoming"),
     onStatus: (status) => leadership.update(status),
-    onFatal: end,
+    onFatal,
     onDenied: (event) => audit.record("denied", event),
   });
-  late.raft = node;
-  opened.push({ close: () => node.stop() });
+}
 
-  const identities = await Identities.open({
-    security: config.security,
-    ownUid: process.geteuid?.() ?? 0,
-    ownGid: process.getegid?.() ?? 0,
-    clock,
-    logger,
-  });
+/** Collects what the RPC handlers use. */
+function createParts(
+  { config, own, logger, opened, late }: Startup,
+  { credentials, keyring, journal, metastore }: Storage,
+  running: Replica & Pick<MasterParts, "renewToken"> & { raft: RaftNode; leaderLink: LeaderLink },
+): MasterParts {
+  const { moves, leaderLink, ...components } = running;
+  const { raft, machine, leadership, locations, registry, historyGuard } = running;
   const masterChecks = new MasterChecks({
     name: own.name,
     config,
-    raft: node,
+    raft,
     journal,
     credentials,
     clock,
   });
   opened.push(masterChecks);
   const pauses = new PauseMonitor(clock);
-  opened.push({ close: async () => pauses.close() });
-  const leaderLink = new LeaderLink(leadership, credentials);
-  opened.push({ close: async () => leaderLink.close() });
+  opened.push(pauses);
   const layouts = new LayoutBuilder({
     reader: metastore,
     locations,
     pendingRenames: (file) => moves.renamesOf(file.mountId),
     silentMs: (worker) => registry.silentMs(worker),
   });
-  const lastIndex = () => node.status.lastIndex;
-  const historyGuard: HistoryGuard = new HistoryGuard({ metastore, leadership, lastIndex, clock });
-  let metadataOps = 0;
-  const server = await RpcServer.listen({
-    host: own.host,
-    port: own.rpcPort,
-    logger,
-    credentials,
-    authorize: (method, request, call) => authorize(identities, call.principal, method, request),
-    cluster: historyGuard,
-    scheduler: fairCalls(() => proposer.commandsInFlight),
-    intercept: (request, call, run) =>
-      ifVisible(parts, request, call, () => unlessRevoked(parts, request, call, run)),
-    onOutcome: (call) => {
-      observeCall?.(call);
-      metadataOps += metadataOpsOf(call);
-      auditCall(audit, metastore, call);
-    },
-    verifyToken: (token, signal) => verifyToken(parts, token, signal),
-    isRevoked: (principal) => isOutdated(parts, principal),
-  });
-  late.server = server;
-  opened.push(server);
-  const parts: MasterParts = {
+  return {
     name: own.name,
     version: packageVersion(),
     config,
     metastore,
-    machine,
-    raft: node,
-    leadership,
-    proposer,
-    feed,
-    locations,
-    registry,
+    ...components,
     masterChecks,
-    historyGuard,
     relay: new Relay(clock),
     pauses,
     keyring,
@@ -411,7 +440,6 @@ async function start(
     tokenKeys: keyring && new TokenKeys(keyring, config.clusterName),
     clock,
     logger,
-    renewToken: (token) => logins.renew(token),
     leader: async (signal) => {
       await leadership.whenLeading(signal);
       const { services } = late;
@@ -430,7 +458,46 @@ async function start(
       }),
     },
   };
-  const logins = new Logins(parts, leaderLink);
+}
+
+/** Opens the RPC port. `metadataOps` counts the operations that it has served. */
+async function listen(
+  { own, logger, monitor, opened, late }: Startup,
+  { credentials, metastore, audit }: Storage,
+  parts: MasterParts,
+  identities: Identities,
+) {
+  const observeCall = monitor?.metrics && rpcObserver(monitor.metrics);
+  let metadataOps = 0;
+  const server = await RpcServer.listen({
+    host: own.host,
+    port: own.rpcPort,
+    logger,
+    credentials,
+    authorize: (method, request, call) => authorize(identities, call.principal, method, request),
+    cluster: parts.historyGuard,
+    scheduler: fairCalls(() => parts.proposer.commandsInFlight),
+    intercept: (request, call, run) =>
+      ifVisible(parts, request, call, () => unlessRevoked(parts, request, call, run)),
+    onOutcome: (call) => {
+      observeCall?.(call);
+      metadataOps += metadataOpsOf(call);
+      auditCall(audit, metastore, call);
+    },
+    verifyToken: (token, signal) => verifyToken(parts, token, signal),
+    isRevoked: (principal) => isOutdated(parts, principal),
+  });
+  opened.push((late.server = server));
+  return { server, metadataOps: () => metadataOps };
+}
+
+/** Registers the handlers. No I/O may be awaited between `listen` and this, or calls would miss them. */
+function serveAll(
+  { monitor }: Startup,
+  { credentials, keyring, audit }: Storage,
+  services: { server: RpcServer; parts: MasterParts; logins: Logins; statistics: Statistics },
+): void {
+  const { server, parts, logins, statistics } = services;
   const authorized = server as unknown as MasterServer;
   serveWriteback(authorized, parts);
   serveStaging(server, parts);
@@ -460,32 +527,10 @@ async function start(
   serveProcesses(server, parts, { credentials, monitor, audit, keyring });
   serveRevocations(server, parts);
   serveHosts(server, parts, audit);
-  const statistics = new Statistics(parts, leaderLink, () => metadataOps);
   statistics.serve(server);
   serveBackup(authorized, parts);
   serveFsck(authorized, parts);
   if (monitor !== undefined) monitorMaster(monitor, parts, statistics);
-
-  return {
-    rpcPort: server.port,
-    raftPort: node.port,
-    ready: node.ready,
-    failure,
-    async stop() {
-      await handOver(node, machine);
-      leadership.stop();
-      registry.releasePolls();
-      await statistics.close();
-      await server.close();
-      await masterChecks.close();
-      pauses.close();
-      leaderLink.close();
-      await node.stop();
-      await metastore.close();
-      await journal.close();
-      await audit.close();
-    },
-  };
 }
 
 /**

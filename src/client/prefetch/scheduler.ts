@@ -12,6 +12,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
+import { Slots } from "../../lib/slots.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Owners } from "../read/owners.ts";
@@ -37,29 +38,6 @@ export interface SchedulerOptions {
 }
 
 type Selection = Pick<Infer<typeof masterApi.prefetch.request>, "files" | "partitions">;
-
-/** Runs a limited number of calls at once, in order of arrival. */
-class Slots {
-  /** Calls that are running or waiting. */
-  count = 0;
-  readonly #limit: number;
-  readonly #waiting: (() => void)[] = [];
-
-  constructor(limit: number) {
-    this.#limit = limit;
-  }
-
-  async run(work: () => Promise<void>): Promise<void> {
-    const isFree = this.count++ < this.#limit;
-    await new Promise<void>((start) => (isFree ? start() : this.#waiting.push(start)));
-    try {
-      await work();
-    } finally {
-      this.count--;
-      this.#waiting.shift()?.();
-    }
-  }
-}
 
 export class Scheduler {
   /** Bytes that were loaded from the UFS and then read. To a worker, these misses look like hits. */

@@ -7,9 +7,12 @@ import { revalidate, freshSinceOf, isFresh, type MasterParts, nowMsOf } from "./
 
 /** With `..` or symbolic links, one path can lead through thousands of names. */
 const maxConcurrentNames = 32;
-/** Limits the requests that are wasted if a lookup is not followed by those below it. */
+/** The names below a lookup are a guess. This limits the requests that a wrong guess wastes. */
 const maxNamesPerLookup = 16;
-/** With a shorter sync interval, a name may expire again before its own lookup arrives. */
+/**
+ * With a shorter sync interval, nothing is guessed: a name could expire again before the caller gets
+ * to it, and would be requested twice.
+ */
 const minIntervalMs = 1000;
 
 /** Syncs each component of a path whose sync interval has elapsed. Throws as `revalidate`. */
@@ -20,7 +23,8 @@ export async function revalidatePath(
   signal: AbortSignal,
 ): Promise<void> {
   const tried = new Set<string>();
-  // A sync can change where a path leads, or how far the caller may follow it.
+  // The path is walked through the cached metadata. A sync may then find that a link has a new target,
+  // or that the caller may now search a directory. So walk again until no new expired name turns up.
   for (;;) {
     const syncs: Promise<void>[] = [];
     for (const { directory, name } of pathSteps(parts.metastore, path, options)) {
@@ -55,7 +59,8 @@ function likelyNextSteps(parts: MasterParts, step: UnloadedName): UnloadedName[]
   const { metastore } = parts;
   const edge = edgeOf(metastore, step.directory, step.name);
   const child = edge?.kind === "directory" ? inodeOf(metastore, edge.child) : undefined;
-  // A lookup must not wait for another mount's UFS.
+  // The caller waits for the guesses too. If they entered another mount, a lookup of its mount point
+  // would hang whenever that other UFS is down.
   if (child?.mountPoint !== false) return [];
   if (!writeCapabilitiesOf(mountOf(metastore, child.mountId)).listsKeys) return [];
   if (nowMsOf(parts) - freshSinceOf(parts, child) < minIntervalMs) return [];

@@ -591,7 +591,8 @@ async function revalidateOpened(
 ): Promise<void> {
   if (nameOfCleanFile(parts.metastore, inode) === undefined) return;
   const { observer } = await parts.leader(signal);
-  if (!(await waitForUfs(signal, observer.checkOpened(inode, signal)))) throw noInode(inode);
+  if (!(await waitForUfs(signal, observer.writeChecks.checkOpened(inode, signal))))
+    throw noInode(inode);
 }
 
 /** Loads the UFS metadata that `find` depends on, then passes its result to `respond`. */
@@ -620,7 +621,7 @@ async function known(
     const found = find();
     const pending = pendingIn(found);
     if (pending !== undefined) {
-      await observer.loadWithReadAhead(pending, signal, willRead);
+      await observer.attributes.loadWithReadAhead(pending, signal, willRead);
       continue;
     }
     if (found.found || found.unloaded === undefined) return found;

@@ -43,7 +43,7 @@ export async function withProperties<T extends { status: FileStatus; parent: Ino
       await parts.leader(signal);
       continue;
     }
-    const properties = await leader.observer.propertiesOf(inode, freshness, signal);
+    const properties = await leader.observer.properties.load(inode, freshness, signal);
     const now = inodeOf(metastore, inode.id);
     const isSame = now?.persistedVersion === inode.persistedVersion && now.nlink > 0;
     if (isSame && now.link?.name === inode.link?.name) return { ...found, properties };

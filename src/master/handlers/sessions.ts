@@ -126,7 +126,7 @@ export function serveSessions(server: MasterServer, parts: MasterParts): void {
     checkLeaseCount(request);
     const isReady =
       isKnownOwner(parts, call.principal, request.session) &&
-      parts.leading()?.observer.namesToCheck(request.commands).length === 0 &&
+      parts.leading()?.observer.writeChecks.namesToCheck(request.commands).length === 0 &&
       !endsWriteback(request) &&
       !deletesJob(request) &&
       directoriesOf(parts, request.commands).length === 0 &&
@@ -242,13 +242,16 @@ async function mutateWhenReady(
   // Delete unused input manifests (lists of the files that a job read) first. Until its manifest is
   // gone, a recently deleted job still counts as a reader of other jobs' outputs.
   if (deletesJob(received)) await inputs.sweep();
-  const names = observer.namesToCheck(received.commands);
+  const names = observer.writeChecks.namesToCheck(received.commands);
   const hasName = (command: Command) => {
     const change = descriptorOf(command).attributes?.(command);
     return change !== undefined && primaryLinkOf(metastore, change.inode) !== undefined;
   };
   const hadName = received.commands.map(hasName);
-  await waitForUfs(signal, Promise.all(names.map((name) => observer.check(name, signal))));
+  await waitForUfs(
+    signal,
+    Promise.all(names.map((name) => observer.writeChecks.checkName(name, signal))),
+  );
   // A chmod by path must not succeed on a file that has just turned out to be replaced.
   const place = received.commands.findIndex(
     (command, i) => hadName[i] === true && !hasName(command),
@@ -300,7 +303,7 @@ function directoriesOf(
 function unlistedOf(parts: MasterParts, commands: readonly Command[]): InodeId[] {
   return commands
     .flatMap((command) => directoriesWorthListing(parts.metastore, command))
-    .filter((directory) => parts.leading()?.observer.isUnlisted(directory) === true);
+    .filter((directory) => parts.leading()?.observer.cached.stateOf(directory) === "unlisted");
 }
 
 type Absent = NonNullable<Request["absent"]>;

@@ -88,7 +88,7 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
     const directory = existingInode(metastore, parent);
     const needed = permission.write | permission.execute;
     requireAccess(metastore, caller, directory, needed, `Cannot create in directory ${parent}`);
-    await waitForUfs(signal, observer.checkNew({ parent, name }, signal));
+    await waitForUfs(signal, observer.writeChecks.checkNew({ parent, name }, signal));
     return { isFree: directory.loaded && edgeOf(metastore, parent, name) === undefined };
   });
 

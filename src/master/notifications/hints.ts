@@ -139,7 +139,8 @@ export class ChangeHints {
       leaderTerm.signal,
       (signal) => checkPath(this.#options, { root, path, sinceMs }, signal),
     ).catch((error: unknown) => {
-      // A forged event can name a key that the server never accepts.
+      // A forged event can name a key that the server never accepts. Retrying it would end with the
+      // expiry of the whole mount, so it is dropped.
       const isInvalid = hasCode(error, "InvalidArgument", "NameTooLong", "UfsRejected");
       if (!isInvalid) this.#failures.failed(error, { mountId: id }, `${id}/${path}`);
       return { result: isInvalid ? "invalid" : "failed", emptied: undefined } as const;
@@ -154,14 +155,16 @@ export class ChangeHints {
     } else if (result === "unbounded") {
       queue.mustExpire = true;
     } else if (hint.isRemoval && emptied !== undefined) {
-      // A prefix disappears with its last object, and has no event of its own.
+      // Deleting "d/f", the last object below "d/", makes "d" disappear too. The bucket sends no event
+      // for that, so "d" gets a hint of its own.
       add(queue, emptied, hint);
     }
   }
 
   async #expire({ id }: Mount, queue: MountQueue): Promise<void> {
     const { leaderTerm, clusterTimeMs, logger } = this.#options;
-    // Reset first: the command does not cover events that arrive while it is in flight.
+    // An event that arrives while the command is in flight may report a change after the expiry. If the
+    // queue were cleared afterwards, that event would be lost.
     queue.hints.clear();
     queue.mustExpire = false;
     try {

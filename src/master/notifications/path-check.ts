@@ -5,7 +5,7 @@ import { abortable } from "../runtime/signals.ts";
 import type { Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf } from "../state/core/queries.ts";
 import type { UfsObserver } from "../ufs-sync/observer.ts";
-import { pageLength } from "../ufs-sync/ufs-lister.ts";
+import { pageLength } from "../ufs-sync/prices.ts";
 import { anyName } from "./key-paths.ts";
 
 /**
@@ -33,7 +33,8 @@ export async function checkPath(
   signal: AbortSignal,
 ): Promise<{ result: CheckResult; emptied?: string }> {
   const { reader, observer } = sources;
-  // A request that was sent before the change would undo this check, if it were applied later.
+  // A listing that was sent before the object changed may still be in flight. This check would find
+  // the name uncached and do nothing, and the listing would then load the old version. So wait for it.
   const earlier = linksTo(reader, root, path).flatMap((link) => observer.requestsFor(link));
   if (earlier.length > 0) await abortable(Promise.all(earlier), signal, "Cannot check a key");
   const above = linksTo(reader, root, path);
@@ -66,15 +67,17 @@ async function checkLink(
 ): Promise<CheckResult> {
   const directory = inodeOf(reader, parent);
   if (directory === undefined) return "uncached";
-  if (observer.isMoving(parent)) return "deferred";
+  if (observer.cached.isMoving(parent)) return "deferred";
+  const isUnlisted = observer.cached.stateOf(parent) === "unlisted";
   if (name === anyName) {
-    if (observer.isUnlisted(parent) && directory.childCount === 0) return "uncached";
+    if (isUnlisted && directory.childCount === 0) return "uncached";
     if (!directory.loaded || directory.childCount > pageLength) return "unbounded";
     await observer.syncDirectory(parent, signal);
     return "checked";
   }
   const index = appliedIndex();
-  // A sync skips such a name, although the object may have changed again since Weir's upload.
+  // A sync skips a name that has a writer or write-back. But the event may report another program's
+  // change right after Weir's upload, so the check must be repeated once the name is idle.
   const isBusy = () => {
     const edge = edgeOf(reader, parent, name);
     if (edge && inodeOf(reader, edge.child)?.lease !== undefined) return true;
@@ -84,7 +87,7 @@ async function checkLink(
   const isCached =
     name === ""
       ? directory.mountPoint || directory.hasMarker !== undefined
-      : observer.isCached(parent, name);
+      : !isUnlisted || !observer.cached.isUnknown(parent, name);
   if (!isCached) return "uncached";
   const end = await observer.syncNameAndRights({ parent, name }, sinceMs, signal);
   return end === "unsure" || isBusy() ? "deferred" : "checked";

@@ -48,7 +48,9 @@ export function compareEntry(
     inode.source?.fingerprint !== entry.fingerprint &&
     isPrimaryLink(reader, inode, link);
   if (isChanged || isCacheDirectory(inode)) {
-    // Only a lookup tells Weir's own copy from another program's change.
+    // In some buckets, Weir's own rename or chmod copies the object and so changes its fingerprint.
+    // A listing shows just that new fingerprint and the same size. Only a lookup can tell that from
+    // another program's change, which would drop the cached content.
     const mayBeCopy = !isLookup && bucketObjectOf(reader, inode)?.size === entry.size;
     const lacksAttributes = entry.attributesPending === true && inode.attributesPending !== true;
     return mayBeCopy || lacksAttributes ? "inexact" : "changed";

@@ -34,8 +34,9 @@ export async function runListing(
 ): Promise<TaskResult> {
   const first = await runWithFailover(leader, task, signal);
   if (first.kind !== "listed" || !first.disks?.some(({ path }) => path === "")) return first;
-  // This is the first look at the UFS. A worker that lacks the disk sees the bare directory, on a
-  // file system that is mounted further up, so the deepest mount point is the one to believe.
+  // This is the first listing of the UFS. Suppose that it is /mnt/nfs/data, and one worker has not
+  // mounted /mnt/nfs. That worker sees a bare directory on "/", and the UFS would look empty. So the
+  // workers are surveyed, the deepest mount point is believed, and the listing is repeated.
   const answers = await Promise.allSettled(survey(leader, task, signal));
   const disks = answers
     .flatMap((answer) => (answer.status === "fulfilled" ? answer.value.disks : []))

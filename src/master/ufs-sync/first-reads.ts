@@ -6,6 +6,7 @@
  * Invariant: each reserved id is handed out once. Those left at the end of a term are never used.
  */
 import { pageBytes, shortEarlyReadBytes, stripeBytes } from "../../blocks/pages.ts";
+import { assert } from "../../lib/assert.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { Placement } from "../../rpc/placement.ts";
 import { idsPerLookupRange } from "../../rpc/protocol/leader-commands.ts";
@@ -40,7 +41,10 @@ interface FirstReadsOptions {
   readonly leaderTerm: { readonly signal: AbortSignal };
 }
 
-/** An outdated placement only costs a second request. */
+/**
+ * If a worker joins within this time, a lookup may go to the file's former owner. The new owner then
+ * fetches the bytes itself, which costs a second request and nothing else.
+ */
 const placementMaxAgeMs = 500;
 
 /** Returns whether the caller has said that it reads, and so expects a file. */
@@ -88,6 +92,7 @@ export class FirstReads {
     const { propose, leaderTerm } = this.#options;
     const [result] = await propose([{ kind: "reserveLookupIds" }], leaderTerm.signal);
     const next = unwrap(result!, "Cannot reserve inode ids").inode!;
+    assert(next >= this.#ids.end, "an inode id was reserved twice");
     this.#ids = { next, end: next + idsPerLookupRange };
   }
 

@@ -1,8 +1,10 @@
 /**
  * Tracks all observations of a UFS that are in flight, so that callers can share or await them.
  *
- * Invariant: a flight is removed before anybody who waits for it resumes.
+ * Invariant: a flight is removed before anybody who waits for it resumes. A caller that is not
+ * satisfied with the result and asks again therefore starts a new flight, and does not spin on the old.
  */
+import { assert } from "../../lib/assert.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import type { Link } from "../state/core/model.ts";
@@ -81,6 +83,7 @@ export class Flights {
   add<K extends keyof Kinds, F extends Kinds[K]>(kind: K, key: Key, flight: F): F {
     const id = `${kind} ${key}`;
     const all = this.#running.get(id) ?? [];
+    assert(kind !== "listing" || all.length === 0, "a directory has two listings in flight");
     all.push(flight);
     this.#running.set(id, all);
     const remove = () => {

@@ -3,7 +3,8 @@
  * have to redirect every read of a directory whose last change is older than the sync interval.
  *
  * Invariants
- * 1. A time is adopted only after the log entries that preceded it have been applied here.
+ * 1. A time is adopted only after the log entries that preceded it have been applied here. A follower
+ *    that lags would otherwise take its old entries for the ones that the leader has just confirmed.
  * 2. `clusterTimeMs` is never behind the leader's, so no name stays fresh for longer than there.
  * 3. Nothing outlives the leader's term, because cluster time can step back at an election.
  */
@@ -100,7 +101,8 @@ export class FreshnessCopy {
     await waitApplied(appliedIndex, signal);
     if (term !== this.#options.term()) return;
     const freshness = this.freshness ?? new Freshness(() => this.clusterTimeMs());
-    // The leader rounds its time down.
+    // The leader read its clock after `requestedAtMs`, and rounded down. Assuming that it did so at
+    // once, and adding a millisecond, can only overestimate cluster time (invariant 2).
     this.#copy = { term, freshness, offsetMs: clusterTimeMs + 1 - requestedAtMs };
     for (const [place, { directory, name }] of queries.entries()) {
       const { listedAtMs, rightsAtMs, nameAtMs } = times[place]!;

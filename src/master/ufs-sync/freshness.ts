@@ -9,14 +9,20 @@ import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { Inode } from "../state/core/model.ts";
+import { Account } from "./prices.ts";
 
 const maxDirectories = 100_000;
 const maxNames = 200_000;
 /** If more names of a directory are in use, the next one cannot be guessed. */
 const maxUsedNames = 2;
-/** A marker of this age is not being rewritten within its second, even if the store's clock is wrong. */
+/**
+ * Weir skips reading a marker whose time it knows, but that time has whole seconds. If Weir reads a
+ * marker and another program rewrites it within the same second, the new rights would never be seen.
+ * So a marker is remembered only once its second is over. That is certain at this age, even if the
+ * store's clock is wrong.
+ */
 const settledMs = 24 * 3_600_000;
-/** A younger one must show the same time to two requests that are this far apart. */
+/** It is also certain if two requests that are this far apart have shown the same time. */
 const repeatedAfterMs = 2000;
 
 /** The part of a large directory that is loaded so far. */
@@ -25,18 +31,13 @@ interface Cursor {
   readonly upTo: string;
 }
 
-/** The names that have been due since `firstAtMs`. */
-export interface Demand {
-  readonly names: Set<string>;
-  firstAtMs: number;
-}
-
 /** The names after `after`, up to the next range's. See range-refresh.ts. */
 export interface NameRange {
   readonly after: string | undefined;
   /** The length of its page while the directory is not loaded. */
   readonly limit: number;
-  readonly demand: Demand;
+  /** Pays for its next listing. Each due name is charged once. */
+  readonly account: Account;
   /** When its latest successful listing began, and its latest of all; -1 if there was none. */
   atMs: number;
   triedAtMs: number;
@@ -55,7 +56,7 @@ export interface NameRanges {
 }
 
 export function newRange(after: string | undefined, limit: number): NameRange {
-  return { after, limit, demand: { names: new Set(), firstAtMs: 0 }, atMs: -1, triedAtMs: -1 };
+  return { after, limit, account: new Account(), atMs: -1, triedAtMs: -1 };
 }
 
 export function rangeOf(all: readonly NameRange[], name: string): NameRange {
@@ -170,7 +171,8 @@ export function comparedAtMs(
   freshness: Freshness | undefined,
 ): number {
   const { id, createdAtMs } = directory;
-  // The directory's rights guard the name, so they must be as recent.
+  // Another program may have made the directory private. A lookup that confirms the name does not
+  // show that, so the name counts as no fresher than the directory's rights.
   const singlyAtMs = Math.min(
     freshness?.checkedAtMs(id, name) ?? -1,
     freshness?.rights.get(id) ?? -1,

@@ -6,11 +6,11 @@
  */
 import pMap from "p-map";
 import type { InodeId } from "../../lib/ids.ts";
+import type { StateReader } from "../metastore/types.ts";
 import { directoriesBelow } from "../reads/listings.ts";
 import { inodeOf } from "../state/core/queries.ts";
-import type { SyncContext } from "./context.ts";
-import { joinListing } from "./listings.ts";
-import { pageLength } from "./ufs-lister.ts";
+import type { Listings } from "./listings.ts";
+import { pageLength } from "./prices.ts";
 
 export interface PrefetchBudget {
   readonly directories: number;
@@ -22,14 +22,19 @@ const defaultBudget: PrefetchBudget = { directories: 256, names: 4096 };
 /** Directories that are listed concurrently, so that their listings are journaled in batches. */
 const concurrency = 8;
 
+interface ListingPrefetchOptions {
+  readonly reader: StateReader;
+  readonly listings: Listings;
+  readonly leaderTerm: { readonly signal: AbortSignal };
+  readonly ahead?: PrefetchBudget;
+}
+
 export class ListingPrefetch {
-  readonly #sync: SyncContext;
-  readonly #budget: PrefetchBudget;
+  readonly #options: ListingPrefetchOptions;
   #isRunning = false;
 
-  constructor(sync: SyncContext, budget = defaultBudget) {
-    this.#sync = sync;
-    this.#budget = budget;
+  constructor(options: ListingPrefetchOptions) {
+    this.#options = options;
   }
 
   start(directory: InodeId): void {
@@ -37,14 +42,12 @@ export class ListingPrefetch {
     this.#isRunning = true;
     void this.#run(directory)
       .catch(() => undefined)
-      .finally(() => {
-        this.#isRunning = false;
-      });
+      .finally(() => (this.#isRunning = false));
   }
 
   async #run(top: InodeId): Promise<void> {
-    const budget = this.#budget;
-    const { signal } = this.#sync.leaderTerm;
+    const { listings, leaderTerm, ahead: budget = defaultBudget } = this.#options;
+    const { signal } = leaderTerm;
     let { directories, names } = budget;
     let level = await this.#unloadedBelow(top, budget.directories);
     while (level.length > 0 && directories > 0 && names > 0 && !signal.aborted) {
@@ -52,7 +55,7 @@ export class ListingPrefetch {
       const load = async (next: InodeId) => {
         if (directories === 0 || names <= 0 || signal.aborted) return;
         directories--;
-        const { ended, counts } = joinListing(this.#sync, next, false);
+        const { ended, counts } = listings.join(next, "nextPage");
         await ended.catch(() => undefined);
         names -= counts.names;
         below.push(...(await this.#unloadedBelow(next, budget.directories)));
@@ -64,7 +67,7 @@ export class ListingPrefetch {
 
   /** Returns subdirectories that are not loaded yet, among the first `pageLength` entries. */
   async #unloadedBelow(directory: InodeId, limit: number): Promise<InodeId[]> {
-    const { reader } = this.#sync;
+    const { reader } = this.#options;
     const { directories } = await directoriesBelow(reader, directory, pageLength);
     return directories
       .map(({ child }) => child)

@@ -6,6 +6,7 @@
  * 1. A result waits only while another lookup is in flight, so a lone lookup never does.
  * 2. A slow lookup delays the others by at most `maxDelay` times a typical lookup's duration.
  */
+import { assert } from "../../lib/assert.ts";
 import type { Clock } from "../../lib/clock.ts";
 
 /**
@@ -68,11 +69,13 @@ export class LookupBatcher {
   }
 
   #schedule(): void {
-    const typicalMs = this.#typicalMs!;
+    const typicalMs = this.#typicalMs;
+    assert(typicalMs !== undefined, "a result is held before its lookup was timed");
     const commitMs = this.#peak < minPeakForSlowCommits ? 0 : this.#commitMs;
     const slowness = Math.min(1, commitMs / Math.max(1, slowCommitShare * typicalMs));
     const delayMs = typicalMs * Math.min(maxDelay, Math.max(slowness, this.#peak / crowd) ** 2);
-    // Waiting for all readers would leave the UFS idle while the masters work, and the reverse.
+    // If all readers were released together, they would move in step: the UFS would be idle while the
+    // masters commit, and the masters while the UFS answers. With two halves, both stay busy.
     if (this.#inFlight === 0 || this.#held.length >= this.#peak / 2 || delayMs < 1) this.#release();
     else this.#cancelTimer ??= this.#clock.after(Math.round(delayMs), () => this.#release());
   }

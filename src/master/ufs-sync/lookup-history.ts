@@ -1,4 +1,7 @@
-/** Chooses the cheapest UFS requests for a name, judging by earlier lookups. Does no I/O. */
+/**
+ * Remembers the lookups of single names. They pay for listings (prices.ts), and they show what kind
+ * of entry the next lookup at the same depth is likely to find. Does no I/O.
+ */
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
@@ -6,73 +9,62 @@ import type { LookupHint } from "../../rpc/protocol/tasks.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Inode } from "../state/core/model.ts";
 import { ancestorsOf, edgeOf, inodeOf, mountOf } from "../state/core/queries.ts";
-import { pageLength } from "./ufs-lister.ts";
+import type { LoadState } from "./cached-tree.ts";
+import { costOfPartlySavedLookup, Ledger, paidTreePages, prices } from "./prices.ts";
 
-const maxTracked = 100_000;
-/**
- * The number of lookups that pay for a page of a listing. The first page is cheap because most
- * directories end there. A page that loads new entries costs more than one that confirms them.
- */
-const lookupsPerPage = { first: 3, firstAgain: 2, loading: 64, confirming: 16 };
-/** The price of a first page where the last one at that depth did not complete its directory. */
-const lookupsPerLargeFirstPage = 16;
-/**
- * In a bucket, a listed name still costs a request and a log entry for its attributes. A further page
- * therefore pays off through missing names, or through prefetching if the files are read densely.
- * Any other lookup counts only this much.
- */
-const weightOfFound = 1 / 16;
+const maxLevels = 100_000;
 /** A name is expected to be a file once this many lookups at its depth have found only files. */
 const minFileStreak = 8;
-/**
- * Each subdirectory in use has cost a request. A few of them pay for a page of their parent's
- * recursive listing. The whole tree must fit in one message.
- */
-const tree = { minUsed: 8, usedPerPage: 2, maxPages: 16 };
-/** Markers may have to be read, but concurrently and only once. This many count as one page. */
-export const markersPerPage = 64;
 
+/** A level is one depth in one mount. The directories of a data set's level tend to be alike. */
 export class LookupHistory {
   readonly #reader: PointReader;
-  /** Each directory's lookups since its last listing, and the cluster time of the first. */
-  readonly #lookups = lru<InodeId, { count: number; readonly firstAtMs: number }>(maxTracked);
-  readonly #fileStreaks = lru<string, number>(maxTracked);
-  readonly #largeLevels = lru<string, true>(maxTracked);
-  /** The number of each directory's subdirectories that have had lookups before any listing. */
-  readonly #usedBelow = lru<InodeId, number>(maxTracked);
+  readonly #clusterTimeMs: () => number;
+  /** Pays for each directory's next listing, and is closed when that starts. */
+  readonly #listings = new Ledger();
+  /** Pays for each directory's tree. A subdirectory is charged at its first lookup, if unlisted. */
+  readonly #trees = new Ledger();
+  readonly #fileStreaks = lru<string, number>(maxLevels);
+  readonly #largeLevels = lru<string, true>(maxLevels);
 
-  constructor(reader: PointReader) {
+  constructor(reader: PointReader, clusterTimeMs: () => number) {
     this.#reader = reader;
+    this.#clusterTimeMs = clusterTimeMs;
   }
 
   /**
-   * Counts a lookup, and returns whether it is time to list instead (the ski rental rule): the next
-   * page of an unloaded directory, or all of a loaded one. Lookups before `sinceMs` do not count.
+   * Charges a lookup, and returns whether it is time to list instead: the next page of an unloaded
+   * directory, or all of a loaded one. Lookups before cluster time `sinceMs` do not count.
    */
-  paysForListing(
-    directory: Inode,
-    { isLarge, nowMs, sinceMs }: { isLarge: boolean; nowMs: number; sinceMs: number },
-  ): boolean {
-    const known = this.#lookups.get(directory.id);
-    const parent = directory.link?.parent;
-    if (known === undefined && !isLarge && !directory.loaded && parent !== undefined)
-      this.#usedBelow.set(parent, (this.#usedBelow.get(parent) ?? 0) + 1);
-    const lookups = known && known.firstAtMs >= sinceMs ? known : { count: 0, firstAtMs: nowMs };
-    lookups.count += isLarge && this.#hasUnlistedKeys(directory) ? weightOfFound : 1;
-    const isDue = lookups.count >= this.#priceOf(directory, isLarge);
-    if (isDue) this.#lookups.delete(directory.id);
-    else this.#lookups.set(directory.id, lookups);
-    return isDue;
+  chargeLookup(directory: Inode, state: LoadState, sinceMs: number): boolean {
+    const { id, link, childCount } = directory;
+    if (state === "unlisted" && link !== undefined && !this.#listings.accounts.has(id))
+      this.#trees.open(link.parent).charge(1);
+    const listsKeys = this.#listsKeys(directory);
+    const isLargeLevel = state === "unlisted" && this.#largeLevels.has(this.#levelOf(directory));
+    const price = {
+      unlisted: prices.firstPage({ listsKeys, isLargeLevel }),
+      partial: prices.nextPage,
+      loaded: prices.directory(childCount, { listsKeys }),
+    }[state];
+    const cost = state === "partial" && listsKeys ? costOfPartlySavedLookup : 1;
+    const account = this.#listings.open(id).expire(sinceMs, this.#clusterTimeMs());
+    const isPaid = account.charge(cost).covers(price);
+    if (isPaid) this.#listings.accounts.delete(id);
+    return isPaid;
   }
 
-  /** Counts a use of a partly listed directory that speaks for its next page; see `weightOfFound`. */
-  recordDemand(directory: Inode): void {
-    const lookups = this.#lookups.get(directory.id);
-    if (lookups !== undefined && this.#hasUnlistedKeys(directory)) lookups.count++;
+  /**
+   * Charges a use that the next page of a directory in a bucket would have served: a missing name,
+   * or the first use of a listed file. See `costOfPartlySavedLookup`.
+   */
+  chargeDemand(directory: Inode): void {
+    if (!directory.loaded && this.#listsKeys(directory))
+      this.#listings.accounts.get(directory.id)?.charge(1);
   }
 
-  /** Learns from the first page that lookups have paid for. */
-  recordFirstPage(id: InodeId): void {
+  /** Learns whether the first page that lookups have paid for has completed its directory. */
+  noteFirstPage(id: InodeId): void {
     const directory = inodeOf(this.#reader, id);
     if (directory?.loaded === true) this.#largeLevels.delete(this.#levelOf(directory));
     else if (directory !== undefined) this.#largeLevels.set(this.#levelOf(directory), true);
@@ -80,20 +72,21 @@ export class LookupHistory {
 
   /**
    * Returns the parent of a directory that has just been listed, if lookups have paid for loading its
-   * whole tree. Assumes that the directory's siblings are like it.
+   * whole tree. The tree's size is estimated from this directory, as if its siblings were like it.
+   * That is hopeless if it has subdirectories (`nlink` is their number plus 2).
    */
   paidTreeAbove(id: InodeId): { top: InodeId; maxPages: number } | undefined {
     const directory = inodeOf(this.#reader, id);
     if (directory?.loaded !== true || directory.nlink > 2 || directory.mountPoint) return undefined;
     const parent = directory.link && inodeOf(this.#reader, directory.link.parent);
-    const used = (parent && this.#usedBelow.get(parent.id)) ?? 0;
-    if (parent?.loaded !== true || used < tree.minUsed) return undefined;
-    const maxPages = Math.min(tree.maxPages, Math.floor(used / tree.usedPerPage));
-    const pages = (parent.childCount + (parent.nlink - 2) * directory.childCount) / pageLength;
-    const markers = directory.hasMarker === true ? parent.nlink - 2 : 0;
-    if (used < tree.usedPerPage * (pages + markers / markersPerPage)) return undefined;
-    const savesRequests = pages < (parent.usage?.unloadedDirectories ?? 0);
-    return pages <= maxPages && savesRequests ? { top: parent.id, maxPages } : undefined;
+    const account = parent && this.#trees.accounts.get(parent.id);
+    if (parent?.loaded !== true || account === undefined) return undefined;
+    const price = prices.treeLoad({
+      names: parent.childCount + (parent.nlink - 2) * directory.childCount,
+      markers: directory.hasMarker === true ? parent.nlink - 2 : 0,
+      unloadedDirectories: parent.usage?.unloadedDirectories ?? 0,
+    });
+    return account.covers(price) ? { top: parent.id, maxPages: paidTreePages(account) } : undefined;
   }
 
   /** Returns what to expect under a new name, `depth` unknown directories below `directory`. */
@@ -103,8 +96,8 @@ export class LookupHistory {
     return streak >= minFileStreak && !hasSubdirectories ? "likelyFile" : "unknown";
   }
 
-  /** Learns from what such a lookup has found. */
-  record(directory: Inode, name: string): void {
+  /** Learns from the result of a new name's lookup, once that is in the metastore. */
+  noteResult(directory: Inode, name: string): void {
     const level = this.#levelOf(directory);
     const streak = this.#fileStreaks.get(level) ?? 0;
     const kind = edgeOf(this.#reader, directory.id, name)?.kind;
@@ -113,25 +106,8 @@ export class LookupHistory {
     else this.#fileStreaks.set(level, Math.min(streak + 1, 2 * minFileStreak));
   }
 
-  #hasUnlistedKeys({ loaded, mountId }: Inode): boolean {
-    return !loaded && capabilitiesOf(mountOf(this.#reader, mountId)).listsKeys;
-  }
-
-  #priceOf(directory: Inode, isLarge: boolean): number {
-    const { mountId, loaded, childCount } = directory;
-    if (isLarge) {
-      const pages = Math.ceil(childCount / pageLength);
-      return loaded ? pages * lookupsPerPage.confirming : lookupsPerPage.loading;
-    }
-    // Only in a bucket does a lookup tell more than a listing. Elsewhere a page includes the
-    // attributes of its entries, and in a union a lookup takes more requests than a page.
-    if (!capabilitiesOf(mountOf(this.#reader, mountId)).listsKeys) return 1;
-    if (!loaded)
-      return this.#largeLevels.has(this.#levelOf(directory))
-        ? lookupsPerLargeFirstPage
-        : lookupsPerPage.first;
-    // A lookup must check the directory's rights separately, so it takes more requests than a page.
-    return Math.ceil((childCount / pageLength) * lookupsPerPage.firstAgain);
+  #listsKeys({ mountId }: Inode): boolean {
+    return capabilitiesOf(mountOf(this.#reader, mountId)).listsKeys;
   }
 
   #levelOf({ id, mountId }: Inode, depth = 0): string {

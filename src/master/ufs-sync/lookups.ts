@@ -1,168 +1,171 @@
 /**
  * Finds out about single names. A name is looked up by itself, until its directory has had enough
- * lookups to pay for a listing (lookup-history.ts).
+ * lookups to pay for a listing (prices.ts).
  *
  * Invariant: a caller that needs one name waits for at most one page of a listing.
  */
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
+import type { StateReader } from "../metastore/types.ts";
 import { abortable } from "../runtime/signals.ts";
 import type { Inode, Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf } from "../state/core/queries.ts";
 import { mayHideDirectory } from "../state/mounts/object-stores.ts";
-import {
-  hasOldRights,
-  isFresh,
-  isMoving,
-  isUnknown,
-  isUnlisted,
-  isUnloaded,
-  type SyncContext,
-} from "./context.ts";
+import type { CachedTree } from "./cached-tree.ts";
 import { expectsFile, noRead, type WillRead } from "./first-reads.ts";
-import { nameKey } from "./flights.ts";
-import { joinListing, listSince, loadFirstPage } from "./listings.ts";
+import { type Flights, nameKey } from "./flights.ts";
+import type { Listings } from "./listings.ts";
+import type { LookupHistory } from "./lookup-history.ts";
+import { Ledger, pageLength, prices } from "./prices.ts";
 import type { RangeRefresh } from "./range-refresh.ts";
-import { loadTree } from "./tree-load.ts";
-import { pageLength } from "./ufs-lister.ts";
+import type { Reconciler } from "./reconciler.ts";
+import type { TreeLoad } from "./tree-load.ts";
 import { stoppedWaiting } from "./wait-policy.ts";
 
-/**
- * Creating a file in a directory that is not fully loaded costs a UFS lookup. After this many
- * creations, the whole directory is loaded in the background.
- */
-const maxCreations = 100;
 /** A lookup is repeated if its directory was renamed meanwhile. */
 const maxLookups = 3;
 
 export type NameOptions = Partial<{
   sinceMs: number;
+  /** The path goes on below this name, so the caller expects a directory. */
   isAncestor: boolean | undefined;
   willRead: WillRead;
 }>;
 
-/** Implements `UfsObserver.loadName`. */
-export async function loadName(
-  sync: SyncContext,
-  directory: InodeId,
-  name: string,
-  signal: AbortSignal,
-  { sinceMs = -Infinity, isAncestor, willRead }: NameOptions = {},
-): Promise<void> {
-  const link = { parent: directory, name };
-  const mayHide = () =>
-    isAncestor === true &&
-    mayHideDirectory(sync.reader, { directory, name }) &&
-    !isMoving(sync, directory);
-  const running = sync.flights.ends("name", nameKey(link));
-  if (running.length > 0 && (isUnknown(sync, directory, name) || mayHide()))
-    await abortable(Promise.all(running), signal, stoppedWaiting);
-  if (mayHide()) await sync.reconciler.syncName(link, { hint: "known", addsOnly: true }, signal);
-  if (!isUnknown(sync, directory, name)) return;
-  // Only a listing tells reliably under which name an unusual key is shown.
-  const isUnusual = mayListOutOfOrder(name) && isUnlisted(sync, directory);
-  if (isUnusual || shouldList(sync, directory, -Infinity)) {
-    if (isUnlisted(sync, directory)) {
-      await loadFirstPage(sync, directory, signal);
-      sync.history.recordFirstPage(directory);
-      const tree = sync.history.paidTreeAbove(directory);
-      if (tree !== undefined) void loadTree(sync, tree.top, "superuser", tree.maxPages);
-    } else joinListing(sync, directory, false);
+interface LookupsOptions {
+  readonly reader: StateReader;
+  readonly cached: CachedTree;
+  readonly flights: Flights;
+  readonly history: LookupHistory;
+  readonly reconciler: Reconciler;
+  readonly listings: Listings;
+  readonly ranges: RangeRefresh;
+  readonly treeLoad: TreeLoad;
+  readonly leaderTerm: { readonly signal: AbortSignal };
+}
+
+export class Lookups {
+  readonly #options: LookupsOptions;
+  /** The attempted creations in each unloaded directory. */
+  readonly #creations = new Ledger();
+
+  constructor(options: LookupsOptions) {
+    this.#options = options;
   }
-  for (let count = 0; count < maxLookups && isUnknown(sync, directory, name); count++) {
-    const inode = inodeOf(sync.reader, directory)!;
-    const withSelf = hasOldRights(sync, directory, sinceMs);
-    const expected = expectsFile(willRead) ? "likelyFile" : sync.history.hintFor(inode);
-    const hint = isAncestor ? "unknown" : expected;
-    const first = { willRead: isAncestor ? noRead : willRead };
-    const end = await sync.reconciler.syncName(link, { hint, withSelf, first }, signal);
-    if (end === "unsure") continue;
-    sync.history.record(inode, name);
-    if (!isUnlisted(sync, directory) && !edgeOf(sync.reader, directory, name))
-      sync.history.recordDemand(inode);
-    return;
+
+  /** Implements `UfsObserver.loadName`. */
+  async load(link: Link, options: NameOptions, signal: AbortSignal): Promise<void> {
+    const { reader, cached, flights, history, reconciler, listings, treeLoad } = this.#options;
+    const { sinceMs = -Infinity, isAncestor, willRead } = options;
+    const { parent: directory, name } = link;
+    const isUnknown = () => cached.isUnknown(directory, name);
+    const isUnlisted = () => cached.stateOf(directory) === "unlisted";
+    // A bucket can have both the object "a" and keys below "a/". A lookup that expected a file has
+    // seen only the object. A caller that wants "a/b" must therefore ask for the prefix too.
+    const mayHide = () =>
+      isAncestor === true &&
+      mayHideDirectory(reader, { directory, name }) &&
+      !cached.isMoving(directory);
+    const running = flights.ends("name", nameKey(link));
+    if (running.length > 0 && (isUnknown() || mayHide()))
+      await abortable(Promise.all(running), signal, stoppedWaiting);
+    if (mayHide()) await reconciler.syncName(link, { hint: "known", addsOnly: true }, signal);
+    if (!isUnknown()) return;
+    // Only a listing tells reliably under which name an unusual key is shown.
+    const isUnusual = mayListOutOfOrder(name) && isUnlisted();
+    if (isUnusual || this.#shouldList(directory, -Infinity)) {
+      if (isUnlisted()) {
+        await listings.loadFirstPage(directory, signal);
+        history.noteFirstPage(directory);
+        const tree = history.paidTreeAbove(directory);
+        if (tree !== undefined) void treeLoad.load(tree.top, "superuser", tree.maxPages);
+      } else listings.join(directory, "nextPage");
+    }
+    for (let count = 0; count < maxLookups && isUnknown(); count++) {
+      const inode = inodeOf(reader, directory)!;
+      const withSelf = cached.hasOldRights(directory, sinceMs);
+      const expected = expectsFile(willRead) ? "likelyFile" : history.hintFor(inode);
+      const hint = isAncestor ? "unknown" : expected;
+      const first = { willRead: isAncestor ? noRead : willRead };
+      const end = await reconciler.syncName(link, { hint, withSelf, first }, signal);
+      if (end === "unsure") continue;
+      history.noteResult(inode, name);
+      if (!isUnlisted() && !edgeOf(reader, directory, name)) history.chargeDemand(inode);
+      return;
+    }
   }
-}
 
-/** Implements `UfsObserver.confirmAbsent`. */
-export async function confirmAbsent(
-  sync: SyncContext,
-  directory: InodeId,
-  name: string,
-  signal: AbortSignal,
-): Promise<boolean> {
-  const isOpen = () =>
-    isUnloaded(sync, directory) && edgeOf(sync.reader, directory, name) === undefined;
-  // Further changes are likely to follow, and need no lookups in a loaded directory.
-  if (isOpen()) await loadFirstPage(sync, directory, signal);
-  if (!isOpen()) return false;
-  const creations = (sync.creations.get(directory) ?? 0) + 1;
-  sync.creations.set(directory, creations);
-  if (creations > maxCreations) joinListing(sync, directory, true);
-  return (
-    (await sync.reconciler.syncName({ parent: directory, name }, {}, signal)) === "known" &&
-    isOpen()
-  );
-}
-
-/** Compares a known name with the UFS, unless that has happened since cluster time `since`. */
-export async function revalidateName(
-  sync: SyncContext,
-  ranges: RangeRefresh,
-  link: Link,
-  since: number,
-): Promise<unknown> {
-  const { parent: directory, name } = link;
-  const isDone = () => isFresh(sync, directory, name, since);
-  const inode = inodeOf(sync.reader, directory)!;
-  const isOnePage = inode.loaded && inode.childCount <= pageLength;
-  const hasRanges = !isOnePage && ranges.applyTo(inode, name);
-  // Wait only if necessary, so that the names of a path start their lookups in order.
-  const listing = hasRanges ? ranges.refresh(inode, name, since) : undefined;
-  if (listing !== undefined) await listing.catch(ignoreRefusal);
-  const running = sync.flights.ends("name", nameKey(link));
-  if (running.length > 0 && !isDone())
-    await Promise.all([...running, ...lookupsOfRights(sync, ranges, inode, since)]);
-  if (isDone()) return undefined;
-  if (!hasRanges && shouldList(sync, directory, since)) {
-    if (isOnePage) return listSince(sync, directory, since);
-    joinListing(sync, directory, inode.loaded);
+  /** Implements `UfsObserver.confirmAbsent`. */
+  async confirmAbsent(link: Link, signal: AbortSignal): Promise<boolean> {
+    const { reader, cached, listings, reconciler } = this.#options;
+    const { parent, name } = link;
+    const isOpen = () => cached.stateOf(parent) !== "loaded" && !edgeOf(reader, parent, name);
+    // A program that creates one file usually creates more. If the first page completes the
+    // directory, none of them needs a lookup.
+    if (isOpen()) await listings.loadFirstPage(parent, signal);
+    if (!isOpen()) return false;
+    if (this.#creations.open(parent).charge(1).covers(prices.remainingPages))
+      listings.join(parent, "allPages");
+    return (await reconciler.syncName(link, {}, signal)) === "known" && isOpen();
   }
-  return lookUpKnown(sync, ranges, link, since);
-}
 
-/** Looks up a name. Asks for its directory's expired rights too, unless another lookup shows them. */
-async function lookUpKnown(sync: SyncContext, ranges: RangeRefresh, link: Link, since: number) {
-  const { parent, name } = link;
-  const lookUp = (withSelf: boolean) =>
-    sync.reconciler.syncName(link, { hint: "known", withSelf }, sync.leaderTerm.signal);
-  const above = lookupsOfRights(sync, ranges, inodeOf(sync.reader, parent)!, since);
-  if (above.length > 0) await Promise.all([lookUp(false), ...above]);
-  if (!isFresh(sync, parent, name, since)) await lookUp(hasOldRights(sync, parent, since));
-}
+  /** Compares a known name with the UFS, unless that has happened since cluster time `since`. */
+  async revalidate(link: Link, since: number): Promise<unknown> {
+    const { reader, cached, flights, listings, ranges } = this.#options;
+    const { parent: directory, name } = link;
+    const isDone = () => cached.isFresh(directory, name, since);
+    const inode = inodeOf(reader, directory)!;
+    const isOnePage = inode.loaded && inode.childCount <= pageLength;
+    const hasRanges = !isOnePage && ranges.canRefresh(inode, name);
+    // The names of "a/b/c" are revalidated concurrently, in that order. The lookup of "b" must be in
+    // flight before "c" looks for it in `#lookupsOfRights`, so nothing is awaited without need.
+    const listing = hasRanges ? ranges.refresh(inode, name, since) : undefined;
+    if (listing !== undefined) await listing.catch(ignoreRefusal);
+    const running = flights.ends("name", nameKey(link));
+    if (running.length > 0 && !isDone())
+      await Promise.all([...running, ...this.#lookupsOfRights(inode, since)]);
+    if (isDone()) return undefined;
+    if (!hasRanges && this.#shouldList(directory, since)) {
+      if (isOnePage) return listings.syncSince(directory, since);
+      listings.join(directory, inode.loaded ? "allPages" : "nextPage");
+    }
+    return this.#syncWithRights(link, since);
+  }
 
-/**
- * Returns the ends of the lookups of a directory whose rights have expired. These show the rights,
- * except for those of a mount's root. Starts one if the directory's name is waiting for its range: a
- * page shows no rights and may end before the name, while one lookup settles both.
- */
-function lookupsOfRights(sync: SyncContext, ranges: RangeRefresh, directory: Inode, since: number) {
-  const { id, link, mountPoint } = directory;
-  if (link === undefined || mountPoint || !hasOldRights(sync, id, since)) return [];
-  const isAwaited = ranges.isBusy(link.parent) && !isFresh(sync, link.parent, link.name, since);
-  if (isAwaited && sync.flights.get("name", nameKey(link)) === undefined)
-    lookUpKnown(sync, ranges, link, since).catch(() => undefined);
-  return sync.flights.ends("name", nameKey(link));
-}
+  /** Syncs a known name. Asks for its directory's expired rights too, unless another lookup does. */
+  async #syncWithRights(link: Link, since: number): Promise<void> {
+    const { reader, cached, reconciler, leaderTerm } = this.#options;
+    const { parent, name } = link;
+    const sync = (withSelf: boolean) =>
+      reconciler.syncName(link, { hint: "known", withSelf }, leaderTerm.signal);
+    const above = this.#lookupsOfRights(inodeOf(reader, parent)!, since);
+    if (above.length > 0) await Promise.all([sync(false), ...above]);
+    if (!cached.isFresh(parent, name, since)) await sync(cached.hasOldRights(parent, since));
+  }
 
-/** Counts a lookup, and returns whether the directory is being listed or should be now. */
-function shouldList(sync: SyncContext, directory: InodeId, sinceMs: number): boolean {
-  if (sync.flights.get("listing", directory)) return true;
-  const { reader, clusterTimeMs } = sync;
-  const inode = inodeOf(reader, directory)!;
-  const isInTreeLoad = inode.link && sync.flights.get("treeLoad", inode.link.parent);
-  if (isInTreeLoad && isUnlisted(sync, directory)) return false;
-  const isLarge = inode.loaded ? inode.childCount > pageLength : !isUnlisted(sync, directory);
-  return sync.history.paysForListing(inode, { isLarge, nowMs: clusterTimeMs(), sinceMs });
+  /**
+   * Returns the ends of the running lookups of a directory's name, if its rights have expired. Such
+   * a lookup shows the rights, unless the directory is the root of a mount.
+   *
+   * Suppose that "b" in "a/b/c" is waiting for the page of its range. That page will show no rights,
+   * and may even end before "b". So the lookup of "b" is started here, and settles both at once.
+   */
+  #lookupsOfRights({ id, link, mountPoint }: Inode, since: number): Promise<unknown>[] {
+    const { cached, flights, ranges } = this.#options;
+    if (link === undefined || mountPoint || !cached.hasOldRights(id, since)) return [];
+    const isAwaited = ranges.isBusy(link.parent) && !cached.isFresh(link.parent, link.name, since);
+    if (isAwaited && flights.get("name", nameKey(link)) === undefined)
+      this.#syncWithRights(link, since).catch(() => undefined);
+    return flights.ends("name", nameKey(link));
+  }
+
+  /** Charges a lookup, and returns whether the directory is being listed or should be now. */
+  #shouldList(directory: InodeId, sinceMs: number): boolean {
+    const { reader, cached, flights, history } = this.#options;
+    if (flights.get("listing", directory)) return true;
+    const [inode, state] = [inodeOf(reader, directory)!, cached.stateOf(directory)];
+    const isInTreeLoad = inode.link && flights.get("treeLoad", inode.link.parent);
+    return !(isInTreeLoad && state === "unlisted") && history.chargeLookup(inode, state, sinceMs);
+  }
 }

@@ -1,86 +1,134 @@
 /**
- * The leader's one service for reading metadata from a UFS: on first access, when the cached
- * metadata is too old, and before a change.
+ * The leader's one service for reading metadata from a UFS. Its constructor is the only place that
+ * wires the parts of this folder together, for one leader term.
  *
- * Every call takes the same steps. It asks whether the metastore knows enough (freshness.ts), joins
+ * Every call takes the same steps. It asks whether the metastore knows enough (cached-tree.ts), joins
  * or starts a request (flights.ts), has the result compared and proposed (reconciler.ts), and waits
- * for as long as wait-policy.ts allows. The other modules choose the requests.
+ * for as long as wait-policy.ts allows. prices.ts chooses between lookups and listings.
+ *
+ * The verbs say when the UFS is asked:
+ * - *load*: only for metadata that Weir does not have yet.
+ * - *revalidate*: only if the cached metadata has expired.
+ * - *refresh*: once it is paid for, with one listing that revalidates a range or a tree.
+ * - *sync*: always, whatever the age of the cached metadata.
+ * - *check*: before a change through Weir, unless the UFS does not respond.
+ * - *observe*: before a name is replaced, to report its version even where a sync would skip it.
  *
  * Invariant: metadata that is already loaded stays available while the UFS is unreachable.
  */
 import type { InodeId } from "../../lib/ids.ts";
-import type { ClientProperties } from "../../lib/object-properties.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
+import type { Logger } from "../../lib/logger.ts";
+import type { Slots } from "../../lib/slots.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { SlowRevalidation } from "../problems/slow-revalidation.ts";
 import { namesBelow } from "../reads/listings.ts";
+import type { Propose } from "../runtime/leader-loop.ts";
 import { abortable } from "../runtime/signals.ts";
 import type { Inode, Link } from "../state/core/model.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import { unlistedMoveOf } from "../state/tree-ops/migrations.ts";
-import {
-  type LoadAttributes,
-  loadAttributes,
-  loadSharing,
-  loadWithReadAhead,
-  type ShareLoad,
-} from "./attributes.ts";
-import type { ChangedNames } from "./changed-names.ts";
-import {
-  createContext,
-  hasOldRights,
-  isFresh,
-  isMoving,
-  isUnknown,
-  isUnlisted,
-  isUnloaded,
-  type SyncContext,
-  type SyncOptions,
-} from "./context.ts";
-import type { WillRead } from "./first-reads.ts";
-import { nameKey, noCounts, type SyncCounts } from "./flights.ts";
-import type { Freshness } from "./freshness.ts";
+import { Attributes, type LoadAttributes } from "./attributes.ts";
+import { CachedTree } from "./cached-tree.ts";
+import { ChangedNames } from "./changed-names.ts";
+import { FirstReads } from "./first-reads.ts";
+import { Flights, nameKey, noCounts, type SyncCounts } from "./flights.ts";
+import { Freshness } from "./freshness.ts";
 import { ListingPrefetch, type PrefetchBudget } from "./listing-prefetch.ts";
-import { forgetPages, joinListing, listSince, loadFirstPage, nextPage } from "./listings.ts";
-import { revalidateName, confirmAbsent, loadName, type NameOptions } from "./lookups.ts";
+import { Listings, nextPage } from "./listings.ts";
+import { LookupBatcher } from "./lookup-batcher.ts";
+import { LookupHistory } from "./lookup-history.ts";
+import { Lookups, type NameOptions } from "./lookups.ts";
 import { loadPaths, type LoadPathsOptions, type PathToLoad } from "./paths/load.ts";
-import { type Expiry, loadProperties } from "./properties.ts";
+import { pageLength } from "./prices.ts";
+import { Properties } from "./properties.ts";
 import { RangeRefresh, type Use } from "./range-refresh.ts";
-import type { NameEnd } from "./reconciler.ts";
-import { type NamesRequest, observeNames } from "./replaced-names.ts";
-import { loadTree } from "./tree-load.ts";
+import { type NameEnd, Reconciler } from "./reconciler.ts";
+import { type NameSources, type NamesRequest, observeNames } from "./replaced-names.ts";
+import { ResponseOrder } from "./response-order.ts";
+import { TreeLoad } from "./tree-load.ts";
 import { TreeRefresh } from "./tree-refresh.ts";
-import { pageLength } from "./ufs-lister.ts";
-import { stoppedWaiting, type WaitPolicy } from "./wait-policy.ts";
-import {
-  checkName,
-  checkNew,
-  checkOpened,
-  namesToCheck,
-  type NameToCheck,
-} from "./write-checks.ts";
+import { UfsLister, type UfsListerOptions } from "./ufs-lister.ts";
+import { stoppedWaiting, WaitPolicy } from "./wait-policy.ts";
+import { WriteChecks } from "./write-checks.ts";
+
+interface UfsObserverOptions
+  extends Omit<UfsListerOptions, "waits">,
+    Pick<NameSources, "latestOpAt" | "hurry"> {
+  readonly leaderTerm: { readonly signal: AbortSignal };
+  readonly logger: Logger;
+  /** The cluster's default. */
+  readonly syncIntervalMs: number;
+  /** How long a caller waits for the UFS before it gets the cached metadata. */
+  readonly syncWaitMs: number;
+  readonly ahead?: PrefetchBudget;
+}
 
 export class UfsObserver {
+  readonly cached: CachedTree;
   readonly changedNames: ChangedNames;
   readonly freshness: Freshness;
   readonly waits: WaitPolicy;
-  readonly shareLoad: ShareLoad;
+  readonly attributes: Attributes;
+  readonly properties: Properties;
+  readonly writeChecks: WriteChecks;
   readonly slowRevalidation: SlowRevalidation;
+  /**
+   * Tries to load the unknown names and pending attributes on absolute paths, all at once. The
+   * caller must still resolve each path, and load what is left. Rejects only if `signal` aborts.
+   */
+  readonly loadPaths;
+  /** See replaced-names.ts. */
+  readonly observeNames;
+  readonly #options: UfsObserverOptions;
+  readonly #flights = new Flights();
+  readonly #reconciler: Reconciler;
+  readonly #listings: Listings;
+  readonly #lookups: Lookups;
+  readonly #treeLoad: TreeLoad;
   readonly #trees: TreeRefresh;
   readonly #ranges: RangeRefresh;
-  readonly #sync: SyncContext;
   readonly #prefetch: ListingPrefetch;
 
-  constructor(options: SyncOptions & { readonly ahead?: PrefetchBudget }) {
-    const sync = (this.#sync = createContext(options));
-    this.changedNames = sync.changed;
-    this.freshness = sync.freshness;
-    this.waits = sync.waits;
-    this.shareLoad = loadSharing(sync);
-    this.slowRevalidation = new SlowRevalidation(sync);
-    this.#trees = new TreeRefresh(sync);
-    this.#ranges = new RangeRefresh(sync);
-    this.#prefetch = new ListingPrefetch(sync, options.ahead);
+  /** Creates the parts bottom-up. Each declares its dependencies, and none knows a later one. */
+  constructor(options: UfsObserverOptions) {
+    const { reader, clock, clusterTimeMs } = (this.#options = options);
+    // What the leader remembers.
+    const flights = this.#flights;
+    const freshness = (this.freshness = new Freshness(clusterTimeMs));
+    const cached = (this.cached = new CachedTree({ ...options, freshness }));
+    const changed = (this.changedNames = new ChangedNames(reader));
+    const history = new LookupHistory(reader, clusterTimeMs);
+    const order = new ResponseOrder(reader, freshness);
+    const waits = (this.waits = new WaitPolicy(options));
+    this.slowRevalidation = new SlowRevalidation(options);
+
+    // The way from a request to a log entry.
+    const lister = new UfsLister({ ...options, waits });
+    const firstReads = new FirstReads(options);
+    const batcher = new LookupBatcher(clock);
+    const propose: Propose = (...args) => batcher.timed(options.propose(...args));
+    const requests = { ...options, flights, lister };
+    const commits = { freshness, order, propose, firstReads, batcher };
+    const reconciler = (this.#reconciler = new Reconciler({ ...requests, ...commits, changed }));
+
+    // The parts that choose the requests.
+    const syncs = { ...options, cached, flights, reconciler };
+    const listings = (this.#listings = new Listings({ ...syncs, freshness }));
+    const ranges = (this.#ranges = new RangeRefresh({ ...syncs, freshness, changed, order }));
+    const treeLoad = (this.#treeLoad = new TreeLoad({ ...syncs, lister, listings }));
+    this.#trees = new TreeRefresh({ ...requests, cached, freshness, waits, order, listings });
+    this.#lookups = new Lookups({ ...syncs, history, listings, ranges, treeLoad });
+    this.#prefetch = new ListingPrefetch({ ...options, listings });
+    this.attributes = new Attributes({ ...requests, reconciler, history, firstReads, batcher });
+    this.properties = new Properties({ ...requests, reconciler, waits });
+    this.writeChecks = new WriteChecks({ reader, clock, cached, waits, reconciler });
+    const [attributes, slots] = [this.attributes, new Map<string, Slots>()];
+    const forPaths = { ...requests, ...commits, cached, history, attributes, slots };
+    this.loadPaths = (paths: readonly PathToLoad[], how: LoadPathsOptions, signal: AbortSignal) =>
+      loadPaths(forPaths, paths, how, signal);
+    const forNames = { ...options, cached, waits, lister, reconciler };
+    this.observeNames = (request: NamesRequest, signal: AbortSignal) =>
+      observeNames(forNames, request, signal);
   }
 
   /**
@@ -88,8 +136,8 @@ export class UfsObserver {
    * @throws WeirError the UFS's error; `Unavailable` if no worker is live; the reason of `signal`
    */
   async load(directory: InodeId, signal: AbortSignal): Promise<void> {
-    while (isUnloaded(this.#sync, directory)) {
-      const { ended } = joinListing(this.#sync, directory, true);
+    while (this.cached.stateOf(directory) !== "loaded") {
+      const { ended } = this.#listings.join(directory, "allPages");
       if ((await abortable(ended, signal, stoppedWaiting)) === "gone") return;
     }
     this.#prefetch.start(directory);
@@ -100,12 +148,12 @@ export class UfsObserver {
    * lists it again to learn which layer now stores each file.
    */
   async loadSinceMove(directory: InodeId, signal: AbortSignal): Promise<void> {
-    const { reader } = this.#sync;
+    const { reader } = this.#options;
     await this.load(directory, signal);
     const inode = inodeOf(reader, directory);
     const movedAtMs = inode && unlistedMoveOf(reader, inode);
     if (movedAtMs === undefined) return;
-    await abortable(listSince(this.#sync, directory, movedAtMs + 1), signal, stoppedWaiting);
+    await abortable(this.#listings.syncSince(directory, movedAtMs + 1), signal, stoppedWaiting);
   }
 
   /**
@@ -118,11 +166,11 @@ export class UfsObserver {
     after: string | undefined,
     signal: AbortSignal,
   ): Promise<string | undefined> {
-    while (isUnloaded(this.#sync, directory)) {
-      const flight = joinListing(this.#sync, directory, true);
+    while (this.cached.stateOf(directory) !== "loaded") {
+      const flight = this.#listings.join(directory, "allPages");
       const { upTo } = flight;
       if (upTo !== undefined && (after === undefined || upTo > after)) {
-        const [next] = await namesBelow(this.#sync.reader, directory, 1, after);
+        const [next] = await namesBelow(this.#options.reader, directory, 1, after);
         if (next !== undefined && next.name <= upTo) return upTo;
       }
       if ((await nextPage(flight, signal)) === "gone") return undefined;
@@ -133,12 +181,12 @@ export class UfsObserver {
 
   /** Tries to load, with one request, the directories of a small tree that `caller` may list. */
   loadTree(top: InodeId, caller: Actor, signal: AbortSignal): Promise<void> {
-    return abortable(loadTree(this.#sync, top, caller), signal, stoppedWaiting);
+    return abortable(this.#treeLoad.load(top, caller), signal, stoppedWaiting);
   }
 
   /** Loads a small directory, or the start of a large one. @throws WeirError as `load` */
   loadFirstPage(directory: InodeId, signal: AbortSignal): Promise<void> {
-    return loadFirstPage(this.#sync, directory, signal);
+    return this.#listings.loadFirstPage(directory, signal);
   }
 
   /**
@@ -147,15 +195,7 @@ export class UfsObserver {
    * @throws WeirError as `load`
    */
   loadName(directory: InodeId, name: string, signal: AbortSignal, options?: NameOptions) {
-    return loadName(this.#sync, directory, name, signal, options);
-  }
-
-  /**
-   * Tries to load the unknown names and pending attributes on absolute paths, all at once. The
-   * caller must still resolve each path, and load what is left. Rejects only if `signal` aborts.
-   */
-  loadPaths(paths: readonly PathToLoad[], options: LoadPathsOptions, signal: AbortSignal) {
-    return loadPaths(this.#sync, paths, options, signal);
+    return this.#lookups.load({ parent: directory, name }, options ?? {}, signal);
   }
 
   /**
@@ -165,29 +205,15 @@ export class UfsObserver {
    * @throws WeirError as `load`
    */
   confirmAbsent(directory: InodeId, name: string, signal: AbortSignal): Promise<boolean> {
-    return confirmAbsent(this.#sync, directory, name, signal);
+    return this.#lookups.confirmAbsent({ parent: directory, name }, signal);
   }
 
   readonly loadAttributes: LoadAttributes = (inodes, signal) =>
-    loadAttributes(this.#sync, inodes, signal);
-
-  /** Like `loadAttributes`, with read-ahead for a scan of the inode's directory. */
-  loadWithReadAhead(inode: InodeId, signal: AbortSignal, willRead?: WillRead): Promise<void> {
-    return loadWithReadAhead(this.#sync, inode, signal, willRead);
-  }
+    this.attributes.load(inodes, signal);
 
   /**
-   * Returns the properties of the inode's object. If the object turns out to have been replaced,
-   * syncs the inode, so the caller must read the inode again. In a data set it has no properties.
-   * @throws WeirError the UFS's error, unless earlier properties are known
-   */
-  propertiesOf(inode: Inode, expiry: Expiry, signal: AbortSignal): Promise<ClientProperties> {
-    return loadProperties(this.#sync, inode, expiry, signal);
-  }
-
-  /**
-   * Refreshes a directory (or just the entry `name`) from the UFS if its metadata is older than
-   * `maxAgeMs`. Waits at most `syncWaitMs`, after which the refresh continues in the background.
+   * Compares a directory (or just the entry `name`) with the UFS if its metadata is older than
+   * `maxAgeMs`. Waits at most `syncWaitMs`, after which the request continues in the background.
    * @throws WeirError as `load`, only with `isStrict`, which waits however long the refresh takes
    */
   async revalidate(
@@ -199,35 +225,37 @@ export class UfsObserver {
     },
     signal: AbortSignal,
   ): Promise<void> {
-    const sync = this.#sync;
-    const sinceMs = sync.clusterTimeMs() - request.maxAgeMs;
-    const inode = inodeOf(sync.reader, directory);
+    const { reader, clock, clusterTimeMs } = this.#options;
+    const sinceMs = clusterTimeMs() - request.maxAgeMs;
+    const inode = inodeOf(reader, directory);
     const { name, isStrict = false } = request;
-    if (inode?.kind !== "directory" || isFresh(sync, directory, name, sinceMs)) return;
-    if (name === undefined && !inode.loaded) return forgetPages(sync, directory, signal);
-    if ((name !== undefined && isUnknown(sync, directory, name)) || isMoving(sync, directory))
-      return;
+    const isFresh = () => this.cached.isFresh(directory, name, sinceMs);
+    if (inode?.kind !== "directory" || isFresh()) return;
+    if (name === undefined && !inode.loaded) return this.#listings.forgetPages(directory, signal);
+    if (name !== undefined && this.cached.isUnknown(directory, name)) return;
+    if (this.cached.isMoving(directory)) return;
     const refresh = async () => {
-      this.#trees.noteDue(inode, { sinceMs, isLookup: name !== undefined });
-      // A long listing may need all of `syncWaitMs`, and that of its tree is longer still.
+      this.#trees.chargeDue(inode, { sinceMs, isLookup: name !== undefined });
+      // A reader spends part of `syncWaitMs` on a running listing of the tree, and the rest on its own
+      // directory. A directory of several pages may need the whole time, so it does not wait for the tree.
       const isLong = name === undefined && inode.childCount > pageLength;
       const tree = isLong ? undefined : this.#trees.waitFor(inode, sinceMs);
       if (tree !== undefined) await tree;
-      if (isFresh(sync, directory, name, sinceMs)) return;
-      if (name === undefined) await listSince(sync, directory, sinceMs);
-      else await revalidateName(sync, this.#ranges, { parent: directory, name }, sinceMs);
+      if (isFresh()) return;
+      if (name === undefined) await this.#listings.syncSince(directory, sinceMs);
+      else await this.#lookups.revalidate({ parent: directory, name }, sinceMs);
     };
     if (isStrict) return abortable(refresh(), signal, stoppedWaiting);
-    const hasProgress = () => sync.flights.get("listing", directory)?.upTo !== undefined;
+    const hasProgress = () => this.#flights.get("listing", directory)?.upTo !== undefined;
     const work = { mountId: inode.mountId, refreshes: `directory ${directory}`, hasProgress };
-    const startMs = sync.clock.monotonicMs();
-    await sync.waits.attempt(work, refresh, signal);
-    if (isFresh(sync, directory, name, sinceMs)) this.slowRevalidation.noteWait(inode, startMs);
+    const startMs = clock.monotonicMs();
+    await this.waits.attempt(work, refresh, signal);
+    if (isFresh()) this.slowRevalidation.noteWait(inode, startMs);
   }
 
   /** Counts the use of metadata that expires soon, which may start a listing in the background. */
   refreshAhead(directory: Inode, { name, sinceMs }: Use): void {
-    this.#trees.noteDue(directory, { sinceMs, isLookup: name !== undefined });
+    this.#trees.chargeDue(directory, { sinceMs, isLookup: name !== undefined });
     const isNeeded = () =>
       !this.waits.isSilent(directory.mountId) &&
       !this.#trees.covers(directory, sinceMs) &&
@@ -245,18 +273,16 @@ export class UfsObserver {
     { since, waitMs }: { readonly since: number; readonly waitMs: number },
     signal: AbortSignal,
   ): Promise<{ counts: SyncCounts; isDone: boolean }> {
-    const run = listSince(this.#sync, directory, since);
+    const run = this.#listings.syncSince(directory, since);
     const counts = await this.waits.within(waitMs, () => run, signal);
     if (counts !== undefined) return { counts, isDone: true };
-    return {
-      counts: this.#sync.flights.get("listing", directory)?.counts ?? noCounts(),
-      isDone: false,
-    };
+    const running = this.#flights.get("listing", directory);
+    return { counts: running?.counts ?? noCounts(), isDone: false };
   }
 
   /** Syncs the directory with the UFS, however long that takes. @throws WeirError as `load` */
   syncDirectory(directory: InodeId, signal: AbortSignal): Promise<SyncCounts> {
-    const run = listSince(this.#sync, directory, this.#sync.clusterTimeMs());
+    const run = this.#listings.syncSince(directory, this.#options.clusterTimeMs());
     return abortable(run, signal, stoppedWaiting);
   }
 
@@ -266,66 +292,22 @@ export class UfsObserver {
    */
   async syncName(directory: InodeId, name: string, signal: AbortSignal): Promise<SyncCounts> {
     const counts = noCounts();
-    await this.#sync.reconciler.syncName({ parent: directory, name }, { counts }, signal);
+    await this.#reconciler.syncName({ parent: directory, name }, { counts }, signal);
     return counts;
   }
 
   /**
-   * Looks up a name, and its directory's rights unless they were seen after cluster time `sinceMs`.
+   * Syncs a name, and its directory's rights unless they were seen after cluster time `sinceMs`.
    * @throws WeirError as `load`
    */
-  syncNameAndRights(
-    { parent, name }: Link,
-    sinceMs: number,
-    signal: AbortSignal,
-  ): Promise<NameEnd> {
-    const withSelf = hasOldRights(this.#sync, parent, sinceMs + 1);
-    return this.#sync.reconciler.syncName({ parent, name }, { hint: "unknown", withSelf }, signal);
-  }
-
-  /** Returns the names to `check` before the commands are proposed. */
-  namesToCheck(commands: readonly Command[]): NameToCheck[] {
-    return namesToCheck(this.#sync, commands);
-  }
-
-  /** Refreshes a name before a change, if the UFS responds. Rejects only if `signal` aborts. */
-  check(name: NameToCheck, signal: AbortSignal): Promise<void> {
-    return checkName(this.#sync, name, signal);
-  }
-
-  /** Like `check`, for a name that a client will create locally. */
-  checkNew(link: Link, signal: AbortSignal): Promise<void> {
-    return checkNew(this.#sync, link, signal);
-  }
-
-  /** Like `check`, for a file that is opened for writing. Returns false if it has lost a name. */
-  checkOpened(inode: InodeId, signal: AbortSignal): Promise<boolean> {
-    return checkOpened(this.#sync, inode, signal);
-  }
-
-  /** See replaced-names.ts. */
-  observeNames(request: NamesRequest, signal: AbortSignal) {
-    return observeNames(this.#sync, request, signal);
-  }
-
-  /** Returns whether no part of the directory has been listed yet. */
-  isUnlisted(directory: InodeId): boolean {
-    return isUnlisted(this.#sync, directory);
-  }
-
-  /** Returns whether Weir may have recorded that a name exists, or that it is missing. */
-  isCached(directory: InodeId, name: string): boolean {
-    return !this.isUnlisted(directory) || !isUnknown(this.#sync, directory, name);
-  }
-
-  /** Whether a rename of the directory is waiting for write-back, which can take hours. */
-  isMoving(directory: InodeId): boolean {
-    return isMoving(this.#sync, directory);
+  syncNameAndRights(link: Link, sinceMs: number, signal: AbortSignal): Promise<NameEnd> {
+    const withSelf = this.cached.hasOldRights(link.parent, sinceMs + 1);
+    return this.#reconciler.syncName(link, { hint: "unknown", withSelf }, signal);
   }
 
   /** Returns the ends of the running lookups of a name, and of pages of its directory. */
   requestsFor(link: Link): Promise<unknown>[] {
-    const { flights } = this.#sync;
+    const flights = this.#flights;
     return [
       ...flights.ends("page", link.parent),
       ...flights.ends("treeLoad", link.parent),

@@ -4,9 +4,11 @@
  * interface causes such a request.
  */
 import { isDeepStrictEqual } from "node:util";
+import { LRUCache } from "lru-cache";
 import { contentTypeOf } from "../../lib/content-types.ts";
+import type { InodeId } from "../../lib/ids.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
-import type { PointReader } from "../metastore/types.ts";
+import type { PointReader, StateReader } from "../metastore/types.ts";
 import { abortable } from "../runtime/signals.ts";
 import { beforeOverwrite } from "../state/extents/previous-content.ts";
 import { tombstoneKey } from "../state/core/keys.ts";
@@ -15,10 +17,27 @@ import { mountOf, primaryLinkOf } from "../state/core/queries.ts";
 import { bucketHolding, bucketsOf } from "../state/mounts/buckets.ts";
 import { baseOf } from "../state/writeback/base-versions.ts";
 import { ufsMayHold } from "../state/writeback/queue-rows.ts";
-import { type CachedProperties, possiblePaths, type SyncContext } from "./context.ts";
+import { possiblePaths } from "./cached-tree.ts";
+import type { Flights } from "./flights.ts";
+import type { Reconciler } from "./reconciler.ts";
+import type { RenamesOf, UfsLister } from "./ufs-lister.ts";
+import type { WaitPolicy } from "./wait-policy.ts";
 
 const operation = "Cannot read the object's properties from the UFS";
 const none: ClientProperties = { headers: undefined, tags: {} };
+const cacheBytes = 64 * 1024 * 1024;
+const entryOverheadBytes = 256;
+
+interface CachedProperties {
+  /** Identifies the state of the inode for which the properties were read. */
+  readonly key: string;
+  readonly atMs: number;
+  readonly properties: ClientProperties;
+  /** The object's version and paths, and the properties that clients had set, at that time. */
+  readonly version: number;
+  readonly paths: readonly string[];
+  readonly own: ClientProperties | undefined;
+}
 
 /** Cluster times. Properties that were read before `sinceMs` have expired. */
 export interface Expiry {
@@ -72,61 +91,80 @@ function lastKnownProperties(
     const isRetagged = own !== undefined && !isDeepStrictEqual(entry.own?.tags, own.tags);
     return isRetagged ? { ...entry.properties, tags: own.tags } : entry.properties;
   }
-  // Edits keep the headers that a client has uploaded.
+  // A client has uploaded the object with headers. Even if it was edited since, each later upload has
+  // inherited them.
   if (own?.headers !== undefined) return own;
   if (inode.plainVersion !== inode.persistedVersion || paths.length !== 1) return undefined;
   return { headers: { "content-type": contentTypeOf(paths[0]!) }, tags: own?.tags ?? {} };
 }
 
-/** Implements `UfsObserver.propertiesOf`. */
-export async function loadProperties(
-  sync: SyncContext,
-  inode: Inode,
-  { sinceMs, nowMs }: Expiry,
-  signal: AbortSignal,
-): Promise<ClientProperties> {
-  const { reader, renamesOf, flights, waits } = sync;
-  const paths = possiblePaths(reader, inode, renamesOf(inode.mountId));
-  const own = inode.properties;
-  // Every change that Weir makes to the object's properties changes the key.
-  const key = JSON.stringify([inode.id, inode.persistedVersion, inode.ctime, paths, own]);
-  const keep = (properties: ClientProperties, atMs: number) => {
-    const version = inode.persistedVersion;
-    sync.properties.set(inode.id, { key, atMs, properties, version, paths, own: own?.values });
-    return properties;
-  };
-  const refresh = async () => {
-    const start = () => ({ ended: fetchProperties(sync, inode, paths) });
-    return keep(await flights.share("properties", key, start).ended, nowMs);
-  };
-  const early = sync.lister.takeEarlyProperties(inode.id);
-  const isUnchanged = inode.form === "source" && own === undefined && paths.length === 1;
-  if (early !== undefined && isUnchanged && early.fingerprint === inode.source?.fingerprint)
-    keep(early.properties, early.atMs);
-  const entry = sync.properties.get(inode.id);
-  const current = async () => {
-    if (entry?.key === key && entry.atMs > sinceMs) return entry.properties;
-    const expired = lastKnownProperties(inode, paths, entry);
-    if (expired === undefined) return abortable(refresh(), signal, operation);
-    const work = { mountId: inode.mountId, refreshes: `properties of inode ${inode.id}` };
-    return (await waits.attempt(work, refresh, signal)) ?? expired;
-  };
-  const { headers, tags } = await current();
-  return { headers, tags: own?.unwritten === undefined ? tags : own.values.tags };
+interface PropertiesOptions {
+  readonly reader: StateReader;
+  readonly flights: Flights;
+  readonly waits: WaitPolicy;
+  readonly lister: UfsLister;
+  readonly reconciler: Reconciler;
+  readonly leaderTerm: { readonly signal: AbortSignal };
+  readonly renamesOf: RenamesOf;
 }
 
-async function fetchProperties(
-  sync: SyncContext,
-  inode: Inode,
-  paths: readonly string[],
-): Promise<ClientProperties> {
-  const { reader, lister, reconciler, leaderTerm } = sync;
-  const mount = mountOf(reader, inode.mountId);
-  if (mount === undefined) return none;
-  const of = inode.kind === "directory" ? "directory" : "file";
-  const found = await lister.readProperties(mount, { paths, of }, operation, leaderTerm.signal);
-  const isClean = inode.form === "source" && paths.length === 1;
-  const isReplaced = isClean && found?.fingerprint !== inode.source?.fingerprint;
-  if (isReplaced && !(await reconciler.adoptReplacement(inode.id, leaderTerm.signal))) return none;
-  return found?.properties ?? none;
+export class Properties {
+  readonly #options: PropertiesOptions;
+  readonly #cache = new LRUCache<InodeId, CachedProperties>({
+    maxSize: cacheBytes,
+    sizeCalculation: (entry) => entryOverheadBytes + JSON.stringify(entry).length,
+  });
+
+  constructor(options: PropertiesOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the properties of the inode's object. If the object turns out to have been replaced,
+   * syncs the inode, so the caller must read the inode again. In a data set it has no properties.
+   * @throws WeirError the UFS's error, unless earlier properties are known
+   */
+  async load(inode: Inode, expiry: Expiry, signal: AbortSignal): Promise<ClientProperties> {
+    const { reader, renamesOf, flights, waits, lister } = this.#options;
+    const paths = possiblePaths(reader, inode, renamesOf(inode.mountId));
+    const own = inode.properties;
+    // Every change that Weir makes to the object's properties changes the key.
+    const key = JSON.stringify([inode.id, inode.persistedVersion, inode.ctime, paths, own]);
+    const keep = (properties: ClientProperties, atMs: number) => {
+      const version = inode.persistedVersion;
+      this.#cache.set(inode.id, { key, atMs, properties, version, paths, own: own?.values });
+      return properties;
+    };
+    const refresh = async () => {
+      const start = () => ({ ended: this.#fetch(inode, paths) });
+      return keep(await flights.share("properties", key, start).ended, expiry.nowMs);
+    };
+    const early = lister.takeEarlyProperties(inode.id);
+    const isUnchanged = inode.form === "source" && own === undefined && paths.length === 1;
+    if (early !== undefined && isUnchanged && early.fingerprint === inode.source?.fingerprint)
+      keep(early.properties, early.atMs);
+    const entry = this.#cache.get(inode.id);
+    const current = async () => {
+      if (entry?.key === key && entry.atMs > expiry.sinceMs) return entry.properties;
+      const expired = lastKnownProperties(inode, paths, entry);
+      if (expired === undefined) return abortable(refresh(), signal, operation);
+      const work = { mountId: inode.mountId, refreshes: `properties of inode ${inode.id}` };
+      return (await waits.attempt(work, refresh, signal)) ?? expired;
+    };
+    const { headers, tags } = await current();
+    return { headers, tags: own?.unwritten === undefined ? tags : own.values.tags };
+  }
+
+  async #fetch(inode: Inode, paths: readonly string[]): Promise<ClientProperties> {
+    const { reader, lister, reconciler, leaderTerm } = this.#options;
+    const mount = mountOf(reader, inode.mountId);
+    if (mount === undefined) return none;
+    const of = inode.kind === "directory" ? "directory" : "file";
+    const found = await lister.readProperties(mount, { paths, of }, operation, leaderTerm.signal);
+    const isClean = inode.form === "source" && paths.length === 1;
+    const isReplaced = isClean && found?.fingerprint !== inode.source?.fingerprint;
+    if (isReplaced && !(await reconciler.adoptReplacement(inode.id, leaderTerm.signal)))
+      return none;
+    return found?.properties ?? none;
+  }
 }

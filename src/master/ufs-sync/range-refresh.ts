@@ -6,39 +6,41 @@
  * Invariants
  * 1. A range is never listed during a listing of its whole directory (see also listings.ts).
  * 2. Only the use of a directory starts a listing. There is no timer.
- * 3. A digest is trusted only while no client, write-back or sync has changed the directory.
+ * 3. A digest is trusted only while no client, write-back or sync has changed the directory. It
+ *    says that the UFS is as it was, which proves nothing if the metastore has changed since.
  */
 import { isDeepStrictEqual } from "node:util";
-import { lru } from "../../lib/collections/lru.ts";
+import { assert } from "../../lib/assert.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
+import type { Logger } from "../../lib/logger.ts";
+import type { StateReader } from "../metastore/types.ts";
 import { namePages } from "../reads/listings.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, mountOf } from "../state/core/queries.ts";
 import { isInDataSet } from "../state/core/data-sets.ts";
-import { hasOldRights, isMoving, type SyncContext } from "./context.ts";
-import { noCounts } from "./flights.ts";
-import { type Demand, type NameRange, type NameRanges, newRange, rangeOf } from "./freshness.ts";
-import { pageLength } from "./ufs-lister.ts";
+import type { CachedTree } from "./cached-tree.ts";
+import type { ChangedNames } from "./changed-names.ts";
+import { type Flights, noCounts } from "./flights.ts";
+import { type Freshness, type NameRange, type NameRanges, newRange, rangeOf } from "./freshness.ts";
+import { type Account, fewPages, Ledger, minRangedNames, pageLength, prices } from "./prices.ts";
+import type { Reconciler } from "./reconciler.ts";
+import type { ResponseOrder } from "./response-order.ts";
 
 /** Leaves room in a bucket's response for the marker, and for a name that shows the page's end. */
 const maxListed = pageLength - 2;
 /** Leaves room for new names in a page. */
 const rangeLength = 950;
-/** With fewer known names, single lookups are cheap enough. */
-const minNames = 8;
-/** How many due names pay for a page. One that loads mostly unused names costs more. */
-const namesPerPage = { dense: 4, sparse: pageLength };
 /** A page of a directory that is not loaded has at most this many names per known one. */
 const maxGrowth = 4;
-/** Up to this many names, listing all of a directory is cheap. */
-const fewPages = 4 * pageLength;
-/** Each new name can split a full range, and even the smallest part takes a whole request. */
+/**
+ * Each new name can split a full range, and even the smallest part takes a whole request. A directory
+ * is divided again once it has this many times as many ranges as it needs.
+ */
 const maxFragments = 3;
 const aheadConcurrency = 16;
-const maxTracked = 100_000;
 
 /** The use of a name, or of a whole directory, that was last compared before `sinceMs`. */
 export interface Use {
@@ -46,31 +48,45 @@ export interface Use {
   readonly sinceMs: number;
 }
 
+interface RangeRefreshOptions {
+  readonly reader: StateReader;
+  readonly cached: CachedTree;
+  readonly freshness: Freshness;
+  readonly flights: Flights;
+  readonly changed: ChangedNames;
+  readonly order: ResponseOrder;
+  readonly reconciler: Reconciler;
+  readonly leaderTerm: { readonly signal: AbortSignal };
+  readonly logger: Logger;
+  readonly clusterTimeMs: () => number;
+  readonly appliedIndex: () => number;
+}
+
 /** All times are cluster times. */
 export class RangeRefresh {
-  readonly #sync: SyncContext;
-  /** The demand for directories that have no ranges yet. */
-  readonly #undivided = lru<InodeId, Demand>(maxTracked);
+  readonly #options: RangeRefreshOptions;
+  /** Pays for dividing a directory into ranges, for the first time or again. */
+  readonly #divisions = new Ledger();
   /** The listings that nobody waits for, in order. */
   readonly #queue = new Map<NameRange, () => Promise<unknown>>();
   #runningAhead = 0;
 
-  constructor(sync: SyncContext) {
-    this.#sync = sync;
+  constructor(options: RangeRefreshOptions) {
+    this.#options = options;
   }
 
   /** Returns whether ranges can revalidate a directory, or its entry `name`. */
-  applyTo({ id, mountId, childCount }: Inode, name: string | undefined): boolean {
-    if (childCount < minNames) return false;
+  canRefresh({ id, mountId, childCount }: Inode, name: string | undefined): boolean {
+    if (childCount < minRangedNames) return false;
     if (name === undefined ? childCount > fewPages : mayListOutOfOrder(name)) return false;
-    const { reader } = this.#sync;
+    const { reader } = this.#options;
     const { listsKeys, listsFromName } = capabilitiesOf(mountOf(reader, mountId));
     return listsKeys && (listsFromName || childCount <= fewPages) && !isInDataSet(reader, id);
   }
 
   /** Returns whether a directory is being divided, or has ranges and a page in flight. */
   isBusy(directory: InodeId): boolean {
-    const { flights, freshness } = this.#sync;
+    const { flights, freshness } = this.#options;
     if (flights.get("ranges", directory)) return true;
     return freshness.ranges.has(directory) && flights.get("page", directory) !== undefined;
   }
@@ -91,9 +107,10 @@ export class RangeRefresh {
    * `isNeeded` is asked again before each request.
    */
   refreshAhead(directory: Inode, use: Use, isNeeded: () => boolean): void {
-    if (!this.applyTo(directory, use.name) || !isNeeded()) return;
+    if (!this.canRefresh(directory, use.name) || !isNeeded()) return;
     this.#whenPaid(directory, use, (range) => {
-      // After a failure, the range waits until it has expired.
+      // If the listing ahead has failed, each further use would repeat it. So there is one attempt,
+      // and the next comes from a reader once the range has expired.
       if (range.triedAtMs >= use.sinceMs) return;
       this.#queue.set(range, async () => {
         if (isNeeded()) await this.#listSince(directory.id, range, use.sinceMs);
@@ -112,11 +129,11 @@ export class RangeRefresh {
   }
 
   readonly #logFailure = (error: unknown) =>
-    this.#sync.logger.debug({ error: String(error) }, "cannot list a range of names ahead");
+    this.#options.logger.debug({ error: String(error) }, "cannot list a range of names ahead");
 
   /** Counts a use, and calls `list` for the ranges that are paid for. Divides the directory first. */
   #whenPaid(directory: Inode, use: Use, list: (range: NameRange) => unknown) {
-    const { freshness, flights } = this.#sync;
+    const { freshness, flights } = this.#options;
     const { id, childCount } = directory;
     const listPaid = ({ all }: NameRanges) => {
       const paid = this.#paidRanges(directory, all, use);
@@ -128,9 +145,7 @@ export class RangeRefresh {
       const isFragmented = known.all.length > maxFragments * Math.ceil(childCount / rangeLength);
       if ((isSimilar && !isFragmented) || flights.get("page", id)) return listPaid(known);
     }
-    const demand = this.#undivided.get(id) ?? { names: new Set<string>(), firstAtMs: 0 };
-    this.#undivided.set(id, demand);
-    if (!this.#pays(demand, use, childCount / fewPages)) return undefined;
+    if (!this.#charge(this.#divisions.open(id), use, prices.division(childCount))) return undefined;
     const { ended } = flights.share("ranges", id, () => ({ ended: this.#divide(directory) }));
     // Dividing millions of names can outlast `syncWaitMs`. Until then, they are looked up singly.
     return childCount > fewPages ? undefined : ended.then(listPaid);
@@ -140,21 +155,24 @@ export class RangeRefresh {
     const { name, sinceMs } = use;
     if (name === undefined) return all.filter(({ isSparse }) => !isSparse);
     const range = rangeOf(all, name);
-    const share = all.length === 1 ? childCount / pageLength : 1;
-    const price = range.isSparse ? namesPerPage.sparse : share * namesPerPage.dense;
-    if (!range.running && !this.#pays(range.demand, use, price)) return [];
-    // The first page shows the directory's own rights.
-    return range !== all[0] && hasOldRights(this.#sync, id, sinceMs) ? [all[0]!, range] : [range];
+    const price = range.isSparse
+      ? prices.sparseRange
+      : prices.denseRange(all.length === 1 ? childCount : pageLength);
+    if (!range.running && !this.#charge(range.account, use, price)) return [];
+    // A name is fresh only if its directory's rights are, and only the first page shows those.
+    return range !== all[0] && this.#options.cached.hasOldRights(id, sinceMs)
+      ? [all[0]!, range]
+      : [range];
   }
 
-  #pays(demand: Demand, { name = "", sinceMs }: Use, price: number): boolean {
-    if (demand.firstAtMs < sinceMs) demand.names.clear();
-    if (demand.names.size === 0) demand.firstAtMs = this.#sync.clusterTimeMs();
-    return demand.names.size >= price || demand.names.add(name).size >= price;
+  /** Charges a due name, and returns whether `price` is covered. A full account keeps no more names. */
+  #charge(account: Account, { name = "", sinceMs }: Use, price: number): boolean {
+    account.expire(sinceMs, this.#options.clusterTimeMs());
+    return account.covers(price) || account.charge(1, name).covers(price);
   }
 
   async #divide({ id, childCount }: Inode): Promise<NameRanges> {
-    const { reader, freshness, leaderTerm } = this.#sync;
+    const { reader, freshness, leaderTerm } = this.#options;
     const ends: string[] = [];
     for await (const page of childCount > rangeLength ? namePages(reader, id, rangeLength) : []) {
       const end = page.findLast(({ name }) => !mayListOutOfOrder(name));
@@ -166,48 +184,51 @@ export class RangeRefresh {
     const all = [undefined, ...ends].map((after) => newRange(after, limit));
     const ranges = { all, nameCount: childCount };
     freshness.ranges.set(id, ranges);
-    this.#undivided.delete(id);
+    this.#divisions.accounts.delete(id);
     return ranges;
   }
 
   async #listSince(directory: InodeId, range: NameRange, sinceMs: number): Promise<void> {
-    const sync = this.#sync;
+    const { flights, cached } = this.#options;
     if (range.atMs >= sinceMs) return;
     if (range.running === undefined) {
-      if (sync.flights.get("listing", directory) || isMoving(sync, directory)) return;
+      if (flights.get("listing", directory) || cached.isMoving(directory)) return;
       const ended = this.#list(directory, range).finally(() => (range.running = undefined));
-      range.running = sync.flights.add("page", directory, { ended }).ended;
+      range.running = flights.add("page", directory, { ended }).ended;
     }
     await range.running;
   }
 
   async #list(directory: InodeId, range: NameRange): Promise<void> {
-    const { reader, freshness, reconciler, changed, clusterTimeMs, appliedIndex } = this.#sync;
+    const { reader, freshness, reconciler, changed, clusterTimeMs, appliedIndex } = this.#options;
     const ranges = freshness.ranges.get(directory);
     const inode = inodeOf(reader, directory);
     if (inode === undefined || !ranges?.all.includes(range)) return;
     const { after, confirmed } = range;
     const [startedAtMs, index, counts] = [clusterTimeMs(), appliedIndex(), noCounts()];
     range.triedAtMs = startedAtMs;
-    range.demand.names.clear();
+    range.account.clear();
     const { ctime } = inode;
     const isUntouched =
       confirmed &&
       isDeepStrictEqual(ctime, confirmed.ctime) &&
       changed.isUntouched(inode, confirmed.index);
-    const run = { directory, startedAtMs, counts, after };
+    const run = { directory, startedAtMs, counts, after, isPartial: after !== undefined };
     const limit = inode.loaded ? maxListed : range.limit;
     const request = { limit, digest: isUntouched ? confirmed.digest : "" };
     let page;
     try {
-      page = await reconciler.syncRange(run, request, this.#sync.leaderTerm.signal);
+      page = await reconciler.syncRange(run, request, this.#options.leaderTerm.signal);
     } finally {
-      this.#sync.order.end(run);
+      this.#options.order.end(run);
     }
     if (page === undefined) return;
     const { all } = ranges;
     const { upTo, digest } = page;
     const next = all.indexOf(range) + 1;
+    assert(next > 0 && all[0]!.after === undefined, "the ranges do not cover their directory");
+    // The range has outgrown its page. The names beyond the page have not been compared, so they
+    // become a range of their own, which is due.
     if (upTo !== undefined && (next === all.length || upTo < all[next]!.after!)) {
       const isSparse = !inode.loaded && counts.added > range.limit * (1 - 1 / maxGrowth);
       all.splice(next, 0, { ...newRange(upTo, maxListed), isSparse });

@@ -8,10 +8,12 @@
  *    disappeared is emptied bottom-up and is never removed while it has entries.
  * 3. A page rejected as stale, because of a concurrent change through Weir, is listed again.
  * 4. A sync of a loaded directory that finds no difference proposes nothing (freshness.ts).
- * 5. A response never undoes that to a later request (response-order.ts).
+ * 5. If request A begins before B but is answered after it, A's older view does not overwrite B's
+ *    (response-order.ts).
  * 6. In an as-of mount, nothing changes once it is loaded, and a loaded directory gains no names.
  */
 import pMap from "p-map";
+import { assert } from "../../lib/assert.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
@@ -40,11 +42,12 @@ import { hasNewStoreTime } from "../state/writeback/base-versions.ts";
 import type { ChangedNames } from "./changed-names.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
 import { type Flights, nameKey, noCounts, type SyncCounts, type SyncEnd } from "./flights.ts";
-import { type FirstReads, type WillRead } from "./first-reads.ts";
+import type { FirstReads, WillRead } from "./first-reads.ts";
 import type { LookupBatcher } from "./lookup-batcher.ts";
 import type { Freshness } from "./freshness.ts";
-import type { Fact, ResponseOrder } from "./response-order.ts";
-import { type Listing, type ListRequest, pageLength, type UfsLister } from "./ufs-lister.ts";
+import { pageLength } from "./prices.ts";
+import type { Fact, ResponseOrder, Run } from "./response-order.ts";
+import type { Listing, ListRequest, UfsLister } from "./ufs-lister.ts";
 import { stoppedWaiting } from "./wait-policy.ts";
 import { pickRights } from "../../rpc/inode-rules/rights.ts";
 
@@ -73,8 +76,11 @@ export interface SyncRun extends Pick<ListRequest, "hint" | "withSelf"> {
   readonly first?: { readonly willRead: WillRead } | undefined;
   /** Called when all entries up to this name are loaded. Returning false stops the sync. */
   onPage?(upTo: string): boolean;
-  /** Called for an entry that the next sync must compare again, even if its page is the same. */
-  onUnsettled?(): void;
+  /**
+   * Set by the sync if some entry did not equal the UFS's. The next sync must then compare the page
+   * again, even if the UFS has not changed, so its digest is not kept.
+   */
+  isUnsettled?: boolean;
 }
 
 type LookupOptions = Partial<
@@ -179,8 +185,7 @@ export class Reconciler {
     const request = { ...page, after, withSelf, marker, hint: "known" } as const;
     const listing = await lister.list(directory, request, signal);
     if (listing?.isSteady !== true || listing.isGone) return undefined;
-    let { digest } = listing;
-    const isSame = digest === page.digest;
+    const isSame = listing.digest === page.digest;
     const shown = {
       from: after,
       upTo: listing.upTo,
@@ -191,17 +196,17 @@ export class Reconciler {
       order.ownStatus(directory, listing),
       order.viewOfPage(directory, shown),
     );
-    // The digest stands for the metastore as it was before the request.
+    // The same digest shows that the UFS equals the metastore as it was before the request. If a sync
+    // or write-back has changed the directory since, the entries are needed after all.
     const inode = inodeOf(reader, directory);
     if (isSame && inode && !changed.isUntouched(inode, listing.listedAtIndex))
       return this.syncRange(run, { ...page, digest: "" }, signal);
-    const part = { ...run, isPartial: !withSelf, onUnsettled: () => (digest = undefined) };
     const isStale = await (isSame
       ? this.#propose(run, listing, { entries: [], missing: [] }, { isLast: false }, signal)
-      : this.#applyListing(part, listing, after, signal));
+      : this.#applyListing(run, listing, after, signal));
     if (isStale) return undefined;
     if (withSelf) freshness.noteRights(directory, startedAtMs, listing.self);
-    return { upTo: listing.upTo, digest };
+    return { upTo: listing.upTo, digest: run.isUnsettled ? undefined : listing.digest };
   }
 
   #isFinal(directory: InodeId): boolean {
@@ -210,8 +215,10 @@ export class Reconciler {
   }
 
   /**
-   * Returns the remembered marker, if it would only confirm the directory's rights. It must never
-   * restore earlier ones, and a later marker can have the same time if the store's clock is wrong.
+   * Returns the marker that Weir has read before, so that a listing need not read it again if its
+   * time is the same. Suppose that chmod has since written a new marker, and the store's wrong clock
+   * gave it the same time. The remembered one would then restore the old rights, so it is used only
+   * while it agrees with the inode.
    */
   #markerOf(directory: InodeId): UfsEntry | undefined {
     const { reader, freshness } = this.#options;
@@ -235,7 +242,8 @@ export class Reconciler {
   }
 
   /**
-   * Syncs an inode whose object has turned out to be replaced, so that it does not mix the two.
+   * Syncs an inode whose object has turned out to be replaced. Otherwise the inode would have the old
+   * object's size and fingerprint, with the new one's attributes or properties.
    * Returns false in a data set, which keeps the old version and must show nothing of the new one.
    */
   async adoptReplacement(inode: InodeId, signal: AbortSignal): Promise<boolean> {
@@ -248,8 +256,8 @@ export class Reconciler {
 
   /**
    * Replaces placeholder attributes with those of a request that began at `startedAtMs`. An inode
-   * without an entry keeps its placeholders, which grant no access. An overtaken directory stays
-   * pending.
+   * without an entry keeps its placeholders, which grant no access. If a later request has shown
+   * other rights for a directory, it stays pending, and the caller asks again.
    */
   async storeAttributes(
     seen: readonly { inode: Inode; entry: UfsEntry | undefined }[],
@@ -270,15 +278,15 @@ export class Reconciler {
       const current = all.filter(
         ({ facts }) => !facts.some((fact) => order.isOvertaken(fact, startedAtMs)),
       );
-      await this.#proposeAttributes(current, startedAtMs, signal);
+      await this.#proposeAttributes(run, current, signal);
     } finally {
       order.end(run);
     }
   }
 
   async #proposeAttributes(
+    run: Run,
     seen: readonly { inode: Inode; entry: UfsEntry | undefined; facts: Fact[] }[],
-    startedAtMs: number,
     signal: AbortSignal,
   ): Promise<void> {
     const { reader, freshness } = this.#options;
@@ -286,23 +294,28 @@ export class Reconciler {
       const { mtime } = entry ?? inode;
       const rights = pickRights({ ...(entry ?? inode), directoryId: undefined });
       const now = inodeOf(reader, inode.id) ?? inode;
-      // Attributes are loaded only once, so this does not replace other rights.
+      // Another request may have loaded different rights meanwhile. The state machine then ignores
+      // this command, so its time must not vouch for those rights.
       if (entry?.kind === "directory" && !showsOtherRights(reader, now, now.link, entry)) {
-        // A later request had only placeholders to compare with.
+        // A lookup that began later may have recorded its time, although it had only placeholders to
+        // compare with. The rights that are stored now are only as recent as this request.
         if (now.attributesPending === true) freshness.rights.delete(inode.id);
-        freshness.noteRights(inode.id, startedAtMs, entry);
+        freshness.noteRights(inode.id, run.startedAtMs, entry);
       }
       const { version } = now.source?.fingerprint === entry?.fingerprint ? now : inode;
       return { inode: inode.id, version, rights, mtime, hasMarker: entry?.hasMarker };
     });
     const facts = seen.flatMap((each) => each.facts);
-    await this.#commit({ kind: "loadAttributes", inodes }, facts, signal);
+    await this.#commit(run, { kind: "loadAttributes", inodes }, facts, signal);
   }
 
-  /** Proposes a command. It is tracked until it is applied, even if the caller stops waiting. */
-  #commit(command: Command, facts: readonly Fact[], signal: AbortSignal) {
+  /**
+   * Proposes a command. A caller that stops waiting cannot take it back, so later responses must
+   * still wait for it. It is therefore tracked under the term's signal, and not the caller's.
+   */
+  #commit(run: Run, command: Command, facts: readonly Fact[], signal: AbortSignal) {
     const { order, propose, leaderTerm } = this.#options;
-    const proposal = order.track(facts, propose([command], leaderTerm.signal));
+    const proposal = order.track(run, facts, propose([command], leaderTerm.signal));
     return signal === leaderTerm.signal ? proposal : abortable(proposal, signal, stoppedWaiting);
   }
 
@@ -346,7 +359,8 @@ export class Reconciler {
   ): Promise<Listing | undefined> {
     const { reader, lister, firstReads, batcher } = this.#options;
     const mount = mountOf(reader, inodeOf(reader, directory)!.mountId);
-    // A missing name needs no id, and must be reported even if the journal is full.
+    // Reserving ids takes a log entry, which fails if the journal is full. The lookup then goes on
+    // without one, so that a missing name is still reported as missing.
     const { mayReadInLookup } = capabilitiesOf(mount);
     const id = mayReadInLookup ? await firstReads.takeId().catch(() => undefined) : undefined;
     const route = id && firstReads.routeOf(mount, id, first!.willRead);
@@ -367,16 +381,13 @@ export class Reconciler {
     const edge = edgeOf(reader, directory, name);
     if (entry === undefined || entry.attributesPending === true) return;
     if (edge?.kind !== entry.kind || !hasPendingAttributes(reader, edge.child)) return;
-    // A listing can add a file while its first lookup is in flight.
-    const isSameFile =
-      first && inodeOf(reader, edge.child)!.source?.fingerprint === entry.fingerprint;
+    const inode = inodeOf(reader, edge.child)!;
+    // A listing has added the file, without attributes, while this first lookup was in flight. The
+    // lookup's attributes apply if both have seen the same object.
+    const isSameFile = first && inode.source?.fingerprint === entry.fingerprint;
     if (entry.kind !== "directory" && !isSameFile) return;
     if (hasPendingAttributes(reader, directory)) return;
-    await this.storeAttributes(
-      [{ inode: inodeOf(reader, edge.child)!, entry }],
-      startedAtMs,
-      signal,
-    );
+    await this.storeAttributes([{ inode, entry }], startedAtMs, signal);
   }
 
   #noteLookup(run: SyncRun, name: string, { self, entries }: Listing): void {
@@ -385,13 +396,10 @@ export class Reconciler {
     freshness.noteName(directory, name, startedAtMs);
     if (self !== undefined || withSelf === true) freshness.noteRights(directory, startedAtMs, self);
     const edge = edgeOf(reader, directory, name);
+    const entry = entries.find((each) => each.name === name);
     // The root of a mount has the rights of another UFS than the one that was asked.
     if (edge?.kind === "directory" && inodeOf(reader, edge.child)?.mountPoint === false)
-      freshness.noteRights(
-        edge.child,
-        startedAtMs,
-        entries.find((each) => each.name === name),
-      );
+      freshness.noteRights(edge.child, startedAtMs, entry);
   }
 
   #knownAt(directory: InodeId, name: string): Known[] {
@@ -473,14 +481,14 @@ export class Reconciler {
       }
       // A name that is escaped in its S3 key may appear on another page of the listing, so look it
       // up in the UFS before treating it as deleted.
-      if (entry === undefined) run.onUnsettled?.();
+      if (entry === undefined) run.isUnsettled = true;
       if (mayListOutOfOrder(name)) entry ??= await this.#fetchEntry(run.directory, name, signal);
       listed.delete(name);
       const inode = inodeOf(reader, child);
       if (inode === undefined) continue;
       const link = { parent: run.directory, name };
       const verdict = compareEntry(reader, inode, link, entry, { isLookup });
-      if (verdict !== "same" || isUnpersisted(inode)) run.onUnsettled?.();
+      if (verdict !== "same" || isUnpersisted(inode)) run.isUnsettled = true;
       if (verdict === "changed") difference.entries.push(entry!);
       else if (verdict === "inexact") inexact.push(name);
       else if (verdict === "guessed") guessed.push(name);
@@ -499,7 +507,9 @@ export class Reconciler {
       lookups,
     );
     difference.entries.push(...exact.filter((entry) => entry !== undefined));
-    // A refusal can be permanent, so stop at the first batch in which none has ended.
+    // The UFS has refused to show the rights of these entries, so each sync asks whether it does now.
+    // If it refuses for good, that would cost a request per entry in every sync. So they are asked
+    // for in batches, and the rest is skipped after a batch in which every entry is still refused.
     while (guessed.length > 0) {
       const found = await pMap(guessed.splice(0, lookups.concurrency), (name) =>
         this.#fetchEntry(run.directory, name, signal).catch(() => undefined),
@@ -555,8 +565,9 @@ export class Reconciler {
   }
 
   /**
-   * Looks up names for which a later request has shown something else. Either request may have seen
-   * the newer state. Returns the other differences.
+   * Syncs the names for which a later request has shown something else, and returns the other
+   * differences. The later request cannot simply win: it began later, but the UFS may have served
+   * it first. Only a third request settles that.
    */
   async #resyncOvertaken(
     run: SyncRun,
@@ -567,7 +578,7 @@ export class Reconciler {
     const { directory: parent, counts, addsOnly, keepsMissing } = run;
     const options = { counts, addsOnly, keepsMissing };
     const names = new Set(overtaken.map(({ name }) => name));
-    run.onUnsettled?.();
+    run.isUnsettled = true;
     await pMap(names, (name) => this.syncName({ parent, name }, options, signal), lookups);
     const isLeft = ({ name }: { name: string }) => !names.has(name);
     return { entries: entries.filter(isLeft), missing: missing.filter(isLeft) };
@@ -608,6 +619,7 @@ export class Reconciler {
     const { reader, order } = this.#options;
     const { directory, startedAtMs, counts } = run;
     const { hasMarker } = listing;
+    assert(!isLast || listing.upTo === undefined, "a page before the last completes its directory");
     const known = inodeOf(reader, directory);
     const hasFinalRights = known?.attributesPending !== true && isInAsOfMount(reader, directory);
     const self = hasFinalRights ? undefined : listing.self;
@@ -623,7 +635,12 @@ export class Reconciler {
     ];
     const overtaken = facts.filter((fact) => order.isOvertaken(fact, listing.requestedAtMs));
     if (overtaken.length > 0) {
-      // The entries must not be shown under other rights, and `omitsChanged` outlasts no wait.
+      // In two cases, the whole page is listed again instead of only the overtaken names.
+      // - The directory's own rights are in doubt. Its new entries could otherwise become visible
+      //   under rights that the UFS no longer grants.
+      // - `omitsChanged` turns off the state machine's check for stale pages, because the names that
+      //   write-back has changed were removed a moment ago. During the lookups it could change
+      //   another name, and nothing would keep this page from undoing that.
       if (omitsChanged || overtaken.some((fact) => fact.self !== undefined)) return true;
       const rest = await this.#resyncOvertaken(run, overtaken, { entries, missing }, signal);
       return this.#proposePart(run, listing, rest, isLast, signal);
@@ -648,7 +665,7 @@ export class Reconciler {
       self,
       ids: listing.reservedId && [listing.reservedId],
     };
-    const [result] = await this.#commit(command, facts, signal);
+    const [result] = await this.#commit(run, command, facts, signal);
     if (result?.ok === true) {
       const kept = missing.filter(({ name }) => exists(name)).length;
       counts.added += entries.length - present;

@@ -4,9 +4,10 @@
  * write-back, and names in directories that Weir has just created or does not know.
  */
 import pMap from "p-map";
+import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import type { InodeId, MountId } from "../../lib/ids.ts";
 import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
@@ -19,7 +20,8 @@ import {
 } from "../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
-import type { Link, Mount } from "../state/core/model.ts";
+import type { StateReader } from "../metastore/types.ts";
+import type { Link, Mount, WritebackOp } from "../state/core/model.ts";
 import {
   edgeOf,
   inodeOf,
@@ -36,12 +38,17 @@ import { baseOf, hasNewStoreTime, sourceNameOf } from "../state/writeback/base-v
 import { hasPendingWriteback } from "../state/commands/writeback/conditional-writes.ts";
 import { mayReplaceUnloaded } from "../state/writeback/observed-objects.ts";
 import { isReserved } from "../state/writeback/reserved-entries.ts";
-import { isMoving, type SyncContext } from "./context.ts";
+import type { CachedTree } from "./cached-tree.ts";
+import { prices } from "./prices.ts";
+import type { Reconciler } from "./reconciler.ts";
+import type { RenamesOf, UfsLister } from "./ufs-lister.ts";
+import type { WaitPolicy } from "./wait-policy.ts";
 
-/** A page of a listing is cheaper than looking up this many names. */
-const minNamesPerPage = 8;
 const concurrency = 32;
-/** Each poll makes write-back commit at once, and many callers wait while a UFS is down. */
+/**
+ * Polling for write-back backs off. Each poll makes write-back commit at once, and while a UFS is down
+ * many callers poll for a long time.
+ */
 const hurrying: RetryPolicy = { ...policies.localPoll, maxMs: 100 };
 
 /** See `masterApi.observeNames`. */
@@ -53,7 +60,22 @@ export interface NamesRequest {
   readonly caller: Actor;
 }
 
-interface Scope extends NamesRequest {
+export interface NameSources {
+  readonly reader: StateReader;
+  readonly cached: CachedTree;
+  readonly waits: WaitPolicy;
+  readonly lister: UfsLister;
+  readonly reconciler: Reconciler;
+  readonly clock: Clock;
+  readonly renamesOf: RenamesOf;
+  /** Returns the last queued write-back operation for a UFS path. */
+  readonly latestOpAt: (mount: MountId, path: string) => WritebackOp | undefined;
+  /** Ends the delays of a file's write-back. */
+  readonly hurry: (inode: InodeId) => void;
+}
+
+/** One call of `observeNames`. */
+interface Scope extends NamesRequest, NameSources {
   readonly mount: Mount;
   /** UFS path of the directory of the names. */
   readonly path: string;
@@ -69,11 +91,11 @@ type Entries = Map<string, UfsEntry | undefined>;
  *   can be neither loaded nor replaced; the reason of `signal`
  */
 export async function observeNames(
-  sync: SyncContext,
+  sources: NameSources,
   request: NamesRequest,
   signal: AbortSignal,
 ): Promise<{ name: string; observation: Observation }[]> {
-  const { reader, renamesOf } = sync;
+  const { reader, renamesOf } = sources;
   const parent = inodeOf(reader, request.parent);
   const above = parent && ufsPathOf(reader, parent);
   if (parent?.kind !== "directory" || above === undefined) {
@@ -81,57 +103,58 @@ export async function observeNames(
   }
   const mount = mountOf(reader, parent.mountId);
   if (mount?.readOnly !== false) return [];
-  const scope = { ...request, mount, path: join(above, ...request.below), signal };
-  // Even an empty observation marks a delete as `isObserved`.
+  const scope = { ...sources, ...request, mount, path: join(above, ...request.below), signal };
+  // In a bucket, a name is reported even if nothing unexpected is there. The delete that follows is
+  // then marked `isObserved`.
   const isReported = bucketsOf(reader, parent).length > 0 && scope.mode !== "settled";
   const isAsked = (path: string) => request.names.some((name) => join(scope.path, name) === path);
   const isRenaming = () =>
     renamesOf(mount.id).some(
       (op) => movesPath(op, scope.path) || remainingPathsOf(op)?.some(isAsked) === true,
     );
-  const listed = await ask(sync, scope, async (limited) => {
-    await waitWhile(sync, isRenaming, parent.id, limited);
-    return listRange(sync, scope, limited);
+  const listed = await askUfs(scope, async (limited) => {
+    await waitWhile(scope, isRenaming, parent.id, limited);
+    return fetchRange(scope, limited);
   });
   const observe = async (name: string) => {
-    const unloaded = listed && (await observeName(sync, scope, name, listed));
+    const unloaded = listed && (await observeName(scope, name, listed));
     return isReported || unloaded !== undefined ? [{ name, observation: { unloaded } }] : [];
   };
   return (await pMap(request.names, observe, { concurrency })).flat();
 }
 
 async function observeName(
-  sync: SyncContext,
   scope: Scope,
   name: string,
   listed: Entries,
 ): Promise<ObjectVersion | undefined> {
-  const { reader, reconciler } = sync;
-  const { mode, signal } = scope;
+  const { reader, reconciler, mode, signal } = scope;
   for (let mustWait = mode === "settled"; ; mustWait = true) {
-    if (isDenied(sync, scope)) return undefined;
-    if (mustWait) await untilSettled(sync, scope, name);
-    const before = expectedAt(sync, scope, name);
+    if (isDenied(scope)) return undefined;
+    if (mustWait) await untilSettled(scope, name);
+    const before = expectedAt(scope, name);
     const entries =
       listed.has(name) && !mustWait
         ? listed
-        : await ask(sync, scope, (limited) => lookUp(sync, scope, name, limited));
+        : await askUfs(scope, (limited) => fetchName(scope, name, limited));
     if (entries === undefined) return undefined;
     const entry = entries.get(name);
-    const { link, isLeaf, inode } = locate(sync, scope, name);
+    const { link, isLeaf, inode } = locate(scope, name);
     if (
       inode?.hasMarker !== undefined &&
       entry?.kind === "directory" &&
       isLeaf &&
       mode !== "lenient"
     ) {
-      await syncMarker(sync, inode.id, link, signal);
+      await syncMarker(scope, inode.id, link);
     }
     const isDirty = inode?.kind === "file" && !isRefreshable(inode);
     if (entry === undefined && (inode === undefined || isDirty)) return undefined;
-    const isPending = isQueued(sync, link);
-    // A clean file is reloaded after any change, because its permissions may be different.
-    const bases = [before, expectedAt(sync, scope, name)];
+    const isPending = isQueued(scope, link);
+    // Write-back may replace the object while the lookup is in flight, so the versions before and
+    // after it are both Weir's own. A clean file is reloaded after any change, even of its time
+    // alone, because its permissions may be different.
+    const bases = [before, expectedAt(scope, name)];
     const isKnown =
       isPending || isDirty || inode === undefined
         ? entry && bases.some((base) => isBase(entry, base))
@@ -142,9 +165,11 @@ async function observeName(
     if (isKnown === true) return undefined;
     if (!isPending && !isDirty) {
       await reconciler.syncName(link, {}, signal);
-      // Go on if that has revealed the next directory, or if a new change has hidden the entry.
-      const isDeeper = locate(sync, scope, name).link.parent !== link.parent;
-      if (!isDeeper && !isQueued(sync, link)) return undefined;
+      // The metastore now has the UFS's version, with two exceptions that take another round. The
+      // sync may have loaded only a directory on the way to the name. Or a client has changed the
+      // name meanwhile, and the sync has skipped it.
+      const isDeeper = locate(scope, name).link.parent !== link.parent;
+      if (!isDeeper && !isQueued(scope, link)) return undefined;
     } else if (entry === undefined) {
       if (mode !== "settled") return undefined;
     } else if (
@@ -152,7 +177,7 @@ async function observeName(
       isLeaf &&
       entry.kind === "file" &&
       mayReplaceUnloaded(reader, scope.caller, link) &&
-      (await mayOverwrite(sync, scope, entry))
+      (await mayOverwrite(scope, entry))
     ) {
       return pickVersion(entry);
     } else if (!isPending) {
@@ -162,20 +187,22 @@ async function observeName(
   }
 }
 
-/** Checks an object's own rights. That includes reading, since its fingerprint is a hash. */
-async function mayOverwrite(sync: SyncContext, scope: Scope, listed: UfsEntry): Promise<boolean> {
+/**
+ * Checks an object's own rights. The caller needs read permission too, because it is given the
+ * object's fingerprint, which is a hash of the content.
+ */
+async function mayOverwrite(scope: Scope, listed: UfsEntry): Promise<boolean> {
   if (scope.caller === "superuser") return true;
   const { name, fingerprint, attributesPending } = listed;
-  const query = (limited: AbortSignal) => lookUp(sync, scope, name, limited);
-  const entry = attributesPending === true ? (await ask(sync, scope, query))?.get(name) : listed;
+  const query = (limited: AbortSignal) => fetchName(scope, name, limited);
+  const entry = attributesPending === true ? (await askUfs(scope, query))?.get(name) : listed;
   if (entry?.fingerprint !== fingerprint) return false;
   if (entry.hasDefaultRights === true) return true;
   return mayAccess(scope.caller, entry, permission.read | permission.write, undefined);
 }
 
 /** Returns whether the caller is known to lack search permission on the way to the names. */
-function isDenied(sync: SyncContext, { parent, below, caller }: Scope): boolean {
-  const { reader } = sync;
+function isDenied({ reader, parent, below, caller }: Scope): boolean {
   for (const name of below) {
     const edge = edgeOf(reader, parent, name);
     const inode = edge && inodeOf(reader, edge.child);
@@ -187,26 +214,21 @@ function isDenied(sync: SyncContext, { parent, below, caller }: Scope): boolean 
 }
 
 /** Updates whether a directory has a marker, which a sync of its name leaves alone. */
-async function syncMarker(
-  sync: SyncContext,
-  directory: InodeId,
-  { parent }: Link,
-  signal: AbortSignal,
-): Promise<void> {
-  const { reader, reconciler } = sync;
+async function syncMarker(scope: Scope, directory: InodeId, { parent }: Link): Promise<void> {
+  const { reader, cached, reconciler, signal } = scope;
   const retry = new Retry(policies.costlyRace);
   do {
     const before = inodeOf(reader, parent)?.removedIndex;
-    if (isMoving(sync, directory)) return;
+    if (cached.isMoving(directory)) return;
     await reconciler.syncName({ parent: directory, name: "" }, {}, signal);
-    // `noteMarker` ignores a lookup that overlaps write-back in the parent.
+    // If write-back has changed the parent meanwhile, the lookup may predate that change, and
+    // `noteMarker` has ignored it. It is then repeated.
     if (inodeOf(reader, parent)?.removedIndex === before) return;
   } while (await retry.again());
 }
 
 /** Follows the path to a name as far as Weir has directories for it. */
-function locate(sync: SyncContext, { parent, below }: Scope, leaf: string) {
-  const { reader } = sync;
+function locate({ reader, parent, below }: Scope, leaf: string) {
   for (let depth = 0; ; depth++) {
     const link = { parent, name: below[depth] ?? leaf };
     const edge = edgeOf(reader, parent, link.name);
@@ -218,84 +240,71 @@ function locate(sync: SyncContext, { parent, below }: Scope, leaf: string) {
 }
 
 /** Returns the version that write-back expects at a name. */
-function expectedAt(sync: SyncContext, scope: Scope, name: string): BaseVersion | undefined {
-  const { reader, latestOpAt } = sync;
-  // A queued delete may belong to a directory that has been removed too.
+function expectedAt(scope: Scope, name: string): BaseVersion | undefined {
+  const { reader, latestOpAt } = scope;
+  // After `rm -r d`, the delete of "d/f" is queued but Weir has no "d" any more, so `locate` cannot
+  // reach its base version. The operation still names it.
   const op = latestOpAt(scope.mount.id, join(scope.path, name));
   if (op?.action.kind === "delete") return baseOf(reader, sourceNameOf(op));
-  const { link, isLeaf, inode } = locate(sync, scope, name);
+  const { link, isLeaf, inode } = locate(scope, name);
   return isLeaf && (inode ?? op) !== undefined ? baseOf(reader, link) : undefined;
 }
 
-function isQueued(sync: SyncContext, link: Link): boolean {
-  const { reader } = sync;
+function isQueued({ reader }: Scope, link: Link): boolean {
   return hasPendingWriteback(reader, link) || isReserved(reader, link);
 }
 
-function untilSettled(sync: SyncContext, scope: Scope, name: string): Promise<void> {
+function untilSettled(scope: Scope, name: string): Promise<void> {
   const isPending = () => {
-    const { link, isLeaf, inode } = locate(sync, scope, name);
+    const { link, isLeaf, inode } = locate(scope, name);
     const isMarking =
       isLeaf &&
       inode?.kind === "directory" &&
       (inode.persistence === "pending" || inode.attributesOp !== undefined);
-    return isMarking || isQueued(sync, link);
+    return isMarking || isQueued(scope, link);
   };
-  return waitWhile(
-    sync,
-    isPending,
-    locate(sync, scope, name).inode?.id ?? scope.parent,
-    scope.signal,
-  );
+  return waitWhile(scope, isPending, locate(scope, name).inode?.id ?? scope.parent, scope.signal);
 }
 
 async function waitWhile(
-  sync: SyncContext,
+  scope: Scope,
   isPending: () => boolean,
   inode: InodeId,
   signal: AbortSignal,
 ): Promise<void> {
-  for (const retry = new Retry(hurrying, { clock: sync.clock, signal }); isPending(); ) {
-    sync.hurry(inode);
+  for (const retry = new Retry(hurrying, { clock: scope.clock, signal }); isPending(); ) {
+    scope.hurry(inode);
     await retry.pause();
     signal.throwIfAborted();
   }
 }
 
-function ask<T>(
-  sync: SyncContext,
-  { mode, mount, signal }: Scope,
+function askUfs<T>(
+  { waits, mode, mount, signal }: Scope,
   query: (signal: AbortSignal) => Promise<T>,
 ): Promise<T | undefined> {
-  return mode === "lenient"
-    ? sync.waits.attempt({ mountId: mount.id }, query, signal)
-    : query(signal);
+  return mode === "lenient" ? waits.attempt({ mountId: mount.id }, query, signal) : query(signal);
 }
 
-async function lookUp(
-  sync: SyncContext,
-  scope: Scope,
-  name: string,
-  signal: AbortSignal,
-): Promise<Entries> {
-  const { entries } = await sync.lister.listAt(scope, { only: name }, signal);
+async function fetchName(scope: Scope, name: string, signal: AbortSignal): Promise<Entries> {
+  const { entries } = await scope.lister.listAt(scope, { only: name }, signal);
   return new Map([[name, entries[0]]]);
 }
 
 /** Lists the range that contains the names, for as long as that saves lookups. */
-async function listRange(sync: SyncContext, scope: Scope, signal: AbortSignal): Promise<Entries> {
+async function fetchRange(scope: Scope, signal: AbortSignal): Promise<Entries> {
   const found: Entries = new Map();
   // A union deletes files one by one anyway, and compares the times that lookups show.
   if (scope.mount.layers !== undefined) return found;
   let left = scope.names.filter((name) => !mayListOutOfOrder(name)).sort();
   // A listing starts after a name, so the first name is left to a lookup.
-  while (left.length > minNamesPerPage) {
-    const page = await sync.lister.listAt(scope, { after: left.shift()! }, signal);
+  while (left.length > prices.pageForBatch) {
+    const page = await scope.lister.listAt(scope, { after: left.shift()! }, signal);
     const upTo = page.after ?? page.entries.at(-1)?.name ?? "";
     const covered = left.filter((name) => page.last || name <= upTo);
     const byName = new Map(page.entries.map((entry) => [entry.name, entry]));
     for (const name of covered) found.set(name, byName.get(name));
-    if (covered.length < minNamesPerPage) break;
+    if (covered.length < prices.pageForBatch) break;
     left = left.slice(covered.length);
   }
   return found;

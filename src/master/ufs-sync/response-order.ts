@@ -1,12 +1,23 @@
 /**
- * Keeps the response to an earlier UFS request from undoing that to a later one, whose time would
- * then vouch for outdated metadata. Responses that agree neither wait nor cause a request.
+ * Keeps a late response from overwriting a newer one.
+ *
+ * Lookup A asks the UFS for "f" and sees version 1. Another program writes version 2. Listing B,
+ * which began after A, sees version 2, and Weir records that the directory is fresh as of B's start.
+ * Only now A's response arrives. Applying it would bring version 1 back, and B's time would vouch
+ * for it during a whole sync interval. A is *overtaken*, and must ask again.
+ *
+ * It can also go wrong the other way round. A's proposal of version 1 is in flight, and the file is
+ * deleted. B finds "f" neither in the UFS nor in the metastore, and records its time. Then A's
+ * proposal is applied. So B must wait for that proposal before it compares.
+ *
+ * Responses that agree neither wait nor cause a request.
  *
  * Invariants
  * 1. A response is announced before it is compared, and until its time is in freshness.ts.
  * 2. It is compared only after the proposals that contradict it have been applied.
  * 3. No overtaken fact is proposed. Nothing is awaited between that check and the proposal.
  */
+import { assert } from "../../lib/assert.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
@@ -33,7 +44,7 @@ interface View {
 }
 
 /** Identifies a sync. Its start, in cluster time, is the time that it will record. */
-interface Run {
+export interface Run {
   readonly startedAtMs: number;
 }
 
@@ -101,7 +112,8 @@ export class ResponseOrder {
   }
 
   /** Tracks a proposal that has just been made. It must not settle while it can still be applied. */
-  track<T>(facts: readonly Fact[], proposal: Promise<T>): Promise<T> {
+  track<T>(run: Run, facts: readonly Fact[], proposal: Promise<T>): Promise<T> {
+    assert(this.#announced.has(run), "a response is proposed without being announced");
     this.#proposed.set(proposal, facts);
     const remove = () => this.#proposed.delete(proposal);
     proposal.then(remove, remove);
@@ -127,7 +139,11 @@ export class ResponseOrder {
     return proposals;
   }
 
-  /** Counts only requests that can show the fact. A stream of others would overtake it forever. */
+  /**
+   * Returns when the latest finished request that can show the fact began. In a bucket, a listing of
+   * the parent shows no rights. If it counted for a directory's own status, a parent that is listed
+   * again and again would overtake every attempt to load new rights.
+   */
   #comparedAtMs(fact: Fact): number {
     const { listings, rights } = this.#freshness;
     const { parent, name, entry, self } = fact;
@@ -190,6 +206,10 @@ function areOpposite(a: boolean | undefined, b: boolean | undefined): boolean {
 class ByDirectory<Owner, Item extends { readonly parent: InodeId }> {
   readonly #byOwner = new Map<Owner, readonly Item[]>();
   readonly #byParent = new Map<InodeId, Map<Owner, Item[]>>();
+
+  has(owner: Owner): boolean {
+    return this.#byOwner.has(owner);
+  }
 
   in(parent: InodeId): Iterable<[Owner, Item[]]> {
     return this.#byParent.get(parent) ?? [];

@@ -1,6 +1,6 @@
 /**
  * Revalidates the loaded directories of a tree in a bucket with one recursive listing. A tree is
- * listed once enough of its directories are due to pay for that (the ski rental rule). Where there
+ * listed once enough of its directories are due to pay for that (prices.ts). Where there
  * is no such listing, as in a union, its directories are synced concurrently, at a higher price.
  *
  * Invariants
@@ -15,6 +15,8 @@ import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
+import type { Logger } from "../../lib/logger.ts";
+import type { StateReader } from "../metastore/types.ts";
 import { directoriesBelow, namesBelow, yieldBeforeListing } from "../reads/listings.ts";
 import { baseKey, inodeKey, tombstoneKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
@@ -24,19 +26,15 @@ import { syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { showsOtherRights } from "../state/writeback/ufs-rights.ts";
 import { noUsage } from "../state/core/usage.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
-import { isFresh, isMoving, type SyncContext } from "./context.ts";
-import { listedAtMs } from "./freshness.ts";
-import { listSince } from "./listings.ts";
-import { markersPerPage } from "./lookup-history.ts";
-import { type ListedDirectory, pageLength } from "./ufs-lister.ts";
+import type { CachedTree } from "./cached-tree.ts";
+import type { Flights } from "./flights.ts";
+import { type Freshness, listedAtMs } from "./freshness.ts";
+import type { Listings } from "./listings.ts";
+import { Ledger, maxRefreshedTree, pageLength, pagesOf, prices } from "./prices.ts";
+import type { ResponseOrder } from "./response-order.ts";
+import type { ListedDirectory, UfsLister } from "./ufs-lister.ts";
+import type { WaitPolicy } from "./wait-policy.ts";
 
-/** A larger tree is refreshed by its subtrees, or by ranges of names (range-refresh.ts). */
-const maxNames = 16_000;
-const maxDirectories = 2000;
-/** Any number of objects can be below a directory that is not loaded. */
-const maxUnloadedShare = 0.1;
-/** Without a recursive listing, each due directory pays for listing this many ahead. */
-const directoriesPerUse = 8;
 const concurrency = 8;
 /** How long to do without a recursive listing after one was refused, or longer than expected. */
 const refusalMs = 600_000;
@@ -44,28 +42,45 @@ const refusalMs = 600_000;
 const waitShare = 0.5;
 const maxTracked = 100_000;
 
+interface TreeRefreshOptions {
+  readonly reader: StateReader;
+  readonly cached: CachedTree;
+  readonly freshness: Freshness;
+  readonly flights: Flights;
+  readonly waits: WaitPolicy;
+  readonly order: ResponseOrder;
+  readonly lister: UfsLister;
+  readonly listings: Listings;
+  readonly leaderTerm: { readonly signal: AbortSignal };
+  readonly logger: Logger;
+  readonly syncIntervalMs: number;
+  readonly syncWaitMs: number;
+  readonly clusterTimeMs: () => number;
+}
+
 /** All times are cluster times. */
 export class TreeRefresh {
-  readonly #sync: SyncContext;
+  readonly #options: TreeRefreshOptions;
   /** When the latest refresh of each tree began, unless it has failed. */
   readonly #startedAtMs = lru<InodeId, number>(maxTracked);
   readonly #refusedUntilMs = lru<InodeId, number>(maxTracked);
   readonly #unsupportedMounts = new Set<MountId>();
-  /** How many directories of each tree have been due since `firstAtMs`, and the last of them. */
-  readonly #demand = lru<InodeId, { count: number; firstAtMs: number; last: InodeId }>(maxTracked);
+  readonly #trees = new Ledger();
+  /** The directory of each tree that was due last. */
+  readonly #lastDue = lru<InodeId, InodeId>(maxTracked);
   /** The `listedAtMs` that each directory had when it was counted, so that it counts once. */
   readonly #counted = lru<InodeId, number>(maxTracked);
 
-  constructor(sync: SyncContext) {
-    this.#sync = sync;
+  constructor(options: TreeRefreshOptions) {
+    this.#options = options;
   }
 
   /**
-   * Counts the use of a directory that was last listed before `sinceMs`, and starts listing the
-   * largest tree around it that is paid for. The lookups along one path count as one use.
+   * Charges the use of a directory that was last listed before `sinceMs` to each tree around it, and
+   * starts listing the largest one that is paid for.
    */
-  noteDue(directory: Inode, { sinceMs, isLookup }: { sinceMs: number; isLookup: boolean }): void {
-    const { reader, freshness, flights, waits, clusterTimeMs, logger } = this.#sync;
+  chargeDue(directory: Inode, { sinceMs, isLookup }: { sinceMs: number; isLookup: boolean }): void {
+    const { reader, freshness, flights, waits, clusterTimeMs, logger } = this.#options;
     const { id } = directory;
     const atMs = listedAtMs(directory, freshness) ?? 0;
     if (!directory.loaded || this.#counted.get(id) === atMs) return;
@@ -75,26 +90,28 @@ export class TreeRefresh {
     this.#counted.set(id, atMs);
     if (this.#refreshOf(directory, sinceMs) !== undefined) return;
     const nowMs = clusterTimeMs();
-    // This directory stands for the others.
+    // Checking every marker of the tree would be too slow, so this directory's serves as a sample.
     const readsMarkers =
       directory.hasMarker !== false && this.#knownMarker(id).markerSec === undefined;
     let paid: Inode | undefined;
     for (const top of this.#treesAround(directory)) {
-      const price = priceOf(top, { isRecursive: this.#isRecursive(top), readsMarkers });
-      if (price === undefined) continue;
-      let demand = this.#demand.get(top.id);
-      if (demand === undefined || demand.firstAtMs <= sinceMs)
-        this.#demand.set(top.id, (demand = { count: 1, firstAtMs: nowMs, last: id }));
-      else if (!isLookup || !isInSubtree(reader, id, demand.last)) demand.count++;
-      demand.last = id;
-      if (demand.count >= price) paid = top;
+      const isRecursive = this.#isRecursive(top);
+      const price = prices.treeRefresh(top.usage ?? noUsage, { isRecursive, readsMarkers });
+      if (price === Infinity) continue;
+      // With an interval of 0, `sinceMs` is now. The extra millisecond keeps such uses from adding up.
+      const account = this.#trees.open(top.id).expire(Math.floor(sinceMs) + 1, nowMs);
+      // Opening "a/b/c/f" makes "a", "b" and "c" due in turn. That is one use of the tree, not three.
+      const last = account.balance > 0 ? this.#lastDue.get(top.id) : undefined;
+      if (!isLookup || last === undefined || !isInSubtree(reader, id, last)) account.charge(1);
+      this.#lastDue.set(top.id, id);
+      if (account.covers(price)) paid = top;
     }
     if (paid === undefined) return;
     const { id: top } = paid;
     const refresh = this.#isRecursive(paid)
       ? flights.add("tree", top, { ended: this.#listAtOnce(paid, nowMs) }).ended
       : this.#listSingly(paid, directory, sinceMs);
-    this.#demand.delete(top);
+    this.#trees.accounts.delete(top);
     this.#startedAtMs.set(top, nowMs);
     // A failure needs no backoff, because the next refresh must be paid for again.
     refresh.catch((error: unknown) => {
@@ -105,7 +122,7 @@ export class TreeRefresh {
 
   /** Waits briefly for a listing that may confirm a directory as of `sinceMs`, if one is running. */
   waitFor(directory: Inode, sinceMs: number): Promise<unknown> | undefined {
-    const { flights, waits, syncWaitMs, clusterTimeMs, leaderTerm } = this.#sync;
+    const { flights, waits, syncWaitMs, clusterTimeMs, leaderTerm } = this.#options;
     const tree = this.#refreshOf(directory, sinceMs);
     if (tree === undefined || waits.isSilent(directory.mountId)) return undefined;
     const ended = flights.ends("tree", tree.id).at(-1);
@@ -127,7 +144,7 @@ export class TreeRefresh {
   }
 
   *#treesAround({ id, mountId }: Inode): Iterable<Inode> {
-    const { reader } = this.#sync;
+    const { reader } = this.#options;
     for (const each of ancestorsOf(reader, id)) {
       const top = inodeOf(reader, each);
       if (top?.mountId !== mountId || !top.loaded) return;
@@ -136,7 +153,7 @@ export class TreeRefresh {
   }
 
   #isRecursive({ id, mountId }: Inode): boolean {
-    const { reader, clusterTimeMs } = this.#sync;
+    const { reader, clusterTimeMs } = this.#options;
     const { listsKeys } = capabilitiesOf(mountOf(reader, mountId));
     if (!listsKeys || this.#unsupportedMounts.has(mountId)) return false;
     return clusterTimeMs() >= (this.#refusedUntilMs.get(id) ?? 0);
@@ -144,22 +161,21 @@ export class TreeRefresh {
 
   /** Syncs the due directories of a tree. Skips those with another sync interval than `used`. */
   async #listSingly(top: Inode, used: Inode, sinceMs: number): Promise<void> {
-    const sync = this.#sync;
-    const intervalOf = (id: InodeId) =>
-      syncIntervalOf(sync.reader, id, sync.syncIntervalMs).intervalMs;
+    const { reader, cached, listings, syncIntervalMs } = this.#options;
+    const intervalOf = (id: InodeId) => syncIntervalOf(reader, id, syncIntervalMs).intervalMs;
     const intervalMs = intervalOf(used.id);
     const list = async (id: InodeId) => {
-      if (isFresh(sync, id, undefined, sinceMs) || intervalOf(id) !== intervalMs) return;
-      if (!isMoving(sync, id)) await listSince(sync, id, sinceMs);
+      if (cached.isFresh(id, undefined, sinceMs) || intervalOf(id) !== intervalMs) return;
+      if (!cached.isMoving(id)) await listings.syncSince(id, sinceMs);
     };
     await pMap(await this.#loadedIn(top), list, { concurrency });
   }
 
   async #listAtOnce(top: Inode, startedAtMs: number): Promise<void> {
-    const { lister, freshness, leaderTerm, flights, order } = this.#sync;
+    const { lister, freshness, leaderTerm, flights, order } = this.#options;
     const markers = new Map((await this.#loadedIn(top)).map((id) => [id, this.#knownMarker(id)]));
     const directories = Array.from(markers, ([id, { markerSec }]) => ({ id, markerSec }));
-    const request = { directories, maxPages: pagesOf(top) + 1 };
+    const request = { directories, maxPages: pagesOf(top.usage ?? noUsage) + 1 };
     const tree = await lister
       .listTree(top.id, request, leaderTerm.signal)
       .catch((error: unknown) => {
@@ -175,7 +191,8 @@ export class TreeRefresh {
     for (const [id, listed] of tree) {
       const { self = markers.get(id)!.self } = listed;
       if (self?.hasGuessedRights === true) continue;
-      // A running sync would have to look up each name in which it differs.
+      // The directory's own sync may have begun before this listing. Announcing this response would
+      // overtake it, and it would have to look up each name in which the two differ.
       if (flights.get("listing", id) || flights.get("page", id)) continue;
       const run = { startedAtMs };
       try {
@@ -193,9 +210,12 @@ export class TreeRefresh {
     }
   }
 
-  /** Returns the latest marker that Weir has read, as `self`, or has written with the base rights. */
+  /**
+   * Returns the time of the latest marker that Weir knows. If Weir has read that marker, `self` has
+   * its status. If Weir has written it, the inode's base rights are its rights.
+   */
   #knownMarker(id: InodeId): { markerSec: number | undefined; self?: UfsEntry } {
-    const { reader, freshness } = this.#sync;
+    const { reader, freshness } = this.#options;
     const self = freshness.markers.get(id);
     const markerSec = inodeOf(reader, id)?.baseRights?.markerSec;
     return self && self.markerSec! >= (markerSec ?? 0)
@@ -205,16 +225,17 @@ export class TreeRefresh {
 
   /** Returns the directories of a tree that expire and are completely known. */
   async #loadedIn(top: Inode): Promise<InodeId[]> {
-    const { reader } = this.#sync;
+    const { reader } = this.#options;
     const found = [top.id];
     for (const id of found) {
-      await yieldBeforeListing(reader, id, maxNames);
-      const { directories } = await directoriesBelow(reader, id, maxNames);
+      await yieldBeforeListing(reader, id, maxRefreshedTree.names);
+      const { directories } = await directoriesBelow(reader, id, maxRefreshedTree.names);
       await reader.readAhead(directories.map(({ child }) => inodeKey(child)));
       for (const { child } of directories) {
         const inode = inodeOf(reader, child);
         if (inode?.loaded !== true || inode.mountPoint || isInDataSet(reader, child)) continue;
-        if (inode.persistence === "persisted" && found.length <= maxDirectories) found.push(child);
+        if (inode.persistence === "persisted" && found.length <= maxRefreshedTree.directories)
+          found.push(child);
       }
     }
     return found;
@@ -225,7 +246,7 @@ export class TreeRefresh {
     listed: ListedDirectory,
     self: UfsEntry | undefined,
   ): Promise<boolean> {
-    const { reader } = this.#sync;
+    const { reader } = this.#options;
     const entries = entriesByName(listed);
     for (let after: string | undefined; ; ) {
       await yieldBeforeListing(reader, parent, pageLength);
@@ -247,27 +268,9 @@ export class TreeRefresh {
     const directory = inodeOf(reader, parent);
     if (directory === undefined) return false;
     if (self && showsOtherRights(reader, directory, directory.link, self)) return false;
-    // mkdir writes a marker without recording that.
+    // mkdir writes a marker but leaves `hasMarker` unset, so a directory is assumed to have one
+    // unless it is known to be implicit.
     const hasMarker = directory.hasMarker ?? directory.isImplicit !== true;
     return (listed.hasMarker ?? hasMarker) === hasMarker;
   }
-}
-
-function pagesOf({ usage = noUsage }: Inode): number {
-  return Math.ceil((1 + usage.files + usage.directories) / pageLength);
-}
-
-/** Returns how many due directories pay for listing a tree, or undefined if it is never listed. */
-function priceOf(
-  top: Inode,
-  { isRecursive, readsMarkers }: Record<"isRecursive" | "readsMarkers", boolean>,
-): number | undefined {
-  const { files, directories, unloadedDirectories } = top.usage ?? noUsage;
-  if (directories === 0 || directories > maxDirectories || files + directories > maxNames)
-    return undefined;
-  if (unloadedDirectories > maxUnloadedShare * directories) return undefined;
-  if (isRecursive && !readsMarkers) return 1 + pagesOf(top);
-  return (
-    1 + pagesOf(top) + Math.floor(directories / (isRecursive ? markersPerPage : directoriesPerUse))
-  );
 }

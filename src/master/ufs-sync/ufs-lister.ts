@@ -1,5 +1,7 @@
 /** Sends the observer's requests to a UFS, through a worker. */
+import { assert } from "../../lib/assert.ts";
 import { sleep } from "../../lib/clock.ts";
+import { groupBy } from "../../lib/collections/groups.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import { isEscaped } from "../../lib/escaped-names.ts";
@@ -8,7 +10,7 @@ import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { anyLayer, capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
-import type { EarlyProperties, LookupHint, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { EarlyProperties, LookupHint, Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 import type { Mount, WritebackOp } from "../state/core/model.ts";
@@ -20,12 +22,11 @@ import { nameOf } from "../state/conflicts/conflicts.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { runListing } from "./disk-workers.ts";
 import type { ReadRoute } from "./first-reads.ts";
+import { pageLength } from "./prices.ts";
 import { remainingNames, withRemaining } from "./remaining-entries.ts";
 import type { WaitPolicy } from "./wait-policy.ts";
 import { type MountTimers, withMountTimeout } from "../rate-limits/mount-timeout.ts";
 
-/** Names per page. */
-export const pageLength = 1000;
 /** Timeout for listing one page. It is long because a huge directory on a disk can take minutes. */
 const pageTimeoutMs = 600_000;
 const lookupTimeoutMs = 60_000;
@@ -96,6 +97,9 @@ export interface PathRequest extends ReadRoute {
   readonly hint?: LookupHint | undefined;
 }
 
+/** Returns a mount's queued renames, in order. */
+export type RenamesOf = (mount: MountId) => readonly WritebackOp[];
+
 export interface UfsListerOptions extends MountTimers {
   readonly reader: StateReader;
   readonly appliedIndex: () => number;
@@ -108,8 +112,7 @@ export interface UfsListerOptions extends MountTimers {
    * for. Pending changes below the directory do not matter, because a sync skips their names.
    */
   readonly moveOf: (mount: MountId, path: string) => WritebackOp | undefined;
-  /** Returns the mount's queued renames, in order. */
-  readonly renamesOf: (mount: MountId) => readonly WritebackOp[];
+  readonly renamesOf: RenamesOf;
 }
 
 /** A directory's location in a UFS. */
@@ -139,6 +142,7 @@ export class UfsLister {
     failedAtMs?: number,
   ): Promise<Listing | undefined> {
     const { reader, propose, clock, moveOf } = this.#options;
+    assert(!(request.after && request.only), "a request is both a page and a lookup");
     let location = this.#locationOf(directory);
     if (location !== undefined) this.#checkWorkers();
     const retry = new Retry(policies.localPoll, { clock, signal, timeoutMs: moveTimeoutMs });
@@ -153,13 +157,12 @@ export class UfsLister {
     if (location === undefined) return undefined;
     const { mount, path } = location;
     const start = this.#now();
-    // These are looked up first, so that one that is moved meanwhile is seen at least once.
+    // Write-back may move a remaining entry from the old path to the new one at any moment. If the
+    // new path were listed first, the entry could be missed at both and taken for deleted.
     const remaining = await this.#remainingIn(location, request, signal);
     const result = await this.#run(
       {
-        kind: "listDirectory",
-        mount: mountTargetOf(mount),
-        path,
+        ...listTask(mount, path),
         after: request.after,
         limit: request.limit ?? pageLength,
         digest: remaining.length === 0 ? request.digest : undefined,
@@ -205,7 +208,8 @@ export class UfsLister {
     if (request.hint !== undefined && result.kind === "failed" && result.code === "NameTooLong") {
       return { entries: [], upTo: undefined, ...start, isGone: false, isSteady };
     }
-    // A shortened name that matches no key fails in the same way, also in the root.
+    // A missing directory is empty, but a missing root is an outage. The lookup of a shortened name
+    // that matches no key fails with the same error, so in the root it needs `#checkRoot` too.
     if ((path !== "" || isEscaped(request.only ?? "")) && isMissing(result)) {
       await this.#checkRoot(mount, signal);
       const isGone = remaining.length === 0;
@@ -227,24 +231,13 @@ export class UfsLister {
   ): Promise<[InodeId, ListedDirectory][] | undefined> {
     const location = this.#steadyLocationOf(top);
     if (location === undefined) return [];
-    this.#checkWorkers();
-    const { mount, path } = location;
     const directories = request.directories.flatMap((each) => {
       const at = this.#steadyLocationOf(each.id);
       return at === undefined ? [] : [{ ...each, path: at.path }];
     });
-    const task = {
-      ...request,
-      kind: "listTree" as const,
-      mount: mountTargetOf(mount),
-      path,
-      directories,
-    };
-    const result = await this.#run(task, signal);
-    const operation = `Cannot list the tree "${mount.uri}/${path}"`;
-    if (result.kind !== "listedTree") throw failureOf(result, operation);
+    const tree = await this.#runTree(location, { ...request, directories }, signal);
     const ids = new Map(directories.map((each) => [each.path, each.id]));
-    return result.directories?.flatMap((listed): [InodeId, ListedDirectory][] => {
+    return tree?.flatMap((listed): [InodeId, ListedDirectory][] => {
       const id = ids.get(listed.path)!;
       return this.#steadyLocationOf(id)?.path === listed.path ? [[id, listed]] : [];
     });
@@ -261,14 +254,21 @@ export class UfsLister {
   ): Promise<Map<string, Listing>> {
     const at = this.#steadyLocationOf(top);
     if (at === undefined || this.#options.renamesOf(at.mount.id).length > 0) return new Map();
+    const whole = { ...this.#now(), upTo: undefined, isGone: false, isSteady: true };
+    const tree = await this.#runTree(at, { directories: undefined, maxPages }, signal);
+    return new Map(tree?.map((each) => [each.path, { ...each, ...whole }]));
+  }
+
+  async #runTree(
+    { mount, path }: UfsLocation,
+    request: Pick<Extract<Task, { kind: "listTree" }>, "directories" | "maxPages">,
+    signal: AbortSignal,
+  ) {
     this.#checkWorkers();
-    const start = this.#now();
-    const task = { kind: "listTree" as const, mount: mountTargetOf(at.mount), path: at.path };
-    const result = await this.#run({ ...task, directories: undefined, maxPages }, signal);
-    if (result.kind !== "listedTree")
-      throw failureOf(result, `Cannot list the tree "${at.mount.uri}/${at.path}"`);
-    const whole = { ...start, upTo: undefined, isGone: false, isSteady: true };
-    return new Map(result.directories?.map((each) => [each.path, { ...each, ...whole }]));
+    const task = { ...request, kind: "listTree" as const, mount: mountTargetOf(mount), path };
+    const result = await this.#run(task, signal);
+    if (result.kind === "listedTree") return result.directories;
+    throw failureOf(result, `Cannot list the tree "${mount.uri}/${path}"`);
   }
 
   /**
@@ -276,8 +276,8 @@ export class UfsLister {
    * @throws WeirError the UFS's error
    */
   async listAt({ mount, path }: UfsLocation, { after, only }: ListRequest, signal: AbortSignal) {
-    const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path };
-    const result = await this.#run({ ...task, after, only, limit: pageLength }, signal);
+    const task = { ...listTask(mount, path), after, only, limit: pageLength };
+    const result = await this.#run(task, signal);
     if (result.kind === "listed") return result;
     const isImpossible = result.kind === "failed" && result.code === "NameTooLong";
     if (isMissing(result) || isImpossible) return { entries: [], last: true, after: undefined };
@@ -300,15 +300,11 @@ export class UfsLister {
     onRefused?: (path: string) => void,
   ): Promise<readonly UfsEntry[]> {
     if (mount === undefined || paths.length === 0) return [];
-    const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path: "" };
-    const parts = Array.from(new Set(paths.map(({ worker }) => worker)), async (worker) => {
-      const own = paths.filter((each) => each.worker === worker);
-      const skipsRefused = onRefused && paths.length > 1;
+    const task = { ...listTask(mount), skipsRefused: onRefused && paths.length > 1 };
+    const byWorker = groupBy(paths, ({ worker }) => worker);
+    const parts = Array.from(byWorker, async ([worker, own]) => {
       const run = (asked: readonly PathRequest[], on?: WorkerId) =>
-        this.#run({ ...task, paths: asked, skipsRefused, after: undefined, limit: 0 }, signal, {
-          worker: on,
-          timeoutMs: lookupTimeoutMs,
-        });
+        this.#run({ ...task, paths: asked }, signal, { worker: on, timeoutMs: lookupTimeoutMs });
       let result = await run(own, worker);
       const firstMs = this.#options.clock.monotonicMs();
       while (this.#awaitsOutage(mount, result, firstMs)) {
@@ -390,7 +386,8 @@ export class UfsLister {
 
   /**
    * Returns whether to fetch the directory's own rights, which can take further requests in a bucket.
-   * A listing counts as a check of the rights, unless they are still to be loaded or cannot change.
+   * A listing makes all its names fresh, and with them the rights that guard them, so it must fetch
+   * those. A first listing need not if the rights are still to be loaded, or cannot change.
    */
   #needsSelf(directory: InodeId, mount: Mount, { after, only, withSelf }: ListRequest): boolean {
     if (only === "" || withSelf === true || capabilitiesOf(mount).hasDirectories) return true;
@@ -438,8 +435,7 @@ export class UfsLister {
    * that a sync does not conclude that all files were deleted.
    */
   async #checkRoot(mount: Mount, signal: AbortSignal): Promise<void> {
-    const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path: "" };
-    const result = await this.#run({ ...task, after: undefined, limit: 0 }, signal);
+    const result = await this.#run(listTask(mount), signal);
     if (result.kind !== "listed") throw noRoot(mount, result);
   }
 
@@ -477,6 +473,12 @@ export class UfsLister {
       `Cannot list a UFS directory: no worker is registered; ${this.#options.dispatcher.noWorkerHint}`,
     );
   }
+}
+
+/** Returns a task that only opens a directory, unless the caller adds a `limit` or `paths`. */
+function listTask(mount: Mount, path = "") {
+  const kind = "listDirectory" as const;
+  return { kind, mount: mountTargetOf(mount), path, after: undefined, limit: 0 };
 }
 
 /** Reports a missing mount root as `Unavailable` rather than `NotFound`. */

@@ -87,7 +87,8 @@ export class WaitPolicy {
     const run = async (limit: AbortSignal) => {
       try {
         const result = await work(limit);
-        // A check can succeed without a request, so it does not show that the UFS responds.
+        // Only a refresh shows that the UFS responds again. A check can succeed without any request,
+        // as for an invalid name, and readers would then wait in full for a UFS that is still down.
         if (isRefresh) {
           this.#silentMounts.delete(mountId);
           this.#pausedUntilMs.delete(key);
@@ -157,7 +158,8 @@ export class WaitPolicy {
     const startMs = lastMs - (error === "DeadlineExceeded" ? workerTimeoutMs : 0);
     const firstMs = known && lastMs - known.lastMs < outageGapMs ? known.firstMs : startMs;
     this.#outages.set(mountId, { firstMs, lastMs });
-    // Each success ends the outage, so a request that alone keeps failing needs its own limit.
+    // If one request keeps failing while others succeed, each success restarts the outage, and that
+    // request would be retried forever. So its own first failure limits it too.
     return lastMs - Math.min(firstMs, failedAtMs) < outageWaitMs;
   }
 

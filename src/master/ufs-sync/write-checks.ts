@@ -6,8 +6,11 @@
  * This is best effort. If the UFS or all workers are unavailable, the change goes ahead. Write-back
  * still does not overwrite an outside change, because it uses conditional writes.
  */
+import type { Clock } from "../../lib/clock.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
+import { changesRights } from "../../rpc/inode-rules/rights.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { UfsChecks } from "../state/command-descriptor.ts";
@@ -16,11 +19,10 @@ import { tombstoneKey } from "../state/core/keys.ts";
 import type { Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf, linksOf, mountOf, primaryLinkOf } from "../state/core/queries.ts";
 import { isRefreshable } from "../state/commands/namespace/load.ts";
-import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import { isValidName } from "../state/namespace/links.ts";
-import { isMoving, type SyncContext } from "./context.ts";
-import { isFreshSince } from "./freshness.ts";
-import { changesRights } from "../../rpc/inode-rules/rights.ts";
+import type { CachedTree } from "./cached-tree.ts";
+import type { Reconciler } from "./reconciler.ts";
+import type { WaitPolicy } from "./wait-policy.ts";
 
 /** An append skips its UFS check if the file was checked at open less than this long ago. */
 const openIsRecentMs = 1000;
@@ -29,9 +31,10 @@ const openIsRecentMs = 1000;
  * changes to the remaining links are detected during write-back.
  */
 const maxCheckedLinks = 16;
+const maxOpened = 10_000;
 
 /** An empty `name` stands for the directory `parent` itself. */
-export interface NameToCheck extends Link {
+interface NameToCheck extends Link {
   /**
    * Keep the entry even if it was deleted from the UFS, so that writes to the open file survive.
    */
@@ -47,112 +50,118 @@ export function nameOfCleanFile(reader: PointReader, inode: InodeId): Link | und
   return file !== undefined && isRefreshable(file) ? primaryLinkOf(reader, inode) : undefined;
 }
 
-/** Returns the names to check before the commands are proposed. */
-export function namesToCheck(sync: SyncContext, commands: readonly Command[]): NameToCheck[] {
-  const names: NameToCheck[] = [];
-  const { reader, clock } = sync;
-  const check: UfsChecks = {
-    name: (link) => add(sync, names, link),
-    expiredName: (link) => add(sync, names, link, { trustsFresh: true }),
-    file: (inode) => addFile(sync, names, inode),
-    directory: (inode) => addDirectory(sync, names, inode),
-    append: (inode) => {
-      const ageMs = clock.monotonicMs() - (sync.openedMs.get(inode) ?? -Infinity);
-      if (ageMs >= openIsRecentMs) addFile(sync, names, inode);
-    },
-  };
-  for (const command of commands) {
-    const { revalidates, attributes } = descriptorOf(command);
-    revalidates?.(check, command, reader);
-    if (attributes === undefined) continue;
-    const { inode, mtime, touch, isAcl, ...rights } = attributes(command);
-    const setsRights = isAcl === true || changesRights(rights);
-    if (setsRights || mtime !== undefined || touch === true) check.file(inode);
-    if (setsRights) check.directory(inode);
+interface WriteChecksOptions {
+  readonly reader: PointReader;
+  readonly cached: CachedTree;
+  readonly waits: WaitPolicy;
+  readonly reconciler: Reconciler;
+  readonly clock: Clock;
+}
+
+/** The methods that take a `signal` reject only if it aborts. */
+export class WriteChecks {
+  readonly #options: WriteChecksOptions;
+  /** Monotonic time of each file's last check at open. */
+  readonly #openedMs = lru<InodeId, number>(maxOpened);
+
+  constructor(options: WriteChecksOptions) {
+    this.#options = options;
   }
-  return names;
-}
 
-/**
- * Checks the UFS for a name that a client wants to create locally and commit later. This is the
- * check that a create with `keepsContent` gets before it is proposed.
- */
-export async function checkNew(sync: SyncContext, link: Link, signal: AbortSignal): Promise<void> {
-  const names: NameToCheck[] = [];
-  add(sync, names, link);
-  for (const name of names) await checkName(sync, name, signal);
-}
+  /** Returns the names to pass to `checkName` before the commands are proposed. */
+  namesToCheck(commands: readonly Command[]): NameToCheck[] {
+    const names: NameToCheck[] = [];
+    const { reader, clock } = this.#options;
+    const check: UfsChecks = {
+      name: (link) => this.#addName(names, link),
+      expiredName: (link) => this.#addName(names, link, { trustsFresh: true }),
+      file: (inode) => this.#addFile(names, inode),
+      directory: (inode) => this.#addDirectory(names, inode),
+      append: (inode) => {
+        const ageMs = clock.monotonicMs() - (this.#openedMs.get(inode) ?? -Infinity);
+        if (ageMs >= openIsRecentMs) this.#addFile(names, inode);
+      },
+    };
+    for (const command of commands) {
+      const { revalidates, attributes } = descriptorOf(command);
+      revalidates?.(check, command, reader);
+      if (attributes === undefined) continue;
+      const { inode, mtime, touch, isAcl, ...rights } = attributes(command);
+      const setsRights = isAcl === true || changesRights(rights);
+      if (setsRights || mtime !== undefined || touch === true) check.file(inode);
+      if (setsRights) check.directory(inode);
+    }
+    return names;
+  }
 
-/**
- * Refreshes a file's metadata from the UFS when it is opened for writing. Returns false if one of
- * its names turned out to be gone.
- */
-export async function checkOpened(
-  sync: SyncContext,
-  inode: InodeId,
-  signal: AbortSignal,
-): Promise<boolean> {
-  const { reader, clock } = sync;
-  const links = linksOf(reader, inode);
-  await Promise.all(links.slice(0, maxCheckedLinks).map((link) => checkName(sync, link, signal)));
-  sync.openedMs.set(inode, clock.monotonicMs());
-  return linksOf(reader, inode).length >= Math.max(1, links.length);
-}
+  /**
+   * Checks the UFS for a name that a client wants to create locally and commit later. This is the
+   * check that a create with `keepsContent` gets before it is proposed.
+   */
+  async checkNew(link: Link, signal: AbortSignal): Promise<void> {
+    const names: NameToCheck[] = [];
+    this.#addName(names, link);
+    for (const name of names) await this.checkName(name, signal);
+  }
 
-/** Looks a name up, unless its directory is being renamed. Rejects only if `signal` aborts. */
-export async function checkName(
-  sync: SyncContext,
-  { keepsMissing, ...link }: NameToCheck,
-  signal: AbortSignal,
-): Promise<void> {
-  const { reader, waits, reconciler } = sync;
-  const mountId = inodeOf(reader, link.parent)?.mountId;
-  if (mountId === undefined || mountOf(reader, mountId)?.readOnly !== false) return;
-  if (isMoving(sync, link.parent)) return;
-  await waits.attempt(
-    { mountId },
-    (limit) => reconciler.syncName(link, { keepsMissing }, limit),
-    signal,
-  );
-}
+  /**
+   * Refreshes a file's metadata from the UFS when it is opened for writing. Returns false if one of
+   * its names turned out to be gone.
+   */
+  async checkOpened(inode: InodeId, signal: AbortSignal): Promise<boolean> {
+    const { reader, clock } = this.#options;
+    const links = linksOf(reader, inode);
+    await Promise.all(links.slice(0, maxCheckedLinks).map((link) => this.checkName(link, signal)));
+    this.#openedMs.set(inode, clock.monotonicMs());
+    return linksOf(reader, inode).length >= Math.max(1, links.length);
+  }
 
-/** Adds a check of a directory's own rights, which decide who may change or move it. */
-function addDirectory(sync: SyncContext, names: NameToCheck[], id: InodeId | undefined): void {
-  const { reader } = sync;
-  const directory = id && inodeOf(reader, id);
-  if (directory?.kind !== "directory" || directory.attributesOp !== undefined) return;
-  if (!capabilitiesOf(mountOf(reader, directory.mountId)).hasDirectories) return;
-  if (directory.mountPoint || directory.persistence === "persisted")
-    names.push({ parent: directory.id, name: "" });
-}
+  /** Syncs a name, unless its directory is being renamed or the UFS does not respond. */
+  async checkName({ keepsMissing, ...link }: NameToCheck, signal: AbortSignal): Promise<void> {
+    const { reader, cached, waits, reconciler } = this.#options;
+    const mountId = inodeOf(reader, link.parent)?.mountId;
+    if (mountId === undefined || mountOf(reader, mountId)?.readOnly !== false) return;
+    if (cached.isMoving(link.parent)) return;
+    await waits.attempt(
+      { mountId },
+      (limit) => reconciler.syncName(link, { keepsMissing }, limit),
+      signal,
+    );
+  }
 
-function addFile(sync: SyncContext, names: NameToCheck[], inode: InodeId): void {
-  const { reader } = sync;
-  const link = nameOfCleanFile(reader, inode);
-  if (link !== undefined)
-    names.push({ ...link, keepsMissing: inodeOf(reader, inode)?.nlink === 1 });
-}
+  /** Adds a check of a directory's own rights, which decide who may change or move it. */
+  #addDirectory(names: NameToCheck[], id: InodeId | undefined): void {
+    const { reader } = this.#options;
+    const directory = id && inodeOf(reader, id);
+    if (directory?.kind !== "directory" || directory.attributesOp !== undefined) return;
+    if (!capabilitiesOf(mountOf(reader, directory.mountId)).hasDirectories) return;
+    if (directory.mountPoint || directory.persistence === "persisted")
+      names.push({ parent: directory.id, name: "" });
+  }
 
-function add(
-  sync: SyncContext,
-  names: NameToCheck[],
-  { parent, name }: Link,
-  { trustsFresh = false } = {},
-): void {
-  const { reader, freshness, syncIntervalMs, clusterTimeMs } = sync;
-  const directory = inodeOf(reader, parent);
-  if (directory?.kind !== "directory") return;
-  const sinceMs = freshSinceMs(reader, directory, syncIntervalMs, clusterTimeMs());
-  const isOwn = directory.createdAtMs !== undefined && directory.createdAtMs >= sinceMs;
-  if (!isValidName(name)) return;
-  if (trustsFresh && isFreshSince(directory, { name, sinceMs }, freshness)) return;
-  const edge = edgeOf(reader, parent, name);
-  // A name that is not in the metastore needs no check in two cases. If its directory is not
-  // loaded, `confirmAbsent` queries the UFS anyway. If the name has a tombstone, write-back
-  // is about to delete the UFS entry.
-  const isNeeded =
-    edge === undefined
-      ? !isOwn && directory.loaded && reader.get(tombstoneKey(parent, name)) === undefined
-      : nameOfCleanFile(reader, edge.child) !== undefined;
-  if (isNeeded) names.push({ parent, name });
+  #addFile(names: NameToCheck[], inode: InodeId): void {
+    const { reader } = this.#options;
+    const link = nameOfCleanFile(reader, inode);
+    if (link !== undefined)
+      names.push({ ...link, keepsMissing: inodeOf(reader, inode)?.nlink === 1 });
+  }
+
+  #addName(names: NameToCheck[], { parent, name }: Link, { trustsFresh = false } = {}): void {
+    const { reader, cached } = this.#options;
+    const directory = inodeOf(reader, parent);
+    if (directory?.kind !== "directory") return;
+    const sinceMs = cached.sinceMsOf(directory);
+    const isOwn = directory.createdAtMs !== undefined && directory.createdAtMs >= sinceMs;
+    if (!isValidName(name)) return;
+    if (trustsFresh && cached.isFresh(parent, name, sinceMs)) return;
+    const edge = edgeOf(reader, parent, name);
+    // A name that is not in the metastore needs no check in three cases. Weir has created its directory
+    // within the sync interval. Or the directory is not loaded, and `confirmAbsent` asks the UFS
+    // anyway. Or the name has a tombstone, and write-back is about to delete the UFS entry.
+    const isNeeded =
+      edge === undefined
+        ? !isOwn && directory.loaded && reader.get(tombstoneKey(parent, name)) === undefined
+        : nameOfCleanFile(reader, edge.child) !== undefined;
+    if (isNeeded) names.push({ parent, name });
+  }
 }

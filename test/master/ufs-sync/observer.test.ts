@@ -392,7 +392,7 @@ describe("UfsObserver", () => {
     const asked = large(2000);
     await observer.loadFirstPage(rootInodeId, never);
     await observer.revalidate(rootInodeId, { maxAgeMs: 50 }, never);
-    assert(!observer.isUnlisted(rootInodeId), "the page is young enough");
+    assert(observer.cached.stateOf(rootInodeId) !== "unlisted", "the page is young enough");
     fixture.clock.advance(51);
     await observer.revalidate(rootInodeId, { maxAgeMs: 50 }, never);
     await observer.load(rootInodeId, never);

@@ -14,9 +14,7 @@ import { CreateBucketCommand, S3Client } from "@aws-sdk/client-s3";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
 import { findConflicts } from "../../../src/master/writeback/conflicts.ts";
-import { createContext } from "../../../src/master/ufs-sync/context.ts";
-import { noCounts } from "../../../src/master/ufs-sync/flights.ts";
-import { namesToCheck } from "../../../src/master/ufs-sync/write-checks.ts";
+import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
 import { conflictName } from "../../../src/master/state/conflicts/conflicts.ts";
 import { conflict } from "../../../src/master/state/core/model.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
@@ -462,29 +460,30 @@ for (const [title, open] of Object.entries(stores)) {
       await expect({ a: ours, b: "theirs", "b~": ours, c: ours }, ["copy"]);
     });
 
-    /** Syncs the top directory, or one name in it. */
-    const syncContext = () => {
+    let syncCount = 0;
+    const newObserver = () => {
       const { machine, leader, clock } = world;
-      return createContext({
+      const nowMs = syncCount++;
+      return new UfsObserver({
         ...syncDefaults,
         reader: machine.state,
         clock,
         leaderTerm: { signal: AbortSignal.any([]) },
         dispatcher: leader.dispatcher,
         appliedIndex: () => machine.index,
-        clusterTimeMs: () => 0,
+        clusterTimeMs: () => nowMs,
         moveOf: () => undefined,
         propose: (commands) => world.propose(leader, commands),
       });
     };
+    /** Syncs the top directory, or one name in it. */
     const sync = async (name?: string) => {
-      const { reconciler } = syncContext();
-      const run = { directory: world.top, startedAtMs: 0, counts: noCounts() };
+      const observer = newObserver();
       const signal = AbortSignal.any([]);
       const work =
         name === undefined
-          ? reconciler.syncDirectory(run, signal)
-          : reconciler.syncName({ parent: world.top, name }, {}, signal);
+          ? observer.syncDirectory(world.top, signal)
+          : observer.syncName(world.top, name, signal);
       let isOver = false;
       await Promise.all([work.finally(() => (isOver = true)), world.runUntil(() => isOver)]);
     };
@@ -715,7 +714,7 @@ for (const [title, open] of Object.entries(stores)) {
         mode: 0o600,
         ...unchanged,
       } as const;
-      for (const { name } of namesToCheck(syncContext(), [chmod])) await sync(name);
+      for (const { name } of newObserver().writeChecks.namesToCheck([chmod])) await sync(name);
       world.machine.done(chmod);
       await expect({ a: "theirs" }, []);
       assert.equal((await ufs.stat("a"))?.mode, 0o600);

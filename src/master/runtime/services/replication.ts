@@ -14,7 +14,8 @@ export function startReplication(
   { observer }: UfsServices,
 ): ReplicationServices {
   const { targets, isInformed } = workers;
-  const { loadAttributes, shareLoad } = observer;
+  const { loadAttributes } = observer;
+  const { shareLoad } = observer.attributes;
   const bulkLoader = new BulkLoader({ ...shared, layouts, loadAttributes, shareLoad, targets });
   const replicas = new Replicator({
     ...shared,

@@ -5,27 +5,33 @@
  * Invariant: this is only a shortcut. Unusual names, directories that are being moved and all
  * failures are left to the lookups of single names that follow (../lookups.ts).
  */
+import { assert } from "../../../lib/assert.ts";
 import { batchesOf } from "../../../lib/collections/batches.ts";
 import { mayListOutOfOrder } from "../../../lib/escaped-names.ts";
 import type { InodeId, WorkerId } from "../../../lib/ids.ts";
 import { temporaryPrefix } from "../../../lib/reserved-names.ts";
 import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
+import { Slots } from "../../../lib/slots.ts";
 import { abortable } from "../../runtime/signals.ts";
 import type { Inode, Mount } from "../../state/core/model.ts";
 import { inodeOf, mountOf, remainingPathsOf, type UnloadedName } from "../../state/core/queries.ts";
-import { freshSinceMs } from "../../state/mounts/sync-interval.ts";
 import { isValidName } from "../../state/namespace/links.ts";
 import { type PathOptions, resolvePath } from "../../state/namespace/path-walk.ts";
-import { loadAttributes } from "../attributes.ts";
-import { hasOldRights, isUnknown, type SyncContext } from "../context.ts";
-import { expectsFile, shortened, type WillRead } from "../first-reads.ts";
-import { nameKey } from "../flights.ts";
-import type { PathRequest } from "../ufs-lister.ts";
+import type { Attributes } from "../attributes.ts";
+import { expectsFile, type FirstReads, shortened, type WillRead } from "../first-reads.ts";
+import { type Flights, nameKey } from "../flights.ts";
+import type { LookupBatcher } from "../lookup-batcher.ts";
+import type { PathRequest, RenamesOf, UfsLister } from "../ufs-lister.ts";
 import { stoppedWaiting } from "../wait-policy.ts";
-import { commitTrees, type NameNode, steadyPathOf, type NameTree } from "./commit.ts";
+import { type CommitSources, commitTrees, type NameNode, type NameTree } from "./commit.ts";
 
 /** A worker sends 16 requests of a task at once. Where nobody waits, longer tasks save messages. */
 const namesPerTask = { demand: 16, background: 32 };
+/**
+ * Lists have this many tasks per worker and mount. Together they stay below the dispatcher's limit,
+ * so that single lookups need not queue behind them.
+ */
+const tasksPerWorker = 3;
 /** Limits the requests that one path costs if its first unknown name turns out to be missing. */
 const maxUnknownNames = 8;
 /** Pending attributes, another caller's lookup and a very deep path each take a further round. */
@@ -41,11 +47,24 @@ export interface LoadPathsOptions extends PathOptions {
   readonly isBackground?: boolean | undefined;
 }
 
+export interface PathSources extends CommitSources {
+  readonly flights: Flights;
+  /** Limits the tasks of lists, by mount and worker. An idle entry is removed. */
+  readonly slots: Map<string, Slots>;
+  readonly firstReads: FirstReads;
+  readonly batcher: LookupBatcher;
+  readonly lister: UfsLister;
+  readonly attributes: Attributes;
+  readonly clusterTimeMs: () => number;
+  readonly appliedIndex: () => number;
+  readonly renamesOf: RenamesOf;
+}
+
 type Probe = PathRequest & { readonly node: NameNode };
 
 /** Implements `UfsObserver.loadPaths`. */
 export async function loadPaths(
-  sync: SyncContext,
+  sources: PathSources,
   paths: readonly PathToLoad[],
   options: LoadPathsOptions,
   signal: AbortSignal,
@@ -55,14 +74,14 @@ export async function loadPaths(
     ? paths.map(({ path, willRead }) => ({ path, willRead: shortened(willRead) }))
     : paths;
   for (let count = 0; count < maxRounds && left.length > 0; count++) {
-    const round = new Round(sync, { ...options, isList }, signal);
+    const round = new Round(sources, { ...options, isList }, signal);
     left = left.filter((each) => round.add(each) === "unfinished");
     await abortable(round.run(), signal, stoppedWaiting);
   }
 }
 
 class Round {
-  readonly #sync: SyncContext;
+  readonly #sources: PathSources;
   readonly #options: LoadPathsOptions & { readonly isList: boolean };
   readonly #signal: AbortSignal;
   readonly #trees = new Map<InodeId, NameTree>();
@@ -72,18 +91,18 @@ class Round {
   readonly #awaited: Promise<unknown>[] = [];
 
   constructor(
-    sync: SyncContext,
+    sources: PathSources,
     options: LoadPathsOptions & { isList: boolean },
     signal: AbortSignal,
   ) {
-    this.#sync = sync;
+    this.#sources = sources;
     this.#options = options;
     this.#signal = signal;
   }
 
   /** Plans the requests for a path, and returns whether it needs another round after them. */
   add({ path, willRead }: PathToLoad): "unfinished" | undefined {
-    const { reader } = this.#sync;
+    const { reader } = this.#sources;
     const found = resolvePath(reader, path, this.#options);
     if (found.found) {
       if (found.inode.attributesPending === true) this.#pending.set(found.inode.id, willRead);
@@ -98,29 +117,31 @@ class Round {
   }
 
   run(): Promise<unknown> {
-    const [sync, pending] = [this.#sync, this.#pending];
+    const [{ flights, attributes }, pending] = [this.#sources, this.#pending];
     const ended = this.#loadTrees([...this.#trees.values()]);
-    // A single lookup does not wait for a list, which ends only with its slowest name.
+    // A list ends only with its slowest name. Its flights therefore have a kind of their own, which a
+    // reader of one name does not join: that reader is faster with its own request.
     const kind = this.#options.isList ? "list" : "name";
     for (const [parent, { children }] of this.#trees)
-      for (const name of children.keys())
-        sync.flights.add(kind, nameKey({ parent, name }), { ended });
-    if (kind === "list") for (const path of this.#paths) sync.flights.add("path", path, { ended });
-    const attributes = loadAttributes(sync, [...pending.keys()], this.#signal, pending);
-    return Promise.allSettled([ended, attributes, ...this.#awaited]);
+      for (const name of children.keys()) flights.add(kind, nameKey({ parent, name }), { ended });
+    if (kind === "list") for (const path of this.#paths) flights.add("path", path, { ended });
+    const loaded = attributes.load([...pending.keys()], this.#signal, pending);
+    return Promise.allSettled([ended, loaded, ...this.#awaited]);
   }
 
   #addNames(directory: Inode, { name, below = [] }: UnloadedName, { path, willRead }: PathToLoad) {
-    const { flights } = this.#sync;
+    const { flights, cached } = this.#sources;
     const { isList } = this.#options;
     const names = [name, ...below];
-    if (!isUnknown(this.#sync, directory.id, name) || !names.every(isOrdinary)) return undefined;
-    // A loader's batch read often overlaps the prefetch of the same files.
+    if (!cached.isUnknown(directory.id, name) || !names.every(isOrdinary)) return undefined;
+    // A data loader often reads a batch of files while their prefetch is still in flight. The second
+    // list then waits for the first, instead of looking up the same paths again.
     const pathKey = `${this.#options.start} ${path}`;
     const same = isList ? flights.ends("path", pathKey) : [];
     this.#awaited.push(...same);
     if (same.length > 0) return "unfinished";
-    // For a list, repeating the lookup of an ancestor is cheaper than a further round.
+    // Another caller may be looking up "d" when this one wants "d/f". A single path waits for that.
+    // A list asks for "d" again, which is cheaper than a further round for all its paths.
     if (!isList || below.length === 0) {
       const key = nameKey({ parent: directory.id, name });
       const running = [...flights.ends("name", key), ...(isList ? flights.ends("list", key) : [])];
@@ -132,7 +153,7 @@ class Round {
     let node: NameNode = tree;
     for (const each of names.slice(0, maxUnknownNames)) {
       const childPath: string = node.path === "" ? each : `${node.path}/${each}`;
-      const child: NameNode = node.children.get(each) ?? { path: childPath, children: new Map() };
+      const child: NameNode = node.children.get(each) ?? newNode(childPath);
       node.children.set(each, child);
       node = child;
     }
@@ -143,26 +164,24 @@ class Round {
   }
 
   #treeAt(directory: Inode): NameTree | undefined {
-    const sync = this.#sync;
+    const { reader, cached, lister, renamesOf } = this.#sources;
     const known = this.#trees.get(directory.id);
     if (known !== undefined) return known;
-    const mount = mountOf(sync.reader, directory.mountId);
-    if (!mount || capabilitiesOf(mount).hasDirectories || !sync.lister.hasWorkers())
-      return undefined;
-    const path = steadyPathOf(sync, directory);
-    if (path === undefined || sync.renamesOf(mount.id).some(remainingPathsOf)) return undefined;
-    const sinceMs = freshSinceMs(sync.reader, directory, sync.syncIntervalMs, sync.clusterTimeMs());
-    const needsRights = hasOldRights(sync, directory.id, sinceMs);
-    const tree = { directory, mount, path, needsRights, children: new Map<string, NameNode>() };
+    const mount = mountOf(reader, directory.mountId);
+    if (!mount || capabilitiesOf(mount).hasDirectories || !lister.hasWorkers()) return undefined;
+    const path = cached.steadyPathOf(directory);
+    if (path === undefined || renamesOf(mount.id).some(remainingPathsOf)) return undefined;
+    const needsRights = cached.hasOldRights(directory.id, cached.sinceMsOf(directory));
+    const tree = { ...newNode(path), directory, mount, needsRights };
     this.#trees.set(directory.id, tree);
     return tree;
   }
 
   async #loadTrees(trees: readonly NameTree[]): Promise<void> {
     if (trees.length === 0) return;
-    const sync = this.#sync;
-    const { caller, isList } = this.#options;
-    const seen = { caller, listedAtIndex: sync.appliedIndex(), startedAtMs: sync.clusterTimeMs() };
+    const { slots, batcher, appliedIndex, clusterTimeMs } = this.#sources;
+    const { caller, isList, isBackground = false } = this.#options;
+    const seen = { caller, listedAtIndex: appliedIndex(), startedAtMs: clusterTimeMs() };
     const groups = new Map<string, { mount: Mount; probes: Probe[] }>();
     for (const tree of trees) {
       const probes: Probe[] = [];
@@ -174,22 +193,25 @@ class Round {
         groups.get(key)!.probes.push(probe);
       }
     }
-    const size = namesPerTask[this.#options.isBackground === true ? "background" : "demand"];
-    const tasks = [...groups.values()].flatMap(({ mount, probes }) =>
-      batchesOf(probes, size).map((batch) => {
-        const slot = { ...this.#options, mount: mount.id, worker: batch[0]!.worker };
-        const send = () => this.#send(mount, batch);
-        return isList ? sync.listSlots.run(slot, send) : send();
+    const size = namesPerTask[isBackground ? "background" : "demand"];
+    const tasks = [...groups].flatMap(([key, { mount, probes }]) =>
+      batchesOf(probes, size).map(async (batch) => {
+        if (!isList) return this.#send(mount, batch);
+        const lane = slots.get(key) ?? new Slots(tasksPerWorker);
+        slots.set(key, lane);
+        return lane
+          .run(() => this.#send(mount, batch), { isBackground })
+          .finally(() => lane.count === 0 && slots.get(key) === lane && slots.delete(key));
       }),
     );
     const ended = Promise.allSettled(tasks);
-    await (isList ? ended : sync.batcher.join(ended));
-    await commitTrees(sync, trees, seen);
+    await (isList ? ended : batcher.join(ended));
+    await commitTrees({ ...this.#sources, ...seen }, trees);
   }
 
   /** Adds the requests for the names below `above`. Returns a worker that gets one of them. */
   async #plan(tree: NameTree, above: NameNode, probes: Probe[]): Promise<WorkerId | undefined> {
-    const { firstReads, history } = this.#sync;
+    const { firstReads, history } = this.#sources;
     for (const node of above.children.values()) {
       const { path, end } = node;
       node.id = await firstReads.takeId();
@@ -210,7 +232,7 @@ class Round {
   async #send(mount: Mount, probes: readonly Probe[]): Promise<void> {
     const operation = `Cannot look up paths in "${mount.uri}"`;
     const refused = new Set<string>();
-    const entries = await this.#sync.lister.statPaths(
+    const entries = await this.#sources.lister.statPaths(
       mount,
       probes,
       operation,
@@ -218,9 +240,17 @@ class Round {
       (path) => refused.add(path),
     );
     const found = new Map(entries.map((entry) => [entry.name, entry]));
-    for (const { node, path } of probes)
-      if (!refused.has(path)) node.found = found.get(path) ?? "missing";
+    for (const { node, path } of probes) {
+      assert(node.state.kind === "unanswered", "a name was requested twice");
+      const entry = found.get(path);
+      if (!refused.has(path))
+        node.state = entry ? { kind: "found", entry, proposals: 0 } : { kind: "missing" };
+    }
   }
+}
+
+function newNode(path: string): NameNode {
+  return { path, children: new Map(), state: { kind: "unanswered" } };
 }
 
 function isOrdinary(name: string): boolean {

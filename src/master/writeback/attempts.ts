@@ -140,12 +140,12 @@ export class WritebackAttempts {
       separate,
       commit: async (ended, commands) => {
         await this.#untilCommit(batch);
-        await this.#propose(ended, commands);
+        await this.#commit(ended, commands);
         for (const { op } of ended) this.#forgetInterruption(op);
       },
       onResponse: () => this.#setReachable(batch[0]!.op, true),
       onFailure: (pending, error) => {
-        if (writeback.isCurrent(pending)) this.#failed(pending, error);
+        if (writeback.isCurrent(pending)) this.#handleFailure(pending, error);
       },
     });
   }
@@ -174,7 +174,7 @@ export class WritebackAttempts {
       const mount = mountOf(reader, op.mountId);
       if (work === undefined || mount === undefined) {
         if (isFileDeleted(reader, op)) this.#forgetInterruption(op);
-        await this.#propose([pending], [done(op, {})]);
+        await this.#commit([pending], [done(op, {})]);
         return;
       }
       const attempt = attemptOf(op, work);
@@ -202,23 +202,23 @@ export class WritebackAttempts {
       }
       this.#setReachable(op, true);
       if (result.obstacle !== undefined && op.isConditional === true) {
-        await this.#propose([pending], [done(op, { skipped: true })]);
+        await this.#commit([pending], [done(op, { skipped: true })]);
         this.#resync(op);
         return;
       }
       if (result.obstacle !== undefined) {
-        await this.#resolve(pending, result.obstacle);
+        await this.#resolveConflict(pending, result.obstacle);
         return;
       }
       this.#forgetInterruption(op);
-      await this.#propose([pending], [done(op, { ...result, ...laterVersion(op, work) })]);
+      await this.#commit([pending], [done(op, { ...result, ...laterVersion(op, work) })]);
       this.#forgetReplaced(op, mount, work);
       if (work.action.kind === "persist") this.#options.onUploaded?.(work.action.layout);
       if (result.skipped === true) this.#resync(op);
     } catch (thrown) {
       const error = toWeirError(thrown, "Cannot write back to the UFS");
       if (error.code === "Lost" && (await this.#completeIfUploaded(pending, cancel.signal))) return;
-      if (!leaderTerm.signal.aborted) this.#failed(pending, error);
+      if (!leaderTerm.signal.aborted) this.#handleFailure(pending, error);
     } finally {
       pending.cancel = undefined;
     }
@@ -229,7 +229,7 @@ export class WritebackAttempts {
     try {
       const command = await findUpload(this.#options, pending.op, cancel);
       if (command === undefined) return false;
-      await this.#propose([pending], [command]);
+      await this.#commit([pending], [command]);
       this.#forgetInterruption(pending.op);
       // The object's attributes may have been changed outside Weir since.
       this.#resync(pending.op);
@@ -244,7 +244,7 @@ export class WritebackAttempts {
    * Resolves a conflict with a change made to the UFS outside Weir. The resolution adjusts the
    * operation, which is then retried.
    */
-  async #resolve(pending: PendingWriteback, obstacle: UfsObstacle): Promise<void> {
+  async #resolveConflict(pending: PendingWriteback, obstacle: UfsObstacle): Promise<void> {
     const { op } = pending;
     const { reader, logger, resync } = this.#options;
     if (obstacle.denied !== undefined && op.action.kind === "rename") {
@@ -253,7 +253,7 @@ export class WritebackAttempts {
       if (remaining.length === op.action.remaining?.length)
         throw new WeirError("PermissionDenied", message);
       const narrowed = { op: op.id, obstacle, affected: [], scannedUpTo: op.id };
-      await this.#propose([pending], [{ kind: "ufsConflict", ...narrowed }]);
+      await this.#commit([pending], [{ kind: "ufsConflict", ...narrowed }]);
       this.#stop(pending);
       return;
     }
@@ -261,7 +261,7 @@ export class WritebackAttempts {
       { op: op.id, reason: obstacle.reason, path: obstacle.path },
       "write-back conflicts with a change in the UFS",
     );
-    await this.#propose([pending], [await conflictCommand(reader, op, obstacle)]);
+    await this.#commit([pending], [await conflictCommand(reader, op, obstacle)]);
     this.#stop(pending);
     resync(op.mountId, obstacle.path);
   }
@@ -271,7 +271,7 @@ export class WritebackAttempts {
   }
 
   /** Deletes a batch of files with one task and records each operation's own result. */
-  async removeFiles(queue: MountProgress, files: readonly PendingWriteback[]): Promise<void> {
+  async executeDeletes(queue: MountProgress, files: readonly PendingWriteback[]): Promise<void> {
     const { reader, leaderTerm } = this.#options;
     const [first] = files;
     const mount = first && mountOf(reader, first.op.mountId);
@@ -295,18 +295,18 @@ export class WritebackAttempts {
           movedToUnlinkedPath: movedToUnlinkedPath.has(id),
           skipped: skipped.has(id),
         }));
-        await this.#propose(batch, [{ kind: "filesRemoved", files: removed }]);
+        await this.#commit(batch, [{ kind: "filesRemoved", files: removed }]);
       }
       for (const pending of files) {
         const error = errors.get(pending.op.id);
-        if (error !== undefined) this.#failed(pending, error);
+        if (error !== undefined) this.#handleFailure(pending, error);
         if (skipped.has(pending.op.id)) this.#resync(pending.op);
       }
     } catch (thrown) {
       if (leaderTerm.signal.aborted) return;
       const error = toWeirError(thrown, "Cannot write back to the UFS");
       for (const pending of files) {
-        if (queue.writeback.isCurrent(pending)) this.#failed(pending, error);
+        if (queue.writeback.isCurrent(pending)) this.#handleFailure(pending, error);
       }
     }
   }
@@ -319,7 +319,7 @@ export class WritebackAttempts {
     if (isReachable) queue.endedMs = this.#options.clock.monotonicMs();
   }
 
-  #failed(pending: PendingWriteback, error: WeirError): void {
+  #handleFailure(pending: PendingWriteback, error: WeirError): void {
     const { op } = pending;
     const { reader, logger, clock } = this.#options;
     const failure = failureClassOf(error);
@@ -333,7 +333,7 @@ export class WritebackAttempts {
     // defragment the file. open-file-writeback.ts queues a new upload later.
     const isTooQuick = error.code === "Stale" && hasMovedOn(reader, op);
     if (isTooQuick || (error.code === "NameTooLong" && isObjectDelete(reader, op))) {
-      this.#propose([pending], [done(op, {})]).catch(() => this.#stop(pending));
+      this.#commit([pending], [done(op, {})]).catch(() => this.#stop(pending));
       return;
     }
     pending.attempts++;
@@ -350,7 +350,7 @@ export class WritebackAttempts {
     const untilMs = clock.monotonicMs() + backoffMs(policies.background, pending.backoffs - 1);
     pending.pause = { reason: "backoff", untilMs };
     if (op.isConditional === true && attempts >= conditionalAttempts) {
-      this.#propose([pending], [done(op, { error: error.message })]).then(
+      this.#commit([pending], [done(op, { error: error.message })]).then(
         () => this.#resync(op),
         () => this.#stop(pending),
       );
@@ -358,7 +358,7 @@ export class WritebackAttempts {
     }
     if (op.action.kind === "migrate" && attempts >= migrationAttempts) {
       const { message } = error;
-      this.#propose([pending], [done(op, { error: message })]).catch(() => this.#stop(pending));
+      this.#commit([pending], [done(op, { error: message })]).catch(() => this.#stop(pending));
       return;
     }
     // Retrying refused tags would delay the uploads that are queued behind them.
@@ -385,7 +385,7 @@ export class WritebackAttempts {
       const failed = { kind: "ufsFailed" as const, op: op.id, error: message, attempts, code };
       // A retry uploads the file under its current name.
       const retry = needsNewName ? [{ kind: "retryWriteback" as const, op: op.id }] : [];
-      this.#propose([pending], [failed, ...retry]).catch(() => this.#stop(pending));
+      this.#commit([pending], [failed, ...retry]).catch(() => this.#stop(pending));
       return;
     }
     logger.warn(
@@ -410,7 +410,7 @@ export class WritebackAttempts {
       await sleepOn(clock, recomputeDelayMs, leaderTerm.signal);
       await recompute(inode);
       pending.isLost = false;
-      this.#queues.get(op.mountId)?.writeback.tryAgain([pending]);
+      this.#queues.get(op.mountId)?.writeback.resetBackoff([pending]);
       this.#planRound();
     } catch (thrown) {
       pending.error = toWeirError(thrown, "Cannot recompute a lost file").message;
@@ -450,7 +450,7 @@ export class WritebackAttempts {
   }
 
   /** Commits the results. Applying them removes or updates the queued operations. */
-  async #propose(ended: readonly PendingWriteback[], commands: readonly Command[]): Promise<void> {
+  async #commit(ended: readonly PendingWriteback[], commands: readonly Command[]): Promise<void> {
     const { propose, leaderTerm, reader, clock } = this.#options;
     for (const pending of ended) this.#queues.get(pending.op.mountId)?.writeback.commit(pending);
     await propose(commands, leaderTerm.signal).catch((thrown: unknown) => {

@@ -334,7 +334,7 @@ export class MountQueue {
   }
 
   /** Retries the failing operations immediately and resets their backoff. */
-  tryAgain(batch: Iterable<PendingWriteback> = this.#pending.values()): void {
+  resetBackoff(batch: Iterable<PendingWriteback> = this.#pending.values()): void {
     for (const pending of batch) {
       if (pending.error === undefined) continue;
       pending.pause = undefined;

@@ -176,7 +176,7 @@ export class WritebackQueue {
 
   /** Retries a mount's failing operations now, typically because its UFS is reachable again. */
   retryNow(mount: MountId): void {
-    this.#queues.get(mount)?.writeback.tryAgain();
+    this.#queues.get(mount)?.writeback.resetBackoff();
     this.#planRound();
   }
 
@@ -487,7 +487,7 @@ export class WritebackQueue {
         isFileDelete(op) && isStillRead(this.#options, op);
       for (const pending of started.filter(isOpen)) writeback.separate(pending);
       const files = started.filter(({ op, isBatchable }) => isBatchable && isFileDelete(op));
-      this.#countBatch(queue, "deletes", this.#attempts.removeFiles(queue, files));
+      this.#countBatch(queue, "deletes", this.#attempts.executeDeletes(queue, files));
     }
   }
 
@@ -504,7 +504,7 @@ export class WritebackQueue {
         if (writeback.offer(pending, "retry", decide) === "now")
           void this.#attempts.execute(pending);
       } else if (isSuperseded(this.#options.reader, pending.op)) {
-        writeback.tryAgain([pending]);
+        writeback.resetBackoff([pending]);
         this.#planRound();
       }
     }

@@ -115,7 +115,7 @@ export class StagingObjects {
     const { reader, run, packedLayoutOf, leaderTerm, clock } = this.#options;
     const { blockSizeBytes } = clusterOf(reader)!;
     const object = { inode, writeId, path: stagingPath(randomUUID(), ufsOwnerOf(reader)) };
-    const started = await this.#decide({ kind: "startStaging", ...object });
+    const started = await this.#proposeUntilApplied({ kind: "startStaging", ...object });
     const blockFile = blockFileOf(reader, inode, writeId);
     if (!started.ok || blockFile === undefined) return undefined;
     const { mount, path } = stagingOf(reader, object)!;
@@ -124,7 +124,11 @@ export class StagingObjects {
     const result = await run(task, { prefer: blockFile.holders, urgent: false }, leaderTerm.signal);
     if (result.kind === "staged") {
       this.#failures.delete(mount.id);
-      await this.#decide({ kind: "finishStaging", ...object, fingerprint: result.fingerprint });
+      await this.#proposeUntilApplied({
+        kind: "finishStaging",
+        ...object,
+        fingerprint: result.fingerprint,
+      });
       return undefined;
     }
     // If the block file was deleted during the upload, the failure is not the fault of the UFS.
@@ -135,7 +139,7 @@ export class StagingObjects {
   }
 
   /** Proposes a command through Raft, retrying until it gets a result or leadership is lost. */
-  async #decide(command: Command): Promise<CommandResult> {
+  async #proposeUntilApplied(command: Command): Promise<CommandResult> {
     const { propose, leaderTerm, clock } = this.#options;
     const { signal } = leaderTerm;
     const options = { clock, signal, retryIf: () => !signal.aborted };
@@ -190,6 +194,6 @@ export class StagingObjects {
       const result = await run(task, { urgent: false }, leaderTerm.signal);
       if (result.kind !== "dropped") throw failureOf(result, "Cannot delete a staging object");
     }
-    return (await this.#decide({ kind: "forgetStaging", ...object })).ok;
+    return (await this.#proposeUntilApplied({ kind: "forgetStaging", ...object })).ok;
   }
 }

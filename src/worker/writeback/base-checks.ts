@@ -53,46 +53,46 @@ export class BaseChecks {
   }
 
   /** Stats a path; undefined if absent. @throws WeirError `Unavailable` if the root is missing */
-  async look(path: string, hint?: StatHint): Promise<Seen | undefined> {
+  async stat(path: string, hint?: StatHint): Promise<Seen | undefined> {
     const stat = await this.#ufs.stat(path, hint);
     if (stat !== undefined) return { ...stat, path };
     if ((await this.#ufs.stat("")) !== undefined) return undefined;
     throw new WeirError("Unavailable", `Cannot use ${this.#ufs.uri}: there is no such directory`);
   }
 
-  /** Like `look`, for a file that is changed in place. In a bucket, `base` takes one request. */
-  async lookAtFile(path: string, base: BaseVersion): Promise<Seen | undefined> {
-    if (!capabilitiesOf(this.#ufs).changesByCopy) return this.look(path);
-    const seen = await this.look(path, "toChange");
+  /** Like `stat`, for a file that is changed in place. In a bucket, `base` takes one request. */
+  async statFileToChange(path: string, base: BaseVersion): Promise<Seen | undefined> {
+    if (!capabilitiesOf(this.#ufs).changesByCopy) return this.stat(path);
+    const seen = await this.stat(path, "toChange");
     if (seen === undefined || seen.lacksMetadata || isExpectedVersion(base, seen)) return seen;
-    return this.look(path, "copy");
+    return this.stat(path, "copy");
   }
 
-  /** Like `look`, but takes one request for a directory of a bucket that has a marker. */
-  async lookAtDirectory(path: string): Promise<Seen | undefined> {
+  /** Like `stat`, but takes one request for a directory of a bucket that has a marker. */
+  async statDirectory(path: string): Promise<Seen | undefined> {
     const ufs = this.#ufs;
     const stat = capabilitiesOf(ufs).hasDirectories ? undefined : await ufs.stat(path, "marked");
-    return stat?.hasMarker === true ? { ...stat, path } : this.look(path);
+    return stat?.hasMarker === true ? { ...stat, path } : this.stat(path);
   }
 
-  /** Like `look`, for a caller that uses the rights or the mtime. See `requireMetadata`. */
-  async examine(path: string, hint?: StatHint): Promise<Seen | undefined> {
-    const seen = await this.look(path, hint);
+  /** Like `stat`, for a caller that uses the rights or the mtime. See `requireMetadata`. */
+  async statWithMetadata(path: string, hint?: StatHint): Promise<Seen | undefined> {
+    const seen = await this.stat(path, hint);
     requireMetadata(this.#ufs, path, seen);
     return seen;
   }
 
   /**
-   * Like `examine`, for a file that is about to be moved or deleted. A name that was never stored
+   * Like `statWithMetadata`, for a file that is about to be moved or deleted. A name that was never stored
    * counts as missing if the UFS refuses even to look it up.
    */
-  async examineSource(
+  async statSourceWithMetadata(
     path: string,
     base?: BaseVersion,
     hint?: StatHint,
   ): Promise<Seen | undefined> {
     try {
-      return await this.examine(path, hint);
+      return await this.statWithMetadata(path, hint);
     } catch (thrown) {
       const isUnstored = base !== undefined && (base.object ?? base.target) === undefined;
       if (isUnstored && hasCode(thrown, ...refusedNameCodes)) return undefined;
@@ -101,15 +101,15 @@ export class BaseChecks {
   }
 
   /**
-   * Like `examine`, for a path that is about to be written. An unreadable object that cannot be
+   * Like `statWithMetadata`, for a path that is about to be written. An unreadable object that cannot be
    * Weir's is returned, so that a new file of `size` bytes is still persisted, as a conflict copy.
    */
-  async examineTarget(
+  async statTargetWithMetadata(
     path: string,
     base: BaseVersion | undefined,
     size?: number,
   ): Promise<Seen | undefined> {
-    const seen = await this.lookAtTarget(path);
+    const seen = await this.statTarget(path);
     const isNew =
       size !== undefined && (base?.object ?? base?.target ?? base?.observed) === undefined;
     const sizes = [size, ...(base?.uploads ?? []).map((each) => each.size)];
@@ -121,7 +121,7 @@ export class BaseChecks {
    * Stats a path that is about to be written. In a union mount, tolerates unreachable layers other
    * than the write layer.
    */
-  async lookAtTarget(path: string): Promise<Seen | undefined> {
+  async statTarget(path: string): Promise<Seen | undefined> {
     const ufs = this.#ufs;
     const stat = await (ufs instanceof UnionFileSystem ? ufs.statToReplace(path) : ufs.stat(path));
     return stat && { ...stat, path };
@@ -178,7 +178,7 @@ export class BaseChecks {
   }
 
   /** Stats a file where it was just seen with `fingerprint`. */
-  lookAgain(path: string, fingerprint: string): Promise<UfsStat | undefined> {
+  statInSameLayer(path: string, fingerprint: string): Promise<UfsStat | undefined> {
     const ufs = this.#ufs;
     return ufs instanceof UnionFileSystem ? ufs.statInLayer(path, fingerprint) : ufs.stat(path);
   }
@@ -209,7 +209,7 @@ export class BaseChecks {
       ...this.#attempt,
     });
     try {
-      return (await this.lookAgain(path, fingerprint))?.uid;
+      return (await this.statInSameLayer(path, fingerprint))?.uid;
     } finally {
       await ufs.delete(path, { of: "file", ...this.#attempt });
     }
@@ -250,8 +250,8 @@ export class BaseChecks {
     if (capabilitiesOf(this.#ufs).ownership === "metadata")
       return withoutAcls({ ...wanted, mode: wanted.mode & 0o1777 });
     const seen = await (fingerprint === undefined
-      ? this.lookAtTarget(path)
-      : this.lookAgain(path, fingerprint));
+      ? this.statTarget(path)
+      : this.statInSameLayer(path, fingerprint));
     const isUnchanged =
       seen !== undefined && (fingerprint ?? seen.fingerprint) === seen.fingerprint;
     const isStored = isUnchanged && seen.hasDefaultRights !== true && !seen.lacksMetadata;
@@ -259,7 +259,7 @@ export class BaseChecks {
   }
 
   /** Returns the precondition for replacing `seen`, or false unless it is the version `wanted`. */
-  async exactly(
+  async conditionForExactly(
     seen: Seen | undefined,
     wanted: ObjectVersion | undefined,
   ): Promise<Expected | false> {
@@ -305,9 +305,9 @@ export class BaseChecks {
    * Like `isCopy`, but false for an object without the mtime that Weir gives its copies. Replacing
    * another program's object would let a later delete remove it.
    */
-  async isOwnCopy(target: Seen, source: Seen): Promise<boolean> {
+  async isCopyByWeir(target: Seen, source: Seen): Promise<boolean> {
     if (!(await this.isCopy(target, source))) return false;
-    return !target.isWriteTime || !(await this.look(target.path, "copy"))?.isWriteTime;
+    return !target.isWriteTime || !(await this.stat(target.path, "copy"))?.isWriteTime;
   }
 
   #read({ path, size: length, fingerprint }: Pick<Seen, "path" | "size" | "fingerprint">) {
@@ -331,7 +331,7 @@ export class BaseChecks {
         if (entry.kind === "file" && prints.get(entry.name) === entry.fingerprint) continue;
         if (sources?.last === true && range.after === undefined && !prints.has(entry.name))
           continue;
-        const ours = await this.look(`${source.path}/${entry.name}`);
+        const ours = await this.stat(`${source.path}/${entry.name}`);
         const theirs = { ...entry, path: `${target.path}/${entry.name}` };
         if (ours !== undefined && (await this.wouldOverwrite(ours, theirs))) return true;
       }
@@ -347,7 +347,7 @@ export class BaseChecks {
     } catch (thrown) {
       if (!hasCode(thrown, "Stale", "NotFound", "NotDirectory", "IsDirectory", "InvalidArgument"))
         return false;
-      await this.look(path);
+      await this.stat(path);
       return true;
     }
   }
@@ -377,7 +377,7 @@ export class BaseChecks {
       if (each.startsWith(substitutePrefix, each.lastIndexOf("/") + 1)) continue;
       if (each === path) return each;
       try {
-        if ((await this.look(each)) === undefined) return each;
+        if ((await this.stat(each)) === undefined) return each;
       } catch (thrown) {
         if (hasCode(thrown, "NameTooLong")) return each;
         throw thrown;

@@ -73,9 +73,9 @@ async function moveFile(
   control: OperationControl,
 ): Promise<void> {
   const checks = new BaseChecks(ufs, control);
-  const source = await checks.look(from);
+  const source = await checks.stat(from);
   if (source === undefined || source.kind === "directory") return;
-  const target = await checks.look(to);
+  const target = await checks.stat(to);
   if (target !== undefined && !(await checks.isCopy(target, source)))
     throw conflictError(cannotRename(ufs, from, to));
   const conditions = { source: source.fingerprint, expected: target?.fingerprint ?? null };

@@ -169,7 +169,7 @@ export class WritebackExecutor {
       }
       case "symlink": {
         const { path, target, base, attributes } = action;
-        const expected = await this.#replaceable(
+        const expected = await this.#conditionToReplace(
           path,
           base,
           (seen) => seen.target === target && this.#checks.mayBelongTo(seen, attributes?.uid),
@@ -214,14 +214,14 @@ export class WritebackExecutor {
   }
 
   /** Returns the precondition for writing `path`, or false if another program's file is there. */
-  async #replaceable(
+  async #conditionToReplace(
     path: string,
     base: BaseVersion | undefined,
     isIdentical: (seen: Seen) => boolean | Promise<boolean>,
     size?: number,
   ): Promise<Expected | false> {
     if (base === undefined) return undefined;
-    const seen = await this.#checks.examineTarget(path, base, size);
+    const seen = await this.#checks.statTargetWithMetadata(path, base, size);
     if (seen === undefined) return null;
     const isOurs = await this.#checks.isOurs(seen, base);
     return (isOurs || (await isIdentical(seen))) && seen.fingerprint;
@@ -229,7 +229,7 @@ export class WritebackExecutor {
 
   async #findUpload({ path, uid, wanted, others }: ActionOf<"findUpload">): Promise<Outcome> {
     const checks = this.#checks;
-    const seen = await checks.examine(path);
+    const seen = await checks.statWithMetadata(path);
     // A user can imitate the size and mtime of a private file, and must not get its content.
     if (seen?.kind !== "file" || seen.uid !== uid) return {};
     if (!(await checks.isOurs(seen, wanted)) || (await checks.isOurs(seen, others))) return {};
@@ -311,8 +311,8 @@ export class WritebackExecutor {
       let expected: Expected | false;
       if (actsFirst === true) expected = base?.object?.fingerprint ?? null;
       else if (isConditional === true) {
-        const seen = await this.#checks.examineTarget(path, base, size);
-        expected = await this.#checks.exactly(seen, base?.object);
+        const seen = await this.#checks.statTargetWithMetadata(path, base, size);
+        expected = await this.#checks.conditionForExactly(seen, base?.object);
         // An earlier attempt may have succeeded. Equal bytes alone could be a competitor's.
         if (expected === false && seen && hasGivenTime(mtime, seen) && (await isIdentical(seen))) {
           const { fingerprint } = seen;
@@ -327,7 +327,7 @@ export class WritebackExecutor {
           (await this.#ufs.clientPropertiesOf?.(path, "file")) === undefined;
         const losesNothing = async (seen: Seen) =>
           (await keepsProperties(seen)) && isIdentical(seen);
-        expected = await this.#replaceable(path, base, losesNothing, size);
+        expected = await this.#conditionToReplace(path, base, losesNothing, size);
       }
       if (expected === false) return occupied(path);
       const changedRights = () => this.#changedRights(action, expected);
@@ -375,7 +375,7 @@ export class WritebackExecutor {
 
   /** Returns a file's rights if a copy to another layer may have made the worker its owner. */
   async #afterCopy(path: string): Promise<Outcome> {
-    const seen = await this.#checks.lookAtTarget(path);
+    const seen = await this.#checks.statTarget(path);
     return seen !== undefined && hasWorkersOwner(seen) ? { rights: pickRights(seen) } : {};
   }
 
@@ -385,7 +385,7 @@ export class WritebackExecutor {
     const isBase =
       typeof found === "string" && contentPart(found) === contentPart(object?.fingerprint ?? "");
     if (!isBase || hasRightsInMetadata(this.#ufs)) return undefined;
-    const seen = await this.#checks.lookAgain(action.path, found);
+    const seen = await this.#checks.statInSameLayer(action.path, found);
     requireMetadata(this.#ufs, action.path, seen);
     return seen && outsideRights(seen, rights, action.rights);
   }
@@ -394,7 +394,7 @@ export class WritebackExecutor {
    * Returns the fingerprint for a conditional delete of `path`, or undefined for an unconditional
    * one. If the path has no object that Weir may delete, returns the delete's final result instead.
    */
-  async #deletable(
+  async #conditionToDelete(
     path: string,
     base: BaseVersion | undefined,
   ): Promise<string | undefined | FileDeleteResult> {
@@ -402,7 +402,7 @@ export class WritebackExecutor {
     const known = base.object?.fingerprint;
     if ((base.target ?? base.observed) === undefined && base.uploads.length === 0)
       return known ?? { movedToUnlinkedPath: false };
-    const seen = await this.#checks.examineSource(path, base);
+    const seen = await this.#checks.statSourceWithMetadata(path, base);
     if (seen === undefined) return known ?? { movedToUnlinkedPath: false };
     if (await this.#checks.isOurs(seen, base)) return seen.fingerprint;
     return known ?? { movedToUnlinkedPath: false, isChanged: true };
@@ -418,7 +418,7 @@ export class WritebackExecutor {
       // skipped.
       return (await this.#ufs.stat(path)) === undefined ? {} : skipped;
     }
-    const fingerprint = await this.#deletable(path, base);
+    const fingerprint = await this.#conditionToDelete(path, base);
     assertConditional(base, fingerprint);
     const end =
       typeof fingerprint === "object"
@@ -437,7 +437,7 @@ export class WritebackExecutor {
     const ends = new Map<number, FileDeleteResult>();
     const batch: (FileToRemove & { readonly op: number })[] = [];
     for (const { op, path, base, unlinked } of files) {
-      const fingerprint = await this.#deletable(path, base);
+      const fingerprint = await this.#conditionToDelete(path, base);
       assertConditional(base, fingerprint);
       if (typeof fingerprint === "object") ends.set(op, fingerprint);
       else batch.push({ op, path, fingerprint, unlinked, isExpectedTime: timeTestOf(base) });
@@ -461,11 +461,17 @@ export class WritebackExecutor {
     const replacedProperties = action.replacedProperties && portableOf(action.replacedProperties);
     const options = { of: "file", unlinked, replacedProperties, ...this.#attempt } as const;
     const isOurs = async (seen: Seen) => base === undefined || (await checks.isOurs(seen, base));
-    const source = await checks.examineSource(from, base, actsFirst ? "toChange" : undefined);
+    const source = await checks.statSourceWithMetadata(
+      from,
+      base,
+      actsFirst ? "toChange" : undefined,
+    );
     if (source !== undefined && (await isOurs(source))) {
       const expected = actsFirst
         ? (targetBase?.object?.fingerprint ?? null)
-        : await this.#replaceable(to, targetBase, (seen) => checks.isOwnCopy(seen, source));
+        : await this.#conditionToReplace(to, targetBase, (seen) =>
+            checks.isCopyByWeir(seen, source),
+          );
       if (expected === false) return occupied(to);
       const { fingerprint, head } = source;
       const isCurrent =
@@ -484,7 +490,7 @@ export class WritebackExecutor {
       });
       return { ...done, ...(await this.#afterRename(action, { ...source, ...written })) };
     }
-    const target = await checks.examine(to);
+    const target = await checks.statWithMetadata(to);
     if (target === undefined || !(await isOurs(target))) return skipped;
     // An earlier attempt already renamed the file. Finish any cleanup that it left undone.
     const done =
@@ -522,7 +528,7 @@ export class WritebackExecutor {
     if (remaining !== undefined)
       return { obstacle: await moveRemaining(this.#ufs, { from, to, remaining }, control) };
     const checks = this.#checks;
-    const [source, target] = await Promise.all([checks.look(from), checks.look(to)]);
+    const [source, target] = await Promise.all([checks.stat(from), checks.stat(to)]);
     if ((source ?? target)?.kind !== "directory") return skipped;
     // If Weir's directory is at the target, an earlier attempt has moved it.
     if (isReplaced(directory, source))
@@ -534,7 +540,7 @@ export class WritebackExecutor {
 
   /** Changes the properties of an object or marker, unless another program has replaced it. */
   async #setProperties({ path, properties, base }: ActionOf<"setProperties">): Promise<Outcome> {
-    const seen = await (base ? this.#checks.lookAtFile(path, base) : this.#checks.look(path));
+    const seen = await (base ? this.#checks.statFileToChange(path, base) : this.#checks.stat(path));
     const of = base === undefined ? "directory" : "file";
     if (seen?.kind !== of || (base && !(await this.#checks.isOurs(seen, base)))) return skipped;
     const writtenSec = await this.#ufs.setClientProperties?.(path, properties, {
@@ -550,7 +556,7 @@ export class WritebackExecutor {
   async #setMarker(action: ActionOf<"setAttributes">): Promise<Outcome> {
     const { path, rights, mtime, hasMarker } = action;
     const attributes = { ...rights, mtime, hasMarker };
-    const seen = await this.#checks.look(path);
+    const seen = await this.#checks.stat(path);
     if (seen === undefined) await this.#ufs.mkdir(path, attributes, this.#attempt);
     else if (seen.kind !== "directory") return skipped;
     else {
@@ -571,8 +577,8 @@ export class WritebackExecutor {
   async #setAttributes(action: ActionOf<"setAttributes">): Promise<Outcome> {
     const { path, base, rights: patch } = action;
     const seen = await (base
-      ? this.#checks.lookAtFile(path, base)
-      : this.#checks.lookAtDirectory(path));
+      ? this.#checks.statFileToChange(path, base)
+      : this.#checks.statDirectory(path));
     if (seen === undefined) return skipped;
     // A mount without attributes has nothing to change, so an unreadable object need not fail.
     if (seen.lacksMetadata && seen.hasDefaultRights === true && hasRightsInMetadata(this.#ufs))
@@ -604,7 +610,7 @@ export class WritebackExecutor {
     const hasMarker = (!capabilitiesOf(this.#ufs).hasDirectories && seen.hasMarker) || undefined;
     const fingerprint =
       seen.hasHardLinks && mtime !== undefined
-        ? await this.#separate(seen, { ...patchRights(seen, patch), mtime })
+        ? await this.#replaceWithCopy(seen, { ...patchRights(seen, patch), mtime })
         : await this.#ufs.setAttributes(path, { ...patch, mtime, hasMarker }, options);
     // A mount without attributes changes nothing, and returns no fingerprint.
     const isIgnored = fingerprint === undefined && mayIgnoreAttributes(this.#ufs);
@@ -632,7 +638,7 @@ export class WritebackExecutor {
    * its mtime in place would also change the other links, which Weir tracks as separate files and
    * would then consider modified by another program.
    */
-  #separate(seen: Seen, attributes: UfsAttributes): Promise<string> {
+  #replaceWithCopy(seen: Seen, attributes: UfsAttributes): Promise<string> {
     const { path, size, fingerprint } = seen;
     const range = { offset: 0, length: size, fingerprint, signal: this.#attempt.signal };
     return this.#ufs.write(path, this.#ufs.read(path, range), {

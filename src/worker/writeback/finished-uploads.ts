@@ -31,7 +31,7 @@ export async function uploadOnce(
   const earlier = known.get(key);
   if (typeof found === "string" && found === earlier?.fingerprint) {
     // An object keeps its fingerprint when another program changes its attributes.
-    const seen = await checks.lookAgain(path, found);
+    const seen = await checks.statInSameLayer(path, found);
     const isSame = seen?.fingerprint === found && isStoredAs(mtime, seen.mtime);
     if (isSame && (await checks.hasRights(seen, rights))) return earlier;
   }

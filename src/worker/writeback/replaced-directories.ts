@@ -51,7 +51,7 @@ export async function replacedParents(
   };
   const check = async (directory: KnownDirectory) => {
     const { path, base } = directory;
-    const seen = await lookAt(ufs, path, base).catch(undefinedOn(...pathErrorCodes));
+    const seen = await statKnownDirectory(ufs, path, base).catch(undefinedOn(...pathErrorCodes));
     if (seen?.directoryId === base.directoryId) return undefined;
     const above = await replacedAbove(path);
     if (above !== undefined || seen === undefined) return above;
@@ -76,7 +76,7 @@ export function isReplaced(known: KnownDirectory | undefined, seen: UfsStat | un
 }
 
 /** Stats a directory. An unreachable lower layer of a union must not hold up write-back. */
-async function lookAt(
+async function statKnownDirectory(
   ufs: UnderFileSystem,
   path: string,
   base: Rights,

@@ -89,7 +89,7 @@ describe("An HDFS directory as UFS [needs: maven]", function () {
         await writer.write(`f${uid}`, Readable.from([]), { size: 0, attributes });
         assert.equal(await checks.isOthersDirectory(`d${uid}`, wanted), writer !== mounted);
         assert.equal(
-          await checks.isOurs((await checks.look(`f${uid}`))!, base),
+          await checks.isOurs((await checks.stat(`f${uid}`))!, base),
           writer === mounted,
         );
       }
@@ -101,7 +101,7 @@ describe("An HDFS directory as UFS [needs: maven]", function () {
     const mtime = { sec: 5, nsec: 0 };
     const isUpload = async (path: string, uid: number) => {
       const base = { object: undefined, target: undefined, uploads: [{ size: 0, mtime, uid }] };
-      return checks.isOurs((await checks.look(path))!, base);
+      return checks.isOurs((await checks.stat(path))!, base);
     };
     const attributes = { mode: 0o400, uid: 7007, gid: 7007, mtime };
     await ufs.write("own", Readable.from([]), { size: 0, attributes });
@@ -119,7 +119,7 @@ describe("An HDFS directory as UFS [needs: maven]", function () {
     const base = { object, rights: object, target: undefined, uploads: [] };
     const isRetimed = async () => {
       await ufs.setAttributes("f", change);
-      return checks.isRetimed((await checks.look("f"))!, base, change);
+      return checks.isRetimed((await checks.stat("f"))!, base, change);
     };
     assert.equal(await isRetimed(), true);
     await put(ufs, "f", "new");

@@ -64,7 +64,7 @@ describe("MountQueue", () => {
     pending.pause = backoff(1000);
     writeback.stop(pending);
     assert.deepEqual(start(50), [1]);
-    writeback.tryAgain();
+    writeback.resetBackoff();
     assert.deepEqual(start(51), [2]);
   });
 

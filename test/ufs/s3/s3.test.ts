@@ -284,7 +284,7 @@ describe("a bucket as UFS [needs: s3]", function () {
 
       const checks = new BaseChecks(ufs, {});
       await direct.send(new DeleteObjectCommand({ Bucket: bucket, Key: `${top}/to/f001` }));
-      const [from, to] = [await checks.look("from"), await checks.look("to")];
+      const [from, to] = [await checks.stat("from"), await checks.stat("to")];
       assert.equal(await checks.wouldOverwrite(from!, to!), false);
       await ufs.rename("from", "to", { of: "directory", expected: null });
       const countFor = (name: string) =>

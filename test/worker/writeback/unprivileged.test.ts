@@ -68,7 +68,7 @@ describe("A worker that may not change owners [needs: root]", () => {
     uploads: [{ size, mtime: attributes.mtime, uid }],
   });
   const isUpload = async (path: string, uid?: number, by = checks) => {
-    const seen = (await by.look(path))!;
+    const seen = (await by.stat(path))!;
     return by.isOurs(seen, uploadOf(seen.size, uid));
   };
   /** Replaces a file as another program under the worker's account would. */

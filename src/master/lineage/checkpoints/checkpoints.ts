@@ -114,7 +114,7 @@ export class Checkpoints {
    * needed to recompute some job's unpersisted outputs. `PersistHolds` limits how many files wait
    * and for how long. Past those limits, the old version is overwritten anyway.
    */
-  isAwaited({ action, queuedMs = 0 }: WritebackOp): boolean {
+  replacesJobInput({ action, queuedMs = 0 }: WritebackOp): boolean {
     if (action.kind !== "persist" || !action.primary) return false;
     const { reader, clusterTimeMs } = this.#options;
     const file = inodeOf(reader, action.inode);

@@ -66,7 +66,7 @@ export function startWriteback(
     recompute: (inode) =>
       withRedactedError(reader, "nobody", inode, () => recovery.recover(inode, leaderTerm.signal)),
     isCoalescing: (op) => writebackDelay.isDelayed(op),
-    replacesJobInput: (op) => checkpoints.isAwaited(op),
+    replacesJobInput: (op) => checkpoints.replacesJobInput(op),
     isNeeded: (inode) => checkpoints.isNeeded(inode),
     endingElsewhere: () => fencedOps(shared),
   });

@@ -334,7 +334,7 @@ describe("checkpoints", () => {
     machine.done({ ...commitCommand(commit), baseVersion: input.version }, session);
 
     const replacing = machine.pending()[0]!;
-    assert.equal(checkpoints.isAwaited(replacing), true);
+    assert.equal(checkpoints.replacesJobInput(replacing), true);
     const reader = machine.state;
     const layouts = new LayoutBuilder({
       reader,
@@ -351,7 +351,7 @@ describe("checkpoints", () => {
     assert.deepEqual([storing.action.kind, persistence("/a")], ["persist", ["pending"]]);
     machine.ufsDone(storing.id, { fingerprint: "a" });
     await pass(1000);
-    assert.equal(checkpoints.isAwaited(replacing), false);
+    assert.equal(checkpoints.replacesJobInput(replacing), false);
     machine.ufsDone(replacing.id, { fingerprint: "new" });
     assert.equal(layouts.formerLayoutOf(inode, input, 100), undefined);
   });
@@ -375,13 +375,13 @@ describe("checkpoints", () => {
     const change = stored("/in");
     const checkpoints = lead();
     make("/a", "/in");
-    assert.equal(checkpoints.isAwaited(change(50)), true);
+    assert.equal(checkpoints.replacesJobInput(change(50)), true);
     fixture.machine.clusterTimeMs += 40_000;
     const later = change(40);
-    assert.equal(checkpoints.isAwaited(later), true);
+    assert.equal(checkpoints.replacesJobInput(later), true);
     fixture.machine.clusterTimeMs += 30_000;
-    assert.equal(checkpoints.isAwaited(later), false);
-    assert.equal(checkpoints.isAwaited(change(30)), false);
+    assert.equal(checkpoints.replacesJobInput(later), false);
+    assert.equal(checkpoints.replacesJobInput(change(30)), false);
   });
 
   it("do not delay overwriting a version that no job read", async () => {
@@ -391,7 +391,7 @@ describe("checkpoints", () => {
     change(50);
     fixture.machine.settle();
     await pass(1000);
-    assert.equal(checkpoints.isAwaited(change(40)), false);
+    assert.equal(checkpoints.replacesJobInput(change(40)), false);
   });
 
   it("retain inputs until outputs are persisted, even through deleted files", async () => {
@@ -443,7 +443,7 @@ describe("checkpoints", () => {
     await pass(1000);
     const { id } = machine.at("/second");
     assert.deepEqual([checkpoints.isNeeded(id), ...persistence("/out")], [true, "none"]);
-    assert.equal(checkpoints.isAwaited(change(50)), true);
+    assert.equal(checkpoints.replacesJobInput(change(50)), true);
     await pass(2000);
     assert.deepEqual(persistence("/out"), ["pending"]);
     machine.settle();
@@ -508,7 +508,7 @@ describe("checkpoints", () => {
     assert.equal(checkpoints.isNeeded(inode), true);
     machine.done({ kind: "truncate", inode, size: 50 }, machine.openSession());
     machine.done({ kind: "persist", inode });
-    assert.equal(checkpoints.isAwaited(machine.pending().at(-1)!), true);
+    assert.equal(checkpoints.replacesJobInput(machine.pending().at(-1)!), true);
     const layouts = new LayoutBuilder({
       reader: machine.state,
       locations,

@@ -3,7 +3,7 @@
  * result, or with its operation back in the queue for a retry after a backoff.
  */
 import { sleepOn } from "../../lib/clock.ts";
-import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { hasCode, knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { refusedNameCodes, type UfsObstacle } from "../../rpc/protocol/conflicts.ts";
@@ -36,6 +36,7 @@ import {
   isUnchanged,
   knownDirectoriesOf,
   laterVersion,
+  objectOf,
   workOf,
   parentRightsOf,
 } from "./task-builder.ts";
@@ -43,7 +44,6 @@ import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { WritebackPacer } from "./pacer.ts";
 import { findUpload } from "./lost-uploads.ts";
 import { executeBatch } from "./small-batch.ts";
-import { deleteFileBatch } from "./batch-delete.ts";
 import { type MountQueue, pathsOf } from "./mount-queue.ts";
 import type { PendingWriteback } from "./pending-op.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
@@ -179,9 +179,12 @@ export class WritebackAttempts {
       }
       const attempt = attemptOf(op, work);
       if (attempt.length > 0) await this.#options.propose(attempt, leaderTerm.signal);
+      // A rename or chmod may have been merged into the operation while its task was built. The queue
+      // then has a new record for it, or none, and this attempt just ends.
       if (!isUnchanged(reader, op)) return;
       assertSealed(reader, op);
-      // The best placed worker may lack the disk, so retries go to each worker in turn.
+      // A local UFS may have a disk that is not mounted on the worker that holds the file's data. That
+      // worker would be preferred, and fail, every time. So retries go to each worker in turn.
       const rotates = pending.attempts > 0 && mount.disks !== undefined;
       const live = rotates ? workersOf(reader).filter(({ state }) => state === "live") : [];
       const prefer = live.length === 0 ? work.prefer : [live[pending.attempts % live.length]!.id];
@@ -272,7 +275,7 @@ export class WritebackAttempts {
 
   /** Deletes a batch of files with one task and records each operation's own result. */
   async executeDeletes(queue: MountProgress, files: readonly PendingWriteback[]): Promise<void> {
-    const { reader, leaderTerm } = this.#options;
+    const { reader, dispatcher, leaderTerm } = this.#options;
     const [first] = files;
     const mount = first && mountOf(reader, first.op.mountId);
     if (mount === undefined || files.length === 1) {
@@ -280,27 +283,33 @@ export class WritebackAttempts {
       return;
     }
     try {
-      const ops = files.map(({ op }) => op);
-      const { errors, movedToUnlinkedPath, skipped } = await deleteFileBatch(
-        ops,
-        mount,
-        this.#options,
+      const objects = files.map(({ op }) => ({ op: op.id, ...objectOf(this.#options, op) }));
+      const action = { kind: "deleteFiles", files: objects } as const;
+      const result = await dispatcher.run(
+        { kind: "writebackOp", op: first!.op.id, mount: mountTargetOf(mount), action },
+        { urgent: false },
+        leaderTerm.signal,
       );
+      if (result.kind !== "ufsDone")
+        throw failureOf(result, `Cannot delete "${objects[0]!.path}" and others`);
       this.#setReachable(first!.op, true);
+      const { movedToUnlinkedPath = [], failed = [], skipped = [] } = result.files ?? {};
+      const errors = new Map(failed.map((each) => [each.op, each]));
       const gone = files.filter(({ op }) => !errors.has(op.id));
       await this.#untilCommit(files);
       for (const batch of batchesOf(gone, resultsPerEntry)) {
         const removed = batch.map(({ op: { id } }) => ({
           op: id,
-          movedToUnlinkedPath: movedToUnlinkedPath.has(id),
-          skipped: skipped.has(id),
+          movedToUnlinkedPath: movedToUnlinkedPath.includes(id),
+          skipped: skipped.includes(id),
         }));
         await this.#commit(batch, [{ kind: "filesRemoved", files: removed }]);
       }
       for (const pending of files) {
         const error = errors.get(pending.op.id);
-        if (error !== undefined) this.#handleFailure(pending, error);
-        if (skipped.has(pending.op.id)) this.#resync(pending.op);
+        if (error)
+          this.#handleFailure(pending, new WeirError(knownCode(error.code), error.message));
+        if (skipped.includes(pending.op.id)) this.#resync(pending.op);
       }
     } catch (thrown) {
       if (leaderTerm.signal.aborted) return;
@@ -319,6 +328,7 @@ export class WritebackAttempts {
     if (isReachable) queue.endedMs = this.#options.clock.monotonicMs();
   }
 
+  /** Decides what follows a failed attempt: a retry, the end of the operation, or a permanent failure. */
   #handleFailure(pending: PendingWriteback, error: WeirError): void {
     const { op } = pending;
     const { reader, logger, clock } = this.#options;
@@ -364,14 +374,19 @@ export class WritebackAttempts {
     // Retrying refused tags would delay the uploads that are queued behind them.
     const isTagging = op.action.kind === "setAttributes" && op.action.properties !== undefined;
     const precedesReplacement = writebackOpOf(reader, op.id)?.precedesReplacement === true;
-    // Nobody can correct a name that the file has left, and its rename has no object to move.
+    // A file is written under a temporary name that the UFS refuses, and renamed over another file.
+    // No user can correct the old name any more, and the rename waits for an object that will never
+    // exist. So the upload fails for good, and is at once queued again under the new name.
     const needsNewName =
       precedesReplacement &&
       hasCode(error, ...refusedNameCodes) &&
       baseOf(reader, targetNameOf(op)).object === undefined;
-    // A denial often ends without Weir's operator, when a policy or a key is repaired. And the
-    // rename that follows a failed upload would replace its target with outdated content. Uploads
-    // would pass a failed chmod or mkdir, into a directory that should be private.
+    // An operation that has failed for good waits for an operator, and most later ones pass it. These
+    // are retried indefinitely instead:
+    // - A denial, because it often ends without Weir's operator, when a policy or a key is repaired.
+    // - A chmod or mkdir that makes a directory private. Later uploads would land in a public one.
+    // - An upload that a rename over another file follows. The rename would replace that file with
+    //   whatever outdated object is at its source.
     const mustGoOn =
       error.code === "PermissionDenied" ||
       op.revokes === true ||

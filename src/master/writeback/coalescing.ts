@@ -103,7 +103,7 @@ export class WritebackDelay {
     const nowMs = clock.monotonicMs();
     this.#end(inode);
     const last = this.#bursts.get(inode);
-    // The upload was only moved to another name.
+    // A rename has queued the same version again under another name. That is no change of the file.
     if (last?.version === version) return;
     const persistedVersion = inodeOf(reader, inode)?.persistedVersion ?? 0;
     // Measure how long the file has been dirty from its first change after the last completed

@@ -7,7 +7,7 @@ import type { Decide, MountQueue } from "./mount-queue.ts";
 import type { PendingWriteback } from "./pending-op.ts";
 import { maxOps } from "./yield-window.ts";
 
-/** They run in addition to the usual limits, so that they cannot starve the backlog. */
+/** Expedited operations start even if the mount has no free slot. Few, or they would starve the backlog. */
 const maxExpedited = 8;
 
 export class ExpeditedOps {
@@ -20,7 +20,8 @@ export class ExpeditedOps {
 
   /** Returns false if nothing has changed. Callers poll, so a rejected operation gets another chance. */
   add(id: WritebackOpId): boolean {
-    // All earlier operations must be loaded to know its dependencies.
+    // Its blockers are known only once all earlier operations are loaded. Far down a long queue, that
+    // would take too much memory and time.
     const isTooFar = id > (this.#queue.lastId ?? 0) + maxOps;
     if (isTooFar || this.#ids.has(id) || this.#ids.size >= maxExpedited) return false;
     this.#ids.add(id);

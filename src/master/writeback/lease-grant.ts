@@ -55,7 +55,8 @@ export class LeaseGrants {
       const ageMs = Math.ceil(startMs - known.startMs);
       if (ageMs < reuseShare * this.#leaseMs) return { term: known.term, ageMs };
     }
-    // Give up early, or the worker would seem silent while its response is held back.
+    // The worker sends its next heartbeat only after this response. If the response waited long for a
+    // quorum, the leader would take the worker for silent.
     const term = await confirmedTerm(this.#options, Math.min(this.#leaseMs / 3, maxWaitMs));
     if (term !== undefined) this.#confirmed = { term, startMs };
     return { term, ageMs: 0 };

@@ -25,7 +25,10 @@ const maxHoldMs = 2000;
 /** How long a mergeable operation waits for further changes. */
 const mergeWindowMs = 1000;
 const deleteWindowMs = 4000;
-/** A waiting caller cannot make deletes due sooner, so without a window they would go one by one. */
+/**
+ * The delete window while a caller waits for write-back. Each delete still waits out its own pause for
+ * readers, so they become ready one by one. Without any window, each would be a task of its own.
+ */
 const awaitedDeleteWindowMs = 500;
 const maxDelayMs = 5000;
 /**

@@ -94,11 +94,10 @@ export class PathOrder<Id extends number> {
 
   /** Follows an operation's blockers to one that is free. Gives up on a very long chain. */
   headOf(id: Id): Id | undefined {
-    let entry = this.#entries.get(id);
-    for (let steps = 0; entry !== undefined && steps < maxChainLength; steps++) {
-      const blocker = this.#entries.get(latestBlocker(entry));
-      if (blocker === undefined) return entry.id;
-      entry = blocker;
+    for (let steps = 0; this.#entries.has(id) && steps < maxChainLength; steps++) {
+      const blocker = this.blockerOf(id);
+      if (blocker === undefined) return id;
+      id = blocker;
     }
     return undefined;
   }

@@ -154,12 +154,13 @@ export class WritebackQueue {
 
   /** Runs a queued operation ahead of a backlog, because a caller waits for it. */
   expedite({ mountId, id }: WritebackOp): void {
-    // In a short queue, concurrent writers gain more from sharing a batch.
+    // If the whole queue fits into one batch, there is no backlog to pass. Expediting would only cost
+    // each waiting writer a task and log entries of its own.
     if ((mountOf(this.#options.reader, mountId)?.pendingOps ?? 0) <= opsPerBatch) return;
     if (this.#queueOf(mountId).expedited.add(id)) this.#planRound();
   }
 
-  /** Rechecks a delayed operation immediately. */
+  /** Ends one operation's pause now. Unlike `retryNow`, it does not shorten later backoffs. */
   wake({ mountId, id }: WritebackOp): void {
     this.#queues.get(mountId)?.writeback.wake(id);
     this.#planRound();
@@ -261,7 +262,8 @@ export class WritebackQueue {
       size: op?.action.kind === "persist" ? (inodeOf(reader, op.action.inode)?.size ?? 0) : 0,
       pendingOps: mountOf(reader, mount)?.pendingOps ?? 0,
     });
-    // Its client waits, and so for the creation of its directory too.
+    // The client of a conditional write waits for the UFS's answer. The write may be behind a held
+    // operation, such as the mkdir of its directory, so all that is queued so far must start.
     if (op?.isConditional === true) {
       pacer?.hurry();
       this.expedite(op);
@@ -298,7 +300,8 @@ export class WritebackQueue {
     const { writeback } = this.#queueOf(mount);
     const op = this.#options.reader.read(writebackOp, writebackOpKey(mount, id));
     const former = writeback.get(id);
-    // An operation that hides an object takes the id of one that has just ended.
+    // `former` may be missing although the id was loaded before: when an upload is dropped, a chmod
+    // that hides the old object can take over its id, and thus its place (`hideOldObject`).
     if (op !== undefined && id <= (writeback.lastId ?? 0)) {
       const staysBatched = former?.isBatchable === true && isSmall(this.#options.reader, op);
       writeback.put(op, this.#pauseForReaders(op), staysBatched);
@@ -307,9 +310,12 @@ export class WritebackQueue {
   }
 
   /**
-   * Cancels the uploads that a new operation makes obsolete. Once a change to a file has cancelled
-   * an upload, the next upload is allowed to finish. Otherwise a constantly written file would
-   * never be persisted. For the same reason, a saved file's successor does not cancel its upload.
+   * Cancels the running uploads that a new operation makes obsolete, with two exceptions. In both, a file
+   * changes faster than it can be uploaded, and would never reach the UFS.
+   *
+   * - A program rewrites the file in place. Once that has cancelled an upload, the next may finish.
+   * - A program writes a temporary file and renames it over the last one. Each save is a new inode, so
+   *   the upload of one save is cancelled only by a delete, and not by the next save.
    */
   #cancelSuperseded(queue: MountState, later: WritebackOp): void {
     for (const { op, cancel } of queue.writeback.started) {
@@ -354,7 +360,9 @@ export class WritebackQueue {
       (pacer.isInBurst || (mountOf(reader, op.mountId)?.pendingOps ?? 0) > inFlightPerMount);
     const pause = this.#pauseForReaders(op);
     if (op.action.kind === "delete") deletes?.expect(pause?.untilMs ?? 0);
-    // If a file is saved often, the next save would supersede every upload that waits for a batch.
+    // A program saves a file twice a second, by renaming a new one over it. A batch waits for up to 2 s, so
+    // each upload would be superseded before it starts. An operation that follows another save of its
+    // path, or an attribute change that runs alone, therefore runs alone too.
     const previous = writeback.latestAt(targetPathOf(op));
     const isSavedAgain =
       previous !== undefined &&

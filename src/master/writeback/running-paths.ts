@@ -18,7 +18,8 @@ export class RunningPaths {
         assert(id >= op.id, "a write-back operation overtakes an earlier one on its path");
       }
     }
-    // While other operations are stuck, an attribute change may be overtaken.
+    // While operations are stuck, those inside a directory may pass its chmod or touch
+    // (`#detachAttributeChanges` in mount-queue.ts), so a running one claims no path.
     if (op.action.kind === "setAttributes") return;
     this.#paths.set(op, paths);
     for (const path of paths) this.#ops.set(path, op);

@@ -97,7 +97,7 @@ export class StagingObjects {
 
   /**
    * Makes one attempt to upload a block file to a temporary UFS object. On failure, logs the error
-   * and waits `retryMs` instead of rejecting.
+   * and waits `failureDelayMs` instead of rejecting.
    */
   async upload(id: BlockFileName): Promise<void> {
     const { clock, leaderTerm, logger } = this.#options;
@@ -189,7 +189,8 @@ export class StagingObjects {
     const { staged } = blockFileOf(reader, object.inode, object.writeId) ?? {};
     assert(staged?.path !== object.path, "a staging object with unpersisted data is deleted");
     const task = { kind: "deleteStaging", mount, path: object.path } as const;
-    // An object that came with a backup may be the original cluster's only copy of its data.
+    // A cluster that was restored from a backup has rows for the staging objects of the original. That
+    // one may still run, and have no other copy of the data. So only the row is deleted.
     if (isOwnedBy(object.path, ufsOwnerOf(reader))) {
       const result = await run(task, { urgent: false }, leaderTerm.signal);
       if (result.kind !== "dropped") throw failureOf(result, "Cannot delete a staging object");

@@ -69,11 +69,13 @@ export async function workOf(
       const isOther = layout.status.version !== action.version;
       if (isOther && !takesLaterVersion(reader, op)) return undefined;
       const previous = previousToUpload(file, op);
-      // The overwrite has ended meanwhile, and the file's rights are meant for its new content.
+      // The layout was built during an overwrite, and shows the previous content. If the overwrite has
+      // ended since, the inode has only the new content's rights, which must not expose the old bytes.
       if (layout.status.draft === "overwrite" && (previous ?? file).version !== action.version)
         return undefined;
       const { mtime } = previous ?? file;
-      // Rights that were granted during the lookup may be meant for bytes that the layout lacks.
+      // While the layout was built, a user may have removed a secret from the file and then made it
+      // public. The layout still has the secret, so only restrictions count from that time.
       const current =
         file.version === layout.status.version
           ? rightsOf(reader, file)
@@ -82,7 +84,8 @@ export async function workOf(
       const earlier =
         limit && previous ? limitedTo(limit, previous.rights) : (limit ?? previous?.rights);
       const rights = earlier ? withLaterRestrictions(reader, file, earlier) : current;
-      // Later bytes may rely on a chmod or move that the UFS has not seen yet.
+      // A user makes the directory private, and then writes a secret to the open file. This upload takes
+      // the new bytes, but runs before that chmod. So it stores them for the owner alone.
       const isEarly = isOther && precedes(reader, op, "closedOp");
       return {
         action: {
@@ -164,7 +167,8 @@ export async function workOf(
       const { path, rights, mtime } = change;
       const inode = inodeOf(reader, action.inode);
       const isDirectory = inode?.kind === "directory";
-      // An observed object may be replaced or deleted, but it is not this file's to change.
+      // `observed` lists other programs' objects that a later upload or delete of this name may destroy.
+      // They were never this file's content, so they must not get its attributes.
       const own = isDirectory ? undefined : { ...base, observed: undefined };
       const { properties } = action;
       if (properties !== undefined) {
@@ -199,11 +203,13 @@ function resumptionOf(
   { status: { inode, version, size } }: FileLayout,
   { uploads }: BaseVersion,
 ): { readonly contentId?: string; readonly mtime?: Timestamp } {
-  // The zeros of a salvaged file depend on what each attempt can read.
+  // A salvaged file has zeros wherever an attempt cannot read it. Two attempts may thus send different
+  // bytes, and must not share parts.
   if (size <= maxSingleUploadBytes || ("salvage" in action && action.salvage === true)) return {};
   // Ids and versions recur after a restore from a backup, but at other times.
   const contentId = [clusterOf(reader)!.clusterId, id, queuedMs, inode, version].join(".");
-  // Copy tools set the mtime once the upload has begun, which queues an operation of its own.
+  // A copy tool closes the file, which starts the upload, and then sets its mtime. A retry with that new
+  // mtime could not resume. It keeps the first one, and the queued attribute update stores the other.
   const earlier = uploads.findLast((each) => each.op === id && each.version === version);
   return { contentId, ...(earlier && { mtime: earlier.mtime }) };
 }
@@ -219,7 +225,8 @@ export function parentRightsOf(reader: StateReader, op: WritebackOp): Rights[] {
     parents.push(rightsOf(reader, directory));
     directory = inodeOf(reader, directory.link.parent);
   }
-  // The directory of retained files may be gone from the namespace, but must never become public.
+  // The hidden directory of the trash may have no inode any more. If the UFS lacks it too, the worker
+  // recreates it, and without rights from here it would be public.
   if (parents.length === 0 && isKeptPath(targetPathOf(op)))
     return [{ mode: 0o700, uid: 0, gid: 0 }];
   return parents;
@@ -242,7 +249,8 @@ export function knownDirectoriesOf(
       if (directory.mountPoint ? path !== "" : path === "" || !isPlaced) break;
       known.set(path, { path, base, rights: rightsOf(reader, directory) });
       if (directory.mountPoint || directory.link === undefined) break;
-      // After a later rename, the inode's ancestors are not those of the path.
+      // The operation has its path from the time of queuing. If the directory has been renamed since, its
+      // present ancestors are not the directories on that path.
       if (level === 1 && ufsPathOfLink(reader, directory.link) !== path) break;
       directory = inodeOf(reader, directory.link.parent);
     }
@@ -379,7 +387,10 @@ function unlinkedTargetOf(
   return { path: unlinkedPathOf(reader, file.id), must: file.holds > 0 || isRead };
 }
 
-/** Like `unlinkedTargetOf`, for the object of a file that an upload has replaced or will replace. */
+/**
+ * Like `unlinkedTargetOf`, for a replaced file whose object is still at a name that another file has
+ * taken. Whichever operation destroys that object must keep it for the replaced file's readers.
+ */
 function unlinkedPredecessorOf(context: TaskContext, op: WritebackOp) {
   const { link, named } = victimOf(op);
   const inode = named ?? baseOf(context.reader, link).inode;

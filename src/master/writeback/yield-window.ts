@@ -58,7 +58,8 @@ export class YieldWindow {
     if (nowMs >= this.#closesMs) return;
     this.#ids.push(id);
     this.#bytes += size;
-    // A large upload may depend on any earlier operation.
+    // A large upload should start at once. It may be behind any earlier operation, such as the mkdir of
+    // its directory, so none of these may yield either.
     if (size > maxFileBytes) this.release(nowMs);
     if (pendingOps >= maxOps || this.#bytes >= maxBytes) this.#closesMs = nowMs;
   }

@@ -9,7 +9,8 @@ import type { UnderFileSystem } from "../../ufs/types.ts";
 /** Returns whether one condition on one key expresses all that the action requires. */
 export function mayActFirst(ufs: UnderFileSystem, action: UfsAction): boolean {
   if (!capabilitiesOf(ufs).hasConditionalPut) return false;
-  // An exclusive directory must not adopt the objects below it, which only a listing shows.
+  // A marker would give its owner the objects that others have stored below the prefix. An exclusive
+  // mkdir must conflict with those, and the marker's own condition does not see them.
   if (action.kind === "mkdir") return action.isExclusive !== true && action.hasMarker !== false;
   if (action.kind === "rename") return action.of === "file" && isCertain(action.targetBase);
   if (action.kind !== "persist") return false;

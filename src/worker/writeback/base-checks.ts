@@ -1,4 +1,7 @@
-/** Distinguishes Weir's own objects in a UFS from those written by other programs. */
+/**
+ * Distinguishes Weir's own objects in a UFS from those written by other programs. `isOurs` is the
+ * main test. The `stat` methods differ in their cost, and in the failures that they tolerate.
+ */
 import { randomUUID } from "node:crypto";
 import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
@@ -60,7 +63,10 @@ export class BaseChecks {
     throw new WeirError("Unavailable", `Cannot use ${this.#ufs.uri}: there is no such directory`);
   }
 
-  /** Like `stat`, for a file that is changed in place. In a bucket, `base` takes one request. */
+  /**
+   * Like `stat`, for a file that is changed in place. In a bucket, that is one HEAD request if the object
+   * has the times of `base`. Otherwise it may be Weir's copy, whose mtime is in a hidden note.
+   */
   async statFileToChange(path: string, base: BaseVersion): Promise<Seen | undefined> {
     if (!capabilitiesOf(this.#ufs).changesByCopy) return this.stat(path);
     const seen = await this.stat(path, "toChange");
@@ -149,8 +155,9 @@ export class BaseChecks {
     if (seen.kind !== "file" || mtime === undefined || !hasGivenTime(mtime, seen)) return false;
     if (object?.size === seen.size) {
       if (isSameFile(object.fingerprint, seen.fingerprint)) return true;
-      // A hard-linked file gets its mtime by being copied. The owner in `rights` is the stored one,
-      // which proves nothing if it may be the worker's own account.
+      // The file is another one. It may be the copy by which a hard-linked file gets its mtime, or a
+      // user's imitation, and only the owner tells which. That fails if a worker may have written
+      // the file under its own account, because all users' files then have that owner.
       const ufs = this.#ufs;
       const holder = ufs instanceof UnionFileSystem ? ufs.layerWith(seen.fingerprint) : ufs;
       const mayBeWorkers =
@@ -172,12 +179,13 @@ export class BaseChecks {
     if (uid === undefined || uid === seen.uid) return true;
     // A mount without attributes has no owners, and only Weir stores a fraction of a second there.
     if (seen.hasDefaultRights === true && seen.mtime.nsec !== 0) return true;
-    // The record counts only on the worker's own files, because others can set it on theirs.
+    // A worker that may not call chown records the intended owner in an extended attribute. Any user
+    // can set that attribute on a file of their own, so it counts only on the worker's files.
     if (!(await this.mayBelongTo(seen, uid))) return false;
     return uid === (await this.#ufs.intendedOwnerOf?.(seen.path, seen.fingerprint));
   }
 
-  /** Stats a file where it was just seen with `fingerprint`. */
+  /** Stats a file again. In a union, asks only the layer in which it had `fingerprint`. */
   statInSameLayer(path: string, fingerprint: string): Promise<UfsStat | undefined> {
     const ufs = this.#ufs;
     return ufs instanceof UnionFileSystem ? ufs.statInLayer(path, fingerprint) : ufs.stat(path);
@@ -229,7 +237,8 @@ export class BaseChecks {
     if (seen.hasDefaultRights === true)
       return isExclusive && uid !== seen.uid && this.#hasEntries(path);
     if ((uid === seen.uid || uid === 0) && isStoredForm(seen, wanted)) return false;
-    // Otherwise it must be what an earlier attempt has left, which is still empty.
+    // An earlier attempt may have stopped between mkdir, chown and chmod. Its directory has rights
+    // from one of these steps, and is empty, because the operations inside it wait for this one.
     const shown =
       capabilitiesOf(this.#ufs).ownership === "mountUser" ? { ...seen, uid, gid } : seen;
     if (!isStoredForm(shown, wanted) && !mayBeUnfinished(shown, wanted)) return true;
@@ -302,8 +311,10 @@ export class BaseChecks {
   }
 
   /**
-   * Like `isCopy`, but false for an object without the mtime that Weir gives its copies. Replacing
-   * another program's object would let a later delete remove it.
+   * Like `isCopy`, but false for an object without the mtime that Weir gives its copies.
+   *
+   * `mv a b; rm b` is queued, and another program writes the bytes of `a` to `b`. If the rename took
+   * that object for its own copy, it would become the base version, and the delete would destroy it.
    */
   async isCopyByWeir(target: Seen, source: Seen): Promise<boolean> {
     if (!(await this.isCopy(target, source))) return false;

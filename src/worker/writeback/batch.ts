@@ -39,7 +39,8 @@ export async function performBatch(
       attempt.onStillRunning(ended);
     },
   });
-  // A batch lacks the rights for missing parents. After an obstacle, the leader retries alone.
+  // A parent that was removed outside Weir must be recreated with its rights, which only the task of a
+  // single operation carries. The obstacle makes the leader send the operation again by itself.
   const inParent = async (action: UfsAction): Promise<BatchOutcome> => {
     const [path] = await missingParents(ufs, action);
     return path === undefined
@@ -100,7 +101,7 @@ async function createNewFiles(
   if (files.length === 0) return created;
   const fingerprints = await ufs.createFiles(files, { ...attempt, ...limit });
   const checks = new BaseChecks(ufs, attempt);
-  // Rights that the UFS has stored exactly need no further stat.
+  // Once the UFS has stored some rights unchanged, further files with these rights need no stat.
   const storable: Rights[] = [];
   for (const [i, { action, path, attributes, bytes }] of files.entries()) {
     const fingerprint = fingerprints[i];

@@ -31,7 +31,8 @@ export async function moveDirectory(
   const denied = new Map<string, WeirError>();
   const onDenied = (path: string, error: WeirError) => {
     denied.set(path.slice(from.length + 1), error);
-    // Nobody writes below a hidden name, and the masters know of no hidden files.
+    // Leaving a file behind serves to unblock later changes in the directory, and needs the masters to
+    // track its path. Below a hidden name there are no such changes, and a hidden file has no inode.
     const isHidden = [temporaryPrefix, markPrefix].some((each) => `${to}/${path}`.includes(each));
     if (isHidden || denied.size > maxDeniedFiles) throw deniedError(path, error);
   };
@@ -54,7 +55,8 @@ export async function moveRemaining(
     try {
       await moveFile(ufs, { from: `${from}/${path}`, to: `${to}/${path}` }, control);
     } catch (thrown) {
-      // Failing for good would leave readers looking for the moved files at their old paths.
+      // This attempt may have moved other files already. If it ended with an error, the masters would
+      // not learn that, and readers would look for those files at their old paths.
       const isRefused = failureClassOf(thrown) === "refused" || hasCode(thrown, "Conflict");
       if (!isRefused) throw thrown;
       denied.set(path, thrown as WeirError);

@@ -1,7 +1,17 @@
 /**
  * Executes write-back operations on a UFS. Each changes only the version that the leader expects
- * (the base version), with a conditional request. Common operations on a bucket send that request
- * at once (act-first.ts). The others, and any whose condition fails, examine the object first.
+ * (the base version), with a conditional request. docs/internals/write-back.md lists the requests.
+ *
+ * An attempt runs in rounds. In round 0, a common operation on a bucket assumes that its target is
+ * the base version, and sends its request at once (act-first.ts). Every other round first stats the
+ * path and asks base-checks.ts whose object is there. A failed condition starts the next round.
+ *
+ * An attempt ends in one of four ways:
+ * - Done. The outcome has the stored version, which becomes the next base version.
+ * - `skipped`: the entry to move, delete or change is no longer Weir's. The operation ends.
+ * - `obstacle`: another program's entry is in the way. The leader picks another name, and retries.
+ * - An error, after which the leader retries. The UFS may have executed any of the requests, so every
+ *   action must also succeed when it finds its own result.
  *
  * Invariant: an object written outside Weir is never moved, deleted or replaced with other bytes.
  * Actions on Weir's own hidden files have no base version and are unconditional.
@@ -104,7 +114,10 @@ export class WritebackExecutor {
         return await this.#perform(withExplicitAcls(action), round === 0);
       } catch (thrown) {
         if (hasCode(thrown, "Conflict") && round < maxRounds) continue;
-        // These can hide a conflict. Unlike an upload's, the next attempt would act first again.
+        // A conflict can look like another error. A bucket may deny the PUT of a marker because the
+        // directory is somebody else's, and a copy fails if its source was just replaced. Only a
+        // round that stats first can tell. An upload gets one in its next attempt, because its base
+        // version then lists this one. A mkdir or rename would act first, and fail, forever.
         const isUnclear = isRefusal(thrown) || hasCode(thrown, "Stale", "NotFound");
         if (round === 0 && action.kind !== "persist" && isUnclear) continue;
         if (
@@ -115,7 +128,8 @@ export class WritebackExecutor {
           const refused = await this.#checks.refusedPath(action.to);
           if (refused !== undefined) return { obstacle: { reason: "refused", path: refused } };
         }
-        // A conflict name for the directory would separate it from the files that have arrived.
+        // An earlier attempt has moved all but the `remaining` files to the target. An obstacle would
+        // give Weir's directory a conflict name, while those files stay under the target's name.
         if (action.kind === "rename" && action.remaining !== undefined) throw thrown;
         const path = await this.#blockedPath(action, thrown);
         if (path === undefined) throw thrown;
@@ -230,13 +244,19 @@ export class WritebackExecutor {
   async #findUpload({ path, uid, wanted, others }: ActionOf<"findUpload">): Promise<Outcome> {
     const checks = this.#checks;
     const seen = await checks.statWithMetadata(path);
-    // A user can imitate the size and mtime of a private file, and must not get its content.
+    // Ann's private file is lost before its upload ends. Bob, who can write to the directory, puts a
+    // file of the same size and mtime there. Taking it for the upload would tie Ann's file, and
+    // any of its data that turns up again, to an object that Bob owns.
     if (seen?.kind !== "file" || seen.uid !== uid) return {};
     if (!(await checks.isOurs(seen, wanted)) || (await checks.isOurs(seen, others))) return {};
     return { fingerprint: seen.fingerprint, stored: versionOf(seen) };
   }
 
-  /** A repeated upload must not retain the object of its first attempt over the original. */
+  /**
+   * Returns where to keep the replaced object, unless that is done. An attempt may keep the original,
+   * upload the file and lose its result. The next one finds that upload at the path, and must not copy
+   * it over the original, which readers still need.
+   */
   async #pathToRetainAt({ retainAt, isConditional }: ActionOf<"persist">) {
     if (retainAt === undefined || isConditional === true) return retainAt;
     return (await this.#ufs.stat(retainAt)) === undefined ? retainAt : undefined;
@@ -251,7 +271,10 @@ export class WritebackExecutor {
     return outcome;
   }
 
-  /** An upload omits tags that the UFS refuses, so that they cannot keep data from it. */
+  /**
+   * Returns whether the uploaded object may lack the client's tags. If the UFS refuses tags, the upload
+   * goes without them, so that the data is stored. The tags then get an operation of their own.
+   */
   async #lacksTags({ path, properties }: ActionOf<"persist">): Promise<boolean> {
     if (Object.keys(properties?.tags ?? {}).length === 0) return false;
     try {
@@ -263,6 +286,10 @@ export class WritebackExecutor {
     }
   }
 
+  /**
+   * Uploads a file. After a partial change, the unchanged ranges come from its previous object. If that
+   * is gone, they come from a hard link's object or from the workers' caches, in this order.
+   */
   async #persist(action: ActionOf<"persist">, actsFirst: boolean): Promise<Outcome> {
     const { layout, path } = action;
     const source = layout.ufs;
@@ -313,14 +340,18 @@ export class WritebackExecutor {
       else if (isConditional === true) {
         const seen = await this.#checks.statTargetWithMetadata(path, base, size);
         expected = await this.#checks.conditionForExactly(seen, base?.object);
-        // An earlier attempt may have succeeded. Equal bytes alone could be a competitor's.
+        // The object is not the required one, but an earlier attempt may have written it. Two clients
+        // can race to create a lock file with the same bytes, and only one may succeed. So the object
+        // counts as this client's only if it also has this upload's mtime.
         if (expected === false && seen && hasGivenTime(mtime, seen) && (await isIdentical(seen))) {
           const { fingerprint } = seen;
           return { fingerprint, stored: versionOf({ ...seen, mtime }), rights: pickRights(seen) };
         }
       } else {
-        // A client's headers would replace those of another program's object. One with this
-        // upload's mtime comes from a request whose response was lost.
+        // Another program's object with the same bytes may be replaced, since nothing is lost. That
+        // is not so if a client has set headers, which would replace the object's own. An object
+        // with this upload's mtime has these headers already: it is from a request of this upload
+        // whose response was lost.
         const keepsProperties = async (seen: Seen) =>
           properties?.headers === undefined ||
           hasGivenTime(mtime, seen) ||
@@ -333,13 +364,15 @@ export class WritebackExecutor {
       const changedRights = () => this.#changedRights(action, expected);
       const changed = await changedRights();
       if (changed !== undefined) return otherRights(path, changed);
-      // An upload can take hours, and must not undo a chmod that was made meanwhile.
+      // An upload can take hours. If somebody runs chmod on the old file in the UFS meanwhile, the new
+      // file would undo that. So the rights are checked again after the last chunk.
       async function* checkedBytes(): AsyncIterable<Uint8Array> {
         let takenBytes = 0;
         for await (const chunk of bytes()) {
           takenBytes += chunk.length;
           yield chunk;
-          // Whole MiB, so that a small file does not advance just by being tried on another worker.
+          // Report whole MiB. Otherwise the stuck upload of a small file would seem to advance
+          // whenever another worker tries it.
           onProgress?.(Math.floor(takenBytes / 2 ** 20));
         }
         if ((await changedRights()) !== undefined) throw conflictError(`Cannot write "${path}"`);
@@ -455,6 +488,10 @@ export class WritebackExecutor {
     };
   }
 
+  /**
+   * Moves the source if it is Weir's. Otherwise the target decides: if it has Weir's object, an earlier
+   * attempt has moved it. If not, the source was replaced or deleted outside, and the rename is skipped.
+   */
   async #renameFile(action: ActionOf<"rename">, actsFirst: boolean): Promise<Outcome> {
     const { from, to, unlinked, base, targetBase } = action;
     const [ufs, checks] = [this.#ufs, this.#checks];
@@ -547,7 +584,8 @@ export class WritebackExecutor {
       of,
       ...this.#attempt,
     });
-    // The change can give the object a new time, which a delete that follows must know.
+    // New properties can take a copy, which has a new time. Record it, or a later delete would take
+    // the copy for another program's object. If the object already was one, leave it unrecorded.
     if (writtenSec === undefined || isRewritten(seen, base)) return {};
     return { stored: versionOf({ ...seen, writtenSec }) };
   }
@@ -584,7 +622,10 @@ export class WritebackExecutor {
     if (seen.lacksMetadata && seen.hasDefaultRights === true && hasRightsInMetadata(this.#ufs))
       return {};
     requireMetadata(this.#ufs, path, seen);
-    // A later object keeps its time, and Weir must not learn it: a delete that follows spares it.
+    // `touch f; rm f` queues this update and a delete. Another program then writes the same bytes to
+    // `f`, so only its time tells that object (`isLater`) from Weir's. If the update gave it Weir's
+    // mtime, or reported its time as the new base version, the delete would destroy it. An object
+    // that already has the wanted mtime is no such object: an earlier attempt has changed it.
     const isRetried = action.mtime !== undefined && hasGivenTime(action.mtime, seen);
     const isLater = !isRetried && isRewritten(seen, base);
     const mtime = isLater ? undefined : action.mtime;
@@ -594,7 +635,8 @@ export class WritebackExecutor {
         : (await this.#checks.isOurs(seen, base)) ||
           (await this.#checks.isRetimed(seen, base, { ...patch, mtime: action.mtime }));
     if (!isOurs) return skipped;
-    // After an upload of unknown outcome, the base rights may be those of the previous object.
+    // An upload with new rights may have succeeded without its result being recorded. `baseRights`
+    // then describe the object that it replaced, and a difference from them is no outside change.
     const isBase =
       !base?.uploads.length ||
       contentPart(seen.fingerprint) === contentPart(base.object?.fingerprint ?? "");
@@ -675,11 +717,15 @@ function markerTime({ writtenSec }: { writtenSec?: number }): Outcome | undefine
   return writtenSec === undefined ? undefined : { markerSec: writtenSec };
 }
 
+/** Returns whether the object's times show that it was written after the base version. */
 function isRewritten(seen: Seen, base: BaseVersion | undefined): boolean {
   return base !== undefined && !isExpectedVersion(base, seen);
 }
 
-/** Keeps the times of another program's object out of the base version, so that deletes spare it. */
+/**
+ * Returns `seen` with the times of the base version, if another program has written the same bytes
+ * again. With that object's own times in the base version, a queued delete would take it for Weir's.
+ */
 function withExpectedTimes(seen: Seen, base: BaseVersion | undefined): Seen {
   if (!isRewritten(seen, base)) return seen;
   const { mtime = { sec: 0, nsec: 0 }, writtenSec } = base?.object ?? {};

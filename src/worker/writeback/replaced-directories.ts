@@ -71,7 +71,8 @@ export async function replacedParents(
 /** Returns whether `seen` is another program's directory in the place of a known one. */
 export function isReplaced(known: KnownDirectory | undefined, seen: UfsStat | undefined): boolean {
   if (known === undefined || seen === undefined || !isReplacement(known.base, seen)) return false;
-  // Write-back recreates a missing directory itself, possibly at this moment.
+  // If the directory was only removed, another operation recreates it (parents.ts), perhaps right now.
+  // That gives it a new id too, but with Weir's rights, or with those of a mkdir that is halfway done.
   return !isStoredForm(seen, known.rights) && !mayBeUnfinished(seen, known.rights);
 }
 

@@ -23,6 +23,7 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
     "ecosystem/stores/minio-writeback.",
     "ecosystem/stores/minio-refusals.",
     "ecosystem/stores/minio-requests.",
+    "ecosystem/stores/minio-sequences.",
     "integration/ufs/conflicts.",
     "integration/ufs/refused-metadata.",
     "integration/ufs/sync.",

@@ -56,8 +56,8 @@ async function assertGoldenState(directory: string): Promise<void> {
   const link = resolvePath(metastore, "/link", { caller: "superuser" });
   await metastore.close();
   assert.ok(link.found);
-  const { size, nlink, persistence } = link.inode;
-  assert.deepEqual([size, nlink, persistence], [250, 2, "persisted"]);
+  const { size, nlink, writeback } = link.inode;
+  assert.deepEqual([size, nlink, writeback.kind], [250, 2, "persisted"]);
 }
 
 describe("the current format (see docs/internals/versions.md before changing it)", () => {

@@ -34,6 +34,7 @@ import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 import { isInodeUnused } from "../state/extents/block-files.ts";
 import { addPartReferences, checkPartLease } from "./multipart-rows.ts";
 import { checkRetainedInode } from "./retention-rows.ts";
+import { draftOf, sourceOf, uploadOpOf } from "../state/core/file-states.ts";
 
 /**
  * Key prefixes of the tables keyed by inode id, in the order in which fsck reads an inode's rows.
@@ -284,7 +285,8 @@ export class InodeRows {
       this.#report("content", subject, is, `1 to ${blockSizeBytes} bytes of one block`);
     }
     const begin = extent.blockIndex * blockSizeBytes + extent.offset;
-    if (inode.source === undefined || writeId !== referencedSourceId(inode)) {
+    const source = sourceOf(inode);
+    if (source === undefined || writeId !== referencedSourceId(inode)) {
       const use = this.#uses.get(writeId);
       const reach = begin + length;
       if (use === undefined) this.#uses.set(writeId, { count: 1, reach, counts });
@@ -293,8 +295,8 @@ export class InodeRows {
         use.reach = Math.max(use.reach, reach);
         use.counts ||= counts;
       }
-    } else if (counts && (begin !== fileOffset || end > inode.source.size)) {
-      const is = `references bytes ${begin} to ${begin + length} of a UFS object of size ${inode.source.size}`;
+    } else if (counts && (begin !== fileOffset || end > source.size)) {
+      const is = `references bytes ${begin} to ${begin + length} of a UFS object of size ${source.size}`;
       this.#report(
         "content",
         subject,
@@ -484,21 +486,21 @@ export class InodeRows {
     }
     this.#compaction(inode);
     this.#blockFileGc(inode);
-    const shown = inode.source?.shown ?? 0;
-    if (shown > inode.size || shown > (inode.source?.size ?? 0)) {
-      const is = `exposes ${shown} bytes of a UFS object of size ${inode.source?.size ?? 0}`;
+    const { content } = inode;
+    if (content.kind === "overlay" && content.shown > Math.min(inode.size, content.source.size)) {
+      const is = `exposes ${content.shown} bytes of a UFS object of size ${content.source.size}`;
       this.#report("content", subject, is, "at most the object size and the file size");
     }
     if (this.#contentEnd > inode.size) {
       const is = `has ${inode.size} bytes, and extents up to ${this.#contentEnd}`;
       this.#report("content", subject, is, "extents within its size");
     }
-    if (inode.form !== "source") return;
+    if (content.kind !== "object") return;
     if (this.#extentCount > 0) {
       this.#report("content", subject, "is an unmodified UFS object but has extents", "none");
     }
-    if (inode.source?.size !== inode.size) {
-      const is = `has size ${inode.size}, but its UFS object has size ${inode.source?.size ?? "none"}`;
+    if (content.source.size !== inode.size) {
+      const is = `has size ${inode.size}, but its UFS object has size ${content.source.size}`;
       this.#report("content", subject, is, "equal sizes");
     }
   }
@@ -515,7 +517,7 @@ export class InodeRows {
     if (running === undefined) return;
     const { from, to, writeId } = running;
     const end = Math.min(inode.size, inode.cleared?.tailFrom ?? inode.size);
-    if (!isWanted || inode.form !== "extents" || from >= to || to > end) {
+    if (!isWanted || inode.content.kind === "object" || from >= to || to > end) {
       const is = `is compacting bytes ${from} to ${to} of ${end}`;
       this.#report("content", subject, is, "a valid range in a file flagged for compaction");
     }
@@ -561,7 +563,8 @@ export class InodeRows {
     for (const { lock } of waiting) {
       if (lock.family === "fcntl") relation.add(facts.lockWait(lock.session, inode.id), -1);
     }
-    if (inode.draft !== undefined) relation.add(facts.draft(inode.draft.session, inode.id), -1);
+    const draft = draftOf(inode);
+    if (draft !== undefined) relation.add(facts.draft(draft.session, inode.id), -1);
     if (inode.lease !== undefined) relation.add(facts.lease(inode.lease.session, inode.id), -1);
     checkPartLease(this.#context, inode);
     checkRetainedInode(this.#context, inode);
@@ -579,23 +582,14 @@ export class InodeRows {
         : "is not flagged as a mount root";
       this.#report("mounts", subject, is, "agreement with the mount table");
     }
-    if (
-      inode.persistOp !== undefined &&
-      inode.nlink > 0 &&
-      !known.has(facts.op(inode.persistOp, inode.id))
-    ) {
-      this.#report(
-        "writeback",
-        subject,
-        `waits for operation ${inode.persistOp}`,
-        "a queued operation",
-      );
-    }
-    if (inode.removeOp !== undefined && !known.has(facts.op(inode.removeOp, inode.id))) {
-      const is = `waits for operation ${inode.removeOp} to remove its UFS object`;
+    const [op, { location }] = [uploadOpOf(inode), inode];
+    if (op !== undefined && inode.nlink > 0 && !known.has(facts.op(op, inode.id)))
+      this.#report("writeback", subject, `waits for operation ${op}`, "a queued operation");
+    if (location?.kind === "removing" && !known.has(facts.op(location.op, inode.id))) {
+      const is = `waits for operation ${location.op} to remove its UFS object`;
       this.#report("writeback", subject, is, "a queued operation");
     }
-    if (inode.aside !== undefined && inode.nlink > 0) {
+    if (location?.kind === "unlinked" && inode.nlink > 0) {
       this.#report(
         "writeback",
         subject,

@@ -13,9 +13,10 @@ import {
   unlinkedWeightOf,
 } from "../state/context/unlinked-usage.ts";
 import { trashedFile, trashRecord } from "../state/retention/trash-items.ts";
+import { detachedPathOf } from "../state/core/file-states.ts";
 
 export function checkRetainedInode(context: CheckContext, inode: Inode): void {
-  const { id, link, hiddenPath } = inode;
+  const { id, link } = inode;
   const retained = inode.trash?.retained;
   const report = (is: string, wanted: string) =>
     context.report({ check: "names", inode: id, subject: `inode ${id}`, is, wanted });
@@ -28,7 +29,7 @@ export function checkRetainedInode(context: CheckContext, inode: Inode): void {
   if (id === mount.kept) context.relation.add(facts.retention(`directory ${id}`), 1);
   if (id === mount.root && mount.kept !== undefined)
     context.relation.add(facts.retention(`directory ${mount.kept}`), -1);
-  if (id === mount.kept && (hiddenPath === undefined || inode.mode !== 0o700))
+  if (id === mount.kept && (detachedPathOf(inode) === undefined || inode.mode !== 0o700))
     report("holds retained files, but is not hidden and private", "a hidden path and mode 700");
   const isTrashed =
     retained?.isTrash === true || (inode.trash?.spare ?? inode.trash?.trashedFile) !== undefined;

@@ -27,6 +27,7 @@ import {
 import { inodesNeedingGc } from "../reads/listings.ts";
 import { extentsToMove, sparseBlockFiles } from "./sparse-block-files.ts";
 import { execute } from "../runtime/leader-loop.ts";
+import { uploadOpOf } from "../state/core/file-states.ts";
 
 /** Number of block files to write for one file before moving on to the next file. */
 const blockFilesPerTurn = 20;
@@ -113,7 +114,7 @@ export class BlockFileCollector {
   #shouldWait(inode: Inode, progress: Progress): boolean {
     const { reader, clock } = this.#options;
     const nowMs = clock.monotonicMs();
-    if (inode.lease === undefined && inode.persistOp !== undefined) {
+    if (inode.lease === undefined && uploadOpOf(inode) !== undefined) {
       // Wait for the pending write-back: once it completes, the file's block files are released and
       // there is nothing to collect. Stop waiting if the file is modified again.
       progress.persisting ??= { version: inode.version, untilMs: nowMs + persistMs };

@@ -24,6 +24,7 @@ import {
 } from "./rewriter.ts";
 import { inodesToCompact } from "../reads/listings.ts";
 import { execute } from "../runtime/leader-loop.ts";
+import { uploadOpOf } from "../state/core/file-states.ts";
 
 /** Number of ranges to compact in one file before moving on to the next file. */
 const rangesPerTurn = 20;
@@ -145,7 +146,7 @@ export class Compactor {
    */
   #shouldWait(inode: Inode, { sinceMs }: Progress): boolean {
     const { reader, clock } = this.#options;
-    if (inode.persistOp !== undefined) return true;
+    if (uploadOpOf(inode) !== undefined) return true;
     const isWritten = inode.lease !== undefined && isOpen(reader, inode.lease.session);
     const isPersistedThen = inode.writeType !== "MUST_CACHE";
     return isWritten && isPersistedThen && clock.monotonicMs() - sinceMs < writeEndMs;
@@ -165,7 +166,7 @@ export class Compactor {
         { writeId, from, to, layout },
         operation,
       );
-      if (inodeOf(reader, inode)?.persistOp !== undefined) {
+      if (uploadOpOf(inodeOf(reader, inode)) !== undefined) {
         throw new WeirError("Unavailable", `${operation}: it is being persisted`);
       }
       const finish = { kind: "compactContent", inode, writeId, holders } as const;
@@ -193,6 +194,6 @@ export class Compactor {
   }
 }
 
-function isOver({ form, nlink }: Inode): boolean {
-  return form !== "extents" || nlink === 0;
+function isOver({ content, nlink }: Inode): boolean {
+  return content.kind === "object" || nlink === 0;
 }

@@ -79,8 +79,8 @@ async function reclaimable(
   // the upload began at least `earlyGraceMs` after the content was replaced.
   if (persistingMs(inode) > clusterTimeMs() - retiredAtMs - earlyGraceMs) return [];
   if (writeId === wholeInode) {
-    const isGarbage = isInodeUnused(file) && file.removeOp === undefined;
-    return isGarbage && file.form === "extents" ? blockFilesOf(reader, inode) : [];
+    const isGarbage = isInodeUnused(file) && file.location?.kind !== "removing";
+    return isGarbage && file.content.kind !== "object" ? blockFilesOf(reader, inode) : [];
   }
   const blockFile = blockFileOf(reader, inode, writeId);
   return blockFile === undefined || isRead(reader, file, blockFile) ? [] : [blockFile];

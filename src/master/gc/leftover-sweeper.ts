@@ -47,6 +47,7 @@ import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { hasPendingWriteback } from "../state/commands/writeback/conditional-writes.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import { sourceOf } from "../state/core/file-states.ts";
 
 /** The first pass of a leader term begins no later than this. */
 const firstPassMs = 600_000;
@@ -170,7 +171,9 @@ export class LeftoverSweeper {
   #judgeUnlinked(candidates: readonly string[]): Verdict {
     const unused = this.#ownOf(candidates).filter((name) => {
       const file = inodeOf(this.#options.reader, Number.parseInt(name, 10) as InodeId);
-      return file === undefined || (file.lineage?.isHollow === true && file.source === undefined);
+      return (
+        file === undefined || (file.lineage?.isHollow === true && sourceOf(file) === undefined)
+      );
     });
     return { unused, busy: [] };
   }

@@ -20,6 +20,7 @@ import type { Leadership } from "../runtime/leadership.ts";
 import { garbageBefore, type NameBelow, namesBelow } from "../reads/listings.ts";
 import { type HistoryPolicy, OutputCleanup } from "./job-outputs.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
+import { detachedPathOf, sourceOf } from "../state/core/file-states.ts";
 
 /** Polling interval while idle. */
 const intervalMs = 500;
@@ -119,7 +120,7 @@ export class Reaper {
     if (garbage?.writeId !== wholeInode) return undefined;
     const { reader, isRetained } = this.#options;
     const inode = inodeOf(reader, garbage.inode);
-    const isBeingRemoved = inode?.removeOp !== undefined && inode.source !== undefined;
+    const isBeingRemoved = inode?.location?.kind === "removing" && sourceOf(inode) !== undefined;
     return isBeingRemoved || isRetained(garbage.inode) ? garbage.inode : undefined;
   }
 
@@ -151,7 +152,7 @@ export class Reaper {
       }
       // While a deleted tree still exists in the UFS, its entries must keep their paths. Such a
       // tree is therefore emptied from the bottom up.
-      await remove(child, below, inodeOf(reader, child)?.hiddenPath !== undefined);
+      await remove(child, below, detachedPathOf(inodeOf(reader, child)) !== undefined);
       if (left <= 0) break;
     }
     for (const names of batchesOf(empty, reapedAtOnce))

@@ -42,6 +42,7 @@ import { grantsByToken, grantsOf } from "./read-grants.ts";
 import type { BlockFileName } from "../state/extents/block-files.ts";
 import { ownsSession, isKnownOwner } from "../auth/session-owners.ts";
 import { inodesPerReservation } from "../../rpc/protocol/reserved-inodes.ts";
+import { sourceOf } from "../state/core/file-states.ts";
 
 /**
  * A directory listing comes with one read token for its files. It covers at most this many block
@@ -149,7 +150,7 @@ export function visibleLayout(
   if (ufs === undefined) return { ...layout, segments };
   const file = inodeOf(metastore, status.inode);
   const isCurrent =
-    file?.source?.fingerprint === ufs.fingerprint && file.persistedVersion === file.version;
+    sourceOf(file)?.fingerprint === ufs.fingerprint && file!.persistedVersion === file!.version;
   return { ...layout, segments, ufs: isCurrent ? ufs : sealed(ufs, ufs.writeId) };
 }
 

@@ -32,6 +32,7 @@ import type { LayoutBuilder } from "../reads/layouts.ts";
 import type { FreshnessCopy } from "../ufs-sync/freshness-copy.ts";
 import type { Keyring } from "../../security/keyring.ts";
 import type { HistoryGuard } from "../runtime/history-guard.ts";
+import { existsInUfs } from "../state/core/file-states.ts";
 
 /** A request whose claimed caller has been replaced with the effective one (auth/gate.ts). */
 export type Authorized<Q> = "caller" extends keyof Q
@@ -282,7 +283,7 @@ function syncNeededSinceMs(
 /** Notes that a directory or its entry is in use, so that the leader may list it before it expires. */
 export function refreshAhead(parts: MasterParts, directory: Inode, name?: string): void {
   const { metastore, config } = parts;
-  if (!directory.mountPoint && directory.persistence !== "persisted") return;
+  if (!existsInUfs(directory)) return;
   const { intervalMs } = syncIntervalOf(metastore, directory.id, config.master.syncIntervalMs);
   if (intervalMs <= 0) return;
   const sinceMs = nowMsOf(parts) - refreshAheadShare * intervalMs;

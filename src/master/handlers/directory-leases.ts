@@ -41,6 +41,7 @@ import {
   nowMsOf,
   refreshAhead,
 } from "./context.ts";
+import { existsInUfs } from "../state/core/file-states.ts";
 
 export function serveDirectoryLeases(server: MasterServer, parts: MasterParts): void {
   const { metastore } = parts;
@@ -274,13 +275,13 @@ export function lifetimesOf(
     if (intervalMs < 0) return undefined;
     return nowMs === Infinity ? 0 : Math.floor(intervalMs - Math.max(0, nowMs - atMs));
   };
-  const { mountPoint, persistence, createdAtMs } = directory;
+  const { createdAtMs } = directory;
   const freshness = freshnessOf(parts);
   const syncedAtMs =
     name === undefined
       ? (listedAtMs(directory, freshness) ?? createdAtMs ?? -1)
       : comparedAtMs(directory, name, freshness);
-  const isInUfs = mountPoint || persistence === "persisted";
+  const isInUfs = existsInUfs(directory);
   return {
     freshForMs: leftAfter(isInUfs ? syncedAtMs : nowMs),
     createsForMs: leftAfter(createdAtMs),

@@ -33,6 +33,7 @@ import {
 import { type MasterParts, confirmedLeader } from "./context.ts";
 import { partsOf } from "../replication/target-replicas.ts";
 import { treeBarrier } from "./lease-barrier.ts";
+import { isPersisted } from "../state/core/file-states.ts";
 
 const filesPerEntry = 64;
 /** Maximum write-back operations scanned per mount for a progress report, to keep polling cheap. */
@@ -52,7 +53,7 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
     for await (const file of dirtyFilesOf(metastore, worker, signal)) {
       // A pending file with no active writer needs no `persist` command, because its write-back was
       // queued when the last write ended.
-      const isQueued = file.persistence === "pending" && file.lease === undefined;
+      const isQueued = file.writeback.kind === "queued" && file.lease === undefined;
       if (!isMemoryOnlyFile(file) && !isQueued) batch.push({ kind: "persist", inode: file.id });
       if (batch.length === filesPerEntry) await proposer.propose(batch.splice(0), signal);
     }
@@ -142,7 +143,7 @@ async function* dirtyFilesOf(
     for await (const inode of files) {
       signal.throwIfAborted();
       const file = inodeOf(reader, inode);
-      if (file === undefined || file.persistence === "persisted" || seen.has(inode)) continue;
+      if (file === undefined || isPersisted(file) || seen.has(inode)) continue;
       seen.add(inode);
       if (pathOf(reader, inode) !== undefined) yield file;
     }

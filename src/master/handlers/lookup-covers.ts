@@ -19,6 +19,7 @@ import { wideParentOf } from "../state/directory-leases/wide-leases.ts";
 import { dataSetOf, withDataSet } from "../state/core/data-sets.ts";
 import type { MasterParts } from "./context.ts";
 import { isAudited, lifetimesOf } from "./directory-leases.ts";
+import { isPersisted } from "../state/core/file-states.ts";
 
 interface Lookup {
   readonly parent: InodeId;
@@ -77,7 +78,7 @@ function coverOf(parts: MasterParts, session: SessionId, inode: Inode): Cover | 
 /** Clients do not watch a covered inode, so it must not be about to change without a recall. */
 function isSettled(inode: Inode): boolean {
   if (inode.attributesPending === true) return false;
-  if (inode.persistence !== "persisted") return inode.mountPoint;
+  if (!isPersisted(inode)) return inode.mountPoint;
   return inode.kind === "directory" || (inode.nlink === 1 && inode.lease === undefined);
 }
 

@@ -100,6 +100,7 @@ import { asObjects, untilClosed } from "./overwritten-files.ts";
 import { beforeOverwrite, hidesPrevious, previousOf } from "../state/extents/previous-content.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 import { describeCaller } from "../state/access/permissions.ts";
+import { isPersisted } from "../state/core/file-states.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
@@ -673,7 +674,7 @@ async function dropCached(
   const { metastore } = parts;
   const file = existingInode(metastore, inode);
   if (file.kind !== "file") return 0;
-  if (file.persistence !== "persisted") {
+  if (!isPersisted(file)) {
     throw new WeirError(
       "InvalidArgument",
       `Cannot free ${quoted(pathOf(metastore, inode) ?? "")}: its content is not in the UFS yet`,

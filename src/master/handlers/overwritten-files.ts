@@ -5,6 +5,7 @@ import { inodeOf, statusOf } from "../state/core/queries.ts";
 import type { MasterParts } from "./context.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
+import { draftOf } from "../state/core/file-states.ts";
 
 const closeWaitMs = 2000;
 
@@ -19,7 +20,7 @@ export async function untilClosed(
 ): Promise<void> {
   const mayBeClosed = ({ inode }: FileStatus) => {
     const file = inodeOf(metastore, inode);
-    const at = file?.lease === undefined ? file?.draft?.previous?.flushedAt : undefined;
+    const at = file?.lease === undefined ? draftOf(file)?.previous?.flushedAt : undefined;
     return at !== undefined && clock.wallMs() < at.sec * 1000 + at.nsec / 1e6 + closeWaitMs;
   };
   const drafts = files.filter(({ draft }) => draft !== undefined);

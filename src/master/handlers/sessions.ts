@@ -48,6 +48,7 @@ import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { accountOf } from "../state/access/users.ts";
 import { hashOf } from "../auth/token-keys.ts";
+import { sourceOf } from "../state/core/file-states.ts";
 
 /**
  * Loading the directories that a request needs from the UFS can reveal more to load. After this
@@ -277,7 +278,7 @@ async function mutateWhenReady(
 /** Returns whether a name refers to a file that was found in the UFS, not written through Weir. */
 function isFromUfs({ metastore }: MasterParts, { parent, name }: Link): boolean {
   const edge = edgeOf(metastore, parent, name);
-  return edge !== undefined && inodeOf(metastore, edge.child)?.source?.since !== undefined;
+  return edge !== undefined && sourceOf(inodeOf(metastore, edge.child))?.since !== undefined;
 }
 
 /**

@@ -37,6 +37,7 @@ import { requireOwnAccount } from "../workers/worker-account.ts";
 import { execute } from "../runtime/leader-loop.ts";
 import { rateLimitsOf } from "../../lib/ufs-rate-limits.ts";
 import { requireOnlyProcess } from "../workers/duplicates.ts";
+import { sourceOf } from "../state/core/file-states.ts";
 
 /** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a silent one. */
 const maxWaitMs = silentAfterMs - 1000;
@@ -309,7 +310,7 @@ function requireCheckable({ length }: readonly BlockFileName[]): void {
  * backup has grown since, within the same block file.
  */
 function knownLength(metastore: MasterParts["metastore"], id: BlockFileName): number {
-  const source = inodeOf(metastore, id.inode)?.source;
+  const source = sourceOf(inodeOf(metastore, id.inode));
   const persisted = source?.writeId === id.writeId ? source.size : 0;
   return Math.max(persisted, blockFileOf(metastore, id.inode, id.writeId)?.size ?? 0);
 }

@@ -2,9 +2,15 @@
 import type { WritebackOpId } from "../../lib/ids.ts";
 import type { WritebackEntry } from "../../rpc/protocol/master/storage.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { writebackOpKey } from "../state/core/keys.ts";
-import { type Mount, type WritebackOp, writebackOp } from "../state/core/model.ts";
-import { inodeOf, mountsOf, pathOf, statusOf, writebackOpOf } from "../state/core/queries.ts";
+import { type Mount, type WritebackOp } from "../state/core/model.ts";
+import {
+  inodeOf,
+  mountsOf,
+  pathOf,
+  persistOpOf,
+  statusOf,
+  writebackOpOf,
+} from "../state/core/queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { pendingWritebackOpsPage } from "../reads/listings.ts";
 import { pendingChangesAt } from "../writeback/pending-changes.ts";
@@ -101,8 +107,8 @@ export function serveWriteback(server: MasterServer, parts: MasterParts): void {
     const node = inodeOf(metastore, inode);
     // The inode of a recursively deleted file may still exist, but it has no UFS path.
     if (node === undefined || ufsPathOf(metastore, node) === undefined) throw noInode(inode);
-    const { mountId, persistOp, persistedVersion: storedVersion } = node;
-    const op = persistOp && metastore.read(writebackOp, writebackOpKey(mountId, persistOp));
+    const { mountId, persistedVersion: storedVersion } = node;
+    const op = persistOpOf(metastore, node);
     if (op !== undefined) queue.expedite(op);
     const progress = op && queue.progressOf(mountId, op.id);
     const ageMs = Math.max(0, leadership.clusterTimeMs() - (op?.queuedMs ?? 0));

@@ -13,6 +13,7 @@ import { inDependencyOrder, nodeOf, sourcesOf } from "./graph.ts";
 import type { RecoveryService } from "./recovery/recovery.ts";
 import { maySee, type Viewer } from "./visibility.ts";
 import type { InputVersions } from "./inputs/versions.ts";
+import { isPersisted } from "../state/core/file-states.ts";
 
 export interface Inspection {
   readonly reader: StateReader;
@@ -89,7 +90,7 @@ async function conditionOf(
     const file = inodeOf(reader, inode);
     if (file?.lineage?.producer !== id || isDeleted(file)) continue;
     const tree = file.kind === "directory" ? outputTreeOf(reader, inode) : undefined;
-    if (tree === undefined ? file.persistence !== "persisted" : tree.unpersistedFiles > 0) {
+    if (tree === undefined ? !isPersisted(file) : tree.unpersistedFiles > 0) {
       for (const each of tree === undefined ? [file] : sampleOf(reader, inode)) {
         if (await layouts.isMissing(each.id).catch(undefinedOn("NotFound"))) return "lost";
       }

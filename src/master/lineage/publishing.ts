@@ -36,6 +36,7 @@ import { hasPendingAttributes } from "../state/writeback/pending-attributes.ts";
 import { ufsMayHold } from "../state/writeback/queue-rows.ts";
 import { shownPath } from "./attempt-verdict.ts";
 import { type ForeignEntry, reasonToSpare } from "./existing-outputs.ts";
+import { isPersisted } from "../state/core/file-states.ts";
 
 type Publication = CommandOf<"commitAttempt" | "acceptOutputs">;
 type Inheritance = CommandOf<"inheritOutputRights">;
@@ -75,7 +76,7 @@ export async function proposePublishing(
     const { path, existing } = record.outputs[index]!;
     const place = placeOf(reader, record, index);
     const before = occupantOf(reader, place);
-    if (before?.kind === "file" && before.persistence === "persisted") {
+    if (before?.kind === "file" && isPersisted(before)) {
       await sync(place.parent, place.name);
     }
     const old = occupantOf(reader, place);

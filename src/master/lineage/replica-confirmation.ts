@@ -40,7 +40,7 @@ export function replicaConfirmation(
 
   const awaitedWorkers = async (inode: InodeId): Promise<WorkerId[]> => {
     const file = inodeOf(metastore, inode);
-    if (file?.kind !== "file" || file.form === "source") return [];
+    if (file?.kind !== "file" || file.content.kind === "object") return [];
     const layout = await layouts
       .layoutOf(inode, 0, undefined, layoutPageExtents)
       .catch(undefinedOn("NotFound"));

@@ -6,6 +6,7 @@ import { inodeOf } from "../state/core/queries.ts";
 import { entriesOf, pathBelow } from "../state/lineage/outputs.ts";
 import { isPresent } from "../state/lineage/runs.ts";
 import { shownPath } from "./attempt-verdict.ts";
+import { isPersisted } from "../state/core/file-states.ts";
 
 const maxUnpersisted = 10_000;
 
@@ -38,7 +39,7 @@ export async function inspectRun(
         const fault = faultOf(node, output.inode);
         if (fault !== undefined)
           return refusal(inode === output.inode ? path : pathBelow(output.path, path), fault);
-        const isUnpersisted = node?.kind === "file" && node.persistence !== "persisted";
+        const isUnpersisted = node?.kind === "file" && !isPersisted(node);
         if (isUnpersisted && unpersisted.length < maxUnpersisted) unpersisted.push(inode);
       }
     }

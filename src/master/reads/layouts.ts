@@ -35,6 +35,7 @@ import { withCachedLocations } from "./cached-locations.ts";
 import { beforeOverwrite, previousOf } from "../state/extents/previous-content.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
+import { formerOf, type Location, type Source, sourceOf } from "../state/core/file-states.ts";
 
 /** Minimum extents per page when a read is retried because the file changed meanwhile. */
 const minPageExtents = 500;
@@ -85,7 +86,7 @@ export class LayoutBuilder {
     const reach =
       max === undefined ? asked : Math.min(asked, from + Math.max(1, max) * blockSizeBytes);
     const range = { from, to: reach, limit: max };
-    const stored = file.form === "source" ? [] : await this.#clippedExtents(file, range);
+    const stored = file.content.kind === "object" ? [] : await this.#clippedExtents(file, range);
     const last = stored[stored.length - 1];
     const to = last !== undefined && stored.length === max ? endOf(last) : reach;
     const extents = withSource(stored, visibleSource(file), { from, to, blockSizeBytes });
@@ -96,18 +97,20 @@ export class LayoutBuilder {
       return this.layoutOf(inode, offset, length, fewer, version);
     }
     const isPart = from < to && to - from < file.size;
-    const isObject = ufs !== undefined && file.form === "source" && file.source?.size === file.size;
+    const isObject =
+      ufs !== undefined && file.content.kind === "object" && sourceOf(file)?.size === file.size;
     const layout = {
       status: statusForOpen(this.#reader, file),
       blockSizeBytes,
-      segments: this.#segmentsOf(file, extents, { from, to }, ufs && file.source),
+      segments: this.#segmentsOf(file, extents, { from, to }, ufs && sourceOf(file)),
       ufs,
       ...this.cacheFlagsOf(inode),
       end: to < asked ? to : undefined,
-      ...(isPart && isObject && { objectHolders: this.#inOrder(file.source?.lastHolders ?? []) }),
+      ...(isPart &&
+        isObject && { objectHolders: this.#inOrder(sourceOf(file)?.lastHolders ?? []) }),
     };
     // If the object is gone, the caches decide whether the data is lost.
-    return file.source !== undefined && ufs === undefined ? await this.verified(layout) : layout;
+    return sourceOf(file) !== undefined && ufs === undefined ? await this.verified(layout) : layout;
   }
 
   /**
@@ -155,8 +158,8 @@ export class LayoutBuilder {
     max: number,
   ): FileLayout | undefined {
     const file = inodeOf(this.#reader, inode);
-    if (file?.former === undefined || !hasFormer(file, input)) return undefined;
-    const { writeId, fingerprint, size } = file.former;
+    if (file === undefined || !hasFormer(file, input)) return undefined;
+    const { writeId, fingerprint, size } = formerOf(file)!;
     const { blockSizeBytes } = clusterOf(this.#reader)!;
     const path = this.#locationInUfs(file);
     if (path === undefined || size > max * blockSizeBytes) return undefined;
@@ -165,7 +168,7 @@ export class LayoutBuilder {
       blockSizeBytes,
       segments: wholeBlocks({ writeId, size, blockSizeBytes }).map((extent) => {
         const { fileOffset, length, blockIndex } = extent;
-        const locations = this.#workersWith(inode, extent, fileOffset, file.source);
+        const locations = this.#workersWith(inode, extent, fileOffset, sourceOf(file));
         return { fileOffset, length, block: { writeId, blockIndex, offset: 0, length }, locations };
       }),
       ufs: { mountId: file.mountId, path, fingerprint, writeId },
@@ -209,8 +212,9 @@ export class LayoutBuilder {
   ): Promise<FileLayout> {
     const layout = await this.layoutOf(inode, 0, undefined, layoutPageExtents, version);
     const file = this.#fileOf(inode, version);
-    if (reads === undefined || file.source === undefined) return layout;
-    const { fingerprint, writeId } = file.source;
+    const source = sourceOf(file);
+    if (reads === undefined || source === undefined) return layout;
+    const { fingerprint, writeId } = source;
     return { ...layout, ufs: { mountId: file.mountId, path: reads, fingerprint, writeId } };
   }
 
@@ -287,7 +291,7 @@ export class LayoutBuilder {
     file: Inode,
     extents: readonly Extent[],
     { from, to }: ByteRange,
-    source?: Inode["source"],
+    source?: Source,
   ): Segment[] {
     const { blockSizeBytes } = clusterOf(this.#reader)!;
     const blockFileSizes = new Map<WriteId, number>();
@@ -344,23 +348,38 @@ export class LayoutBuilder {
    * the object still has its old path.
    */
   objectOf(file: Inode): UfsObject | undefined {
-    if (file.source === undefined) return undefined;
+    if (file.content.kind === "cached") return undefined;
     const path = this.#locationInUfs(file);
     if (path === undefined) return undefined;
-    const { fingerprint, writeId } = file.source;
+    const { fingerprint, writeId } = file.content.source;
     return { mountId: file.mountId, path, fingerprint, writeId };
   }
 
   #locationInUfs(file: Inode): string | undefined {
-    if (file.aside !== undefined) return unlinkedPath(file.id, file.aside);
-    const heir = file.heir && inodeOf(this.#reader, file.heir);
-    if (heir !== undefined) return this.#locationInUfs(heir);
+    const { location } = file;
     const pending = this.#pendingRenames(file);
-    const path = ufsPathOf(this.#reader, file);
-    if (path !== undefined) return pathInUfs(path, pending);
-    if (file.removeOp === undefined) return file.leftAt && this.#leftPath(file.leftAt, pending);
-    // The file is unlinked, but the deletion has not been written back yet.
-    const removal = this.#reader.read(writebackOp, writebackOpKey(file.mountId, file.removeOp));
+    switch (location?.kind) {
+      case undefined:
+      case "detached": {
+        const path = ufsPathOf(this.#reader, file);
+        return path === undefined ? undefined : pathInUfs(path, pending);
+      }
+      case "unlinked":
+        return unlinkedPath(file.id, location.owner);
+      case "inherited": {
+        const heir = inodeOf(this.#reader, location.heir);
+        return heir && this.#locationInUfs(heir);
+      }
+      case "left":
+        return this.#leftPath(location, pending);
+      case "removing":
+        return this.#removedPath(writebackOpKey(file.mountId, location.op), pending);
+    }
+  }
+
+  /** Returns the present path of the object that the operation at `key` will remove. */
+  #removedPath(key: string, pending: readonly WritebackOp[]): string | undefined {
+    const removal = this.#reader.read(writebackOp, key);
     if (removal === undefined) return undefined;
     const { action } = removal;
     const before = pending.filter(({ id }) => id < removal.id);
@@ -368,7 +387,7 @@ export class LayoutBuilder {
   }
 
   #leftPath(
-    { parent, path }: NonNullable<Inode["leftAt"]>,
+    { parent, path }: Extract<Location, { kind: "left" }>,
     pending: readonly WritebackOp[],
   ): string {
     const directory = inodeOf(this.#reader, parent);
@@ -377,7 +396,8 @@ export class LayoutBuilder {
   }
 
   #sizeOf(file: Inode, writeId: WriteId): number {
-    if (file.source?.writeId === writeId) return file.source.size;
+    const source = sourceOf(file);
+    if (source?.writeId === writeId) return source.size;
     return blockFileOf(this.#reader, file.id, writeId)?.size ?? 0;
   }
 
@@ -389,7 +409,7 @@ export class LayoutBuilder {
     inode: InodeId,
     extent: Extent,
     blockStart: number,
-    source: Inode["source"],
+    source: Source | undefined,
   ): WorkerId[] {
     const { writeId, blockIndex, offset, length } = extent;
     const reach = blockStart + offset + length;
@@ -414,8 +434,8 @@ export class LayoutBuilder {
 function isSameContent(now: Inode | undefined, before: Inode): boolean {
   return (
     now?.version === before.version &&
-    now.form === before.form &&
-    now.source?.writeId === before.source?.writeId &&
+    now.content.kind === before.content.kind &&
+    sourceOf(now)?.writeId === sourceOf(before)?.writeId &&
     now.cleared?.generation === before.cleared?.generation &&
     now.compaction?.done === before.compaction?.done &&
     now.placement === before.placement

@@ -92,6 +92,7 @@ import {
 } from "../state/core/queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { KeyValue, ReachingRange, StateReader } from "../metastore/types.ts";
+import { sourceOf } from "../state/core/file-states.ts";
 
 /** Listings up to this size take under a millisecond and need not yield to the event loop. */
 const shortList = 100;
@@ -258,9 +259,9 @@ export async function extentsOf(
     soleExtentRows(reader, node) ?? keysOf(reader, { ...extentRange(node, from, end), ...before });
   for await (const stored of rows) {
     const extent = decodeExtent(stored);
-    const isOfFormer = extent.writeId === node.source?.named;
+    const isAlias = node.content.kind === "spliced" && extent.writeId === node.content.named;
     if (endOf(extent) > from) {
-      extents.push(isOfFormer ? { ...extent, writeId: node.source.writeId } : extent);
+      extents.push(isAlias ? { ...extent, writeId: sourceOf(node)!.writeId } : extent);
     }
     if (extents.length >= limit) break;
   }
@@ -345,7 +346,7 @@ export async function countObsoleteStaging(reader: StateReader): Promise<number>
   for await (const [key] of keysOf(reader, allStagingRange)) {
     const { inode, writeId } = blockFileOfKey(key);
     const file = inodeOf(reader, inode);
-    const isLive = file?.form === "extents" && !isInodeUnused(file);
+    const isLive = file !== undefined && file.content.kind !== "object" && !isInodeUnused(file);
     if (!isLive || (blockFileOf(reader, inode, writeId)?.references ?? 0) === 0) count++;
   }
   return count;

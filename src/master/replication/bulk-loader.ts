@@ -29,6 +29,7 @@ import { allOf, storedObjectOf } from "./cache-plan.ts";
 import type { Caches } from "./cached-replicas.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { type MountTimers, withMountTimeout } from "../rate-limits/mount-timeout.ts";
+import { sourceOf } from "../state/core/file-states.ts";
 
 const tasksAtOnce = 2;
 const taskTimeoutMs = 60_000;
@@ -167,8 +168,8 @@ export class BulkLoader {
   }
 
   /** Returns whether the file is a UFS object of one block and at most `maxFileBytes`. */
-  isLoadable({ form, source, size, nlink }: Inode, maxFileBytes: number): boolean {
-    if (form !== "source" || source?.size !== size || nlink === 0) return false;
+  isLoadable({ content, size, nlink }: Inode, maxFileBytes: number): boolean {
+    if (content.kind !== "object" || content.source.size !== size || nlink === 0) return false;
     return (
       size > 0 && size <= Math.min(maxFileBytes, clusterOf(this.#options.reader)!.blockSizeBytes)
     );
@@ -232,7 +233,8 @@ export class BulkLoader {
     if (result.kind !== "objectsLoaded") return [];
     const loaded = objects.flatMap(({ inode, ufs: { writeId } }, index) => {
       const [file, outcome] = [inodeOf(reader, inode), result.objects[index]];
-      if (outcome === undefined || file?.source?.writeId !== writeId) return [];
+      if (outcome === undefined || file === undefined || sourceOf(file)?.writeId !== writeId)
+        return [];
       return [{ file, attributes: outcome.attributes }];
     });
     const found = loaded.flatMap(({ file, attributes }) =>

@@ -12,6 +12,7 @@ import type { ByteRange } from "../state/extents/extents.ts";
 import type { Inode } from "../state/core/model.ts";
 import { clusterOf, workersOf } from "../state/core/queries.ts";
 import type { CachedObject } from "./cache-lookup.ts";
+import { sourceOf } from "../state/core/file-states.ts";
 
 /** Limits for one copy task. */
 const maxStripes = 16;
@@ -63,8 +64,9 @@ export interface Demand {
   readonly preferred?: ReadonlySet<WorkerId> | undefined;
 }
 
-export function storedObjectOf({ id, kind, size, source }: Inode): StoredObject | undefined {
-  if (kind !== "file" || size === 0 || source === undefined || source.size === 0) return undefined;
+export function storedObjectOf(file: Inode): StoredObject | undefined {
+  const [{ id, size }, source] = [file, sourceOf(file)];
+  if (size === 0 || source === undefined || source.size === 0) return undefined;
   const { writeId, lastHolders = [] } = source;
   return { inode: id, writeId, size: source.size, lastHolders };
 }

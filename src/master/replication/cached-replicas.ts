@@ -9,6 +9,7 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { waitAtMost } from "../../lib/clock.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
+import { isPersisted } from "../state/core/file-states.ts";
 
 const silenceCheckMs = 200;
 
@@ -29,7 +30,7 @@ export async function replicasToFree(
   inode: Inode,
   keep = 0,
 ): Promise<CachedReplica[]> {
-  const object = inode.persistence === "persisted" ? storedObjectOf(inode) : undefined;
+  const object = isPersisted(inode) ? storedObjectOf(inode) : undefined;
   if (object === undefined) return [];
   const surplus = await plan().surplus(object, await lookup.find(allOf(object)), keep);
   return surplus.filter((replica) => !isHolder(reader, replica));

@@ -49,6 +49,7 @@ import {
 import { diskNeed } from "./disk-replicas.ts";
 import { runZoneRepair } from "./zone-repair.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
+import { isPersisted, sourceOf } from "../state/core/file-states.ts";
 
 /**
  * After each full scan, the replicator pauses for as long as the scan took, within these bounds.
@@ -404,7 +405,7 @@ export class Replicator {
       }
     }
     await this.#releaseLeaving(id, parts, target);
-    const isCurrent = stored !== undefined && stored.object.writeId === inode.source?.writeId;
+    const isCurrent = stored !== undefined && stored.object.writeId === sourceOf(inode)?.writeId;
     if (isCurrent && target.stored > 0) {
       const wanted = { min: target.stored, medium: target.medium };
       // This comes first, because it can name all of a worker's data, and so the new copies too.
@@ -417,7 +418,7 @@ export class Replicator {
     this.#short.delete(id);
     this.#nextShort.delete(id);
     if (reason !== undefined && this.#nextShort.size < maxShort) this.#nextShort.set(id, reason);
-    if (!isCurrent || target.max === undefined || inode.persistence !== "persisted") return;
+    if (!isCurrent || target.max === undefined || !isPersisted(inode)) return;
     const keep = Math.max(target.max, target.stored);
     const surplus = await plan().surplus(stored.object, stored.cached, keep);
     if (surplus.length > 0) await drop(surplus, leaderTerm.signal);

@@ -122,7 +122,7 @@ export async function partsOf(
   inode: InodeId,
 ): Promise<Part[]> {
   // A fully persisted file has no dirty block files, so skip the scan.
-  const isInUfs = inodeOf(reader, inode)?.form === "source";
+  const isInUfs = inodeOf(reader, inode)?.content.kind === "object";
   const blockFiles = isInUfs ? [] : await blockFilesOf(reader, inode);
   const node = inodeOf(reader, inode);
   // The file of a multipart upload is empty, but owns the block files of the parts.

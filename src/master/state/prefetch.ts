@@ -45,6 +45,7 @@ import { closeStepLimit } from "./commands/sessions.ts";
 import type { BlockFileName } from "./extents/block-files.ts";
 import { maxJoinedExtents, multipartPageSize, uploadPart } from "../../rpc/protocol/multipart.ts";
 import { targetsOf } from "./command-table.ts";
+import { uploadOpOf } from "./core/file-states.ts";
 
 function keyOf({ inode, writeId }: BlockFileName): string {
   return blockFileKey(inode, writeId);
@@ -234,7 +235,8 @@ function relatedKeys(reader: PointReader, id: InodeId): string[] {
   const keys: string[] = [];
   if (inode.link === undefined && inode.nlink > 0) keys.push(parentKey(id));
   if (inode.policies !== undefined) keys.push(policyRowKey(id));
-  if (inode.persistOp !== undefined) keys.push(writebackOpKey(inode.mountId, inode.persistOp));
+  const op = uploadOpOf(inode);
+  if (op !== undefined) keys.push(writebackOpKey(inode.mountId, op));
   return keys;
 }
 

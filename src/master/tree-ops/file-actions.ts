@@ -5,7 +5,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import { isOwner, permission } from "../../rpc/inode-rules/access.ts";
 import type { Actor, DataJob } from "../../rpc/protocol/namespace.ts";
 import type { Inode } from "../state/core/model.ts";
-import { isUnfinished } from "../state/writeback/superseded.ts";
+import { isHeldBack } from "../state/writeback/superseded.ts";
 import { inodeOf, isUncomputed, may } from "../state/core/queries.ts";
 import { isUnpersisted } from "../state/core/usage.ts";
 import type { StateReader } from "../metastore/types.ts";
@@ -21,6 +21,7 @@ import { surplusReplicas, replicaPolicyOf } from "../replication/target-replicas
 import { execute, type Propose } from "../runtime/leader-loop.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
+import { isPersisted, persistenceOf } from "../state/core/file-states.ts";
 
 /**
  * Files that a job loads concurrently per worker. This leaves half of a worker's capacity for other
@@ -216,13 +217,13 @@ export class FileActions {
       const now = inodeOf(reader, id);
       if (now === undefined || now.nlink === 0) return 0;
       if (isFile && now.persistedVersion >= version) return size;
-      if (now.persistence === "persisted") return 0;
-      if (now.persistence === "none") {
+      if (isPersisted(now)) return 0;
+      if (persistenceOf[now.writeback.kind] === "none") {
         // The file was overwritten meanwhile, so the version that the job was persisting no longer
         // exists. This is not an error.
         if (now.version !== version) return 0;
         // A writer has not finished the file's content, so there is nothing to persist yet.
-        if (isUnfinished(now)) return 0;
+        if (isHeldBack(now)) return 0;
         throw new WeirError(
           "Unavailable",
           `${operation}: the UFS rejects it, see \`weir writeback ls\``,

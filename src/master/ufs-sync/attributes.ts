@@ -23,6 +23,7 @@ import type { LookupBatcher } from "./lookup-batcher.ts";
 import type { LookupHistory } from "./lookup-history.ts";
 import type { Reconciler } from "./reconciler.ts";
 import type { RenamesOf, UfsLister } from "./ufs-lister.ts";
+import { sourceOf } from "../state/core/file-states.ts";
 
 const inodesPerTask = 64;
 /**
@@ -245,7 +246,7 @@ export class Attributes {
         );
         const isSame =
           best !== undefined &&
-          (inode.kind !== "file" || best.fingerprint === inode.source?.fingerprint);
+          (inode.kind !== "file" || best.fingerprint === sourceOf(inode)?.fingerprint);
         const applies =
           isSame || paths.length !== 1 || (await reconciler.adoptReplacement(inode.id, signal));
         return { inode, entry: applies ? best : undefined };

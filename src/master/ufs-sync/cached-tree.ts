@@ -6,6 +6,7 @@ import { edgeOf, inodeOf, pathInUfs } from "../state/core/queries.ts";
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { type Freshness, isFreshSince } from "./freshness.ts";
+import { existsInUfs } from "../state/core/file-states.ts";
 
 /**
  * How much of a directory the listings have loaded.
@@ -86,7 +87,7 @@ export class CachedTree {
   /** Returns the UFS path of a directory, unless write-back has yet to create or move it. */
   steadyPathOf(directory: Inode): string | undefined {
     const { reader, moveOf } = this.#options;
-    if (!directory.mountPoint && directory.persistence !== "persisted") return undefined;
+    if (!existsInUfs(directory)) return undefined;
     const path = ufsPathOf(reader, directory);
     return path === undefined || moveOf(directory.mountId, path) !== undefined ? undefined : path;
   }

@@ -10,6 +10,7 @@ import type { Inode } from "../state/core/model.ts";
 import { edgeOf, inodeOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { isReserved } from "../state/writeback/reserved-entries.ts";
+import { uploadOpOf } from "../state/core/file-states.ts";
 
 const namesPerGeneration = 20_000;
 
@@ -83,5 +84,5 @@ function hasQueuedChange(reader: PointReader, directory: InodeId, name: string):
   if (isReserved(reader, { parent: directory, name })) return true;
   const edge = edgeOf(reader, directory, name);
   const child = edge && inodeOf(reader, edge.child);
-  return child?.persistOp !== undefined || child?.attributesOp !== undefined;
+  return uploadOpOf(child) !== undefined || child?.attributesOp !== undefined;
 }

@@ -14,6 +14,7 @@ import { baseRightsOf, showsOtherRights } from "../state/writeback/ufs-rights.ts
 import { isValidName } from "../state/namespace/links.ts";
 import { hasNewStoreTime } from "../state/writeback/base-versions.ts";
 import { hasDiverged } from "../state/writeback/hard-links.ts";
+import { sourceOf } from "../state/core/file-states.ts";
 
 export type Verdict =
   | "same"
@@ -45,7 +46,7 @@ export function compareEntry(
   if (isRefreshable(inode) && hasDiverged(reader, inode, link.parent, entry)) return "inexact";
   const isChanged =
     isRefreshable(inode) &&
-    inode.source?.fingerprint !== entry.fingerprint &&
+    sourceOf(inode)?.fingerprint !== entry.fingerprint &&
     isPrimaryLink(reader, inode, link);
   if (isChanged || isCacheDirectory(inode)) {
     // In some buckets, Weir's own rename or chmod copies the object and so changes its fingerprint.

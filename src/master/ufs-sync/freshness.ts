@@ -10,6 +10,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { Inode } from "../state/core/model.ts";
 import { Account } from "./prices.ts";
+import { existsInUfs } from "../state/core/file-states.ts";
 
 const maxDirectories = 100_000;
 const maxNames = 200_000;
@@ -154,7 +155,7 @@ export function isFreshSince(
   freshness: Freshness | undefined,
 ): boolean {
   // The directory has not been written back to the UFS yet, so there is nothing to compare with.
-  if (!directory.mountPoint && directory.persistence !== "persisted") return true;
+  if (!existsInUfs(directory)) return true;
   if ((listedAtMs(directory, freshness) ?? directory.createdAtMs ?? -1) >= sinceMs) return true;
   if (name === undefined)
     return (

@@ -22,6 +22,7 @@ import type { Flights } from "./flights.ts";
 import type { Reconciler } from "./reconciler.ts";
 import type { RenamesOf, UfsLister } from "./ufs-lister.ts";
 import type { WaitPolicy } from "./wait-policy.ts";
+import { oldObjectIn, sourceOf } from "../state/core/file-states.ts";
 
 const operation = "Cannot read the object's properties from the UFS";
 const none: ClientProperties = { headers: undefined, tags: {} };
@@ -72,7 +73,7 @@ function hasObject(reader: PointReader, inode: Inode): boolean {
   if (inode.kind !== "file" || link === undefined) return false;
   const isLeaving = reader.get(tombstoneKey(link.parent, link.name)) !== undefined;
   const object =
-    inode.source ?? inode.oldObject ?? (isLeaving ? undefined : baseOf(reader, link).object);
+    sourceOf(inode) ?? oldObjectIn(inode) ?? (isLeaving ? undefined : baseOf(reader, link).object);
   return bucketHolding(reader, inode, object?.fingerprint) !== undefined;
 }
 
@@ -140,8 +141,8 @@ export class Properties {
       return keep(await flights.share("properties", key, start).ended, expiry.nowMs);
     };
     const early = lister.takeEarlyProperties(inode.id);
-    const isUnchanged = inode.form === "source" && own === undefined && paths.length === 1;
-    if (early !== undefined && isUnchanged && early.fingerprint === inode.source?.fingerprint)
+    const isUnchanged = inode.content.kind === "object" && own === undefined && paths.length === 1;
+    if (early !== undefined && isUnchanged && early.fingerprint === sourceOf(inode)?.fingerprint)
       keep(early.properties, early.atMs);
     const entry = this.#cache.get(inode.id);
     const current = async () => {
@@ -161,8 +162,8 @@ export class Properties {
     if (mount === undefined) return none;
     const of = inode.kind === "directory" ? "directory" : "file";
     const found = await lister.readProperties(mount, { paths, of }, operation, leaderTerm.signal);
-    const isClean = inode.form === "source" && paths.length === 1;
-    const isReplaced = isClean && found?.fingerprint !== inode.source?.fingerprint;
+    const isClean = inode.content.kind === "object" && paths.length === 1;
+    const isReplaced = isClean && found?.fingerprint !== sourceOf(inode)?.fingerprint;
     if (isReplaced && !(await reconciler.adoptReplacement(inode.id, leaderTerm.signal)))
       return none;
     return found?.properties ?? none;

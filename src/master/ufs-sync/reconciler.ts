@@ -50,6 +50,7 @@ import type { Fact, ResponseOrder, Run } from "./response-order.ts";
 import type { Listing, ListRequest, UfsLister } from "./ufs-lister.ts";
 import { stoppedWaiting } from "./wait-policy.ts";
 import { pickRights } from "../../rpc/inode-rules/rights.ts";
+import { existsInUfs, sourceOf } from "../state/core/file-states.ts";
 
 /** Entries added or removed per command. Applying them takes a few milliseconds. */
 const namesPerCommand = 250;
@@ -302,7 +303,7 @@ export class Reconciler {
         if (now.attributesPending === true) freshness.rights.delete(inode.id);
         freshness.noteRights(inode.id, run.startedAtMs, entry);
       }
-      const { version } = now.source?.fingerprint === entry?.fingerprint ? now : inode;
+      const { version } = sourceOf(now)?.fingerprint === entry?.fingerprint ? now : inode;
       return { inode: inode.id, version, rights, mtime, hasMarker: entry?.hasMarker };
     });
     const facts = seen.flatMap((each) => each.facts);
@@ -384,7 +385,7 @@ export class Reconciler {
     const inode = inodeOf(reader, edge.child)!;
     // A listing has added the file, without attributes, while this first lookup was in flight. The
     // lookup's attributes apply if both have seen the same object.
-    const isSameFile = first && inode.source?.fingerprint === entry.fingerprint;
+    const isSameFile = first && sourceOf(inode)?.fingerprint === entry.fingerprint;
     if (entry.kind !== "directory" && !isSameFile) return;
     if (hasPendingAttributes(reader, directory)) return;
     await this.storeAttributes([{ inode, entry }], startedAtMs, signal);
@@ -605,7 +606,7 @@ export class Reconciler {
     const { reader } = this.#options;
     const directory = inodeOf(reader, id);
     if (directory?.loaded !== true || !isSteady) return true;
-    if (!directory.mountPoint && directory.persistence !== "persisted") return true;
+    if (!existsInUfs(directory)) return true;
     return unlistedMoveOf(reader, directory) !== undefined;
   }
 

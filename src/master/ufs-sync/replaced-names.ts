@@ -43,6 +43,7 @@ import { prices } from "./prices.ts";
 import type { Reconciler } from "./reconciler.ts";
 import type { RenamesOf, UfsLister } from "./ufs-lister.ts";
 import type { WaitPolicy } from "./wait-policy.ts";
+import { sourceOf } from "../state/core/file-states.ts";
 
 const concurrency = 32;
 /**
@@ -160,7 +161,7 @@ async function observeName(
         ? entry && bases.some((base) => isBase(entry, base))
         : entry &&
           isLeaf &&
-          entry.fingerprint === inode.source?.fingerprint &&
+          entry.fingerprint === sourceOf(inode)?.fingerprint &&
           !hasNewStoreTime(reader, link, entry);
     if (isKnown === true) return undefined;
     if (!isPending && !isDirty) {
@@ -260,7 +261,7 @@ function untilSettled(scope: Scope, name: string): Promise<void> {
     const isMarking =
       isLeaf &&
       inode?.kind === "directory" &&
-      (inode.persistence === "pending" || inode.attributesOp !== undefined);
+      (inode.writeback.kind === "queued" || inode.attributesOp !== undefined);
     return isMarking || isQueued(scope, link);
   };
   return waitWhile(scope, isPending, locate(scope, name).inode?.id ?? scope.parent, scope.signal);

@@ -29,6 +29,7 @@ import { edgeOf, inodeOf, mountOf } from "../state/core/queries.ts";
 import { showsOtherRights, storedRightsOf } from "../state/writeback/ufs-rights.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
 import type { Freshness } from "./freshness.ts";
+import { uploadOpOf } from "../state/core/file-states.ts";
 
 /** The state of one name in a response. Without an entry, the name is missing. */
 export interface Fact extends Link {
@@ -194,8 +195,9 @@ function agree(a: UfsEntry | undefined, b: UfsEntry | undefined): boolean {
 }
 
 /** Returns whether a directory's marker was created or deleted outside Weir. */
-function hasOtherMarker({ hasMarker, persistOp, attributesOp }: Inode, entry: UfsEntry): boolean {
-  return (persistOp ?? attributesOp) === undefined && areOpposite(hasMarker, entry.hasMarker);
+function hasOtherMarker(directory: Inode, entry: UfsEntry): boolean {
+  const queued = uploadOpOf(directory) ?? directory.attributesOp;
+  return queued === undefined && areOpposite(directory.hasMarker, entry.hasMarker);
 }
 
 function areOpposite(a: boolean | undefined, b: boolean | undefined): boolean {

@@ -34,6 +34,7 @@ import { Ledger, maxRefreshedTree, pageLength, pagesOf, prices } from "./prices.
 import type { ResponseOrder } from "./response-order.ts";
 import type { ListedDirectory, UfsLister } from "./ufs-lister.ts";
 import type { WaitPolicy } from "./wait-policy.ts";
+import { isPersisted } from "../state/core/file-states.ts";
 
 const concurrency = 8;
 /** How long to do without a recursive listing after one was refused, or longer than expected. */
@@ -234,7 +235,7 @@ export class TreeRefresh {
       for (const { child } of directories) {
         const inode = inodeOf(reader, child);
         if (inode?.loaded !== true || inode.mountPoint || isInDataSet(reader, child)) continue;
-        if (inode.persistence === "persisted" && found.length <= maxRefreshedTree.directories)
+        if (isPersisted(inode) && found.length <= maxRefreshedTree.directories)
           found.push(child);
       }
     }

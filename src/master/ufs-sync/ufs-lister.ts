@@ -26,6 +26,7 @@ import { pageLength } from "./prices.ts";
 import { remainingNames, withRemaining } from "./remaining-entries.ts";
 import type { WaitPolicy } from "./wait-policy.ts";
 import { type MountTimers, withMountTimeout } from "../rate-limits/mount-timeout.ts";
+import { isPersisted } from "../state/core/file-states.ts";
 
 /** Timeout for listing one page. It is long because a huge directory on a disk can take minutes. */
 const pageTimeoutMs = 600_000;
@@ -393,9 +394,9 @@ export class UfsLister {
     if (only === "" || withSelf === true || capabilitiesOf(mount).hasDirectories) return true;
     if (only === undefined && withSelf === false) return false;
     const inode = inodeOf(this.#options.reader, directory)!;
-    const { mountPoint, loaded, persistence, attributesPending } = inode;
+    const { mountPoint, loaded, attributesPending } = inode;
     if (mountPoint) return only === undefined || (!loaded && withSelf === undefined);
-    if (persistence !== "persisted") return true;
+    if (!isPersisted(inode)) return true;
     const mayBeOld = after === undefined && attributesPending !== true && mount.immutable !== true;
     return only === undefined && (loaded || mayBeOld);
   }

@@ -23,6 +23,7 @@ import { isValidName } from "../state/namespace/links.ts";
 import type { CachedTree } from "./cached-tree.ts";
 import type { Reconciler } from "./reconciler.ts";
 import type { WaitPolicy } from "./wait-policy.ts";
+import { existsInUfs } from "../state/core/file-states.ts";
 
 /** An append skips its UFS check if the file was checked at open less than this long ago. */
 const openIsRecentMs = 1000;
@@ -135,7 +136,7 @@ export class WriteChecks {
     const directory = id && inodeOf(reader, id);
     if (directory?.kind !== "directory" || directory.attributesOp !== undefined) return;
     if (!capabilitiesOf(mountOf(reader, directory.mountId)).hasDirectories) return;
-    if (directory.mountPoint || directory.persistence === "persisted")
+    if (existsInUfs(directory))
       names.push({ parent: directory.id, name: "" });
   }
 

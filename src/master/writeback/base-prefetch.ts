@@ -9,6 +9,7 @@ import { inodeOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { LayoutBuilder } from "../reads/layouts.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import { sourceOf } from "../state/core/file-states.ts";
 
 /** Objects above this size are not prefetched, because they would evict too much cached data. */
 const maxBytes = 16 * 1024 ** 2;
@@ -23,7 +24,7 @@ export async function prefetchBase(
   inode: InodeId,
   signal: AbortSignal,
 ): Promise<void> {
-  const source = inodeOf(reader, inode)?.source;
+  const source = sourceOf(inodeOf(reader, inode));
   if (source === undefined || source.size > maxBytes) return;
   const { writeId, size } = source;
   const layout = await layouts.layoutOf(inode, 0, undefined, layoutPageExtents);

@@ -62,7 +62,7 @@ export class JoinedObjects {
   #objectOf({ status, segments, ufs: former, cache }: FileLayout) {
     const { reader, layouts } = this.#options;
     const file = inodeOf(reader, status.inode);
-    if (file?.form !== "source" || file.nlink === 0) return undefined;
+    if (file?.content.kind !== "object" || file.nlink === 0) return undefined;
     // For a small file, the task would cost as much as a later miss. Holes would be stored as zeros.
     const isDense = segments.every(({ block }) => block !== undefined);
     if (file.multipart?.kind !== "whole" && (file.size < stripeBytes || !isDense)) return undefined;

@@ -12,10 +12,11 @@
 import type { InodeId } from "../../lib/ids.ts";
 import { bulkWriteBytes } from "../../rpc/protocol/bulk-writes.ts";
 import type { Inode } from "../state/core/model.ts";
-import { isUnfinished } from "../state/writeback/superseded.ts";
+import { isHeldBack } from "../state/writeback/superseded.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import { leasedInodes } from "../reads/listings.ts";
+import { uploadOpOf } from "../state/core/file-states.ts";
 
 const scanIntervalMs = 10_000;
 /** Minimum interval between write-backs of an open file. */
@@ -70,8 +71,8 @@ export function persistOpenFiles(options: LeaderContext): Promise<void> {
       still.set(inode, file);
       if (nowMs < file.dueMs) continue;
       const node = inodeOf(reader, inode);
-      if (node === undefined || !needsWriteback(node) || isUnfinished(node)) continue;
-      if (node.persistOp !== undefined) file.sinceMs = nowMs;
+      if (node === undefined || !needsWriteback(node) || isHeldBack(node)) continue;
+      if (uploadOpOf(node) !== undefined) file.sinceMs = nowMs;
       file.dueMs = file.sinceMs + intervalMs(node.size);
       if (nowMs < file.dueMs) continue;
       const isBulk = node.size - file.size >= bulkWriteBytes;

@@ -10,6 +10,7 @@
 import type { InodeId } from "../../lib/ids.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
+import { formerOf } from "../state/core/file-states.ts";
 
 /** Maximum delay of a file's write-back, in cluster time. */
 const maxHoldMs = 60_000;
@@ -34,7 +35,8 @@ export class PersistHolds {
   forgetStored(reader: PointReader): void {
     for (const [inode, { stored }] of this.#holds) {
       const file = inodeOf(reader, inode);
-      if (file?.former === undefined || file.persistedVersion !== stored) this.#holds.delete(inode);
+      if (formerOf(file) === undefined || file!.persistedVersion !== stored)
+        this.#holds.delete(inode);
     }
   }
 }

@@ -26,6 +26,7 @@ import {
   workOf,
   type WritebackWork,
 } from "./task-builder.ts";
+import { sourceOf } from "../state/core/file-states.ts";
 
 /**
  * Maximum operations per batch. A log entry groups up to 128 commands, so this limit lets a few
@@ -71,7 +72,9 @@ export function isSmall(reader: PointReader, op: WritebackOp): boolean {
   const file = fileToUpload(reader, op) ?? inodeOf(reader, action.inode);
   if (file?.kind !== "file") return true;
   if (file.size > maxFileBytes) return false;
-  return action.kind !== "persist" || (file.source === undefined && file.extentCount <= maxExtents);
+  return (
+    action.kind !== "persist" || (sourceOf(file) === undefined && file.extentCount <= maxExtents)
+  );
 }
 
 /**

@@ -158,12 +158,11 @@ export class Spiller {
    */
   #awaitsWriteback(id: BlockFileName, file: Inode, { size }: BlockFile): boolean {
     const { writeback } = this.#options;
-    const { mountId, persistOp } = file;
-    if (persistOp === undefined || file.persistence !== "pending") return false;
+    if (file.writeback.kind !== "queued") return false;
     if (file.size > 2 * size) return false;
-    const progress = writeback.progressOf(mountId, persistOp);
+    const progress = writeback.progressOf(file.mountId, file.writeback.op);
     if (progress?.error !== undefined) return false;
-    if (progress?.isInFlight === true || writeback.quietMs(mountId) < deferMs) return true;
+    if (progress?.isInFlight === true || writeback.quietMs(file.mountId) < deferMs) return true;
     return this.#defers(id, "writeback");
   }
 

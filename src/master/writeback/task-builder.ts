@@ -33,6 +33,7 @@ import { forOwner, limitedTo, type Rights } from "../../rpc/inode-rules/rights.t
 import { previousToUpload } from "../state/extents/previous-content.ts";
 import { conditionalWritesOf } from "../state/writeback/reserved-entries.ts";
 import { knownDirectoryOf } from "../state/writeback/queue.ts";
+import { detachedPathOf, isAtOthersName, sourceOf } from "../state/core/file-states.ts";
 
 export interface WritebackWork {
   readonly action: UfsAction;
@@ -124,7 +125,7 @@ export async function workOf(
         return anywhere({ kind: "delete", of: "file", path: from, base, unlinked });
       }
       const replaced = replaces === undefined ? undefined : inodeOf(reader, replaces);
-      const fingerprint = inodeOf(reader, inode)?.source?.fingerprint;
+      const fingerprint = sourceOf(inodeOf(reader, inode))?.fingerprint;
       return anywhere({
         kind: "rename",
         from,
@@ -157,7 +158,7 @@ export async function workOf(
     }
     case "migrate": {
       const { path, from, to, keep, inode } = action;
-      const fingerprint = inodeOf(reader, inode)?.source?.fingerprint;
+      const fingerprint = sourceOf(inodeOf(reader, inode))?.fingerprint;
       const properties = unwrittenProperties(inodeOf(reader, inode));
       return anywhere({ kind: "migrate", path, from, to, keep, fingerprint, properties, base });
     }
@@ -245,7 +246,7 @@ export function knownDirectoriesOf(
       const path = names.slice(0, -level).join("/");
       const base = directory?.baseRights?.rights;
       if (directory === undefined || base?.directoryId === undefined || known.has(path)) break;
-      const isPlaced = directory.link !== undefined || directory.hiddenPath === path;
+      const isPlaced = directory.link !== undefined || detachedPathOf(directory) === path;
       if (directory.mountPoint ? path !== "" : path === "" || !isPlaced) break;
       known.set(path, { path, base, rights: rightsOf(reader, directory) });
       if (directory.mountPoint || directory.link === undefined) break;
@@ -395,7 +396,7 @@ function unlinkedPredecessorOf(context: TaskContext, op: WritebackOp) {
   const { link, named } = victimOf(op);
   const inode = named ?? baseOf(context.reader, link).inode;
   const old = inode && inodeOf(context.reader, inode);
-  if (old === undefined || (named ?? old.heir ?? old.leftAt) === undefined) return undefined;
+  if (old === undefined || (named === undefined && !isAtOthersName(old))) return undefined;
   if (op.isConditional === true) return undefined;
   const unlinked = unlinkedTargetOf(context, old)!;
   return unlinked.must ? unlinked : undefined;
@@ -406,7 +407,7 @@ function retainedInputOf({ reader, isNeeded }: TaskContext, op: WritebackOp): st
   if (op.isConditional !== true) return undefined;
   const id = conditionalWritesOf(reader).find((write) => write.op === op.id)?.old;
   const old = id && inodeOf(reader, id);
-  if (old?.lineage?.readers === undefined || old.source === undefined || old.nlink > 1)
+  if (old?.lineage?.readers === undefined || sourceOf(old) === undefined || old.nlink > 1)
     return undefined;
   return isNeeded(old.id) ? unlinkedPathOf(reader, old.id) : undefined;
 }

@@ -10,6 +10,7 @@ import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { Job } from "../../../src/rpc/protocol/namespace.ts";
 import { extentsOver, Machine } from "../../master/state/machine-fixture.ts";
+import { persistenceOf } from "../../../src/master/state/core/file-states.ts";
 
 const job: Job = { argv: ["make"], environment: {}, timeoutMs: 1000, captureStdout: false };
 
@@ -65,7 +66,7 @@ describe("the lineage client", () => {
     const third = make("/c", "/b");
     machine.done({ kind: "unlink", parent: machine.at("/").id, name: "a", held: false });
     assert.deepEqual(await lineages.delete(first, { cascade: true }), [second, first]);
-    assert.deepEqual(machine.at("/b").persistence, "persisted");
+    assert.deepEqual(persistenceOf[machine.at("/b").writeback.kind], "persisted");
     assert.equal((await lineages.get(third)).state, "done");
   });
 });

@@ -398,7 +398,7 @@ const damages: readonly Damage[] = [
     inode: ({ file }) => file,
     plant: ({ rows, file }) => {
       const source = { writeId: 1 as WriteId, fingerprint: "", size: 250 };
-      patchInode(rows, file, { form: "source", source });
+      patchInode(rows, file, { content: { kind: "object", source } });
     },
   },
   {
@@ -407,7 +407,7 @@ const damages: readonly Damage[] = [
     inode: ({ linked }) => linked,
     plant: ({ rows, linked }) => {
       const source = { writeId: 1 as WriteId, fingerprint: "", size: 3 };
-      patchInode(rows, linked, { form: "source", source });
+      patchInode(rows, linked, { content: { kind: "object", source } });
     },
   },
   {
@@ -415,7 +415,8 @@ const damages: readonly Damage[] = [
     check: "content",
     inode: ({ file }) => file,
     plant: ({ rows, file, writeId }) => {
-      patchInode(rows, file, { source: { writeId, fingerprint: "", size: 150 } });
+      const source = { writeId, fingerprint: "", size: 150 };
+      patchInode(rows, file, { content: { kind: "spliced", source } });
     },
   },
   {
@@ -538,7 +539,8 @@ const damages: readonly Damage[] = [
     what: "an inode that waits for what is not queued",
     check: "writeback",
     inode: ({ linked }) => linked,
-    plant: ({ rows, linked }) => patchInode(rows, linked, { persistOp: 500 as WritebackOpId }),
+    plant: ({ rows, linked }) =>
+      patchInode(rows, linked, { writeback: { kind: "queued", op: 500 as WritebackOpId } }),
   },
   {
     what: "a mount that the list of mounts does not have",

@@ -4,6 +4,7 @@ import type { InodeId, WriteId } from "../../../src/lib/ids.ts";
 import { stagingPath } from "../../../src/lib/reserved-names.ts";
 import { ObsoleteObjects } from "../../../src/master/gc/obsolete-objects.ts";
 import { ObservedMachine } from "../support/leader-fixture.ts";
+import { sourceOf } from "../../../src/master/state/core/file-states.ts";
 
 describe("ObsoleteObjects", () => {
   /** Applies entries 11 to `last`, each of which drops three objects. */
@@ -42,7 +43,7 @@ describe("ObsoleteObjects", () => {
     machine.done({ kind: "startStaging", ...object });
     machine.done({ kind: "finishStaging", ...object, fingerprint: "f" });
     machine.settle();
-    assert.equal(machine.inode(file.inode).source?.writeId, file.writeId);
+    assert.equal(sourceOf(machine.inode(file.inode))?.writeId, file.writeId);
     assert.deepEqual(obsolete.since(0).blockFiles, []);
     machine.done({ kind: "truncate", inode: file.inode, size: 0 }, session);
     assert.deepEqual(obsolete.since(0).blockFiles, [file]);

@@ -9,7 +9,7 @@ describe("A read that waits for the close of an overwrite", () => {
     let looks = 0;
     const read = () => {
       looks++;
-      return { draft: { previous: { flushedAt: { sec: Date.now() / 1000, nsec: 0 } } } };
+      return { unfinished: { previous: { flushedAt: { sec: Date.now() / 1000, nsec: 0 } } } };
     };
     const parts = { metastore: { read }, clock: systemClock } as unknown as MasterParts;
     await untilClosed(parts, [{ ...statusOfFile(7), draft: "overwrite" }], AbortSignal.abort());

@@ -10,6 +10,7 @@ import { entryOf } from "../state/machine-fixture.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
 import { lowRateLimit } from "../support/low-rate-limit.ts";
 import { syncDefaults } from "../support/sync-options.ts";
+import { sourceOf } from "../../../src/master/state/core/file-states.ts";
 
 describe("ChangeHints", () => {
   const never = new AbortController().signal;
@@ -72,7 +73,9 @@ describe("ChangeHints", () => {
 
   function shown(name: string): string | undefined {
     const { machine } = fixture;
-    return machine.exists(`/m/${name}`) ? machine.at(`/m/${name}`).source?.fingerprint : undefined;
+    return machine.exists(`/m/${name}`)
+      ? sourceOf(machine.at(`/m/${name}`))?.fingerprint
+      : undefined;
   }
 
   async function run(steps = 20, stepMs = 200): Promise<void> {

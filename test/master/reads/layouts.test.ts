@@ -6,6 +6,7 @@ import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import type { FileLayout, Segment } from "../../../src/rpc/protocol/namespace.ts";
 import { commitCommand, entryOf, extentsOver, pageOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey, ObservedMachine } from "../support/leader-fixture.ts";
+import { sourceOf } from "../../../src/master/state/core/file-states.ts";
 
 describe("LayoutBuilder", () => {
   let fixture: LeaderFixture;
@@ -31,7 +32,8 @@ describe("LayoutBuilder", () => {
     const machine = start(ObservedMachine.start({ rootLoaded: false }));
     machine.done(pageOf(rootInodeId, [entryOf("f", { size: 250 })]));
     const worker = fixture.worker("w", obey);
-    const { id, source } = machine.at("/f");
+    const { id } = machine.at("/f");
+    const source = sourceOf(machine.at("/f"));
     fixture.cached.put(worker, { inode: id, ...source! }, { from: 100, to: 200 });
     const { segments, ufs } = await layouts.verified(await layouts.layoutOf(id));
     assert.deepEqual(
@@ -100,7 +102,8 @@ describe("LayoutBuilder", () => {
     machine.done(pageOf(rootInodeId, [entryOf("d", { kind: "directory" })]));
     machine.done(pageOf(machine.at("/d").id, [entryOf("f", { size: 150 })]));
     const worker = fixture.worker("w", obey);
-    const { id, source } = machine.at("/d/f");
+    const { id } = machine.at("/d/f");
+    const source = sourceOf(machine.at("/d/f"));
     fixture.cached.put(worker, { inode: id, ...source! }, { from: 100, to: 150 });
     machine.removeTree(rootInodeId, "d");
     const { segments, ufs } = await layouts.verified(await layouts.layoutOf(id));

@@ -3,6 +3,7 @@ import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { BulkLoader } from "../../../src/master/replication/bulk-loader.ts";
 import { entryOf, pageOf } from "../state/machine-fixture.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
+import { sourceOf } from "../../../src/master/state/core/file-states.ts";
 
 describe("Prefetching a file whose attributes are not loaded", () => {
   const { signal } = new AbortController();
@@ -59,7 +60,7 @@ describe("Prefetching a file whose attributes are not loaded", () => {
       const { loader, worker, file } = listed(uri);
       fixture.cached.put(
         worker,
-        { inode: file.id, writeId: file.source!.writeId },
+        { inode: file.id, writeId: sourceOf(file)!.writeId },
         { from: 0, to: 10 },
       );
       assert.deepEqual(await loader.uncached([file.id], load, { isExact: bringsAttributes }), []);

@@ -14,6 +14,7 @@ import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { blockSizeBytes, createCommand, entryOf, pageOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
+import { sourceOf } from "../../../src/master/state/core/file-states.ts";
 
 type CopyTask = Extract<Task, { kind: "copyBlockFile" }>;
 
@@ -61,7 +62,7 @@ describe("replication policies", () => {
       clock,
       logger: silentLogger,
       objectOf: (inode) => {
-        const { source } = machine.inode(inode);
+        const source = sourceOf(machine.inode(inode));
         return Promise.resolve(source && { mountId: 1 as MountId, path: "x", ...source });
       },
       run: (task, placement, signal) => dispatcher.run(task, placement, signal),

@@ -8,6 +8,7 @@ import { eventually } from "../../support/eventually.ts";
 import { cacheOnly, createCommand } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
+import { sourceOf } from "../../../src/master/state/core/file-states.ts";
 
 describe("garbage collection", () => {
   it("shortens the grace period under space pressure but waits for persists", () => {
@@ -332,7 +333,7 @@ describe("Housekeeping", () => {
     await steps("it is looked at", () =>
       fixture.proposed.some(({ kind }) => kind === "reapGarbage"),
     );
-    assert.equal(inodeOf(machine.state, inode)?.source?.fingerprint, "print");
+    assert.equal(sourceOf(inodeOf(machine.state, inode))?.fingerprint, "print");
     machine.settle();
     machine.clusterTimeMs += 61_000;
     await steps("it is gone", () => inodeOf(machine.state, inode) === undefined);

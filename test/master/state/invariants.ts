@@ -69,6 +69,12 @@ import { ownPolicy } from "../../../src/master/state/core/path-policies.ts";
 import type { InspectableState } from "./inspectable-state.ts";
 import { checkRows } from "../../support/check-rows.ts";
 import { upload, uploadOf } from "../../../src/master/state/multipart/rows.ts";
+import {
+  draftOf,
+  persistenceOf,
+  sourceOf,
+  uploadOpOf,
+} from "../../../src/master/state/core/file-states.ts";
 
 export function checkInvariants(state: InspectableState): void {
   const inodes = state.entries("inode/").map(([key, value]) => decode(model.inode, value, key));
@@ -113,11 +119,11 @@ function checkWriteback(
   ops: ReadonlyMap<number, model.WritebackOp>,
 ): void {
   for (const inode of inodes) {
-    if (inode.aside !== undefined)
+    if (inode.location?.kind === "unlinked")
       assert.equal(inode.nlink, 0, "a file with a name has an unlinked object");
-    if (inode.removeOp !== undefined) {
+    if (inode.location?.kind === "removing") {
       assert.equal(inode.nlink, 0, "the object of a file with a name is removed");
-      const action = ops.get(inode.removeOp)?.action;
+      const action = ops.get(inode.location.op)?.action;
       const removed = action && "replaces" in action ? action.replaces : undefined;
       const taken = action?.kind === "delete" ? action.inode : removed;
       assert.equal(taken, inode.id, "nothing removes the object of a file without a name");
@@ -127,12 +133,17 @@ function checkWriteback(
       const isIts = action.kind === "setAttributes" && action.inode === inode.id;
       assert.ok(isIts && failed === undefined, "attributes of its object are not being changed");
     }
-    const latest = inode.persistOp === undefined ? undefined : ops.get(inode.persistOp);
-    if (inode.persistOp !== undefined && inode.nlink > 0) {
+    const op = uploadOpOf(inode);
+    const latest = op && ops.get(op);
+    if (op !== undefined && inode.nlink > 0) {
       assert.ok(latest, "nothing persists what is to be persisted");
     }
     if (latest?.failed !== undefined && inode.nlink > 0 && inode.kind === "file") {
-      assert.notEqual(inode.persistence, "persisted", "what was given up counts as persisted");
+      assert.notEqual(
+        persistenceOf[inode.writeback.kind],
+        "persisted",
+        "what was given up counts as persisted",
+      );
     }
   }
 }
@@ -295,18 +306,17 @@ function checkInode(
   assert.equal(inode.extentCount, present.length, "extentCount is wrong");
   const tailFrom = inode.cleared?.tailFrom ?? Number.MAX_SAFE_INTEGER;
   const extents = present.filter(({ fileOffset }) => fileOffset < tailFrom);
-  if (inode.form === "source") {
+  if (inode.content.kind === "object") {
     assert.equal(present.length, 0);
-    assert.equal(inode.source?.size, inode.size);
+    assert.equal(sourceOf(inode)?.size, inode.size);
   }
   checkClearing(state, inode);
   checkCompaction(state, inode);
-  const shown = inode.form === "extents" ? inode.source?.shown : undefined;
+  const shown = inode.content.kind === "overlay" ? inode.content.shown : undefined;
   if (shown !== undefined) {
-    assert.ok(shown > 0 && shown <= inode.size && shown <= inode.source!.size);
-    assert.equal(inode.source!.named, undefined);
+    assert.ok(shown > 0 && shown <= inode.size && shown <= sourceOf(inode)!.size);
     assert.ok(
-      !references.has(blockFileKey(inode.id, inode.source!.writeId)),
+      !references.has(blockFileKey(inode.id, sourceOf(inode)!.writeId)),
       "the source shows and is named",
     );
   }
@@ -314,10 +324,10 @@ function checkInode(
   for (const extent of extents) {
     assert.ok(extent.fileOffset >= end, "extents overlap");
     end = extent.fileOffset + extent.length;
-    if (inode.source !== undefined && extent.writeId === referencedSourceId(inode)) {
+    if (sourceOf(inode) !== undefined && extent.writeId === referencedSourceId(inode)) {
       const place = extent.blockIndex * 100 + extent.offset;
       assert.equal(place, extent.fileOffset, "a part of the source moved");
-      assert.ok(end <= inode.source.size, "a part of the source is beyond its end");
+      assert.ok(end <= sourceOf(inode)!.size, "a part of the source is beyond its end");
     } else if (
       inode.multipart?.kind !== "part" ||
       uploadOf(state, inode.multipart.upload, "superuser")?.isOpen === true
@@ -346,7 +356,7 @@ function checkInode(
     }
   }
   const isForReaders = inode.lineage?.isHollow === true && inode.lineage?.readers !== undefined;
-  const isWritten = inode.lease !== undefined || inode.draft !== undefined;
+  const isWritten = inode.lease !== undefined || draftOf(inode) !== undefined;
   // A conditional upload has no name until the UFS has accepted it.
   const isQueued = inode.conditional?.state === "pending";
   if (inode.nlink === 0 && inode.holds === 0 && !isWritten && !isForReaders && !isQueued) {
@@ -393,7 +403,7 @@ function checkCompaction(state: InspectableState, inode: model.Inode): void {
   const { isWanted = false, running } = inode.compaction ?? {};
   assert.equal(state.get(compactKey(inode.id)) !== undefined, isWanted, "a row of no compaction");
   if (running === undefined) return;
-  assert.ok(isWanted && inode.form === "extents", "nothing is to be put together");
+  assert.ok(isWanted && inode.content.kind !== "object", "nothing is to be put together");
   const end = Math.min(inode.size, inode.cleared?.tailFrom ?? inode.size);
   assert.ok(running.from < running.to && running.to <= end, "what is put together is gone");
 }

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { rootInodeId, rootMountId } from "../../../src/lib/ids.ts";
 import { encode, list } from "../../../src/lib/codec/schema.ts";
 import type { AppliedEntry } from "../../../src/master/state/machine.ts";
-import { mountOf, sessionOf } from "../../../src/master/state/core/queries.ts";
+import { mountOf, sessionOf, visibleSource } from "../../../src/master/state/core/queries.ts";
 import { sequenceEnd } from "../../../src/master/state/sessions/session-table.ts";
 import { maxWritebackOps } from "../../../src/master/state/writeback/queue.ts";
 import { commandResult } from "../../../src/rpc/protocol/command-result.ts";
@@ -17,6 +17,7 @@ import {
   pageOf,
   requestOf,
 } from "./machine-fixture.ts";
+import { sourceOf } from "../../../src/master/state/core/file-states.ts";
 
 const largest = Number.MAX_SAFE_INTEGER;
 
@@ -218,18 +219,18 @@ describe("command validation", () => {
     const size = blocks * blockSizeBytes;
     machine.done({ ...commit, baseVersion: version, size }, session);
     assert.deepEqual(
-      [machine.at("/huge").extentCount, machine.at("/huge").source?.shown],
+      [machine.at("/huge").extentCount, visibleSource(machine.at("/huge"))?.end],
       [1, size],
     );
     machine.done({ kind: "truncate", inode, size: size - 1 }, session);
     machine.done({ kind: "truncate", inode, size: largest }, session);
-    assert.equal(machine.at("/huge").source?.shown, size - 1);
+    assert.equal(visibleSource(machine.at("/huge"))?.end, size - 1);
     machine.done({ kind: "truncate", inode, size: 250 }, session);
     assert.deepEqual(
-      [machine.at("/huge").extentCount, machine.at("/huge").source?.shown],
+      [machine.at("/huge").extentCount, visibleSource(machine.at("/huge"))?.end],
       [0, 250],
     );
     machine.done({ kind: "truncate", inode, size: 0 }, session);
-    assert.equal(machine.at("/huge").source, undefined);
+    assert.equal(sourceOf(machine.at("/huge")), undefined);
   });
 });

@@ -29,6 +29,7 @@ import {
   pageOf,
 } from "./machine-fixture.ts";
 import { isLost } from "../support/lost-files.ts";
+import { persistenceOf } from "../../../src/master/state/core/file-states.ts";
 
 type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
@@ -104,10 +105,10 @@ describe("recording a lineage", () => {
     const { machine } = prepared();
     const id = record(machine, ["/in"], ["x", "y"]);
     for (const path of ["/x", "/y"]) {
-      const { lineage, size, kind, uid, gid, persistence } = machine.at(path);
+      const { lineage, size, kind, uid, gid, writeback } = machine.at(path);
       assert.deepEqual(
-        [lineage?.producer, size, kind, uid, gid, persistence],
-        [id, 0, "file", 1, 2, "none"],
+        [lineage?.producer, size, kind, uid, gid, writeback.kind],
+        [id, 0, "file", 1, 2, "unqueued"],
       );
       assert.ok(isUncomputed(machine.state, machine.at(path)));
     }
@@ -406,8 +407,8 @@ describe("the link between an output and its lineage", () => {
     machine.settle();
     const file = machine.at("/x");
     assert.deepEqual(
-      [file.lineage?.producer, file.persistence, file.form],
-      [lineage, "persisted", "source"],
+      [file.lineage?.producer, persistenceOf[file.writeback.kind], file.content.kind],
+      [lineage, "persisted", "object"],
     );
     const again = start(machine, lineage, workers[1]);
     machine.done(attemptCommit(machine, { lineage, epoch: again, worker: workers[1] }));
@@ -423,7 +424,7 @@ describe("a lineage that has not run", () => {
     const epoch = start(machine, lineage, workers[0]);
     machine.done(attemptCommit(machine, { lineage, epoch, worker: workers[0], hash: "one" }));
     machine.settle();
-    assert.equal(machine.at("/x").persistence, "persisted");
+    assert.equal(persistenceOf[machine.at("/x").writeback.kind], "persisted");
   });
 });
 
@@ -448,10 +449,10 @@ describe("a job specification", () => {
   it("causes irreproducible outputs to be persisted immediately", () => {
     const { machine, workers } = prepared();
     const lineage = machine.done(recorded(machine, { deterministic: false })).lineage!;
-    assert.equal(machine.at("/x").persistence, "none");
+    assert.equal(persistenceOf[machine.at("/x").writeback.kind], "none");
     const epoch = start(machine, lineage, workers[0]);
     machine.done(attemptCommit(machine, { lineage, epoch, worker: workers[0] }));
-    assert.equal(machine.at("/x").persistence, "pending");
+    assert.equal(persistenceOf[machine.at("/x").writeback.kind], "pending");
   });
 });
 

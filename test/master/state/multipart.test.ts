@@ -248,8 +248,8 @@ describe("a multipart upload", function () {
     machine.settle();
     machine.done({ ...upload.join(parts.slice(1)), isConditional: true }, session);
     machine.settle();
-    const { size, mode, persistence } = machine.at("/b/k");
-    assert.deepEqual([size, mode, persistence], [20, 0o644, "persisted"]);
+    const { size, mode, writeback } = machine.at("/b/k");
+    assert.deepEqual([size, mode, writeback.kind], [20, 0o644, "persisted"]);
     assert.equal(uploadOf(machine.state, upload.id, "superuser")?.result, "done");
   });
 

@@ -18,6 +18,7 @@ import { recording } from "../state/lineage/jobs-fixture.ts";
 import { blockSizeBytes } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
+import { persistenceOf, sourceOf, uploadOpOf } from "../../../src/master/state/core/file-states.ts";
 
 type CopyTask = Extract<Task, { kind: "copyBlockFile" }>;
 
@@ -72,7 +73,7 @@ describe("data jobs", () => {
       ...common,
       leaderTerm: fixture.leaderTerm,
       objectOf: (inode) => {
-        const { source } = machine.inode(inode);
+        const source = sourceOf(machine.inode(inode));
         return Promise.resolve(source && { mountId: 1 as MountId, path: "x", ...source });
       },
       run: (task, placement, signal) => dispatcher.run(task, placement, signal),
@@ -398,7 +399,9 @@ describe("data jobs", () => {
     assert.ok(started.ok);
     assert.deepEqual((await persisted(started.treeOp!)).failures, []);
     assert.deepEqual(
-      ["empty", "own", "file"].map((name) => machine.at(`/other/${name}`).persistence),
+      ["empty", "own", "file"].map(
+        (name) => persistenceOf[machine.at(`/other/${name}`).writeback.kind],
+      ),
       ["none", "persisted", "persisted"],
     );
   });
@@ -411,7 +414,7 @@ describe("data jobs", () => {
     machine.done({ kind: "link", inode, parent: machine.at("/t").id, name: "second" });
     leaderTerm();
     const id = start("/t", { what: "persist" });
-    await eventually("write-back to be queued", () => machine.inode(inode).persistOp);
+    await eventually("write-back to be queued", () => uploadOpOf(machine.inode(inode)));
     const paths = machine.pending().map(({ action }) => "path" in action && action.path);
     assert.deepEqual(paths, ["t/first", "t/second"]);
     await persisted(id);
@@ -421,7 +424,7 @@ describe("data jobs", () => {
     fixture.machine.done(recording(["out"]));
     leaderTerm();
     assert.equal((await persisted(start("/", { what: "persist" }))).failed, 0);
-    assert.equal(fixture.machine.at("/out").persistence, "none");
+    assert.equal(persistenceOf[fixture.machine.at("/out").writeback.kind], "none");
   });
 
   it("wait for all block reports", async () => {

@@ -8,6 +8,7 @@ import { entryOf, nameOf, parentOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
 import { syncDefaults } from "../support/sync-options.ts";
+import { persistenceOf } from "../../../src/master/state/core/file-states.ts";
 
 describe("a listing during directory renames", () => {
   let fixture: LeaderFixture;
@@ -75,7 +76,7 @@ describe("a listing during directory renames", () => {
     machine.mkdir("/d", { writeType: "MUST_CACHE" });
     store[""] = ["a/", "d/"];
     assert.equal((await sync("/")).counts.changed, 1);
-    assert.equal(machine.at("/d").persistence, "persisted");
+    assert.equal(persistenceOf[machine.at("/d").writeback.kind], "persisted");
     assert.equal((await sync("/")).counts.changed, 0);
   });
 

@@ -17,6 +17,7 @@ import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { createCommand, entryOf, nameOf, parentOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
 import { syncDefaults } from "../support/sync-options.ts";
+import { persistenceOf, sourceOf } from "../../../src/master/state/core/file-states.ts";
 
 type ListTask = Extract<Task, { kind: "listDirectory" }>;
 
@@ -330,12 +331,16 @@ class World {
       const known = machine.exists(each) ? machine.at(each) : undefined;
       const stored = this.store.get(each);
       const isCopy = known !== undefined && !isPrimaryLink(machine.state, known, this.#place(each));
-      if (stored !== undefined && known?.persistence === "persisted" && !isCopy) {
-        assert.equal(known.source?.fingerprint, stored, `${each} is shown as it was`);
+      if (stored !== undefined && known?.writeback.kind === "persisted" && !isCopy) {
+        assert.equal(sourceOf(known)?.fingerprint, stored, `${each} is shown as it was`);
       } else if (stored !== undefined) {
         assert(known !== undefined, `${each} is not shown`);
       } else {
-        assert.notEqual(known?.persistence, "persisted", `${each} is gone and shown`);
+        assert.notEqual(
+          persistenceOf[known!.writeback.kind],
+          "persisted",
+          `${each} is gone and shown`,
+        );
       }
     }
   }

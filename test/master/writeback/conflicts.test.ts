@@ -25,6 +25,7 @@ import { checkInvariants } from "../state/invariants.ts";
 import { commitCommand, createCommand, pageOf } from "../state/machine-fixture.ts";
 import { layerNames, World } from "../support/writeback-world.ts";
 import { syncDefaults } from "../support/sync-options.ts";
+import { uploadOpOf } from "../../../src/master/state/core/file-states.ts";
 
 let directory: string;
 
@@ -257,7 +258,7 @@ for (const [title, open] of Object.entries(stores)) {
       await world.settle();
       const f = write("f");
       overwrite("f")("discarded");
-      const op = world.machine.inode(inode("f")).persistOp!;
+      const op = uploadOpOf(world.machine.inode(inode("f")))!;
       world.machine.done({ kind: "ufsFailed", op, error: "refused", attempts: 5 });
       world.decide();
       await expect({ f, g: f }, []);
@@ -269,7 +270,7 @@ for (const [title, open] of Object.entries(stores)) {
       const finish = overwrite("f");
       const unchanged = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
       world.machine.done({ kind: "setAttributes", inode: inode("f"), mode: 0o644, ...unchanged });
-      await world.runUntil(() => world.machine.inode(inode("f")).persistOp === undefined);
+      await world.runUntil(() => uploadOpOf(world.machine.inode(inode("f"))) === undefined);
       assert.equal((await ufs.stat("f"))?.mode, 0o600);
       finish("discarded");
       await expect({ f }, []);
@@ -529,7 +530,7 @@ for (const [title, open] of Object.entries(stores)) {
     });
 
     const dropUpload = (path: string) =>
-      world.machine.ufsDone(world.machine.inode(inode(path)).persistOp!);
+      world.machine.ufsDone(uploadOpOf(world.machine.inode(inode(path)))!);
 
     /** Publishes a file over another user's object, and keeps it from being uploaded. */
     const replaceObserved = async (path: string) => {

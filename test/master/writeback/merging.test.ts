@@ -12,6 +12,7 @@ import { turn } from "../../support/manual-clock.ts";
 import { checkInvariants } from "../state/invariants.ts";
 import { createCommand } from "../state/machine-fixture.ts";
 import { World } from "../support/writeback-world.ts";
+import { uploadOpOf } from "../../../src/master/state/core/file-states.ts";
 
 describe("merging of write-back operations", () => {
   const mtime = { sec: 1000, nsec: 0 };
@@ -140,7 +141,7 @@ describe("merging of write-back operations", () => {
     it(`discards tasks that were built before a change, with ${count} of each kind`, async () => {
       const names = Array.from({ length: count }, (_, i) => `n${i}`);
       const changes = new Map<number | undefined, () => void>();
-      const opOf = (inode: InodeId) => world.machine.inode(inode).persistOp;
+      const opOf = (inode: InodeId) => uploadOpOf(world.machine.inode(inode));
       for (const name of names) {
         for (const inode of [write(name), mkdir(`${name}.d`)])
           changes.set(opOf(inode), () => set(inode, { mode: 0o750 }));

@@ -8,6 +8,7 @@ import { WritebackQueue } from "../../../src/master/writeback/queue.ts";
 import { commitCommand, createCommand, extentsOver } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
+import { persistenceOf } from "../../../src/master/state/core/file-states.ts";
 
 const gibibyte = 1024 ** 3;
 
@@ -108,7 +109,7 @@ describe("files kept open for writing", () => {
     assert.equal(persistedVersion, stored[0]);
     assert.equal(persistedVersion, version);
     append("/log");
-    assert.equal(machine.at("/log").persistence, "none");
+    assert.equal(persistenceOf[machine.at("/log").writeback.kind], "none");
     await pass(40);
     assert.equal(stored.length, 1, "it goes there again and again");
     await pass(40);
@@ -140,13 +141,16 @@ describe("files kept open for writing", () => {
     create("/log");
     onPersist = () => append("/log");
     await pass(70);
-    const { version, persistedVersion, persistence } = machine.at("/log");
-    assert.deepEqual([persistedVersion, persistence], [stored[0], "none"]);
+    const { version, persistedVersion, writeback } = machine.at("/log");
+    assert.deepEqual([persistedVersion, writeback.kind], [stored[0], "unqueued"]);
     assert.equal(version, persistedVersion + 1);
     const { lease, id: inode } = machine.at("/log");
     machine.done({ kind: "releaseLease", inode, writeId: lease!.writeId }, session);
     await pass(10);
-    assert.deepEqual([stored.at(-1), machine.at("/log").persistence], [version, "persisted"]);
+    assert.deepEqual(
+      [stored.at(-1), persistenceOf[machine.at("/log").writeback.kind]],
+      [version, "persisted"],
+    );
   });
 
   it("are retried promptly for a while after an external replacement", async () => {
@@ -162,7 +166,7 @@ describe("files kept open for writing", () => {
     });
     assert.equal(isForgotten, false, "the end of the lease counts on it");
     await pass(10);
-    assert.equal(fixture.machine.at("/log").persistence, "persisted");
+    assert.equal(persistenceOf[fixture.machine.at("/log").writeback.kind], "persisted");
   });
 
   it("wait for up to ten minutes while they grow like a slow copy", async () => {

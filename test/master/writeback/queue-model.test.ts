@@ -23,6 +23,7 @@ import { createCommand, pageOf } from "../state/machine-fixture.ts";
 import { migrationOf } from "../state/union-fixture.ts";
 import { layerNames, World } from "../support/writeback-world.ts";
 import { turn } from "../../support/manual-clock.ts";
+import { persistenceOf, sourceOf } from "../../../src/master/state/core/file-states.ts";
 
 const names = ["a", "b"];
 /** A name that the UFS rejects in some runs. */
@@ -149,8 +150,8 @@ class Client {
     const { machine, session } = this.#world;
     const child = machine.child(parent, name);
     if (!machine.run({ kind: "unlink", parent, name, held }, session).ok || !held) return;
-    const { id, form, nlink } = machine.inode(child!);
-    if (form === "source" && nlink === 0) this.read.add(id);
+    const { id, content, nlink } = machine.inode(child!);
+    if (content.kind === "object" && nlink === 0) this.read.add(id);
   }
 
   /** Appends to a file, truncates it or rewrites its tail. The file may stay open. */
@@ -278,7 +279,7 @@ async function shownTree(world: World): Promise<Map<string, string>> {
         tree.set(below, inode.target!);
       } else {
         tree.set(below, `${world.contentOf(inode.id)} ${mode}`);
-        assert.equal(inode.persistence, "persisted", `${below} is not persisted`);
+        assert.equal(persistenceOf[inode.writeback.kind], "persisted", `${below} is not persisted`);
       }
     }
   };
@@ -299,7 +300,7 @@ async function mountedTree({ machine, mounted, top }: World): Promise<Map<string
       const child = directory === undefined ? undefined : machine.child(directory, name);
       if (kind === "file") {
         const fingerprint =
-          child === undefined ? undefined : machine.inode(child).source?.fingerprint;
+          child === undefined ? undefined : sourceOf(machine.inode(child))?.fingerprint;
         const parts: Uint8Array[] = [];
         const range = { offset: 0, length: size, fingerprint };
         for await (const part of mounted.read(below, range)) parts.push(part);
@@ -583,7 +584,7 @@ function needReadable(world: World, read: ReadonlySet<InodeId>): void {
   const { machine, ufs, session } = world;
   for (const [key] of machine.state.entries(retainedRange(session).from)) {
     const inode = machine.inode(inodeAtEnd(key));
-    if (!read.has(inode.id) || inode.form !== "source") continue;
+    if (!read.has(inode.id) || inode.content.kind !== "object") continue;
     const unlinked = ufs.nodes.get(unlinkedPath(inode.id, "cluster"))?.content.toString();
     assert.equal(unlinked, world.contentOf(inode.id), "an open file is lost");
   }

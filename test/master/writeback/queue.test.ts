@@ -12,6 +12,7 @@ import { commitCommand, extentsOver, pageOf } from "../state/machine-fixture.ts"
 import { migrationOf, union } from "../state/union-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
+import { isPersisted, persistenceOf } from "../../../src/master/state/core/file-states.ts";
 
 type UfsTask = Extract<Task, { kind: "writebackOp" }>;
 type UfsDone = Extract<TaskResult, { kind: "ufsDone" }>;
@@ -94,8 +95,8 @@ describe("WritebackQueue", () => {
     machine.write("/after", 10, { holders: [worker], session });
     await drained();
     assert.deepEqual(seen.sort(), ["persist /after", "persist /before"].map(withoutSlash));
-    assert.equal(machine.at("/before").persistence, "persisted");
-    assert.equal(machine.at("/after").persistence, "persisted");
+    assert.equal(persistenceOf[machine.at("/before").writeback.kind], "persisted");
+    assert.equal(persistenceOf[machine.at("/after").writeback.kind], "persisted");
   });
 
   for (const event of ["it pauses", "somebody waits"]) {
@@ -138,7 +139,7 @@ describe("WritebackQueue", () => {
     clock.advance(restMs);
     await eventually("batches to take the mount's slots", () => seen.length === 2);
     queue.expedite(machine.pending().at(-1)!);
-    await eventually("the upload", () => machine.at("/awaited/f").persistence === "persisted");
+    await eventually("the upload", () => isPersisted(machine.at("/awaited/f")));
     assert.deepEqual(seen.slice(2), ["mkdir awaited", "persist awaited/f"]);
   });
 
@@ -449,7 +450,7 @@ describe("WritebackQueue", () => {
     end();
     await drained();
     assert.deepEqual([jobs, seen, queue.lostJobs(mountId)], [1, ["persist made"], 0]);
-    assert.equal(machine.at("/made").persistence, "persisted");
+    assert.equal(persistenceOf[machine.at("/made").writeback.kind], "persisted");
   });
 
   it("retries as soon as the UFS is reachable", async () => {
@@ -610,14 +611,14 @@ describe("WritebackQueue", () => {
     });
     assert(failed()?.error.includes("1,024 bytes") === true);
     assert.equal(failed()?.attempts, 5);
-    assert.equal(machine.at("/f").persistence, "none");
+    assert.equal(persistenceOf[machine.at("/f").writeback.kind], "none");
     clock.advance(600_000);
     await turn();
     assert.equal(seen.length, 5, "what was given up was tried again by itself");
     refuses = false;
     machine.done({ kind: "retryWriteback", op: machine.pending()[0]!.id });
     await drained();
-    assert.equal(machine.at("/f").persistence, "persisted");
+    assert.equal(persistenceOf[machine.at("/f").writeback.kind], "persisted");
   });
 
   it("drops a persist whose file is gone or was written again, without asking a worker", async () => {
@@ -711,7 +712,7 @@ describe("WritebackQueue", () => {
     machine.write("/behind", 1, { holders: [worker], session });
     startQueue();
     await eventually("the one behind them", () => seen.includes("persist behind"));
-    assert.equal(machine.at("/behind").persistence, "persisted");
+    assert.equal(persistenceOf[machine.at("/behind").writeback.kind], "persisted");
   });
 
   it("cancels the persist of a version that was overwritten meanwhile", async () => {
@@ -731,7 +732,7 @@ describe("WritebackQueue", () => {
     await eventually("the next version", () => seen.length === 2);
     release.shift()!();
     await drained();
-    assert.equal(machine.at("/f").persistence, "persisted");
+    assert.equal(persistenceOf[machine.at("/f").writeback.kind], "persisted");
   });
 
   it("ends the moves of a run that was cancelled", async () => {
@@ -785,7 +786,10 @@ describe("WritebackQueue", () => {
     }
     release.shift()!();
     await drained();
-    assert.deepEqual([machine.at("/log").persistence, seen.length], ["persisted", 3]);
+    assert.deepEqual(
+      [persistenceOf[machine.at("/log").writeback.kind], seen.length],
+      ["persisted", 3],
+    );
   });
 
   it("gets through many more operations than it looks ahead [slow]", async () => {

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { World } from "../support/writeback-world.ts";
+import { persistenceOf } from "../../../src/master/state/core/file-states.ts";
 
 describe("a new file with a name that the UFS refuses, renamed over a stored file", function () {
   this.timeout(60_000);
@@ -29,7 +30,7 @@ describe("a new file with a name that the UFS refuses, renamed over a stored fil
       return machine.pending().every(({ action }) => action.inode !== inode);
     });
     assert.deepEqual([...seen], [old, world.contentOf(inode)]);
-    assert.equal(machine.inode(inode).persistence, "persisted");
+    assert.equal(persistenceOf[machine.inode(inode).writeback.kind], "persisted");
     assert.deepEqual(machine.state.entries("conflict/"), []);
   }
 

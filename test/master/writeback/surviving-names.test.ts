@@ -9,6 +9,7 @@ import { isSuperseded } from "../../../src/master/state/writeback/superseded.ts"
 import { cacheOnly, entryOf, pageOf } from "../state/machine-fixture.ts";
 import { World } from "../support/writeback-world.ts";
 import { pathOf } from "../../../src/master/state/core/queries.ts";
+import { persistenceOf } from "../../../src/master/state/core/file-states.ts";
 
 describe("a hard link that outlives the primary link's tree", function () {
   this.timeout(60_000);
@@ -40,7 +41,7 @@ describe("a hard link that outlives the primary link's tree", function () {
     await world.settle();
     const content = world.contentOf(inode);
     for (const path of paths) assert.equal(world.ufs.nodes.get(path)?.content.toString(), content);
-    assert.equal(world.machine.inode(inode).persistence, "persisted");
+    assert.equal(persistenceOf[world.machine.inode(inode).writeback.kind], "persisted");
     assert.equal(await world.read(inode), content);
   }
 

@@ -9,7 +9,7 @@ import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../../state/core/model.ts";
 import { inodeOf, isReachable, isRetained, lineageOf } from "../../state/core/queries.ts";
 import { outputFilesOf } from "../../state/lineage/outputs.ts";
-import { canPersist, isPersisted } from "./unpersisted-jobs.ts";
+import { canPersist, isCheckpointed } from "./unpersisted-jobs.ts";
 
 const maxBatchFiles = 1000;
 const maxExamined = 5000;
@@ -39,7 +39,8 @@ export class CheckpointBatches {
         break;
       }
       const file = inodeOf(reader, next.value.inode);
-      if (file?.lineage?.producer !== id || file.nlink === 0 || isPersisted(record, file)) continue;
+      if (file?.lineage?.producer !== id || file.nlink === 0 || isCheckpointed(record, file))
+        continue;
       // Skip the files of an output directory that a newer job version has replaced. They are in
       // the removed trees, but keep their links until they are reclaimed.
       const isReplaced = record.isSuperseded === true && !isReachable(reader, file.id);
@@ -48,7 +49,7 @@ export class CheckpointBatches {
     }
     const parts = files.flatMap((file) => (file.lineage?.part === undefined ? [] : file.id));
     if (parts.length > 0) this.#batches.set(id, parts);
-    return files.filter(({ persistence }) => persistence !== "pending");
+    return files.filter(({ writeback }) => writeback.kind !== "queued");
   }
 
   /** Returns whether the last batch from the job's directory outputs is still being persisted. */
@@ -56,7 +57,7 @@ export class CheckpointBatches {
     const batch = this.#batches.get(id) ?? [];
     for (; batch.length > 0; batch.pop()) {
       const file = inodeOf(this.#reader, batch.at(-1)!);
-      if (file?.persistence === "pending" && canPersist(this.#reader, file)) return true;
+      if (file?.writeback.kind === "queued" && canPersist(this.#reader, file)) return true;
     }
     return false;
   }

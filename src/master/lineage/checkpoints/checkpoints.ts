@@ -33,6 +33,7 @@ import { RateLimiter } from "../../runtime/rate-limit.ts";
 import { PersistHolds } from "../../writeback/persist-holds.ts";
 import { TimeSlice } from "../../runtime/time-slice.ts";
 import { batchesOf } from "../../../lib/collections/batches.ts";
+import { formerOf } from "../../state/core/file-states.ts";
 
 const everyMs = 500;
 /** Job records read at a time: `firstPage` in a new leader's first scan, `laterPage` afterwards. */
@@ -118,7 +119,7 @@ export class Checkpoints {
     if (action.kind !== "persist" || !action.primary) return false;
     const { reader, clusterTimeMs } = this.#options;
     const file = inodeOf(reader, action.inode);
-    if (file?.former === undefined) return false;
+    if (file === undefined || formerOf(file) === undefined) return false;
     const isKnown = this.#known.catchUp() && this.#isComplete;
     const isRead = () => {
       for (const { job, version } of this.#known.readersOf(file.id)) {

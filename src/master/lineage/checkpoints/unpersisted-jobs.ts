@@ -92,7 +92,7 @@ export function unpersistedJobOf(
     if (
       isDeleted
         ? file.lineage?.readers === undefined
-        : record.committed && isPersisted(record, file)
+        : record.committed && isCheckpointed(record, file)
     )
       continue;
     isNeeded = true;
@@ -101,7 +101,7 @@ export function unpersistedJobOf(
       found.isStorable = false;
     } else {
       if (record.committed) mounts.add(file.mountId);
-      if (file.persistence !== "pending") found.isInTransit = false;
+      if (file.writeback.kind !== "queued") found.isInTransit = false;
     }
     if (record.committed && !isDeleted) found.bytes += Math.max(1, file.size);
   }
@@ -151,8 +151,8 @@ export function sampleOf(reader: PointReader, root: InodeId): Inode[] {
  * Returns whether an output needs no checkpoint. With `checkpoint: lazy`, an empty file needs none,
  * unless it is inside an output directory.
  */
-export function isPersisted({ job }: Lineage, { size, persistence, lineage }: Inode): boolean {
-  if (persistence === "persisted") return true;
+export function isCheckpointed({ job }: Lineage, { size, writeback, lineage }: Inode): boolean {
+  if (writeback.kind === "persisted") return true;
   return size === 0 && lineage?.part === undefined && job.checkpoint === "lazy";
 }
 

@@ -39,6 +39,7 @@ import { inputChangesOf } from "./changes.ts";
 import { inputError, listInputs } from "./listing.ts";
 import { NamespaceView, type NamespaceViewOptions } from "./namespace-view.ts";
 import { unwrap } from "../../../rpc/protocol/command-result.ts";
+import { draftOf, isPersisted } from "../../state/core/file-states.ts";
 
 const sliceMs = 10;
 const sweepEveryMs = 500;
@@ -220,10 +221,10 @@ export class InputExpander {
         if (!may(reader, caller, inode, permission.read)) {
           throw inputError("PermissionDenied", file.path, `user ${uidOf(caller)!} may not read it`);
         }
-        if (inode.lineage?.producer !== undefined || inode.persistence === "persisted") continue;
+        if (inode.lineage?.producer !== undefined || isPersisted(inode)) continue;
         const mayPersist =
           inode.uid === uidOf(caller) || may(reader, caller, inode, permission.write);
-        if (mayPersist || inode.persistence === "pending") {
+        if (mayPersist || inode.writeback.kind === "queued") {
           commands.push({ kind: "persist", inode: inode.id });
           awaited.push(file);
         } else throw inputError("PermissionDenied", file.path, "its owner must persist it first");
@@ -243,9 +244,9 @@ export class InputExpander {
     const { reader } = this.#options;
     for (const retry = new Retry(policies.localPoll); ; ) {
       const inode = this.#unchanged(file);
-      if (inode.persistence === "persisted") return;
+      if (isPersisted(inode)) return;
       const error = writebackErrorOf(reader, inode);
-      if (error !== undefined || inode.persistence !== "pending" || limit.aborted) {
+      if (error !== undefined || inode.writeback.kind !== "queued" || limit.aborted) {
         const reason = error ?? "its write-back has not finished";
         throw inputError("Unavailable", file.path, `it could not be persisted: ${reason}`);
       }
@@ -255,7 +256,7 @@ export class InputExpander {
 
   #unchanged({ inode, version, path }: InputFile): Inode {
     const file = inodeOf(this.#options.reader, inode);
-    if (file?.version === version && !isDeleted(file) && file.draft === undefined) return file;
+    if (file?.version === version && !isDeleted(file) && draftOf(file) === undefined) return file;
     throw inputError("VersionConflict", path, "it is being written; retry when it is complete");
   }
 

@@ -157,7 +157,7 @@ export class InputVersions {
     const producers = producersOf(reader, record).filter(isUnpersisted);
     if (producers.length === 0) return 0;
     const files = fileInputsOf(record).map(({ inode }) => inodeOf(reader, inode));
-    return producers.length + files.filter((file) => file?.persistence !== "persisted").length;
+    return producers.length + files.filter((file) => file?.writeback.kind !== "persisted").length;
   }
 
   /** Examines the watched jobs in turn. */

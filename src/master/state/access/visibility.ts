@@ -18,6 +18,7 @@ import {
   sessionOf,
 } from "../core/queries.ts";
 import { mayReachOrigin } from "../retention/origin.ts";
+import { draftOf } from "../core/file-states.ts";
 
 /** Returns whether the user may search the directory and all its ancestors up to the root. */
 export function mayTraverse(reader: PointReader, user: Caller, directory: InodeId): boolean {
@@ -36,7 +37,7 @@ export function mayTraverse(reader: PointReader, user: Caller, directory: InodeI
  * can enter the directory that last contained it.
  */
 export function isVisible(reader: PointReader, user: Caller, inode: Inode): boolean {
-  const { id, lastParent, lease, draft } = inode;
+  const { id, lastParent, lease } = inode;
   if (id === rootInodeId) return true;
   const links = inode.link === undefined ? linksOf(reader, id) : [inode.link];
   if (links.some(({ parent }) => mayTraverse(reader, user, parent))) return true;
@@ -48,7 +49,7 @@ export function isVisible(reader: PointReader, user: Caller, inode: Inode): bool
   // A session belongs to this user if its `owner` string ends in `:<uid>`; see `sessionOwnerOf`.
   const isOwn = (use: { readonly session: SessionId } | undefined) =>
     use !== undefined && sessionOf(reader, use.session)?.owner?.endsWith(`:${user.uid}`) === true;
-  if (isOwn(lease) || isOwn(draft) || isOwn(inode.unpublished)) return true;
+  if (isOwn(lease) || isOwn(draftOf(inode)) || isOwn(inode.unpublished)) return true;
   return inode.holds > 0 && readingsOf(reader, id).some(isOwn);
 }
 

@@ -28,6 +28,7 @@ import {
   requireInTree,
   requireValid,
   requireWritable,
+  transition,
 } from "../context/context.ts";
 import { requireDepthToCreate } from "../namespace/heights.ts";
 import {
@@ -92,6 +93,7 @@ import { forgetDirectoryId, adoptRights, setBaseRights } from "../writeback/ufs-
 import { pickRights, type Rights, withMode, withoutAcls } from "../../../rpc/inode-rules/rights.ts";
 import { protectBelow } from "../writeback/exposed-drafts.ts";
 import { requireKnownEffects } from "../cluster/cluster-version.ts";
+import { detachedPathOf } from "../core/file-states.ts";
 
 /** Completes a restore from a backup. The UFS may have changed since it was made. */
 export function markRestored(context: Context, command: CommandOf<"markRestored">): void {
@@ -368,7 +370,7 @@ export function unmount(context: Context, command: CommandOf<"unmount">): Result
   moveToRemoved(context, inodeOf(context.state, root.id)!, name);
   if (mount.covered !== undefined) addLink(context, inodeOf(context.state, mount.covered)!, name);
   if (mount.kept !== undefined) {
-    const kept = patchInode(context, mount.kept, { hiddenPath: undefined });
+    const kept = transition(context, mount.kept, { kind: "detached", path: undefined });
     addLink(context, kept, { parent: removedInodeId, name: String(kept.id) });
   }
   context.state.delete(mountKey(mount.id));
@@ -386,10 +388,11 @@ export function unmount(context: Context, command: CommandOf<"unmount">): Result
 function requireAllPersisted(context: Context, { pendingOps, kept }: Mount, root: Inode): void {
   const orForce = "or discard them (unmount --force)";
   if (kept !== undefined) {
-    const { childCount, hiddenPath } = inodeOf(context.state, kept)!;
+    const directory = inodeOf(context.state, kept)!;
+    const { childCount } = directory;
     refuse(
       "Busy",
-      `it keeps ${childCount} deleted files or earlier outputs of jobs; empty its trash (trash empty) and delete the jobs, or leave them in "${hiddenPath!}" in the UFS (unmount --force)`,
+      `it keeps ${childCount} deleted files or earlier outputs of jobs; empty its trash (trash empty) and delete the jobs, or leave them in "${detachedPathOf(directory)!}" in the UFS (unmount --force)`,
     );
   }
   if (pendingOps > 0) {

@@ -35,6 +35,7 @@ import {
 } from "../retention/trash-items.ts";
 import { ensureSpareLink } from "../trash/spare-links.ts";
 import { dropFileLink } from "../namespace/links.ts";
+import { revertOf } from "../core/file-states.ts";
 
 /** While a mount is read-only, its expired items are tried again at this interval. */
 const readOnlyRetryMs = 600_000;
@@ -46,7 +47,7 @@ export function restoreTrash(context: Context, command: CommandOf<"restoreTrash"
   const node = item && inodeOfItem(state, item);
   if (item === undefined || node === undefined || !mayUse(state, caller, item, node))
     refuse("NotFound", "it is not in the trash");
-  if (node.trash?.retained !== undefined && node.pendingRestore !== undefined)
+  if (node.trash?.retained !== undefined && revertOf(node) !== undefined)
     refuse("Busy", "its last complete version is still being written to the trash; try again");
   const parent = requireWritableDirectory(context, command.parent);
   requireInTree(context, parent.id);

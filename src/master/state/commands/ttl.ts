@@ -28,6 +28,7 @@ import { ownPolicy } from "../core/path-policies.ts";
 import { edgeOf, inodeOf, isOpen, isReachable } from "../core/queries.ts";
 import { isClockTrusted } from "../policies/ttl.ts";
 import { unremovableReason } from "../context/frozen.ts";
+import { draftOf } from "../core/file-states.ts";
 
 /** Removes the named files and empty directories that have expired. */
 export function expire(context: Context, command: CommandOf<"expire">): ResultOf<"expire"> {
@@ -70,7 +71,7 @@ function isExpendable(context: Context, inode: Inode): boolean {
   if (isMarkedImmutable(context.state, inode)) return false;
   if (unremovableReason(context.state, inode) !== undefined) return false;
   if (inode.kind !== "directory") {
-    if (inode.draft !== undefined) return false;
+    if (draftOf(inode) !== undefined) return false;
     return inode.lease === undefined || !isOpen(context.state, inode.lease.session);
   }
   return (

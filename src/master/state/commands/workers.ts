@@ -11,13 +11,7 @@ import type { WorkerId } from "../../../lib/ids.ts";
 import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import { maxHolderBatch } from "../../../rpc/protocol/leader-commands.ts";
 import { lastHoldersOf, setHolders } from "../extents/block-files.ts";
-import {
-  allocateId,
-  type Context,
-  patchInternal,
-  refuse,
-  requireAtMost,
-} from "../context/context.ts";
+import { allocateId, type Context, refuse, requireAtMost, transition } from "../context/context.ts";
 import { workerKey, workerUuidKey } from "../core/keys.ts";
 import { storedId, type Worker, worker } from "../core/model.ts";
 import {
@@ -30,6 +24,7 @@ import {
   writerLeaseOf,
 } from "../core/queries.ts";
 import { requireCompatible } from "../cluster/cluster-version.ts";
+import { sourceOf } from "../core/file-states.ts";
 
 /** A worker's UUID becomes part of a metastore key, so its length must be limited. */
 const maxUuidLength = 255;
@@ -180,7 +175,10 @@ export function setLastHolders(
   context: Context,
   { inode, writeId, holders }: CommandOf<"setLastHolders">,
 ): void {
-  const source = inodeOf(context.state, inode)?.source;
+  const source = sourceOf(inodeOf(context.state, inode));
   if (source?.writeId !== writeId) refuse("Stale", `inode ${inode} has another UFS object`);
-  patchInternal(context, inode, { source: { ...source, lastHolders: lastHoldersOf(holders) } });
+  transition(context, inode, {
+    kind: "sourceChanged",
+    patch: { lastHolders: lastHoldersOf(holders) },
+  });
 }

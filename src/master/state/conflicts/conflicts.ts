@@ -11,7 +11,7 @@ import { type ConflictKind, substitutePrefix } from "../../../rpc/protocol/confl
 import { maxNameBytes } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { dropBase, sourceNameOf, targetNameOf, targetPathOf } from "../writeback/base-versions.ts";
-import { type Context, patchInode, refuse } from "../context/context.ts";
+import { type Context, patchInode, refuse, transition } from "../context/context.ts";
 import { conflictKey, conflictPrefix, writebackOpKey } from "../core/keys.ts";
 import { moveLink } from "../namespace/links.ts";
 import {
@@ -34,10 +34,11 @@ import {
 } from "../core/queries.ts";
 import { queueCreate, queuePersist, queueHardLink } from "../writeback/queue.ts";
 import { dequeueOp, putOp } from "../writeback/queue-rows.ts";
-import { fileToUpload, isSuperseded, isUnfinished } from "../writeback/superseded.ts";
+import { fileToUpload, isSuperseded, isHeldBack } from "../writeback/superseded.ts";
 import { mergeOutsideRights } from "../writeback/ufs-rights.ts";
 import { pickRights, type Rights } from "../../../rpc/inode-rules/rights.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
+import { detachedPathOf, sourceOf, uploadOpOf } from "../core/file-states.ts";
 
 /**
  * A path longer than this may be near the UFS's length limit, so its conflict suffix replaces the
@@ -174,18 +175,19 @@ export function renameAfterConflict(
 function salvage(context: Context, op: WritebackOp, command: CommandOf<"ufsConflict">): void {
   const { action, mountId } = op;
   const file = fileToUpload(context.state, op);
-  if (action.kind !== "persist" || file?.source === undefined) {
+  if (action.kind !== "persist" || file === undefined || sourceOf(file) === undefined) {
     refuse(
       "Stale",
       `the conflict is outdated: write-back operation ${op.id} no longer needs data from the file's previous UFS object`,
     );
   }
-  if (file.form === "source" && !(action.primary && isUnfinished(file))) {
+  if (file.content.kind === "object" && !(action.primary && isHeldBack(file))) {
     // The file was not modified through Weir, so nothing is lost by dropping the upload. The next
     // UFS listing picks up the external change.
     dequeueOp(context, op);
-    if (file.persistOp === op.id) {
-      patchInode(context, file.id, { persistence: "persisted", persistOp: undefined });
+    if (uploadOpOf(file) === op.id) {
+      transition(context, file.id, { kind: "stored" });
+      transition(context, file.id, { kind: "uploadEnded" });
     }
     if (!action.primary) recordSkipped(context, op, "notLinked");
     return;
@@ -242,8 +244,8 @@ function divertName(
       markConflict(context, action.inode);
   }
   const kept = keptDirectoryOf(state, mountId);
-  if (kept?.hiddenPath === scan.path)
-    patchInode(context, kept.id, { hiddenPath: name, baseRights: undefined });
+  if (kept !== undefined && detachedPathOf(kept) === scan.path)
+    transition(context, kept.id, { kind: "detached", path: name }, { baseRights: undefined });
   const edge = from && edgeOf(state, from.parent, from.name);
   const ours = edge && inodeOf(state, edge.child);
   if (from === undefined || ours?.mountId !== mountId) return;
@@ -328,7 +330,7 @@ export function linkAt(
 ): Link | undefined {
   const names = path.split("/").slice(0, -1);
   const kept = keptDirectoryOf(reader, mountId);
-  const isKept = kept !== undefined && kept.hiddenPath === names[0];
+  const isKept = kept !== undefined && detachedPathOf(kept) === names[0];
   let parent = isKept ? kept.id : mountOf(reader, mountId)?.root;
   for (const name of names.slice(isKept ? 1 : 0)) parent &&= edgeOf(reader, parent, name)?.child;
   return parent === undefined ? undefined : { parent, name: nameOf(path) };

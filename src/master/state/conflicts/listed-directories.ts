@@ -17,6 +17,7 @@ import {
   storedRightsOf,
 } from "../writeback/ufs-rights.ts";
 import { rightsOf } from "../core/queries.ts";
+import { existsInUfs } from "../core/file-states.ts";
 
 /**
  * Reconciles a directory with `entry`, its UFS status as of log index `index`. Returns false if the
@@ -31,7 +32,7 @@ export function admitDirectory(
   const rights = storedRightsOf(entry, directory.baseRights?.rights);
   if (rights === undefined) return entry === undefined || admitPrefix(context, directory, entry);
   const seen = { link: directory.link, rights, index };
-  if (directory.mountPoint || directory.persistence === "persisted") {
+  if (existsInUfs(directory)) {
     if (!showsOtherRights(context.state, directory, seen.link, entry!)) return true;
     return mergeOutsideRights(context, directory, seen);
   }
@@ -49,7 +50,7 @@ export function admitDirectory(
 
 /** Like `admitDirectory`, for an entry that shows no stored rights. */
 function admitPrefix(context: Context, directory: Inode, { uid }: UfsEntry): boolean {
-  if (directory.mountPoint || directory.persistence === "persisted") return true;
+  if (existsInUfs(directory)) return true;
   if (directory.uid === uid || !wouldTakePrefix(context.state, directory)) return true;
   // A queued mkdir will either find its own result or conflict.
   if (!ufsMayHold(directory)) renameAfterConflict(context, directory, "copy");

@@ -1,16 +1,12 @@
 /**
- * Applies changes to file content. A file's UFS object is called its source. A file is either
- * identical to that object ("source" form) or described by extents ("extents" form). After a
- * partial overwrite, the gaps between extents are read from the object. Persisting returns the file
- * to source form.
+ * Applies changes to file content. core/file-states.ts describes how the content relates to the
+ * file's UFS object, which is called its source.
  *
  * Invariants
- * 1. `extentCount` is the number of extent rows. It is 0 in source form.
+ * 1. `extentCount` is the number of extent rows. It is 0 if the file equals its object.
  * 2. Unmodified bytes never change offset, so a newer upload can replace the UFS object without
  *    rewriting any extent.
- * 3. A file uses its UFS object either to fill gaps or through extents that point to it, never
- *    both.
- * 4. A command touches the rows it adds plus a bounded number of others. Larger deletions run
+ * 3. A command touches the rows it adds plus a bounded number of others. Larger deletions run
  *    incrementally (truncation.ts). Larger overwrites continue when the command is resent.
  */
 import { assert } from "../../../lib/assert.ts";
@@ -19,7 +15,7 @@ import type { Extent } from "../../../rpc/protocol/namespace.ts";
 import { startClearing } from "../extents/clearing.ts";
 import { clearExtents } from "../extents/truncation.ts";
 import { compactionAfter, withoutRunning } from "../extents/compaction.ts";
-import { type Context, patchInode, patchInternal, refuse } from "../context/context.ts";
+import { type Context, refuse, transition } from "../context/context.ts";
 import { lastHoldersOf } from "../extents/block-files.ts";
 import { blockFileGcAfter } from "../extents/block-file-gc.ts";
 import {
@@ -47,7 +43,7 @@ import {
 } from "../extents/extents.ts";
 import { offsetOfExtent } from "../core/keys.ts";
 import type { Inode, InodePatch } from "../core/model.ts";
-import { oldObjectOf } from "./old-objects.ts";
+import { newSource, oldObjectOf } from "./old-objects.ts";
 import {
   blockFileOf,
   holesOf,
@@ -60,6 +56,8 @@ import { beforeOverwrite, patchPrevious, previousOf } from "../extents/previous-
 import { requireRoomIfUnlinked } from "../policies/quotas.ts";
 import { requireNoRetainedGrowth } from "../retention/charges.ts";
 import type { InodeLineage } from "../core/inode-lineage.ts";
+import { type Edit, type FileEvent, onObject } from "../core/file-events.ts";
+import { type FormerObject, oldObjectIn, sourceOf } from "../core/file-states.ts";
 
 /**
  * Each written range may replace this many extents for free. Only further extents count towards
@@ -155,29 +153,15 @@ export function changeContent(
   const data = inode.size - (inode.holes ?? 0) - taken + bytesOf(added);
   const compaction = compactionAfter(context, inode, { removed, extentCount, size });
   const lost = inode.extentCount === 0 ? 0 : taken + (isTailLong ? inode.size - size : 0);
-  const source = sourceAfter(inode, { size, extentCount });
   const deadBytes = lost + (change.unreferencedBytes ?? 0);
-  patchInode(context, inode.id, {
-    form: "extents",
-    // Keep this spread after the first property. An object literal that starts with a spread makes
-    // V8 create a new hidden class on each call, which is slow.
-    ...keepForJobs(context, inode),
-    extentCount,
-    size,
-    oldObject: source === undefined ? oldObjectOf(context, inode) : undefined,
-    source: withFewerHoles(source, isTailLong ? inode.size : taken),
+  const edit = { size, extentCount, removedBytes: isTailLong ? inode.size : taken };
+  recordEdit(context, inode, edit, {
     cleared,
     compaction,
     blockFileGc: blockFileGcAfter(context, inode, { deadBytes, extentCount }),
     holes: isTailLong ? undefined : holeBytes(data, size),
-    version: inode.version + 1,
     appends: appendsAfter(inode, removed),
-    persistence: inode.persistOp === undefined ? "none" : "pending",
-    mtime: context.wallTime,
-    ctime: context.wallTime,
   });
-  if (inode.form === "source")
-    context.notes.events.push({ kind: "persistedFileChanged", inode: inode.id });
   return { isWhole };
 }
 
@@ -191,21 +175,43 @@ function appendsAfter(inode: Inode, changed: readonly ByteRange[]): Inode["appen
 }
 
 /**
- * Call when a file's content changes. If recorded jobs use the file as input, emits `inputChanged`.
- * Returns the inode fields with which those jobs can still find the previous version, and which
- * detach the file from its producer.
+ * Makes an edit the next version of a file, which then no longer counts as a job's output. Jobs that
+ * have read the file can still find the previous version, until write-back replaces it.
  */
-export function keepForJobs(context: Context, inode: Inode): InodePatch {
-  // Most files have nothing to do with jobs, and this runs for every write.
-  if (inode.lineage === undefined) return { former: undefined };
-  if (inode.lineage?.readers !== undefined)
-    context.notes.events.push({ kind: "inputChanged", inode: inode.id });
-  const former = formerObject(inode);
-  const isJobOutput = former !== undefined && inode.lineage?.producer !== undefined;
-  return {
+export function recordEdit(
+  context: Context,
+  file: Inode,
+  edit: Pick<Edit, "size" | "extentCount" | "removedBytes" | "splices">,
+  patch: InodePatch,
+): void {
+  const { id, lineage, version } = file;
+  const { size, extentCount, removedBytes, splices } = edit;
+  const { events } = context.notes;
+  if (lineage?.readers !== undefined) events.push({ kind: "inputChanged", inode: id });
+  const former = formerObject(file);
+  const isJobOutput = former !== undefined && lineage?.producer !== undefined;
+  const oldObject = () => oldObjectOf(context, file);
+  const event: FileEvent = {
+    kind: "edited",
+    size,
+    extentCount,
+    removedBytes,
+    splices,
     former,
-    ...withoutLineage(inode, isJobOutput ? { producedVersion: inode.version } : {}),
+    oldObject,
   };
+  transition(context, id, event, {
+    size,
+    extentCount,
+    version: version + 1,
+    mtime: context.wallTime,
+    ctime: context.wallTime,
+    // Keep the spreads after the first property. An object literal that starts with a spread makes
+    // V8 create a new hidden class on each call, which is slow.
+    ...patch,
+    ...(lineage && withoutLineage(file, isJobOutput ? { producedVersion: version } : {})),
+  });
+  if (file.content.kind === "object") events.push({ kind: "persistedFileChanged", inode: id });
 }
 
 /**
@@ -219,10 +225,10 @@ export function withoutLineage(file: Inode, others?: InodeLineage): InodePatch {
 }
 
 /** Returns the UFS object that recorded jobs can still read after the file changes. */
-function formerObject(inode: Inode): Inode["former"] {
+function formerObject(inode: Inode): FormerObject | undefined {
   if (inode.lineage?.readers === undefined) return undefined;
-  if (inode.form !== "source" || inode.source === undefined) return inode.former;
-  const { writeId, fingerprint, size } = inode.source;
+  if (inode.content.kind !== "object") return inode.content.former;
+  const { writeId, fingerprint, size } = inode.content.source;
   return inode.persistedVersion === inode.version ? { writeId, fingerprint, size } : undefined;
 }
 
@@ -249,29 +255,6 @@ function requireOutsideTail(inode: Inode, added: readonly Extent[]): void {
 }
 
 /**
- * Reduces the UFS object's count of hole bytes after `bytes` were overwritten or truncated. Hole
- * positions are unknown, so all those bytes are assumed to have been holes. Overcounting holes is
- * unsafe, because archivers skip the content of a file that reports no allocated blocks.
- */
-export function withFewerHoles(source: Inode["source"], bytes: number): Inode["source"] {
-  if (source?.holes === undefined) return source;
-  return { ...source, holes: source.holes > bytes ? source.holes - bytes : undefined };
-}
-
-/** Returns the part of the UFS object that the file still uses after a change. */
-function sourceAfter(
-  { form, source }: Inode,
-  now: { readonly size: number; readonly extentCount: number },
-): Inode["source"] {
-  if (source === undefined) return undefined;
-  const shown = form === "source" ? source.size : source.shown;
-  if (shown === undefined) return now.extentCount === 0 ? undefined : source;
-  return Math.min(shown, now.size) === 0
-    ? undefined
-    : { ...source, shown: Math.min(shown, now.size) };
-}
-
-/**
  * Replaces the whole content with the output of a job attempt. The caller supplies `version`,
  * because it knows whether the bytes are unchanged.
  */
@@ -289,20 +272,22 @@ export function setContent(
   for (const extent of content.extents) rows.put(extent);
   rows.settle();
   const isSame = content.version === inode.version;
-  patchInode(context, inode.id, {
-    form: "extents",
-    extentCount: rows.count,
-    size: content.size,
-    holes: holeBytes(bytesOf(content.extents), content.size),
-    version: content.version,
-    source: undefined,
-    cleared,
-    lineage: { isHollow: undefined },
-    compaction: withoutRunning(inode.compaction),
-    persistence: isSame || inode.persistOp !== undefined ? inode.persistence : "none",
-    mtime: isSame ? inode.mtime : context.wallTime,
-    ctime: isSame ? inode.ctime : context.wallTime,
-  });
+  transition(
+    context,
+    inode.id,
+    { kind: "computed", isSame },
+    {
+      extentCount: rows.count,
+      size: content.size,
+      holes: holeBytes(bytesOf(content.extents), content.size),
+      version: content.version,
+      cleared,
+      lineage: { isHollow: undefined },
+      compaction: withoutRunning(inode.compaction),
+      mtime: isSame ? inode.mtime : context.wallTime,
+      ctime: isSame ? inode.ctime : context.wallTime,
+    },
+  );
 }
 
 /**
@@ -324,28 +309,30 @@ export function markPersisted(
   assert(persisted.version >= inode.persistedVersion, "a file's persisted version decreases");
   if (inode.version === persisted.version) {
     const writeId = adoptableWrite(context, inode) ?? (context.position as number as WriteId);
+    const known = sourceOf(inode);
     const lastHolders =
-      inode.source?.writeId === writeId
-        ? inode.source.lastHolders
+      known?.writeId === writeId
+        ? known.lastHolders
         : lastHoldersOf(blockFileOf(context.state, inode.id, writeId)?.holders ?? []);
     const cleared =
-      inode.form === "extents" ? clearExtents(context, inode, writeId) : inode.cleared;
-    patchInode(context, inode.id, {
-      form: "source",
-      holes: undefined,
-      extentCount: 0,
-      cleared,
-      compaction: withoutRunning(inode.compaction),
-      source: { writeId, fingerprint, size: inode.size, holes: holesOf(inode), lastHolders },
-      former: undefined,
-      oldObject: undefined,
-      persistence: "persisted",
-      persistedVersion: inode.version,
-    });
+      inode.content.kind === "object" ? inode.cleared : clearExtents(context, inode, writeId);
+    const source = { writeId, fingerprint, size: inode.size, holes: holesOf(inode), lastHolders };
+    transition(
+      context,
+      inode.id,
+      { kind: "stored", source },
+      {
+        holes: undefined,
+        extentCount: 0,
+        cleared,
+        compaction: withoutRunning(inode.compaction),
+        persistedVersion: inode.version,
+      },
+    );
     return;
   }
   moveSource(context, inode, persisted.size, fingerprint);
-  patchInode(context, inode.id, { persistedVersion: persisted.version, former: undefined });
+  transition(context, inode.id, { kind: "formerLost" }, { persistedVersion: persisted.version });
   if (previousOf(inode)?.version === persisted.version)
     markPreviousPersisted(context, inode, fingerprint);
 }
@@ -353,11 +340,10 @@ export function markPersisted(
 /** Records that the UFS now has the content from before a file's overwrite. */
 function markPreviousPersisted(context: Context, inode: Inode, fingerprint: string): void {
   const { size, mtime, rights } = previousOf(inode)!;
-  const source = { writeId: context.position as number as WriteId, fingerprint, size };
-  patchPrevious(context, inode.id, { form: "source", source, extentCount: 0, tailFrom: undefined });
-  patchInternal(context, inode.id, {
-    oldObject: { fingerprint, size, mtime, inode: inode.id, rights },
-  });
+  const content = { kind: "object", source: newSource(context, fingerprint, size) } as const;
+  patchPrevious(context, inode.id, { content, extentCount: 0, tailFrom: undefined });
+  const oldObject = { fingerprint, size, mtime, inode: inode.id, rights };
+  transition(context, inode.id, { kind: "oldObjectChanged", oldObject });
 }
 
 /** Redirects the file's references from its old UFS object to the new one. */
@@ -367,15 +353,13 @@ export function moveSource(
   size: number,
   fingerprint: string,
 ): void {
-  const source = moveToNewObject(context, inode, size, fingerprint);
-  patchPrevious(context, inode.id, {
-    source: moveToNewObject(context, beforeOverwrite(inode), size, fingerprint),
-  });
-  const { id, mtime, oldObject: earlier } = inode;
+  const { id, mtime } = inode;
+  const source = newSource(context, fingerprint, size);
+  patchPrevious(context, id, { content: onObject(beforeOverwrite(inode).content, source) });
+  const earlier = oldObjectIn(inode);
   const rights = earlier?.inode === id ? earlier.rights : rightsOf(context.state, inode);
-  const oldObject =
-    source === undefined ? { fingerprint, size, mtime, inode: id, rights } : undefined;
-  patchInternal(context, inode.id, { source, oldObject });
+  const oldObject = { fingerprint, size, mtime, inode: id, rights };
+  transition(context, id, { kind: "storedEarlier", source, oldObject });
 }
 
 /**
@@ -383,7 +367,7 @@ export function moveSource(
  * uploaded object can take that id, so that the block file serves as its cached replica.
  */
 function adoptableWrite(context: Context, inode: Inode): WriteId | undefined {
-  if (inode.form === "source") return inode.source!.writeId;
+  if (inode.content.kind === "object") return inode.content.source.writeId;
   // The file has too many extents to check in one command. Its UFS object then gets a new write id,
   // so workers must fetch the cached blocks again from the UFS.
   if (!isClearedAtOnce(inode)) return undefined;
@@ -393,23 +377,9 @@ function adoptableWrite(context: Context, inode: Inode): WriteId | undefined {
     blockSizeBytes,
   });
   if (writeId === undefined || inode.lease?.writeId === writeId) return undefined;
-  if (inode.source !== undefined && writeId === referencedSourceId(inode)) {
-    return inode.source.size === inode.size ? inode.source.writeId : undefined;
+  const source = sourceOf(inode);
+  if (source !== undefined && writeId === referencedSourceId(inode)) {
+    return source.size === inode.size ? source.writeId : undefined;
   }
   return blockFileOf(context.state, inode.id, writeId)?.size === inode.size ? writeId : undefined;
-}
-
-function moveToNewObject(
-  context: Context,
-  inode: Inode,
-  size: number,
-  fingerprint: string,
-): Inode["source"] {
-  if (inode.form === "source" || inode.source === undefined) return inode.source;
-  const writeId = context.position as number as WriteId;
-  const { shown, holes } = inode.source;
-  if (shown !== undefined) return { writeId, fingerprint, size, shown, holes };
-  // The file's extents still refer to the UFS object by its old write id. Record that id as an
-  // alias in `named`, so that no extent has to be rewritten.
-  return { writeId, fingerprint, size, named: referencedSourceId(inode), holes };
 }

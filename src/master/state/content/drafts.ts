@@ -14,7 +14,7 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandOf, StatusResult } from "../../../rpc/protocol/commands.ts";
 import { retireInode } from "../extents/block-files.ts";
-import { type Context, refuse, requireInode, patchInode } from "../context/context.ts";
+import { type Context, refuse, requireInode, transition } from "../context/context.ts";
 import { draftKey, writebackOpKey } from "../core/keys.ts";
 import { endLease, refuseRolledBack } from "./leases.ts";
 import { type Inode, presence, writebackOp } from "../core/model.ts";
@@ -23,15 +23,16 @@ import { objectToRestore, oldObjectOf, restoreFromUfs } from "./old-objects.ts";
 import { inodeOf, persistOpOf, primaryLinkOf, statusOf, rightsOf } from "../core/queries.ts";
 import { persistByWriteType } from "../writeback/queue.ts";
 import { ufsMayHold } from "../writeback/queue-rows.ts";
-import { type PreviousContent, removeDraft } from "../extents/previous-content.ts";
+import { removeDraft } from "../extents/previous-content.ts";
 import { plainXattrNames } from "../access/xattrs.ts";
+import { draftOf, type PreviousContent, revertOf } from "../core/file-states.ts";
 
 type EndDraft = CommandOf<"endDraft">;
 
 /** Describes the content of a file that is about to be emptied, unless that is unfinished too. */
 export function contentToKeep(context: Context, file: Inode): PreviousContent | undefined {
-  if ((file.draft ?? file.pendingRestore) !== undefined) return undefined;
-  const { version, size, mtime, form, source, extentCount } = file;
+  if (file.unfinished !== undefined) return undefined;
+  const { version, size, mtime, content, extentCount } = file;
   const { generation = 0, tailFrom } = file.cleared ?? {};
   // An empty file that replaces nothing is a placeholder, such as mktemp(1) creates.
   const isPlaceholder = size === 0 && objectToRestore(context, file) === undefined;
@@ -39,8 +40,7 @@ export function contentToKeep(context: Context, file: Inode): PreviousContent | 
     version,
     size,
     mtime,
-    form,
-    source,
+    content,
     generation,
     extentCount,
     tailFrom,
@@ -61,7 +61,7 @@ export function requireOverwritable(
 ): void {
   // If this overwrite failed too, its rollback could not bring the later writes back. A live
   // draft gets no such protection: it may never end, and concurrent overwrites must succeed.
-  if (file.size > 0 && file.pendingRestore?.hasLaterWrites === true) {
+  if (file.size > 0 && revertOf(file)?.hasLaterWrites === true) {
     const hint = "wait for its write-back (`weir writeback ls`), or remove the file";
     refuse("Stale", `a failed overwrite awaits its rollback; ${hint}`);
   }
@@ -75,18 +75,20 @@ export function requireOverwritable(
  * Marks a file that was just created or emptied as a draft (still being written) of this session,
  * replacing any other session's mark.
  */
-export function beginDraft(context: Context, id: InodeId, replaced?: PreviousContent): Inode {
+export function beginDraft(context: Context, id: InodeId, previous?: PreviousContent): Inode {
   const { state, session } = context;
   const file = inodeOf(state, id)!;
   if (session === 0) return file;
-  const earlier = file.draft;
+  const earlier = draftOf(file);
   if (earlier !== undefined) state.delete(draftKey(earlier.session, id));
   state.put(draftKey(session, id), presence);
-  const kind = ufsMayHold(file) ? "overwrite" : "new";
-  const isShared = earlier !== undefined && (earlier.isShared || earlier.session !== session);
-  const previous = earlier?.previous ?? replaced;
-  return patchInode(context, id, {
-    draft: { session, kind, version: file.version, isShared, previous },
+  const as = ufsMayHold(file) ? "overwrite" : "new";
+  return transition(context, id, {
+    kind: "draftBegun",
+    as,
+    session,
+    version: file.version,
+    previous,
   });
 }
 
@@ -95,17 +97,14 @@ export function beginDraft(context: Context, id: InodeId, replaced?: PreviousCon
  * `release` means that the commit also ends the write lease.
  */
 export function noteCommit(context: Context, before: Inode, release: boolean): void {
-  const { id, draft, size, version, pendingRestore } = inodeOf(context.state, before.id)!;
-  if (pendingRestore && version !== before.version) {
-    patchInode(context, id, {
-      pendingRestore: { ...pendingRestore, keepsBytes: true, hasLaterWrites: true },
-    });
-  }
-  if (draft === undefined) return;
-  if (draft.kind === "new" && release && size > 0) removeDraft(context, id);
-  else if (draft.session !== context.session && !draft.isShared) {
-    patchInode(context, id, { draft: { ...draft, isShared: true } });
-  }
+  const { id, unfinished, size, version } = inodeOf(context.state, before.id)!;
+  if (unfinished === undefined) return;
+  const isLater =
+    unfinished.kind === "reverting"
+      ? version !== before.version
+      : unfinished.session !== context.session && !unfinished.isShared;
+  if (unfinished.kind === "new" && release && size > 0) removeDraft(context, id);
+  else if (isLater) transition(context, id, { kind: "laterWrite" });
 }
 
 /**
@@ -113,7 +112,7 @@ export function noteCommit(context: Context, before: Inode, release: boolean): v
  * draft began after `version` or belongs to another session.
  */
 export function endDraft(context: Context, { inode, version, outcome }: EndDraft): StatusResult {
-  const { draft } = requireInode(context, inode);
+  const draft = draftOf(requireInode(context, inode));
   if (draft?.session === context.session && draft.version <= version) {
     settleDraft(context, inode, outcome);
   }
@@ -127,7 +126,7 @@ export function abandonDraft(context: Context, id: InodeId): void {
 
 function settleDraft(context: Context, id: InodeId, outcome: EndDraft["outcome"]): void {
   const file = inodeOf(context.state, id)!;
-  const { session, kind, isShared, previous } = file.draft!;
+  const { session, kind, isShared, previous } = draftOf(file)!;
   const hasFailed = outcome !== "complete" && kind === "overwrite";
   if (hasFailed && file.writeType !== "MUST_CACHE") {
     if (file.lease?.session === session) endLease(context, id);
@@ -154,14 +153,11 @@ function settleDraft(context: Context, id: InodeId, outcome: EndDraft["outcome"]
 export function prepareReplacement(context: Context, source: Inode, target: Inode): boolean {
   if (source.kind !== "file" || target.kind !== "file" || !ufsMayHold(target)) return false;
   if (source.writeType === "MUST_CACHE") return false;
-  const { id, draft, version } = source;
-  if (draft?.kind === "new") {
+  const { id, unfinished, version } = source;
+  if (unfinished?.kind === "new") {
     if (!ufsMayHold(source) && source.nlink === 1 && target.nlink === 1) {
-      patchInode(context, id, {
-        draft: { ...draft, kind: "overwrite", previous: undefined },
-        oldObject: oldObjectOf(context, target),
-        hasOtherObjects: true,
-      });
+      const oldObject = oldObjectOf(context, target);
+      transition(context, id, { kind: "draftReplaces", oldObject }, { hasOtherObjects: true });
       return true;
     }
     if (source.size > 0) removeDraft(context, id);

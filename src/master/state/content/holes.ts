@@ -4,8 +4,8 @@
  * kind of file therefore adds explicit extents for the object's data, so that gaps mean holes.
  */
 import { compactionAfter } from "../extents/compaction.ts";
-import { keepForJobs, withFewerHoles } from "./content.ts";
-import { type Context, patchInode, refuse } from "../context/context.ts";
+import { recordEdit } from "./content.ts";
+import { type Context, refuse } from "../context/context.ts";
 import { blockFileGcAfter } from "../extents/block-file-gc.ts";
 import {
   decodeExtent,
@@ -19,7 +19,6 @@ import { extentRange } from "../core/keys.ts";
 import type { ScanRange } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
 import { visibleSource } from "../core/queries.ts";
-import { oldObjectOf } from "./old-objects.ts";
 
 /** Maximum number of UFS blocks that one command converts into extents. */
 const maxBlocks = 1000;
@@ -59,23 +58,17 @@ export function punchRange(
   for (const { extent, pieces } of cut(extents, [hole])) rows.replace(extent, pieces);
   rows.settle();
   const extentCount = rows.count;
-  const remaining = sourceAfterPunch(inode, { isNamed: isShown, extentCount });
-  patchInode(context, inode.id, {
-    ...keepForJobs(context, inode),
-    form: "extents",
-    extentCount,
-    holes: (inode.holes ?? 0) + taken,
-    source: withFewerHoles(remaining, taken),
-    oldObject: remaining === undefined ? oldObjectOf(context, inode) : undefined,
-    compaction: compactionAfter(context, inode, { removed: [hole], extentCount, size: inode.size }),
-    blockFileGc: blockFileGcAfter(context, inode, { deadBytes: taken, extentCount }),
-    version: inode.version + 1,
-    persistence: inode.persistOp === undefined ? "none" : "pending",
-    mtime: context.wallTime,
-    ctime: context.wallTime,
-  });
-  if (inode.form === "source")
-    context.notes.events.push({ kind: "persistedFileChanged", inode: inode.id });
+  const { size } = inode;
+  recordEdit(
+    context,
+    inode,
+    { size, extentCount, removedBytes: taken, splices: isShown },
+    {
+      holes: (inode.holes ?? 0) + taken,
+      compaction: compactionAfter(context, inode, { removed: [hole], extentCount, size }),
+      blockFileGc: blockFileGcAfter(context, inode, { deadBytes: taken, extentCount }),
+    },
+  );
   return { isWhole };
 }
 
@@ -109,17 +102,4 @@ export function requirePunchable(context: Context, inode: Inode, { from }: ByteR
     "NotSupported",
     `the file is too large or too fragmented to punch a hole in its persisted data (${inode.extentCount} extents, ${blocks} blocks in the UFS)`,
   );
-}
-
-/**
- * Returns the file's UFS object if it is still in use after a hole was punched. `isNamed` means
- * that the punch created explicit extents for the object's data.
- */
-function sourceAfterPunch(
-  { source }: Inode,
-  { isNamed, extentCount }: { readonly isNamed: boolean; readonly extentCount: number },
-): Inode["source"] {
-  if (source === undefined || (source.shown !== undefined && !isNamed)) return source;
-  if (extentCount === 0) return undefined;
-  return { ...source, shown: undefined };
 }

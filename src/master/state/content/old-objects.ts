@@ -6,15 +6,15 @@ import { withoutRunning } from "../extents/compaction.ts";
 import { renameAfterConflict } from "../conflicts/conflicts.ts";
 import { isHidden } from "../writeback/outdated-objects.ts";
 import { putOp } from "../writeback/queue-rows.ts";
-import { type Context, createInode, patchInode, patchInternal } from "../context/context.ts";
+import { type Context, createInode, patchInode, transition } from "../context/context.ts";
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import { addEdge, addLink, forgetFileLink, removeLink } from "../namespace/links.ts";
 import type { Inode, InodePatch, Link, WritebackOp } from "../core/model.ts";
-import { inodeOf, linksOf, writebackOpOf, rightsOf } from "../core/queries.ts";
+import { inodeOf, linksOf, persistOpOf, rightsOf, writebackOpOf } from "../core/queries.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import { persistFile, queueHardLink } from "../writeback/queue.ts";
 import { withoutHeaders } from "../writeback/properties.ts";
-import { areSameRights, forOwner, type Rights } from "../../../rpc/inode-rules/rights.ts";
+import { areSameRights, forOwner } from "../../../rpc/inode-rules/rights.ts";
 import {
   adoptRights,
   cancelQueuedRights,
@@ -29,12 +29,21 @@ import { chargedBytes } from "../retention/charges.ts";
 import { isArriving, markRetained } from "../namespace/retention-marks.ts";
 import { passOnItems } from "../retention/trash-items.ts";
 import { trashPartialSeparately } from "../trash/overwrites.ts";
+import type { FileEvent } from "../core/file-events.ts";
+import {
+  type OldObject,
+  oldObjectIn,
+  type Revert,
+  revertOf,
+  type Source,
+} from "../core/file-states.ts";
+import { removeDraft } from "../extents/previous-content.ts";
 
 /** Returns the object that the UFS is known to hold for a file. */
-export function oldObjectOf({ state }: Context, file: Inode): Inode["oldObject"] {
-  const { id: inode, source, mtime, oldObject } = file;
-  if (source === undefined) return oldObject;
-  const { fingerprint, size } = source;
+export function oldObjectOf({ state }: Context, file: Inode): OldObject | undefined {
+  const { id: inode, content, mtime } = file;
+  if (content.kind === "cached") return content.oldObject;
+  const { fingerprint, size } = content.source;
   return { fingerprint, size, mtime, inode, rights: rightsOf(state, file) };
 }
 
@@ -42,11 +51,12 @@ export function oldObjectOf({ state }: Context, file: Inode): Inode["oldObject"]
  * Returns the UFS object to restore after a failed overwrite. If the file has no object of its own
  * but was renamed over another file, returns the object of that replaced file.
  */
-export function objectToRestore(context: Context, file: Inode): Inode["oldObject"] {
+export function objectToRestore(context: Context, file: Inode): OldObject | undefined {
   const { state } = context;
   const [link] = linksOf(state, file.id);
   if (link === undefined || ufsPathOf(state, file) === undefined) return undefined;
-  if (file.oldObject !== undefined) return file.oldObject;
+  const known = oldObjectIn(file);
+  if (known !== undefined) return known;
   const object = objectStayingAt(context, link);
   if (object?.inode !== file.id) return object;
   // A partly changed file still exposes its object, so the file's current rights apply to it.
@@ -54,7 +64,7 @@ export function objectToRestore(context: Context, file: Inode): Inode["oldObject
   return { ...object, rights: isHidden(state, file) ? forOwner(rights) : rights };
 }
 
-function objectStayingAt({ state }: Context, link: Link): Inode["oldObject"] {
+function objectStayingAt({ state }: Context, link: Link): OldObject | undefined {
   const isLeaving = state.get(tombstoneKey(link.parent, link.name)) !== undefined;
   const { object, inode, rights = superuserOnly } = baseOf(state, link);
   if (isLeaving || object === undefined) return undefined;
@@ -68,12 +78,13 @@ function objectStayingAt({ state }: Context, link: Link): Inode["oldObject"] {
  */
 export function keepRenameTargets(context: Context, upload: WritebackOp, file: Inode): void {
   // Skip failed uploads, because the renames queued after them may already have run.
-  if (file.oldObject === undefined || file.nlink !== 1 || upload.failed !== undefined) return;
+  if (oldObjectIn(file) === undefined || file.nlink !== 1 || upload.failed !== undefined) return;
   for (const id of upload.replacements ?? []) {
     const rename = writebackOpOf(context.state, id);
     if (rename === undefined) continue;
     putOp(context, { ...rename, isOutdated: true });
-    patchInternal(context, file.id, { oldObject: objectStayingAt(context, targetNameOf(rename)) });
+    const oldObject = objectStayingAt(context, targetNameOf(rename));
+    transition(context, file.id, { kind: "oldObjectChanged", oldObject });
   }
 }
 
@@ -81,55 +92,50 @@ export function keepRenameTargets(context: Context, upload: WritebackOp, file: I
  * Reverts a file to its content in the UFS. A queued upload of an earlier version may still change
  * that content, so the restore waits until the upload has ended or is dropped.
  */
-export function restoreFromUfs(
-  context: Context,
-  id: Inode["id"],
-  options: NonNullable<Inode["pendingRestore"]>,
-): void {
-  const file = patchInode(context, id, { pendingRestore: undefined });
-  if (ufsPathOf(context.state, file) === undefined) return;
-  const upload = file.persistOp && writebackOpOf(context.state, file.persistOp);
-  if (upload !== undefined) {
-    patchInode(context, id, { pendingRestore: options });
+export function restoreFromUfs(context: Context, id: Inode["id"], revert: Revert): void {
+  const { state } = context;
+  let file = inodeOf(state, id)!;
+  if (revertOf(file) !== undefined) file = transition(context, id, { kind: "revertEnded" });
+  if (ufsPathOf(state, file) === undefined) return;
+  const upload = persistOpOf(state, file);
+  // The move into the trash may change the object's fingerprint too, and reports that to this inode.
+  if (upload !== undefined || isArriving(context, file)) {
+    removeDraft(context, id);
+    transition(context, id, { kind: "revertWaits", revert });
+    if (upload === undefined) return;
     context.notes.events.push({ kind: "persistRequested", inode: id });
     context.notes.events.push({ kind: "restoreWaits", mount: file.mountId, op: upload.id });
     return;
   }
-  // The move into the trash may change the object's fingerprint, and reports that to this inode.
-  if (isArriving(context, file)) {
-    patchInode(context, id, { pendingRestore: options });
-    return;
-  }
-  const now = patchInode(context, id, { oldObject: objectToRestore(context, file) });
+  const object = objectToRestore(context, file);
   // There is no UFS object to restore, so the file keeps its name and partial content.
-  if (now.oldObject === undefined) return;
-  const keepsBytes = (options.keepsBytes && now.size > 0) || now.lease !== undefined;
-  const rights = rightsOfOldObject(context.state, now);
+  if (object === undefined) return;
+  const keepsBytes = (revert.keepsBytes && file.size > 0) || file.lease !== undefined;
+  const rights = rightsOfOldObject(state, file, object);
   // Whoever has the inode open or linked may have no right to the old content.
-  const isAlike = now.oldObject.inode === id && areSameRights(rights, rightsOf(context.state, now));
-  if (isAlike && !keepsBytes && file.trash?.retained === undefined) restoreInPlace(context, now);
-  else restoreAsNewInode(context, now, rights, { ...options, keepsBytes });
+  const isAlike = object.inode === id && areSameRights(rights, rightsOf(state, file));
+  if (isAlike && !keepsBytes && file.trash?.retained === undefined)
+    restoreInPlace(context, file, object);
+  else restoreAsNewInode(context, file, { ...object, rights }, { ...revert, keepsBytes });
 }
 
 /** Reverts a file in the trash if that is due, and no queued operation precedes it any more. */
 export function continueRevert(context: Context, id: Inode["id"]): void {
   const file = inodeOf(context.state, id);
-  if (file?.trash?.retained === undefined || file.pendingRestore === undefined) return;
-  restoreFromUfs(context, id, file.pendingRestore);
+  const revert = revertOf(file);
+  if (file?.trash?.retained === undefined || revert === undefined) return;
+  restoreFromUfs(context, id, revert);
   persistFile(context, inodeOf(context.state, id)!);
 }
 
 /** Discards the file's unpersisted content and points it back to its old object in the UFS. */
-function restoreInPlace(context: Context, file: Inode): void {
-  patchInode(context, file.id, {
-    ...oldContent(context, file, file.version + 1),
+function restoreInPlace(context: Context, file: Inode, object: OldObject): void {
+  transition(context, file.id, revertedTo(context, object), {
+    ...attributesOf(object, file, file.version + 1),
     cleared: file.extentCount > 0 ? startClearing(context, file, 0) : file.cleared,
     compaction: withoutRunning(file.compaction),
     extentCount: 0,
     holes: undefined,
-    persistOp: undefined,
-    former: undefined,
-    oldObject: undefined,
     ctime: context.wallTime,
   });
   cancelQueuedRights(context, file);
@@ -148,26 +154,25 @@ function restoreInPlace(context: Context, file: Inode): void {
 function restoreAsNewInode(
   context: Context,
   file: Inode,
-  rights: Rights,
-  { keepsBytes, previous, xattrNames }: NonNullable<Inode["pendingRestore"]>,
+  object: OldObject,
+  { keepsBytes, previous, xattrNames }: Revert,
 ): void {
   const { state } = context;
   const { id, kind, mountId, writeType } = file;
+  const { rights } = object;
   const { retained, spare } = file.trash ?? {};
   const [link, ...others] = linksOf(state, id) as [Link, ...Link[]];
-  const isOwn = file.oldObject!.inode === id;
+  const isOwn = object.inode === id;
   // Links to a file that took over another file's name are no links to that other file.
   const hardLinks = isOwn ? others : [];
   for (const each of hardLinks) removeLink(context, file, each, inodeOf(state, id)!.nlink - 1);
   cancelQueuedRights(context, file);
-  patchInode(context, id, {
-    mode: file.mode & 0o1777,
-    persistence: "none",
-    persistedVersion: 0,
-    persistOp: undefined,
-    former: undefined,
-    oldObject: undefined,
-  });
+  transition(
+    context,
+    id,
+    { kind: "dispossessed" },
+    { mode: file.mode & 0o1777, persistedVersion: 0 },
+  );
   if (retained !== undefined) trashPartialSeparately(context, inodeOf(state, id)!);
   else if (keepsBytes) renameAfterConflict(context, inodeOf(state, id)!, "interrupted");
   else forgetFileLink(context, patchInode(context, id, { isRolledBack: true }), link);
@@ -175,7 +180,8 @@ function restoreAsNewInode(
   const restored = createInode(
     context,
     { kind, ...superuserOnly, mountId },
-    { ...oldContent(context, file, 1), writeType, link, nlink: 1 + hardLinks.length },
+    { ...attributesOf(object, file, 1), writeType, link, nlink: 1 + hardLinks.length },
+    revertedTo(context, object),
   );
   adoptRights(context, restored.id, rights);
   addEdge(context, restored, link);
@@ -197,7 +203,7 @@ function restoreAsNewInode(
     markRetained(context, restored.id, { ...retained, charge, isFrozen: true });
   }
   for (const each of [link, ...hardLinks]) {
-    if (baseOf(state, each).inode === file.oldObject!.inode)
+    if (baseOf(state, each).inode === object.inode)
       patchBase(context, each, { inode: restored.id });
   }
   writeMissingLinks(context, restored.id);
@@ -207,21 +213,20 @@ function restoreAsNewInode(
       ? !isOwn || file.attributesOp === undefined
       : areSameRights(stored, rights);
   // An object that never had an inode has only stand-in rights.
-  if (!isStored && file.oldObject!.inode !== undefined) queueRights(context, restored.id);
+  if (!isStored && object.inode !== undefined) queueRights(context, restored.id);
 }
 
-function oldContent(context: Context, file: Inode, version: number): InodePatch {
-  const { fingerprint, size, mtime } = file.oldObject!;
-  return {
-    form: "source",
-    source: { writeId: context.position as number as WriteId, fingerprint, size },
-    size,
-    mtime,
-    version,
-    persistedVersion: version,
-    properties: withoutHeaders(file),
-    persistence: "persisted",
-  };
+function revertedTo(context: Context, { fingerprint, size }: OldObject): FileEvent {
+  return { kind: "reverted", source: newSource(context, fingerprint, size) };
+}
+
+function attributesOf({ size, mtime }: OldObject, file: Inode, version: number): InodePatch {
+  return { size, mtime, version, persistedVersion: version, properties: withoutHeaders(file) };
+}
+
+/** Describes an object under a new write id, so that no cached block is taken for a part of it. */
+export function newSource({ position }: Context, fingerprint: string, size: number): Source {
+  return { writeId: position as number as WriteId, fingerprint, size };
 }
 
 /**

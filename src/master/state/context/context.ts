@@ -49,6 +49,8 @@ import type { UsageLedger } from "./usage-ledger.ts";
 import type { LeaseRecall } from "../../../rpc/protocol/directory-leases.ts";
 import { frozenReason } from "./frozen.ts";
 import type { InodeLineage } from "../core/inode-lineage.ts";
+import { type FileEvent, initialStates, statesAfter } from "../core/file-events.ts";
+import { detachedPathOf, sourceOf } from "../core/file-states.ts";
 
 /** Writable state that supports rollback. */
 export interface TransactionalState extends StateWriter {
@@ -297,13 +299,36 @@ export function patchInode(context: Context, id: InodeId, patch: InodePatch): In
 
 /** Like `patchInode`, for a caller that has just read the inode. */
 export function patchKnown(context: Context, current: Inode, patch: InodePatch): Inode {
-  const changed = withPatch(current, patch);
-  context.state.write(inode, inodeKey(changed.id), changed);
-  context.notes.changes.inode(changed.id);
-  if (current.lineage?.part !== undefined) trackPart(context, current, changed);
-  trackSource(context, current, changed);
-  context.usage.changed(current, changed);
-  return changed;
+  context.notes.changes.inode(current.id);
+  return replaceInode(context, current, withPatch(current, patch));
+}
+
+/** These events change nothing that a client caches. */
+const internalEvents = new Set<FileEvent["kind"]>([
+  "storedEarlier",
+  "sourceChanged",
+  "oldObjectChanged",
+  "previousChanged",
+  "attributesQueued",
+  "attributesEnded",
+  "rightsCancelled",
+  "moveQueued",
+  "removalQueued",
+  "removalDropped",
+  "objectRemoved",
+]);
+
+/** Applies an event to an inode's states, and `patch` to its other fields. Returns the new record. */
+export function transition(
+  context: Context,
+  id: InodeId,
+  event: FileEvent,
+  patch?: InodePatch,
+): Inode {
+  const current = inodeOf(context.state, id)!;
+  if (patch !== undefined || !internalEvents.has(event.kind)) context.notes.changes.inode(id);
+  const changed = Object.assign(withPatch(current, patch ?? {}), statesAfter(current, event));
+  return replaceInode(context, current, changed);
 }
 
 /** Updates inode fields that clients do not cache. No change notification is sent. */
@@ -319,23 +344,14 @@ export function patchInternal(
       | "hasLostNames"
       | "isContended"
       | "hasOtherObjects"
-      | "persistOp"
-      | "source"
-      | "oldObject"
       | "holds"
       | "lease"
       | "link"
       | "cleared"
       | "extentCount"
-      | "moveOp"
-      | "removeOp"
-      | "leftAt"
-      | "attributesOp"
       | "properties"
       | "baseRights"
-      | "rightsFromOp"
       | "plainVersion"
-      | "aside"
       | "syncedAtMs"
       | "compaction"
       | "blockFileGc"
@@ -344,22 +360,25 @@ export function patchInternal(
       | "lastParent"
       | "lastQuotas"
       | "unpublished"
-      | "draft"
-      | "pendingRestore"
       | "overwrites"
     >
   > & { readonly lineage?: Pick<InodeLineage, "readers" | "contentHash" | "bucketVersion"> },
 ): void {
   const current = inodeOf(context.state, id)!;
-  const changed = withPatch(current, patch);
-  context.state.write(inode, inodeKey(id), changed);
+  replaceInode(context, current, withPatch(current, patch));
+}
+
+function replaceInode(context: Context, current: Inode, changed: Inode): Inode {
+  context.state.write(inode, inodeKey(current.id), changed);
   if (current.lineage?.part !== undefined) trackPart(context, current, changed);
   trackSource(context, current, changed);
   context.usage.changed(current, changed);
+  return changed;
 }
 
-function trackSource(context: Context, { id, source }: Inode, now: Inode | undefined): void {
-  if (source === undefined || source.writeId === now?.source?.writeId) return;
+function trackSource(context: Context, before: Inode, now: Inode | undefined): void {
+  const [{ id }, source] = [before, sourceOf(before)];
+  if (source === undefined || source.writeId === sourceOf(now)?.writeId) return;
   context.notes.events.push({ kind: "objectDropped", inode: id, writeId: source.writeId });
 }
 
@@ -395,8 +414,13 @@ export interface NewInode {
   readonly rdev?: number | undefined;
 }
 
-/** Creates an empty inode with `patch` applied. The caller adds the directory entry. */
-export function createInode(context: Context, attributes: NewInode, patch: InodePatch = {}): Inode {
+/** Creates an empty inode with `patch` and `event` applied. The caller adds the directory entry. */
+export function createInode(
+  context: Context,
+  attributes: NewInode,
+  patch: InodePatch = {},
+  event?: FileEvent,
+): Inode {
   const id = patch.id ?? (allocateId(context, "Inode") as InodeId);
   const isDirectory = attributes.kind === "directory";
   const empty: Inode = {
@@ -419,26 +443,16 @@ export function createInode(context: Context, attributes: NewInode, patch: Inode
     removedIndex: 0,
     target: attributes.target,
     writeType: undefined,
-    persistence: "none",
     persistedVersion: 0,
-    persistOp: undefined,
-    source: undefined,
-    form: "extents",
+    content: initialStates.content,
+    writeback: initialStates.writeback,
     extentCount: 0,
     lease: undefined,
     holds: 0,
     link: undefined,
     rdev: attributes.rdev,
-    xattrCount: undefined,
-    acl: undefined,
-    xattrBytes: undefined,
-    usage: undefined,
-    policies: undefined,
-    removeOp: undefined,
-    aside: undefined,
-    syncedAtMs: undefined,
   };
-  const created = withPatch(empty, patch);
+  const created = Object.assign(withPatch(empty, patch), event && statesAfter(empty, event));
   // An inode with a reserved id gets its content or its write-back in the same command.
   context.state.add(inode, inodeKey(id), created, patch.id !== undefined);
   context.notes.changes.inode(id);
@@ -483,7 +497,7 @@ export function requireInTree(context: Context, directory: InodeId): void {
 /** Rejects the command if the inode is immutable, or if its mount is read-only or was removed. */
 export function requireWritable(context: Context, inode: Inode): void {
   // Not even the superuser may open up a `kept` directory, or bypass the trash inside it.
-  if (inode.hiddenPath !== undefined) refuse("NotFound", `directory ${inode.id} was removed`);
+  if (detachedPathOf(inode) !== undefined) refuse("NotFound", `directory ${inode.id} was removed`);
   requireWritableMount(context, inode);
   requireMutable(context, inode);
   requireUnfrozen(context, inode);

@@ -10,6 +10,7 @@ import type { InodeId } from "../../../lib/ids.ts";
 import type { PointReader, StateWriter } from "../../metastore/types.ts";
 import { unlinkedUsageKey } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
+import { draftOf } from "../core/file-states.ts";
 
 /**
  * The sizes' quotients (`high`) and remainders (`low`) by `radix` are summed apart, and a size is
@@ -21,8 +22,9 @@ const radix = 2 ** 23;
 const none: UnlinkedUsage = { high: 0, low: 0, inodes: 0 };
 
 /** Returns an inode's share of the sums, which is zero unless it is deleted and open. */
-export function unlinkedWeightOf({ nlink, holds, lease, draft, size }: Inode): UnlinkedUsage {
-  if (nlink > 0 || (holds === 0 && (lease ?? draft) === undefined)) return none;
+export function unlinkedWeightOf(file: Inode): UnlinkedUsage {
+  const { nlink, holds, lease, size } = file;
+  if (nlink > 0 || (holds === 0 && (lease ?? draftOf(file)) === undefined)) return none;
   const bytes = Math.min(size, radix * radix);
   return { high: Math.floor(bytes / radix), low: bytes % radix, inodes: 1 };
 }

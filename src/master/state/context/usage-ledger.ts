@@ -31,6 +31,7 @@ import {
   sumOf,
   weightOf,
 } from "../core/usage.ts";
+import { isPersisted } from "../core/file-states.ts";
 
 interface Charge {
   readonly directory: InodeId;
@@ -159,7 +160,7 @@ export class UsageLedger {
     trackUnlinked(this.#state, before, after);
     const isSame =
       after.size === before.size &&
-      after.persistence === before.persistence &&
+      isPersisted(after) === isPersisted(before) &&
       after.loaded === before.loaded &&
       isUnpersisted(after) === isUnpersisted(before);
     if (isSame) return;

@@ -47,7 +47,6 @@ import {
   migration,
   mountLayer,
   natsServer,
-  persistence,
   stagedObject,
   stagedResult,
   timestamp,
@@ -75,6 +74,7 @@ import { termStart } from "../../../rpc/protocol/cluster-history.ts";
 import { type InodeLineage, inodeLineage } from "./inode-lineage.ts";
 import { inodeMultipart } from "./inode-multipart.ts";
 import { type InodeTrash, inodeTrash } from "./inode-trash.ts";
+import { type FileStates, stateFields } from "./file-states.ts";
 
 /** Hidden directory that holds removed subtrees until they are reclaimed. */
 export const removedInodeId = 2 as InodeId;
@@ -129,54 +129,6 @@ export type Tree = Infer<typeof tree>;
 /** `meta/configuration`: Raft membership. The payload is opaque to the state machine. */
 export const storedConfiguration = struct({ index: unsigned(), payload: bytes });
 
-/** A UFS object that backs a file. */
-const source = struct({
-  writeId,
-  fingerprint: text,
-  size: unsigned(),
-  /**
-   * For a partly overwritten file: gaps between extents below this offset are read from the UFS
-   * object. If absent, the file uses the object only where an extent points to it.
-   */
-  shown: appended(unsigned()),
-  /**
-   * The write id by which existing extents refer to this UFS object. An upload gives the object
-   * a new `writeId`; keeping the old one here avoids rewriting those extents.
-   */
-  named: appended(writeId),
-  /** When the object was first seen in the UFS (Unix seconds). Absent if Weir created it. */
-  since: appended(unsigned()),
-  /**
-   * How many of the bytes that the file uses from this object are known to be holes. Used for
-   * `du`.
-   */
-  holes: appended(unsigned()),
-  /** Workers that had all of the object when it was uploaded or loaded. They may have evicted it. */
-  lastHolders: appended(list(workerId)),
-});
-
-/** The content that a file had before its unfinished overwrite (extents/previous-content.ts). */
-const previousContent = struct({
-  version: unsigned(),
-  size: unsigned(),
-  mtime: timestamp,
-  form: word("source", "extents"),
-  source: optional(source),
-  /** The generation of its extents, which await deletion. */
-  generation: unsigned(),
-  extentCount: unsigned(),
-  tailFrom: optional(unsigned()),
-  rights,
-  /** It is in the UFS, or its write-back continues during the overwrite. */
-  isWrittenBack: boolean,
-  /** False once its extents are being deleted, or the file's permissions have changed. */
-  isReadable: boolean,
-  /** When the writer last gave up its lease, as it does just before the last close. */
-  flushedAt: optional(timestamp),
-  /** Its extended attributes other than ACLs. The commands that undo an overwrite cannot scan. */
-  xattrNames: appended(list(name)),
-});
-
 /**
  * `inode/<id>`: an inode. Extents have their own rows, so this record does not grow with the file.
  */
@@ -215,24 +167,14 @@ export const inode = struct({
   lineage: appended(inodeLineage),
   /** Absent for files loaded from the UFS: ASYNC_THROUGH, unless a policy asks for write-through. */
   writeType: optional(writeType),
-  persistence,
   /** The version stored in the UFS, or 0 for none. */
   persistedVersion: unsigned(),
-  /** The latest queued upload, mkdir or symlink operation. It supersedes earlier ones. */
-  persistOp: optional(unsigned<WritebackOpId>()),
-  /** The UFS object that backs the file. It is cached as block file (inode, writeId). */
-  source: optional(source),
-  /**
-   * `source`: the content equals the UFS object, and there are no extents. `extents`: extents
-   * describe the content. Gaps are read from the UFS object up to `source.shown`, and are otherwise
-   * holes.
-   */
-  form: word("source", "extents"),
   /**
    * Number of extent rows of the file. Includes extents that a partial truncation cut off and that
    * await deletion, but not those from before the file was last emptied.
    */
   extentCount: unsigned(),
+  ...stateFields,
   /** The write lease. If its session has ended, another session may take it. */
   lease: optional(
     struct({
@@ -289,13 +231,6 @@ export const inode = struct({
    * Bit mask of the policy settings on this inode, in `policyKeys` order. Absent if it has none.
    */
   policies: appended(unsigned()),
-  /** The queued operation that removes an unlinked file's UFS object. */
-  removeOp: appended(unsigned<WritebackOpId>()),
-  /**
-   * The file is unlinked, but may still have readers. Its UFS object was moved to a hidden path
-   * (`unlinkedPath`) with this cluster id, and stays there until the inode is reclaimed.
-   */
-  aside: appended(text),
   /** Cluster time at which the directory's last complete UFS listing started, if known. */
   syncedAtMs: appended(unsigned()),
   /** Compaction state, if the file has ever been fragmented. */
@@ -317,11 +252,6 @@ export const inode = struct({
    */
   height: appended(unsigned()),
   /**
-   * The latest queued write-back of mode, owner or mtime. It may change the UFS object's
-   * fingerprint although the content stays the same.
-   */
-  attributesOp: appended(unsigned<WritebackOpId>()),
-  /**
    * Bytes in holes, not counting holes inside the file's UFS object (`source.holes`). May be an
    * underestimate after a large truncation.
    */
@@ -334,11 +264,6 @@ export const inode = struct({
    * external deletion of the directory.
    */
   hasLostNames: appended(boolean),
-  /**
-   * For a job's input file with unpersisted changes: the UFS object that still has the previous
-   * content (`persistedVersion`). Jobs that need that version can read it from there.
-   */
-  former: appended(struct({ writeId, fingerprint: text, size: unsigned() })),
   /** Last log index at which the inode was renamed or lost a hard link. */
   movedIndex: appended(unsigned()),
   /** Garbage collection state, if the file's block files contain dead bytes. */
@@ -383,50 +308,8 @@ export const inode = struct({
    * the object's metadata. Applies while the file keeps that mtime and version.
    */
   listedTime: appended(struct({ listed: timestamp, mtime: timestamp, version: unsigned() })),
-  /**
-   * Set while a session is creating or overwriting the file. Write-back waits until the session has
-   * finished (master/state/content/drafts.ts).
-   */
-  draft: appended(
-    struct({
-      session: sessionId,
-      kind: word("new", "overwrite"),
-      /** The file's version when the create or overwrite began. */
-      version: unsigned(),
-      /** Another session has written to the file too. */
-      isShared: boolean,
-      previous: appended(previousContent),
-    }),
-  ),
-  /**
-   * The outdated object that is still in the UFS after the file was completely overwritten or
-   * truncated. Set only while `source` is absent. `inode` and `rights` are those of the file whose
-   * content it was, which is another file if this one took over the name.
-   */
-  oldObject: appended(
-    struct({
-      fingerprint: text,
-      size: unsigned(),
-      mtime: timestamp,
-      inode: optional(inodeId),
-      rights,
-    }),
-  ),
   /** Cluster time of creation, for a directory created through Weir. */
   createdAtMs: appended(unsigned()),
-  /**
-   * The file is to revert to its UFS version as soon as its queued upload (`persistOp`) ends.
-   */
-  pendingRestore: appended(
-    struct({
-      keepsBytes: boolean,
-      previous: appended(previousContent),
-      /** Stands in for `previous.xattrNames` if no overwrite was in progress. */
-      xattrNames: appended(list(name)),
-      /** The content may include acknowledged writes that are not part of the failed overwrite. */
-      hasLaterWrites: appended(boolean),
-    }),
-  ),
   /**
    * For an unlinked file, the directory that last contained it. That directory's permissions decide
    * who may still access the inode.
@@ -456,11 +339,6 @@ export const inode = struct({
   /** Log index at which write-back made the file a conflict copy. A rename clears it. */
   conflictIndex: appended(unsigned()),
   /**
-   * The UFS path of a directory outside the namespace: a mount's `kept` directory, or a removed
-   * tree whose objects have yet to be deleted.
-   */
-  hiddenPath: appended(name),
-  /**
    * The directory acts like an S3 key prefix: deleting its last entry may remove the directory too
    * (commands/namespace/implicit-directories.ts). False if it has settings that must not be discarded.
    */
@@ -477,21 +355,12 @@ export const inode = struct({
    * is the store's time of that write.
    */
   baseRights: appended(struct({ rights, index: unsigned(), markerSec: appended(unsigned()) })),
-  /** Queued operations with a lower id must not change the rights of the inode's UFS entry. */
-  rightsFromOp: appended(unsigned<WritebackOpId>()),
   /** The last version whose object got default headers, because it had none to inherit. */
   plainVersion: appended(unsigned()),
   /** For a private directory, files below it with old content to protect (writeback/exposed-drafts.ts). */
   overwrites: appended(list(unsigned<InodeId>())),
   multipart: appended(inodeMultipart),
   trash: appended(inodeTrash),
-  /** For an unlinked file, the job output at whose path its UFS object stays until overwritten. */
-  heir: appended(unsigned<InodeId>()),
-  /**
-   * For a replaced file, where its object is if the operation that was to overwrite it did not run.
-   * The object follows later renames of the directory `parent`.
-   */
-  leftAt: appended(struct({ parent: inodeId, path: name })),
   /**
    * The latest run of appends, which led from `base` to the version `until`. Any other change ends
    * the run just by advancing the file's version.
@@ -506,8 +375,6 @@ export const inode = struct({
   lastQuotas: appended(list(inodeId)),
   /** A rollback has unlinked the file. No user asked for that, so writes to it must fail. */
   isRolledBack: appended(boolean),
-  /** The latest operation, possibly ended, that moves the inode to another directory. */
-  moveOp: appended(unsigned<WritebackOpId>()),
   /** Set on a directory whose writers have recalled wide leases, which no longer cover it. */
   isContended: appended(boolean),
 });
@@ -515,9 +382,10 @@ export type Inode = Infer<typeof inode>;
 
 /**
  * New values for some fields of an inode. `lineage` and `trash` list only their changed fields, so a
- * caller that read the inode earlier cannot overwrite a later change of the other fields.
+ * caller that read the inode earlier cannot overwrite a later change of the other fields. States change
+ * only through events (file-events.ts).
  */
-export type InodePatch = Partial<Omit<Inode, "lineage" | "trash">> & {
+export type InodePatch = Partial<Omit<Inode, "lineage" | "trash" | keyof FileStates>> & {
   readonly lineage?: InodeLineage;
   readonly trash?: InodeTrash;
 };

@@ -19,6 +19,7 @@ import { inodeId, lineageId, mountId } from "../../../rpc/protocol/ids.ts";
 import type { StateWriter } from "../../metastore/types.ts";
 import { outputTreeKey, outputWorkKey } from "./keys.ts";
 import type { Inode } from "./model.ts";
+import { isPersisted } from "./file-states.ts";
 
 /** `outputEntry/<root>/<index>`: one entry of a manifest. Indexes are consecutive from 0. */
 export const manifestEntry = struct({
@@ -94,7 +95,7 @@ export const treeTotals = ["unpersistedFiles", "unpersistedBytes", "deletedInput
 /** Returns an inode's contribution to the totals of its directory output. */
 export function totalsOf(inode: Inode): Pick<OutputTree, (typeof treeTotals)[number]> {
   const counts = inode.lineage?.part !== undefined && inode.kind === "file";
-  const isUnpersisted = counts && inode.nlink > 0 && inode.persistence !== "persisted";
+  const isUnpersisted = counts && inode.nlink > 0 && !isPersisted(inode);
   return {
     unpersistedFiles: isUnpersisted ? 1 : 0,
     unpersistedBytes: isUnpersisted ? inode.size : 0,
@@ -139,7 +140,7 @@ export function trackPart(
   state.write(outputTree, key, tree);
   // Uploading files creates only their ancestor directories in the UFS. After the last file is
   // uploaded, persist the whole tree so that directories without files are created too.
-  const isUploaded = after.persistence === "persisted" && less.unpersistedFiles > 0;
+  const isUploaded = isPersisted(after) && less.unpersistedFiles > 0;
   if (!isUploaded || tree.unpersistedFiles > 0) return;
   const work = outputWorkKey(before.lineage!.part!.root);
   if (state.get(work) === undefined) state.write(outputWork, work, { action: "persist", next: 0 });

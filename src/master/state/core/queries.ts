@@ -110,6 +110,7 @@ import {
   reservation,
 } from "./model.ts";
 import { isMemoryOnly } from "../../../rpc/protocol/durability.ts";
+import { formerOf, persistenceOf, sourceOf, uploadOpOf } from "./file-states.ts";
 
 /** The cluster's identity, or undefined before `bootstrap`. */
 export function clusterOf(reader: PointReader): Cluster | undefined {
@@ -174,7 +175,8 @@ export function isPrimaryLink(reader: PointReader, { id }: Inode, { parent, name
  * Returns the total size of a sparse file's holes, including those in its UFS object, or undefined
  * if no holes are known.
  */
-export function holesOf({ holes, source }: Inode): number | undefined {
+export function holesOf(file: Inode): number | undefined {
+  const [{ holes }, source] = [file, sourceOf(file)];
   return source?.holes === undefined ? holes : source.holes + (holes ?? 0);
 }
 
@@ -209,7 +211,7 @@ export function statusOf(inode: Inode): FileStatus {
     ctime: inode.ctime,
     version: inode.version,
     mountId: inode.mountId,
-    persistence: inode.persistence,
+    persistence: persistenceOf[inode.writeback.kind],
     loaded: inode.loaded,
     target: inode.target,
     lineageId: inode.lineage?.producer,
@@ -226,7 +228,7 @@ export function statusOf(inode: Inode): FileStatus {
     listedMtime: listedMtimeOf(inode),
     prefix:
       inode.isImplicit === true ? "implicit" : inode.hasMarker === true ? "marked" : undefined,
-    draft: inode.pendingRestore === undefined ? inode.draft?.kind : "overwrite",
+    draft: inode.unfinished?.kind === "reverting" ? "overwrite" : inode.unfinished?.kind,
     conflictIndex: inode.conflictIndex,
     dataSet: undefined,
     appendBase: inode.appends?.until === inode.version ? inode.appends.base : undefined,
@@ -538,16 +540,23 @@ export function readingsOf(reader: PointReader, id: InodeId): Readings {
  * extent covers are read from that object.
  */
 export function visibleSource({
-  form,
-  source,
+  content,
 }: Inode): { readonly writeId: WriteId; readonly end: number } | undefined {
-  const end = form === "source" ? source?.size : source?.shown;
-  return source === undefined || end === undefined ? undefined : { writeId: source.writeId, end };
+  switch (content.kind) {
+    case "object":
+      return { writeId: content.source.writeId, end: content.source.size };
+    case "overlay":
+      return { writeId: content.source.writeId, end: content.shown };
+    case "spliced":
+    case "cached":
+      return undefined;
+  }
 }
 
 /** Returns the write id by which the file's extents reference its UFS object. */
-export function referencedSourceId({ source }: Pick<Inode, "source">): WriteId | undefined {
-  return source?.named ?? source?.writeId;
+export function referencedSourceId(file: Pick<Inode, "content">): WriteId | undefined {
+  const named = file.content.kind === "spliced" ? file.content.named : undefined;
+  return named ?? sourceOf(file)?.writeId;
 }
 
 export function liveHoldersOf(reader: PointReader, record: BlockFile): WorkerId[] {
@@ -592,7 +601,7 @@ export function blockFileUse(
   if (blockFileOf(reader, blockFile.inode, blockFile.writeId) !== undefined) return "dirty";
   const owner = inodeOf(reader, blockFile.inode);
   if (owner === undefined) return isReserved(reader, blockFile) ? "writing" : "unknown";
-  if (owner.source?.writeId === blockFile.writeId) return "source";
+  if (sourceOf(owner)?.writeId === blockFile.writeId) return "source";
   if (writerLeaseOf(reader, blockFile) !== undefined) return "writing";
   if (owner.compaction?.running?.writeId === blockFile.writeId) return "writing";
   if (owner.blockFileGc?.running === blockFile.writeId) return "writing";
@@ -651,11 +660,9 @@ export function isAsRecorded(inode: Inode, input: Pick<LineageInput, "version">)
  * For a job input that has since been modified, returns whether the UFS still has the version that
  * the job read.
  */
-export function hasFormer(
-  { former, persistedVersion, lineage }: Inode,
-  input: Pick<LineageInput, "version">,
-): boolean {
-  if (former === undefined) return false;
+export function hasFormer(file: Inode, input: Pick<LineageInput, "version">): boolean {
+  if (formerOf(file) === undefined) return false;
+  const { persistedVersion, lineage } = file;
   return persistedVersion === input.version || persistedVersion === lineage?.producedVersion;
 }
 
@@ -718,8 +725,8 @@ export function writebackOpOf(reader: PointReader, id: WritebackOpId): Writeback
 
 /** Returns the inode's latest upload, mkdir or symlink operation, if it is still queued. */
 export function persistOpOf(reader: PointReader, inode: Inode): WritebackOp | undefined {
-  if (inode.persistOp === undefined) return undefined;
-  return reader.read(writebackOp, writebackOpKey(inode.mountId, inode.persistOp));
+  const op = uploadOpOf(inode);
+  return op && reader.read(writebackOp, writebackOpKey(inode.mountId, op));
 }
 
 /** Returns the unlinked file whose object the operation deletes or overwrites, if it names one. */

@@ -7,6 +7,7 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import { isPersistable, type Usage, usageCarryBytes } from "../../../rpc/protocol/namespace.ts";
 import type { Inode } from "./model.ts";
+import { isPersisted } from "./file-states.ts";
 
 export const noUsage: Readonly<Sum> = {
   bytes: 0,
@@ -27,7 +28,7 @@ const newFile: Usage = { ...noUsage, files: 1, unpersistedInodes: 1 };
 /** Returns whether the UFS lacks the inode's current state, or a writer may have changed it. */
 export function isUnpersisted(inode: Inode): boolean {
   if (inode.mountPoint || !isPersistable(inode)) return false;
-  return inode.persistence !== "persisted" || inode.lease !== undefined;
+  return !isPersisted(inode) || inode.lease !== undefined;
 }
 
 /** Returns an inode's own usage, excluding its descendants. */
@@ -40,7 +41,7 @@ export function weightOf(inode: Inode): Usage {
   if (inode.size === 0 && unpersistedInodes === 1) return newFile;
   return {
     bytes: inode.size,
-    unpersistedBytes: inode.persistence === "persisted" ? 0 : inode.size,
+    unpersistedBytes: isPersisted(inode) ? 0 : inode.size,
     files: 1,
     directories: 0,
     unloadedDirectories: 0,

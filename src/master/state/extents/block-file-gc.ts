@@ -28,6 +28,7 @@ import { bytesOf } from "./extents.ts";
 import { extentKey, sparseKey } from "../core/keys.ts";
 import { type Inode, presence, storedExtent } from "../core/model.ts";
 import { blockFileOf, referencedSourceId } from "../core/queries.ts";
+import { sourceOf } from "../core/file-states.ts";
 
 type BlockFileGc = Inode["blockFileGc"];
 
@@ -71,7 +72,7 @@ export function exceedsGcThreshold(
 
 /** Returns whether extents with this write id refer to the UFS object rather than a block file. */
 export function isSourceWrite(inode: Inode, writeId: WriteId): boolean {
-  return writeId === inode.source?.writeId || writeId === referencedSourceId(inode);
+  return writeId === sourceOf(inode)?.writeId || writeId === referencedSourceId(inode);
 }
 
 /**

@@ -25,6 +25,7 @@ import { blockFileOf, inodeOf, readingsOf, workerOf, writerLeaseOf } from "../co
 import type { StagedObject } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { startClearing } from "./clearing.ts";
+import { draftOf } from "../core/file-states.ts";
 
 /**
  * Fails unless `holders`, the workers that store the data, is a non-empty list of registered
@@ -190,7 +191,7 @@ export function isInodeUnused(inode: Inode | undefined): boolean {
     inode.holds === 0 &&
     inode.conditional?.state !== "pending" &&
     inode.lease === undefined &&
-    inode.draft === undefined
+    draftOf(inode) === undefined
   );
 }
 

@@ -101,7 +101,7 @@ export function startCompaction(
   }
   const { from, to } = command;
   const end = Math.min(inode.size, inode.cleared?.tailFrom ?? inode.size);
-  if (inode.form !== "extents" || from >= to || to > end) {
+  if (inode.content.kind === "object" || from >= to || to > end) {
     refuse(
       "InvalidArgument",
       `bytes ${from} to ${to} are not a valid range of the extents, which end at ${end}`,

@@ -7,17 +7,17 @@
  * upload continues, because a failed overwrite returns the name to the content in the UFS.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import { type Context, patchInode, patchInternal } from "../context/context.ts";
+import { type Context, transition } from "../context/context.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf } from "../core/queries.ts";
 import type { Actor } from "../../../rpc/protocol/namespace.ts";
 import { draftKey } from "../core/keys.ts";
-
-export type PreviousContent = NonNullable<NonNullable<Inode["draft"]>["previous"]>;
+import { type Content, draftOf, oldObjectIn, type PreviousContent } from "../core/file-states.ts";
 
 /** Returns the content from before an overwrite that is unfinished, or not yet undone. */
 export function previousOf(file: Inode | undefined): PreviousContent | undefined {
-  return file?.draft?.previous ?? (file?.nlink ? file.pendingRestore?.previous : undefined);
+  // A file without a name has nothing to revert to.
+  return file?.nlink || draftOf(file) ? file!.unfinished?.previous : undefined;
 }
 
 /** Returns whether the ETag and headers of a file's previous content are kept from the caller. */
@@ -39,21 +39,26 @@ export function previousToUpload(
 export function beforeOverwrite(file: Inode): Inode {
   const previous = previousOf(file);
   if (previous === undefined) return file;
-  const { version, size, mtime, form, source, generation, extentCount, tailFrom } = previous;
-  // After a rename, `oldObject` may be the object of the file that was replaced.
-  const own = file.oldObject?.inode === file.id ? file.oldObject : undefined;
+  const { version, size, mtime, generation, extentCount, tailFrom } = previous;
   return {
     ...file,
     version,
     size,
     mtime,
-    form,
-    // Write-back keeps the fingerprint in `oldObject` up to date.
-    source: source && { ...source, fingerprint: (own ?? source).fingerprint },
+    content: contentBeforeOverwrite(file, previous),
     extentCount,
     cleared: { generation, tailFrom, pending: 0 },
     holes: undefined,
   };
+}
+
+function contentBeforeOverwrite(file: Inode, { content }: PreviousContent): Content {
+  const oldObject = oldObjectIn(file);
+  if (content.kind === "cached") return { kind: "cached", oldObject };
+  // Write-back keeps the fingerprint in `oldObject` up to date. After a rename, however, that may be
+  // the object of the file that was replaced.
+  if (oldObject?.inode !== file.id) return content;
+  return { ...content, source: { ...content.source, fingerprint: oldObject.fingerprint } };
 }
 
 /** Returns whether a generation of extents is still needed for a file's previous content. */
@@ -75,20 +80,15 @@ export function patchPrevious(
   id: InodeId,
   patch: Partial<PreviousContent>,
 ): void {
-  const file = inodeOf(context.state, id);
-  const known = previousOf(file);
-  if (file === undefined || known === undefined) return;
-  const { draft, pendingRestore } = file;
-  const previous = { ...known, ...patch };
-  patchInternal(context, id, {
-    draft: draft && { ...draft, previous },
-    pendingRestore: pendingRestore && { ...pendingRestore, previous },
-  });
+  if (previousOf(inodeOf(context.state, id)) !== undefined)
+    transition(context, id, { kind: "previousChanged", patch });
 }
 
 /** Forgets a file's draft, if any, and with it the previous content. */
 export function removeDraft(context: Context, id: InodeId): Inode {
-  const { draft } = inodeOf(context.state, id)!;
-  if (draft !== undefined) context.state.delete(draftKey(draft.session, id));
-  return patchInode(context, id, { draft: undefined });
+  const file = inodeOf(context.state, id)!;
+  const draft = draftOf(file);
+  if (draft === undefined) return file;
+  context.state.delete(draftKey(draft.session, id));
+  return transition(context, id, { kind: "draftEnded" });
 }

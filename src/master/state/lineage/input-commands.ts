@@ -33,6 +33,7 @@ import {
   inputPage,
   retainedAmong,
 } from "./inputs.ts";
+import { isPersisted } from "../core/file-states.ts";
 
 /**
  * Maximum number of different jobs that may have produced the files in one input manifest. It is
@@ -234,7 +235,7 @@ function requireReproducible(context: Context, input: LineageInput): void {
       `input "${input.path}" has version ${inode.version}, expected ${input.version}`,
     );
   }
-  if (inode.persistence !== "persisted" && inode.lineage?.producer === undefined) {
+  if (!isPersisted(inode) && inode.lineage?.producer === undefined) {
     refuse(
       "InvalidArgument",
       `input "${input.path}" is neither persisted nor derived by a job; persist it first`,

@@ -26,7 +26,7 @@ export function contentHashOf(reader: PointReader, file: Inode): string | undefi
 
 /** Returns whether a worker must read the file for `contentHashOf` to know its hash. */
 export function needsHashing(reader: PointReader, file: Inode): boolean {
-  const isSettled = (file.draft ?? file.pendingRestore) === undefined;
+  const isSettled = file.unfinished === undefined;
   const isPlain =
     file.kind === "file" && file.lineage?.producer === undefined && file.lineage?.isHollow !== true;
   return isPlain && isSettled && contentHashOf(reader, file) === undefined;

@@ -53,7 +53,7 @@ const maxAclBytes = 256;
 export function fileToPin(reader: PointReader, input: LineageInput): Inode | undefined {
   if (input.versionId !== undefined || input.hash === undefined) return undefined;
   const file = inodeOf(reader, input.inode);
-  if (file?.form !== "source" || file.persistedVersion !== file.version) return undefined;
+  if (file?.content.kind !== "object" || file.persistedVersion !== file.version) return undefined;
   const { hasVersions } = capabilitiesOf(mountOf(reader, file.mountId));
   const isUsable = hasVersions && isReachable(reader, file.id);
   return isUsable && contentHashOf(reader, file) === input.hash ? file : undefined;

@@ -15,6 +15,7 @@ import {
   type OutputTree,
   outputTree,
 } from "../core/output-rows.ts";
+import { isPersisted } from "../core/file-states.ts";
 
 export { isProducedBy } from "../core/queries.ts";
 
@@ -84,7 +85,7 @@ export function needsContent(file: Inode | undefined, id: LineageId): file is In
   return (
     file?.kind === "file" &&
     file.lineage?.producer === id &&
-    !(file.form === "source" && file.nlink > 0)
+    !(file.content.kind === "object" && file.nlink > 0)
   );
 }
 
@@ -197,7 +198,7 @@ export function reasonToKeep(
       // `deletedInputs` counts them only after background deletion has unlinked them.
       if (node?.link?.parent === removedInodeId) return `"${path}" is still being removed`;
     } else if (node?.lineage?.producer === id) {
-      const isSafe = record.committed && (node.size === 0 || node.persistence === "persisted");
+      const isSafe = record.committed && (node.size === 0 || isPersisted(node));
       if (isSafe && node.nlink > 0) continue;
       if (node.lineage?.readers !== undefined) return isRead;
       if (record.committed && node.nlink > 0) return isUnpersisted;

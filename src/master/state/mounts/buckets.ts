@@ -5,6 +5,7 @@ import type { PointReader } from "../../metastore/types.ts";
 import type { Inode, Mount } from "../core/model.ts";
 import { mountOf } from "../core/queries.ts";
 import { layerOf } from "./fingerprints.ts";
+import { oldObjectIn, sourceOf } from "../core/file-states.ts";
 
 /** `name` is set for a layer of a union. */
 type Bucket = Pick<Mount, "uri" | "readOnly"> & { readonly name?: string };
@@ -27,7 +28,7 @@ export function propertyLimitsOf(reader: PointReader, inode: Inode): PropertyLim
 export function bucketHolding(
   reader: PointReader,
   file: Inode,
-  fingerprint = (file.source ?? file.oldObject)?.fingerprint,
+  fingerprint = (sourceOf(file) ?? oldObjectIn(file))?.fingerprint,
 ): Bucket | undefined {
   if (fingerprint === undefined) return undefined;
   const layer = layerOf(fingerprint);
@@ -36,8 +37,8 @@ export function bucketHolding(
 
 /** Returns the ETag of the file's current version, if an object store has that version. */
 export function ufsEtagOf(reader: PointReader, file: Inode): string | undefined {
-  if (file.source === undefined || file.persistedVersion !== file.version) return undefined;
+  if (file.content.kind === "cached" || file.persistedVersion !== file.version) return undefined;
   const bucket = bucketHolding(reader, file);
-  const { fingerprint } = unpinFingerprint(file.source.fingerprint);
+  const { fingerprint } = unpinFingerprint(file.content.source.fingerprint);
   return bucket && fingerprint.slice(bucket.name === undefined ? 0 : bucket.name.length + 1);
 }

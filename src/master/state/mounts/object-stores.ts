@@ -2,14 +2,16 @@
 import { capabilitiesOf, writeCapabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode, Mount } from "../core/model.ts";
-import { edgeOf, inodeOf, mountOf, type UnloadedName, writebackOpOf } from "../core/queries.ts";
+import { edgeOf, inodeOf, mountOf, persistOpOf, type UnloadedName } from "../core/queries.ts";
 import { hasCtime } from "./fingerprints.ts";
+import { sourceOf } from "../core/file-states.ts";
 
 /** Returns a file's object if it is in a bucket, where Weir's own copies can change its ETag. */
 export function bucketObjectOf(reader: PointReader, file: Inode | undefined) {
   const mount = file && mountOf(reader, file.mountId);
-  if (file?.source === undefined || !writeCapabilitiesOf(mount).changesByCopy) return undefined;
-  const { fingerprint, size } = file.source;
+  const source = sourceOf(file);
+  if (source === undefined || !writeCapabilitiesOf(mount).changesByCopy) return undefined;
+  const { fingerprint, size } = source;
   return hasCtime(mount, fingerprint) ? undefined : { fingerprint, size };
 }
 
@@ -24,10 +26,10 @@ export function storesRightsInMarkers(mount: Mount | undefined): boolean {
  * from an S3 request has its parent's rights, and shares its prefix with outside writers.
  */
 export function wouldTakePrefix(reader: PointReader, directory: Inode): boolean {
-  const { uid, link, mountId, hasMarker, persistOp } = directory;
+  const { uid, link, mountId, hasMarker } = directory;
   if (uid === 0 || link === undefined) return false;
   if (writeCapabilitiesOf(mountOf(reader, mountId)).hasDirectories) return false;
-  const queued = persistOp && writebackOpOf(reader, persistOp)?.action;
+  const queued = persistOpOf(reader, directory)?.action;
   if (queued?.kind === "mkdir") return queued.isExclusive === true;
   const parent = inodeOf(reader, link.parent)!;
   return hasMarker === undefined && (parent.mountPoint || parent.uid !== uid);
@@ -40,7 +42,7 @@ export function wouldTakePrefix(reader: PointReader, directory: Inode): boolean 
 export function mayHideDirectory(reader: PointReader, { directory, name }: UnloadedName): boolean {
   const parent = inodeOf(reader, directory);
   const edge = parent?.loaded === false ? edgeOf(reader, directory, name) : undefined;
-  if (edge?.kind !== "file" || inodeOf(reader, edge.child)?.source?.since === undefined)
+  if (edge?.kind !== "file" || sourceOf(inodeOf(reader, edge.child))?.since === undefined)
     return false;
   return !writeCapabilitiesOf(mountOf(reader, parent!.mountId)).hasDirectories;
 }

@@ -4,6 +4,7 @@ import { unlinkedPath } from "../../../lib/reserved-names.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Inode, type Link, removedInodeId } from "../core/model.ts";
 import { inodeOf, isReachable, mountOf, primaryLinkOf, ufsOwnerOf } from "../core/queries.ts";
+import { detachedPathOf } from "../core/file-states.ts";
 
 /** Returns a link's path relative to its mount root, or undefined if removed or unmounted. */
 export function ufsPathOfLink(reader: PointReader, link: Link): string | undefined {
@@ -13,9 +14,9 @@ export function ufsPathOfLink(reader: PointReader, link: Link): string | undefin
     const directory = inodeOf(reader, at);
     if (directory === undefined || at === removedInodeId) return undefined;
     if (directory.mountPoint) break;
-    if (directory.hiddenPath !== undefined) {
+    if (detachedPathOf(directory) !== undefined) {
       if (mountOf(reader, directory.mountId) === undefined) return undefined;
-      return [directory.hiddenPath, ...parts.reverse()].join("/");
+      return [detachedPathOf(directory), ...parts.reverse()].join("/");
     }
     const up = primaryLinkOf(reader, at);
     if (up === undefined) return undefined;

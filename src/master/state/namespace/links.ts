@@ -17,9 +17,10 @@ import {
   type Context,
   deleteInode,
   patchInode,
-  patchKnown,
   patchInternal,
+  patchKnown,
   refuse,
+  transition,
 } from "../context/context.ts";
 import { raiseAncestorHeights } from "./heights.ts";
 import { edgeKey, parentKey } from "../core/keys.ts";
@@ -49,6 +50,7 @@ import { moveLeaseNode } from "../directory-leases/tree.ts";
 import { lastQuotasOf } from "../policies/quotas.ts";
 import { endRetention } from "../retention/charges.ts";
 import { retainBySpareLink } from "./retention-marks.ts";
+import { formerOf } from "../core/file-states.ts";
 
 /** Maximum number of hard links per inode. */
 export const maxLinks = 1000;
@@ -325,8 +327,9 @@ export function forgetFileLink(context: Context, child: Inode, link: Link): void
  * Handles the deletion of a file that is an input of recorded jobs. Drops the reference to its
  * previous version in the UFS, and notifies the leader that the input changed.
  */
-function inputRemoved(context: Context, { id, former }: Inode): void {
-  if (former !== undefined) patchInode(context, id, { former: undefined });
+function inputRemoved(context: Context, file: Inode): void {
+  const { id } = file;
+  if (formerOf(file) !== undefined) transition(context, id, { kind: "formerLost" });
   context.notes.events.push({ kind: "inputChanged", inode: id });
 }
 

@@ -12,7 +12,7 @@
  */
 import type { InodeId, MountId } from "../../../lib/ids.ts";
 import { keptPath } from "../../../lib/reserved-names.ts";
-import { type Context, createInode, patchInode, patchMount } from "../context/context.ts";
+import { type Context, createInode, patchMount, transition } from "../context/context.ts";
 import type { Inode, Link } from "../core/model.ts";
 import { inodeOf, mountOf, ufsOwnerOf } from "../core/queries.ts";
 import { disksAround } from "../mounts/disks.ts";
@@ -61,7 +61,7 @@ export function otherDiskOf(context: Context, node: Inode, link: Link): string |
 function removeFromUfs(context: Context, directory: Inode, link: Link): void {
   if (ufsMayHold(directory)) queueDelete(context, directory, link, "emptyDirectory");
   forgetFailed(context, directory);
-  patchInode(context, directory.id, { persistence: "none", persistOp: undefined });
+  transition(context, directory.id, { kind: "withdrawn" });
 }
 
 /** Returns the mount's `kept` directory, which is created on demand. */
@@ -72,8 +72,9 @@ function keptDirectoryOf(context: Context, mountId: MountId): InodeId {
   const { id } = createInode(context, { kind: "directory", ...rights, mountId });
   const path = keptPath(id, ufsOwnerOf(context.state));
   const action = { kind: "mkdir", path, inode: id, rights } as const;
-  const persistOp = queue(context, { mountId, action, directories: [] });
-  patchInode(context, id, { hiddenPath: path, persistence: "pending", persistOp });
+  const op = queue(context, { mountId, action, directories: [] });
+  transition(context, id, { kind: "detached", path });
+  transition(context, id, { kind: "uploadQueued", op });
   patchMount(context, mountId, { kept: id });
   return id;
 }

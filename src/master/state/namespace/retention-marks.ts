@@ -6,7 +6,7 @@ import {
   previousOf,
   removeDraft,
 } from "../extents/previous-content.ts";
-import { type Context, patchInode } from "../context/context.ts";
+import { type Context, patchInode, transition } from "../context/context.ts";
 import { arrivalKey } from "../core/keys.ts";
 import type { Inode, Link } from "../core/model.ts";
 import { edgeOf, inodeOf, isUncomputed, mountOf, persistOpOf } from "../core/queries.ts";
@@ -16,6 +16,7 @@ import { ufsMayHold } from "../writeback/queue-rows.ts";
 import { addCharge, chargeFor } from "../retention/charges.ts";
 import { originIn } from "../retention/origin.ts";
 import type { Retained } from "../core/inode-trash.ts";
+import { revertOf } from "../core/file-states.ts";
 
 /** Describes the retention of an inode whose last name is `link`. */
 export function retentionOf(context: Context, node: Inode, link: Link, isTrash: boolean): Retained {
@@ -66,28 +67,27 @@ export function retainBySpareLink(context: Context, id: InodeId, last: Link): vo
   markRetained(context, id, { ...retained, origin });
 }
 
-export function isBeingOverwritten({ draft, pendingRestore }: Inode): boolean {
-  if (pendingRestore !== undefined || draft?.kind === "overwrite") return true;
-  return (draft?.previous?.size ?? 0) > 0;
+export function isBeingOverwritten({ unfinished }: Inode): boolean {
+  if (unfinished === undefined) return false;
+  return unfinished.kind !== "new" || (unfinished.previous?.size ?? 0) > 0;
 }
 
 /** Starts to revert a file that has just been retained (trash/overwrites.ts). */
 function interruptOverwrite(context: Context, file: Inode): void {
   const previous = previousOf(file);
   removeDraft(context, file.id);
-  patchInode(context, file.id, {
-    pendingRestore: { ...file.pendingRestore, keepsBytes: true, previous },
-  });
+  const revert = { ...revertOf(file), keepsBytes: true, previous };
+  transition(context, file.id, { kind: "revertWaits", revert });
   // The previous content may be only in the cache, or its upload may have failed.
   if (previous?.isWrittenBack === true || (previous?.isReadable === true && previous.size > 0)) {
     patchPrevious(context, file.id, { isWrittenBack: true });
-    persistFile(context, { ...beforeOverwrite(file), draft: undefined, pendingRestore: undefined });
+    persistFile(context, { ...beforeOverwrite(file), unfinished: undefined });
   }
   const now = inodeOf(context.state, file.id)!;
   if (isArriving(context, now) || persistOpOf(context.state, now) !== undefined)
     context.notes.events.push({ kind: "persistRequested", inode: file.id });
   // No earlier version is on its way to the trash.
-  else persistFile(context, patchInode(context, file.id, { pendingRestore: undefined }));
+  else persistFile(context, transition(context, file.id, { kind: "revertEnded" }));
 }
 
 /** Returns whether a retained file's UFS object has yet to be moved into `kept`. */

@@ -13,6 +13,7 @@ import type { Inode } from "../core/model.ts";
 import { ownPolicy, ttlAppliesTo, type Ttl } from "../core/path-policies.ts";
 import { primaryLinkOf, inodeOf } from "../core/queries.ts";
 import { hasElapsed } from "./ttl.ts";
+import { sourceOf } from "../core/file-states.ts";
 
 /** The TTL that applies to an inode, and where it was set. */
 export interface Lifetime {
@@ -49,12 +50,12 @@ export function lifetimeOf({ id }: Pick<Inode, "id">, ttl: Ttl): Lifetime {
 
 /** Returns whether the inode has expired at `now`. */
 export function hasExpired(
-  inode: Pick<Inode, "mtime" | "ctime" | "movedAt" | "source">,
+  inode: Pick<Inode, "mtime" | "ctime" | "movedAt" | "content">,
   { ttl, movedAt }: Lifetime,
   now: Timestamp,
 ): boolean {
   let from = laterOf(inode.mtime, inode.ctime);
-  const foundAt = inode.source?.since;
+  const foundAt = sourceOf(inode)?.since;
   if (foundAt !== undefined) from = laterOf(from, { sec: foundAt, nsec: 0 });
   if (inode.movedAt !== undefined) from = laterOf(from, inode.movedAt);
   if (movedAt !== undefined) from = laterOf(from, movedAt);

@@ -17,6 +17,7 @@ import { isWritable, ufsMayHold } from "../writeback/queue-rows.ts";
 import { addItem } from "../retention/trash-items.ts";
 import { isBeingOverwritten } from "../namespace/retention-marks.ts";
 import { ensureSpareLink } from "./spare-links.ts";
+import { draftOf } from "../core/file-states.ts";
 
 export function hasTrashPolicies({ usage }: Context): boolean {
   return (usage.tree.trashes ?? 0) > 0;
@@ -28,7 +29,7 @@ export function trashSecondsOf(context: Context, node: Inode, { parent }: Link):
   const { state } = context;
   // Placeholders of jobs, and temporary files that are unlinked right after their creation, have
   // no content to keep.
-  const isNew = (node.draft?.kind === "new" && node.size === 0) || isUncomputed(state, node);
+  const isNew = (draftOf(node)?.kind === "new" && node.size === 0) || isUncomputed(state, node);
   if (node.kind === "file" && isNew && !ufsMayHold(node) && !isBeingOverwritten(node)) return 0;
   if (context.depths.of(parent) === undefined) return 0;
   return ownPolicy(state, node)?.trashSeconds ?? nearestValue(state, parent, "trashSeconds") ?? 0;

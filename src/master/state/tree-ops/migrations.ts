@@ -19,6 +19,7 @@ import { ancestorsOf, inodeOf } from "../core/queries.ts";
 import type { TreeProgress } from "./progress.ts";
 import { queueMigration } from "../writeback/queue.ts";
 import { layerOf } from "../mounts/fingerprints.ts";
+import { isPersisted, sourceOf, uploadOpOf } from "../core/file-states.ts";
 
 type Migrate = Extract<TreeWork, { kind: "migrate" }>;
 
@@ -46,7 +47,7 @@ export function migrateFile(
  * undefined if the directory has been listed since then.
  */
 export function unlistedMoveOf(reader: PointReader, directory: Inode): number | undefined {
-  if (directory.persistence !== "persisted") return undefined;
+  if (!isPersisted(directory)) return undefined;
   let movedAtMs = -1;
   for (const id of ancestorsOf(reader, directory.id)) {
     const inode = inodeOf(reader, id);
@@ -58,12 +59,11 @@ export function unlistedMoveOf(reader: PointReader, directory: Inode): number | 
 
 /** Returns whether the file is fully persisted and not being written. */
 export function mayMigrate(inode: Inode): boolean {
-  const isPersisted = inode.form === "source" && inode.persistence === "persisted";
   return (
-    inode.kind === "file" &&
-    isPersisted &&
+    inode.content.kind === "object" &&
+    isPersisted(inode) &&
     inode.lease === undefined &&
-    inode.persistOp === undefined
+    uploadOpOf(inode) === undefined
   );
 }
 
@@ -73,7 +73,7 @@ export function mayMigrate(inode: Inode): boolean {
  */
 export function isDeferred(inode: Inode, work: Migrate): boolean {
   if (!work.migration.keep || work.isDryRun || inode.kind !== "file") return false;
-  const isInTransit = inode.lease !== undefined || inode.persistOp !== undefined;
+  const isInTransit = inode.lease !== undefined || uploadOpOf(inode) !== undefined;
   return isInTransit && changedSinceLastRun(inode, work);
 }
 
@@ -94,8 +94,8 @@ function changedAt({ mtime, ctime }: Inode): Timestamp {
 /** Returns whether the file's layer, age and size match the run's criteria. */
 export function fitsMigration(inode: Inode, work: Migrate): boolean {
   const { migration, before } = work;
-  if (inode.source === undefined || layerOf(inode.source.fingerprint) !== migration.from)
-    return false;
+  const source = sourceOf(inode);
+  if (source === undefined || layerOf(source.fingerprint) !== migration.from) return false;
   if (before !== undefined && isLater(inode.mtime, before)) return false;
   if (!changedSinceLastRun(inode, work)) return false;
   return inode.size >= (migration.atLeastBytes ?? 0);

@@ -11,11 +11,13 @@ import type { InodeId } from "../../../lib/ids.ts";
 import { forOwner } from "../../../rpc/inode-rules/rights.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { patchPrevious, previousOf } from "../extents/previous-content.ts";
-import { type Context, patchInternal } from "../context/context.ts";
+import { type Context, patchInternal, transition } from "../context/context.ts";
 import { ancestorsOf, inodeOf, linksOf } from "../core/queries.ts";
 import { queueRights } from "./ufs-rights.ts";
 import { hasOutdatedObject, hideObjects } from "./outdated-objects.ts";
 import { isPrivate } from "./overtaking.ts";
+import { restrictOldObject } from "./private-objects.ts";
+import { oldObjectIn } from "../core/file-states.ts";
 
 /** Beyond these limits, previous content is protected at once instead of being listed. */
 const maxListed = 4096;
@@ -61,8 +63,8 @@ export function protectMoved(context: Context, id: InodeId, from: InodeId, to: I
   const { state } = context;
   const moved = inodeOf(state, id)!;
   // The upload that replaces the old object may be skipped, even if the overwrite is complete.
-  const old =
-    moved.trash?.retained === undefined && moved.oldObject?.size ? moved.oldObject : undefined;
+  const outdated = oldObjectIn(moved);
+  const old = moved.trash?.retained === undefined && outdated?.size ? outdated : undefined;
   const previous = previousOf(moved);
   if (from === to) return;
   const isEdited = (previous ?? old) === undefined && hasOutdatedObject(state, moved);
@@ -73,7 +75,12 @@ export function protectMoved(context: Context, id: InodeId, from: InodeId, to: I
     if (!left.some((each) => isPrivate(state, each))) return;
     // No chmod reaches another file's object, so the rename deletes it (writeback/overtaking.ts).
     if (old !== undefined && old.inode !== id && moved.persistedVersion === 0)
-      patchInternal(context, id, { oldObject: undefined, hasOtherObjects: true });
+      transition(
+        context,
+        id,
+        { kind: "oldObjectChanged", oldObject: undefined },
+        { hasOtherObjects: true },
+      );
     if (previous !== undefined || old?.inode === id || isEdited) protect(context, id);
     return;
   }
@@ -103,10 +110,8 @@ function protect(context: Context, id: InodeId): void {
   const previous = previousOf(file);
   if (previous !== undefined)
     patchPrevious(context, id, { isReadable: false, rights: forOwner(previous.rights) });
-  const { oldObject } = file;
   const isEdited = previous === undefined && hasOutdatedObject(context.state, file);
-  if (oldObject !== undefined && (oldObject.inode === id || isEdited))
-    patchInternal(context, id, { oldObject: { ...oldObject, rights: forOwner(oldObject.rights) } });
+  if (oldObjectIn(file)?.inode === id || isEdited) restrictOldObject(context, file);
   if (isEdited) hideObjects(context, file);
   else queueRights(context, id);
 }

@@ -14,6 +14,7 @@ import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
 import { storesRightsInMarkers } from "../mounts/object-stores.ts";
 import { queueAttributes } from "./queue.ts";
+import { uploadOpOf } from "../core/file-states.ts";
 
 /** Gives a directory a marker or removes it, and queues that change for an object store. */
 export function setMarker(context: Context, { id, mountId }: Inode, hasMarker: boolean): void {
@@ -60,11 +61,11 @@ export function noteMarker(
   directory: Inode,
   { hasMarker, seenAtIndex }: { readonly hasMarker: boolean; readonly seenAtIndex: number },
 ): void {
-  const { id, link, mountPoint, persistOp, attributesOp, isImplicit } = directory;
+  const { id, link, mountPoint, attributesOp, isImplicit } = directory;
   if (mountPoint || link === undefined || hasMarker === directory.hasMarker) return;
   // Weir's own change takes precedence if it is still queued, or may have ended since.
   const isOutdated =
-    (persistOp ?? attributesOp) !== undefined ||
+    (uploadOpOf(directory) ?? attributesOp) !== undefined ||
     seenAtIndex < inodeOf(context.state, link.parent)!.removedIndex;
   if (directory.hasMarker !== undefined && isOutdated) return;
   patchInode(context, id, {

@@ -12,7 +12,7 @@
  */
 import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
 import { capabilitiesOf, writeCapabilitiesOf } from "../../../lib/ufs-capabilities.ts";
-import { type Context, patchInode } from "../context/context.ts";
+import { type Context, transition } from "../context/context.ts";
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import {
@@ -31,6 +31,7 @@ import { putOp, dequeueOp, isWritable, noteLostName, ufsMayHold } from "./queue-
 import { seal, setMergeable } from "./sealing.ts";
 import { changesRights, patchRights, type RightsPatch } from "../../../rpc/inode-rules/rights.ts";
 import type { AttributeChange } from "./private-objects.ts";
+import { oldObjectIn, uploadOpOf } from "../core/file-states.ts";
 
 /** An upload moves to the end of the queue at most this often, so a busy file still gets its turn. */
 const maxRequeues = 8;
@@ -84,9 +85,9 @@ function willBeVacant({ state }: Context, link: Link): boolean {
 
 /** Rollbacks, jobs and the trash rely on the very operations that they have queued. */
 function isOrdinary(file: Inode): boolean {
-  const { draft, pendingRestore, oldObject, lineage, trash } = file;
+  const { unfinished, lineage, trash } = file;
   const special =
-    draft ?? pendingRestore ?? oldObject ?? lineage?.producer ?? trash?.retained ?? trash?.spare;
+    unfinished ?? oldObjectIn(file) ?? lineage?.producer ?? trash?.retained ?? trash?.spare;
   return special === undefined && file.writeType === "ASYNC_THROUGH";
 }
 
@@ -104,7 +105,7 @@ export function sealBefore(context: Context, { id, action, directories }: Writeb
   // A directory must not become more open before an entry has left it or become private.
   for (const parent of directories) {
     let above = inodeOf(state, parent);
-    while (above?.persistOp !== undefined) {
+    while (above !== undefined && uploadOpOf(above) !== undefined) {
       seal(context, persistOpOf(state, above));
       above = above.link && inodeOf(state, above.link.parent);
     }
@@ -158,11 +159,7 @@ export function withdrawUploads(
     return undefined;
   }
   for (const op of ops) dequeueOp(context, op);
-  patchInode(context, id, {
-    persistence: "none",
-    persistOp: undefined,
-    hasOtherObjects: undefined,
-  });
+  transition(context, id, { kind: "withdrawn" }, { hasOtherObjects: undefined });
   const paths = new Set([...(first.formerPaths ?? []), ...ops.map(targetPathOf)]);
   const { formerId = first.id } = first;
   return { paths: [...paths], requeues: first.mergeable.requeues + 1, formerId };
@@ -188,7 +185,7 @@ export function withdrawCreation(context: Context, inode: Inode, link: Link): bo
   const op = mergeableCreations(context, inode)?.[0];
   if (op === undefined || !willBeVacant(context, link)) return false;
   dequeueOp(context, op);
-  patchInode(context, inode.id, { persistence: "none", persistOp: undefined });
+  transition(context, inode.id, { kind: "withdrawn" });
   noteLostName(context, link.parent);
   return true;
 }

@@ -8,7 +8,13 @@ import type { Observation } from "../../../rpc/protocol/conflicts.ts";
 import type { Actor } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { mayTraverse } from "../access/visibility.ts";
-import { type Context, patchInternal, refuse, requireAtMost } from "../context/context.ts";
+import {
+  type Context,
+  patchInternal,
+  refuse,
+  requireAtMost,
+  transition,
+} from "../context/context.ts";
 import { arrivalKey, tombstoneKey, writebackOpKey } from "../core/keys.ts";
 import { type Link, storedId, writebackOp } from "../core/model.ts";
 import { edgeOf, inodeOf, may, mountOf, writebackOpOf } from "../core/queries.ts";
@@ -60,10 +66,11 @@ export function acceptObserved(context: Context, link: Link, found: Observation 
   addObserved(context, link, object);
   const file = inodeOf(state, edgeOf(state, link.parent, link.name)!.child)!;
   // A file that has never left the cache would otherwise be removed without any write-back.
-  if (!ufsMayHold(file))
-    patchInternal(context, file.id, {
-      oldObject: { fingerprint, size, mtime, inode: undefined, rights: superuserOnly },
-    });
+  if (ufsMayHold(file)) return;
+  const oldObject = { fingerprint, size, mtime, inode: undefined, rights: superuserOnly };
+  if (file.content.kind === "cached")
+    transition(context, file.id, { kind: "oldObjectChanged", oldObject });
+  else patchInternal(context, file.id, { hasOtherObjects: true });
 }
 
 /** Sets `isObserved` on the delete of a name that was just removed, if one is queued. */

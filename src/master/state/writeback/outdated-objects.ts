@@ -3,7 +3,7 @@
  * replace: the file is still open, or is `MUST_CACHE`. writeback/exposed-drafts.ts decides when.
  */
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, patchInternal } from "../context/context.ts";
+import { type Context, transition } from "../context/context.ts";
 import { arrivalKey } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
 import { linksOf, persistOpOf, writebackOpOf } from "../core/queries.ts";
@@ -12,21 +12,24 @@ import { baseOf } from "./base-versions.ts";
 import { ownerOnly } from "./private-objects.ts";
 import { queue, requireEntryBudget } from "./queue.ts";
 import { isWritable, ufsMayHold } from "./queue-rows.ts";
+import { oldObjectIn, uploadOpOf } from "../core/file-states.ts";
 
 /** Returns whether a file may have such an object, with rights for more than its owner. */
 export function hasOutdatedObject(reader: PointReader, file: Inode): boolean {
-  const { kind, version, persistedVersion, appends, oldObject } = file;
+  const { kind, version, persistedVersion, appends } = file;
   if (kind !== "file" || file.nlink === 0) return false;
   if (version === persistedVersion || !ufsMayHold(file)) return false;
   if (appends?.until === version && appends.base.version <= persistedVersion) return false;
   const upload = persistOpOf(reader, file)?.action;
-  if (upload?.kind === "persist" ? upload.version === version : oldObject?.size === 0) return false;
+  if (upload?.kind === "persist" ? upload.version === version : oldObjectIn(file)?.size === 0)
+    return false;
   return !isHidden(reader, file);
 }
 
 /** Returns whether a file's objects are certain to be their owner's alone once the queue has run. */
-export function isHidden(reader: PointReader, { id, attributesOp, persistOp }: Inode): boolean {
-  if ((persistOp ?? 0) > (attributesOp ?? 0)) return false;
+export function isHidden(reader: PointReader, file: Inode): boolean {
+  const { id, attributesOp } = file;
+  if ((uploadOpOf(file) ?? 0) > (attributesOp ?? 0)) return false;
   if (attributesOp !== undefined) return writebackOpOf(reader, attributesOp)?.hides === true;
   return linksOf(reader, id).every((link) => {
     const { rights, uploads } = baseOf(reader, link);
@@ -42,12 +45,12 @@ export function hideObjects(context: Context, { id: inode, mountId, mode, nlink 
   for (const link of linksOf(context.state, inode)) {
     const path = ufsPathOfLink(context.state, link);
     if (path === undefined) continue;
-    const attributesOp = queue(context, {
+    const op = queue(context, {
       mountId,
       action: { kind: "setAttributes", path, inode, rights: ownerOnly(mode) },
       directories: [link.parent],
       hides: true,
     });
-    patchInternal(context, inode, { attributesOp });
+    transition(context, inode, { kind: "attributesQueued", op });
   }
 }

@@ -10,11 +10,12 @@ import {
   withoutAcls,
 } from "../../../rpc/inode-rules/rights.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, patchInternal, patchMount } from "../context/context.ts";
+import { type Context, patchMount, transition } from "../context/context.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, linksOf, mountOf, nextId, rightsOf } from "../core/queries.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { baseOf, isVacant, sourceNameOf } from "./base-versions.ts";
+import { uploadOpOf } from "../core/file-states.ts";
 
 export type AccessChange = Pick<WritebackOp, "grants" | "revokes">;
 
@@ -61,7 +62,7 @@ export function noteMove(
   { id, mountId, action, directories }: WritebackOp,
 ): void {
   if (directories.length < 2) return;
-  patchInternal(context, action.inode!, { moveOp: id });
+  transition(context, action.inode!, { kind: "moveQueued", op: id });
   const [from, to] = directories.map((each) => guardsOf(context.state, each));
   noteAccessChange(context, mountId, {
     grants: [...from!].some((each) => !to!.has(each)),
@@ -95,8 +96,8 @@ export function precedesPathChange(reader: PointReader, op: WritebackOp): boolea
   return true;
 }
 
-function lastOpOf({ attributesOp, persistOp, moveOp }: Inode): number {
-  return Math.max(attributesOp ?? 0, persistOp ?? 0, moveOp ?? 0);
+function lastOpOf(inode: Inode): number {
+  return Math.max(inode.attributesOp ?? 0, uploadOpOf(inode) ?? 0, inode.moveOp ?? 0);
 }
 
 /**
@@ -127,6 +128,6 @@ export function asExecuted(reader: PointReader, op: WritebackOp): WritebackOp {
   const base = baseOf(reader, sourceNameOf(op));
   if (base.inode === action.inode || isVacant(base)) return op;
   const owner = base.inode && inodeOf(reader, base.inode);
-  const isInUse = owner !== undefined && (owner.nlink > 0 || owner.heir !== undefined);
+  const isInUse = owner !== undefined && (owner.nlink > 0 || owner.location?.kind === "inherited");
   return isInUse ? op : { ...op, isOutdated: true };
 }

@@ -14,7 +14,7 @@ import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import { laterOf } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInode } from "../context/context.ts";
-import type { Inode, InodePatch } from "../core/model.ts";
+import type { InodePatch } from "../core/model.ts";
 import { inodeOf } from "../core/queries.ts";
 import { inheritRights } from "../access/prefix-rights.ts";
 import { noteMarker } from "./markers.ts";

@@ -16,12 +16,13 @@ import {
   withMode,
 } from "../../../rpc/inode-rules/rights.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, patchInternal, patchMount } from "../context/context.ts";
+import { type Context, patchMount, transition } from "../context/context.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
 import { baseOf, targetNameOf, targetPathOf } from "./base-versions.ts";
 import { admitsMore, precedes } from "./overtaking.ts";
 import { dequeueOp, putOp } from "./queue-rows.ts";
+import { oldObjectIn, uploadOpOf } from "../core/file-states.ts";
 
 export type AttributeChange = Extract<WritebackOp["action"], { kind: "setAttributes" }>;
 
@@ -85,14 +86,11 @@ export function hideOldObject(context: Context, op: WritebackOp): void {
   const [file, owner] = [inodeOf(state, action.inode!), inodeOf(state, inode)];
   // No upload follows for an object that is current, as after a revert.
   if (failed === undefined && owner?.nlink && owner.persistedVersion === owner.version) return;
-  if (file?.persistOp === id) patchInternal(context, file.id, { persistOp: undefined });
-  if (file?.oldObject !== undefined) {
-    const oldObject = { ...file.oldObject, rights: forOwner(file.oldObject.rights) };
-    patchInternal(context, file.id, { oldObject });
-  }
+  if (uploadOpOf(file) === id) transition(context, file!.id, { kind: "uploadEnded" });
+  if (file !== undefined) restrictOldObject(context, file);
   // A sync must not take the new mode for an outside change.
   if (owner !== undefined && owner.attributesOp === undefined)
-    patchInternal(context, inode, { attributesOp: id });
+    transition(context, inode, { kind: "attributesQueued", op: id });
   patchMount(context, mountId, { pendingOps: mountOf(state, mountId)!.pendingOps + 1 });
   putOp(context, {
     id,
@@ -104,4 +102,12 @@ export function hideOldObject(context: Context, op: WritebackOp): void {
     queuedMs: op.queuedMs,
     hides: true,
   });
+}
+
+/** Records that a file's outdated object, if it has one, is left to its owner alone. */
+export function restrictOldObject(context: Context, file: Inode): void {
+  const old = oldObjectIn(file);
+  if (old === undefined) return;
+  const oldObject = { ...old, rights: forOwner(old.rights) };
+  transition(context, file.id, { kind: "oldObjectChanged", oldObject });
 }

@@ -26,6 +26,7 @@ import { bucketHolding, propertyLimitsOf } from "../mounts/buckets.ts";
 import { queueAttributes } from "./queue.ts";
 import { dequeueOp } from "./queue-rows.ts";
 import type { BaseVersion } from "../../../rpc/protocol/conflicts.ts";
+import { isPersisted } from "../core/file-states.ts";
 
 /** Returns the change that the inode's object still needs, if any. */
 export function unwrittenProperties(inode: Inode | undefined): ClientProperties | undefined {
@@ -44,7 +45,7 @@ export function setProperties(context: Context, command: CommandOf<"setPropertie
   if (inode.kind === "file" && command.properties.headers !== undefined) {
     refuse("InvalidArgument", "the headers of a file change only when it is replaced");
   }
-  if (inode.persistence === "persisted" && bucketHolding(state, inode)?.readOnly === true) {
+  if (isPersisted(inode) && bucketHolding(state, inode)?.readOnly === true) {
     refuse("ReadOnly", "the object is in a read-only layer; copy it onto itself first");
   }
   queueProperties(context, putProperties(context, inode, command.properties));
@@ -98,7 +99,7 @@ export function passOnProperties(
   const change = unwrittenProperties(old);
   if (change?.headers === undefined) return undefined;
   // A file that was loaded from the UFS has no write type, and has properties of its own.
-  if (file.writeType !== undefined && file.persistence !== "persisted") {
+  if (file.writeType !== undefined && !isPersisted(file)) {
     const values = { ...change, tags: file.properties?.values.tags ?? change.tags };
     const { version, properties: own } = file;
     patchInternal(context, file.id, {
@@ -125,7 +126,7 @@ export function settleProperties(
   if (op !== id && !isUpload) return;
   const isWritten =
     done.error === undefined &&
-    (isUpload ? done.fingerprint !== undefined : inode.persistence === "persisted") &&
+    (isUpload ? done.fingerprint !== undefined : isPersisted(inode)) &&
     (inode.kind === "directory" || bucketHolding(context.state, inode) !== undefined);
   const left = isWritten && done.lacksTags === true ? "tags" : undefined;
   patchInternal(context, inode.id, {

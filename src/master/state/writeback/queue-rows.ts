@@ -1,19 +1,29 @@
 /** Replaces and removes queued write-back operations, and tells which inodes can need any. */
 import type { InodeId, MountId } from "../../../lib/ids.ts";
-import { type Context, patchInternal } from "../context/context.ts";
+import { type Context, patchInternal, transition } from "../context/context.ts";
 import { mountKey, ufsMoveKey, writebackOpKey } from "../core/keys.ts";
 import { type Inode, mount as mountRow, type WritebackOp, writebackOp } from "../core/model.ts";
 import { fileRemovedBy, inodeOf, isMove, mountOf } from "../core/queries.ts";
 import { releaseName, sourceNameOf, targetNameOf, targetPathOf } from "./base-versions.ts";
 import { leaveNames } from "./pending-names.ts";
+import { isPersisted, oldObjectIn } from "../core/file-states.ts";
 
-/** Returns whether the UFS has, had or is queued to get an object under the inode's name. */
+/**
+ * Returns whether the UFS has, had or is queued to get an object under the inode's name. Removing or
+ * renaming that name must then be written back.
+ */
 export function ufsMayHold(inode: Inode): boolean {
-  if (inode.oldObject !== undefined || inode.draft?.kind === "overwrite") return true;
+  if (oldObjectIn(inode) !== undefined || inode.unfinished?.kind === "overwrite") return true;
   if (inode.hasOtherObjects === true) return true;
-  return (
-    inode.persistence !== "none" || inode.persistedVersion > 0 || inode.persistOp !== undefined
-  );
+  return inode.writeback.kind !== "unqueued" || inode.persistedVersion > 0;
+}
+
+/**
+ * Returns whether no upload or creation of the inode has succeeded yet. One may be queued, and
+ * another file's object may be at its name, so `ufsMayHold` can still be true.
+ */
+export function wasNeverStored(inode: Inode): boolean {
+  return inode.persistedVersion === 0 && !isPersisted(inode);
 }
 
 /** Returns whether the mount exists and is writable. */
@@ -51,8 +61,8 @@ export function dequeueOp(context: Context, op: WritebackOp): void {
   attributesEnded(context, op);
   const replaced = op.action.kind === "delete" ? undefined : fileRemovedBy(op);
   if (replaced !== undefined && inodeOf(context.state, replaced) !== undefined) {
-    const leftAt = { parent: targetNameOf(op).parent, path: targetPathOf(op) };
-    patchInternal(context, replaced, { removeOp: undefined, leftAt });
+    const { parent } = targetNameOf(op);
+    transition(context, replaced, { kind: "removalDropped", parent, path: targetPathOf(op) });
   }
   context.notes.events.push({ kind: "writebackOpDone", mount: op.mountId, op: op.id });
 }
@@ -64,7 +74,7 @@ export function dequeueOp(context: Context, op: WritebackOp): void {
 export function attributesEnded(context: Context, { id, action }: WritebackOp): void {
   if (action.kind !== "setAttributes") return;
   if (inodeOf(context.state, action.inode)?.attributesOp !== id) return;
-  patchInternal(context, action.inode, { attributesOp: undefined });
+  transition(context, action.inode, { kind: "attributesEnded" });
 }
 
 export function putOp(context: Context, op: WritebackOp): void {

@@ -10,14 +10,20 @@
  * 3. A mount's `pendingOps` counts its queued operations, including failed ones.
  * 4. The target name of a queued rename, hard link or migration is marked by an "arrival" row. The
  *    row means that what the UFS lists under that name is out of date until the operation ends.
- * 5. An unlinked file may still have to be read from the UFS. Its inode therefore records either
- *    the operation that will remove its object (`removeOp`), or that the object has been moved to a
- *    hidden path (`aside`), where it stays until the inode is deleted.
+ * 5. An unlinked file may still have to be read from the UFS. Its `location` therefore follows the
+ *    object from the queuing of its removal until the inode is deleted (core/file-states.ts).
  */
 import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
 import { exchangePath } from "../../../lib/reserved-names.ts";
 import { releaseName } from "./base-versions.ts";
-import { type Context, patchInode, patchInternal, refuse, allocateId } from "../context/context.ts";
+import {
+  allocateId,
+  type Context,
+  patchInode,
+  patchInternal,
+  refuse,
+  transition,
+} from "../context/context.ts";
 import { ufsMoveKey, writebackOpKey } from "../core/keys.ts";
 import {
   type Inode,
@@ -27,7 +33,7 @@ import {
   writebackOp,
   type WritebackOpAction,
 } from "../core/model.ts";
-import { isUnfinished } from "./superseded.ts";
+import { isHeldBack } from "./superseded.ts";
 import {
   isFirstUpload,
   mergeableOn,
@@ -56,7 +62,14 @@ import { anyLayer, writeCapabilitiesOf } from "../../../lib/ufs-capabilities.ts"
 import { storesRightsInMarkers, wouldTakePrefix } from "../mounts/object-stores.ts";
 import type { KnownDirectory } from "../../../rpc/protocol/conflicts.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { addPendingOps, ufsMayHold, isWritable, noteLostName } from "./queue-rows.ts";
+import {
+  addPendingOps,
+  isWritable,
+  noteLostName,
+  ufsMayHold,
+  wasNeverStored,
+} from "./queue-rows.ts";
+import { draftOf, oldObjectIn, revertOf, sourceOf, uploadOpOf } from "../core/file-states.ts";
 
 interface Queued
   extends AccessChange,
@@ -133,7 +146,7 @@ export function queueDelete(
   const path = ufsPathOfLink(context.state, link);
   if (path === undefined || !isWritable(context, child.mountId)) return;
   const isLast = of === "file" && isOnlyName(context, child, link);
-  const inode = isLast && child.source !== undefined ? child.id : undefined;
+  const inode = isLast && sourceOf(child) !== undefined ? child.id : undefined;
   const op = queue(context, {
     mountId: child.mountId,
     action: {
@@ -148,7 +161,7 @@ export function queueDelete(
     tombstone: link,
     moves: child.kind === "directory",
   });
-  if (inode !== undefined) patchInternal(context, inode, { removeOp: op });
+  if (inode !== undefined) transition(context, inode, { kind: "removalQueued", op });
 }
 
 /** Describes a directory that is to be removed or moved, if its replacement can be detected. */
@@ -197,7 +210,7 @@ export function queueRename(
   const target = ufsPathOfLink(context.state, to);
   if (source === undefined || target === undefined || !isWritable(context, inode.mountId)) return;
   ensureParents(context, to.parent);
-  const replaced = replaces?.source === undefined ? undefined : replaces.id;
+  const replaced = sourceOf(replaces) && replaces!.id;
   const op = queue(context, {
     mountId: inode.mountId,
     action: {
@@ -216,7 +229,7 @@ export function queueRename(
     moves: inode.kind === "directory",
   });
   if (replaced !== undefined) {
-    patchInternal(context, replaced, { removeOp: op });
+    transition(context, replaced, { kind: "removalQueued", op });
   }
   const upload = persistOpOf(context.state, inode);
   if (replaces !== undefined && upload?.precedesReplacement === true) {
@@ -228,13 +241,12 @@ export function queueRename(
   }
 }
 
+/** Marks the rename of a file that has no object yet, and none to return to (overtaking.ts). */
 function awaitsUpload({ state }: Context, { id }: Inode): { awaitsUpload?: true } {
-  const { kind, persistedVersion, source, oldObject, lineage } = inodeOf(state, id)!;
-  const isNew =
-    kind === "file" &&
-    persistedVersion === 0 &&
-    (source ?? oldObject ?? lineage?.producer) === undefined;
-  return isNew ? { awaitsUpload: true } : {};
+  const file = inodeOf(state, id)!;
+  const other = sourceOf(file) ?? oldObjectIn(file) ?? file.lineage?.producer;
+  const isAwaited = file.kind === "file" && wasNeverStored(file) && other === undefined;
+  return isAwaited ? { awaitsUpload: true } : {};
 }
 
 function kindOfMove({ kind }: Inode): "file" | "directory" {
@@ -311,10 +323,10 @@ export function queueCreate(context: Context, node: Inode): void {
           ...(wouldTakePrefix(context.state, node) && { isExclusive: true }),
         }
       : { kind: "symlink", path, inode, target: node.target! };
-  const isNew = !ufsMayHold(node) && node.baseRights === undefined && hasMarker !== false;
-  const mergeable = isNew ? mergeableOn(context, mountId) : undefined;
+  const isFirstCreation = !ufsMayHold(node) && node.baseRights === undefined && hasMarker !== false;
+  const mergeable = isFirstCreation ? mergeableOn(context, mountId) : undefined;
   const op = queue(context, { mountId, action, directories: [link.parent], mergeable });
-  patchInode(context, node.id, { persistence: "pending", persistOp: op, hasMarker });
+  transition(context, node.id, { kind: "uploadQueued", op }, { hasMarker });
 }
 
 /** Like `queueCreate`, but also for the additional hard links of a symbolic link. */
@@ -350,7 +362,7 @@ export function isEntryFull(context: Context): boolean {
 
 /** Queues an upload of the file's current version for each of its links. */
 export function queuePersist(context: Context, inode: Inode, withdrawn?: Withdrawn): void {
-  if (inode.pendingRestore !== undefined) return;
+  if (revertOf(inode) !== undefined) return;
   const names = linksOf(context.state, inode.id);
   requireEntryBudget(context, names.length);
   forgetFailed(context, inode);
@@ -368,7 +380,7 @@ function persistLink(
   primary: boolean,
   earlier?: Withdrawn,
 ): void {
-  if (isUnfinished(node)) return;
+  if (isHeldBack(node)) return;
   const path = ufsPathOfLink(context.state, link);
   if (path === undefined) return;
   ensureParents(context, link.parent);
@@ -388,8 +400,8 @@ function persistLink(
     directories: [link.parent],
     ...(primary ? {} : { arrival: link }),
   });
-  if (replaces !== undefined) patchInternal(context, replaces, { removeOp: op });
-  if (primary) patchInode(context, node.id, { persistence: "pending", persistOp: op });
+  if (replaces !== undefined) transition(context, replaces, { kind: "removalQueued", op });
+  if (primary) transition(context, node.id, { kind: "uploadQueued", op });
   else patchInternal(context, node.id, { hasOtherObjects: true });
 }
 
@@ -428,7 +440,7 @@ function isPersistedOrQueued(context: Context, inode: Inode): boolean {
  */
 export function persistByWriteType(context: Context, id: InodeId): void {
   const inode = inodeOf(context.state, id)!;
-  if (inode.writeType !== "MUST_CACHE" && inode.draft === undefined) persistFile(context, inode);
+  if (inode.writeType !== "MUST_CACHE" && draftOf(inode) === undefined) persistFile(context, inode);
 }
 
 /** Queues an upload unless the current version is already persisted or queued. */
@@ -459,7 +471,7 @@ export function queueAttributes(
   }
   // A queued upload may narrow the mode for the earlier owner and group (overtaking.ts).
   const mayAwaitUpload =
-    inode.kind === "file" && (inode.persistOp !== undefined || others.length > 0);
+    inode.kind === "file" && (uploadOpOf(inode) !== undefined || others.length > 0);
   const mode = given.mode ?? (hasRights && mayAwaitUpload ? inode.mode : undefined);
   const isPaired = mode !== undefined && modeDependsOnGroup(context, inode);
   const gid = given.gid ?? (isPaired ? inode.gid : undefined);
@@ -482,7 +494,7 @@ export function queueAttributes(
       ...access,
       forVersion: hasRights && inode.kind === "file" ? inode.version : undefined,
     });
-    patchInternal(context, inode.id, { attributesOp: op });
+    transition(context, inode.id, { kind: "attributesQueued", op });
   }
 }
 
@@ -558,6 +570,6 @@ export function requeueUploads(
   noteLostName(context, left.parent);
   if (replaced !== undefined && ufsMayHold(replaced))
     patchInternal(context, id, { hasOtherObjects: true });
-  const replaces = replaced?.source && replaced.id;
+  const replaces = sourceOf(replaced) && replaced!.id;
   queuePersist(context, inodeOf(context.state, id)!, { ...withdrawn, replaces });
 }

@@ -3,6 +3,7 @@ import type { PointReader } from "../../metastore/types.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, treeOpOf } from "../core/queries.ts";
 import { beforeOverwrite, previousToUpload } from "../extents/previous-content.ts";
+import { oldObjectIn, sourceOf, uploadOpOf } from "../core/file-states.ts";
 
 /** Returns the file of an upload, with its previous content if that is what the upload writes. */
 export function fileToUpload(reader: PointReader, op: WritebackOp): Inode | undefined {
@@ -19,7 +20,7 @@ export function takesLaterVersion(reader: PointReader, op: WritebackOp): boolean
   const { action } = op;
   if (action.kind !== "persist" || !action.primary) return false;
   const file = inodeOf(reader, action.inode);
-  if (file === undefined || isUnfinished(file)) return false;
+  if (file === undefined || isHeldBack(file)) return false;
   return (file.lease !== undefined && file.nlink === 1) || updatesReplacement(op, file);
 }
 
@@ -27,9 +28,8 @@ export function takesLaterVersion(reader: PointReader, op: WritebackOp): boolean
  * Returns whether the file must not be uploaded yet: it is being overwritten, is still empty while
  * being created, or is waiting to be restored from the UFS.
  */
-export function isUnfinished({ draft, size, pendingRestore }: Inode): boolean {
-  if (pendingRestore !== undefined) return true;
-  return draft !== undefined && (draft.kind === "overwrite" || size === 0);
+export function isHeldBack({ unfinished, size }: Inode): boolean {
+  return unfinished !== undefined && (unfinished.kind !== "new" || size === 0);
 }
 
 /**
@@ -39,13 +39,13 @@ export function isUnfinished({ draft, size, pendingRestore }: Inode): boolean {
  */
 function updatesReplacement({ precedesReplacement, failed }: WritebackOp, file: Inode): boolean {
   if (precedesReplacement !== true || failed !== undefined) return false;
-  return (file.source ?? file.oldObject) !== undefined && !isUnfinished(file);
+  return (sourceOf(file) ?? oldObjectIn(file)) !== undefined && !isHeldBack(file);
 }
 
 /** Returns whether a later upload or removal takes over from a failed chmod, and must not wait. */
 function hasSuccessor(reader: PointReader, { id, action }: WritebackOp): boolean {
   const file = inodeOf(reader, action.inode!);
-  return !file?.nlink || file.trash?.retained !== undefined || (file.persistOp ?? 0) > id;
+  return !file?.nlink || file.trash?.retained !== undefined || (uploadOpOf(file) ?? 0) > id;
 }
 
 /**
@@ -64,8 +64,8 @@ export function isSuperseded(reader: PointReader, op: WritebackOp): boolean {
   const { version } = previousToUpload(file, op) ?? file;
   if (version !== action.version && !takesLaterVersion(reader, op)) return true;
   if (action.kind === "migrate") {
-    const isWhole = file.form === "source" && file.persistedVersion === file.version;
+    const isWhole = file.content.kind === "object" && file.persistedVersion === file.version;
     return !isWhole || treeOpOf(reader, action.treeOp)?.state === "cancelled";
   }
-  return action.primary && file.persistOp !== op.id;
+  return action.primary && uploadOpOf(file) !== op.id;
 }

@@ -38,6 +38,7 @@ import {
   patchMount,
   Refusal,
   refuse,
+  transition,
 } from "../context/context.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import { inodeOf, mountOf, nextId, rightsOf } from "../core/queries.ts";
@@ -46,6 +47,14 @@ import { type AttributeChange, limitedToVersion } from "./private-objects.ts";
 import { queueAttributes, queueCreate } from "./queue.ts";
 import { hasCtime, mayBeSameObject } from "../mounts/fingerprints.ts";
 import { privateRights } from "../mounts/private-mounts.ts";
+import {
+  existsInUfs,
+  type OldObject,
+  oldObjectIn,
+  persistenceOf,
+  sourceOf,
+  uploadOpOf,
+} from "../core/file-states.ts";
 
 /** Stands in for rights that are unknown. */
 export const superuserOnly: Rights = { mode: 0o600, uid: 0, gid: 0 };
@@ -120,7 +129,7 @@ export function forgetChange(context: Context, op: WritebackOp): void {
   const link = sourceNameOf(op);
   if (
     inode === undefined ||
-    (inode.kind === "file" && (inode.oldObject || !isObjectOf(context.state, inode, link)))
+    (inode.kind === "file" && (oldObjectIn(inode) || !isObjectOf(context.state, inode, link)))
   )
     return;
   setBaseRights(context, inode, {
@@ -133,9 +142,8 @@ export function forgetChange(context: Context, op: WritebackOp): void {
 /** Keeps the chmod, chown and ACL changes that are queued for an inode from reaching the UFS. */
 export function cancelQueuedRights(context: Context, { id, attributesOp }: Inode): void {
   if (attributesOp === undefined) return;
-  patchInternal(context, id, {
-    rightsFromOp: nextId(context.state, "WritebackOp") as WritebackOpId,
-  });
+  const before = nextId(context.state, "WritebackOp") as WritebackOpId;
+  transition(context, id, { kind: "rightsCancelled", before });
 }
 
 /** Queues the write-back of all of an inode's current rights. */
@@ -198,9 +206,9 @@ export function showsOtherRights(
     const known = link && baseOf(reader, link).object?.fingerprint;
     if (known === undefined) return false;
     // An upload of the same bytes may be in flight. In a bucket, it keeps the fingerprint.
-    if (inode.persistOp && !hasCtime(mountOf(reader, inode.mountId), known)) return false;
+    if (uploadOpOf(inode) && !hasCtime(mountOf(reader, inode.mountId), known)) return false;
     if (!mayBeSameObject(known, entry.fingerprint, { hasNewTime: false })) return false;
-  } else if (!inode.mountPoint && inode.persistence !== "persisted") return false;
+  } else if (!existsInUfs(inode)) return false;
   // The root mount's base rights are only assumed until they are first seen.
   if (inode.mountPoint && inode.baseRights?.index === 0) return true;
   if (rights.hasGuessedRights === true) return inode.hasMarker === false && !base?.hasGuessedRights;
@@ -217,7 +225,7 @@ export function showsOtherRights(
  */
 export function mergeOutsideRights(context: Context, inode: Inode, seen: Sighting): boolean {
   const { state } = context;
-  const { id, oldObject } = inode;
+  const [{ id }, oldObject] = [inode, oldObjectIn(inode)];
   if (seen.index < (inode.baseRights?.index ?? 0)) return true;
   const [ours, theirs] = [rightsOf(state, inode), seen.rights];
   const base = baseRightsOf(state, inode, seen.link) ?? ours;
@@ -230,15 +238,19 @@ export function mergeOutsideRights(context: Context, inode: Inode, seen: Sightin
     // A mount's root cannot become a conflict copy.
     if (inode.mountPoint) refuse("Unavailable", replacedRootReason);
     // The mkdir conflicts, which gives the directory a conflict name in all queued operations too.
-    if (inode.persistOp === undefined) queueCreate(context, inode);
-    if (inodeOf(state, id)!.persistOp !== undefined) return false;
+    if (uploadOpOf(inode) === undefined) queueCreate(context, inode);
+    if (uploadOpOf(inodeOf(state, id)) !== undefined) return false;
   }
-  const isDirty = inode.kind === "file" && (inode.form !== "source" || inode.lease !== undefined);
-  const isPending = inode.attributesOp !== undefined || inode.persistOp !== undefined;
+  const isDirty =
+    inode.kind === "file" && (inode.content.kind !== "object" || inode.lease !== undefined);
+  const isPending = inode.attributesOp !== undefined || uploadOpOf(inode) !== undefined;
   const isGivenAway = theirs.uid !== base.uid;
   const isForeign = oldObject !== undefined && oldObject.inode !== id;
   if (oldObject !== undefined)
-    patchInternal(context, id, { oldObject: { ...oldObject, rights: theirs } });
+    transition(context, id, {
+      kind: "oldObjectChanged",
+      oldObject: { ...oldObject, rights: theirs },
+    });
 
   let merged = theirs;
   if (isDirty && (isGivenAway || isForeign)) merged = limitedTo(ours, theirs);
@@ -259,7 +271,7 @@ export function mergeOutsideRights(context: Context, inode: Inode, seen: Sightin
   const { directoryId } = isInOtherLayer(base, theirs) && hasUnpersisted() ? base : theirs;
   setBaseRights(context, inode, { ...seen, rights: pickRights({ ...theirs, directoryId }) });
   // An upload in flight and the objects of other hard links still have the earlier rights.
-  const hasCopies = inode.kind === "file" && (inode.nlink > 1 || inode.persistOp !== undefined);
+  const hasCopies = inode.kind === "file" && (inode.nlink > 1 || uploadOpOf(inode) !== undefined);
   const isStored =
     merged.uid === theirs.uid && merged.gid === theirs.gid && haveSamePermissions(merged, theirs);
   if (hasCopies || ((isDirty || isPending) && !isStored)) queueRights(context, id);
@@ -294,8 +306,11 @@ function withUnstoredOwner(
  * Returns the rights of the object that an unfinished overwrite leaves in the UFS. Rights that were
  * granted after the truncation were meant for the new content, so only restrictions carry over.
  */
-export function rightsOfOldObject(reader: PointReader, file: Inode): Rights {
-  const { inode, rights } = file.oldObject!;
+export function rightsOfOldObject(
+  reader: PointReader,
+  file: Inode,
+  { inode, rights }: OldObject,
+): Rights {
   return inode === file.id ? withLaterRestrictions(reader, file, rights) : rights;
 }
 
@@ -320,12 +335,17 @@ export function permittedChange(
   if (inode === undefined) return change.hasMarker === false ? change : undefined;
   if (inode.kind === "file" && !isObjectOf(reader, inode, sourceNameOf(op))) return undefined;
   // The directory's mkdir has failed or was discarded, so one at its path is somebody else's.
-  if (inode.kind === "directory" && !inode.mountPoint && inode.persistence === "none")
+  if (
+    inode.kind === "directory" &&
+    !inode.mountPoint &&
+    persistenceOf[inode.writeback.kind] === "none"
+  )
     return undefined;
   if (op.id < (inode.rightsFromOp ?? 0)) return { ...change, rights: {} };
-  if (inode.oldObject?.inode !== inode.id || op.forVersion === undefined)
+  const oldObject = oldObjectIn(inode);
+  if (oldObject?.inode !== inode.id || op.forVersion === undefined)
     return limitedToVersion(reader, op, inode, change);
-  const old = rightsOfOldObject(reader, inode);
+  const old = rightsOfOldObject(reader, inode, oldObject);
   const rights = limitedTo(old, patchRights(old, change.rights));
   return limitedToVersion(reader, op, inode, { ...change, rights });
 }
@@ -342,7 +362,8 @@ export function restoreRights(context: Context, op: WritebackOp): void {
     queueRights(context, file.id);
 }
 
-function isObjectOf(reader: PointReader, { id, source, nlink }: Inode, link: Link): boolean {
+function isObjectOf(reader: PointReader, file: Inode, link: Link): boolean {
+  const [{ id, nlink }, source] = [file, sourceOf(file)];
   const { inode, object } = baseOf(reader, link);
   if (inode === id || object === undefined) return true;
   // The object was still being renamed when this inode was created to restore it.

@@ -22,6 +22,7 @@ import {
 import { recording } from "../../state/lineage/jobs-fixture.ts";
 import { LeaderFixture } from "../../support/leader-fixture.ts";
 import { turn } from "../../../support/manual-clock.ts";
+import { persistenceOf } from "../../../../src/master/state/core/file-states.ts";
 
 const job: Job = { argv: ["make"], environment: {}, timeoutMs: 1000, captureStdout: false };
 
@@ -125,7 +126,7 @@ describe("checkpoints", () => {
   }
 
   const persistence = (...paths: string[]) =>
-    paths.map((path) => fixture.machine.at(path).persistence);
+    paths.map((path) => persistenceOf[fixture.machine.at(path).writeback.kind]);
 
   it("make jobs wait until irreproducible inputs are persisted", async () => {
     const { machine } = fixture;

@@ -39,9 +39,9 @@ describe("directory and glob inputs", () => {
     it(`retain and persist exactly the files that ${input} selects`, async () => {
       assert.deepEqual(await world.expand(world.record([input], "/out/x")), wanted);
       for (const path of all) {
-        const { lineage, persistence } = machine.at(path);
+        const { lineage, writeback } = machine.at(path);
         assert.equal(lineage?.readers === 1, wanted.includes(path));
-        assert.equal(persistence === "persisted", wanted.includes(path));
+        assert.equal(writeback.kind === "persisted", wanted.includes(path));
       }
     });
   }

@@ -29,6 +29,7 @@ import {
 import type { TaskResult } from "../../../../src/rpc/protocol/tasks.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { commitCommand, extentsOver, Machine } from "../../state/machine-fixture.ts";
+import { formerOf, sourceOf } from "../../../../src/master/state/core/file-states.ts";
 
 /** Simulates a job run. By default each output gets 10 bytes derived from its path. */
 type Behaviour = (
@@ -153,7 +154,7 @@ class Cluster {
   async isMissing(inode: InodeId): Promise<boolean> {
     this.looked++;
     if (this.freed.has(inode)) return true;
-    if (inodeOf(this.machine.state, inode)?.form === "source") return false;
+    if (inodeOf(this.machine.state, inode)?.content.kind === "object") return false;
     return (await this.#blockFiles(inode)).some((each) =>
       isBlockFileLost(this.machine.state, each),
     );
@@ -875,11 +876,11 @@ describe("the recovery of lost files", () => {
     await cluster.service.run(cluster.record(["/a"], ["/b"]), never);
     cluster.machine.done({ kind: "persist", inode: cluster.machine.at("/a").id });
     cluster.machine.settle();
-    const { fingerprint } = cluster.machine.at("/a").source!;
+    const { fingerprint } = sourceOf(cluster.machine.at("/a"))!;
     overwrite("/a");
     await cluster.loseHolders("/b");
     assert.deepEqual(await cluster.recover("/b"), { jobs: 1 });
-    assert.equal(cluster.machine.at("/a").former?.fingerprint, fingerprint);
+    assert.equal(formerOf(cluster.machine.at("/a"))?.fingerprint, fingerprint);
   });
 
   it("does not abandon a proven job for lack of suitable workers", async () => {

@@ -164,7 +164,7 @@ describe("content command cost:", function () {
       error: undefined,
     } as const;
     costs.done(persisted);
-    assert.equal(machine.inode(inode).form, "source");
+    assert.equal(machine.inode(inode).content.kind, "object");
     costs.write(inode, 600, { length: 1, at: 0, release: true });
     machine.isChecked = true;
     costs.clearAll();
@@ -186,7 +186,7 @@ describe("content command cost:", function () {
     machine.isChecked = true;
     costs.done({ kind: "persist", inode });
     for (const op of machine.pending()) machine.ufsDone(op.id, { fingerprint: "print" });
-    assert.equal(machine.inode(inode).form, "source");
+    assert.equal(machine.inode(inode).content.kind, "object");
     costs.write(inode, 100, { length: 1, at: 0, release: true });
     costs.clearAll();
     assert.equal(machine.inode(inode).extentCount, 1);

@@ -13,11 +13,17 @@ import { extentsOf } from "../../../../src/master/reads/listings.ts";
 import { clearStepLimit, decodeExtent } from "../../../../src/master/state/extents/extent-rows.ts";
 import { clearingOfKey, extentRange } from "../../../../src/master/state/core/keys.ts";
 import { isSuperseded } from "../../../../src/master/state/writeback/superseded.ts";
-import { blockFileOf, blockFileUse, holesOf } from "../../../../src/master/state/core/queries.ts";
+import {
+  blockFileOf,
+  blockFileUse,
+  holesOf,
+  visibleSource,
+} from "../../../../src/master/state/core/queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";
 import { followInMemory } from "../history/another-master.ts";
 import { blockSizeBytes, commitCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
+import { persistenceOf, sourceOf } from "../../../../src/master/state/core/file-states.ts";
 
 /** Identifies a byte by where it was written. Holes read as 0. */
 type Byte = string | 0;
@@ -197,7 +203,8 @@ class World {
 
   retain(): void {
     const { machine, inode } = this;
-    const { version, source } = machine.inode(inode);
+    const { version } = machine.inode(inode);
+    const source = sourceOf(machine.inode(inode));
     if (this.held !== undefined) return;
     machine.done({ kind: "retain", inode, version }, this.reader);
     // Skip persisted extents, which are read from the UFS.
@@ -218,7 +225,7 @@ class World {
   checkHeld(): void {
     const { machine, inode, held } = this;
     if (held === undefined) return;
-    const adopted = machine.inode(inode).source?.writeId;
+    const adopted = sourceOf(machine.inode(inode))?.writeId;
     const extents = held.extents.filter(({ writeId }) => writeId !== adopted);
     this.held = { ...held, extents };
     for (const { writeId } of extents) {
@@ -240,9 +247,11 @@ class World {
 
   /** Like `#stored`, but names the UFS object by its current write id, as readers see it. */
   #resolved(): Extent[] {
-    const { source } = this.machine.inode(this.inode);
+    const { content } = this.machine.inode(this.inode);
     return this.#stored().map((extent) =>
-      extent.writeId === source?.named ? { ...extent, writeId: source.writeId } : extent,
+      content.kind === "spliced" && extent.writeId === content.named
+        ? { ...extent, writeId: content.source.writeId }
+        : extent,
     );
   }
 
@@ -380,7 +389,7 @@ class World {
       machine.refused("Busy", command);
       return;
     }
-    if (node.form !== "extents" || from >= to) {
+    if (node.content.kind === "object" || from >= to) {
       machine.refused("InvalidArgument", command);
       return;
     }
@@ -541,13 +550,13 @@ class World {
 
   #readBy(extents: readonly Extent[]): Byte[] {
     const file = this.machine.inode(this.inode);
-    if (file.form === "source") return [...this.objects.get(file.source!.fingerprint)!];
+    if (file.content.kind === "object") return [...this.objects.get(sourceOf(file)!.fingerprint)!];
     const bytes: Byte[] = Array.from({ length: file.size }, () => 0 as const);
-    for (let i = 0; i < (file.source?.shown ?? 0); i++) {
-      bytes[i] = this.objects.get(file.source!.fingerprint)![i]!;
+    for (let i = 0; i < (visibleSource(file)?.end ?? 0); i++) {
+      bytes[i] = this.objects.get(sourceOf(file)!.fingerprint)![i]!;
     }
     for (const { fileOffset, length, writeId, blockIndex, offset } of extents) {
-      const { source } = file;
+      const source = sourceOf(file);
       const from =
         source?.writeId === writeId
           ? this.objects.get(source.fingerprint)!
@@ -611,8 +620,8 @@ describe("content", () => {
           world.finish(false);
         }
         const file = world.machine.inode(world.inode);
-        assert.equal(file.persistence, "persisted");
-        assert.deepEqual(world.objects.get(file.source!.fingerprint), world.bytes);
+        assert.equal(persistenceOf[file.writeback.kind], "persisted");
+        assert.deepEqual(world.objects.get(sourceOf(file)!.fingerprint), world.bytes);
       }),
       { numRuns: 25, examples: [[2, manyAroundHole]] },
     );

@@ -35,6 +35,7 @@ import {
 } from "../machine-fixture.ts";
 import { withSource } from "../../../../src/master/state/extents/extents.ts";
 import { isLost } from "../../support/lost-files.ts";
+import { sourceOf } from "../../../../src/master/state/core/file-states.ts";
 
 interface Written {
   readonly machine: Machine;
@@ -327,7 +328,7 @@ describe("commit", () => {
     const directory = unloadedDirectory(machine);
     machine.done(pageOf(directory, [entryOf("x", { size: 250 })]));
     const file = machine.at("/m/x");
-    const source = file.source!;
+    const source = sourceOf(file)!;
     const writeId = machine.done({ kind: "lease", inode: file.id }, session).writeId!;
     const extents = [{ fileOffset: 120, length: 30, writeId, blockIndex: 0, offset: 0 }];
     machine.done(
@@ -342,11 +343,11 @@ describe("commit", () => {
       `150+50@${s}.1.50`,
       `200+50@${s}.2.0`,
     ]);
-    assert.deepEqual(machine.inode(file.id).source, { ...source, shown: 250 });
+    assert.deepEqual(sourceOf(machine.inode(file.id)), { ...source, shown: 250 });
     assert.equal(machine.inode(file.id).extentCount, 1, "what shows of the object has no rows");
     assert.equal(
       blockFileUse(machine.state, { inode: file.id, writeId: source.writeId }),
-      "source",
+      "object",
     );
   });
 
@@ -439,7 +440,7 @@ describe("truncate", () => {
     const { status } = machine.done({ kind: "truncate", inode: id, size: 0 });
     assert.deepEqual([status!.size, status!.version, status!.nlink], [0, 2, 1]);
     assert.deepEqual(await shownExtents(machine, id), []);
-    assert.equal(machine.inode(id).source, undefined);
+    assert.equal(sourceOf(machine.inode(id)), undefined);
   });
 
   it("keeps the caller's lease and returns the new version", () => {

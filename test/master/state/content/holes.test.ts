@@ -13,6 +13,7 @@ import {
   Machine,
   pageOf,
 } from "../machine-fixture.ts";
+import { oldObjectIn, sourceOf } from "../../../../src/master/state/core/file-states.ts";
 
 describe("Holes in files", () => {
   let machine: Machine;
@@ -99,16 +100,17 @@ describe("Holes in files", () => {
     assert.equal(machine.inode(inode).extentCount, 0);
     assert.equal(visibleSource(machine.inode(inode))?.end, 250);
     assert.equal(punch(inode, 0, 290).holes, 290);
-    assert.equal(machine.inode(inode).source, undefined);
+    assert.equal(sourceOf(machine.inode(inode)), undefined);
   });
 
   it("can be reverted when they cover a whole file whose rename is still queued", () => {
     machine.done(pageOf(rootInodeId, [entryOf("x", { size: 250 })]));
-    const { id: inode, source } = machine.at("/x");
+    const { id: inode } = machine.at("/x");
+    const source = sourceOf(machine.at("/x"));
     const parents = { sourceParent: rootInodeId, targetParent: rootInodeId, noReplace: false };
     machine.done({ kind: "rename", ...parents, sourceName: "x", targetName: "y" });
     punch(inode, 0, 250);
     machine.done({ kind: "revert", inode });
-    assert.equal(machine.inode(inode).oldObject?.fingerprint, source!.fingerprint);
+    assert.equal(oldObjectIn(machine.inode(inode))?.fingerprint, source!.fingerprint);
   });
 });

@@ -31,6 +31,11 @@ import { migrationOf } from "../union-fixture.ts";
 import { type Makers, names, type Present } from "./present.ts";
 import { uploadPart } from "../../../../src/rpc/protocol/multipart.ts";
 import { appended } from "../upload-fixture.ts";
+import {
+  draftOf,
+  isPersisted,
+  persistenceOf,
+} from "../../../../src/master/state/core/file-states.ts";
 
 const kinds: readonly FileKind[] = [
   ...(["file", "file", "file", "directory", "directory"] as const),
@@ -357,13 +362,13 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     draft: !present.once(3),
   }),
   endDraft: (present) => {
-    const inode = present.file(({ draft }) => draft?.session === present.session);
+    const inode = present.file((file) => draftOf(file)?.session === present.session);
     const outcome = present.one(["complete", "interrupted", "discarded"] as const);
     return { kind: "endDraft", inode, version: present.versionOf(inode), outcome };
   },
   revert: (present) => ({
     kind: "revert",
-    inode: present.file((file) => file.persistedVersion > 0 && file.form === "extents"),
+    inode: present.file((file) => file.persistedVersion > 0 && file.content.kind !== "object"),
   }),
   punch: (present) => {
     const from = present.below(400);
@@ -410,7 +415,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
   },
   persist: (present) => ({
     kind: "persist",
-    inode: present.file(({ persistence }) => persistence === "none"),
+    inode: present.file(({ writeback }) => persistenceOf[writeback.kind] === "none"),
   }),
   lock: (present) => {
     const family = present.one(["flock", "fcntl", "fcntl"] as const);
@@ -530,7 +535,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     bytesPerSecond: present.perhaps(9),
   }),
   recordLineage: (present) => {
-    const input = present.file(({ persistence }) => persistence === "persisted");
+    const input = present.file(isPersisted);
     const version = present.versionOf(input);
     const outputs = present.some(names, 2).map((name) => {
       const kind = present.once(3) ? ("directory" as const) : undefined;

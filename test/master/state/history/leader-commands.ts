@@ -22,6 +22,7 @@ import { type Makers, names, type Present } from "./present.ts";
 import { stagingPath } from "../../../../src/lib/reserved-names.ts";
 import { stagingOf } from "../../../../src/master/state/writeback/staging.ts";
 import { formatVersion } from "../../../../src/lib/codec/format-version.ts";
+import { sourceOf } from "../../../../src/master/state/core/file-states.ts";
 
 /** Generates a UFS entry that may or may not match the known inode. */
 function listed(present: Present, name: string): UfsEntry {
@@ -189,7 +190,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   },
   setLastHolders: (present) => {
     const inode = present.file();
-    const writeId = inodeOf(present.machine.state, inode)?.source?.writeId ?? (1 as WriteId);
+    const writeId = sourceOf(inodeOf(present.machine.state, inode))?.writeId ?? (1 as WriteId);
     return { kind: "setLastHolders", inode, writeId, holders: present.holders() };
   },
   startStaging: (present) => ({ kind: "startStaging", ...stagingAmong(present, "dirty/") }),

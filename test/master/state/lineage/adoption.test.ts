@@ -12,6 +12,7 @@ import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import { checkRows } from "../../../support/check-rows.ts";
 import { cacheOnly, createCommand, Machine } from "../machine-fixture.ts";
 import { Jobs, recording } from "./jobs-fixture.ts";
+import { persistenceOf, sourceOf } from "../../../../src/master/state/core/file-states.ts";
 
 describe("a job whose output path has other files", () => {
   let machine: Machine;
@@ -26,7 +27,7 @@ describe("a job whose output path has other files", () => {
   const store = (path: string) => {
     machine.write(path, 10, { holders: [jobs.worker], session: machine.openSession() });
     machine.settle();
-    assert.equal(machine.at(path).persistence, "persisted");
+    assert.equal(persistenceOf[machine.at(path).writeback.kind], "persisted");
   };
   /** Records a job, describing the entries at `paths` below its output as a client does. */
   const record = (output: string, paths: string[], force: boolean, replaces?: LineageId) => {
@@ -84,7 +85,7 @@ describe("a job whose output path has other files", () => {
       }
       assert.equal(await jobs.run(record("out", [""], true), []), "ok");
       assert.deepEqual(fileOps(), ["upload out"]);
-      assert.equal(machine.at("/other").source!.fingerprint === "copy", first === "out");
+      assert.equal(sourceOf(machine.at("/other"))!.fingerprint === "copy", first === "out");
     });
   }
 

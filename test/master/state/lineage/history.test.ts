@@ -13,6 +13,7 @@ import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import { checkRows } from "../../../support/check-rows.ts";
 import { Machine } from "../machine-fixture.ts";
 import { Jobs, recording } from "./jobs-fixture.ts";
+import { persistenceOf } from "../../../../src/master/state/core/file-states.ts";
 
 describe("the history of a job", () => {
   let machine: Machine;
@@ -77,7 +78,9 @@ describe("the history of a job", () => {
   it("queues the upload of kept outputs that were not persisted", async () => {
     const files = [machine.at("/log"), machine.at("/out/d/b")];
     await next();
-    const persistence = files.map(({ id }) => inodeOf(machine.state, id)!.persistence);
+    const persistence = files.map(
+      ({ id }) => persistenceOf[inodeOf(machine.state, id)!.writeback.kind],
+    );
     assert.deepEqual(persistence, ["pending", "pending"]);
   });
 

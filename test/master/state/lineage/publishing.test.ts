@@ -20,6 +20,7 @@ import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import { checkRows } from "../../../support/check-rows.ts";
 import { cacheOnly, Machine, nameOf, parentOf } from "../machine-fixture.ts";
 import { Jobs, recording } from "./jobs-fixture.ts";
+import { persistenceOf } from "../../../../src/master/state/core/file-states.ts";
 
 describe("publishing a job's outputs", () => {
   let machine: Machine;
@@ -314,7 +315,7 @@ describe("publishing a job's outputs", () => {
     reader("/kept");
     reader("/gone", "other");
     machine.removeTree(rootInodeId, "gone");
-    assert.notEqual(machine.at("/kept").persistence, "persisted");
+    assert.notEqual(persistenceOf[machine.at("/kept").writeback.kind], "persisted");
     machine.done({ kind: "deleteLineage", lineage: kept });
     assert.equal(machine.at("/kept").lineage?.producer, undefined);
     machine.refused("NotEmpty", { kind: "deleteLineage", lineage: gone });
@@ -404,7 +405,7 @@ describe("publishing a job's outputs", () => {
     assert(isHidden(machine.state, { ...user, uid: 8 }, diverged!.inode));
     assert.deepEqual(names("/own"), ["old"]);
     assert.equal(await jobs.accept(id), "ok");
-    assert.equal(machine.at("/own/new").persistence, "pending");
+    assert.equal(persistenceOf[machine.at("/own/new").writeback.kind], "pending");
     assert(!canBeRecomputed(machine.state, machine.inode(old)));
   });
 

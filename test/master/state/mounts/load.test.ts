@@ -14,6 +14,7 @@ import {
   Machine,
   pageOf,
 } from "../machine-fixture.ts";
+import { sourceOf } from "../../../../src/master/state/core/file-states.ts";
 
 /**
  * Builds a refresh page for a loaded directory, with the vanished names and the listing's start.
@@ -189,7 +190,8 @@ describe("a refresh listing", () => {
   });
 
   it("considers a hard link only once it is persisted", () => {
-    const { id, source } = machine.at("/m/a");
+    const { id } = machine.at("/m/a");
+    const source = sourceOf(machine.at("/m/a"));
     machine.done({ kind: "link", inode: id, parent: root, name: "l" });
     machine.done(refreshOf(machine, root, ["l"]));
     assert.ok(machine.exists("/m/l"));
@@ -197,7 +199,7 @@ describe("a refresh listing", () => {
     machine.done(
       refreshOf(machine, root, [], { entries: [entryOf("l", { fingerprint: "copy" })] }),
     );
-    assert.deepEqual(machine.inode(id).source, source, "the copy is not the object");
+    assert.deepEqual(sourceOf(machine.inode(id)), source, "the copy is not the object");
     machine.done(refreshOf(machine, root, ["l"]));
     assert.ok(!machine.exists("/m/l") && machine.exists("/m/a"));
     assert.equal(machine.inode(id).nlink, 1);

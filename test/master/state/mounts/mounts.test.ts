@@ -19,6 +19,7 @@ import {
   pageOf,
   requestOf,
 } from "../machine-fixture.ts";
+import { persistenceOf } from "../../../../src/master/state/core/file-states.ts";
 
 type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
@@ -404,7 +405,7 @@ describe("the mount table", () => {
       machine.settle();
       machine.done(update(id, { readOnly: true }));
       machine.done({ kind: "releaseLease", inode, writeId }, session);
-      assert.equal(machine.inode(inode).persistence, "persisted");
+      assert.equal(persistenceOf[machine.inode(inode).writeback.kind], "persisted");
     });
   }
 

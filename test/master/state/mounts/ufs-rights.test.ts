@@ -10,6 +10,7 @@ import { createCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
 import { readableXattrs } from "../../../../src/master/reads/xattrs.ts";
 import { accessAclName, encodeAcl } from "../../../../src/rpc/inode-rules/acl.ts";
 import { aclOf } from "../../../support/host-acls.ts";
+import { draftOf, oldObjectIn, sourceOf } from "../../../../src/master/state/core/file-states.ts";
 
 describe("the rights of a UFS entry", () => {
   let machine: Machine;
@@ -91,8 +92,8 @@ describe("the rights of a UFS entry", () => {
     });
     machine.done({ kind: "truncate", inode, size: 0, draft: true }, session);
     machine.ufsDone(machine.pending()[0]!.id);
-    assert.equal(machine.at("/f").oldObject!.fingerprint, "print of f");
-    assert.equal(beforeOverwrite(machine.at("/f")).source!.fingerprint, "print of mine");
+    assert.equal(oldObjectIn(machine.at("/f"))!.fingerprint, "print of f");
+    assert.equal(sourceOf(beforeOverwrite(machine.at("/f")))!.fingerprint, "print of mine");
   });
 
   it("leave an entry its owner after an outside chmod if the worker could not chown it", () => {
@@ -125,9 +126,9 @@ describe("the rights of a UFS entry", () => {
   it("are not widened by a chmod that was meant for the new content", async () => {
     const session = machine.openSession();
     machine.done({ kind: "truncate", inode: machine.at("/f").id, size: 0, draft: true }, session);
-    assert.equal(machine.at("/f").draft!.previous!.isReadable, true);
+    assert.equal(draftOf(machine.at("/f"))!.previous!.isReadable, true);
     chmod("/f", 0o644);
-    assert.equal(machine.at("/f").draft!.previous!.isReadable, false);
+    assert.equal(draftOf(machine.at("/f"))!.previous!.isReadable, false);
     assert.deepEqual(await sentModes(), [0o600]);
     machine.done({ kind: "closeSession", session });
     assert.equal(shown("/f"), "7 600");
@@ -157,7 +158,7 @@ describe("the rights of a UFS entry", () => {
               noReplace: false,
             },
       );
-      assert.equal(machine.at("/g").draft!.previous!.isReadable, false);
+      assert.equal(draftOf(machine.at("/g"))!.previous!.isReadable, false);
       const stranger = { uid: 9, gid: 9, groups: [] };
       assert.deepEqual(readableXattrs(machine.state, stranger, machine.at("/g"), [name]), []);
       assert.deepEqual(await sentModes(), [0o600]);
@@ -179,7 +180,7 @@ describe("the rights of a UFS entry", () => {
       });
     const overwrite = (path: string) =>
       machine.done({ kind: "truncate", inode: machine.at(path).id, size: 0, draft: true }, session);
-    const isReadable = (path: string) => machine.at(path).draft!.previous!.isReadable;
+    const isReadable = (path: string) => draftOf(machine.at(path))!.previous!.isReadable;
 
     beforeEach(() => {
       const [directory, file] = [

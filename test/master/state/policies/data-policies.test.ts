@@ -8,6 +8,7 @@ import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Caller, Migration } from "../../../../src/rpc/protocol/namespace.ts";
 import { commitCommand, entryOf, type Machine, pageOf, requestOf } from "../machine-fixture.ts";
 import { day, migrationOf, union } from "../union-fixture.ts";
+import { sourceOf } from "../../../../src/master/state/core/file-states.ts";
 
 function set(machine: Machine, overrides: Partial<Migration> = {}, everyMs?: number): void {
   const inode = machine.at("/u").id;
@@ -62,7 +63,7 @@ describe("migration policies", () => {
       assert.ok(action.kind === "migrate");
       machine.ufsDone(op, { fingerprint: `cold:${action.path}` });
     }
-    assert.equal(machine.at("/u/old").source!.fingerprint, "cold:old");
+    assert.equal(sourceOf(machine.at("/u/old"))!.fingerprint, "cold:old");
     const { running, runs } = policy(machine);
     assert.equal(running, undefined);
     const [{ state, scanned, matched, matchedBytes, done, failed } = assert.fail()] = runs;
@@ -113,7 +114,7 @@ describe("migration policies", () => {
     machine.done({ kind: "truncate", inode: machine.at("/u/old").id, size: 5 });
     // The previous version's object has still moved, and its remaining bytes are read there.
     machine.ufsDone(ops[0]!.id, { fingerprint: "cold:old" });
-    assert.equal(machine.at("/u/old").source?.fingerprint, "cold:old");
+    assert.equal(sourceOf(machine.at("/u/old"))?.fingerprint, "cold:old");
     machine.done({ kind: "truncate", inode: machine.at("/u/older").id, size: 5 });
     machine.ufsDone(ops[1]!.id, {});
     machine.ufsDone(ops[2]!.id, { error: "the layer is away" });

@@ -11,6 +11,7 @@ import { followsModel } from "../../../support/follows-model.ts";
 import { Driver } from "../history/driver.ts";
 import { migrationOf, union } from "../union-fixture.ts";
 import { layerOf } from "../../../../src/master/state/mounts/fingerprints.ts";
+import { sourceOf } from "../../../../src/master/state/core/file-states.ts";
 
 const which = fc.nat(5);
 const policy = fc.constantFrom("p", "q");
@@ -89,7 +90,8 @@ class Model {
       names.map((name) => `${at}/${name}`),
     );
     for (const path of ["/u", ...paths]) {
-      const { id: inode, mode, source } = machine.at(path);
+      const { id: inode, mode } = machine.at(path);
+      const source = sourceOf(machine.at(path));
       const layer = layerOf(source?.fingerprint ?? "");
       this.nodes.set(path, { inode, mode, layer, below: below[path] });
     }
@@ -298,7 +300,11 @@ class Model {
     const { machine } = this.driver;
     for (const [path, { inode, mode, layer }] of this.nodes) {
       const node = machine.inode(inode);
-      assert.deepEqual([node.mode, layerOf(node.source?.fingerprint ?? "")], [mode, layer], path);
+      assert.deepEqual(
+        [node.mode, layerOf(sourceOf(node)?.fingerprint ?? "")],
+        [mode, layer],
+        path,
+      );
     }
     for (const work of this.works) {
       const treeOp = treeOpOf(machine.state, work.id)!;

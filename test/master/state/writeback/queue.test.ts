@@ -36,6 +36,7 @@ import {
   requestOf,
 } from "../machine-fixture.ts";
 import { rangesOf } from "../../../../src/master/state/machine.ts";
+import { persistenceOf, sourceOf } from "../../../../src/master/state/core/file-states.ts";
 
 /** Formats an operation for comparison. */
 function shown({ action }: WritebackOp): string {
@@ -88,8 +89,8 @@ describe("written data", () => {
       "persist CACHE_THROUGH v2",
       "persist THROUGH v2",
     ]);
-    assert.equal(machine.at("/THROUGH").persistence, "pending");
-    assert.equal(machine.at("/MUST_CACHE").persistence, "none");
+    assert.equal(persistenceOf[machine.at("/THROUGH").writeback.kind], "pending");
+    assert.equal(persistenceOf[machine.at("/MUST_CACHE").writeback.kind], "none");
   });
 
   it("keeps its write id when persisted from a single write", async () => {
@@ -99,7 +100,7 @@ describe("written data", () => {
     const { inode, writeId } = machine.write("/a", 250, { holders, session });
     machine.settle("etag");
     const file = machine.inode(inode);
-    assert.deepEqual(file.source, {
+    assert.deepEqual(sourceOf(file), {
       writeId,
       fingerprint: "etag",
       size: 250,
@@ -109,7 +110,10 @@ describe("written data", () => {
       lastHolders: holders,
       holes: undefined,
     });
-    assert.deepEqual([file.persistence, file.persistedVersion, file.version], ["persisted", 2, 2]);
+    assert.deepEqual(
+      [persistenceOf[file.writeback.kind], file.persistedVersion, file.version],
+      ["persisted", 2, 2],
+    );
     assert.deepEqual(await blockFilesOf(machine.state, inode), [], "nobody must keep it any more");
     assert.deepEqual(await garbageBefore(machine.state, 9999, 9), [], "cached copies are valid");
   });
@@ -122,13 +126,13 @@ describe("written data", () => {
     machine.done({ kind: "truncate", inode, size: 300 });
     machine.settle("etag");
     const file = machine.inode(inode);
-    assert.ok(file.source !== undefined && file.source.writeId !== writeId);
-    assert.equal(file.source.size, 300);
+    assert.ok(sourceOf(file) !== undefined && sourceOf(file)!.writeId !== writeId);
+    assert.equal(sourceOf(file)!.size, 300);
     assert.equal((await garbageBefore(machine.state, 9999, 9)).length, 1);
     const cut = machine.write("/b", 250, { holders, session });
     machine.done({ kind: "truncate", inode: cut.inode, size: 230 });
     machine.settle("etag");
-    const { source } = machine.inode(cut.inode);
+    const source = sourceOf(machine.inode(cut.inode));
     assert.ok(source!.writeId !== cut.writeId, "its last block is longer where it is cached");
   });
 
@@ -142,7 +146,7 @@ describe("written data", () => {
     machine.done(commitCommand({ inode, writeId, size: 50, extents, holders }), session);
     machine.done({ kind: "persist", inode });
     machine.settle();
-    assert.notEqual(machine.inode(inode).source!.writeId, writeId);
+    assert.notEqual(sourceOf(machine.inode(inode))!.writeId, writeId);
     const more = { ...commitCommand({ inode, writeId }), baseVersion: 2, size: 80, holders };
     machine.done({ ...more, extents: extentsOver(writeId, 50, 80), release: true }, session);
     assert.deepEqual(writeback(machine), ["persist a v3"]);
@@ -155,7 +159,7 @@ describe("written data", () => {
     const root = mountAt(machine, "m");
     machine.done(pageOf(root, [entryOf("x", { size: 300 })]));
     const inode = machine.at("/m/x").id;
-    const original = machine.at("/m/x").source!.writeId;
+    const original = sourceOf(machine.at("/m/x"))!.writeId;
     const overwrite = (at: number, baseVersion: number) => {
       const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
       const extents = [{ fileOffset: at, length: 10, writeId, blockIndex: 0, offset: 0 }];
@@ -171,19 +175,19 @@ describe("written data", () => {
     machine.ufsDone(persist!.id, { fingerprint: "second" });
     const file = machine.inode(inode);
     assert.equal(file.persistedVersion, 2);
-    assert.equal(file.persistence, "pending");
-    assert.equal(file.source!.fingerprint, "second");
+    assert.equal(persistenceOf[file.writeback.kind], "pending");
+    assert.equal(sourceOf(file)!.fingerprint, "second");
     const stored = await extentsOf(machine.state, inode, { from: 0, to: 300 });
     const range = { from: 0, to: 300, blockSizeBytes };
     const extents = withSource(stored, visibleSource(file), range);
     const names = extents.map((each) => each.writeId);
-    const source = file.source!.writeId;
+    const source = sourceOf(file)!.writeId;
     assert.notEqual(source, original, "blocks of the new object are other blocks");
     assert.deepEqual(names, [second, source, source, third, source]);
     machine.settle("third");
     assert.deepEqual(
-      [machine.inode(inode).form, machine.inode(inode).persistedVersion],
-      ["source", 3],
+      [machine.inode(inode).content.kind, machine.inode(inode).persistedVersion],
+      ["object", 3],
     );
   });
 
@@ -218,7 +222,8 @@ describe("written data", () => {
     };
     assert.deepEqual(rangesOf(entry, machine.state), []);
     machine.done(done);
-    const { source, extentCount } = machine.inode(inode);
+    const { extentCount } = machine.inode(inode);
+    const source = sourceOf(machine.inode(inode));
     assert.ok(extentCount > 500 && source?.fingerprint === "next");
     const found = await extentsOf(machine.state, inode, { from: 0, to: 3000 });
     const ids = new Set(found.map((extent) => extent.writeId));
@@ -235,7 +240,7 @@ describe("written data", () => {
     assert.deepEqual(writeback(machine), ["persist a v2", "delete a"]);
     assert.ok(isSuperseded(machine.state, persist!));
     machine.ufsDone(persist!.id, { fingerprint: "late" });
-    assert.equal(machine.inode(inode).persistence, "pending");
+    assert.equal(persistenceOf[machine.inode(inode).writeback.kind], "pending");
     machine.settle();
     assert.ok(!machine.exists("/a"));
   });
@@ -246,7 +251,7 @@ describe("written data", () => {
     const session = machine.openSession();
     const { inode } = machine.write("/a", 10, { holders, session });
     machine.ufsDone(machine.pending()[0]!.id, { error: "no space" });
-    assert.equal(machine.inode(inode).persistence, "none");
+    assert.equal(persistenceOf[machine.inode(inode).writeback.kind], "none");
     assert.equal(mountOf(machine.state, rootMountId)!.pendingOps, 0);
     machine.done({ kind: "persist", inode });
     machine.done({ kind: "persist", inode });
@@ -297,7 +302,7 @@ describe("write-back operations", () => {
       "delete e/s",
     ]);
     machine.settle();
-    assert.equal(machine.at("/e").persistence, "persisted");
+    assert.equal(persistenceOf[machine.at("/e").writeback.kind], "persisted");
     assert.deepEqual(writeback(machine), []);
   });
 
@@ -352,7 +357,7 @@ describe("write-back operations", () => {
     const [first, further] = machine.pending();
     machine.ufsDone(first!.id, { fingerprint: "one" });
     machine.ufsDone(further!.id, { fingerprint: "that of a copy" });
-    assert.equal(machine.inode(inode).source!.fingerprint, "one");
+    assert.equal(sourceOf(machine.inode(inode))!.fingerprint, "one");
   });
 
   it("are queued only for changes, for a bounded number of links per entry [slow]", () => {
@@ -444,7 +449,10 @@ describe("write-back operations", () => {
     assert.deepEqual(writeback(machine), ["rename d/a b", "delete d", "persist b v3"]);
     machine.settle("known");
     const file = machine.at("/b");
-    assert.deepEqual([file.persistence, file.source!.fingerprint], ["persisted", "known"]);
+    assert.deepEqual(
+      [persistenceOf[file.writeback.kind], sourceOf(file)!.fingerprint],
+      ["persisted", "known"],
+    );
   });
 
   it("persist a hard link to a symbolic link", () => {
@@ -457,7 +465,7 @@ describe("write-back operations", () => {
     machine.done(listed);
     assert.ok(machine.exists("/b"), "a listing from before it was written took it away");
     machine.settle();
-    assert.equal(machine.at("/s").persistence, "persisted");
+    assert.equal(persistenceOf[machine.at("/s").writeback.kind], "persisted");
   });
 
   it("report a file's UFS error until it is rewritten", () => {
@@ -469,7 +477,7 @@ describe("write-back operations", () => {
     assert.equal(refusal(), undefined);
     const [{ id }] = machine.pending() as [WritebackOp];
     machine.done({ kind: "ufsFailed", op: id, error: "too many holes", attempts: 5 });
-    assert.equal(machine.inode(inode).persistence, "none");
+    assert.equal(persistenceOf[machine.inode(inode).writeback.kind], "none");
     assert.equal(refusal(), "too many holes");
     machine.done({ kind: "truncate", inode, size: 5 }, session);
     assert.equal(refusal(), undefined);
@@ -558,11 +566,15 @@ describe("write-back operations", () => {
     machine.done(pageOf(root, [entryOf("x", { fingerprint: "250-5-9-1-7" })]));
     machine.done(renameIn(root, "x", "y"));
     machine.settle("250-5-9-1-8");
-    assert.equal(machine.at("/m/y").source!.fingerprint, "250-5-9-1-8");
+    assert.equal(sourceOf(machine.at("/m/y"))!.fingerprint, "250-5-9-1-8");
     assert.equal(machine.at("/m/y").version, 1);
     machine.done(renameIn(root, "y", "z"));
     machine.settle("250-6-9-1-9");
-    assert.equal(machine.at("/m/z").source!.fingerprint, "250-5-9-1-8", "somebody else wrote it");
+    assert.equal(
+      sourceOf(machine.at("/m/z"))!.fingerprint,
+      "250-5-9-1-8",
+      "somebody else wrote it",
+    );
   });
 
   it("A14: never adopt an external object on an attribute change", () => {
@@ -574,7 +586,7 @@ describe("write-back operations", () => {
       const none = { mode: undefined, uid: undefined, gid: undefined, atime: undefined };
       machine.done({ kind: "setAttributes", inode, ...none, mtime: undefined, ...of });
       machine.settle(now);
-      return machine.at("/m/x").source!.fingerprint;
+      return sourceOf(machine.at("/m/x"))!.fingerprint;
     };
     assert.equal(change({ mode: 0o600 }, "250-5-9-1-8"), "250-5-9-1-8");
     assert.equal(change({ mtime: { sec: 6, nsec: 0 } }, "250-6-9-1-9"), "250-6-9-1-9");
@@ -605,7 +617,7 @@ describe("write-back operations", () => {
     machine.ufsDone(second!.id, { fingerprint: "250-6-9-1-9" });
     shows("250-6-9-1-9");
     assert.deepEqual([machine.at("/m/x").version, machine.pending()], [1, []]);
-    assert.equal(machine.at("/m/x").source!.fingerprint, "250-6-9-1-9");
+    assert.equal(sourceOf(machine.at("/m/x"))!.fingerprint, "250-6-9-1-9");
     machine.done({ kind: "setAttributes", inode, ...none, mode: 0o644, mtime: undefined });
     shows("250-7-10-2-10");
     assert.equal(machine.at("/m/x").version, 2, "another file is another content");
@@ -659,8 +671,16 @@ describe("loading", () => {
     assert.ok(machine.inode(root).loaded);
     const file = machine.at("/m/a");
     assert.deepEqual(
-      [file.kind, file.size, file.mode, file.uid, file.gid, file.persistence, file.form],
-      ["file", 250, 0o644, 7, 8, "persisted", "source"],
+      [
+        file.kind,
+        file.size,
+        file.mode,
+        file.uid,
+        file.gid,
+        persistenceOf[file.writeback.kind],
+        file.content.kind,
+      ],
+      ["file", 250, 0o644, 7, 8, "persisted", "object"],
     );
     assert.ok(!machine.at("/m/d").loaded);
     assert.equal(machine.at("/m/l").target, "../a");
@@ -677,8 +697,8 @@ describe("loading", () => {
     machine.done(pageOf(root, [entryOf("a", { fingerprint: "other" })]));
     const after = machine.at("/m/a");
     assert.equal(after.version, before.version + 1);
-    assert.notEqual(after.source!.writeId, before.source!.writeId);
-    assert.equal(after.persistence, "persisted");
+    assert.notEqual(sourceOf(after)!.writeId, sourceOf(before)!.writeId);
+    assert.equal(persistenceOf[after.writeback.kind], "persisted");
   });
 
   it("leaves a file with pending changes alone", () => {
@@ -931,7 +951,7 @@ describe("an operation rejected by the UFS", () => {
       return op;
     };
     fail();
-    assert.equal(machine.inode(inode).persistence, "none");
+    assert.equal(persistenceOf[machine.inode(inode).writeback.kind], "none");
     assert.equal((await blockFilesOf(machine.state, inode)).length, 1);
     machine.done({ kind: "truncate", inode, size: 5 });
     assert.deepEqual(writeback(machine), ["persist a v3"], "the one before is of no use");
@@ -985,7 +1005,7 @@ describe("an unlinked file's UFS object", () => {
     machine.done({ kind: "unlink", parent: rootInodeId, name: "x", held: true }, session);
     const [removal] = machine.pending();
     assert.ok(removal?.action.kind === "delete");
-    assert.equal(machine.inode(inode).removeOp, removal.id);
+    assert.deepEqual(machine.inode(inode).location, { kind: "removing", op: removal.id });
     machine.done({
       kind: "ufsDone",
       op: removal.id,
@@ -993,7 +1013,7 @@ describe("an unlinked file's UFS object", () => {
       error: undefined,
       movedToUnlinkedPath: true,
     });
-    assert.equal(machine.inode(inode).aside, "cluster");
+    assert.deepEqual(machine.inode(inode).location, { kind: "unlinked", owner: "cluster" });
     machine.done({ kind: "release", inode }, session);
     const garbage = machine.state.entries("garbage/").map(([key]) => key);
     machine.done({ kind: "reapGarbage", keys: garbage });
@@ -1007,7 +1027,7 @@ describe("an unlinked file's UFS object", () => {
     machine.done(renameIn(rootInodeId, "x", "y"));
     const [rename] = machine.pending();
     assert.ok(rename?.action.kind === "rename" && rename.action.replaces === replaced);
-    assert.equal(machine.inode(replaced).removeOp, rename.id);
+    assert.deepEqual(machine.inode(replaced).location, { kind: "removing", op: rename.id });
     const garbage = machine.state.entries("garbage/").map(([key]) => key);
     machine.done({ kind: "reapGarbage", keys: garbage });
     const done = { kind: "ufsDone" as const, op: rename.id, fingerprint: undefined };

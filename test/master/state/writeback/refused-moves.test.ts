@@ -14,6 +14,7 @@ import { pathInUfs, pathOf } from "../../../../src/master/state/core/queries.ts"
 import { ufsPathOf } from "../../../../src/master/state/mounts/ufs-paths.ts";
 import { createCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
 import { conflictOf } from "../../../../src/master/state/conflicts/conflicts.ts";
+import { uploadOpOf } from "../../../../src/master/state/core/file-states.ts";
 
 const runs = Number(process.env["WEIR_MODEL_RUNS"] ?? 150);
 
@@ -159,8 +160,13 @@ class World {
 
   /** Persists files whose write-back was discarded. */
   persist(): void {
-    for (const { kind, id: inode, version, persistedVersion, persistOp } of this.inodes()) {
-      if (kind !== "file" || version === persistedVersion || persistOp !== undefined) continue;
+    for (const { kind, id: inode, version, persistedVersion, writeback } of this.inodes()) {
+      if (
+        kind !== "file" ||
+        version === persistedVersion ||
+        uploadOpOf({ writeback }) !== undefined
+      )
+        continue;
       this.machine.done({ kind: "persist", inode });
     }
   }
@@ -172,7 +178,7 @@ class World {
     for (const inode of this.inodes()) {
       if (
         inode.kind !== "file" ||
-        inode.form !== "source" ||
+        inode.content.kind !== "object" ||
         inode.persistedVersion !== inode.version
       )
         continue;

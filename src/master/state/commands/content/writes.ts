@@ -25,6 +25,7 @@ import {
   requireValid,
   requireWritable,
   requireWritableMount,
+  transition,
 } from "../../context/context.ts";
 import {
   beginDraft,
@@ -39,7 +40,7 @@ import { plainXattrNames, putXattr } from "../../access/xattrs.ts";
 import { readingKey, retainedKey } from "../../core/keys.ts";
 import { endLease, grantLease, requireFile, requireNoOtherLease } from "../../content/leases.ts";
 import { type Inode, readings } from "../../core/model.ts";
-import { isUnfinished } from "../../writeback/superseded.ts";
+import { isHeldBack } from "../../writeback/superseded.ts";
 import { leaseResult, statusResult } from "../namespace/entries.ts";
 import { objectToRestore, restoreFromUfs } from "../../content/old-objects.ts";
 import {
@@ -70,6 +71,7 @@ import { previousOf } from "../../extents/previous-content.ts";
 import { noteEdit, noteOverwrite } from "../../writeback/exposed-drafts.ts";
 import { undoJoin } from "../multipart/join.ts";
 import { requireLeasable, requireOutsideUpload, requirePartAppend } from "../../multipart/parts.ts";
+import { draftOf, persistenceOf, revertOf, uploadOpOf } from "../../core/file-states.ts";
 
 /**
  * Grants the write lease. Returns the file's status and the write id that identifies the data
@@ -143,11 +145,11 @@ export function commit(context: Context, command: CommandOf<"commit">): StatusRe
     }
   }
   if (command.mtime !== undefined) patchInode(context, inode.id, { mtime: command.mtime });
-  if (inode.draft ?? inode.pendingRestore) noteCommit(context, inode, command.release);
+  if (inode.unfinished !== undefined) noteCommit(context, inode, command.release);
   if (command.release) endLease(context, inode.id);
   // Most commits have just queued an upload, which will replace the outdated object.
   const file = inodeOf(context.state, inode.id)!;
-  if ((file.persistOp ?? 0) > (inode.persistOp ?? 0)) return { status: statusOf(file) };
+  if ((uploadOpOf(file) ?? 0) > (uploadOpOf(inode) ?? 0)) return { status: statusOf(file) };
   noteEdit(context, inode.id);
   return statusResult(context, inode.id);
 }
@@ -230,16 +232,16 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Stat
   // A file may be waiting for its content to be computed by a job or restored from the UFS.
   // Truncating it to 0 cancels the wait, even if its size is already 0.
   // In the trash, the restore is for the deleted name, and the writer has no say in it.
-  const restarts = size === 0 && !(inode.trash?.retained && inode.pendingRestore);
+  const restarts = size === 0 && !(inode.trash?.retained && revertOf(inode));
   const isReplaced =
-    restarts && (isUncomputed(context.state, inode) || inode.pendingRestore !== undefined);
+    restarts && (isUncomputed(context.state, inode) || revertOf(inode) !== undefined);
   const isDraft = command.draft === true && restarts;
   if (isDraft) requireOverwritable(context, inode, command);
   if (size === inode.size && !isReplaced && !isDraft) {
     const mtime = context.wallTime;
     const touched = patchInode(context, inode.id, { mtime, ctime: mtime });
     // Send the new mtime to the UFS, unless a later upload of the file will set it anyway.
-    if (inode.persistence !== "none" && !isUnfinished(inode)) {
+    if (persistenceOf[inode.writeback.kind] !== "none" && !isHeldBack(inode)) {
       queueAttributes(context, touched, { mtime });
     }
     return statusResult(context, inode.id);
@@ -252,7 +254,7 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Stat
     size,
     keepsExtents: (previous?.extentCount ?? 0) > 0,
   });
-  if (isReplaced) patchInode(context, inode.id, { pendingRestore: undefined });
+  if (restarts && revertOf(inode)) transition(context, inode.id, { kind: "revertEnded" });
   if (isDraft) beginDraft(context, inode.id, previous ?? previousOf(inode));
   if (previous !== undefined) noteOverwrite(context, inode.id);
   dropPrivileges(context, inode);
@@ -369,7 +371,7 @@ export function persist(context: Context, command: CommandOf<"persist">): Status
   // to the open descriptor and then call fsync.
   requireWriteOrOwn(context, inode);
   if (ufsPathOf(context.state, inode) === undefined) refuse("NotFound", "it has been unlinked");
-  if (inode.draft?.kind === "overwrite") {
+  if (draftOf(inode)?.kind === "overwrite") {
     refuse("Busy", "it is being overwritten; close or fsync it first");
   }
   if (inode.kind === "file") {
@@ -389,7 +391,7 @@ export function revert(context: Context, command: CommandOf<"revert">): StatusRe
   const inode = requireInode(context, command.inode);
   requireFile(inode);
   requireWritable(context, inode);
-  if (inode.lease !== undefined || inode.draft !== undefined) {
+  if (inode.lease !== undefined || draftOf(inode) !== undefined) {
     refuse("InvalidArgument", "it is being written; close it first");
   }
   if (inode.persistedVersion === inode.version) return statusResult(context, inode.id);
@@ -401,7 +403,7 @@ export function revert(context: Context, command: CommandOf<"revert">): StatusRe
   changeContent(context, inode, { added: [], size: inode.size });
   restoreFromUfs(context, inode.id, {
     keepsBytes: true,
-    hasLaterWrites: inode.pendingRestore?.hasLaterWrites,
+    hasLaterWrites: revertOf(inode)?.hasLaterWrites,
     xattrNames: plainXattrNames(context, inode),
   });
   persistByWriteType(context, inode.id);

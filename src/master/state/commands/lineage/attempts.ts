@@ -44,6 +44,7 @@ import { requireUnchanged, switchOutput } from "./switch.ts";
 import { addRun, tagReplaced } from "./history.ts";
 import { inheritRights } from "./output-rights.ts";
 import { noHistory } from "../../../../rpc/protocol/lineage/history.ts";
+import { uploadOpOf } from "../../core/file-states.ts";
 
 type Commit = CommandOf<"commitAttempt">;
 
@@ -149,7 +150,7 @@ function storeFile(
   // A placeholder that has a path is filled in place, so it replaces itself.
   if (!lineage.committed) inheritRights(context, file.id, isHiddenOutput(file) ? undefined : file);
   // If the placeholder was in the UFS or queued for upload, upload the output too.
-  const isMeantForUfs = file.persistedVersion > 0 || file.persistOp !== undefined;
+  const isMeantForUfs = file.persistedVersion > 0 || uploadOpOf(file) !== undefined;
   const isOutdated = !lineage.committed && isMeantForUfs;
   if (isOutdated) persistFile(context, inodeOf(context.state, file.id)!);
   if (isUnique) persistFile(context, inodeOf(context.state, file.id)!);

@@ -9,7 +9,7 @@
  */
 import type { InodeId } from "../../../../lib/ids.ts";
 import type { CommandOf } from "../../../../rpc/protocol/commands.ts";
-import { type Context, patchInode } from "../../context/context.ts";
+import { type Context, patchInode, transition } from "../../context/context.ts";
 import type { Inode, Link } from "../../core/model.ts";
 import { inodeOf, isPrimaryLink, persistOpOf } from "../../core/queries.ts";
 import { seal } from "../../writeback/sealing.ts";
@@ -22,6 +22,7 @@ import { currentLinkObjects } from "../../writeback/hard-links.ts";
 import { queue, queueCreate, queueRename } from "../../writeback/queue.ts";
 import { ufsMayHold } from "../../writeback/queue-rows.ts";
 import { hasRightsOf } from "./output-rights.ts";
+import { detachedPathOf, isPersisted } from "../../core/file-states.ts";
 
 /** The entries of one output, parents first. */
 type Entries = NonNullable<CommandOf<"commitAttempt">["existing"]>;
@@ -38,8 +39,8 @@ export function removeSurplus(context: Context, entries: Entries): void {
 export function vacate(context: Context, old: Inode, link: Link, heir: InodeId): void {
   if (old.kind !== "directory") passOnObject(context, old, { from: link, heir });
   else {
-    const hiddenPath = ufsPathOfLink(context.state, link);
-    moveToRemoved(context, patchInode(context, old.id, { hiddenPath }), link);
+    const path = ufsPathOfLink(context.state, link);
+    moveToRemoved(context, transition(context, old.id, { kind: "detached", path }), link);
   }
 }
 
@@ -57,7 +58,7 @@ export function passOnTree(context: Context, entries: Entries): void {
   // The tombstones of queued deletions are in the old directories. This operation waits for those
   // deletions, and keeps syncs from loading their objects into the new tree meanwhile.
   const { old, heir } = directories[0]!;
-  const path = old.hiddenPath!;
+  const path = detachedPathOf(old)!;
   queue(context, {
     mountId: old.mountId,
     action: { kind: "rename", from: path, to: path, inode: heir, of: "directory" },
@@ -68,9 +69,9 @@ export function passOnTree(context: Context, entries: Entries): void {
 
 function passOnDirectory(context: Context, old: Inode, id: InodeId): void {
   if (!ufsMayHold(old)) return;
-  const { persistence, hasMarker, hasLostNames, baseRights } = old;
+  const { hasMarker, hasLostNames, baseRights } = old;
   const heir = patchInode(context, id, { hasMarker, hasLostNames, baseRights });
-  if (persistence === "persisted") patchInode(context, id, { persistence });
+  if (isPersisted(old)) transition(context, id, { kind: "stored" });
   else {
     queueCreate(context, heir);
     // The old directory's mkdir still runs, so an rmdir cannot just withdraw the new one.
@@ -102,7 +103,7 @@ function passOnObject(
     return;
   }
   if (to !== undefined) queueRename(context, old, { from, to });
-  if (old.nlink === 1) patchInode(context, old.id, { heir });
+  if (old.nlink === 1) transition(context, old.id, { kind: "inherited", heir });
   forgetFileLink(context, inodeOf(context.state, old.id)!, from);
   const next = patchInode(context, heir, { hasOtherObjects: true });
   if (next.kind === "symlink") queueCreate(context, next);
@@ -118,5 +119,5 @@ function releaseObject(context: Context, file: Inode, link: Link): boolean {
   const hasCopy = currentLinkObjects(state, file).some(
     (each) => !isPrimaryLink(state, file, each.link),
   );
-  return hasCopy && file.persistence === "persisted" && promoteHardLink(context, file);
+  return hasCopy && isPersisted(file) && promoteHardLink(context, file);
 }

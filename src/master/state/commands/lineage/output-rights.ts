@@ -10,15 +10,7 @@ import type { PointReader } from "../../../metastore/types.ts";
 import { putXattr } from "../../access/xattrs.ts";
 import { type Context, patchInode, refuse, requireAtMost } from "../../context/context.ts";
 import type { Inode, Lineage } from "../../core/model.ts";
-import {
-  inodeOf,
-  lineageOf,
-  may,
-  pathOf,
-  primaryLinkOf,
-  rightsOf,
-  xattrOf,
-} from "../../core/queries.ts";
+import { inodeOf, lineageOf, may, pathOf, primaryLinkOf, rightsOf } from "../../core/queries.ts";
 import { defaultsBelow } from "../../core/path-policies.ts";
 import { outputModes } from "./hidden-outputs.ts";
 import { callerOf } from "../../lineage/input-commands.ts";

@@ -17,7 +17,7 @@ import type { CommandOf } from "../../../../rpc/protocol/commands.ts";
 import type { LineageOutput } from "../../../../rpc/protocol/namespace.ts";
 import { requireRemovable, requireWriteIn, requireWriteOrOwn } from "../../access/permissions.ts";
 import { requireNoOtherLease } from "../../content/leases.ts";
-import { type Context, patchInode, refuse } from "../../context/context.ts";
+import { type Context, refuse, transition } from "../../context/context.ts";
 import { type Inode, type Lineage, type Link, removedInodeId } from "../../core/model.ts";
 import { edgeOf, inodeOf, isRepeatable, nextId } from "../../core/queries.ts";
 import { disksAround, requireNoDiskWithin } from "../../mounts/disks.ts";
@@ -184,5 +184,5 @@ function hideReplacedDirectory(context: Context, old: Inode, link: Link): void {
     tombstone: link,
     moves: true,
   });
-  patchInode(context, old.id, { hiddenPath: to });
+  transition(context, old.id, { kind: "detached", path: to });
 }

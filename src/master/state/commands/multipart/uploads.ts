@@ -54,6 +54,7 @@ import {
   uploadUsageOf,
 } from "../../multipart/rows.ts";
 import { uidOf } from "../../../../rpc/protocol/namespace.ts";
+import { draftOf } from "../../core/file-states.ts";
 
 const maxAttributesLength = 32_768;
 /**
@@ -111,7 +112,7 @@ export function putPart(context: Context, command: CommandOf<"putPart">): void {
   if (!isOwn || file.multipart?.kind !== "part" || file.multipart.upload !== command.upload) {
     refuse("LeaseLost", "it is not a part that this session created for this upload");
   }
-  if (file.lease !== undefined || file.draft !== undefined) {
+  if (file.lease !== undefined || draftOf(file) !== undefined) {
     refuse("InvalidArgument", "it is being written; flush it first");
   }
   if (number < 1 || number > maxPartNumber) {

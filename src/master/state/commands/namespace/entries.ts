@@ -82,7 +82,7 @@ import {
   queueHardLink,
   requeueUploads,
 } from "../../writeback/queue.ts";
-import { ufsMayHold } from "../../writeback/queue-rows.ts";
+import { ufsMayHold, wasNeverStored } from "../../writeback/queue-rows.ts";
 import { dropFailed } from "../../writeback/private-objects.ts";
 import { failedLinkWrite } from "../../writeback/hard-links.ts";
 import { releaseName } from "../../writeback/base-versions.ts";
@@ -471,8 +471,7 @@ export function rename(context: Context, command: CommandOf<"rename">): ResultOf
     const replaces = isReplaced && target.kind === "file" ? { replaces: target } : {};
     queueRename(context, source, { from, to, ...replaces, replacedProperties });
     // If the source's creation is discarded, the rename moves nothing and the replaced object stays.
-    const isNew = source.persistedVersion === 0 && source.persistence !== "persisted";
-    if (isReplaced && isNew && source.kind !== "directory" && ufsMayHold(target))
+    if (isReplaced && wasNeverStored(source) && source.kind !== "directory" && ufsMayHold(target))
       patchInternal(context, source.id, { hasOtherObjects: true });
   }
   if (unwritten !== undefined) {
@@ -583,10 +582,10 @@ export function setAttributes(context: Context, command: CommandOf<"setAttribute
  */
 function mayDifferInUfs(
   { state }: Context,
-  { mountId, persistence, attributesOp }: Inode,
+  { mountId, writeback, attributesOp }: Inode,
   given: RightsPatch,
 ): boolean {
-  if (persistence !== "persisted") return false;
+  if (writeback.kind !== "persisted") return false;
   const queued = attributesOp && state.read(writebackOp, writebackOpKey(mountId, attributesOp));
   if (queued?.action.kind !== "setAttributes") return true;
   const { rights } = queued.action;

@@ -23,10 +23,11 @@ import {
 import {
   type Context,
   createInode,
-  requireDirectory,
   patchInode,
   patchInternal,
   refuse,
+  requireDirectory,
+  transition,
 } from "../../context/context.ts";
 import { mayBeSameObject, isSameHostFile } from "../../mounts/fingerprints.ts";
 import { currentLinkObjects, hasDiverged, failedLinkWrite } from "../../writeback/hard-links.ts";
@@ -70,6 +71,7 @@ import {
 } from "../../writeback/ufs-rights.ts";
 import { admitDirectory, requireKnownRights } from "../../conflicts/listed-directories.ts";
 import { areSameRights, pickRights, withMode } from "../../../../rpc/inode-rules/rights.ts";
+import { draftOf, isPersisted, sourceOf } from "../../core/file-states.ts";
 
 /** Applies one page of a listing. `Stale` means that the directory must be listed again. */
 export function loadPage(context: Context, command: CommandOf<"loadPage">): void {
@@ -201,9 +203,9 @@ function mergeEntry(
  */
 function adoptCopy(context: Context, file: Inode, link: Link, entry: UfsEntry): void {
   const { fingerprint, copyOf } = entry;
-  if (!isRefreshable(file) || file.source!.fingerprint !== copyOf) return;
+  if (!isRefreshable(file) || sourceOf(file)!.fingerprint !== copyOf) return;
   if (!isPrimaryLink(context.state, file, link)) return;
-  patchInternal(context, file.id, { source: { ...file.source!, fingerprint } });
+  transition(context, file.id, { kind: "sourceChanged", patch: { fingerprint } });
   const base = baseOf(context.state, link);
   if (base.object) putBase(context, link, { ...base, object: { ...base.object, fingerprint } });
 }
@@ -214,7 +216,7 @@ function adoptCopy(context: Context, file: Inode, link: Link, entry: UfsEntry): 
  */
 function isOthersFile(reader: PointReader, file: Inode, entry: UfsEntry): boolean {
   if (!isRefreshable(file) || file.nlink > 1 || file.attributesPending === true) return false;
-  const known = file.source!.fingerprint;
+  const known = sourceOf(file)!.fingerprint;
   if (
     mayBeSameObject(known, entry.fingerprint, { hasNewTime: true }) ||
     isSameHostFile(known, entry.fingerprint)
@@ -233,7 +235,7 @@ function isOthersFile(reader: PointReader, file: Inode, entry: UfsEntry): boolea
  */
 function markInUfs(context: Context, directory: Inode): void {
   for (let inode = directory; isCacheDirectory(inode); inode = parentOf(context.state, inode)) {
-    patchInode(context, inode.id, { persistence: "persisted" });
+    transition(context, inode.id, { kind: "stored" });
   }
 }
 
@@ -278,17 +280,14 @@ function addEntry(
       mtime,
       ctime: mtime,
       atime: mtime,
-      persistence: "persisted",
       persistedVersion: 1,
       link,
-      ...(isFile
-        ? {
-            size,
-            form: "source",
-            source: { writeId, fingerprint, size, since, holes: entry.holes },
-          }
-        : { size: 0 }),
+      size: isFile ? size : 0,
       movedAt: !isFile ? context.wallTime : undefined,
+    },
+    {
+      kind: "stored",
+      source: isFile ? { writeId, fingerprint, size, since, holes: entry.holes } : undefined,
     },
   );
   addEdge(context, created, link);
@@ -312,7 +311,7 @@ function addEntry(
 function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   if (!isRefreshable(inode) || entry.kind !== "file") return;
   const { fingerprint } = entry;
-  const source = inode.source!;
+  const source = sourceOf(inode)!;
   if (source.fingerprint === fingerprint) return;
   // Weir's own queued attribute update may have changed the fingerprint. Do not treat that as new
   // content; the update records the new fingerprint when it completes.
@@ -335,7 +334,7 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   if (inode.nlink > 1 && !isNewContent) {
     // Only the object's ctime changed, so just record the new fingerprint. Treating it as new
     // content would upload the file again for each of its other hard links.
-    patchInternal(context, inode.id, { source: { ...source, fingerprint } });
+    transition(context, inode.id, { kind: "sourceChanged", patch: { fingerprint } });
     return;
   }
   assert(inode.extentCount === 0, "a UFS listing replaces unpersisted data");
@@ -352,28 +351,33 @@ function adoptContent(
 ): void {
   if (inode.lineage?.readers !== undefined)
     context.notes.events.push({ kind: "inputChanged", inode: inode.id });
-  patchInode(context, inode.id, {
-    size,
-    mtime,
-    ctime: context.wallTime,
-    source: { writeId: context.position as number as WriteId, fingerprint, size, holes },
-    version: inode.version + 1,
-    persistedVersion: inode.version + 1,
-    properties: withoutHeaders(inode),
-    // The content was replaced outside Weir, so the job that produced the file can no longer
-    // recompute it.
-    ...withoutLineage(inode),
-  });
+  const source = { writeId: context.position as number as WriteId, fingerprint, size, holes };
+  transition(
+    context,
+    inode.id,
+    { kind: "stored", source },
+    {
+      size,
+      mtime,
+      ctime: context.wallTime,
+      version: inode.version + 1,
+      persistedVersion: inode.version + 1,
+      properties: withoutHeaders(inode),
+      // The content was replaced outside Weir, so the job that produced the file can no longer
+      // recompute it.
+      ...withoutLineage(inode),
+    },
+  );
 }
 
 /** Returns whether the file is clean and not being written. */
 export function isRefreshable(inode: Inode): boolean {
   return (
     inode.kind === "file" &&
-    inode.form === "source" &&
-    inode.persistence === "persisted" &&
+    inode.content.kind === "object" &&
+    isPersisted(inode) &&
     inode.lease === undefined &&
-    inode.draft === undefined
+    draftOf(inode) === undefined
   );
 }
 
@@ -426,7 +430,10 @@ export function promoteHardLink(context: Context, file: Inode): boolean {
   makePrimaryLink(context, file, successor);
   if (current === undefined) adoptContent(context, file, object);
   else
-    patchInode(context, file.id, { source: { ...file.source!, fingerprint: object.fingerprint } });
+    transition(context, file.id, {
+      kind: "sourceChanged",
+      patch: { fingerprint: object.fingerprint },
+    });
   return true;
 }
 
@@ -441,9 +448,8 @@ export function survivesUfsRemoval(
   mount: Mount,
   { isReplaced }: { readonly isReplaced: boolean },
 ): boolean {
-  if (inode.mountPoint || inode.persistence !== "persisted" || inode.lease !== undefined)
-    return true;
-  if (inode.kind !== "directory") return inode.kind === "file" && inode.form !== "source";
+  if (inode.mountPoint || !isPersisted(inode) || inode.lease !== undefined) return true;
+  if (inode.kind !== "directory") return inode.kind === "file" && inode.content.kind !== "object";
   const awaitsMarker = inode.hasMarker === true && inode.attributesOp !== undefined;
   const isPrefix = !writeCapabilitiesOf(mount).hasDirectories;
   return (inode.hasLostNames === true || awaitsMarker) && !isReplaced && isPrefix;

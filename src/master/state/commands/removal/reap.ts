@@ -18,10 +18,10 @@ import {
 import {
   type Context,
   deleteInode,
-  requireDirectory,
-  patchInode,
   patchInternal,
   refuse,
+  requireDirectory,
+  transition,
 } from "../../context/context.ts";
 import { clearStepLimit, isClearedAtOnce } from "../../extents/extent-rows.ts";
 import {
@@ -43,6 +43,7 @@ import { moveToRemoved } from "./trees.ts";
 import { queue, queueUnlinkedDelete } from "../../writeback/queue.ts";
 import { isWritable } from "../../writeback/queue-rows.ts";
 import { dropXattrs } from "../../access/xattrs.ts";
+import { detachedPathOf } from "../../core/file-states.ts";
 
 /** Approximate number of rows that one `reapGarbage` deletes. The rest stays queued. */
 const reapedRows = 2000;
@@ -110,7 +111,7 @@ function reapInode(context: Context, inode: Inode): { rows: number; isGone: bool
     dropXattrs(context, inode);
     if (inode.compaction?.isWanted === true) context.state.delete(compactKey(inode.id));
     if (inode.blockFileGc?.isWanted === true) context.state.delete(sparseKey(inode.id));
-    if (inode.aside !== undefined && inode.aside === ufsOwnerOf(context.state))
+    if (inode.location?.kind === "unlinked" && inode.location.owner === ufsOwnerOf(context.state))
       queueUnlinkedDelete(context, inode.mountId, inode.id);
     forgetLocks(context, inode.id);
     if (inode.lineage?.readers === undefined) deleteInode(context, inode.id);
@@ -124,19 +125,20 @@ function reapInode(context: Context, inode: Inode): { rows: number; isGone: bool
  * may have to be recomputed later.
  */
 function hollowOut(context: Context, { id }: Inode): void {
-  patchInode(context, id, {
-    form: "extents",
-    extentCount: 0,
-    source: undefined,
-    aside: undefined,
-    lineage: { isHollow: true },
-    persistence: "none",
-    compaction: undefined,
-    blockFileGc: undefined,
-    xattrCount: undefined,
-    xattrBytes: undefined,
-    acl: undefined,
-  });
+  transition(
+    context,
+    id,
+    { kind: "hollowed" },
+    {
+      extentCount: 0,
+      lineage: { isHollow: true },
+      compaction: undefined,
+      blockFileGc: undefined,
+      xattrCount: undefined,
+      xattrBytes: undefined,
+      acl: undefined,
+    },
+  );
 }
 
 /**
@@ -165,7 +167,7 @@ export function reapRemoved(context: Context, command: CommandOf<"reapRemoved">)
 }
 
 function removeEntry(context: Context, child: Inode, link: Link): void {
-  if ((child.hiddenPath ?? ufsPathOfLink(context.state, link)) !== undefined) {
+  if ((detachedPathOf(child) ?? ufsPathOfLink(context.state, link)) !== undefined) {
     removeReplaced(context, child, link);
   } else if (child.kind !== "directory") forgetFileLink(context, child, link);
   else if (child.childCount === 0) forgetDirectory(context, child, link);
@@ -178,12 +180,12 @@ function removeEntry(context: Context, child: Inode, link: Link): void {
  */
 function removeReplaced(context: Context, child: Inode, link: Link): void {
   if (child.childCount > 0) return;
-  const { hiddenPath: path, mountId } = child;
+  const [{ mountId }, path] = [child, detachedPathOf(child)];
   if (path !== undefined && isWritable(context, mountId)) {
     // A released tree may have outlived the `kept` directory that it is in.
     const [top] = path.split("/") as [string];
     const kept = mountOf(context.state, mountId)!.kept;
-    const isInUse = kept !== undefined && inodeOf(context.state, kept)!.hiddenPath === top;
+    const isInUse = kept !== undefined && detachedPathOf(inodeOf(context.state, kept)) === top;
     for (const each of new Set(isInUse || !isKeptPath(top) ? [path] : [path, top])) {
       const action = { kind: "delete", path: each, of: "emptyDirectory" } as const;
       queue(context, { mountId, action, directories: [], moves: true });

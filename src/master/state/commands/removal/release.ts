@@ -11,6 +11,7 @@ import {
   requireDirectory,
   requireInTree,
   requireWritableMount,
+  transition,
 } from "../../context/context.ts";
 import type { Inode, Link } from "../../core/model.ts";
 import { inodeOf, mountOf } from "../../core/queries.ts";
@@ -28,6 +29,7 @@ import {
   queueRename,
 } from "../../writeback/queue.ts";
 import { isWritable, ufsMayHold } from "../../writeback/queue-rows.ts";
+import { detachedPathOf, persistenceOf } from "../../core/file-states.ts";
 
 /**
  * Moves a retained inode to a free name of its mount. Fails with `AlreadyExists`, `CrossMount` or
@@ -51,7 +53,8 @@ export function restoreRetained(context: Context, { id }: Inode, to: Link): void
   moveLink(context, inodeOf(state, id)!, { from, to, isShown: true });
   if (!retained.isStored) recreate(context, node, parent);
   // An upload that has failed still has the hidden path.
-  else if (node.kind === "file" && node.persistence === "none") persistByWriteType(context, id);
+  else if (node.kind === "file" && persistenceOf[node.writeback.kind] === "none")
+    persistByWriteType(context, id);
   if (node.lineage?.readers !== undefined)
     context.notes.events.push({ kind: "inputChanged", inode: id });
   dropIfEmpty(context, node.mountId);
@@ -60,11 +63,7 @@ export function restoreRetained(context: Context, { id }: Inode, to: Link): void
 /** Queues the creation of a directory that was retained only in the metastore. */
 function recreate(context: Context, { id, writeType, hasMarker }: Inode, parent: Inode): void {
   forgetFailed(context, inodeOf(context.state, id)!);
-  const directory = patchInode(context, id, {
-    persistence: "none",
-    persistOp: undefined,
-    baseRights: undefined,
-  });
+  const directory = transition(context, id, { kind: "withdrawn" }, { baseRights: undefined });
   const needed = hasMarker === false && needsMarker(context, directory, parent);
   const marked = needed ? patchInode(context, id, { hasMarker: true }) : directory;
   if (writeType !== "MUST_CACHE") queueCreate(context, marked);
@@ -80,8 +79,8 @@ export function releaseRetained(context: Context, { id }: Inode): void {
   if (node.kind !== "directory") dropFileLink(context, node, link);
   else if (!retained.isStored) forgetDirectory(context, node, link);
   else {
-    const hiddenPath = ufsMayHold(node) ? ufsPathOf(context.state, node) : undefined;
-    moveToRemoved(context, patchInode(context, id, { hiddenPath }), link);
+    const path = ufsMayHold(node) ? ufsPathOf(context.state, node) : undefined;
+    moveToRemoved(context, transition(context, id, { kind: "detached", path }), link);
   }
   dropIfEmpty(context, node.mountId);
 }
@@ -91,7 +90,7 @@ export function dropIfEmpty(context: Context, mountId: MountId): void {
   if (kept.childCount > 0) return;
   forgetFailed(context, kept);
   if (isWritable(context, mountId)) {
-    const action = { kind: "delete", path: kept.hiddenPath!, of: "emptyDirectory" } as const;
+    const action = { kind: "delete", path: detachedPathOf(kept)!, of: "emptyDirectory" } as const;
     queue(context, { mountId, action, directories: [], moves: true });
   }
   deleteInode(context, kept.id);

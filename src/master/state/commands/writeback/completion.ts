@@ -5,8 +5,8 @@
  * Invariants
  * 1. A failed operation stays queued and keeps its tombstone, which hides the name from metadata
  *    syncs. Thus a deleted file does not reappear when the UFS refuses the delete.
- * 2. If a file's upload fails, its `persistence` is `none` and the workers keep its dirty replicas.
- * 3. Only an inode's most recently queued upload determines its `persistence`.
+ * 2. If a file's upload fails, clients see it as unpersisted, and the workers keep its dirty replicas.
+ * 3. Only an inode's most recently queued upload determines its `writeback` state.
  * 4. A file's persisted version never decreases.
  */
 import type { InodeId } from "../../../../lib/ids.ts";
@@ -25,7 +25,7 @@ import { asExecuted } from "../../writeback/overtaking.ts";
 import { guardsObject, hideOldObject } from "../../writeback/private-objects.ts";
 import { putOp, attributesEnded, dequeueOp } from "../../writeback/queue-rows.ts";
 import { markPersisted, moveSource } from "../../content/content.ts";
-import { type Context, patchInode, patchInternal, refuse } from "../../context/context.ts";
+import { type Context, patchInternal, refuse, transition } from "../../context/context.ts";
 import { hasCtime, mayBeSameObject } from "../../mounts/fingerprints.ts";
 import type { Inode, Link, WritebackOp } from "../../core/model.ts";
 import { continueRevert, keepRenameTargets, restoreFromUfs } from "../../content/old-objects.ts";
@@ -49,6 +49,14 @@ import {
 import { endConditional } from "./conditional-writes.ts";
 import { setBaseRights, forgetChange, restoreRights } from "../../writeback/ufs-rights.ts";
 import { beforeOverwrite, previousToUpload } from "../../extents/previous-content.ts";
+import {
+  formerOf,
+  isAtOthersName,
+  oldObjectIn,
+  revertOf,
+  sourceOf,
+  uploadOpOf,
+} from "../../core/file-states.ts";
 
 function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"] }): WritebackOp {
   return writebackOpOf(context.state, id) ?? refuse("NotFound", `no operation ${id} is queued`);
@@ -100,14 +108,13 @@ function finish(
   else if (isEarly || isLate || op.hides === true) restoreRights(context, op);
 }
 
-/** Records the unlinked object of a file that the operation does not name (see `heir`). */
+/** Records the unlinked object of a file that the operation does not name (`isAtOthersName`). */
 function predecessorMoved(context: Context, op: WritebackOp, done: Outcome): void {
   const { link, named } = victimOf(op);
   const { inode } = baseOf(context.state, link);
   if (named !== undefined || op.isConditional === true || inode === undefined) return;
   const old = inodeOf(context.state, inode);
-  if (old === undefined || (old.heir ?? old.leftAt) !== undefined)
-    objectRemoved(context, op, inode, done);
+  if (old === undefined || isAtOthersName(old)) objectRemoved(context, op, inode, done);
 }
 
 export function filesRemoved(context: Context, { files }: CommandOf<"filesRemoved">): void {
@@ -143,13 +150,13 @@ export function ufsFailed(context: Context, failed: CommandOf<"ufsFailed">): voi
   putOp(context, { ...op, failed: { error, attempts, sinceMs, code, keepsPlace } });
   attributesEnded(context, op);
   const inode = persistedBy(context, op);
-  if (inode !== undefined) patchInode(context, inode, { persistence: "none" });
+  if (inode !== undefined) transition(context, inode, { kind: "uploadFailed" });
 }
 
 /** If this operation is the latest one queued to write its inode to the UFS, returns that inode. */
 function persistedBy(context: Context, { id, action }: WritebackOp): InodeId | undefined {
   if (action.kind === "delete") return undefined;
-  return inodeOf(context.state, action.inode)?.persistOp === id ? action.inode : undefined;
+  return uploadOpOf(inodeOf(context.state, action.inode)) === id ? action.inode : undefined;
 }
 
 function requireFailed(
@@ -178,16 +185,12 @@ export function retryWriteback(context: Context, command: CommandOf<"retryWriteb
   if (action.kind === "setAttributes" && op.failed?.keepsPlace === true) {
     putOp(context, { ...op, failed: undefined });
     if (file !== undefined && file.attributesOp === undefined)
-      patchInternal(context, file.id, { attributesOp: op.id });
+      transition(context, file.id, { kind: "attributesQueued", op: op.id });
     return;
   }
   const isLatest = persistedBy(context, op) !== undefined;
   if (isLatest && previousToUpload(file, op) !== undefined) {
-    persistFile(context, {
-      ...beforeOverwrite(file!),
-      draft: undefined,
-      pendingRestore: undefined,
-    });
+    persistFile(context, { ...beforeOverwrite(file!), unfinished: undefined });
     return;
   }
   const isAt = (path: string) => (link: Link) => ufsPathOfLink(context.state, link) === path;
@@ -327,35 +330,38 @@ function settleContent(context: Context, op: WritebackOp, done: Outcome): void {
     case "mkdir":
     case "symlink":
       if (done.error === undefined && inode.nlink > 0) {
-        patchInode(context, inode.id, { persistence: "persisted" });
+        transition(context, inode.id, { kind: "stored" });
       }
       break;
     case "rename":
     case "setAttributes":
-      if (isWritten && isSameObject(context, op, inode.oldObject?.fingerprint, done)) {
-        patchInternal(context, inode.id, { oldObject: { ...inode.oldObject!, fingerprint } });
-      }
-      // `former` lets jobs read the file's previous version from the UFS. Clear it, because this
-      // operation may have changed that object's fingerprint.
-      if (inode.former !== undefined) patchInode(context, inode.id, { former: undefined });
-      // A rename or a timestamp change can give the same UFS object a new fingerprint. Record the
-      // new fingerprint, so that the next sync does not mistake the difference for an external
-      // change.
-      if (!isSameObject(context, op, inode.source?.fingerprint, done)) return;
-      if (isWritten && inode.source !== undefined) {
-        patchInternal(context, inode.id, { source: { ...inode.source, fingerprint } });
-      }
+      objectTouched(context, op, inode, done);
       return;
   }
   const now = inodeOf(context.state, inode.id)!;
-  if (now.persistOp !== op.id || now.nlink === 0) return;
-  const persistence = now.persistence === "pending" ? "none" : now.persistence;
-  patchInode(context, inode.id, { persistence, persistOp: undefined });
-  if (now.pendingRestore === undefined || now.trash?.retained !== undefined) return;
-  restoreFromUfs(context, inode.id, now.pendingRestore);
+  if (uploadOpOf(now) !== op.id || now.nlink === 0) return;
+  transition(context, inode.id, { kind: "uploadEnded" });
+  const revert = revertOf(now);
+  if (revert === undefined || now.trash?.retained !== undefined) return;
+  restoreFromUfs(context, inode.id, revert);
   // Do not queue a new upload if the operation was discarded. A forced unmount discards operations
   // in order to empty the queue.
   if (done.error === undefined) persistByWriteType(context, inode.id);
+}
+
+/**
+ * A rename or a timestamp change can give the same UFS object a new fingerprint. Records that, so that
+ * the next sync does not mistake the difference for an outside change.
+ */
+function objectTouched(context: Context, op: WritebackOp, file: Inode, done: Outcome): void {
+  const { id } = file;
+  const { fingerprint } = done;
+  if (formerOf(file) !== undefined) transition(context, id, { kind: "formerLost" });
+  const old = oldObjectIn(file);
+  if (done.error !== undefined || fingerprint === undefined) return;
+  if (!isSameObject(context, op, (old ?? sourceOf(file))?.fingerprint, done)) return;
+  if (old === undefined) transition(context, id, { kind: "sourceChanged", patch: { fingerprint } });
+  else transition(context, id, { kind: "oldObjectChanged", oldObject: { ...old, fingerprint } });
 }
 
 /**
@@ -394,9 +400,12 @@ function fileMigrated(
   { fingerprint, error }: Outcome,
 ): void {
   const inode = inodeOf(context.state, action.inode);
-  const isItsObject = inode?.source !== undefined && inode.persistedVersion === action.version;
+  const isItsObject =
+    inode !== undefined &&
+    sourceOf(inode) !== undefined &&
+    inode.persistedVersion === action.version;
   if (isItsObject && fingerprint !== undefined) {
-    patchInternal(context, inode.id, { source: { ...inode.source, fingerprint } });
+    transition(context, inode.id, { kind: "sourceChanged", patch: { fingerprint } });
   }
   const end = error !== undefined ? "failed" : fingerprint === undefined ? "superseded" : "done";
   migrationEnded(context, action.treeOp, { inode: action.inode, end, error });
@@ -408,13 +417,12 @@ function fileMigrated(
  */
 function objectRemoved(context: Context, op: WritebackOp, inode: InodeId, done: Outcome): void {
   const node = inodeOf(context.state, inode);
-  const unlinkedBy = done.movedToUnlinkedPath === true ? ufsOwnerOf(context.state) : undefined;
+  const keptBy = done.movedToUnlinkedPath === true ? ufsOwnerOf(context.state) : undefined;
   if (node === undefined) {
     // The inode no longer exists. An earlier attempt may have moved its UFS object to a hidden
     // path, where unlinked files stay readable, so queue a delete of that path.
     if (done.error === undefined) queueUnlinkedDelete(context, op.mountId, inode);
     return;
   }
-  const removeOp = node.removeOp === op.id ? undefined : node.removeOp;
-  patchInternal(context, inode, { removeOp, leftAt: undefined, aside: unlinkedBy ?? node.aside });
+  transition(context, inode, { kind: "objectRemoved", op: op.id, keptBy });
 }

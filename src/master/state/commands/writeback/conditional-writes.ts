@@ -20,9 +20,9 @@ import { requireNoOtherLease } from "../../content/leases.ts";
 import {
   type Context,
   patchInode,
-  patchInternal,
   refuse,
   requireInode,
+  transition,
 } from "../../context/context.ts";
 import { arrivalKey, conditionalWritesKey, tombstoneKey } from "../../core/keys.ts";
 import type { Inode, Link, WritebackOp, WritebackOpAction } from "../../core/model.ts";
@@ -56,6 +56,7 @@ import {
   conditionalWritesOf,
 } from "../../writeback/reserved-entries.ts";
 import { trashSecondsOf } from "../../trash/deletion.ts";
+import { draftOf, sourceOf } from "../../core/file-states.ts";
 
 /** Maximum conditional writes in flight. Every client command searches their list. */
 const maxWrites = 1024;
@@ -127,14 +128,14 @@ export function unlinkConditionally(
   const link = { parent: parent.id, name: command.name };
   const old = requireInode(context, requireEdge(context, parent, link.name).child);
   requireRemovable(context, parent, old);
-  if (old.draft !== undefined) refuse("Conflict", `"${link.name}" is being written`);
+  if (draftOf(old) !== undefined) refuse("Conflict", `"${link.name}" is being written`);
   requireExpected(old, command.expected);
   // A file for the trash must not be deleted first. Its rename still spares any other object.
   if (old.kind !== "file" || !ufsMayHold(old) || trashSecondsOf(context, old, link) > 0) {
     setOutcome(context, file.id, "applied");
     return unlinkAndPrune(context, { kind: "unlink", ...link, held: false, prune: true });
   }
-  const inode = old.nlink === 1 && old.source !== undefined ? old.id : undefined;
+  const inode = old.nlink === 1 && sourceOf(old) !== undefined ? old.id : undefined;
   const path = requirePath(context, link);
   begin(context, { link, file, old }, { kind: "delete", path, of: "file", inode });
   return {};
@@ -148,8 +149,8 @@ function begin(context: Context, change: Change, action: WritebackOpAction): voi
   const { state } = context;
   const { link, file, old, completes } = change;
   const { parent, name } = link;
-  if (old !== undefined && old.draft === undefined) requireNoOtherLease(context, old);
-  if ((old?.draft ?? old?.lease) !== undefined) refuse("Conflict", `"${name}" is being written`);
+  if (old !== undefined && draftOf(old) === undefined) requireNoOtherLease(context, old);
+  if ((draftOf(old) ?? old?.lease) !== undefined) refuse("Conflict", `"${name}" is being written`);
   if (hasPendingWriteback(state, link))
     refuse("VersionConflict", `"${name}" is waiting for write-back`);
   const writes = conditionalWritesOf(state);
@@ -194,7 +195,11 @@ export function endConditional(
     changeEntry(context, op, write);
     if (done.movedToUnlinkedPath === true && write.old !== undefined) {
       if (requireInode(context, write.old).nlink === 0)
-        patchInternal(context, write.old, { aside: ufsOwnerOf(state) });
+        transition(context, write.old, {
+          kind: "objectRemoved",
+          op: op.id,
+          keptBy: ufsOwnerOf(state),
+        });
       else queueUnlinkedDelete(context, op.mountId, write.old);
     }
     finish?.();
@@ -214,7 +219,7 @@ function changeEntry(context: Context, op: WritebackOp, write: ConditionalWrite)
   const link = { parent: write.parent, name: write.name };
   if (write.old !== undefined) {
     const old = requireInode(context, write.old);
-    const needsSuccessor = old.nlink > 1 && old.source !== undefined;
+    const needsSuccessor = old.nlink > 1 && sourceOf(old) !== undefined;
     if (needsSuccessor && isPrimaryLink(context.state, old, link)) promoteHardLink(context, old);
     forgetFileLink(context, requireInode(context, old.id), link);
   }

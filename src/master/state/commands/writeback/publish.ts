@@ -16,6 +16,7 @@ import {
   refuse,
   requireInode,
   requireInTree,
+  transition,
 } from "../../context/context.ts";
 import type { Inode, Link } from "../../core/model.ts";
 import { completeUpload, requireCompletable } from "../multipart/uploads.ts";
@@ -30,6 +31,7 @@ import { addLink, dropFileLink, forgetFileLink, requireFree } from "../../namesp
 import { passOnProperties, putProperties } from "../../writeback/properties.ts";
 import { queueConditionalUpload } from "./conditional-writes.ts";
 import { acceptObserved } from "../../writeback/observed-objects.ts";
+import { draftOf } from "../../core/file-states.ts";
 
 /**
  * Links an unnamed temporary file into its directory, replacing any file of that name. Returns the
@@ -49,7 +51,7 @@ export function publish(context: Context, command: CommandOf<"publish">): Result
       "it is not an unnamed temporary file that this session created in this directory",
     );
   }
-  if (file.lease !== undefined || file.draft !== undefined) {
+  if (file.lease !== undefined || draftOf(file) !== undefined) {
     refuse("InvalidArgument", "it is being written; flush it first");
   }
   const { completes } = command;
@@ -65,7 +67,7 @@ export function publish(context: Context, command: CommandOf<"publish">): Result
   if (old === undefined) requireFree(context, parent, link.name);
   requireStorableName(context.state, file, link);
   const { expected } = command;
-  if (expected?.inode !== undefined && expected.inode === old?.id && old.draft !== undefined) {
+  if (expected?.inode !== undefined && expected.inode === old?.id && draftOf(old) !== undefined) {
     refuse("Conflict", `"${link.name}" is being written`);
   }
   if (expected && (expected.inode !== old?.id || expected.version !== old?.version)) {
@@ -106,11 +108,16 @@ function takeOver(context: Context, { file, old }: { file: Inode; old: Inode }, 
   // old file in the ordinary way, which preserves that content.
   const isOverwritten = old.nlink === 1 && old.lineage?.readers === undefined;
   const mustPersist = file.writeType === "MUST_CACHE" && ufsMayHold(old);
-  patchInode(context, file.id, {
-    writeType: mustPersist ? "ASYNC_THROUGH" : file.writeType,
-    oldObject: isOverwritten ? oldObjectOf(context, old) : undefined,
-    hasOtherObjects: (isOverwritten && ufsMayHold(old)) || undefined,
-  });
+  const oldObject = isOverwritten ? oldObjectOf(context, old) : undefined;
+  transition(
+    context,
+    file.id,
+    { kind: "oldObjectChanged", oldObject },
+    {
+      writeType: mustPersist ? "ASYNC_THROUGH" : file.writeType,
+      hasOtherObjects: (isOverwritten && ufsMayHold(old)) || undefined,
+    },
+  );
   if (isOverwritten) forgetFileLink(context, old, link);
   else dropFileLink(context, old, link);
 }

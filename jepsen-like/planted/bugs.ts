@@ -152,8 +152,8 @@ export const plantedBugs: readonly PlantedBug[] = [
     bug: {
       name: "writes a deleted file back to the UFS",
       file: "src/master/state/writeback/queue-rows.ts",
-      find: 'inode.persistence !== "none" || inode.persistedVersion > 0 || inode.persistOp !== undefined',
-      replace: 'inode.persistence === "persisted" || inode.persistedVersion > 0',
+      find: 'inode.writeback.kind !== "unqueued" || inode.persistedVersion > 0',
+      replace: 'inode.writeback.kind === "persisted" || inode.persistedVersion > 0',
     },
     workload: "bytes",
     nemesis: "slow-store",

@@ -343,11 +343,12 @@ describe("commit", () => {
       `150+50@${s}.1.50`,
       `200+50@${s}.2.0`,
     ]);
-    assert.deepEqual(sourceOf(machine.inode(file.id)), { ...source, shown: 250 });
+    assert.deepEqual(sourceOf(machine.inode(file.id)), source);
+    assert.equal(visibleSource(machine.inode(file.id))?.end, 250);
     assert.equal(machine.inode(file.id).extentCount, 1, "what shows of the object has no rows");
     assert.equal(
       blockFileUse(machine.state, { inode: file.id, writeId: source.writeId }),
-      "object",
+      "source",
     );
   });
 

@@ -569,11 +569,11 @@ export class InodeRows {
     checkPartLease(this.#context, inode);
     checkRetainedInode(this.#context, inode);
     if (inode.holds > 0) relation.add(facts.hold(inode.id), -inode.holds);
-    if (inode.lineage?.readers !== undefined)
-      relation.add(facts.reader(inode.id), -inode.lineage?.readers);
-    if (inode.lineage?.part !== undefined) {
+    const { readers: jobs, part } = inode.lineage ?? {};
+    if (jobs !== undefined) relation.add(facts.reader(inode.id), -jobs);
+    if (part !== undefined) {
       for (const [total, count] of Object.entries(totalsOf(inode))) {
-        if (count > 0) relation.add(facts.outputTotal(inode.lineage?.part.root, total), -count);
+        if (count > 0) relation.add(facts.outputTotal(part.root, total), -count);
       }
     }
     if (inode.mountPoint !== tables.mountRoots.has(inode.id)) {
@@ -597,14 +597,12 @@ export class InodeRows {
         "the object at the file's path",
       );
     }
-    if (
-      inode.lineage?.producer !== undefined &&
-      !known.has(facts.lineage(inode.lineage?.producer))
-    ) {
+    const producer = inode.lineage?.producer;
+    if (producer !== undefined && !known.has(facts.lineage(producer))) {
       this.#report(
         "lineages",
         subject,
-        `is an output of lineage ${inode.lineage?.producer}`,
+        `is an output of lineage ${producer}`,
         "a recorded lineage",
       );
     }

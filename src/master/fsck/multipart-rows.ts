@@ -31,10 +31,8 @@ export function noteUploadRow(
 /** Records the index row that the lease on a part needs. */
 export function checkPartLease({ relation }: CheckContext, { multipart, lease }: Inode): void {
   if (multipart?.kind !== "part" || lease === undefined) return;
-  relation.add(
-    facts.multipart(`row ${formatKey(uploadLeaseKey(multipart.file, lease.writeId))}`),
-    -1,
-  );
+  const key = uploadLeaseKey(multipart.file, lease.writeId);
+  relation.add(facts.multipart(`row ${formatKey(key)}`), -1);
 }
 
 /**

@@ -14,7 +14,7 @@ import { isHidden } from "./access/visibility.ts";
 import type { TransactionalState } from "./context/context.ts";
 import { firstIdOf, isInodeKey, nameOfXattr } from "./core/keys.ts";
 import type { Inode } from "./core/model.ts";
-import { edgeOf, inodeOf } from "./core/queries.ts";
+import { edgeOf, inodeOf, shownLinkOf } from "./core/queries.ts";
 import { dataSetOf } from "./core/data-sets.ts";
 import { bannedInTree } from "./directory-leases/bans.ts";
 import {
@@ -152,10 +152,7 @@ export class ClaimTracker implements TransactionalState {
       this.#claim(before);
       return;
     }
-    const [from, to] = [
-      before.link ?? before.trash?.spare?.shownLink,
-      after.link ?? after.trash?.spare?.shownLink,
-    ];
+    const [from, to] = [shownLinkOf(before), shownLinkOf(after)];
     const isMoved = from?.parent !== to?.parent || from?.name !== to?.name;
     if (isMoved || !hasSameContent(before, after) || !hasSameAttributes(before, after))
       this.#claim(before);

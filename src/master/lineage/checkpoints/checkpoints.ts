@@ -147,7 +147,7 @@ export class Checkpoints {
     // Having a producer job is not enough. If that job's own inputs have changed (`isUrgent`), as
     // is common for an old job version, a rerun cannot reproduce this file.
     const isReproducible =
-      canBeRecomputed(reader, file) && !this.#known.isUrgent(file.lineage!.producer!);
+      canBeRecomputed(reader, file) && !this.#known.isUrgent(file.lineage.producer!);
     if (isKnown && isReproducible) return false;
     return !isKnown || this.#known.isNeeded(inode);
   }

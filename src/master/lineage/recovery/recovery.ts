@@ -158,7 +158,7 @@ export class RecoveryService {
   isInput(inode: InodeId): boolean {
     if (this.#inputs.has(inode)) return true;
     const file = this.#producers.size === 0 ? undefined : inodeOf(this.#options.reader, inode);
-    return file?.lineage?.readers !== undefined && this.#producers.has(file.lineage!.producer!);
+    return file?.lineage?.readers !== undefined && this.#producers.has(file.lineage.producer!);
   }
 
   /**

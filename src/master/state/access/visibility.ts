@@ -10,10 +10,10 @@ import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
 import {
   inodeOf,
-  lineageOf,
   linksOf,
   may,
   primaryLinkOf,
+  producerOf,
   readingsOf,
   sessionOf,
 } from "../core/queries.ts";
@@ -69,7 +69,7 @@ function wasVisible(reader: PointReader, user: Caller, inode: Inode): boolean {
  * rerun that differs from the recorded one, and stays hidden until the user accepts it.
  */
 function isDivergedOutputOf(reader: PointReader, user: Caller, file: Inode): boolean {
-  const record = file.lineage?.producer && lineageOf(reader, file.lineage?.producer);
+  const record = producerOf(reader, file);
   if (file.kind !== "file" || record?.diverged === undefined) return false;
   const root = file.lineage?.part?.root ?? file.id;
   const { owner, diverged } = record;

@@ -273,6 +273,11 @@ export function isRetained(reader: PointReader, id: InodeId): boolean {
   return retainedRootOf(reader, id) !== undefined;
 }
 
+/** Returns the inode's link, if clients see exactly one. */
+export function shownLinkOf({ link, trash }: Inode): Link | undefined {
+  return link ?? trash?.spare?.shownLink;
+}
+
 /** `isMemoryOnly` for an inode. */
 export function isMemoryOnlyFile({ writeType, lineage }: Inode): boolean {
   return isMemoryOnly({ writeType, lineageId: lineage?.producer });
@@ -606,7 +611,7 @@ export function blockFileUse(
   if (owner.compaction?.running?.writeId === blockFile.writeId) return "writing";
   if (owner.blockFileGc?.running === blockFile.writeId) return "writing";
   if (owner.lineage?.producer === undefined) return "unknown";
-  const running = lineageOf(reader, owner.lineage?.producer)?.running;
+  const running = producerOf(reader, owner)?.running;
   return running?.epoch === blockFile.writeId ? "writing" : "unknown";
 }
 
@@ -628,6 +633,11 @@ export function isReserved(reader: PointReader, id: { inode: InodeId; writeId: W
 
 export function lineageOf(reader: PointReader, id: LineageId): Lineage | undefined {
   return reader.read(lineage, lineageKey(id));
+}
+
+/** Returns the record of the job whose output the inode is, if any. */
+export function producerOf(reader: PointReader, node: Inode | undefined): Lineage | undefined {
+  return node?.lineage?.producer && lineageOf(reader, node.lineage.producer);
 }
 
 /** Describes a lineage for clients. A running attempt is listed last. */
@@ -673,7 +683,7 @@ export function isRepeatable({ job, history }: Lineage): boolean {
 
 /** Returns whether the file is an output of a repeatable job. */
 export function canBeRecomputed(reader: PointReader, file: Inode): boolean {
-  const record = file.lineage?.producer && lineageOf(reader, file.lineage?.producer);
+  const record = producerOf(reader, file);
   return record !== undefined && isRepeatable(record) && isProducedBy(record, file);
 }
 
@@ -688,11 +698,7 @@ export function isProducedBy({ outputs }: Lineage, { id, lineage }: Inode): bool
 
 /** Returns whether a job output has no content, because it was never computed or was reclaimed. */
 export function isUncomputed(reader: PointReader, inode: Inode): boolean {
-  if (inode.lineage?.isHollow === true) return true;
-  return (
-    inode.lineage?.producer !== undefined &&
-    lineageOf(reader, inode.lineage?.producer)?.committed === false
-  );
+  return inode.lineage?.isHollow === true || producerOf(reader, inode)?.committed === false;
 }
 
 export function treeOpOf(reader: PointReader, id: TreeOpId): TreeOp | undefined {

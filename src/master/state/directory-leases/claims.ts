@@ -6,7 +6,7 @@ import type { InodeId, SessionId } from "../../../lib/ids.ts";
 import type { LeaseRecall } from "../../../rpc/protocol/directory-leases.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
-import { inodeOf } from "../core/queries.ts";
+import { inodeOf, shownLinkOf } from "../core/queries.ts";
 import { isInClass, leasesOn, recallOf } from "./table.ts";
 import { countsOn, type LeaseClass, leaseClasses, leasedIn } from "./tree.ts";
 
@@ -25,9 +25,7 @@ export interface Claim {
 
 /** Returns the directory whose leases cover an inode's attributes, if there is one. */
 export function coveringDirectory(inode: Inode | undefined): InodeId | undefined {
-  return inode?.kind === "directory"
-    ? inode.id
-    : (inode?.link ?? inode?.trash?.spare?.shownLink)?.parent;
+  return inode?.kind === "directory" ? inode.id : inode && shownLinkOf(inode)?.parent;
 }
 
 /**

@@ -14,7 +14,7 @@ import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInternal } from "../context/context.ts";
 import { lineageKey } from "../core/keys.ts";
 import { type Inode, lineage } from "../core/model.ts";
-import { inodeOf, isAsRecorded, lineageOf } from "../core/queries.ts";
+import { inodeOf, isAsRecorded, lineageOf, producerOf } from "../core/queries.ts";
 import { outputHashOf } from "./outputs.ts";
 
 /** Returns the hex BLAKE3 of a file's current content, if it is known. Reads no data. */
@@ -53,7 +53,7 @@ export function withLatestHash(
   owner: JobOwner,
 ): LineageInput {
   const file = inodeOf(reader, input.inode);
-  const producer = file?.lineage?.producer && lineageOf(reader, file.lineage?.producer)?.owner;
+  const producer = producerOf(reader, file)?.owner;
   const isOwn =
     producer?.isAdmin === owner.isAdmin && (owner.isAdmin || producer.uid === owner.uid);
   if (file !== undefined && file.version > input.version + 1 && !isOwn) return input;

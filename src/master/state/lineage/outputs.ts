@@ -6,7 +6,14 @@ import type { JobOwner, LineageOutput, StagedResult } from "../../../rpc/protoco
 import type { PointReader } from "../../metastore/types.ts";
 import { jobNameKey, jobVersionsKey, outputEntryKey, outputTreeKey } from "../core/keys.ts";
 import { type Inode, type Lineage, type Link, storedId, removedInodeId } from "../core/model.ts";
-import { edgeOf, inodeOf, isReachable, lineageOf, primaryLinkOf } from "../core/queries.ts";
+import {
+  edgeOf,
+  inodeOf,
+  isReachable,
+  lineageOf,
+  primaryLinkOf,
+  producerOf,
+} from "../core/queries.ts";
 import {
   type JobVersions,
   jobVersions,
@@ -140,7 +147,7 @@ export function lineageByName(
 
 /** Returns whether the inode is an unmodified output of any version of the record's job. */
 export function isOfJob(reader: PointReader, id: LineageId, record: Lineage, node: Inode): boolean {
-  const producer = node.lineage?.producer && lineageOf(reader, node.lineage?.producer);
+  const producer = producerOf(reader, node);
   return (
     producer !== undefined && originOf(node.lineage!.producer!, producer) === originOf(id, record)
   );

@@ -55,10 +55,8 @@ export function uploadOf(reader: PointReader, id: number, caller: Actor): Upload
 
 /** Returns the upload that `file` was created for, if it is still open. */
 export function openUploadOf(reader: PointReader, file: Inode): Upload | undefined {
-  const record =
-    file.multipart?.kind === "whole"
-      ? uploadOf(reader, file.multipart.upload, "superuser")
-      : undefined;
+  if (file.multipart?.kind !== "whole") return undefined;
+  const record = uploadOf(reader, file.multipart.upload, "superuser");
   return record?.isOpen === true ? record : undefined;
 }
 

@@ -92,9 +92,8 @@ function interruptOverwrite(context: Context, file: Inode): void {
 
 /** Returns whether a retained file's UFS object has yet to be moved into `kept`. */
 export function isArriving({ state }: Context, { trash, link }: Inode): boolean {
-  return (
-    trash?.retained !== undefined && state.get(arrivalKey(link!.parent, link!.name)) !== undefined
-  );
+  if (trash?.retained === undefined) return false;
+  return state.get(arrivalKey(link!.parent, link!.name)) !== undefined;
 }
 
 /** Names an inode after its id. Its previous version may have that name (trash/overwrites.ts). */

@@ -17,9 +17,6 @@ export function ensureSpareLink(context: Context, id: InodeId): void {
   const { trash } = node;
   if (trash?.trashedFile === undefined || (trash.spare ?? trash.retained) !== undefined) return;
   const link = keptLinkFor(context, node);
-  addHardLink(
-    context,
-    patchInode(context, id, { trash: { spare: { parent: link.parent } } }),
-    link,
-  );
+  const spare = { parent: link.parent };
+  addHardLink(context, patchInode(context, id, { trash: { spare } }), link);
 }

@@ -26,7 +26,7 @@ import {
 import { type Context, refuse, requireValid } from "../../context/context.ts";
 import { jobVersionsKey, runTagKey, supersededKey } from "../../core/keys.ts";
 import { type Inode, type Lineage, type Link, presence, storedId } from "../../core/model.ts";
-import { inodeOf, lineageOf } from "../../core/queries.ts";
+import { inodeOf, lineageOf, producerOf } from "../../core/queries.ts";
 import { hasRoomToRetain } from "../../retention/charges.ts";
 import { releaseRetained } from "../removal/release.ts";
 import { retain } from "../../namespace/retain.ts";
@@ -167,7 +167,7 @@ export function requireUntagged({ state }: Context, id: LineageId): void {
  * @param keeps Whether the retention policy or a new tag asks for the outputs to be kept.
  */
 export function keepOutput(context: Context, old: Inode, link: Link, keeps: boolean): boolean {
-  const producer = old.lineage?.producer && lineageOf(context.state, old.lineage?.producer);
+  const producer = producerOf(context.state, old);
   if (!producer || !producer.committed || producer.history?.run === undefined) return false;
   const output = producer.outputs.find(({ inode }) => inode === old.id);
   if (output === undefined || !keeps) return false;

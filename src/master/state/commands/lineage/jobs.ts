@@ -304,11 +304,7 @@ function withdraw(context: Context, id: LineageId, lineage: Lineage): Lineage {
   for (const output of lineage.committed ? [] : lineage.outputs) {
     const node = inodeOf(context.state, output.inode);
     if (isHiddenOutput(node)) removeHidden(context, output);
-    else if (
-      node?.lineage?.producer === id &&
-      node.trash?.retained === undefined &&
-      isDisposable(node)
-    )
+    else if (node?.lineage?.producer === id && !node.trash?.retained && isDisposable(node))
       dropLinks(context, node.id);
   }
   return discard(context, id, lineage, "staged", "diverged");

@@ -422,6 +422,8 @@ export function promoteHardLink(context: Context, file: Inode): boolean {
   const current = currentLinkObjects(state, file).find(
     ({ link }) => isEligible(link) && !isPrimaryLink(state, file, link),
   );
+  // An outdated copy can become the content only of a file that has no edits to lose.
+  if (current === undefined && file.content.kind !== "object") return true;
   const successor =
     current?.link ??
     others.find((link) => isEligible(link) && baseOf(state, link).inode === file.id);

@@ -21,7 +21,7 @@ import { surplusReplicas, replicaPolicyOf } from "../replication/target-replicas
 import { execute, type Propose } from "../runtime/leader-loop.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
-import { isPersisted, persistenceOf } from "../state/core/file-states.ts";
+import { isPersisted, lacksWriteback } from "../state/core/file-states.ts";
 
 /**
  * Files that a job loads concurrently per worker. This leaves half of a worker's capacity for other
@@ -218,7 +218,7 @@ export class FileActions {
       if (now === undefined || now.nlink === 0) return 0;
       if (isFile && now.persistedVersion >= version) return size;
       if (isPersisted(now)) return 0;
-      if (persistenceOf[now.writeback.kind] === "none") {
+      if (lacksWriteback(now)) {
         // The file was overwritten meanwhile, so the version that the job was persisting no longer
         // exists. This is not an error.
         if (now.version !== version) return 0;

@@ -2,26 +2,7 @@
  * Every transition of an inode's states (file-states.ts). Commands report an event with `transition`
  * (context/context.ts), and cannot assign a state.
  *
- *   content                                    writeback
- *
- *              stored                                    uploadQueued
- *      ┌──────────────────────────┐            unqueued ──────────────► queued ◄──┐ uploadQueued,
- *      ▼     edited               │              ▲  ▲    uploadEnded    │  │      │ edited
- *   object ─────────► overlay ────┤              │  └───────────────────┘  ├──► failed
- *      │ │  hole         │ hole   │       edited │                  stored │ uploadFailed
- *      │ └─────────► spliced ─────┤              └─────── persisted ◄──────┘
- *      │ emptied         │        │
- *      └───────────► cached ──────┘
- *
- *   unfinished                                 location
- *
- *          draftBegun      draftReplaces              removalQueued          objectRemoved
- *   (no) ─────────────► new ──────┐            (there) ──────────► removing ──────────┐
- *    ▲ │   draftBegun             ▼               │                   │ removalDropped ▼
- *    │ └──────────────────► overwrite             │                  left ───────► unlinked,
- *    │ draftEnded                 │ revertWaits   │ inherited                       or (gone)
- *    └────────────── reverting ◄──┘               └──────────► inherited ─────────────┘
- *      revertEnded
+ * docs/internals/file-states.md has the diagrams, and the same transitions as tables.
  *
  * A failed assertion here ends every master at the same log entry. Each one therefore states what the
  * callers have checked, and none depends on a client's or a worker's input.

@@ -215,6 +215,11 @@ export const persistenceOf: Record<WritebackState["kind"], Infer<typeof persiste
   persisted: "persisted",
 };
 
+/** Returns whether the UFS lacks the current version, and will not get it without a further command. */
+export function lacksWriteback({ writeback }: Pick<FileStates, "writeback">): boolean {
+  return persistenceOf[writeback.kind] === "none";
+}
+
 export function draftOf(file: With<"unfinished">): Draft | undefined {
   return file?.unfinished?.kind === "reverting" ? undefined : file?.unfinished;
 }

@@ -154,7 +154,9 @@ export function ufsAttempt(
 ): void {
   const op = writebackOpOf(context.state, id);
   if (op === undefined) refuse("NotFound", `no operation ${id} is queued`);
-  // An outdated attempt does not run. It seals too, so that the next one cannot be outdated.
+  // The leader builds a task, and a chmod is merged into the operation before this command applies. The
+  // revisions then differ, and the leader discards the task. The operation is sealed nonetheless:
+  // otherwise a steady stream of chmods could outdate every attempt.
   seal(context, op);
   if (op.action.kind !== "persist" || op.revision !== revision) return;
   if (size === undefined || mtime === undefined) return;
@@ -180,7 +182,9 @@ export function advanceBase(
   const base = baseOf(context.state, link);
   if (action.kind === "delete" || action.kind === "rename") dropBase(context, link);
   if (skipped || action.kind === "delete" || op.isOutdated === true) return;
-  // An object that was observed when this file was replaced may be newer than this operation.
+  // This upload writes the object, an outside program overwrites it, and a client that has seen that
+  // replaces the file, all before the upload's result is applied. The client's change is entitled to
+  // replace the outside object, so the observation must outlive this result.
   const isReplaced = action.kind !== "rename" && !inodeOf(context.state, action.inode)?.nlink;
   const observed = isReplaced ? base.observed : undefined;
   const target = targetNameOf(op);
@@ -201,7 +205,8 @@ export function advanceBase(
   else if (action.kind === "migrate" && fingerprint !== undefined && base.object !== undefined) {
     put({ object: { ...base.object, fingerprint }, inode, rights });
   } else if (action.kind === "setAttributes" && isReplaced && action.mtime && base.object) {
-    // The update was dropped with its file, but an attempt without a response may have made it.
+    // The file was removed, so its update of the mtime was dropped. An earlier attempt may have set the
+    // mtime and lost its response. The delete that follows must accept the object with either time.
     addObserved(context, target, { ...base.object, mtime: action.mtime });
   }
 }

@@ -62,7 +62,8 @@ function isWorthPruning(reader: PointReader, files: readonly InodeId[]): boolean
 export function protectMoved(context: Context, id: InodeId, from: InodeId, to: InodeId): void {
   const { state } = context;
   const moved = inodeOf(state, id)!;
-  // The upload that replaces the old object may be skipped, even if the overwrite is complete.
+  // The old object counts even after a complete overwrite. If the file is written again, the queued
+  // upload is superseded, and the rename moves the old object out of the private directory.
   const outdated = oldObjectIn(moved);
   const old = moved.trash?.retained === undefined && outdated?.size ? outdated : undefined;
   const previous = previousOf(moved);

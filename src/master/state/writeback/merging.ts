@@ -2,6 +2,10 @@
  * Merges a change into queued operations that have not started, so that the UFS gets only the net
  * effect. That matters most in a bucket, where every rename and chmod is a copy.
  *
+ * For example, rsync writes `.f.tmp`, closes it, sets its mode and renames it to `f`. The close queues
+ * a mergeable upload. The chmod is stored in that upload. The rename *withdraws* it, and queues one for
+ * `f` instead. The bucket gets one PUT, and never sees `.f.tmp`.
+ *
  * Invariants
  * 1. No worker has received a `mergeable` operation. The leader first commits `ufsAttempt`, which
  *    seals it, and then sends the task only if the operation is still queued and unchanged.
@@ -83,7 +87,10 @@ function willBeVacant({ state }: Context, link: Link): boolean {
   );
 }
 
-/** Rollbacks, jobs and the trash rely on the very operations that they have queued. */
+/**
+ * Reverts, jobs and the trash rely on the very operations that they have queued. A reverting file, for
+ * example, continues when its upload ends. If that were withdrawn instead, it would wait forever.
+ */
 function isOrdinary(file: Inode): boolean {
   const { unfinished, lineage, trash } = file;
   const special =
@@ -102,7 +109,8 @@ export function sealBefore(context: Context, { id, action, directories }: Writeb
     setMergeable(context, creation!, { ...open, linkUploads: [...open.linkUploads, id] });
   else seal(context, creation);
   if (action.kind === "persist" || action.kind === "mkdir" || action.kind === "symlink") return;
-  // A directory must not become more open before an entry has left it or become private.
+  // A user creates the private directory d with the file d/f, moves f out, and then runs chmod 755 d.
+  // Merged into the mkdir, that mode would show f to everybody until the rename has run.
   for (const parent of directories) {
     let above = inodeOf(state, parent);
     while (above !== undefined && uploadOpOf(above) !== undefined) {
@@ -123,7 +131,8 @@ function mergeableCreations(context: Context, inode: Inode): WritebackOp[] | und
   const others = first.mergeable?.linkUploads.flatMap((id) => writebackOpOf(state, id) ?? []);
   const ops = [first, ...(others ?? [])];
   const links = linksOf(state, inode.id);
-  // The paths differ if the rename of an ancestor is queued, which must find the entry.
+  // After `mv d e`, the upload of e/f still writes d/f, and the rename of d follows it. The paths then
+  // differ, and the upload must stay where it is, before that rename.
   const isInPlace = (link: Link, i: number) =>
     ufsPathOfLink(state, link) === targetPathOf(ops[i]!) &&
     baseOf(state, link).observed === undefined;
@@ -234,7 +243,8 @@ function withChange(
 function mergeableUpdate(context: Context, inode: Inode, rights: RightsPatch) {
   const op = inode.attributesOp && writebackOpOf(context.state, inode.attributesOp);
   if (op?.mergeable === undefined || op.id < (inode.rightsFromOp ?? 0)) return undefined;
-  // New rights must not take effect before the operations that were queued under the old ones.
+  // Take chmod 700 d, rm d/secret, chmod 755 d. Merging the second chmod into the first would leave d
+  // open while the secret is still in it. A new mtime exposes nothing, so it can always be merged.
   return isLast(context, op) || !changesRights(rights) ? [op] : undefined;
 }
 

@@ -1,6 +1,10 @@
 /**
  * Keeps an operation from exposing what the namespace never exposed. An upload reads its inode when
  * it starts, and is skipped once superseded, so the UFS does not simply replay the namespace's history.
+ *
+ * For example, a user writes public/f with mode 600, moves it into a private directory, and gives it
+ * mode 644 there. The upload still writes public/f. With the inode's current mode, everybody could read
+ * the object until the rename has run. The upload is therefore limited to the mode that it was queued with.
  */
 import type { InodeId, MountId } from "../../../lib/ids.ts";
 import {
@@ -119,8 +123,11 @@ export function rightsLimitOf(
 }
 
 /**
- * Returns an operation as it runs once its turn has come. If the first upload of a renamed file was
- * skipped, the source may still have the object that the file replaced, which must not move.
+ * Returns an operation as it runs once its turn has come.
+ *
+ * A new file replaces the stored file `a`, is renamed to `b`, and is then written again. Its upload to
+ * `a` is superseded, so that key still has the replaced file's object. The rename would move that to
+ * `b`, where the namespace never showed it. The rename therefore only deletes `a`.
  */
 export function asExecuted(reader: PointReader, op: WritebackOp): WritebackOp {
   const { action } = op;

@@ -2,6 +2,10 @@
  * Protects an object that is not what later operations assume, because the operation that was to
  * replace or restrict it has not run.
  *
+ * For example, a user removes a password from d/f, and then opens the private directory d. The upload
+ * and the chmod are queued in that order. If the upload fails or is superseded while the chmod runs,
+ * everybody can read the old object, password included.
+ *
  * Invariants
  * 1. If that operation has failed, it keeps its place in the queue.
  * 2. If it is dropped before its path opens, a chmod takes its place and leaves the object to its
@@ -81,10 +85,11 @@ export function hideOldObject(context: Context, op: WritebackOp): void {
   const link = targetNameOf(op);
   const base = baseOf(state, link);
   const { inode = action.inode!, rights: { mode } = { mode: 0o644 } } = base;
-  // An attempt without a response may have left an object too.
+  // There is nothing to hide if the name has no object, or a private one. But an attempt whose response
+  // was lost may have left an object that the base version does not show.
   if (base.uploads.length === 0 && (base.inode === undefined || (mode & 0o77) === 0)) return;
   const [file, owner] = [inodeOf(state, action.inode!), inodeOf(state, inode)];
-  // No upload follows for an object that is current, as after a revert.
+  // After a revert, the old object is the file's content again. No upload would restore its rights.
   if (failed === undefined && owner?.nlink && owner.persistedVersion === owner.version) return;
   if (uploadOpOf(file) === id) transition(context, file!.id, { kind: "uploadEnded" });
   if (file !== undefined) restrictOldObject(context, file);

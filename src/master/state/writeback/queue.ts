@@ -469,7 +469,8 @@ export function queueAttributes(
   for (const link of others) {
     paths.push([ufsPathOfLink(context.state, link), link]);
   }
-  // A queued upload may narrow the mode for the earlier owner and group (overtaking.ts).
+  // A chown follows a queued upload. That upload grants no more than the earlier owner and group had, so
+  // it may store a narrower mode (overtaking.ts). The chown must therefore set the mode again too.
   const mayAwaitUpload =
     inode.kind === "file" && (uploadOpOf(inode) !== undefined || others.length > 0);
   const mode = given.mode ?? (hasRights && mayAwaitUpload ? inode.mode : undefined);

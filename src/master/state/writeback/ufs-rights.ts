@@ -49,9 +49,9 @@ import { hasCtime, mayBeSameObject } from "../mounts/fingerprints.ts";
 import { privateRights } from "../mounts/private-mounts.ts";
 import {
   existsInUfs,
+  lacksWriteback,
   type OldObject,
   oldObjectIn,
-  persistenceOf,
   sourceOf,
   uploadOpOf,
 } from "../core/file-states.ts";
@@ -205,7 +205,8 @@ export function showsOtherRights(
   if (inode.kind === "file") {
     const known = link && baseOf(reader, link).object?.fingerprint;
     if (known === undefined) return false;
-    // An upload of the same bytes may be in flight. In a bucket, it keeps the fingerprint.
+    // An upload with the same bytes and other rights may have succeeded, with its result still on the
+    // way. In a bucket it keeps the ETag, so the listing would show Weir's own rights as an outside change.
     if (uploadOpOf(inode) && !hasCtime(mountOf(reader, inode.mountId), known)) return false;
     if (!mayBeSameObject(known, entry.fingerprint, { hasNewTime: false })) return false;
   } else if (!existsInUfs(inode)) return false;
@@ -335,12 +336,7 @@ export function permittedChange(
   if (inode === undefined) return change.hasMarker === false ? change : undefined;
   if (inode.kind === "file" && !isObjectOf(reader, inode, sourceNameOf(op))) return undefined;
   // The directory's mkdir has failed or was discarded, so one at its path is somebody else's.
-  if (
-    inode.kind === "directory" &&
-    !inode.mountPoint &&
-    persistenceOf[inode.writeback.kind] === "none"
-  )
-    return undefined;
+  if (inode.kind === "directory" && !inode.mountPoint && lacksWriteback(inode)) return undefined;
   if (op.id < (inode.rightsFromOp ?? 0)) return { ...change, rights: {} };
   const oldObject = oldObjectIn(inode);
   if (oldObject?.inode !== inode.id || op.forVersion === undefined)
@@ -366,7 +362,8 @@ function isObjectOf(reader: PointReader, file: Inode, link: Link): boolean {
   const [{ id, nlink }, source] = [file, sourceOf(file)];
   const { inode, object } = baseOf(reader, link);
   if (inode === id || object === undefined) return true;
-  // The object was still being renamed when this inode was created to restore it.
+  // A revert created this inode while its object was still being renamed to this name. The base version
+  // that arrived with the object names the earlier inode, so only the fingerprint shows whose it is.
   return (
     nlink > 0 &&
     source !== undefined &&

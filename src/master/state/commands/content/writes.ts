@@ -71,7 +71,7 @@ import { previousOf } from "../../extents/previous-content.ts";
 import { noteEdit, noteOverwrite } from "../../writeback/exposed-drafts.ts";
 import { undoJoin } from "../multipart/join.ts";
 import { requireLeasable, requireOutsideUpload, requirePartAppend } from "../../multipart/parts.ts";
-import { draftOf, persistenceOf, revertOf, uploadOpOf } from "../../core/file-states.ts";
+import { draftOf, lacksWriteback, revertOf, uploadOpOf } from "../../core/file-states.ts";
 
 /**
  * Grants the write lease. Returns the file's status and the write id that identifies the data
@@ -241,7 +241,7 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Stat
     const mtime = context.wallTime;
     const touched = patchInode(context, inode.id, { mtime, ctime: mtime });
     // Send the new mtime to the UFS, unless a later upload of the file will set it anyway.
-    if (persistenceOf[inode.writeback.kind] !== "none" && !isHeldBack(inode)) {
+    if (!lacksWriteback(inode) && !isHeldBack(inode)) {
       queueAttributes(context, touched, { mtime });
     }
     return statusResult(context, inode.id);

@@ -29,7 +29,7 @@ import {
   queueRename,
 } from "../../writeback/queue.ts";
 import { isWritable, ufsMayHold } from "../../writeback/queue-rows.ts";
-import { detachedPathOf, persistenceOf } from "../../core/file-states.ts";
+import { detachedPathOf, lacksWriteback } from "../../core/file-states.ts";
 
 /**
  * Moves a retained inode to a free name of its mount. Fails with `AlreadyExists`, `CrossMount` or
@@ -53,8 +53,7 @@ export function restoreRetained(context: Context, { id }: Inode, to: Link): void
   moveLink(context, inodeOf(state, id)!, { from, to, isShown: true });
   if (!retained.isStored) recreate(context, node, parent);
   // An upload that has failed still has the hidden path.
-  else if (node.kind === "file" && persistenceOf[node.writeback.kind] === "none")
-    persistByWriteType(context, id);
+  else if (node.kind === "file" && lacksWriteback(node)) persistByWriteType(context, id);
   if (node.lineage?.readers !== undefined)
     context.notes.events.push({ kind: "inputChanged", inode: id });
   dropIfEmpty(context, node.mountId);

@@ -101,6 +101,8 @@ function finish(
   // object at the source or target path.
   if (done.skipped === true && (object ?? target) !== undefined) afterSkipped(context, op);
   if (done.error !== undefined || op.isConditional === true) return;
+  // An upload that took later bytes before a chmod or move that closes its path (`isEarly`), and a chmod
+  // that met other bytes than it was meant for (`isLate`), have both withheld rights (private-objects.ts).
   const isEarly =
     done.written !== undefined && op.id < (mountOf(context.state, op.mountId)!.closedOp ?? 0);
   const isLate = op.forVersion !== undefined && op.forVersion !== node?.version;

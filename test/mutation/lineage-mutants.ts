@@ -26,7 +26,7 @@ export const lineageMutants: readonly Mutant[] = [
   {
     name: "replaces an input in the UFS before its outputs are persisted",
     file: "src/master/lineage/checkpoints/checkpoints.ts",
-    find: "if (file?.former === undefined) return false;",
+    find: "if (file === undefined || formerOf(file) === undefined) return false;",
     replace: "if (file !== undefined) return false;",
     suites: ["test/master/lineage/checkpoints/checkpoints.test.ts"],
   },

@@ -4,8 +4,8 @@
  * A lookup is cheap but answers one question. A listing answers thousands, of which a program may
  * never ask a second. So Weir applies the ski rental rule: it looks names up, charges each lookup to
  * the `Account` of a listing that would have answered it, and lists once that account covers the
- * listing's price. A program that reads one file never pays for a listing, and one that reads a
- * whole directory wastes no more on lookups than the listing costs.
+ * listing's price. A program that reads one file of a bucket never pays for a listing, and one that
+ * reads a whole directory wastes no more on lookups than the listing costs.
  *
  * The unit of all costs and prices is one lookup: a request for one name or one small directory.
  * The price `Infinity` rules a listing out. docs/internals/sync.md has the same prices as a table.

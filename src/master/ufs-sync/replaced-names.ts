@@ -295,7 +295,8 @@ async function fetchName(scope: Scope, name: string, signal: AbortSignal): Promi
 /** Lists the range that contains the names, for as long as that saves lookups. */
 async function fetchRange(scope: Scope, signal: AbortSignal): Promise<Entries> {
   const found: Entries = new Map();
-  // A union deletes files one by one anyway, and compares the times that lookups show.
+  // A page would save little in a union, which deletes its files one by one anyway. It also compares
+  // the times that lookups show, so each of its names is looked up.
   if (scope.mount.layers !== undefined) return found;
   let left = scope.names.filter((name) => !mayListOutOfOrder(name)).sort();
   // A listing starts after a name, so the first name is left to a lookup.

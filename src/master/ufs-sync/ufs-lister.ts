@@ -401,7 +401,11 @@ export class UfsLister {
     return only === undefined && (loaded || mayBeOld);
   }
 
-  /** Lets the revalidation of a name in a bucket take one round trip, even with markers. */
+  /**
+   * The lookup of a directory in a bucket is a list request, followed by a HEAD request if that shows
+   * a marker. Where Weir knows of a marker, the hint lets the worker read it at once, so that the
+   * revalidation takes one round trip.
+   */
   #hintsFor(directory: InodeId, mount: Mount, { only, hint }: ListRequest) {
     if (!only || hint !== "known" || capabilitiesOf(mount).hasDirectories) return { hint };
     const { reader } = this.#options;

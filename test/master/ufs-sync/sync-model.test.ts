@@ -337,7 +337,7 @@ class World {
         assert(known !== undefined, `${each} is not shown`);
       } else {
         assert.notEqual(
-          persistenceOf[known!.writeback.kind],
+          known && persistenceOf[known.writeback.kind],
           "persisted",
           `${each} is gone and shown`,
         );

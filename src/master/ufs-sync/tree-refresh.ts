@@ -235,8 +235,7 @@ export class TreeRefresh {
       for (const { child } of directories) {
         const inode = inodeOf(reader, child);
         if (inode?.loaded !== true || inode.mountPoint || isInDataSet(reader, child)) continue;
-        if (isPersisted(inode) && found.length <= maxRefreshedTree.directories)
-          found.push(child);
+        if (isPersisted(inode) && found.length <= maxRefreshedTree.directories) found.push(child);
       }
     }
     return found;

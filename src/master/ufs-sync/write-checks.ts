@@ -136,8 +136,7 @@ export class WriteChecks {
     const directory = id && inodeOf(reader, id);
     if (directory?.kind !== "directory" || directory.attributesOp !== undefined) return;
     if (!capabilitiesOf(mountOf(reader, directory.mountId)).hasDirectories) return;
-    if (existsInUfs(directory))
-      names.push({ parent: directory.id, name: "" });
+    if (existsInUfs(directory)) names.push({ parent: directory.id, name: "" });
   }
 
   #addFile(names: NameToCheck[], inode: InodeId): void {

@@ -7,7 +7,7 @@ import type { Decide, MountQueue } from "./mount-queue.ts";
 import type { PendingWriteback } from "./pending-op.ts";
 import { maxOps } from "./yield-window.ts";
 
-/** Expedited operations start even if the mount has no free slot. Few, or they would starve the backlog. */
+/** Expedited operations need no free slot, so many of them would starve the backlog. */
 const maxExpedited = 8;
 
 export class ExpeditedOps {

@@ -2,7 +2,7 @@
  * Keeps cached values in their wire format, which takes less than half the memory of objects. One
  * call on a mount reads the same attributes several times, so the latest ones stay decoded.
  */
-import { decodeSpan, encode, type Schema } from "../../lib/codec/schema.ts";
+import { decode, encode, type Schema } from "../../lib/codec/schema.ts";
 import { type FileStatus, fileStatus } from "../../rpc/protocol/namespace.ts";
 
 const maxDecoded = 4096;
@@ -35,10 +35,6 @@ export function pack<T>(schema: Schema<T>, value: T): string {
   return encode(schema, value).toString("latin1");
 }
 
-let scratch = Buffer.allocUnsafeSlow(1024);
-
 export function unpack<T>(schema: Schema<T>, packed: string): T {
-  if (packed.length > scratch.length) scratch = Buffer.allocUnsafeSlow(packed.length);
-  const end = scratch.write(packed, "latin1");
-  return decodeSpan(schema, { chunk: scratch, start: 0, end }, "a cached entry");
+  return decode(schema, Buffer.from(packed, "latin1"), "a cached entry");
 }

@@ -14,40 +14,49 @@ const numberBytes = [4, 8, 1, 2, 4, 8, 1, 2, 4, 8];
  * @throws RangeError if the value is truncated, nested too deeply, or uses an extension
  */
 export function countValues(bytes: Uint8Array): number {
-  const buffer = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
-  let at = 0;
-  let count = 0;
-  const length = (width: number) => buffer.readUIntBE((at += width) - width, width);
-  const skipBytes = (size: number) => (at += size);
-  const skipValues = (values: number, depth: number): void => {
-    if (depth > maxDepth) throw new RangeError("nested too deeply");
-    count += values;
-    for (let i = 0; i < values; i++) {
-      const type = buffer.readUInt8(at++);
-      if (type < 0x80 || type >= 0xe0 || type === 0xc0 || type === 0xc2 || type === 0xc3) continue;
-      if (type < 0x90) skipValues(2 * (type - 0x80), depth + 1);
-      else if (type < 0xa0) skipValues(type - 0x90, depth + 1);
-      else if (type < 0xc0) skipBytes(type - 0xa0);
-      else if (type >= 0xde) skipValues(2 * length(2 << (type - 0xde)), depth + 1);
-      else if (type >= 0xdc) skipValues(length(2 << (type - 0xdc)), depth + 1);
-      else if (type >= 0xd9) skipBytes(length(1 << (type - 0xd9)));
-      else if (type >= 0xc4 && type <= 0xc6) skipBytes(length(1 << (type - 0xc4)));
-      else if (type >= 0xca && type <= 0xd3) skipBytes(numberBytes[type - 0xca]!);
-      // The only extension allowed is d4 00 00, which is how msgpackr encodes `undefined`.
-      else if (type !== 0xd4 || length(2) !== 0)
-        throw new RangeError("unsupported msgpack extension");
-    }
-  };
-  skipValues(1, 0);
-  if (at > bytes.length) throw new RangeError("truncated");
-  return count;
+  const cursor = { bytes, at: 0, count: 0 };
+  skipValues(cursor, 1, 0);
+  if (cursor.at > bytes.length) throw new RangeError("truncated");
+  return cursor.count;
 }
 
-/**
- * Checks that msgpack data is safe to decode, and returns it unchanged.
- * @throws RangeError if `countValues` rejects it or it has more than `maxValues` values
- */
-export function checked(bytes: Uint8Array, maxValues = Infinity): Uint8Array {
-  if (countValues(bytes) > maxValues) throw new RangeError("too many values");
-  return bytes;
+interface Cursor {
+  readonly bytes: Uint8Array;
+  at: number;
+  /** The values that have been announced so far. */
+  count: number;
+}
+
+function skipValues(cursor: Cursor, values: number, depth: number): void {
+  if (depth > maxDepth) throw new RangeError("nested too deeply");
+  cursor.count += values;
+  for (let i = 0; i < values; i++) {
+    const type = readByte(cursor);
+    if (type < 0x80 || type >= 0xe0 || type === 0xc0 || type === 0xc2 || type === 0xc3) continue;
+    let size = 0;
+    if (type < 0x90) skipValues(cursor, 2 * (type - 0x80), depth + 1);
+    else if (type < 0xa0) skipValues(cursor, type - 0x90, depth + 1);
+    else if (type < 0xc0) size = type - 0xa0;
+    else if (type >= 0xde) skipValues(cursor, 2 * readUint(cursor, 2 << (type - 0xde)), depth + 1);
+    else if (type >= 0xdc) skipValues(cursor, readUint(cursor, 2 << (type - 0xdc)), depth + 1);
+    else if (type >= 0xd9) size = readUint(cursor, 1 << (type - 0xd9));
+    else if (type >= 0xc4 && type <= 0xc6) size = readUint(cursor, 1 << (type - 0xc4));
+    else if (type >= 0xca && type <= 0xd3) size = numberBytes[type - 0xca]!;
+    // The only extension allowed is d4 00 00, which is how msgpackr encodes `undefined`.
+    else if (type !== 0xd4 || readUint(cursor, 2) !== 0)
+      throw new RangeError("unsupported msgpack extension");
+    cursor.at += size;
+  }
+}
+
+function readByte(cursor: Cursor): number {
+  if (cursor.at >= cursor.bytes.length) throw new RangeError("truncated");
+  return cursor.bytes[cursor.at++]!;
+}
+
+/** Reads a big-endian integer of `width` bytes. */
+function readUint(cursor: Cursor, width: number): number {
+  let value = 0;
+  for (let i = 0; i < width; i++) value = value * 256 + readByte(cursor);
+  return value;
 }

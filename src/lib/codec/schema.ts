@@ -7,24 +7,21 @@
  * 1. A reader treats missing trailing `optional` fields as `undefined`, and ignores extra fields.
  * 2. A writer omits trailing `optional` fields that are `undefined`. A field that a later release
  *    appends therefore changes no bytes until it is set, and all masters hash rows alike.
- * 3. The fast path (`write`, `read`) either agrees with the general path (`toWire`, `fromWire`) or
- *    throws `needsSlowPath`. The general path then takes over and produces any error message.
  */
 import { compileFunction } from "node:vm";
-import { Packr } from "msgpackr";
 import { WeirError } from "../errors.ts";
-import { isLatin1, Reader, type Span, needsSlowPath, Words, Writer } from "./msgpack.ts";
-import { checked } from "./msgpack-limits.ts";
+import { pack, unpack } from "./packr.ts";
 import { shortened } from "../truncate-text.ts";
 
-/** Converts a value to and from msgpack. `at` is the field path for error messages. */
+/**
+ * Converts a value to and from the plain lists and scalars that msgpackr encodes. `at` is the field
+ * path for error messages.
+ */
 export interface Schema<T> {
   /** The kind of schema and its arguments, for comparing it with a released format. */
   readonly layout: readonly [kind: string, ...parts: unknown[]];
   toWire(value: T): unknown;
   fromWire(wire: unknown, at: string): T;
-  write(writer: Writer, value: T): void;
-  read(reader: Reader): T;
   /** Estimates the heap size of a value in bytes. */
   weigh(value: T): number;
 }
@@ -103,8 +100,6 @@ const anyUnsigned: Schema<number> = {
     typeof wire === "number" && Number.isSafeInteger(wire) && wire >= 0
       ? wire
       : fail(at, "an integer from 0 to 2^53 - 1", wire),
-  write: (writer, value) => writer.number(value),
-  read: (reader) => reader.unsigned(),
   weigh: () => wordBytes,
 };
 
@@ -114,8 +109,6 @@ export const signed: Schema<number> = {
   toWire: (value) => (Number.isSafeInteger(value) ? value : unwritable(value, "an integer")),
   fromWire: (wire, at) =>
     typeof wire === "number" && Number.isSafeInteger(wire) ? wire : fail(at, "an integer", wire),
-  write: (writer, value) => writer.number(value),
-  read: (reader) => reader.signed(),
   weigh: () => wordBytes,
 };
 
@@ -125,8 +118,6 @@ export const float: Schema<number> = {
   toWire: (value) => value,
   fromWire: (wire, at) =>
     typeof wire === "number" && Number.isFinite(wire) ? wire : fail(at, "a number", wire),
-  write: (writer, value) => writer.float(value),
-  read: (reader) => reader.float(),
   weigh: () => wordBytes,
 };
 
@@ -134,8 +125,6 @@ export const boolean: Schema<boolean> = {
   layout: ["boolean"],
   toWire: (value) => value,
   fromWire: (wire, at) => (typeof wire === "boolean" ? wire : fail(at, "true or false", wire)),
-  write: (writer, value) => writer.boolean(value),
-  read: (reader) => reader.boolean(),
   weigh: () => wordBytes,
 };
 
@@ -150,8 +139,6 @@ export const text: Schema<string> = {
   toWire: (value) => value,
   fromWire: (wire, at) =>
     typeof wire === "string" ? wellFormed(wire) : fail(at, "a string", wire),
-  write: (writer, value) => writer.text(value),
-  read: (reader) => reader.text(),
   weigh: (value) => objectBytes + value.length,
 };
 
@@ -163,10 +150,13 @@ export const bytes: Schema<Uint8Array> = {
   layout: ["bytes"],
   toWire: (value) => value,
   fromWire: (wire, at) => (wire instanceof Uint8Array ? wire : fail(at, "bytes", wire)),
-  write: (writer, value) => writer.bytes(value),
-  read: (reader) => reader.bytes(),
   weigh: (value) => 100 + value.length,
 };
+
+/** Returns whether every character fits in one byte, as required for file names. */
+function isLatin1(value: string): boolean {
+  return !/[\u0100-\uffff]/.test(value);
+}
 
 /** A file name or path: bytes on the wire, and a latin1 string in memory. */
 export const name: Schema<string> = {
@@ -176,27 +166,18 @@ export const name: Schema<string> = {
       ? Buffer.from(value, "latin1")
       : unwritable(shortened(value), "a name with one character per byte"),
   fromWire: (wire, at) =>
-    wire instanceof Uint8Array
-      ? Buffer.from(wire.buffer, wire.byteOffset, wire.byteLength).toString("latin1")
-      : fail(at, "the bytes of a name", wire),
-  write: (writer, value) => writer.name(value),
-  read: (reader) => reader.name(),
+    Buffer.isBuffer(wire) ? wire.toString("latin1") : fail(at, "the bytes of a name", wire),
   weigh: (value) => objectBytes + value.length,
 };
 
 /** A string enumeration: one of a fixed list of values, encoded as text. */
 export function word<const W extends readonly string[]>(...words: W): Schema<W[number]> {
-  const known = new Set<string>(words);
-  const places = new Words(words);
+  // Decoding returns the schema's own string, so that cached records do not each hold a copy.
+  const known = new Map<unknown, W[number]>(words.map((each) => [each, each]));
   return {
     layout: ["word", ...words],
     toWire: (value) => value,
-    fromWire: (wire, at) =>
-      typeof wire === "string" && known.has(wire)
-        ? wire
-        : fail(at, `one of ${words.join(", ")}`, wire),
-    write: (writer, value) => writer.text(value),
-    read: (reader) => words[reader.word(places)]!,
+    fromWire: (wire, at) => known.get(wire) ?? fail(at, `one of ${words.join(", ")}`, wire),
     weigh: () => wordBytes,
   };
 }
@@ -211,11 +192,6 @@ export function optional<T>(schema: Schema<T>): Schema<T | undefined> {
     toWire: (value) => (value === undefined ? null : schema.toWire(value)),
     fromWire: (wire, at) =>
       wire === null || wire === undefined ? undefined : schema.fromWire(wire, at),
-    write: (writer, value) => {
-      if (value === undefined) writer.nil();
-      else schema.write(writer, value);
-    },
-    read: (reader) => (reader.nil() ? undefined : schema.read(reader)),
     weigh: (value) => (value === undefined ? wordBytes : schema.weigh(value)),
   };
   optionals.set(made as Schema<never>, schema);
@@ -250,17 +226,6 @@ export function list<T>(schema: Schema<T>): Schema<readonly T[]> {
       }
       return values;
     },
-    write: (writer, values) => {
-      const { length } = values;
-      writer.list(length);
-      for (let i = 0; i < length; i++) schema.write(writer, values[i]!);
-    },
-    read: (reader) => {
-      const length = reader.list();
-      const values: T[] = [];
-      for (let i = 0; i < length; i++) values.push(schema.read(reader));
-      return values;
-    },
     weigh: (values) => {
       if (schema === anyUnsigned) return objectBytes + values.length * wordBytes;
       let weight = objectBytes;
@@ -275,8 +240,6 @@ export const textMap: Schema<Readonly<Record<string, string>>> = {
   layout: ["textMap"],
   toWire: (value) => Object.entries(value),
   fromWire: (wire, at) => Object.fromEntries(textPairs.fromWire(wire, at)),
-  write: (writer, value) => textPairs.write(writer, Object.entries(value)),
-  read: (reader) => Object.fromEntries(textPairs.read(reader)),
   weigh: (value) => textPairs.weigh(Object.entries(value)),
 };
 
@@ -288,15 +251,6 @@ export function pair<A, B>(first: Schema<A>, second: Schema<B>): Schema<readonly
       Array.isArray(wire) && wire.length === 2
         ? [first.fromWire(wire[0], `${at}[0]`), second.fromWire(wire[1], `${at}[1]`)]
         : fail(at, "a pair", wire),
-    write: (writer, [a, b]) => {
-      writer.list(2);
-      first.write(writer, a);
-      second.write(writer, b);
-    },
-    read: (reader) => {
-      if (reader.list() !== 2) throw needsSlowPath;
-      return [first.read(reader), second.read(reader)];
-    },
     weigh: ([a, b]) => objectBytes + first.weigh(a) + second.weigh(b),
   };
 }
@@ -311,132 +265,65 @@ type StructOf<F extends Fields> = {
 
 /** A fixed list of fields, in this order on the wire. */
 export function struct<F extends Fields>(fields: F): StructSchema<StructOf<F>> {
-  const direct = compiled(Object.entries(fields), undefined) as Direct<StructOf<F>>;
-  return { layout: ["struct", fields], ...generalCodec(fields), ...direct };
+  return { layout: ["struct", fields], ...compiled<StructOf<F>>(fields) };
 }
 
-function generalCodec<F extends Fields>(
-  fields: F,
-): Pick<Schema<StructOf<F>>, "toWire" | "fromWire"> {
+type Compiled<T> = Omit<StructSchema<T>, "layout">;
+
+/** Schemas whose values take no heap beyond their slot in the struct. */
+const unboxed = new Set<Schema<unknown>>([anyUnsigned, signed, boolean]);
+
+/**
+ * Generates the source of one struct's functions and compiles it. V8 can then optimize each struct
+ * separately, and all its values have one object shape. A loop that added the fields one by one
+ * would turn a large record into a hash table. For a union variant, `kind` is its tag.
+ */
+function compiled<T>(fields: Fields, kind?: string): Compiled<T> {
   const entries = Object.entries(fields);
-  const needed = neededFields(entries);
-  return {
-    toWire: (value) => {
-      const wire = new Array<unknown>(entries.length);
-      for (let i = 0; i < entries.length; i++) {
-        const [key, schema] = entries[i]!;
-        wire[i] = schema.toWire(value[key as keyof StructOf<F>]);
-      }
-      while (wire.length > needed && wire.at(-1) === null) wire.pop();
-      return wire;
+  const tag = kind === undefined ? [] : [`kind: ${JSON.stringify(kind)}`];
+  const [encoded, decoded, copied] = [[] as string[], [...tag], [...tag]];
+  const weights = [String(objectBytes + wordBytes * (entries.length + tag.length))];
+  const schemas = entries.map(([field, schema], i) => {
+    const inner = optionals.get(schema as Schema<never>);
+    const key = JSON.stringify(field);
+    const [value, wire] = [`value[${key}]`, `wire[${i}]`];
+    const ifAbsent = (tested: string, result: string) =>
+      inner === undefined ? "" : `${tested} === undefined ? ${result} : `;
+    encoded.push(`${ifAbsent(value, "null")}schema${i}.toWire(${value})`);
+    decoded.push(
+      `${key}: ${ifAbsent(`(${wire} ?? undefined)`, "undefined")}schema${i}.fromWire(${wire}, ${key})`,
+    );
+    copied.push(`${key}: ${value}`);
+    if (!unboxed.has(inner ?? schema))
+      weights.push(`(${ifAbsent(value, "0")}schema${i}.weigh(${value}))`);
+    return inner ?? schema;
+  });
+  const required = entries.findLastIndex(([, each]) => !optionals.has(each as Schema<never>)) + 1;
+  const code = `return {
+    toWire(value) {
+      const wire = [${encoded.join(", ")}];
+      let { length } = wire;
+      while (length > ${required} && wire[length - 1] === null) length--;
+      return length === wire.length ? wire : wire.slice(0, length);
     },
-    fromWire: (wire, at) => {
+    fromWire(wire, at) {
       if (!Array.isArray(wire)) fail(at, "a list of fields", wire);
-      const value: Record<string, unknown> = {};
       try {
-        for (let i = 0; i < entries.length; i++) {
-          const [key, schema] = entries[i]!;
-          value[key] = schema.fromWire(wire[i], key);
-        }
+        return { ${decoded.join(", ")} };
       } catch (error) {
         throw withPathPrefix(at, error);
       }
-      return value as StructOf<F>;
     },
-  };
-}
-
-/** Returns the number of fields up to the last one that is not optional. */
-function neededFields(entries: readonly (readonly [string, Schema<unknown>])[]): number {
-  return entries.findLastIndex(([, schema]) => !optionals.has(schema as Schema<never>)) + 1;
-}
-
-type Direct<T> = Pick<StructSchema<T>, "write" | "read" | "weigh" | "with">;
-
-/** Writer and reader methods that generated code calls directly for primitive fields. */
-const plainFields = new Map<Schema<never>, { write: string; read: string }>([
-  [anyUnsigned as Schema<never>, { write: "number", read: "unsigned" }],
-  [signed as Schema<never>, { write: "number", read: "signed" }],
-  [boolean as Schema<never>, { write: "boolean", read: "boolean" }],
-  [text as Schema<never>, { write: "text", read: "text" }],
-  [name as Schema<never>, { write: "name", read: "name" }],
-]);
-
-/**
- * Generates the source of `write`, `read`, `weigh` and `with` for one struct and compiles it, so
- * that V8 can optimize each struct separately. For a union variant, `kind` is its tag.
- */
-function compiled(
-  entries: readonly (readonly [string, Schema<unknown>])[],
-  kind: string | undefined,
-): unknown {
-  const schemas: Schema<unknown>[] = [];
-  const [writes, reads, weighs, made]: [string[], string[], string[], string[]] = [[], [], [], []];
-  const copied = entries.map(([key]) => `${JSON.stringify(key)}: value[${JSON.stringify(key)}]`);
-  if (kind !== undefined) {
-    made.push(`kind: ${JSON.stringify(kind)}`);
-    copied.unshift("kind: value.kind");
-  }
-  const needed = neededFields(entries);
-  let writtenLength = String(needed);
-  for (const [i, [key, schema]] of entries.entries()) {
-    const inner = optionals.get(schema as Schema<never>);
-    const field = inner ?? schema;
-    const plain = plainFields.get(field as Schema<never>);
-    const at = String(i);
-    schemas.push(field);
-    const value = `value[${JSON.stringify(key)}]`;
-    const write =
-      plain === undefined
-        ? `schema${at}.write(writer, ${value});`
-        : `writer.${plain.write}(${value});`;
-    const read = plain === undefined ? `schema${at}.read(reader)` : `reader.${plain.read}()`;
-    const orNil = i >= needed ? `length <= ${at} || reader.nil()` : "reader.nil()";
-    if (i >= needed) {
-      writtenLength = `${value} !== undefined ? ${i + 1} : ${writtenLength}`;
-      writes.push(`if (length === ${at}) return;`);
-    }
-    writes.push(
-      inner === undefined ? write : `if (${value} === undefined) writer.nil(); else ${write}`,
-    );
-    reads.push(
-      `const field${at} = ${inner === undefined ? read : `${orNil} ? undefined : ${read}`};`,
-    );
-    made.push(`${JSON.stringify(key)}: field${at}`);
-    if (plain === undefined || plain.write === "text" || plain.write === "name") {
-      weighs.push(
-        inner === undefined
-          ? ` + schema${at}.weigh(${value})`
-          : ` + (${value} === undefined ? 0 : schema${at}.weigh(${value}))`,
-      );
-    }
-  }
-  const base = String(objectBytes + wordBytes * (entries.length + (kind === undefined ? 0 : 1)));
-  const code = `return {
-    write(writer, value) {
-      const length = ${writtenLength};
-      writer.list(length);
-      ${writes.join("\n")}
-    },
-    read(reader) {
-      const length = reader.list();
-      if (length < ${needed}) throw needsSlowPath;
-      ${reads.join("\n")}
-      if (length > ${entries.length}) reader.skip(length - ${entries.length});
-      return { ${made.join(", ")} };
-    },
-    weigh(value) { return ${base}${weighs.join("")}; },
+    weigh(value) { return ${weights.join(" + ")}; },
     with(value, patch) {
       const made = { ${copied.join(", ")} };
       for (const key in patch) made[key] = patch[key];
       return made;
     },
   };`;
-  const names = schemas.map((_, i) => `schema${i}`);
-  const make = compileFunction(code, ["needsSlowPath", ...names]) as (
-    ...field: unknown[]
-  ) => unknown;
-  return make(needsSlowPath, ...schemas);
+  const names = ["fail", "withPathPrefix", ...schemas.map((_, i) => `schema${i}`)];
+  const make = compileFunction(code, names) as (...parts: unknown[]) => Compiled<T>;
+  return make(fail, withPathPrefix, ...schemas);
 }
 
 type UnionOf<V extends Readonly<Record<string, Fields>>> = {
@@ -445,86 +332,36 @@ type UnionOf<V extends Readonly<Record<string, Fields>>> = {
 
 /** A discriminated union, encoded as its `kind` followed by the variant's fields. */
 export function union<V extends Readonly<Record<string, Fields>>>(variants: V): Schema<UnionOf<V>> {
-  const kinds = Object.keys(variants);
-  const schemas = new Map(kinds.map((kind) => [kind, generalCodec<Fields>(variants[kind]!)]));
-  const places = new Map(kinds.map((kind, place) => [kind, place]));
   // Variants are compiled on first use, because a process needs only a few of them.
-  const made = kinds.map((): Direct<UnionOf<V>> | undefined => undefined);
-  const compile = (kind: string) =>
-    compiled(Object.entries(variants[kind]!), kind) as Direct<UnionOf<V>>;
-  const direct = (place: number) => (made[place] ??= compile(kinds[place]!));
-  const words = new Words(kinds);
+  const made = new Map<unknown, Compiled<UnionOf<V>>>();
+  const variantOf = (kind: unknown) => {
+    if (!made.has(kind) && typeof kind === "string" && Object.hasOwn(variants, kind))
+      made.set(kind, compiled(variants[kind]!, kind));
+    return made.get(kind);
+  };
   return {
     layout: ["union", variants],
-    toWire: (value) => [value.kind, schemas.get(value.kind as string)!.toWire(value)],
+    toWire: (value) => [value.kind, variantOf(value.kind)!.toWire(value)],
     fromWire: (wire, at) => {
       const kind: unknown = Array.isArray(wire) ? wire[0] : undefined;
-      const schema = typeof kind === "string" ? schemas.get(kind) : undefined;
-      if (schema === undefined) fail(at, `one of ${[...schemas.keys()].join(", ")}`, kind);
+      const variant =
+        variantOf(kind) ?? fail(at, `one of ${Object.keys(variants).join(", ")}`, kind);
       try {
-        const fields = schema.fromWire((wire as unknown[])[1], kind as string);
-        return { kind, ...fields } as UnionOf<V>;
+        return variant.fromWire((wire as unknown[])[1], kind as string);
       } catch (error) {
         throw withPathPrefix(at, error);
       }
     },
-    write: (writer, value) => {
-      writer.list(2);
-      writer.text(value.kind as string);
-      direct(places.get(value.kind as string)!).write(writer, value);
-    },
-    read: (reader) => {
-      if (reader.list() !== 2) throw needsSlowPath;
-      return direct(reader.word(words)).read(reader);
-    },
-    weigh: (value) => direct(places.get(value.kind as string)!).weigh(value),
+    weigh: (value) => variantOf(value.kind)!.weigh(value),
   };
 }
 
 /** The encoding's version number. Every value is encoded as `[version, value]`. */
 const version = 1;
-const packr = new Packr({ useRecords: false, int64AsType: "number", variableMapSize: true });
 
-const writer = new Writer();
-const reader = new Reader();
-
-/** The bytes of `value`, preceded by the version of its format. */
+/** The bytes of `value`, preceded by the version of its format. Later calls leave them intact. */
 export function encode<T>(schema: Schema<T>, value: T): Buffer {
-  writer.begin();
-  try {
-    writer.list(2);
-    writer.number(version);
-    schema.write(writer, value);
-    return writer.take();
-  } catch (thrown) {
-    if (thrown !== needsSlowPath) throw thrown;
-    return packr.pack([version, schema.toWire(value)]);
-  }
-}
-
-/** Like `encode`, but writes to `into` and stores the location in `span`. */
-export function encodeSpan<T>(into: Writer, schema: Schema<T>, value: T, span: Span): void {
-  into.begin();
-  try {
-    into.list(2);
-    into.number(version);
-    schema.write(into, value);
-    into.takeSpan(span);
-  } catch (thrown) {
-    if (thrown !== needsSlowPath) throw thrown;
-    span.chunk = packr.pack([version, schema.toWire(value)]);
-    span.start = 0;
-    span.end = span.chunk.length;
-  }
-}
-
-/** Like `decode`, for bytes [start, end) of `chunk`. */
-export function decodeSpan<T>(
-  schema: Schema<T>,
-  { chunk, start, end }: { readonly chunk: Buffer; readonly start: number; readonly end: number },
-  at: string,
-): T {
-  return readDirectly(schema, chunk, start, end) ?? decode(schema, chunk.subarray(start, end), at);
+  return pack([version, schema.toWire(value)]);
 }
 
 /**
@@ -532,44 +369,22 @@ export function decodeSpan<T>(
  * @throws WeirError `ProtocolError` for invalid msgpack, a newer version or a mistyped field
  */
 export function decode<T>(schema: Schema<T>, encoded: Uint8Array, at: string): T {
-  return readDirectly(schema, encoded, 0, encoded.length) ?? decodeAny(schema, encoded, at);
+  const wire = wireOf(encoded, at);
+  if (!Array.isArray(wire) || typeof wire[0] !== "number") fail(at, "a versioned value", wire);
+  if (wire[0] > version) fail(at, `version ${version} or older`, wire[0]);
+  return schema.fromWire(wire[1], at);
 }
 
 /**
- * Decodes with the schema's fast reader. Returns undefined if that reader cannot handle the input,
- * in which case the caller falls back to msgpackr.
+ * Decodes msgpack to the argument of a schema's `fromWire`.
+ * @throws WeirError `ProtocolError` for invalid msgpack
  */
-function readDirectly<T>(
-  schema: Schema<T>,
-  encoded: Uint8Array,
-  start: number,
-  end: number,
-): T | undefined {
-  reader.begin(encoded, start, end);
+export function wireOf(encoded: Uint8Array, at: string): unknown {
   try {
-    if (reader.list() === 2 && reader.unsigned() <= version) {
-      const value = schema.read(reader);
-      if (reader.isAtEnd) return value;
-    }
-  } catch (thrown) {
-    if (thrown !== needsSlowPath) throw thrown;
-  } finally {
-    reader.end();
-  }
-  return undefined;
-}
-
-/** Decodes with msgpackr, which supports all encodings, and reports precise errors. */
-function decodeAny<T>(schema: Schema<T>, encoded: Uint8Array, at: string): T {
-  let wire: unknown;
-  try {
-    wire = packr.unpack(checked(encoded));
+    return unpack(encoded);
   } catch (cause) {
     throw new WeirError("ProtocolError", `Cannot decode "${at}": the bytes are not valid msgpack`, {
       cause,
     });
   }
-  if (!Array.isArray(wire) || typeof wire[0] !== "number") fail(at, "a versioned value", wire);
-  if (wire[0] > version) fail(at, `version ${version} or older`, wire[0]);
-  return schema.fromWire(wire[1], at);
 }

@@ -17,7 +17,6 @@ import { assert } from "../../lib/assert.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { Writer } from "../../lib/codec/msgpack.ts";
 import type { Schema } from "../../lib/codec/schema.ts";
 import { bytesOf, Cell } from "./cache/cell.ts";
 import type { Database, DatabaseOptions } from "./database.ts";
@@ -109,8 +108,6 @@ class LevelMetastore implements Metastore {
   readonly #overlay: Overlay;
   readonly #flusher: Flusher;
   readonly #rows: RowTable;
-  /** Shared buffer for rows that are cached in encoded form. */
-  readonly #writer = new Writer();
   readonly #pins = new PinnedRanges();
   blockingReadCount = 0;
   /** While a snapshot is being installed nothing is applied or flushed. */
@@ -254,7 +251,7 @@ class LevelMetastore implements Metastore {
     const { weight } = cell;
     this.#overlay.begin(cell);
     if (isReadSoon === true) cell.set(schema, value);
-    else cell.setEncoded(this.#writer, schema, value);
+    else cell.setEncoded(schema, value);
     this.#overlay.grew(cell.weight - weight);
     this.#rows.set(cell);
   }

@@ -1,7 +1,6 @@
 /** The result of a command, in its wire and storage format. */
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { DataPolicyId, Position, TreeOpId } from "../../lib/ids.ts";
-import { needsSlowPath } from "../../lib/codec/msgpack.ts";
 import {
   appended,
   boolean,
@@ -84,17 +83,6 @@ export const commandResult: Schema<CommandResult> = {
     const [first, detail] = (Array.isArray(wire) ? wire : []) as unknown[];
     if (typeof first === "string") return { ok: false, code: first, detail: String(detail) };
     return { ok: true, ...resultFields.fromWire(first, at) };
-  },
-  write: (writer, result) => {
-    writer.list(result.ok ? 1 : 2);
-    if (result.ok) resultFields.write(writer, result);
-    else for (const field of [result.code, result.detail]) writer.text(field);
-  },
-  read: (reader) => {
-    const length = reader.list();
-    if (length === 1) return { ok: true, ...resultFields.read(reader) };
-    if (length !== 2 || !reader.isText) throw needsSlowPath;
-    return { ok: false, code: reader.text(), detail: reader.text() };
   },
   weigh: (result) => (result.ok ? resultFields.weigh(result) : 100 + result.detail.length),
 };

@@ -79,9 +79,6 @@ export const actor: Schema<Actor> = {
   layout: ["either", superuser, caller],
   toWire: (value) => (value === "superuser" ? value : caller.toWire(value)),
   fromWire: (wire, at) => (typeof wire === "string" ? superuser : caller).fromWire(wire, at),
-  write: (writer, value) =>
-    value === "superuser" ? superuser.write(writer, value) : caller.write(writer, value),
-  read: (reader) => (reader.isText ? superuser : caller).read(reader),
   weigh: (value) => (value === "superuser" ? superuser.weigh(value) : caller.weigh(value)),
 };
 

@@ -4,13 +4,11 @@
  *
  * Compatibility: fields are only appended, and readers ignore unknown ones.
  */
-import { Packr } from "msgpackr";
 import { knownCode, type Outcome, WeirError } from "../../lib/errors.ts";
-import { Reader, needsSlowPath, Writer } from "../../lib/codec/msgpack.ts";
-import { checked } from "../../lib/codec/msgpack-limits.ts";
+import { pack, unpack } from "../../lib/codec/packr.ts";
 import { shortenedWithJobOutput } from "../../lib/job-output.ts";
 import { thisBuild } from "../../lib/package.ts";
-import { list, type Schema, text, unsigned } from "../../lib/codec/schema.ts";
+import { list, type Schema, text, unsigned, wireOf } from "../../lib/codec/schema.ts";
 
 /** Maximum message size. Bulk data is paged to stay below it. */
 export const maxMessageBytes = 16 * 1024 * 1024;
@@ -41,14 +39,7 @@ export type Body = Uint8Array;
 
 /** Encodes `value` as msgpack. The result stays valid, as later calls do not reuse its memory. */
 export function encodeBody<T>(schema: Schema<T>, value: T): Body {
-  writer.begin();
-  try {
-    schema.write(writer, value);
-    return writer.take();
-  } catch (thrown) {
-    if (thrown !== needsSlowPath) throw thrown;
-    return packr.pack(schema.toWire(value));
-  }
+  return pack(schema.toWire(value));
 }
 
 /**
@@ -56,25 +47,7 @@ export function encodeBody<T>(schema: Schema<T>, value: T): Body {
  * @throws WeirError `ProtocolError` if it does not match the schema
  */
 export function decodeBody<T>(schema: Schema<T>, body: Body, at: string): T {
-  reader.begin(body);
-  try {
-    const value = schema.read(reader);
-    if (reader.isAtEnd) return value;
-  } catch (thrown) {
-    if (thrown !== needsSlowPath) throw thrown;
-  } finally {
-    reader.end();
-  }
-  // Slow path: handles every msgpack encoding and produces precise errors.
-  let wire: unknown;
-  try {
-    wire = packr.unpack(checked(body));
-  } catch (cause) {
-    throw new WeirError("ProtocolError", `Cannot decode "${at}": the bytes are not valid msgpack`, {
-      cause,
-    });
-  }
-  return schema.fromWire(wire, at);
+  return schema.fromWire(wireOf(body, at), at);
 }
 
 /** Like `decodeBody`. A server's message is most likely unreadable because the client is older. */
@@ -87,9 +60,6 @@ export function decodeResponse<T>(schema: Schema<T>, body: Body, at: string): T 
     throw new WeirError(cause.code, `${cause.message}. Hint: ${hint}`, { cause });
   }
 }
-
-const writer = new Writer();
-const reader = new Reader();
 
 export type Frame =
   /** `deadlineMs` is the caller's remaining time, or 0 for no deadline (streams). */
@@ -120,10 +90,8 @@ const kinds = [
   "bookmark",
 ] as const satisfies readonly Frame["kind"][];
 
-const packr = new Packr({ useRecords: false, int64AsType: "number", variableMapSize: true });
-
 export function encodeFrame(frame: Frame): Uint8Array {
-  return packr.pack([kinds.indexOf(frame.kind), frame.id, ...fieldsOf(frame)]);
+  return pack([kinds.indexOf(frame.kind), frame.id, ...fieldsOf(frame)]);
 }
 
 /**
@@ -256,11 +224,11 @@ function decodeCommon(payload: Uint8Array): Frame | undefined {
 function fieldsOf(frame: Frame): unknown[] {
   switch (frame.kind) {
     case "request":
-      return [frame.method, frame.deadlineMs, packr.unpack(frame.body)];
+      return [frame.method, frame.deadlineMs, unpack(frame.body)];
     case "reply":
     case "item":
     case "bookmark":
-      return [packr.unpack(frame.body)];
+      return [unpack(frame.body)];
     case "error": {
       const { code, outcome } = frame.error;
       const message = shortenedWithJobOutput(frame.error.message, longestMessage);
@@ -285,7 +253,7 @@ export function decodeFrame(payload: Uint8Array, peer: string, maxValues = Infin
   if (common !== undefined) return common;
   let wire: unknown;
   try {
-    wire = packr.unpack(checked(payload, maxValues));
+    wire = unpack(payload, maxValues);
   } catch (cause) {
     throw new WeirError(
       "ProtocolError",
@@ -304,11 +272,11 @@ export function decodeFrame(payload: Uint8Array, peer: string, maxValues = Infin
     case "request":
       if (typeof first !== "string") return malformed(peer, "the name of a method");
       if (!isCount(second)) return malformed(peer, "a deadline in milliseconds");
-      return { kind, id, method: first, deadlineMs: second, body: packr.pack(third) };
+      return { kind, id, method: first, deadlineMs: second, body: pack(third) };
     case "reply":
     case "item":
     case "bookmark":
-      return { kind, id, body: packr.pack(first) };
+      return { kind, id, body: pack(first) };
     case "error": {
       if (typeof first !== "string" || typeof second !== "string") {
         return malformed(peer, "the code and message of an error");

@@ -5,7 +5,6 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { rootInodeId, type SessionId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { needsSlowPath } from "../../../src/lib/codec/msgpack.ts";
 import type { Infer, Schema } from "../../../src/lib/codec/schema.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
@@ -96,12 +95,6 @@ describe("A master that receives delayed or oversized requests", function () {
       layout: ["anything"],
       toWire: () => wire,
       fromWire: (value) => value,
-      write: () => {
-        throw needsSlowPath;
-      },
-      read: () => {
-        throw needsSlowPath;
-      },
       weigh: () => 0,
     });
     const hostile = [...names, "plain", 7, null, ["a"], { a: 1 }, new Date(0)];

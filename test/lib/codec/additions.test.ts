@@ -7,7 +7,6 @@ import {
   variantSince,
   wordsSince,
 } from "../../../src/lib/codec/additions.ts";
-import { Reader } from "../../../src/lib/codec/msgpack.ts";
 import {
   appended,
   boolean,
@@ -54,7 +53,7 @@ const anyExtra = fc.record({
 });
 
 describe("a schema with additions", () => {
-  it("encodes a value that uses none of them as before, on both paths", () => {
+  it("encodes a value that uses none of them as before", () => {
     assert.deepEqual(encode(newer, plain), encode(older, plain));
     assert.deepEqual(newer.toWire(plain), older.toWire(plain));
     assert.deepEqual(older.toWire(plain), [
@@ -63,16 +62,12 @@ describe("a schema with additions", () => {
     ]);
   });
 
-  it("is read by the older schema without its new fields, on the fast path", () => {
+  it("is read by the older schema without its new fields", () => {
     const expected = decode(older, encode(older, plain), "plain");
     fc.assert(
       fc.property(anyExtra, (value) => {
         const rows = plain.rows.map((row) => ({ ...row, extra: value }));
-        const reader = new Reader();
-        // The first two bytes are the envelope of `encode`.
-        reader.begin(encode(newer, { ...plain, rows }), 2);
-        assert.deepEqual(older.read(reader), expected);
-        assert.ok(reader.isAtEnd);
+        assert.deepEqual(decode(older, encode(newer, { ...plain, rows }), "newer"), expected);
       }),
     );
   });

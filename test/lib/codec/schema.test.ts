@@ -1,9 +1,8 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { hasCode, WeirError } from "../../../src/lib/errors.ts";
+import { hasCode } from "../../../src/lib/errors.ts";
 import type { InodeId, WriteId } from "../../../src/lib/ids.ts";
 import { Packr } from "msgpackr";
-import { needsSlowPath } from "../../../src/lib/codec/msgpack.ts";
 import {
   boolean,
   bytes,
@@ -57,26 +56,6 @@ const sampleValue: fc.Arbitrary<Infer<typeof sample>> = fc.record(
   },
   { noNullPrototype: true },
 );
-
-/** Returns the decoded value or the decoding error. */
-function outcomeOf(read: () => unknown): unknown {
-  try {
-    return { value: read() };
-  } catch (error) {
-    assert.ok(error instanceof WeirError, String(error));
-    return { error: error.message };
-  }
-}
-
-/** `decode` over plain values alone. */
-function decodeInGeneral<T>(schema: Schema<T>, encoded: Uint8Array): T {
-  const refuse = (): never => {
-    throw needsSlowPath;
-  };
-  return decode({ ...schema, write: refuse, read: refuse }, encoded, "it");
-}
-
-const packr = new Packr({ useRecords: false, int64AsType: "number", variableMapSize: true });
 
 const text40 = fc.oneof(fc.string({ unit: "grapheme", maxLength: 40 }), fc.string());
 const number = fc.oneof(
@@ -143,31 +122,58 @@ const broadValue = fc.record({
 });
 
 describe("schema", () => {
-  it("encodes and decodes exactly like the generic codec [slow]", () => {
+  it("encodes a decoded value to the same bytes [slow]", () => {
     fc.assert(
       fc.property(broadValue, (value) => {
         const encoded = encode(broad, value);
-        assert.deepEqual(encoded, packr.pack([1, broad.toWire(value)]));
-        assert.deepEqual(decode(broad, encoded, "it"), decodeInGeneral(broad, encoded));
+        assert.deepEqual(encode(broad, decode(broad, encoded, "it")), encoded);
       }),
       { numRuns: 1000 },
     );
   });
 
-  it("handles corrupt messages exactly like the generic codec [slow]", () => {
+  it("answers a corrupt message with a value or a ProtocolError [slow]", () => {
     const damage = fc.tuple(fc.nat(), fc.nat(255), fc.nat(3));
     fc.assert(
       fc.property(broadValue, damage, (value, [place, octet, cut]) => {
         const encoded = Buffer.from(encode(broad, value));
         encoded[place % encoded.length] = octet;
-        const left = encoded.subarray(0, encoded.length - cut);
-        assert.deepEqual(
-          outcomeOf(() => decode(broad, left, "it")),
-          outcomeOf(() => decodeInGeneral(broad, left)),
-        );
+        try {
+          decode(broad, encoded.subarray(0, encoded.length - cut), "it");
+        } catch (error) {
+          assert.ok(hasCode(error, "ProtocolError"), String(error));
+        }
       }),
       { numRuns: 5000 },
     );
+  });
+
+  // Masters hash encoded rows, so a release of msgpackr that chose other forms would split them.
+  it("encodes each type in a fixed form", () => {
+    const hexOf = <T>(schema: Schema<T>, ...values: T[]) =>
+      values.map((value) => encode(schema, value).subarray(2).toString("hex")).join(" ");
+    assert.equal(
+      hexOf(unsigned(), 0x7f, 0x80, 0x100, 0x10000, 2 ** 32 - 1, 2 ** 32),
+      "7f cc80 cd0100 ce00010000 ceffffffff cb41f0000000000000",
+    );
+    assert.equal(
+      hexOf(signed, -32, -33, -129, -32769, -(2 ** 32)),
+      "e0 d0df d1ff7f d2ffff7fff cbc1f0000000000000",
+    );
+    assert.equal(hexOf(text, "", "é", "a".repeat(32)), `a0 a2c3a9 d920${"61".repeat(32)}`);
+    assert.equal(hexOf(name, "é", "a".repeat(256)), `c401e9 c50100${"61".repeat(256)}`);
+    assert.equal(
+      hexOf(list(boolean), [false], Array(16).fill(true)),
+      `91c2 dc0010${"c3".repeat(16)}`,
+    );
+    const shape = union({ a: { b: optional(boolean), c: optional(boolean) } });
+    const [none, last] = [undefined, true].map((c) => ({ kind: "a" as const, b: undefined, c }));
+    assert.equal(hexOf(shape, none!, last!), "92a16190 92a16192c0c3");
+  });
+
+  it("does not let a small result keep a large buffer alive", () => {
+    encode(bytes, Buffer.alloc(1024 ** 2));
+    assert.ok(encode(boolean, true).buffer.byteLength <= 64 * 1024);
   });
 
   it("returns buffers of any size that later messages do not overwrite", () => {

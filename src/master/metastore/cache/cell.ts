@@ -1,16 +1,15 @@
 /**
  * A cell is one metastore row cached in memory. It holds either a decoded record, encoded only at
- * flush time, or a slice of a shared buffer for new rows that are unlikely to be read soon. Records
- * are immutable, so an old reference preserves the old row. Pure.
+ * flush time, or the encoded record for new rows that are unlikely to be read soon. Records are
+ * immutable, so an old reference preserves the old row. Pure.
  *
  * Invariants
- * 1. A cell has the latest contents: in `chunk` if set, otherwise in `value`. `value` is null for
- *    an absent row, and raw bytes if `schema` is undefined.
+ * 1. A cell has the latest contents: in `encoded` if set, otherwise in `value`. `value` is null
+ *    for an absent row, and raw bytes if `schema` is undefined.
  * 2. `low`, `high` and `isStored` describe the version included in the metastore's running hash,
  *    which is on disk or being flushed.
  */
-import type { Span, Writer } from "../../../lib/codec/msgpack.ts";
-import { decode, decodeSpan, encode, encodeSpan, type Schema } from "../../../lib/codec/schema.ts";
+import { decode, encode, type Schema } from "../../../lib/codec/schema.ts";
 
 /** Approximate heap overhead per row, beyond its key and value. */
 const cellBytes = 250;
@@ -21,20 +20,16 @@ const decodedFactor = 4;
 export interface Contents {
   readonly schema: Schema<unknown> | undefined;
   readonly value: unknown;
-  readonly chunk: Buffer | undefined;
-  readonly start: number;
-  readonly end: number;
+  readonly encoded: Buffer | undefined;
   /** Approximate heap size in bytes. */
   readonly weight: number;
 }
 
-export class Cell implements Contents, Span {
+export class Cell implements Contents {
   readonly key: string;
   schema: Schema<unknown> | undefined = undefined;
   value: unknown = null;
-  chunk: Buffer | undefined = undefined;
-  start = 0;
-  end = 0;
+  encoded: Buffer | undefined = undefined;
   weight: number;
   low = 0;
   high = 0;
@@ -59,7 +54,7 @@ export class Cell implements Contents, Span {
   }
 
   get isAbsent(): boolean {
-    return this.value === null && this.chunk === undefined;
+    return this.value === null && this.encoded === undefined;
   }
 
   /**
@@ -67,41 +62,36 @@ export class Cell implements Contents, Span {
    * and never read.
    */
   get isUnlikelyReused(): boolean {
-    return this.chunk !== undefined || this.isReadAhead;
+    return this.encoded !== undefined || this.isReadAhead;
   }
 
   set(schema: Schema<unknown> | undefined, value: unknown): void {
     this.schema = schema;
     this.value = value;
-    this.chunk = undefined;
+    this.encoded = undefined;
     this.weight = cellBytes + this.key.length + weightOf(schema, value);
   }
 
-  /** Stores a record in encoded form in the writer's shared buffer. */
-  setEncoded(writer: Writer, schema: Schema<unknown>, value: unknown): void {
-    encodeSpan(writer, schema, value, this);
+  /** Stores a record in encoded form, which the garbage collector need not traverse. */
+  setEncoded(schema: Schema<unknown>, value: unknown): void {
+    this.encoded = encode(schema, value);
     this.schema = undefined;
     this.value = null;
-    this.weight = cellBytes + this.key.length + 2 * (this.end - this.start);
+    this.weight = cellBytes + this.key.length + 2 * this.encoded.length;
   }
 
   restore(contents: Contents): void {
     this.schema = contents.schema;
     this.value = contents.value;
-    this.chunk = contents.chunk;
-    this.start = contents.start;
-    this.end = contents.end;
+    this.encoded = contents.encoded;
     this.weight = contents.weight;
   }
 
   /** Returns the decoded record, or undefined if the row is absent. */
   read<T>(schema: Schema<T>): T | undefined {
     if (this.schema === schema) return this.value as T;
-    const { chunk } = this;
-    if (chunk !== undefined) {
-      const { start, end } = this;
-      return this.#decoded(schema, decodeSpan(schema, { chunk, start, end }, this.key));
-    }
+    const { encoded } = this;
+    if (encoded !== undefined) return this.#decoded(schema, decode(schema, encoded, this.key));
     if (this.value === null) return undefined;
     const value = decode(schema, bytesOf(this)!, this.key);
     // Cache the decoded record only if the row is clean. A dirty row must keep its original bytes,
@@ -114,7 +104,7 @@ export class Cell implements Contents, Span {
   #decoded<T>(schema: Schema<T>, value: T): T {
     this.schema = schema;
     this.value = value;
-    this.chunk = undefined;
+    this.encoded = undefined;
     return value;
   }
 }
@@ -125,8 +115,8 @@ function weightOf(schema: Schema<unknown> | undefined, value: unknown): number {
 }
 
 /** Returns the encoded row, or null if it is absent. */
-export function bytesOf({ chunk, start, end, schema, value }: Contents): Uint8Array | null {
-  if (chunk !== undefined) return chunk.subarray(start, end);
+export function bytesOf({ encoded, schema, value }: Contents): Uint8Array | null {
+  if (encoded !== undefined) return encoded;
   return schema === undefined || value === null
     ? (value as Uint8Array | null)
     : encode(schema, value);

@@ -39,8 +39,8 @@ export class Generation {
    * batch still flushes its own version of the row.
    */
   keep(cell: Cell): void {
-    const { schema, value, chunk, start, end, weight } = cell;
-    this.#saved.set(cell, { schema, value, chunk, start, end, weight });
+    const { schema, value, encoded, weight } = cell;
+    this.#saved.set(cell, { schema, value, encoded, weight });
   }
 
   /**

@@ -22,8 +22,8 @@ export class Savepoints {
 
   /** Saves a cached row for rollback. Call it before each change while a savepoint is open. */
   remember(cell: Cell): void {
-    const { schema, value, chunk, start, end, weight, generation } = cell;
-    this.#undo.push({ cell, schema, value, chunk, start, end, weight, generation });
+    const { schema, value, encoded, weight, generation } = cell;
+    this.#undo.push({ cell, schema, value, encoded, weight, generation });
   }
 
   /**

@@ -35,8 +35,6 @@ const buildOrOwn: Schema<Build | undefined> = {
   layout: build.layout,
   toWire: (value) => build.toWire(value ?? thisBuild),
   fromWire: (wire, at) => build.fromWire(wire, at),
-  write: (writer, value) => build.write(writer, value ?? thisBuild),
-  read: (reader) => build.read(reader),
   weigh: (value) => build.weigh(value ?? thisBuild),
 };
 /** The caller's build. It is required on the wire, and a caller that omits it sends its own. */

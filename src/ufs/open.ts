@@ -97,7 +97,7 @@ interface OpenOptions {
 
 /** The slow libraries that are not loaded yet, by URI scheme. */
 const pendingLibraries = new Map<string, () => Promise<unknown>>([
-  ["s3", () => Promise.all([import("@aws-sdk/client-s3"), import("undici")])],
+  ["s3", () => import("@aws-sdk/client-s3")],
   ["az", () => import("@azure/storage-blob")],
 ]);
 

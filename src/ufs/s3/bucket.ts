@@ -2,7 +2,8 @@
  * Object-level requests to one S3 bucket. Failures are thrown as WeirErrors whose message starts
  * with the `operation` argument. A lookup of a missing object returns undefined.
  */
-import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
+import type { Readable } from "node:stream";
+import type { S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { pinFingerprint, unpinFingerprint } from "../../lib/pinned-fingerprints.ts";
@@ -15,7 +16,6 @@ import {
   requirePermit,
   s3Error,
 } from "../errors.ts";
-import type { StoreClock } from "../object-store/clock.ts";
 import { below, mtimeName, timestampOf } from "../object-store/keys.ts";
 import { partBytesOf, smallestPartBytes } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
@@ -43,23 +43,15 @@ import {
 import type { Conditional, OperationControl, ReadOptions } from "../types.ts";
 import { ConditionProbe } from "./condition-probe.ts";
 import { describeObject } from "./describe.ts";
-import { DirectSender } from "./direct.ts";
-import {
-  deleteRequest,
-  getRequest,
-  headRequest,
-  listRequest,
-  putRequest,
-} from "./direct-requests.ts";
 import { type Assumed, Fence, type Guard } from "./fence.ts";
-import { encrypted, reportingDate, type Sdk } from "./middleware.ts";
+import type { Sdk } from "./middleware.ts";
 import { MinioVersions } from "./minio.ts";
 import { MultipartUploads, type MultipartUploadsOptions } from "./multipart.ts";
 import type { BucketOptions } from "./options.ts";
 import { BucketProperties, copyDirectives, type PropertiesOptions } from "./properties.ts";
+import { controlled } from "./requests.ts";
 import { copySource, toPage } from "./responses.ts";
 import { type ServerKind, watchServerKind } from "./server-kind.ts";
-import type { Body } from "./short-reads.ts";
 import { upload } from "./upload.ts";
 import { versionError } from "./version-errors.ts";
 import { Versioning } from "./versioning.ts";
@@ -91,15 +83,9 @@ export class Bucket extends ObjectStore {
    */
   readonly #copyFence = new Fence();
   readonly #uploads: MultipartUploads;
-  readonly #direct: DirectSender;
   readonly #versioning: Versioning;
 
-  constructor(
-    options: MultipartUploadsOptions &
-      PropertiesOptions & { readonly onRequest?: (() => void) | undefined },
-    bucketOptions: BucketOptions,
-    clock?: StoreClock,
-  ) {
+  constructor(options: MultipartUploadsOptions & PropertiesOptions, bucketOptions: BucketOptions) {
     super();
     const isMinio = () => this.serverKind() === "minio";
     this.options = bucketOptions;
@@ -111,7 +97,6 @@ export class Bucket extends ObjectStore {
     this.#copyProbe = new ConditionProbe(options, "copy");
     this.#sdk = options.sdk;
     this.#client = options.client;
-    this.#direct = new DirectSender(options.client, clock, options.onRequest);
     this.#versioning = new Versioning(options);
     this.#name = options.bucket;
     this.#nowMs = options.nowMs;
@@ -168,16 +153,8 @@ export class Bucket extends ObjectStore {
 
   close(): void {
     this.#uploads.close();
-    this.#direct.close();
     this.#client.destroy();
   }
-
-  /** Changes or refuses a request for this kind of server. */
-  protected adapt<Input extends PutObjectCommandInput>(input: Input): Input {
-    return input;
-  }
-
-  readonly #adaptPut = (input: PutObjectCommandInput) => this.adapt(encrypted(input, this.options));
 
   async head(
     key: string,
@@ -186,11 +163,9 @@ export class Bucket extends ObjectStore {
     VersionId?: string,
   ): Promise<Head | undefined> {
     try {
-      const input = this.adapt({ Bucket: this.#name, Key: key, VersionId });
-      const command = () => new this.#sdk.HeadObjectCommand(input);
-      const head = await this.#direct.send(headRequest(key, VersionId), command, signal);
-      this.#versioning.note(head?.VersionId);
-      return head ?? undefined;
+      const object = { Bucket: this.#name, Key: key, VersionId };
+      const input = controlled(object, { abortSignal: signal, isShortRead: true });
+      return await this.#client.send(new this.#sdk.HeadObjectCommand(input));
     } catch (thrown) {
       if (isNoSuchObject(thrown)) return undefined;
       throw s3Error(thrown, operation, signal);
@@ -217,11 +192,10 @@ export class Bucket extends ObjectStore {
     const mustCompare = fingerprint !== undefined && etag === undefined;
     try {
       const object = { Bucket: this.#name, Key: key, VersionId };
-      const input = this.adapt({ ...object, Range: range, IfMatch: ifMatch });
-      const command = () => new this.#sdk.GetObjectCommand(input);
-      const response = await this.#direct.send(getRequest(input, { buffered }), command, signal);
-      this.#versioning.note(response.VersionId);
-      const body = response.Body as Body;
+      const control = { abortSignal: signal, isShortRead: buffered };
+      const input = controlled({ ...object, Range: range, IfMatch: ifMatch }, control);
+      const response = await this.#client.send(new this.#sdk.GetObjectCommand(input));
+      const body = response.Body as Readable;
       const all = Number(response.ContentRange?.split("/")[1] ?? response.ContentLength);
       const print = objectFingerprint({ ...response, ContentLength: all });
       if (mustCompare && !objectMatchesFingerprint(print, fingerprint)) {
@@ -259,8 +233,6 @@ export class Bucket extends ObjectStore {
     const target = {
       sdk,
       client,
-      direct: this.#direct,
-      adapt: this.#adaptPut,
       bucket,
       key,
       properties,
@@ -355,9 +327,7 @@ export class Bucket extends ObjectStore {
     const object = { Bucket: this.#name, Key: key, Metadata: metadata, Body: Buffer.alloc(0) };
     const onDate = (dateSec: number) => onWritten?.(this.#writtenSec(dateSec));
     await this.#run(operation, undefined, () =>
-      this.#direct.send(putRequest(this.#adaptPut(object), { onDate }), () =>
-        reportingDate(new this.#sdk.PutObjectCommand(object), onDate),
-      ),
+      this.#client.send(new this.#sdk.PutObjectCommand(controlled(object, { onDate }))),
     );
   }
 
@@ -416,7 +386,9 @@ export class Bucket extends ObjectStore {
       const copy = { ...properties, ...to, ...from, ...directives };
       const response = await guard(false)((condition) =>
         this.#client.send(
-          reportingDate(new this.#sdk.CopyObjectCommand({ ...copy, ...condition }), onWritten),
+          new this.#sdk.CopyObjectCommand(
+            controlled({ ...copy, ...condition }, { onDate: onWritten }),
+          ),
         ),
       );
       return response.CopyObjectResult?.ETag;
@@ -446,9 +418,8 @@ export class Bucket extends ObjectStore {
     if (fingerprint === undefined && (await isMissing())) return;
     const send = (IfMatch?: string) =>
       this.#run(operation, undefined, () => {
-        const input = this.adapt({ Bucket: this.#name, Key: key, IfMatch });
-        const command = () => new this.#sdk.DeleteObjectCommand(input);
-        return this.#direct.send(deleteRequest(input), command);
+        const input = { Bucket: this.#name, Key: key, IfMatch };
+        return this.#client.send(new this.#sdk.DeleteObjectCommand(input));
       });
     try {
       await send(conditionOf(fingerprint));
@@ -496,10 +467,11 @@ export class Bucket extends ObjectStore {
       MaxKeys: Math.min(range.limit, pageLimit),
       EncodingType: "url",
     } as const;
-    const command = () => new this.#sdk.ListObjectsV2Command(input);
+    const control = { abortSignal: signal, isShortRead: true };
+    const command = new this.#sdk.ListObjectsV2Command(controlled(input, control));
     const page = await this.#run(operation, signal, async () =>
       toPage(
-        await this.#direct.send(listRequest(input), command, signal).catch((thrown: unknown) => {
+        await this.#client.send(command).catch((thrown: unknown) => {
           if (!isImpossibleKey(thrown) || range.prefix === below(this.root)) throw thrown;
           return {};
         }),

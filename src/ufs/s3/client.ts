@@ -17,7 +17,8 @@ import {
   sendMetadataAsUtf8,
   type Sdk,
 } from "./middleware.ts";
-import { bucketOptionsOf } from "./options.ts";
+import { type BucketOptions, bucketOptionsOf } from "./options.ts";
+import { ControlledHandler, controlRequests } from "./requests.ts";
 import { serverUrl } from "./role-options.ts";
 import { httpStatusOf, mountRefusal } from "../errors.ts";
 
@@ -36,6 +37,13 @@ export function withoutVersionWarning<T>(make: () => T): T {
   }
 }
 
+interface ClientSettings {
+  readonly bucketOptions?: BucketOptions;
+  readonly isTrial?: boolean | undefined;
+  /** Called for each request, including retries. */
+  readonly onRequest?: (() => void) | undefined;
+}
+
 /**
  * Creates the client. For a trial, it assumes the role at once, if there is one.
  * @throws WeirError `InvalidArgument` for invalid options; as `RoleSession.renew`
@@ -44,7 +52,11 @@ export async function clientOf(
   sdk: Sdk,
   options: Readonly<Record<string, string>>,
   uri: string,
-  { bucketOptions = bucketOptionsOf(options, uri), isTrial = false } = {},
+  {
+    bucketOptions = bucketOptionsOf(options, uri),
+    isTrial = false,
+    onRequest,
+  }: ClientSettings = {},
 ): Promise<S3Client> {
   const { endpoint, region, accessKey, secretKey, pathStyle, caFile } = options;
   const refuse = mountRefusal(uri);
@@ -71,9 +83,13 @@ export async function clientOf(
     requestChecksumCalculation: "WHEN_REQUIRED",
     responseChecksumValidation: "WHEN_REQUIRED",
     ...connectionsOf(ca),
+    requestHandler: new ControlledHandler(() => connectionsOf(ca).requestHandler),
+    // See requests.ts for what this demands of callers.
+    cacheMiddleware: true,
   };
   const client = withoutVersionWarning(() => new sdk.S3Client(config));
   // Order matters: middleware that is added first wraps middleware that is added later.
+  controlRequests(client, onRequest);
   reloadRejectedCredentials(client);
   recognizeMissingKeys(sdk, client);
   learnRegion(client);

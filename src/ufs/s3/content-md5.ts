@@ -7,14 +7,8 @@ import type { S3Client } from "@aws-sdk/client-s3";
 import { httpStatusOf } from "../errors.ts";
 import { digestOf } from "../object-store/parts.ts";
 
-const demanding = new WeakSet<S3Client>();
-
-/** Returns whether the client's uploads must pass through the middleware of `sendMd5OnDemand`. */
-export function needsMd5(client: S3Client): boolean {
-  return demanding.has(client);
-}
-
 export function sendMd5OnDemand(client: S3Client): void {
+  let isDemanded = false;
   client.middlewareStack.add(
     (next, context) => async (args) => {
       if (!/^(PutObject|UploadPart)Command$/.test(context.commandName ?? "")) return next(args);
@@ -25,12 +19,12 @@ export function sendMd5OnDemand(client: S3Client): void {
         headers["content-md5"] = digest.toString("base64");
         return next(args);
       };
+      if (isDemanded) return sendWithMd5();
       try {
-        return await (needsMd5(client) ? sendWithMd5() : next(args));
+        return await next(args);
       } catch (thrown) {
-        // Repeat it even if the demand is known: the error may be that of an earlier direct request.
         if (!demandsMd5(thrown)) throw thrown;
-        demanding.add(client);
+        isDemanded = true;
         return sendWithMd5();
       }
     },

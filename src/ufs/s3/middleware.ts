@@ -1,7 +1,4 @@
-/**
- * AWS SDK middleware. Ordinary requests (direct.ts) pass through it only after an error, so a change
- * to requests or to successful responses must be made there too.
- */
+/** AWS SDK middleware. */
 import { createHash } from "node:crypto";
 import { Readable } from "node:stream";
 import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
@@ -14,7 +11,7 @@ import type { ObjectProperties } from "../object-store/properties.ts";
 import { shareEventLoop } from "../../lib/event-loop.ts";
 import { proxyChooserOf } from "../../lib/proxy/settings.ts";
 
-export const requestPayerHeader = "x-amz-request-payer";
+const requestPayerHeader = "x-amz-request-payer";
 /** Minimum interval between credential reloads, which may run a program or call a token service. */
 const reloadIntervalMs = 1000;
 
@@ -32,7 +29,7 @@ export function createsObject(commandName: string | undefined): boolean {
 }
 
 /** Returns a value by which credentials can be compared. */
-export function identityOf(key: Awaited<ReturnType<S3Client["config"]["credentials"]>>): string {
+function identityOf(key: Awaited<ReturnType<S3Client["config"]["credentials"]>>): string {
   return [key.accessKeyId, key.secretAccessKey, key.sessionToken].join();
 }
 
@@ -124,7 +121,7 @@ export function encryptObjects(client: S3Client, options: BucketOptions): void {
 }
 
 /** Adds the mount's server-side encryption, if any, to a request that creates an object. */
-export function encrypted(
+function encrypted(
   input: PutObjectCommandInput,
   { sse, sseKmsKeyId }: BucketOptions,
 ): PutObjectCommandInput {
@@ -191,31 +188,6 @@ export function measureClock(client: S3Client, clock: StoreClock): void {
   );
 }
 
-export function reportDate(
-  { date = "" }: HttpRequest["headers"],
-  onDate: ((sec: number) => void) | undefined,
-): void {
-  const dateMs = Date.parse(date);
-  if (dateMs >= 0) onDate?.(Math.floor(dateMs / 1000));
-}
-
-/** Makes a command pass the `Date` of its successful response to `onDate`, in seconds. */
-export function reportingDate<C extends { readonly middlewareStack: object }>(
-  command: C,
-  onDate: ((sec: number) => void) | undefined,
-): C {
-  if (onDate === undefined) return command;
-  (command.middlewareStack as S3Client["middlewareStack"]).add(
-    (next) => async (args) => {
-      const result = await next(args);
-      reportDate((result.response as Pick<HttpRequest, "headers">).headers, onDate);
-      return result;
-    },
-    { step: "build" },
-  );
-  return command;
-}
-
 /** Removes `Expect: 100-continue` from requests that a proxy forwards; see `withProxy`. */
 export function omitExpectForProxy(client: S3Client): void {
   const proxyFor = proxyChooserOf();
@@ -266,7 +238,7 @@ export function sendMetadataAsUtf8(client: S3Client): void {
   );
 }
 
-export const hashStepBytes = 1024 * 1024;
+const hashStepBytes = 1024 * 1024;
 
 /**
  * Computes the hash that a request's signature covers in steps. The SDK would hash a whole part at

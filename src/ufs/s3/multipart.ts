@@ -26,9 +26,10 @@ import { withGrace } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import type { OperationControl, WriteOptions } from "../types.ts";
 import type { Guard } from "./fence.ts";
-import { reportingDate, type Sdk } from "./middleware.ts";
+import type { Sdk } from "./middleware.ts";
 import type { BucketOptions } from "./options.ts";
 import { deleteProbeObject } from "./probe-object.ts";
+import { controlled } from "./requests.ts";
 import { decodeListed } from "./responses.ts";
 
 export interface Part {
@@ -236,14 +237,10 @@ export class MultipartUploads {
       // An unconditional `guard` checks no permit, and the last check may be hours old.
       requirePermit(options, operation);
       const request = { ...upload, MultipartUpload: { Parts: parts } };
-      const { ETag } = await guard((condition) =>
-        client.send(
-          reportingDate(
-            completing(open, new sdk.CompleteMultipartUploadCommand({ ...request, ...condition })),
-            options.onWritten,
-          ),
-        ),
-      );
+      const { ETag } = await guard((condition) => {
+        const input = controlled({ ...request, ...condition }, { onDate: options.onWritten });
+        return client.send(completing(open, new sdk.CompleteMultipartUploadCommand(input)), {});
+      });
       return ETag;
     });
   }
@@ -342,7 +339,10 @@ export class MultipartUploads {
   }
 }
 
-/** Makes the command that completes an upload note each attempt whose outcome is unknown. */
+/**
+ * Makes the command that completes an upload note each attempt whose outcome is unknown. It must be
+ * sent with options; see requests.ts.
+ */
 export function completing(
   open: OpenUpload,
   command: CompleteMultipartUploadCommand,

@@ -73,7 +73,8 @@ export class RemovedDirectories {
       { step: "deserialize" },
     );
     try {
-      const { LastModified } = await client.send(command);
+      // The options make the SDK run this command's middleware; see requests.ts.
+      const { LastModified } = await client.send(command, {});
       const ageMs = Date.parse(headers["date"] ?? "") - Number(LastModified);
       return cleanupMs(headers["server"]) - (ageMs > 0 ? ageMs : 0);
     } catch (thrown) {

@@ -41,11 +41,10 @@ export async function openS3(
   const max = maxHoleBytes(options, mountRefusal(uri));
   const bucketOptions = bucketOptionsOf(options, uri, Object.values(sdk.StorageClass));
   const asOfMs = asOfMsOf(options[asOfOption], { uri, readOnly });
-  const client = await clientOf(sdk, options, uri, { bucketOptions, isTrial: isTrial === true });
+  const client = await clientOf(sdk, options, uri, { bucketOptions, isTrial, onRequest });
   const s3Bucket = new SeaweedAwareBucket(
-    { sdk, client, bucket, root: prefix, nowMs, warn, onRequest },
+    { sdk, client, bucket, root: prefix, nowMs, warn },
     bucketOptions,
-    storeClock,
   );
   if (storeClock !== undefined) measureClock(client, storeClock);
   if (asOfMs !== undefined) {

@@ -32,17 +32,16 @@ const metadataParameter = /; weir-metadata="([^"]*)"$/;
 export class SeaweedAwareBucket extends Bucket {
   readonly #removed: RemovedDirectories;
 
-  constructor(...[connection, options, clock]: ConstructorParameters<typeof Bucket>) {
-    super(connection, options, clock);
+  constructor(...[connection, options]: ConstructorParameters<typeof Bucket>) {
+    super(connection, options);
     this.#removed = new RemovedDirectories(connection, this);
     connection.client.middlewareStack.add(
-      (next) => (args) => next({ ...args, input: this.adapt(args.input as PutObjectCommandInput) }),
+      (next) => (args) =>
+        next(
+          this.#isSeaweed ? { ...args, input: adapted(args.input as PutObjectCommandInput) } : args,
+        ),
       { step: "initialize", name: "adaptToSeaweedFs" },
     );
-  }
-
-  protected override adapt<Input extends PutObjectCommandInput>(input: Input): Input {
-    return this.#isSeaweed ? adapted(input) : input;
   }
 
   get #isSeaweed(): boolean {
@@ -70,8 +69,6 @@ export class SeaweedAwareBucket extends Bucket {
   }
 
   override async get(key: string, wanted: ReadOptions) {
-    // The fast path bypasses the middleware.
-    if (this.#isSeaweed) requireUnambiguous(key);
     try {
       return await super.get(key, wanted);
     } catch (thrown) {

@@ -1,6 +1,6 @@
 /** Uploads a stream as one object: a single PUT up to 16 MiB, a multipart upload above that. */
 import { createHash } from "node:crypto";
-import type { CompletedPart, PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
+import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
 import { isNoSuchObject, refuseIfAborted } from "../errors.ts";
 import {
   digestOf,
@@ -13,21 +13,14 @@ import {
 } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import { fingerprintOf } from "../object-store/responses.ts";
-import type { DirectSender } from "./direct.ts";
-import { putRequest } from "./direct-requests.ts";
 import type { Assumed, Condition, Fence } from "./fence.ts";
-import { reportingDate, type Sdk } from "./middleware.ts";
+import type { Sdk } from "./middleware.ts";
 import { completing, type MultipartUploads, type OpenUpload } from "./multipart.ts";
-
-/** Middleware at this step runs inside the SDK's retry loop. */
-const eachAttempt = { step: "deserialize" } as const;
+import { controlled } from "./requests.ts";
 
 export interface Upload extends PartOptions {
   readonly sdk: Sdk;
   readonly client: S3Client;
-  readonly direct: DirectSender;
-  /** Changes a direct request as the client's middleware would. */
-  readonly adapt: (input: PutObjectCommandInput) => PutObjectCommandInput;
   readonly bucket: string;
   readonly key: string;
   readonly properties: ObjectProperties;
@@ -55,17 +48,13 @@ export function upload(
 }
 
 function uploadWhole(upload: Upload, body: Buffer): Promise<string | undefined> {
-  const { direct, bucket, key, properties, signal, onWritten } = upload;
+  const { sdk, client, bucket, key, properties, signal, onWritten } = upload;
   return upload.fence.put({ ...upload, look: upload.check }, async (condition) => {
     const object = { ...properties, Bucket: bucket, Key: key, Body: body, ...condition };
-    const beforeSend = () => refuseIfAborted(signal, upload.operation);
-    const request = putRequest(upload.adapt(object), { beforeSend, onDate: onWritten });
-    const command = () => {
-      const put = reportingDate(new upload.sdk.PutObjectCommand(object), onWritten);
-      put.middlewareStack.add(unlessCancelled(upload), eachAttempt);
-      return put;
-    };
-    const made = await withGrace(signal, (late) => direct.send(request, command, late.abortSignal));
+    const control = { beforeAttempt: unlessCancelled(upload), onDate: onWritten };
+    const made = await withGrace(signal, (late) =>
+      client.send(new sdk.PutObjectCommand(controlled(object, { ...control, ...late }))),
+    );
     return made.ETag;
   });
 }
@@ -107,9 +96,11 @@ async function complete(
   condition: Condition,
 ): Promise<string | undefined> {
   const all = { ...open.upload, MultipartUpload: { Parts: parts }, ...condition };
-  const command = completing(open, new upload.sdk.CompleteMultipartUploadCommand(all));
-  reportingDate(command, upload.onWritten);
-  command.middlewareStack.add(unlessCancelled(upload), eachAttempt);
+  const input = controlled(all, {
+    beforeAttempt: unlessCancelled(upload),
+    onDate: upload.onWritten,
+  });
+  const command = completing(open, new upload.sdk.CompleteMultipartUploadCommand(input));
   try {
     const made = await withGrace(upload.signal, (options) => upload.client.send(command, options));
     return made.ETag;
@@ -132,8 +123,8 @@ async function sendPart(
   part: { Bucket: string; Key: string; UploadId: string; PartNumber: number },
   body: Buffer,
 ): Promise<CompletedPart> {
-  const command = new upload.sdk.UploadPartCommand({ ...part, Body: body });
-  command.middlewareStack.add(unlessCancelled(upload), eachAttempt);
+  const input = controlled({ ...part, Body: body }, { beforeAttempt: unlessCancelled(upload) });
+  const command = new upload.sdk.UploadPartCommand(input);
   // Let a part that is on its way arrive, because the next attempt can use it.
   const { ETag } = await withGrace(upload.signal, (options) =>
     upload.client.send(command, options),
@@ -141,11 +132,7 @@ async function sendPart(
   return { ETag, PartNumber: part.PartNumber };
 }
 
-/** Returns middleware that prevents new attempts once the upload is cancelled. */
-function unlessCancelled({ signal, operation }: Upload) {
-  return <Input, Output>(next: (input: Input) => Promise<Output>) =>
-    async (input: Input): Promise<Output> => {
-      refuseIfAborted(signal, operation);
-      return await next(input);
-    };
+/** Returns a check that prevents new attempts once the upload is cancelled. */
+function unlessCancelled({ signal, operation }: Upload): () => void {
+  return () => refuseIfAborted(signal, operation);
 }

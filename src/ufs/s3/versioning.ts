@@ -17,22 +17,18 @@ export class Versioning {
 
   constructor(connection: Connection) {
     this.#connection = connection;
-    // Middleware would miss direct requests.
-    const { requestHandler } = connection.client.config;
-    const handle = requestHandler.handle.bind(requestHandler);
-    requestHandler.handle = async (...args: Parameters<typeof handle>) => {
-      const result = await handle(...args);
-      const { query } = args[0] as { query?: Record<string, unknown> };
-      const response = result.response as { statusCode: number; headers: Record<string, string> };
-      this.note(response.headers["x-amz-version-id"]);
-      if (query?.["x-id"] === "PutObject" && response.statusCode === 200) this.#isOn ??= false;
-      return result;
-    };
-  }
-
-  /** Takes note of the version id in a response. */
-  note(versionId: string | undefined): void {
-    if (versionId && versionId !== "null") this.#isOn = true;
+    connection.client.middlewareStack.add(
+      (next, context) => async (args) => {
+        const result = await next(args);
+        const response = result.response as { statusCode: number; headers: Record<string, string> };
+        const versionId = response.headers["x-amz-version-id"];
+        if (versionId && versionId !== "null") this.#isOn = true;
+        if (context.commandName === "PutObjectCommand" && response.statusCode === 200)
+          this.#isOn ??= false;
+        return result;
+      },
+      { step: "deserialize", priority: "low", name: "watchVersioning" },
+    );
   }
 
   /** @param probe Looks at an object, for credentials that may not ask the bucket. */

@@ -145,7 +145,7 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
     });
   }
 
-  /** The second read takes the path of ufs/s3/direct.ts. */
+  /** The second read runs the SDK's cached middleware. */
   async function readTwice(ufs: UnderFileSystem, path: string) {
     for (let i = 0; i < 2; i++) assert.equal(String(await readWhole(ufs, path)), "old");
   }

@@ -115,26 +115,26 @@ describe("a bucket with server or network faults [needs: s3]", function () {
     await assert.rejects(put(ufs, "f", "x"), { code: "PermissionDenied" });
   });
 
-  it("reads successive objects on the fast path and falls back to the SDK on errors", async () => {
-    const asked: string[] = [];
+  it("reads successive objects with one request each, and retries errors", async () => {
+    let gets = 0;
     let refusals: (true | TappedAnswer)[] = [];
-    tap.beforeCall = ({ method, headers }) => {
+    tap.beforeCall = ({ method }) => {
       if (method !== "GET") return Promise.resolve(true);
-      asked.push(headers["amz-sdk-request"] === undefined ? "short" : "long");
+      gets++;
       return Promise.resolve(refusals.shift() ?? true);
     };
     const names = ["first", "a (b)'s*!", "+&=%20?#;", "last"];
     for (const name of names) await putDirectly(name, name);
     for (const name of names) assert.equal((await readWhole(ufs, name)).toString(), name);
-    assert.deepEqual(asked, ["long", "short", "short", "short"]);
+    assert.equal(gets, 4);
 
-    asked.length = 0;
+    gets = 0;
     refusals = [
       { status: 503, code: "SlowDown" },
       { status: 500, code: "InternalError" },
     ];
     assert.equal((await readWhole(ufs, "first")).toString(), "first");
-    assert.deepEqual(asked, ["short", "long", "long"]);
+    assert.equal(gets, 3);
     await assert.rejects(readWhole(ufs, "no such"), (thrown) => hasCode(thrown, "NotFound"));
   });
 

@@ -20,7 +20,6 @@ class EncryptingClient {
   readonly etags = new Map<string, string>();
   readonly metadata = new Map<string, Record<string, string>>();
   readonly middlewareStack = { add: () => undefined };
-  readonly config = { requestHandler: { handle: () => undefined } };
   copies = 0;
 
   readonly send = ({ input }: { readonly input: Input }) => {

@@ -45,8 +45,6 @@ class SlowBucket {
     const of = {
       sdk,
       client: { send: (command: unknown) => this.#send(command) },
-      direct: { send: (_: unknown, command: () => unknown) => this.#send(command()) },
-      adapt: (input: unknown) => input,
       bucket: "b",
       key: "k",
       properties: {},

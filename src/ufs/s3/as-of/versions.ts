@@ -4,7 +4,8 @@ import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { isImpossibleKey, s3Error } from "../../errors.ts";
 import type { ListedObject } from "../../object-store/responses.ts";
-import { reportingDate, type Sdk } from "../middleware.ts";
+import type { Sdk } from "../middleware.ts";
+import { controlled } from "../requests.ts";
 import { decodeListed } from "../responses.ts";
 
 export interface Connection {
@@ -72,8 +73,9 @@ export async function listVersions(
     },
     { step: "deserialize", priority: "low" },
   );
+  // Even empty options make the SDK run this command's middleware; see requests.ts.
   const page: ListObjectVersionsOutput = await client
-    .send(command, signal && { abortSignal: signal })
+    .send(command, signal ? { abortSignal: signal } : {})
     .catch((thrown: unknown) => {
       if (!isImpossibleKey(thrown)) throw s3Error(thrown, operation, signal);
       return {};
@@ -107,9 +109,9 @@ export async function listVersions(
  */
 export async function versioningOf({ sdk, client, bucket }: Connection, operation: string) {
   let nowMs = Date.now();
-  const command = new sdk.GetBucketVersioningCommand({ Bucket: bucket });
+  const input = controlled({ Bucket: bucket }, { onDate: (sec) => void (nowMs = 1000 * sec) });
   const { Status } = await client
-    .send(reportingDate(command, (sec) => void (nowMs = 1000 * sec)))
+    .send(new sdk.GetBucketVersioningCommand(input))
     .catch((thrown: unknown) => Promise.reject(s3Error(thrown, operation)));
   return { status: Status || undefined, nowMs };
 }

@@ -1,0 +1,123 @@
+/**
+ * Controls single requests of an S3 client that caches its middleware (`cacheMiddleware`), which
+ * saves a third of the SDK's CPU time. The SDK uses that cache only for a `send` without options,
+ * so a request's signal and hooks travel in its input.
+ *
+ * Invariant: a command with middleware of its own is sent with options, if only with `{}`. The SDK
+ * would otherwise run the middleware of the first such command for all commands of its class.
+ */
+import { pipeline, type Readable, Transform } from "node:stream";
+import type { S3Client } from "@aws-sdk/client-s3";
+import { NodeHttpHandler, type NodeHttpHandlerOptions } from "@smithy/node-http-handler";
+import { linkAbort } from "../../lib/abort.ts";
+import { WeirError } from "../../lib/errors.ts";
+
+/** A short response is held in memory, so this bounds the memory if a server ignores a range. */
+const maxShortBytes = 64 * 1024 ** 2;
+
+export interface RequestControl {
+  readonly abortSignal?: AbortSignal | undefined;
+  /** The response is short. Such requests have their own connections, which no download can hold. */
+  readonly isShortRead?: boolean;
+  /** Throws to prevent an attempt. */
+  readonly beforeAttempt?: () => void;
+  /** Receives the `Date` of a successful response, in seconds. */
+  readonly onDate?: ((sec: number) => void) | undefined;
+}
+
+const controlKey = Symbol("control");
+interface ControlledInput {
+  [controlKey]?: RequestControl | undefined;
+  Body?: unknown;
+}
+
+/** By HTTP request, which is all that the handler receives. */
+const controls = new WeakMap<object, RequestControl>();
+
+/** Returns a copy of a command's input with `control` attached. It serves for one `send`. */
+export function controlled<Input extends object>(input: Input, control: RequestControl): Input {
+  return { ...input, [controlKey]: control };
+}
+
+/**
+ * Makes the client obey `controlled`. Call it before adding other middleware.
+ * @param onRequest Called for each attempt of any request
+ */
+export function controlRequests(client: S3Client, onRequest?: () => void): void {
+  client.middlewareStack.add(
+    (next) => (args) => {
+      const input = args.input as ControlledInput;
+      const control = input[controlKey];
+      if (control === undefined) return next(args);
+      return new Promise((resolve, reject) => {
+        // The SDK does not know the signal, and would sleep until its next attempt.
+        const unlink = linkAbort(control.abortSignal, { abort: reject });
+        void next(args)
+          .then(resolve, reject)
+          .finally(() => {
+            unlink();
+            // The cache keeps the first command of each class, whose body may have 16 MiB.
+            input.Body = input[controlKey] = undefined;
+          });
+      });
+    },
+    { step: "initialize", priority: "high", name: "controlCalls" },
+  );
+  client.middlewareStack.add(
+    (next) => async (args) => {
+      const control = (args.input as ControlledInput)[controlKey] ?? {};
+      control.abortSignal?.throwIfAborted();
+      control.beforeAttempt?.();
+      controls.set(args.request as object, control);
+      onRequest?.();
+      const result = await next(args);
+      const { headers } = result.response as { headers: Record<string, string> };
+      const dateMs = Date.parse(headers["date"] ?? "");
+      if (dateMs >= 0) control.onDate?.(Math.floor(dateMs / 1000));
+      return result;
+    },
+    // This step sees each attempt after it has been signed, and errors as exceptions.
+    { step: "deserialize", priority: "high", name: "controlAttempts" },
+  );
+}
+
+/** The SDK's HTTP handler, with the signals of `controlled` and a second pool for short reads. */
+export class ControlledHandler extends NodeHttpHandler {
+  readonly #shortReads: NodeHttpHandler;
+
+  /** @param settings Returns the settings of one pool, with agents of its own */
+  constructor(settings: () => NodeHttpHandlerOptions) {
+    super(settings());
+    this.#shortReads = new NodeHttpHandler(settings());
+  }
+
+  override async handle(...[request, given]: Parameters<NodeHttpHandler["handle"]>) {
+    const { abortSignal, isShortRead = false } = controls.get(request) ?? {};
+    const options = abortSignal === undefined ? given : { abortSignal };
+    if (!isShortRead) return super.handle(request, options);
+    const { response } = await this.#shortReads.handle(request, options);
+    const isBounded = Number(response.headers["content-length"]) <= maxShortBytes;
+    if (!isBounded) response.body = limited(response.body as Readable);
+    return { response };
+  }
+
+  override destroy(): void {
+    this.#shortReads.destroy();
+    super.destroy();
+  }
+}
+
+/** Returns a stream of `body` that fails after `maxShortBytes`. */
+function limited(body: Readable): Readable {
+  const text = `Cannot read the server's response: it exceeds ${maxShortBytes} bytes`;
+  let bytes = 0;
+  const limit = new Transform({
+    transform(chunk: Buffer, _, done) {
+      bytes += chunk.length;
+      if (bytes <= maxShortBytes) done(null, chunk);
+      else done(new WeirError("UfsRejected", text));
+    },
+  });
+  // The reader of the returned stream gets the error.
+  return pipeline(body, limit, () => undefined);
+}

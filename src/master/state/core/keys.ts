@@ -46,6 +46,30 @@ export function firstIdOf(key: string): number {
   return idAt(key, key.indexOf("/") + 1);
 }
 
+function lastIdOf(key: string): number {
+  return idAt(key, key.length - idLength);
+}
+
+/** Returns the function that builds a table's keys of the form `<prefix><id>`. */
+function keyById<Id extends number>(prefix: string): (value: Id) => string {
+  return (value) => prefix + id(value);
+}
+
+/** Like `keyById`, for `<prefix><id>/<id>`. */
+function keyByIds<A extends number, B extends number>(prefix: string): (a: A, b: B) => string {
+  return (a, b) => `${prefix}${id(a)}/${id(b)}`;
+}
+
+/** Like `keyById`, for `<prefix><inode>/<name>`. */
+function keyByName(prefix: string): (inode: InodeId, name: string) => string {
+  return (inode, name) => `${prefix}${id(inode)}/${name}`;
+}
+
+/** Returns the function that gives the range of a table's keys that begin with `<prefix><id>/`. */
+function rangeById<Id extends number>(prefix: string): (value: Id) => KeyRange {
+  return (value) => prefixRange(`${prefix}${id(value)}/`);
+}
+
 /**
  * Number of slots in the cache of `idKeys`. It is prime because most ids are log positions, which
  * tend to be multiples of 1,024 and would collide in a table whose size is a power of two.
@@ -56,7 +80,7 @@ const slots = 4093;
  * Wraps a function that builds a key from an id with a small cache, because building and hashing
  * the key string costs more than the lookup that uses it.
  */
-function idKeys(make: (value: number) => string): (value: number) => string {
+function idKeys<Id extends number>(make: (value: Id) => string): (value: Id) => string {
   const ids = new Float64Array(slots);
   const keys = new Array<string>(slots).fill("");
   return (value) => {
@@ -168,9 +192,7 @@ export function nameOfEdge(key: string): string {
 }
 
 /** Key of the policy set directly on a file or directory. */
-export function policyRowKey(inode: InodeId): string {
-  return `policy/${id(inode)}`;
-}
+export const policyRowKey = keyById<InodeId>("policy/");
 /** Returns the key range of the policies of all inodes with an id above `after`. */
 export function policyRange(after: InodeId | undefined): KeyRange {
   const all = prefixRange("policy/");
@@ -178,26 +200,18 @@ export function policyRange(after: InodeId | undefined): KeyRange {
 }
 
 /** Key of the list of directory entries (parent and name) that point to a hard-linked inode. */
-export function parentKey(inode: InodeId): string {
-  return `parent/${id(inode)}`;
-}
+export const parentKey = keyById<InodeId>("parent/");
 
 /** Marks a name that a queued write-back operation will remove from the UFS. */
-export function tombstoneKey(directory: InodeId, name: string): string {
-  return `tombstone/${id(directory)}/${name}`;
-}
+export const tombstoneKey = keyByName("tombstone/");
 /** The name in a `tombstoneKey`. */
 export function nameOfTombstone(key: string): string {
   return key.slice("tombstone/".length + idLength + 1);
 }
 
 /** Key of an extended attribute. `name` includes the namespace, as in `user.comment`. */
-export function xattrKey(inode: InodeId, name: string): string {
-  return `xattr/${id(inode)}/${name}`;
-}
-export function xattrRange(inode: InodeId): KeyRange {
-  return prefixRange(xattrKey(inode, ""));
-}
+export const xattrKey = keyByName("xattr/");
+export const xattrRange = rangeById<InodeId>("xattr/");
 /** The name in an `xattrKey`. */
 export function nameOfXattr(key: string): string {
   return key.slice(xattrPrefixLength);
@@ -205,24 +219,18 @@ export function nameOfXattr(key: string): string {
 const xattrPrefixLength = "xattr/".length + idLength + 1;
 
 /** Marks the target name of a rename or hard link that has not reached the UFS yet. */
-export function arrivalKey(directory: InodeId, name: string): string {
-  return `arrival/${id(directory)}/${name}`;
-}
+export const arrivalKey = keyByName("arrival/");
 /** The name in an `arrivalKey`. */
 export function nameOfArrival(key: string): string {
   return key.slice("arrival/".length + idLength + 1);
 }
 
 /** Key of the object version that Weir expects in the UFS (writeback/base-versions.ts). */
-export function baseKey(directory: InodeId, name: string): string {
-  return `base/${id(directory)}/${name}`;
-}
+export const baseKey = keyByName("base/");
 
 export const conflictPrefix = "conflict/";
 /** Key of the write-back conflict recorded for a directory entry. */
-export function conflictKey(directory: InodeId, name: string): string {
-  return `${conflictPrefix}${id(directory)}/${name}`;
-}
+export const conflictKey = keyByName(conflictPrefix);
 
 /**
  * The inode fields that determine the key prefix of its extents. Starting a new generation changes
@@ -254,9 +262,7 @@ export function allExtents(inode: InodeId): readonly KeyRange[] {
   return [prefixRange(`extent/${id(inode)}/`), prefixRange(`extents/${id(inode)}/`)];
 }
 /** The file offset in an `extentKey`. */
-export function offsetOfExtent(key: string): number {
-  return idAt(key, key.length - idLength);
-}
+export const offsetOfExtent = lastIdOf;
 
 /** Returns the generation number (see `ExtentOwner`) from an extent's key. */
 export function generationOfExtent(key: string): number {
@@ -272,40 +278,28 @@ export const clearingRange = prefixRange("clearing/");
 export function clearingOfKey(key: string): { inode: InodeId; generation: number } {
   return {
     inode: idAt(key, key.length - 2 * idLength - 1) as InodeId,
-    generation: idAt(key, key.length - idLength),
+    generation: lastIdOf(key),
   };
 }
 
 /** Marks a file for compaction. */
-export function compactKey(inode: InodeId): string {
-  return `compact/${id(inode)}`;
-}
+export const compactKey = keyById<InodeId>("compact/");
 export const compactRange = prefixRange("compact/");
 
 /** Marks a file for block file garbage collection. */
-export function sparseKey(inode: InodeId): string {
-  return `sparse/${id(inode)}`;
-}
+export const sparseKey = keyById<InodeId>("sparse/");
 export const sparseRange = prefixRange("sparse/");
 
-export function blockFileKey(inode: InodeId, writeId: WriteId): string {
-  return `blockFile/${id(inode)}/${id(writeId)}`;
-}
-export function blockFileRange(inode: InodeId): KeyRange {
-  return prefixRange(`blockFile/${id(inode)}/`);
-}
+export const blockFileKey = keyByIds<InodeId, WriteId>("blockFile/");
+export const blockFileRange = rangeById<InodeId>("blockFile/");
 /** The write id in a `blockFileKey`. */
-export function writeIdOfBlockFile(key: string): WriteId {
-  return idAt(key, key.length - idLength) as WriteId;
-}
+export const writeIdOfBlockFile = lastIdOf as (key: string) => WriteId;
 
 /** Index from a worker to the dirty block files that it holds. */
 export function holderIndexKey(worker: WorkerId, inode: InodeId, writeId: WriteId): string {
   return `dirty/${id(worker)}/${id(inode)}/${id(writeId)}`;
 }
-export function holderIndexRange(worker: WorkerId): KeyRange {
-  return prefixRange(`dirty/${id(worker)}/`);
-}
+export const holderIndexRange = rangeById<WorkerId>("dirty/");
 
 /** Key in the index of under-replicated block files, which is sorted by current replica count. */
 export function underReplicatedKey(
@@ -324,9 +318,7 @@ export function underReplicatedRange(writeReplicas: number): KeyRange {
  * Key of the record of a block file's staging object: a temporary UFS copy of dirty data, made when
  * tiers are full. The record may exist before the object does.
  */
-export function stagingKey(inode: InodeId, writeId: WriteId): string {
-  return `staging/${id(inode)}/${id(writeId)}`;
-}
+export const stagingKey = keyByIds<InodeId, WriteId>("staging/");
 export const allMountsRange = prefixRange("mount/");
 export const allStagingRange = prefixRange("staging/");
 
@@ -334,21 +326,15 @@ export const allStagingRange = prefixRange("staging/");
 export function blockFileOfKey(key: string): { inode: InodeId; writeId: WriteId } {
   return {
     inode: idAt(key, key.length - 2 * idLength - 1) as InodeId,
-    writeId: idAt(key, key.length - idLength) as WriteId,
+    writeId: lastIdOf(key) as WriteId,
   };
 }
 
-export const sessionKey: (session: SessionId) => string = idKeys(
-  (session) => `session/${id(session)}`,
-);
+export const sessionKey = idKeys(keyById<SessionId>("session/"));
 export const sessionRange = prefixRange("session/");
-export function sessionOfKey(key: string): SessionId {
-  return idAt(key, key.length - idLength) as SessionId;
-}
+export const sessionOfKey = lastIdOf as (key: string) => SessionId;
 
-export const reservationKey: (writeId: WriteId) => string = idKeys(
-  (each) => `reserved/${id(each)}`,
-);
+export const reservationKey = idKeys(keyById<WriteId>("reserved/"));
 
 /** Key of the number of sessions that a user has open. */
 export function sessionCountKey(owner: string): string {
@@ -409,117 +395,71 @@ export function nextResponsesRow(sequence: number): number {
 export function resultKey(session: SessionId, sequence: number): string {
   return `result/${id(session)}/${id(sequence)}`;
 }
-export function resultRange(session: SessionId): KeyRange {
-  return prefixRange(`result/${id(session)}/`);
-}
+export const resultRange = rangeById<SessionId>("result/");
 
 /** Index from a session to its write leases. */
-export function leaseKey(session: SessionId, inode: InodeId): string {
-  return `lease/${id(session)}/${id(inode)}`;
-}
-export function leaseRange(session: SessionId): KeyRange {
-  return prefixRange(`lease/${id(session)}/`);
-}
+export const leaseKey = keyByIds<SessionId, InodeId>("lease/");
+export const leaseRange = rangeById<SessionId>("lease/");
 export const allLeasesRange = prefixRange("lease/");
 
 /**
  * Key in the index of a session's drafts: files that it created or truncated and is still writing.
  */
-export function draftKey(session: SessionId, inode: InodeId): string {
-  return `draft/${id(session)}/${id(inode)}`;
-}
-export function draftRange(session: SessionId): KeyRange {
-  return prefixRange(`draft/${id(session)}/`);
-}
+export const draftKey = keyByIds<SessionId, InodeId>("draft/");
+export const draftRange = rangeById<SessionId>("draft/");
 export const allDraftsRange = prefixRange("draft/");
 
 /** Marks a write lease that another session is waiting for. */
-export function recallKey(inode: InodeId): string {
-  return `recall/${id(inode)}`;
-}
+export const recallKey = keyById<InodeId>("recall/");
 export const recallRange = prefixRange("recall/");
 
 /** Key of the set of leases on a directory. */
-export const directoryLeasesKey: (directory: InodeId) => string = idKeys(
-  (directory) => `dirlease/${id(directory)}`,
-);
+export const directoryLeasesKey = idKeys(keyById<InodeId>("dirlease/"));
 /** Key of a directory's lease counts, and of its place in the tree of leased directories. */
-export const leaseNodeKey: (directory: InodeId) => string = idKeys(
-  (directory) => `dirnode/${id(directory)}`,
-);
+export const leaseNodeKey = idKeys(keyById<InodeId>("dirnode/"));
 /** Key of the set of subdirectories that have directory leases of a class in their trees. */
 export function leasedBelowKey(directory: InodeId, leaseClass: string): string {
   return `dirbelow/${id(directory)}${leaseClass[0]}`;
 }
 /** Key of the set of ordinary users who may have directory leases in a directory's tree. */
-export function usersBelowKey(directory: InodeId): string {
-  return `dirmark/${id(directory)}`;
-}
+export const usersBelowKey = keyById<InodeId>("dirmark/");
 /** Key of a session's counts of directory leases. */
-export const holdingsKey: (session: SessionId) => string = idKeys(
-  (session) => `dirholder/${id(session)}`,
-);
+export const holdingsKey = idKeys(keyById<SessionId>("dirholder/"));
 export const holdingsRange = prefixRange("dirholder/");
 /** Key of the set of directories that a session has leased. */
-export function heldDirectoriesKey(session: SessionId): string {
-  return `dirheld/${id(session)}`;
-}
+export const heldDirectoriesKey = keyById<SessionId>("dirheld/");
 /** Key of an ordinary user's counts of directory leases. */
-export function userHoldingsKey(uid: number): string {
-  return `diruser/${id(uid)}`;
-}
+export const userHoldingsKey = keyById<number>("diruser/");
 /** Key of the set of an ordinary user's sessions that have directory leases. */
-export function userSessionsKey(uid: number): string {
-  return `dirsessions/${id(uid)}`;
-}
+export const userSessionsKey = keyById<number>("dirsessions/");
 /** The cluster's counts of directory leases. Absent if there are none. */
 export const leaseSummaryKey = "meta/directoryLeases";
 /** Key of the classes of leases that must not be granted on a directory or in its tree for now. */
-export function bansKey(directory: InodeId): string {
-  return `ban/${id(directory)}`;
-}
+export const bansKey = keyById<InodeId>("ban/");
 /** Key of a batch in the queue from which expired bans are removed. */
-export function banBatchKey(number: number): string {
-  return `banned/${id(number)}`;
-}
+export const banBatchKey = keyById<number>("banned/");
 /** Key of the bounds of that queue. */
 export const contentionKey = "meta/contention";
 
 export const conditionalWritesKey = "meta/conditionalWrites";
 
 /** Locks on a file. */
-export function lockKey(inode: InodeId): string {
-  return `lock/${id(inode)}`;
-}
+export const lockKey = keyById<InodeId>("lock/");
 /** Index from a session to the inodes on which it holds or awaits locks. */
-export function lockerKey(session: SessionId, inode: InodeId): string {
-  return `locker/${id(session)}/${id(inode)}`;
-}
-export function lockerRange(session: SessionId): KeyRange {
-  return prefixRange(`locker/${id(session)}/`);
-}
+export const lockerKey = keyByIds<SessionId, InodeId>("locker/");
+export const lockerRange = rangeById<SessionId>("locker/");
 
 /** Index from a session to the inodes that it keeps alive after unlink. */
-export function retainedKey(session: SessionId, inode: InodeId): string {
-  return `retained/${id(session)}/${id(inode)}`;
-}
+export const retainedKey = keyByIds<SessionId, InodeId>("retained/");
 /** Key of the list of a file's versions that are retained because clients still have them open. */
-export function readingKey(inode: InodeId): string {
-  return `reading/${id(inode)}`;
-}
-export function retainedRange(session: SessionId): KeyRange {
-  return prefixRange(`retained/${id(session)}/`);
-}
+export const readingKey = keyById<InodeId>("reading/");
+export const retainedRange = rangeById<SessionId>("retained/");
 /** Returns the inode id at the end of a key such as `leaseKey` or `policyRowKey`. */
-export function inodeAtEnd(key: string): InodeId {
-  return idAt(key, key.length - idLength) as InodeId;
-}
+export const inodeAtEnd = lastIdOf as (key: string) => InodeId;
 
-export const mountKey: (mount: MountId) => string = idKeys((mount) => `mount/${id(mount)}`);
+export const mountKey = idKeys(keyById<MountId>("mount/"));
 
-export function workerKey(worker: WorkerId): string {
-  return `worker/${id(worker)}`;
-}
+export const workerKey = keyById<WorkerId>("worker/");
 /**
  * Key that maps a worker's UUID to its id. The UUID is UTF-8 encoded, since keys are byte strings.
  */
@@ -538,26 +478,18 @@ export function inputPageKey(manifest: number, page: number): string {
  * Key that marks an unused input manifest for deletion. The value is the number of pages left to
  * delete.
  */
-export function inputGarbageKey(manifest: number): string {
-  return `inputgc/${id(manifest)}`;
-}
+export const inputGarbageKey = keyById<number>("inputgc/");
 export const inputGarbageRange = prefixRange("inputgc/");
 
-export function lineageKey(lineage: LineageId): string {
-  return `lineage/${id(lineage)}`;
-}
+export const lineageKey = keyById<LineageId>("lineage/");
 /** The id in a `lineageKey`. */
-export function lineageOfKey(key: string): LineageId {
-  return idAt(key, key.length - idLength) as LineageId;
-}
+export const lineageOfKey = lastIdOf as (key: string) => LineageId;
 export function lineageRange(after: LineageId | undefined): KeyRange {
   const from = after === undefined ? "lineage/" : lineageKey((after + 1) as LineageId);
   return { from, to: prefixRange("lineage/").to };
 }
 
-export function jobVersionsKey(origin: LineageId): string {
-  return `jobVersions/${id(origin)}`;
-}
+export const jobVersionsKey = keyById<LineageId>("jobVersions/");
 /**
  * Key that maps a job's name to its first version. Each owner has separate names. Admins share the
  * names under uid 0, which is safe because no ordinary user can record a job as uid 0.
@@ -577,33 +509,19 @@ export function runHoldRange(owner: { uid: number; isAdmin: boolean }, tag: stri
  * Marks a job version that a newer one has replaced, until the reaper has archived or deleted its
  * record.
  */
-export function supersededKey(lineage: LineageId): string {
-  return `superseded/${id(lineage)}`;
-}
+export const supersededKey = keyById<LineageId>("superseded/");
 export const supersededRange = prefixRange("superseded/");
 
-export function outputTreeKey(root: InodeId): string {
-  return `outputTree/${id(root)}`;
-}
+export const outputTreeKey = keyById<InodeId>("outputTree/");
 export function outputEntryKey(root: InodeId, index: number): string {
   return `outputEntry/${id(root)}/${id(index)}`;
 }
-export function outputChargeKey(output: InodeId): string {
-  return `outputCharge/${id(output)}`;
-}
-export function outputUsageKey(directory: InodeId): string {
-  return `outputUsage/${id(directory)}`;
-}
-export function keptUsageKey(directory: InodeId): string {
-  return `keptUsage/${id(directory)}`;
-}
+export const outputChargeKey = keyById<InodeId>("outputCharge/");
+export const outputUsageKey = keyById<InodeId>("outputUsage/");
+export const keptUsageKey = keyById<InodeId>("keptUsage/");
 
-export function unlinkedUsageKey(directory: InodeId): string {
-  return `unlinkedUsage/${id(directory)}`;
-}
-export function outputWorkKey(root: InodeId): string {
-  return `outputWork/${id(root)}`;
-}
+export const unlinkedUsageKey = keyById<InodeId>("unlinkedUsage/");
+export const outputWorkKey = keyById<InodeId>("outputWork/");
 export const outputWorkRange = prefixRange("outputWork/");
 
 /** Keys of a code file's content and reference count. `codeId` is "<owner>/<hash>". */
@@ -614,9 +532,7 @@ export function codeReferencesKey(codeId: string): string {
   return `coderef/${codeId}`;
 }
 
-export function writebackOpKey(mount: MountId, op: WritebackOpId): string {
-  return `ufsop/${id(mount)}/${id(op)}`;
-}
+export const writebackOpKey = keyByIds<MountId, WritebackOpId>("ufsop/");
 export function writebackOpRange(mount: MountId, after?: WritebackOpId): KeyRange {
   const prefix = `ufsop/${id(mount)}/`;
   const range = prefixRange(prefix);
@@ -629,19 +545,11 @@ export function writebackOpRange(mount: MountId, after?: WritebackOpId): KeyRang
  * Key in the index of queued write-back operations that move UFS objects (see `isMove`). The value
  * is the operation's id.
  */
-export function ufsMoveKey(mount: MountId, op: WritebackOpId): string {
-  return `ufsmove/${id(mount)}/${id(op)}`;
-}
-export function ufsMoveRange(mount: MountId): KeyRange {
-  return prefixRange(`ufsmove/${id(mount)}/`);
-}
+export const ufsMoveKey = keyByIds<MountId, WritebackOpId>("ufsmove/");
+export const ufsMoveRange = rangeById<MountId>("ufsmove/");
 
-export function treeOpKey(treeOp: TreeOpId): string {
-  return `treeop/${id(treeOp)}`;
-}
-export function treeOpOfKey(key: string): TreeOpId {
-  return idAt(key, key.length - idLength) as TreeOpId;
-}
+export const treeOpKey = keyById<TreeOpId>("treeop/");
+export const treeOpOfKey = lastIdOf as (key: string) => TreeOpId;
 /** Key range of all tree operations (background jobs over a directory tree), oldest first. */
 export const treeOpRange = prefixRange("treeop/");
 
@@ -651,17 +559,11 @@ export const treeOpRange = prefixRange("treeop/");
 export const treeOpIdsKey = "meta/treeOps";
 /** Ids of all data policies. */
 export const dataPolicyIdsKey = "meta/dataPolicies";
-export function dataPolicyKey(policy: DataPolicyId): string {
-  return `datapolicy/${id(policy)}`;
-}
+export const dataPolicyKey = keyById<DataPolicyId>("datapolicy/");
 
 /** Key of a directory that a recursive background operation has yet to finish processing. */
-export function treeDirectoryKey(treeOp: TreeOpId, directory: InodeId): string {
-  return `treedir/${id(treeOp)}/${id(directory)}`;
-}
-export function treeDirectoryRange(treeOp: TreeOpId): KeyRange {
-  return prefixRange(`treedir/${id(treeOp)}/`);
-}
+export const treeDirectoryKey = keyByIds<TreeOpId, InodeId>("treedir/");
+export const treeDirectoryRange = rangeById<TreeOpId>("treedir/");
 
 const garbagePrefix = "garbage/";
 const garbageKeyLength = garbagePrefix.length + 3 * idLength + 2;
@@ -697,9 +599,7 @@ export function garbageRange(retiredBeforeMs: number): KeyRange {
 }
 
 /** Key of a multipart upload. The row schemas for all upload keys are in multipart/rows.ts. */
-export function uploadKey(upload: number): string {
-  return `upload/${id(upload)}`;
-}
+export const uploadKey = keyById<number>("upload/");
 export function uploadPartKey(upload: number, number: number): string {
   return `uploadPart/${id(upload)}/${id(number)}`;
 }
@@ -729,12 +629,8 @@ export function uploadIdleKey(idleSinceMs: number, upload: number): string {
   return `uploadIdle/${id(idleSinceMs)}/${id(upload)}`;
 }
 /** Index from a block file to the part that is writing it. The value is the part's inode id. */
-export function uploadLeaseKey(file: InodeId, writeId: WriteId): string {
-  return `uploadLease/${id(file)}/${id(writeId)}`;
-}
-export function uploadUsageKey(directory: InodeId): string {
-  return `uploadUsage/${id(directory)}`;
-}
+export const uploadLeaseKey = keyByIds<InodeId, WriteId>("uploadLease/");
+export const uploadUsageKey = keyById<InodeId>("uploadUsage/");
 
 interface TrashName {
   readonly path: string;
@@ -749,9 +645,7 @@ export function trashRange(path: string, isExact: boolean): KeyRange {
   const prefix = path === "/" || !path.startsWith("/") ? "trash/" : `trash${path}/`;
   return isExact ? { from: prefix, to: `${prefix}\x01` } : prefixRange(prefix);
 }
-export function trashedFileKey(file: number): string {
-  return `trashedFile/${id(file)}`;
-}
+export const trashedFileKey = keyById<number>("trashedFile/");
 const trashExpiryPrefix = "trashExpiry/";
 /** Key in the index of the trash by the cluster time at which each item expires. */
 export function trashExpiryKey(expiresAtMs: number, item: TrashName): string {

@@ -4,6 +4,7 @@
  */
 import { setMaxListeners } from "node:events";
 import { systemClock, timeoutError } from "./clock.ts";
+import { scopedWait } from "./scoped-wait.ts";
 
 /** Makes `controller` abort when `signal` does, until the returned function is called. */
 export function linkAbort(
@@ -49,16 +50,18 @@ export async function withTimeout<T>(
   }
 }
 
-/** Returns the promise's result, or rejects with the signal's reason if it aborts first. */
-export function raced<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
-  promise.catch(() => undefined);
-  return new Promise((resolve, reject) => {
-    const onAbort = () => reject(signal.reason as Error);
-    if (signal.aborted) onAbort();
-    signal.addEventListener("abort", onAbort, { once: true });
-    promise
-      .then(resolve, reject)
-      .finally(() => signal.removeEventListener("abort", onAbort))
-      .catch(() => undefined);
+/**
+ * Returns the promise's result, unless `signal` aborts first. It then rejects with `errorOf()`,
+ * which is the signal's reason by default. The work is not cancelled.
+ */
+export function raced<T>(
+  promise: Promise<T>,
+  signal: AbortSignal,
+  errorOf = () => signal.reason as Error,
+): Promise<T> {
+  return scopedWait(({ resolve, reject, onAbort }) => {
+    promise.then(resolve, reject);
+    if (signal.aborted) throw errorOf();
+    onAbort(signal, () => reject(errorOf()));
   });
 }

@@ -1,4 +1,5 @@
 /** Injectable clock and random number generator, so that simulations can replace them. */
+import { scopedWait } from "./scoped-wait.ts";
 import { durationText } from "./units.ts";
 
 export interface Clock {
@@ -73,20 +74,10 @@ export function afterUnless(
 
 /** Sleeps on the given clock. Unlike `sleep`, it resolves when `signal` is aborted. */
 export function sleepOn(clock: Clock, delayMs: number, signal?: AbortSignal): Promise<void> {
-  return new Promise((resolve) => {
-    if (signal?.aborted) {
-      resolve();
-      return;
-    }
-    const onAbort = () => {
-      cancel();
-      resolve();
-    };
-    const cancel = clock.after(delayMs, () => {
-      signal?.removeEventListener("abort", onAbort);
-      resolve();
-    });
-    signal?.addEventListener("abort", onAbort, { once: true });
+  if (signal?.aborted) return Promise.resolve();
+  return scopedWait(({ resolve, onEnd, onAbort }) => {
+    onEnd(clock.after(delayMs, resolve));
+    onAbort(signal, () => resolve());
   });
 }
 

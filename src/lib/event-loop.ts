@@ -12,6 +12,19 @@ export async function ownLoopIteration(): Promise<void> {
   await last;
 }
 
+/** Returns a function that schedules `run` with `setImmediate`, unless it is scheduled already. */
+export function oncePerIteration(run: () => void): () => void {
+  let isPlanned = false;
+  return () => {
+    if (isPlanned) return;
+    isPlanned = true;
+    setImmediate(() => {
+      isPlanned = false;
+      run();
+    });
+  };
+}
+
 /** Each callback costs 20 to 40 µs, so this many block the event loop for only a few ms. */
 const callsPerIteration = 200;
 

@@ -3,6 +3,7 @@
  * cost nothing between scrapes.
  */
 import { collectDefaultMetrics, Gauge, type Metric, Registry } from "prom-client";
+import { waitAtMost } from "../lib/clock.ts";
 import type { Logger } from "../lib/logger.ts";
 import { FailureLog } from "../lib/retry/failure-log.ts";
 import { residentBytes } from "../lib/os/page-watch.ts";
@@ -73,25 +74,19 @@ export class Metrics {
     const { type, help, labelNames } = catalog[name];
     let pending: Promise<void> | undefined;
     let latest: { reading: Reading; atMs: number } = { reading: undefined, atMs: 0 };
-    const refresh = () =>
-      new Promise<void>((resolve) => {
-        const timer = setTimeout(resolve, readingTimeoutMs);
-        void Promise.resolve()
-          .then(read)
-          .catch((err: unknown): Reading => {
-            this.#failures.failed(err, { name }, name);
-            return undefined;
-          })
-          .then((reading) => {
-            clearTimeout(timer);
-            if (reading !== undefined) this.#failures.succeeded(name);
-            latest = { reading, atMs: performance.now() };
-            pending = undefined;
-            resolve();
-          });
-      });
+    const refresh = async () => {
+      const reading = await Promise.resolve()
+        .then(read)
+        .catch((err: unknown): Reading => {
+          this.#failures.failed(err, { name }, name);
+          return undefined;
+        });
+      if (reading !== undefined) this.#failures.succeeded(name);
+      latest = { reading, atMs: performance.now() };
+      pending = undefined;
+    };
     const get = async () => {
-      await (pending ??= refresh());
+      await (pending ??= waitAtMost(readingTimeoutMs, refresh()));
       const isRecent = performance.now() - latest.atMs < maxReadingAgeMs;
       const reading = isRecent ? latest.reading : undefined;
       return { name, type, help, values: samplesOf(reading, labelNames[0]!) };

@@ -9,7 +9,10 @@
  *    forward to another worker may use only half of the limit, those with two workers downstream a
  *    quarter, and so on. The rest stays available for streams nearer the end of a chain.
  */
+import { systemClock } from "../../lib/clock.ts";
+import { removeItem } from "../../lib/collections/lists.ts";
 import { Overloaded } from "../../lib/fair-queue.ts";
+import { scopedWait } from "../../lib/scoped-wait.ts";
 import { durationText } from "../../lib/units.ts";
 
 /**
@@ -153,38 +156,18 @@ export class CreditPool {
 
   #waitForSlot(
     behind: number,
-    options: { waitMs: number; signal?: AbortSignal | undefined },
+    { waitMs, signal }: { waitMs: number; signal?: AbortSignal | undefined },
   ): Promise<void> {
-    return new Promise((resolve, reject) => {
-      const stop = (): void => {
-        clearTimeout(timer);
-        options.signal?.removeEventListener("abort", onAbort);
-      };
-      const leave = (error: Error): void => {
-        const at = this.#waiting.indexOf(waiter);
-        if (at >= 0) this.#waiting.splice(at, 1);
-        stop();
-        reject(error);
-      };
-      const waiter = {
-        behind,
-        begin: (): void => {
-          stop();
-          resolve();
-        },
-      };
-      const onAbort = (): void => {
-        leave(options.signal?.reason as Error);
-      };
-      const timer = setTimeout(() => {
-        leave(
-          new Overloaded(
-            `Cannot open a block stream: too many are open (${this.#openFrom(0)}); gave up after waiting ${durationText(options.waitMs)}`,
-          ),
-        );
-      }, options.waitMs);
-      options.signal?.addEventListener("abort", onAbort, { once: true });
+    return scopedWait(({ resolve, reject, onEnd, onAbort }) => {
+      const waiter = { behind, begin: resolve };
       this.#waiting.push(waiter);
+      onEnd(() => removeItem(this.#waiting, waiter));
+      onAbort(signal, () => reject(signal?.reason as Error));
+      const giveUp = (): void => {
+        const reason = `too many are open (${this.#openFrom(0)}); gave up after waiting ${durationText(waitMs)}`;
+        reject(new Overloaded(`Cannot open a block stream: ${reason}`));
+      };
+      onEnd(systemClock.after(waitMs, giveUp));
     });
   }
 }

@@ -9,11 +9,12 @@
  */
 import { errors, type Msg, type NatsConnection, nuid, type Subscription } from "nats";
 import { raced } from "../../lib/abort.ts";
-import { waitAtMost } from "../../lib/clock.ts";
+import { systemClock, waitAtMost } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
 import { backoffMs } from "../../lib/retry/retry.ts";
+import { scopedWait } from "../../lib/scoped-wait.ts";
 import type { NatsLogin } from "../../security/nats-logins/account.ts";
 import { CreditPool } from "../flow-control/credit.ts";
 import { encodeMessage, type Header, headerReserveBytes } from "../messages.ts";
@@ -179,24 +180,12 @@ export class BlockConnection {
     if (this.#timeouts >= silentAfterAttempts || this.#closing.signal.aborted) {
       throw this.unreachable();
     }
-    await new Promise<void>((resolve, reject) => {
-      const end = (): void => {
-        clearTimeout(timer);
-        signal?.removeEventListener("abort", onAbort);
-        this.#waiting.delete(onReady);
-      };
-      const onReady = (): void => {
-        end();
-        if (this.#nats === undefined) reject(this.unreachable());
-        else resolve();
-      };
-      const onAbort = (): void => {
-        end();
-        reject(signal!.reason as Error);
-      };
-      const timer = setTimeout(onReady, waitMs);
-      signal?.addEventListener("abort", onAbort, { once: true });
+    await scopedWait(({ resolve, reject, onEnd, onAbort }) => {
+      const onReady = () => (this.#nats === undefined ? reject(this.unreachable()) : resolve());
       this.#waiting.add(onReady);
+      onEnd(() => this.#waiting.delete(onReady));
+      onEnd(systemClock.after(waitMs, onReady));
+      onAbort(signal, () => reject(signal!.reason as Error));
     });
   }
 

@@ -6,9 +6,11 @@
  * 1. All connections draw on one flow control budget.
  * 2. They share nothing else, so a server that is down or slow fails only its own streams.
  */
+import { systemClock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { scopedWait } from "../../lib/scoped-wait.ts";
 import { CreditPool } from "../flow-control/credit.ts";
 import { ReadWindow } from "../flow-control/read-window.ts";
 import type { NatsSecurity, NatsServer } from "./access.ts";
@@ -154,16 +156,11 @@ export class ConnectionPool {
   /** Returns whether a fresh list of workers has arrived. If not, the cached one remains in use. */
   async #refresh(waitMs: number, signal: AbortSignal | undefined): Promise<boolean> {
     if (this.#isClosed) return false;
-    return new Promise<boolean>((resolve) => {
-      const end = (isFresh: boolean): void => {
-        clearTimeout(timer);
-        signal?.removeEventListener("abort", giveUp);
-        resolve(isFresh);
-      };
-      const giveUp = (): void => end(false);
-      const timer = setTimeout(giveUp, waitMs);
-      signal?.addEventListener("abort", giveUp);
-      this.#options.workers.refresh().then(() => end(true), giveUp);
+    return scopedWait<boolean>(({ resolve, onEnd, onAbort }) => {
+      const giveUp = (): void => resolve(false);
+      onEnd(systemClock.after(waitMs, giveUp));
+      onAbort(signal, giveUp);
+      this.#options.workers.refresh().then(() => resolve(true), giveUp);
     });
   }
 

@@ -9,6 +9,7 @@
  *    reject the job) only if no capable worker is expected.
  */
 import type { Clock } from "../../lib/clock.ts";
+import { oncePerIteration } from "../../lib/event-loop.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
@@ -71,7 +72,6 @@ export class JobScheduler {
   readonly #running = new Map<WorkerId, number>();
   /** The last time that any worker accepted jobs. */
   #servedMs = Number.NEGATIVE_INFINITY;
-  #isRoundPlanned = false;
   #cancelTimer: () => void = () => undefined;
 
   constructor(options: {
@@ -125,14 +125,9 @@ export class JobScheduler {
   }
 
   /** Defers scheduling so that requests from one event loop iteration are prioritized together. */
-  #planRound(): void {
-    if (this.#isRoundPlanned) return;
-    this.#isRoundPlanned = true;
-    setImmediate(() => {
-      this.#isRoundPlanned = false;
-      if (!this.#leaderTerm.signal.aborted && this.#waiting.length > 0) this.#round();
-    });
-  }
+  readonly #planRound = oncePerIteration(() => {
+    if (!this.#leaderTerm.signal.aborted && this.#waiting.length > 0) this.#round();
+  });
 
   #round(): void {
     const nowMs = this.#clock.monotonicMs();

@@ -11,6 +11,7 @@
 import { setMaxListeners } from "node:events";
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { scopedWait } from "../../lib/scoped-wait.ts";
 import { uninitializedHint } from "../../lib/uninitialized.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { RateLimitedCalls } from "../../lib/event-loop.ts";
@@ -189,25 +190,13 @@ export class Leadership {
 
   /** Resolves at the next status change, or after `timeoutMs`. */
   #change(signal: AbortSignal, timeoutMs: number | undefined): Promise<void> {
-    return new Promise((resolve, reject) => {
-      const wake = () => {
-        this.#waiting.delete(wake);
-        cancel();
-        signal.removeEventListener("abort", onAbort);
-        resolve();
-      };
-      const cancel = timeoutMs === undefined ? () => undefined : this.#clock.after(timeoutMs, wake);
-      const onAbort = () => {
-        cancel();
-        this.#waiting.delete(wake);
-        reject(abortError(signal, "Stopped waiting for the leader"));
-      };
-      if (signal.aborted) {
-        onAbort();
-        return;
-      }
-      signal.addEventListener("abort", onAbort, { once: true });
-      this.#waiting.add(wake);
+    const stopped = () => abortError(signal, "Stopped waiting for the leader");
+    return scopedWait(({ resolve, reject, onEnd, onAbort }) => {
+      if (signal.aborted) throw stopped();
+      this.#waiting.add(resolve);
+      onEnd(() => this.#waiting.delete(resolve));
+      if (timeoutMs !== undefined) onEnd(this.#clock.after(timeoutMs, resolve));
+      onAbort(signal, () => reject(stopped()));
     });
   }
 

@@ -10,6 +10,7 @@
 import { assert, setAssertionHandler } from "../../lib/assert.ts";
 import { decode } from "../../lib/codec/schema.ts";
 import { RateLimitedCalls } from "../../lib/event-loop.ts";
+import { scopedWait } from "../../lib/scoped-wait.ts";
 import type { Entry } from "../../raft/types.ts";
 import type { StateMachineHost } from "../../raft/host/node.ts";
 import type { HeldSnapshot, SnapshotMeta } from "../../raft/host/node-options.ts";
@@ -173,24 +174,15 @@ export class MachineHost implements StateMachineHost {
   /** Resolves when everything up to `index` is applied. Rejects with the signal's reason. */
   waitApplied(index: number, signal: AbortSignal): Promise<void> {
     if (this.appliedIndex >= index) return Promise.resolve();
-    return new Promise((resolve, reject) => {
-      const waiter = {
-        index,
-        resolve: () => {
-          signal.removeEventListener("abort", onAbort);
-          resolve();
-        },
-      };
-      const onAbort = () => {
-        this.#waiting = this.#waiting.filter((each) => each !== waiter);
-        reject(abortError(signal, "Stopped waiting for the log to be applied"));
-      };
-      if (signal.aborted) {
-        onAbort();
-        return;
-      }
-      signal.addEventListener("abort", onAbort, { once: true });
+    const stopped = () => abortError(signal, "Stopped waiting for the log to be applied");
+    return scopedWait(({ resolve, reject, onAbort }) => {
+      if (signal.aborted) throw stopped();
+      const waiter = { index, resolve };
       this.#waiting.push(waiter);
+      onAbort(signal, () => {
+        this.#waiting = this.#waiting.filter((each) => each !== waiter);
+        reject(stopped());
+      });
     });
   }
 

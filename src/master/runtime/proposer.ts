@@ -13,6 +13,7 @@
  *    Other requests do not wait for it.
  * 6. An entry uses no addition of a format above the cluster version, so every master can apply it.
  */
+import { raced } from "../../lib/abort.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { type InodeId, maxCommandsPerEntry, type Position } from "../../lib/ids.ts";
@@ -168,20 +169,12 @@ export class Proposer {
   async submit(request: Request, signal: AbortSignal): Promise<Outcome> {
     await this.#leadership.whenLeading(signal);
     if (signal.aborted) throw abortError(signal, "Cannot accept a command");
-    const outcome = this.enqueue(request, signal);
-    return await new Promise<Outcome>((resolve, reject) => {
-      const onAbort = () => {
-        reject(
-          new WeirError("DeadlineExceeded", "Timed out waiting for a command to be committed", {
-            cause: signal.reason,
-            outcome: "unknown",
-          }),
-        );
-      };
-      signal.addEventListener("abort", onAbort, { once: true });
-      void outcome
-        .then(resolve, reject)
-        .finally(() => signal.removeEventListener("abort", onAbort));
+    return await raced(this.enqueue(request, signal), signal, () => {
+      const message = "Timed out waiting for a command to be committed";
+      return new WeirError("DeadlineExceeded", message, {
+        cause: signal.reason,
+        outcome: "unknown",
+      });
     });
   }
 

@@ -1,4 +1,5 @@
 /** Helpers for waits that an AbortSignal can cancel. */
+import { raced } from "../../lib/abort.ts";
 import { WeirError } from "../../lib/errors.ts";
 
 /** Converts a signal's abort reason to a WeirError. `operation` prefixes the message. */
@@ -22,14 +23,5 @@ export function abortable<T>(
   signal: AbortSignal,
   operation: string,
 ): Promise<T> {
-  return new Promise((resolve, reject) => {
-    const onAbort = () => reject(abortError(signal, operation));
-    if (signal.aborted) {
-      promise.catch(() => undefined);
-      onAbort();
-      return;
-    }
-    signal.addEventListener("abort", onAbort, { once: true });
-    void promise.then(resolve, reject).finally(() => signal.removeEventListener("abort", onAbort));
-  });
+  return raced(promise, signal, () => abortError(signal, operation));
 }

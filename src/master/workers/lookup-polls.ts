@@ -4,6 +4,7 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
+import { scopedWait } from "../../lib/scoped-wait.ts";
 import type { Task } from "../../rpc/protocol/tasks.ts";
 import type { Poll } from "./registry.ts";
 
@@ -26,16 +27,12 @@ export class LookupPolls {
   /** Resolves with the tasks that the poll is answered with, or with none after `holdMs`. */
   hold(call: LookupCall): Promise<readonly Task[]> {
     if (this.#open.size >= maxPolls) return Promise.resolve([]);
-    return new Promise((resolve) => {
+    return scopedWait(({ resolve: answer, onEnd }) => {
       const { worker, incarnation, connection } = call;
-      const answer = (tasks: readonly Task[]) => {
-        this.#open.delete(poll);
-        cancelTimer();
-        resolve(tasks);
-      };
       const poll = { worker, incarnation, connection, freeSlots: 0, taskIds: undefined, answer };
-      const cancelTimer = this.#clock.after(holdMs, () => answer([]));
       this.#open.set(poll, call);
+      onEnd(() => this.#open.delete(poll));
+      onEnd(this.#clock.after(holdMs, () => answer([])));
     });
   }
 

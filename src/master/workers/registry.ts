@@ -13,6 +13,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import type { MountId, WritebackOpId, WorkerId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
+import { scopedWait } from "../../lib/scoped-wait.ts";
 import {
   type DiskTrouble,
   type MisplacedPins,
@@ -179,25 +180,13 @@ export class WorkerRegistry {
     if (signal.aborted) return Promise.resolve([]);
     const state = this.#reports.get(beat.worker) ?? this.#firstOf(beat);
     state.poll?.answer([]);
-    return new Promise((resolve) => {
-      const poll: Poll = {
-        worker: beat.worker,
-        incarnation: beat.incarnation,
-        connection,
-        freeSlots: beat.freeSlots,
-        taskIds: beat.taskIds,
-        answer: (tasks) => {
-          if (state.poll !== poll) return;
-          state.poll = undefined;
-          cancelTimer();
-          signal.removeEventListener("abort", endPoll);
-          resolve(tasks);
-        },
-      };
-      const endPoll = () => poll.answer([]);
+    return scopedWait(({ resolve: answer, onEnd, onAbort }) => {
+      const { worker, incarnation, freeSlots, taskIds } = beat;
+      const poll: Poll = { worker, incarnation, connection, freeSlots, taskIds, answer };
       state.poll = poll;
-      const cancelTimer = this.#clock.after(beat.waitMs, endPoll);
-      signal.addEventListener("abort", endPoll, { once: true });
+      onEnd(() => (state.poll = undefined));
+      onEnd(this.#clock.after(beat.waitMs, () => answer([])));
+      onAbort(signal, () => answer([]));
       for (const listener of this.#pollListeners) listener(poll);
     });
   }

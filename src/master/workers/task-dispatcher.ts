@@ -18,7 +18,9 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { oncePerIteration } from "../../lib/event-loop.ts";
 import type { MountId, WorkerId } from "../../lib/ids.ts";
+import { scopedWait } from "../../lib/scoped-wait.ts";
 import {
   batchConcurrency,
   isLookup,
@@ -111,7 +113,6 @@ export class TaskDispatcher {
   #nextTaskId: number;
   #queue: Queued[] = [];
   readonly #assigned = new Map<number, Assigned>();
-  #roundPlanned = false;
   #cancelRetry: (() => void) | undefined;
 
   constructor(
@@ -154,39 +155,20 @@ export class TaskDispatcher {
    *   reassigned; `NotLeader` if the leader term ended; the reason of `signal`
    */
   run(task: NewTask, placement: Placement, signal: AbortSignal): Promise<TaskResult> {
-    return new Promise((resolve, reject) => {
+    return scopedWait(({ resolve, reject, onAbort }) => {
       const aborted = signal.aborted ? signal : this.#leaderTerm.signal;
-      if (aborted.aborted) {
-        reject(abortError(aborted, "Cannot start a task"));
-        return;
-      }
+      if (aborted.aborted) throw abortError(aborted, "Cannot start a task");
       const taskId = this.#nextTaskId++;
-      const onAbort = () => {
+      const queuedMs = this.#clock.monotonicMs();
+      const queued: Queued = { task: { ...task, taskId }, placement, queuedMs, resolve, reject };
+      // The listeners end with the wait. That matters, because one long-lived signal may be shared
+      // by very many tasks.
+      onAbort(signal, () => {
         this.#queue = this.#queue.filter((each) => each !== queued);
         this.#assigned.delete(taskId);
-        queued.reject(abortError(signal, "Stopped waiting for a worker task"));
-      };
-      const queued: Queued = {
-        task: { ...task, taskId },
-        placement,
-        queuedMs: this.#clock.monotonicMs(),
-        resolve: (result) => {
-          stopListening();
-          resolve(result);
-        },
-        reject: (error) => {
-          stopListening();
-          reject(error);
-        },
-      };
-      const onCancel = () => this.#cancel(taskId);
-      // Remove the listeners, because one long-lived signal may be shared by very many tasks.
-      const stopListening = () => {
-        signal.removeEventListener("abort", onAbort);
-        placement.cancel?.removeEventListener("abort", onCancel);
-      };
-      signal.addEventListener("abort", onAbort, { once: true });
-      placement.cancel?.addEventListener("abort", onCancel, { once: true });
+        reject(abortError(signal, "Stopped waiting for a worker task"));
+      });
+      onAbort(placement.cancel, () => this.#cancel(taskId));
       this.#queue.push(queued);
       this.#planRound();
     });
@@ -333,14 +315,9 @@ export class TaskDispatcher {
     }
   }
 
-  #planRound(): void {
-    if (this.#roundPlanned) return;
-    this.#roundPlanned = true;
-    setImmediate(() => {
-      this.#roundPlanned = false;
-      if (!this.#leaderTerm.signal.aborted) this.#round();
-    });
-  }
+  readonly #planRound = oncePerIteration(() => {
+    if (!this.#leaderTerm.signal.aborted) this.#round();
+  });
 
   #round(): void {
     const loads = new Map<WorkerId, Load>();

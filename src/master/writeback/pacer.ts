@@ -15,6 +15,7 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
+import { scopedWait } from "../../lib/scoped-wait.ts";
 import { type Hold, maxOps, type QueuedChange, YieldWindow } from "./yield-window.ts";
 
 /** This many operations in quick succession count as a burst. A pause of `burstGapMs` ends it. */
@@ -143,14 +144,10 @@ export class WritebackPacer {
     const allowedMs = Math.max(maxDelayMs - ageMs, (opCount - 1) * delayPerOpMs);
     const waitMs = Math.min(this.#lastMs + this.#quietMs - clock.monotonicMs(), allowedMs);
     if (!this.isInBurst || id <= this.#awaitedId || waitMs <= 0 || !mayDelay()) return;
-    await new Promise<void>((resolve) => {
-      const proceed = () => {
-        cancel();
-        this.#commits.delete(proceed);
-        resolve();
-      };
-      const cancel = clock.after(waitMs, proceed);
-      this.#commits.add(proceed);
+    await scopedWait(({ resolve, onEnd }) => {
+      this.#commits.add(resolve);
+      onEnd(() => this.#commits.delete(resolve));
+      onEnd(clock.after(waitMs, resolve));
     });
   }
 

@@ -7,6 +7,7 @@
  * whether for this leader or an earlier one.
  */
 import { assert } from "../../lib/assert.ts";
+import { oncePerIteration } from "../../lib/event-loop.ts";
 import type { InodeId, LineageId, MountId, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type WritebackOp, type WritebackOpAction, writebackOp } from "../state/core/model.ts";
@@ -384,14 +385,9 @@ export class WritebackQueue {
     return { reason: "openReaders", untilMs: clock.monotonicMs() + leftMs };
   }
 
-  #planRound(): void {
-    if (this.#roundPlanned || this.#options.leaderTerm.signal.aborted) return;
-    this.#roundPlanned = true;
-    setImmediate(() => {
-      this.#roundPlanned = false;
-      if (!this.#options.leaderTerm.signal.aborted) this.#round();
-    });
-  }
+  readonly #planRound = oncePerIteration(() => {
+    if (!this.#options.leaderTerm.signal.aborted) this.#round();
+  });
 
   #round(): void {
     const { clock, endingElsewhere } = this.#options;

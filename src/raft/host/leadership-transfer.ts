@@ -1,6 +1,7 @@
 /** Tracks a leadership transfer's target and waits for its outcome. */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { scopedWait } from "../../lib/scoped-wait.ts";
 import type { RaftCore } from "../core.ts";
 import type { TransferStarted } from "../election/transfer.ts";
 import type { NodeId } from "../types.ts";
@@ -39,21 +40,16 @@ export class LeadershipTransfer {
       nodeId: started.target,
       untilMs: this.#clock.monotonicMs() + this.#longestMs,
     };
-    await new Promise<void>((resolve, reject) => {
+    await scopedWait(({ resolve, reject, onEnd }) => {
       const check = () => {
-        if (driver.core.role === "leader") return;
-        finish();
-        resolve();
+        if (driver.core.role !== "leader") resolve();
       };
-      const finish = () => {
-        cancel();
-        this.#waiting.delete(check);
-      };
-      const cancel = this.#clock.after(this.#longestMs, () => {
-        finish();
-        reject(new WeirError("Unavailable", "Cannot hand over: no follower became leader in time"));
-      });
       this.#waiting.add(check);
+      onEnd(() => this.#waiting.delete(check));
+      const message = "Cannot hand over: no follower became leader in time";
+      onEnd(
+        this.#clock.after(this.#longestMs, () => reject(new WeirError("Unavailable", message))),
+      );
     });
   }
 

@@ -6,6 +6,7 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { scopedWait } from "../../lib/scoped-wait.ts";
 import { membersOf } from "../membership/configuration.ts";
 import type { MemberChange, Move, MemberAddress } from "../membership/member-change.ts";
 import { type Transport, Refusal } from "./network/transport.ts";
@@ -225,30 +226,12 @@ export class MemberChanges {
     const { clock, members } = this.#options;
     const { committed } = members;
     if (committed.index >= index && isDone(committed.configuration)) return;
-    await new Promise<void>((resolve, reject) => {
-      const over = () => {
-        cancel();
-        this.#waiting.delete(waiting);
-      };
-      const waiting: Waiting = {
-        index,
-        term,
-        isDone,
-        resolve: () => {
-          over();
-          resolve();
-        },
-        reject: (error) => {
-          over();
-          reject(error);
-        },
-      };
-      const cancel = clock.after(changeTimeoutMs, () => {
-        waiting.reject(
-          unknownOutcome(`the change did not commit within ${durationText(changeTimeoutMs)}`),
-        );
-      });
+    await scopedWait(({ resolve, reject, onEnd }) => {
+      const waiting: Waiting = { index, term, isDone, resolve, reject };
       this.#waiting.add(waiting);
+      onEnd(() => this.#waiting.delete(waiting));
+      const reason = `the change did not commit within ${durationText(changeTimeoutMs)}`;
+      onEnd(clock.after(changeTimeoutMs, () => reject(unknownOutcome(reason))));
     });
   }
 

@@ -4,6 +4,8 @@
  *
  * Invariant: a waiting upload holds none of the shared budget, so uploads cannot deadlock.
  */
+import { removeItem } from "../../lib/collections/lists.ts";
+import { scopedWait } from "../../lib/scoped-wait.ts";
 
 /** The default memory budget, enough for six upload parts of 16 MiB. */
 const defaultLimitBytes = 96 * 1024 ** 2;
@@ -57,19 +59,14 @@ export class UploadMemory {
   }
 
   #waitHere(bytes: number, signal: AbortSignal | undefined): Promise<void> {
-    return new Promise<void>((resolve, reject) => {
-      const leave = () => {
-        this.#queue.splice(this.#queue.indexOf(waiting), 1);
+    return scopedWait(({ resolve, reject, onAbort }) => {
+      const waiting = { bytes, enter: resolve };
+      this.#queue.push(waiting);
+      onAbort(signal, () => {
+        removeItem(this.#queue, waiting);
         reject(signal!.reason as Error);
         this.#callNext();
-      };
-      const enter = () => {
-        signal?.removeEventListener("abort", leave);
-        resolve();
-      };
-      const waiting = { bytes, enter };
-      signal?.addEventListener("abort", leave, { once: true });
-      this.#queue.push(waiting);
+      });
     });
   }
 

@@ -12,7 +12,9 @@
  */
 import { joinSignals, linkAbort, raced } from "../../lib/abort.ts";
 import type { Clock } from "../../lib/clock.ts";
+import { removeItem } from "../../lib/collections/lists.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { scopedWait } from "../../lib/scoped-wait.ts";
 import { cancellation, refuseIfAborted } from "../errors.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
 import { cannot } from "../paths.ts";
@@ -506,26 +508,16 @@ class Guard {
 
   /** Waits until a running call ends, so that this one fits within the concurrency limit. */
   #waitForSlot(operation: string, signal: AbortSignal | undefined): Promise<void> {
-    return new Promise((resolve, reject) => {
-      const end = (settle: () => void) => {
-        cancel();
-        unsubscribe();
-        signal?.removeEventListener("abort", onAbort);
-        const place = this.#waiting.indexOf(enter);
-        if (place >= 0) this.#waiting.splice(place, 1);
-        settle();
+    return scopedWait(({ resolve, reject, onEnd, onAbort }) => {
+      this.#waiting.push(resolve);
+      onEnd(() => removeItem(this.#waiting, resolve));
+      const giveUp = () => {
+        const detail = `${this.#inFlight} other requests are waiting for the UFS`;
+        reject(new WeirError("Busy", `${operation}: ${detail}`));
       };
-      const enter = () => end(resolve);
-      const onAbort = () => end(() => reject(cancellation(signal!, operation)));
-      const cancel = this.#clock.after(this.#limits.callMs, () => {
-        end(() => {
-          const detail = `${this.#inFlight} other requests are waiting for the UFS`;
-          reject(new WeirError("Busy", `${operation}: ${detail}`));
-        });
-      });
-      const unsubscribe = this.health.onUnhealthy((error) => end(() => reject(error)));
-      signal?.addEventListener("abort", onAbort, { once: true });
-      this.#waiting.push(enter);
+      onEnd(this.#clock.after(this.#limits.callMs, giveUp));
+      onEnd(this.health.onUnhealthy(reject));
+      onAbort(signal, () => reject(cancellation(signal!, operation)));
     });
   }
 }

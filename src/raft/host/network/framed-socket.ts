@@ -6,8 +6,10 @@
  * 2. A corrupt or oversized frame closes the connection.
  */
 import type { Socket } from "node:net";
+import { systemClock } from "../../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../../lib/errors.ts";
 import { FrameGatherer, FrameReader, maxFrameBytes } from "../../../lib/codec/framing.ts";
+import { scopedWait } from "../../../lib/scoped-wait.ts";
 
 /** Frames that may wait to be pulled before the socket is paused. */
 const maxWaitingFrames = 4;
@@ -137,15 +139,11 @@ export class FramedSocket {
   }
 
   #drained(timeoutMs: number): Promise<void> {
-    return new Promise((resolve) => {
-      const timer = setTimeout(() => this.close(), timeoutMs);
-      const done = () => {
-        clearTimeout(timer);
-        this.#socket.off("drain", done);
-        resolve();
-      };
-      this.#socket.on("drain", done);
-      this.onClose(done);
+    return scopedWait(({ resolve, onEnd }) => {
+      onEnd(systemClock.after(timeoutMs, () => this.close()));
+      this.#socket.on("drain", resolve);
+      onEnd(() => this.#socket.off("drain", resolve));
+      this.onClose(resolve);
     });
   }
 }

@@ -5,7 +5,7 @@
  * Paths in messages are latin1 strings (one character per byte), including those added here.
  */
 import type { WeirClient } from "../client/client.ts";
-import { partsOf, toWeirError, WeirError, hasCode } from "../lib/errors.ts";
+import { hasCode, partsOf, toWeirError, undefinedOn, WeirError } from "../lib/errors.ts";
 import { type CliContext, type CommonOptions, withClient } from "./context.ts";
 import type { Output } from "./format/output.ts";
 import { lastPart, showMessage } from "./paths.ts";
@@ -101,7 +101,4 @@ export async function forEachOperand<T, R>(
 }
 
 /** A rejection handler that turns "no such path" into undefined and rethrows other errors. */
-export function ignoreMissing(error: unknown): undefined {
-  if (!hasCode(error, "NotFound", "NotDirectory")) throw error;
-  return undefined;
-}
+export const ignoreMissing = undefinedOn("NotFound", "NotDirectory");

@@ -140,6 +140,13 @@ export function undefinedOn(...codes: ErrorCode[]): (thrown: unknown) => undefin
   };
 }
 
+/** Returns a rejection handler that converts any error with `toWeirError`, and throws it. */
+export function rethrowAs(operation: string): (thrown: unknown) => never {
+  return (thrown) => {
+    throw toWeirError(thrown, operation);
+  };
+}
+
 const codeOfErrno: Readonly<Record<string, ErrorCode>> = {
   ENOENT: "NotFound",
   EEXIST: "AlreadyExists",

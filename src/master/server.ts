@@ -8,7 +8,12 @@ import { join } from "node:path";
 import { AwakeClock } from "../lib/awake-clock.ts";
 import { sleep, systemClock as clock, systemRandom, timeoutSignal } from "../lib/clock.ts";
 import type { ClusterSecret } from "../lib/config/cluster-secret.ts";
-import { type Config, heartbeatTicks, type MasterAddress } from "../lib/config/config.ts";
+import {
+  type Config,
+  heartbeatTicks,
+  type MasterAddress,
+  masterNamed,
+} from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 import { packageVersion } from "../lib/package.ts";
@@ -123,14 +128,7 @@ export async function startMaster(
   logger: Logger,
   monitor?: Monitor,
 ): Promise<RunningMaster> {
-  const own = config.masters.find((master) => master.name === name);
-  if (own === undefined) {
-    const known = config.masters.map((master) => master.name).join(", ");
-    throw new WeirError(
-      "ConfigInvalid",
-      `Cannot start master "${name}": the configuration names ${known}`,
-    );
-  }
+  const own = masterNamed(config, name, "start");
   const opened: Startup["opened"] = [];
   try {
     return await start({ config, own, logger, monitor, opened, late: {} });

@@ -2,7 +2,7 @@
  * Converts UFS failures to WeirErrors by error code and HTTP status, never by message text. The
  * resulting errors contain no credentials.
  */
-import { type ErrorCode, toWeirError, WeirError, hasCode } from "../lib/errors.ts";
+import { type ErrorCode, toWeirError, WeirError } from "../lib/errors.ts";
 import { proxyFailureIn, proxyRefusalCode } from "../lib/proxy/connection.ts";
 import { failureClassOf } from "../lib/ufs-failures.ts";
 import { clockHint } from "./object-store/clock.ts";
@@ -292,11 +292,4 @@ export function partialOutage(message: string): WeirError {
 
 export function isPartialOutage({ cause }: WeirError): boolean {
   return cause === partialCause;
-}
-
-/** Returns a rejection handler that turns WeirErrors with these codes into undefined. */
-export function ignoreCodes(...codes: ErrorCode[]): (thrown: unknown) => undefined {
-  return (thrown) => {
-    if (!hasCode(thrown, ...codes)) throw thrown;
-  };
 }

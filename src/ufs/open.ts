@@ -21,28 +21,24 @@ import { mountRefusal } from "./errors.ts";
 import type { HostBoundary } from "./local/boundary.ts";
 import { rateLimitOptions, validateRateLimits } from "../lib/ufs-rate-limits.ts";
 
+const objectStoreOptions = ["attributes", "uid", "gid", encryptHiddenOption, holesOption] as const;
+
 /** Valid mount options for each scheme. Any other option is rejected. */
 export const knownOptions = {
   file: [],
   s3: [
     ...["endpoint", "region", "accessKey", "secretKey", "sessionToken", "pathStyle", "caFile"],
     ...roleOptions,
-    ...[
-      "profile",
-      "anonymous",
-      "requesterPays",
-      "server",
-      "sse",
-      "sseKmsKeyId",
-      "storageClass",
-      queueOption,
-      asOfOption,
-      "attributes",
-      "uid",
-      "gid",
-    ],
-    encryptHiddenOption,
-    holesOption,
+    "profile",
+    "anonymous",
+    "requesterPays",
+    "server",
+    "sse",
+    "sseKmsKeyId",
+    "storageClass",
+    queueOption,
+    asOfOption,
+    ...objectStoreOptions,
   ],
   az: [
     "account",
@@ -51,23 +47,9 @@ export const knownOptions = {
     "anonymous",
     "endpoint",
     "caFile",
-    "attributes",
-    "uid",
-    "gid",
-    encryptHiddenOption,
-    holesOption,
+    ...objectStoreOptions,
   ],
-  gs: [
-    "serviceAccountKey",
-    "anonymous",
-    "endpoint",
-    "caFile",
-    "attributes",
-    "uid",
-    "gid",
-    encryptHiddenOption,
-    holesOption,
-  ],
+  gs: ["serviceAccountKey", "anonymous", "endpoint", "caFile", ...objectStoreOptions],
   http: ["user", "password", "token", "index", "confined", "caFile"],
   https: ["user", "password", "token", "index", "confined", "caFile"],
   webhdfs: ["user", "delegation", holesOption],

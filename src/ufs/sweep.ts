@@ -7,6 +7,7 @@
  * 2. A file that has changed within `ageMs` stays. That protects running work of any cluster.
  * 3. A file that may be needed for longer is deleted only if the masters have found it unused.
  */
+import { undefinedOn } from "../lib/errors.ts";
 import {
   isLogPath,
   isStagingPath,
@@ -15,7 +16,6 @@ import {
   temporaryPrefix,
 } from "../lib/reserved-names.ts";
 import { ignoreRefusal } from "../lib/ufs-failures.ts";
-import { ignoreCodes } from "./errors.ts";
 import { joinPath, replacedName, replacedPrefix } from "./paths.ts";
 import type { SweepOptions, SweepPage } from "./types.ts";
 
@@ -61,7 +61,7 @@ export async function sweepFiles(
     if (kind === undefined || !isAbandoned(await changedMsOf(name), options)) continue;
     if (kind === "tracked" && !unused.has(name)) candidates.push(name);
     // One file that cannot be deleted must not keep the others.
-    else await remove(name).catch(ignoreCodes("NotFound")).catch(ignoreRefusal);
+    else await remove(name).catch(undefinedOn("NotFound")).catch(ignoreRefusal);
   }
   return candidates;
 }

@@ -148,7 +148,7 @@ export class CreditPool {
     for (const waiter of [...this.#waiting]) {
       if (this.#openFrom(0) >= this.#options.streams) return;
       if (!this.#hasSpace(waiter.behind)) continue;
-      this.#waiting.splice(this.#waiting.indexOf(waiter), 1);
+
       this.#count(waiter.behind, 1);
       waiter.begin();
     }

@@ -8,6 +8,7 @@
 import { LRUCache } from "lru-cache";
 import { crc32 } from "../../lib/codec/crc32.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
+import { addCount } from "../../lib/collections/counts.ts";
 import type { Leave } from "../../lib/fair-queue.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { endWait, startWait } from "../../lib/waits.ts";
@@ -126,8 +127,6 @@ export class GetServer {
 
   #count(user: string | undefined, change: 1 | -1): void {
     this.#running += change;
-    const count = (this.#byUser.get(user) ?? 0) + change;
-    if (count === 0) this.#byUser.delete(user);
-    else this.#byUser.set(user, count);
+    addCount(this.#byUser, user, change);
   }
 }

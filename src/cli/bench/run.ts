@@ -5,7 +5,7 @@
  */
 import { mkdtemp, rm, stat, statfs, unlink } from "node:fs/promises";
 import { join } from "node:path";
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { rethrowAs, toWeirError, WeirError } from "../../lib/errors.ts";
 import { bytesText } from "../../lib/bytes-text.ts";
 import { dropPageCache, type PageCache } from "./page-cache.ts";
 import { FileTester, newPattern, type TestFile } from "./test-files.ts";
@@ -56,9 +56,9 @@ export async function runBench(
     await requireSpace(directory, totalBytesOf(settings));
     const scratch = await mkdtemp(join(directory, "weir-bench-"));
     const measured = await runTests(scratch, settings, control).finally(() =>
-      rm(scratch, { recursive: true, force: true }).catch((error: unknown) => {
-        throw toWeirError(error, `Cannot remove the test files in "${scratch}"`);
-      }),
+      rm(scratch, { recursive: true, force: true }).catch(
+        rethrowAs(`Cannot remove the test files in "${scratch}"`),
+      ),
     );
     return { directory, ...settings, ...measured };
   } catch (error) {

@@ -18,7 +18,7 @@ import { settingsOf } from "../../diagnostics/settings.ts";
 import { waitAtMost } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { ConfigPlace } from "../../lib/config/find-config.ts";
-import { toWeirError } from "../../lib/errors.ts";
+import { rethrowAs } from "../../lib/errors.ts";
 import { ignoring } from "../../lib/os/file-io.ts";
 import { packageVersion } from "../../lib/package.ts";
 import type { Diagnosis } from "./doctor.ts";
@@ -63,9 +63,7 @@ export async function writeBundle(
   ];
   await waitAtMost(timeoutMs, Promise.all(parts));
   await add("missing.txt", [...missing].map(([name, reason]) => `${name}: ${reason}\n`).join(""));
-  await writeArchive(path, files).catch((error: unknown) => {
-    throw toWeirError(error, `Cannot write the bundle "${path}"`);
-  });
+  await writeArchive(path, files).catch(rethrowAs(`Cannot write the bundle "${path}"`));
 }
 
 function describeSystem(): object {

@@ -2,13 +2,13 @@
  * The agent of a joined host. It renews the host's certificates, and follows the cluster's masters,
  * CAs, secret, revocations and settings. It only writes files; the other processes read them.
  */
-import { sleep, systemClock } from "../../lib/clock.ts";
+import { connectWith } from "../../client/monitoring/cluster-view.ts";
+import { sleep } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
-import { silentLogger } from "../../lib/logger.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
-import { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { HostRole } from "../../security/joining/join-token.ts";
 import { readKnownMasters } from "../../security/joining/known-masters.ts";
@@ -28,12 +28,7 @@ const pollMs = 2000;
 const callMs = 10_000;
 
 export function connectAs(config: Config, role: HostRole): MasterConnection {
-  return new MasterConnection({
-    masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
-    credentials: new Credentials(config, role),
-    logger: silentLogger,
-    clock: systemClock,
-  });
+  return connectWith(config, new Credentials(config, role));
 }
 
 /** Keeps the host current until `signal` aborts. Reports each change, and each new failure. */

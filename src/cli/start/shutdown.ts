@@ -2,16 +2,14 @@
  * Stops a local cluster's mount and workers without losing data. First the mount flushes its open
  * files, then write-back runs, and finally the workers move any remaining dirty data to disk.
  */
-import { systemClock } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { toWeirError } from "../../lib/errors.ts";
-import { silentLogger } from "../../lib/logger.ts";
 import { mountAt } from "../../lib/os/mount-table.ts";
 import type { DirtyFiles, FlushProgress } from "../../rpc/protocol/durability.ts";
 import { flush, type FlushResult } from "../../rpc/flush.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
-import { connectMasters } from "../../client/monitoring/cluster-view.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
+import { connectMasters, connectWith } from "../../client/monitoring/cluster-view.ts";
 import { bytesText } from "../../lib/bytes-text.ts";
 import { countOf } from "../format/output.ts";
 import { showMessage, showPath } from "../paths.ts";
@@ -133,12 +131,7 @@ function strayFilesText({ mountPoint }: Layout): string[] {
 async function persistAll({ config }: Running, options: ShutdownOptions): Promise<FlushResult> {
   let masters: MasterConnection | undefined;
   try {
-    masters = new MasterConnection({
-      masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
-      logger: silentLogger,
-      clock: systemClock,
-      credentials: loadCredentials(config, "worker"),
-    });
+    masters = connectWith(config, loadCredentials(config, "worker"));
     return await flush(masters, {
       worker: undefined,
       timeoutMs: options.timeoutMs ?? config.worker.shutdownTimeoutMs,

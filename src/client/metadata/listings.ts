@@ -9,6 +9,7 @@
  *    itself and of its non-directory children with one link.
  * 3. Attributes are never replaced by older ones, as ordered by Raft log position.
  */
+import { deleteFromSet } from "../../lib/collections/groups.ts";
 import { type InodeId, positionOf } from "../../lib/ids.ts";
 import { type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import { LeasedInode } from "./leased-inode.ts";
@@ -173,9 +174,7 @@ export class Listings {
     const { dataSet } = listing;
     if (dataSet === undefined) return;
     this.#size -= entriesPerListing;
-    const others = this.#dataSets.get(dataSet)!;
-    others.delete(listing);
-    if (others.size === 0) this.#dataSets.delete(dataSet);
+    deleteFromSet(this.#dataSets, dataSet, listing);
   }
 
   /** Drops everything that the lease on a directory covers. */

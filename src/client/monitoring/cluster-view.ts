@@ -83,6 +83,15 @@ export function connectMasters(config: Config): MasterConnection {
   );
 }
 
+/** Like `connectMasters`, with the given credentials and no default caller. */
+export function connectWith(
+  config: Config,
+  credentials: Credentials | undefined,
+): MasterConnection {
+  const masters = config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort }));
+  return new MasterConnection({ masters, credentials, logger: silentLogger, clock: systemClock });
+}
+
 function connectionTo(
   credentials: Credentials | undefined,
   masters: readonly { host: string; port: number }[],

@@ -6,6 +6,7 @@
  * with the handle that acquired it. For F_OFD_… locks, and for handles closed without FLUSH,
  * RELEASE is the only notification.
  */
+import { addToSet } from "../../lib/collections/groups.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { endless, type LockRange, type RequestedLock } from "../../rpc/inode-rules/locks.ts";
@@ -115,9 +116,7 @@ export class KernelLocks {
   #add(node: InodeId, { handle, owner }: Pick<LockBody, "handle" | "owner">): void {
     let byHandle = this.#owners.get(node);
     if (byHandle === undefined) this.#owners.set(node, (byHandle = new Map<number, Set<string>>()));
-    const owners = byHandle.get(handle);
-    if (owners === undefined) byHandle.set(handle, new Set([owner]));
-    else owners.add(owner);
+    addToSet(byHandle, handle, owner);
   }
 
   #save(node: InodeId): void {

@@ -778,3 +778,11 @@ function* variablesOf(
     if (section instanceof z.ZodObject) yield* variablesOf(section, here);
   }
 }
+
+/** @throws WeirError `ConfigInvalid`, saying what `verb` cannot do, if there is no such master */
+export function masterNamed({ masters }: Config, name: string, verb: string) {
+  const found = masters.find((master) => master.name === name);
+  if (found !== undefined) return found;
+  const reason = `the configuration names ${masters.map((master) => master.name).join(", ")}`;
+  throw new WeirError("ConfigInvalid", `Cannot ${verb} master "${name}": ${reason}`);
+}

@@ -1,5 +1,6 @@
 /** Reads users and groups from passwd(5) and group(5). Other sources, such as LDAP, are ignored. */
 import { readFile } from "node:fs/promises";
+import { addToGroup } from "../collections/groups.ts";
 
 /** The groups of one user. */
 export interface UserGroups {
@@ -38,9 +39,7 @@ export function usersOf({ passwd, group }: UserFiles): Users {
     if (gid === undefined) continue;
     if (!gidOfName.has(name!)) gidOfName.set(name!, gid);
     for (const member of members.split(",")) {
-      const known = gidsOfMember.get(member);
-      if (known === undefined) gidsOfMember.set(member, [gid]);
-      else known.push(gid);
+      addToGroup(gidsOfMember, member, gid);
     }
   }
   const uidOfName = new Map<string, number>();

@@ -6,6 +6,7 @@
  * 1. Results do not depend on the order of the records, because jobs are visited in id order.
  * 2. If several records list a file as an output, the one with the highest id is its producer.
  */
+import { addToGroup } from "../../lib/collections/groups.ts";
 import type { InodeId, LineageId } from "../../lib/ids.ts";
 
 export interface LineageNode {
@@ -31,9 +32,7 @@ export function buildGraph(records: Iterable<LineageNode>): LineageGraph {
   for (const node of nodes.values()) {
     for (const output of node.outputs) producerOf.set(output, node.id);
     for (const input of new Set(node.inputs)) {
-      const readers = readersOf.get(input);
-      if (readers === undefined) readersOf.set(input, [node.id]);
-      else readers.push(node.id);
+      addToGroup(readersOf, input, node.id);
     }
   }
   return { nodes, producerOf, readersOf };

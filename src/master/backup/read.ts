@@ -3,7 +3,7 @@ import { createHash, type Hash } from "node:crypto";
 import { type FileHandle, open, readdir, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { crc32 } from "../../lib/codec/crc32.ts";
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { rethrowAs, toWeirError, WeirError } from "../../lib/errors.ts";
 import { frameHeaderBytes } from "../../lib/codec/framing.ts";
 import { decode } from "../../lib/codec/schema.ts";
 import {
@@ -97,9 +97,9 @@ export async function* rowsOfBackup(
 
 /** Lists the backups in a directory, oldest first. Reads only their header and end frames. */
 export async function listBackups(directory: string): Promise<ListedBackup[]> {
-  const names = await readdir(directory).catch((thrown: unknown) => {
-    throw toWeirError(thrown, `Cannot list the backups in "${directory}"`);
-  });
+  const names = await readdir(directory).catch(
+    rethrowAs(`Cannot list the backups in "${directory}"`),
+  );
   const found: ListedBackup[] = [];
   for (const name of names.sort()) {
     if (name.endsWith(backupSuffix)) found.push(await inspect(join(directory, name)));
@@ -147,9 +147,7 @@ function isWholeFrame(frame: Buffer): boolean {
 }
 
 export function openBackup(path: string): Promise<FileHandle> {
-  return open(path, "r").catch((thrown: unknown) => {
-    throw toWeirError(thrown, `Cannot open the backup "${path}"`);
-  });
+  return open(path, "r").catch(rethrowAs(`Cannot open the backup "${path}"`));
 }
 
 async function withFile<T>(path: string, use: (file: FileHandle) => Promise<T>): Promise<T> {

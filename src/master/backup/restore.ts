@@ -20,7 +20,7 @@ import { existsSync } from "node:fs";
 import { mkdir, readdir, rename, rm, rmdir } from "node:fs/promises";
 import { join, resolve as resolvePath } from "node:path";
 import { systemClock } from "../../lib/clock.ts";
-import type { Config } from "../../lib/config/config.ts";
+import { type Config, masterNamed } from "../../lib/config/config.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { maxCommandsPerEntry, type SessionId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -120,14 +120,7 @@ export interface Restored {
 export async function restoreBackup(options: RestoreOptions): Promise<Restored> {
   const { name, config } = options;
   const dataDir = resolvePath(options.dataDir);
-  const own = config.masters.find((master) => master.name === name);
-  if (own === undefined) {
-    const known = config.masters.map((master) => master.name).join(", ");
-    throw new WeirError(
-      "ConfigInvalid",
-      `Cannot restore master "${name}": the configuration names ${known}`,
-    );
-  }
+  const own = masterNamed(config, name, "restore");
   await requireEmpty(dataDir, options.logger);
   const backup = await verifyBackup(options.backup, options.onRead);
   requireSupportedBackup(backup.path, backup.header);

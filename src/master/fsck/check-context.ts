@@ -71,7 +71,6 @@ export function recordOf<T>(
   } catch (thrown) {
     context.report({
       check: "row",
-      inode: undefined,
       subject: `row ${formatKey(key)}`,
       is: thrown instanceof Error ? thrown.message : String(thrown),
       wanted: "a valid record in the current format",

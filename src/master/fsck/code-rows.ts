@@ -27,5 +27,5 @@ export function describeCodeDifference(id: string, part: string, excess: number)
       ? `has no ${excess > 0 ? "content" : "reference count"}`
       : `has a reference count that is ${Math.abs(excess)} too ${excess > 0 ? "low" : "high"}`;
   const wanted = "its content and the number of jobs that use it";
-  return { check: "lineages", inode: undefined, subject: `code file ${id}`, is, wanted };
+  return { check: "lineages", subject: `code file ${id}`, is, wanted };
 }

@@ -1,5 +1,6 @@
 /** fsck checks that the directory lease records agree with their indexes. Does no I/O. */
 import { crc32 } from "node:zlib";
+import { addCount } from "../../lib/collections/counts.ts";
 import { firstIdOf, leasedBelowKey, leaseSummaryKey } from "../state/core/keys.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import {
@@ -129,13 +130,11 @@ export class DirectoryLeaseRows {
   }
 
   #add(fact: string, count: number): void {
-    const excess = (this.#excess.get(fact) ?? 0) + count;
-    if (excess === 0) this.#excess.delete(fact);
-    else this.#excess.set(fact, excess);
+    addCount(this.#excess, fact, count);
   }
 
   #report(subject: string, is: string, wanted: string): void {
-    this.#context.report({ check: "leases", inode: undefined, subject, is, wanted });
+    this.#context.report({ check: "leases", subject, is, wanted });
   }
 }
 

@@ -5,7 +5,8 @@ import type { CheckName, Finding } from "../../rpc/protocol/fsck-items.ts";
  * A problem found by fsck, before the inode's path has been looked up. `hint` overrides the default
  * repair advice.
  */
-export type Found = Omit<Finding, "path" | "hint"> & { readonly hint?: string };
+export type Found = Omit<Finding, "path" | "hint" | "inode"> &
+  Partial<Pick<Finding, "hint" | "inode">>;
 
 export const localCorruptionHint =
   "this master's on-disk state is corrupt: replace it (weir cluster replace NAME)";

@@ -137,7 +137,6 @@ export class InodeRows {
       const is = `records ${hardLinks} hard links`;
       this.#context.report({
         check: "links",
-        inode: undefined,
         subject: `mount ${id}`,
         is,
         wanted: `${found}`,

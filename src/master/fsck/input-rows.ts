@@ -45,7 +45,6 @@ export class InputRows {
       if (excess === 0) continue;
       this.#context.report({
         check: "lineages",
-        inode: undefined,
         subject: `input manifest ${manifest}`,
         is: `has ${Math.abs(excess)} pages too ${excess > 0 ? "many" : "few"}`,
         wanted: "the pages that its job records",

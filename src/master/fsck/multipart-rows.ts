@@ -94,7 +94,6 @@ export function checkMultipartRow(
 export function describeMultipartDifference(subject: string, excess: number): Found {
   return {
     check: "operations",
-    inode: undefined,
     subject: `the count of ${subject}`,
     is: `is ${Math.abs(excess)} too ${excess > 0 ? "high" : "low"}`,
     wanted: "agreement with the records of the multipart uploads",

@@ -2,7 +2,7 @@
 import { stat } from "node:fs/promises";
 import { join } from "node:path";
 import { systemClock } from "../../lib/clock.ts";
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { rethrowAs, WeirError } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
 import type { FsckEnd, FsckProgress } from "../../rpc/protocol/fsck-items.ts";
 import { indexBackup } from "../backup/indexed.ts";
@@ -20,9 +20,7 @@ export async function checkOffline(
   path: string,
   options: { readonly limit: number; readonly onProgress: (progress: FsckProgress) => void },
 ): Promise<FsckEnd> {
-  const found = await stat(path).catch((thrown: unknown) => {
-    throw toWeirError(thrown, `Cannot check "${path}"`);
-  });
+  const found = await stat(path).catch(rethrowAs(`Cannot check "${path}"`));
   if (!found.isDirectory()) {
     const backup = await indexBackup(path);
     return check(backup, backup.header.master, options).finally(() => backup.close());

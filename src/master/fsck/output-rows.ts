@@ -1,4 +1,5 @@
 /** Checks output manifests, job versions, names, runs and tags against the lineage records. Pure. */
+import { addCount } from "../../lib/collections/counts.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import {
   firstIdOf,
@@ -154,13 +155,11 @@ export class OutputRows {
     for (const [subject, excess] of this.#excess) {
       const is = `has ${Math.abs(excess)} rows too ${excess > 0 ? "many" : "few"}`;
       const wanted = "the rows that the recorded jobs refer to";
-      this.#context.report({ check: "lineages", inode: undefined, subject, is, wanted });
+      this.#context.report({ check: "lineages", subject, is, wanted });
     }
   }
 
   #add(subject: string, rows: number): void {
-    const excess = (this.#excess.get(subject) ?? 0) + rows;
-    if (excess === 0) this.#excess.delete(subject);
-    else this.#excess.set(subject, excess);
+    addCount(this.#excess, subject, rows);
   }
 }

@@ -59,7 +59,7 @@ export function checkTrashRow(context: CheckContext, key: string, value: Uint8Ar
   context.relation.add(itemsFact(item.file), -1);
   if (trashKey(item) === key) return;
   const [subject, is] = [`row ${formatKey(key)}`, "records another path or id"];
-  context.report({ check: "row", inode: undefined, subject, is, wanted: "those in its key" });
+  context.report({ check: "row", subject, is, wanted: "those in its key" });
 }
 
 export function checkTrashExpiryRow({ relation }: CheckContext, key: string, count = 1): void {
@@ -98,7 +98,6 @@ function addUnlinked(
 export function describeRetentionDifference(subject: string, excess: number): Found {
   return {
     check: "usage",
-    inode: undefined,
     subject: `the count of ${subject}`,
     is: `is ${Math.abs(excess)} too ${excess > 0 ? "high" : "low"}`,
     wanted: "agreement with the retained files",

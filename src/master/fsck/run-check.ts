@@ -75,8 +75,9 @@ export async function* runCheck(options: RunOptions): AsyncGenerator<FsckProgres
   yield* verifyChecksum(options, report, check.progress);
   const findings: Finding[] = [];
   for (const each of listed) {
-    const path = each.inode === undefined ? undefined : await pathOf(source, each.inode);
-    findings.push({ ...each, path, hint: each.hint ?? hints[each.check] });
+    const { inode } = each;
+    const path = inode === undefined ? undefined : await pathOf(source, inode);
+    findings.push({ ...each, inode, path, hint: each.hint ?? hints[each.check] });
   }
   return { findings, found, inodes: check.inodeCount, rows };
 }
@@ -105,7 +106,6 @@ async function* verifyChecksum(
     const wanted = "rows that match the state hash";
     report({
       check: "row",
-      inode: undefined,
       subject: "the state",
       is,
       wanted,

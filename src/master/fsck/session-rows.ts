@@ -98,7 +98,7 @@ export class SessionRows {
       if (excess === 0) continue;
       const is = excess > 0 ? "is not listed by that session" : "has no row";
       const wanted = "one row that its session lists";
-      this.#context.report({ check: "leases", inode: undefined, subject, is, wanted });
+      this.#context.report({ check: "leases", subject, is, wanted });
     }
   }
 
@@ -107,7 +107,6 @@ export class SessionRows {
       if (excess === 0) continue;
       this.#context.report({
         check: "row",
-        inode: undefined,
         subject: `row ${key}`,
         is: `is off by ${excess}`,
         wanted: "the number of the user's sessions",

@@ -240,7 +240,7 @@ export class StateCheck {
       row: (_, key) => {
         const subject = `row ${formatKey(key)}`;
         const is = "has an unknown key";
-        this.#context.report({ check: "row", inode: undefined, subject, is, wanted: "none" });
+        this.#context.report({ check: "row", subject, is, wanted: "none" });
       },
     };
   }
@@ -351,7 +351,6 @@ export class StateCheck {
     if (left === 0) return;
     this.#context.report({
       check: "names",
-      inode: undefined,
       subject: "names, holders, leases, holds and totals",
       is: `differ in about ${left} more places`,
       wanted: "none: fix the reported findings first",

@@ -2,39 +2,40 @@
 import type { DataPolicyId, InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import type { Schema } from "../../lib/codec/schema.ts";
 import {
+  blockFileOfKey,
   clockKey,
   clusterKey,
+  conditionalWritesKey,
   configurationKey,
-  blockFileOfKey,
-  type CounterName,
+  contentionKey,
   counterKey,
-  termsKey,
+  counterKeys,
+  type CounterName,
   dataPolicyIdsKey,
   dataPolicyKey,
+  derivedIdKey,
   firstIdOf,
+  hostKey,
   inodeCountKey,
+  joinTokensKey,
+  leaseSummaryKey,
   lineageOfKey,
   mountIdsKey,
   mountKey,
   nameOfArrival,
   nameOfTombstone,
   parseGarbageKey,
+  revocationsKey,
   syncIntervalsKey,
+  termsKey,
   treeKey,
-  ttlClockKey,
   treeOpIdsKey,
+  ttlClockKey,
   ufsMoveKey,
-  derivedIdKey,
   userKey,
-  writebackOpKey,
   workerKey,
   workerUuidKey,
-  contentionKey,
-  leaseSummaryKey,
-  conditionalWritesKey,
-  revocationsKey,
-  hostKey,
-  joinTokensKey,
+  writebackOpKey,
 } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { baseVersion } from "../../rpc/protocol/conflicts.ts";
@@ -46,17 +47,6 @@ import { leaseSummary } from "../state/directory-leases/table.ts";
 import { conditionalWrites, type ConditionalWrite } from "../state/writeback/reserved-entries.ts";
 import { joinedHost, storedJoinTokens } from "../../rpc/protocol/hosts.ts";
 import { revocations } from "../../rpc/protocol/revocations.ts";
-
-const counterNames: readonly CounterName[] = [
-  "Inode",
-  "Mount",
-  "Worker",
-  "Lineage",
-  "WritebackOp",
-  "TreeOp",
-  "TrashedFile",
-  "DataPolicy",
-];
 
 /** Schemas of the `meta/` rows. */
 const metaSchemas: ReadonlyMap<string, Schema<unknown>> = new Map<string, Schema<unknown>>([
@@ -76,7 +66,7 @@ const metaSchemas: ReadonlyMap<string, Schema<unknown>> = new Map<string, Schema
   [ttlClockKey, model.stateClock],
   [treeOpIdsKey, model.treeOpIds],
   [dataPolicyIdsKey, model.dataPolicyIds],
-  ...counterNames.map((name): [string, Schema<unknown>] => [counterKey(name), model.storedId]),
+  ...Object.values(counterKeys).map((key) => [key, model.storedId] as const),
 ]);
 
 export class TableRows {

@@ -81,7 +81,7 @@ export class TreeOpRows {
       const subject = "the list of data jobs";
       const is = `is ${treeOps.join(", ")}`;
       const wanted = this.#known.join(", ");
-      this.#context.report({ check: "operations", inode: undefined, subject, is, wanted });
+      this.#context.report({ check: "operations", subject, is, wanted });
     }
     for (const [id, files] of filesInTransit) {
       if (this.#known.includes(id)) continue;
@@ -92,6 +92,6 @@ export class TreeOpRows {
 
   #report(is: string, wanted: string): void {
     const subject = `data job ${this.#id}`;
-    this.#context.report({ check: "operations", inode: undefined, subject, is, wanted });
+    this.#context.report({ check: "operations", subject, is, wanted });
   }
 }

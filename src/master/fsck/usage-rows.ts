@@ -82,7 +82,6 @@ export class UsageRows {
       if ((recorded?.[name] ?? 0) === this.#counts[name]) continue;
       this.#context.report({
         check: "policies",
-        inode: undefined,
         subject: `the number of ${name} (${treeKey})`,
         is: `is ${recorded?.[name] ?? 0}`,
         wanted: `${this.#counts[name]}`,

@@ -4,6 +4,7 @@
  * A block file counts as orphaned only after the log entry that issued its write id was applied.
  */
 import { assert } from "../../lib/assert.ts";
+import { addToGroup } from "../../lib/collections/groups.ts";
 import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import { withTimeout } from "../../lib/abort.ts";
@@ -79,9 +80,7 @@ export class OrphanSweeper {
       const found = await this.#orphansAmong(next.value);
       this.#cleanBatches = found.length === 0 ? this.#cleanBatches + 1 : 0;
       for (const { worker, ...blockFile } of found) {
-        const known = orphans.get(worker);
-        if (known === undefined) orphans.set(worker, [blockFile]);
-        else known.push(blockFile);
+        addToGroup(orphans, worker, blockFile);
       }
     }
     for (const [worker, blockFiles] of orphans) {

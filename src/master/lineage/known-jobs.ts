@@ -3,6 +3,7 @@
  *
  * Invariant: each event loop iteration spends at most a few milliseconds refreshing changed jobs.
  */
+import { addToSet, deleteFromSet } from "../../lib/collections/groups.ts";
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
 import type { StateEvent } from "../state/context/context.ts";
 import type { PointReader } from "../metastore/types.ts";
@@ -103,9 +104,7 @@ export class KnownJobs {
       if (!inputs.has(inode)) this.#forgetReader(inode, id);
     }
     for (const inode of inputs) {
-      const readers = this.#readers.get(inode);
-      if (readers === undefined) this.#readers.set(inode, new Set([id]));
-      else readers.add(id);
+      addToSet(this.#readers, inode, id);
     }
     if (before?.isInTransit === true) this.#count(before, -1);
     if (job?.isInTransit === true) this.#count(job, 1);
@@ -180,8 +179,6 @@ export class KnownJobs {
   }
 
   #forgetReader(inode: InodeId, id: LineageId): void {
-    const readers = this.#readers.get(inode);
-    readers?.delete(id);
-    if (readers?.size === 0) this.#readers.delete(inode);
+    deleteFromSet(this.#readers, inode, id);
   }
 }

@@ -11,6 +11,8 @@
  * 5. Waking subscribers takes at most a few milliseconds per event loop iteration. Subscribers that
  *    are woken later receive larger batches.
  */
+import { addCount } from "../../lib/collections/counts.ts";
+import { addToGroup } from "../../lib/collections/groups.ts";
 import { RateLimitedCalls } from "../../lib/event-loop.ts";
 import { shareLeft } from "../../lib/fair-share.ts";
 import type {
@@ -232,9 +234,7 @@ export class ChangeFeed {
     if (subscription.isOver || (topics.size >= reservedTopics && !this.#hasSpace(subscription)))
       return false;
     topics.add(topic);
-    const watchers = this.#watchers.get(topic);
-    if (watchers === undefined) this.#watchers.set(topic, [subscription]);
-    else watchers.push(subscription);
+    addToGroup(this.#watchers, topic, subscription);
     this.#count(subscriber, 1);
     return true;
   }
@@ -256,8 +256,6 @@ export class ChangeFeed {
 
   #count({ user }: Subscriber, change: number): void {
     this.#topicCount += change;
-    const count = (this.#topicsByUser.get(user) ?? 0) + change;
-    if (count === 0) this.#topicsByUser.delete(user);
-    else this.#topicsByUser.set(user, count);
+    addCount(this.#topicsByUser, user, change);
   }
 }

@@ -1,4 +1,5 @@
 /** Selects and drops cached replicas. */
+import { groupBy } from "../../lib/collections/groups.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Inode } from "../state/core/model.ts";
 import { isHolder } from "../state/core/queries.ts";
@@ -42,12 +43,7 @@ export async function dropReplicas(
   replicas: readonly CachedReplica[],
   signal: AbortSignal,
 ): Promise<number> {
-  const byWorker = new Map<WorkerId, CachedReplica[]>();
-  for (const replica of replicas) {
-    const known = byWorker.get(replica.worker);
-    if (known === undefined) byWorker.set(replica.worker, [replica]);
-    else known.push(replica);
-  }
+  const byWorker = groupBy(replicas, ({ worker }) => worker);
   const dropped = await Promise.all(
     [...byWorker].map(async ([worker, all]) => {
       const blockFiles = all.map(({ worker: _, ...blockFile }) => blockFile);

@@ -5,6 +5,7 @@
  * Invariant: a time may be too early or missing, but never too late. Forgetting costs a request.
  */
 import { lru } from "../../lib/collections/lru.ts";
+import { bisect } from "../../lib/collections/sorted-ids.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
@@ -61,13 +62,7 @@ export function newRange(after: string | undefined, limit: number): NameRange {
 }
 
 export function rangeOf(all: readonly NameRange[], name: string): NameRange {
-  let low = 0;
-  for (let high = all.length; high - low > 1; ) {
-    const middle = (low + high) >> 1;
-    if (all[middle]!.after! < name) low = middle;
-    else high = middle;
-  }
-  return all[low]!;
+  return all[bisect(all.length - 1, (at) => all[at + 1]!.after! < name)]!;
 }
 
 /** All times are cluster times at which a UFS request began. */

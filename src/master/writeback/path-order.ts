@@ -107,11 +107,6 @@ export class PathOrder<Id extends number> {
     return this.#nodes.get(path)?.here?.before(Infinity);
   }
 
-  /** Returns the operations on exactly this path, oldest first. */
-  allAt(path: string): Iterable<Id> {
-    return this.#nodes.get(path)?.here ?? [];
-  }
-
   /** Whether operations still await a recheck, so that `takeFree` should be called again. */
   get hasUnchecked(): boolean {
     return this.#unchecked.length > 0;

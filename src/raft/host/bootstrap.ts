@@ -15,6 +15,7 @@
  */
 import { randomUUID } from "node:crypto";
 import { assert } from "../../lib/assert.ts";
+import { addToGroup } from "../../lib/collections/groups.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { partlyInitialized, uninitializedHint } from "../../lib/uninitialized.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -352,9 +353,7 @@ export class Bootstrapper {
     for (const [peer, view] of views) {
       if (view.kind !== "accepted" || view.clusterId === undefined || view.stage !== "member")
         continue;
-      const holders = clusters.get(view.clusterId);
-      if (holders === undefined) clusters.set(view.clusterId, [peer.name]);
-      else holders.push(peer.name);
+      addToGroup(clusters, view.clusterId, peer.name);
       const advice =
         view.boundTo === undefined
           ? `"${peer.name}" belongs to cluster ${view.clusterId}, which does not have a member of that ` +

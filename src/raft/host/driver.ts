@@ -113,13 +113,10 @@ export class Driver {
   constructor(options: DriverOptions) {
     this.#options = options;
     this.core = options.core;
-    const { clock, tickMs, afterPoll, journal, logger, send, machine } = options;
+    const { clock, tickMs, afterPoll, journal, machine } = options;
     const onFatal = (error: unknown) => this.#fail(error);
     this.#persister = new Persister({
-      journal,
-      clock,
-      logger,
-      send,
+      ...options,
       onFatal,
       onPersisted: (sequence) => this.step({ kind: "persisted", sequence }),
       onHardStatePersisted: (sequence) => this.step({ kind: "hardStatePersisted", sequence }),

@@ -72,14 +72,8 @@ export class RaftNode {
   static async start(options: RaftNodeOptions): Promise<RaftNode> {
     const node = new RaftNode(options);
     checkState(options);
-    const { listen, peers, credentials, clock, logger } = options;
     node.#transport = await Transport.listen({
-      listen,
-      peers,
-      credentials,
-      onDenied: options.onDenied,
-      clock,
-      logger,
+      ...options,
       identity: () => node.#bootstrapper.identity,
       roster: () => node.#participant?.members ?? emptyRoster,
       clusterVersion: () => options.machine.clusterVersion,

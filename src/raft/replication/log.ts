@@ -9,6 +9,7 @@
  * 3. The base's term is kept, for Raft's consistency check on an append that directly follows it.
  */
 import { assert } from "../../lib/assert.ts";
+import { bisect } from "../../lib/collections/sorted-ids.ts";
 import { PackedEntries } from "./packed-entries.ts";
 import type { Entry, Index, Term } from "../types.ts";
 
@@ -164,12 +165,7 @@ export class Log {
    * Returns the buffer that holds entry `index`. The entry must be packed and not yet compacted.
    */
   #packOf(index: number): PackedEntries {
-    let [low, high] = [0, this.#packs.length - 1];
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      if (this.#packs[middle]!.lastIndex < index) low = middle + 1;
-      else high = middle;
-    }
-    return this.#packs[low]!;
+    const packs = this.#packs;
+    return packs[bisect(packs.length - 1, (at) => packs[at]!.lastIndex < index)]!;
   }
 }

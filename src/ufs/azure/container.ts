@@ -8,14 +8,14 @@
 import type { Agent } from "node:http";
 import { isDeepStrictEqual } from "node:util";
 import type { BlobRequestConditions, BlockBlobClient, ContainerClient } from "@azure/storage-blob";
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { unsafeInAzure } from "../../lib/escaped-names.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { requireExpected } from "../conditions.ts";
-import { ignoreCodes, refuseIfAborted, requirePermit } from "../errors.ts";
+import { refuseIfAborted, requirePermit } from "../errors.ts";
 import { below, timestampOf } from "../object-store/keys.ts";
 import type { StoreOptions } from "../object-store/options.ts";
 import {
@@ -305,7 +305,7 @@ async function stageBlocks(
   const listed = await request(operation, signal, (options) =>
     blob.getBlockList("uncommitted", options),
   )
-    .catch(ignoreCodes("NotFound"))
+    .catch(undefinedOn("NotFound"))
     .catch(ignoreRefusal);
   const staged = new Set(listed?.uncommittedBlocks?.map(({ name }) => name));
   return sendParts(source, upload, async (body, partNumber) => {

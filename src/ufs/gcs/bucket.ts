@@ -7,13 +7,13 @@
  * arrives late therefore cannot replace or delete a newer object.
  */
 import { randomBytes } from "node:crypto";
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { encodeTags } from "../../lib/object-properties.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { requireExpected } from "../conditions.ts";
-import { connectionError, ignoreCodes } from "../errors.ts";
+import { connectionError } from "../errors.ts";
 import { discard } from "../http/client.ts";
 import { below, compareKeys } from "../object-store/keys.ts";
 import type { StoreOptions } from "../object-store/options.ts";
@@ -81,7 +81,7 @@ export class GcsBucket extends ObjectStore {
     },
     setTags: async (key, tags, operation) => {
       const metadata = { [tagsName]: encodeTags(tags) ?? null };
-      await this.#patch(key, metadata, { operation }).catch(ignoreCodes("NotFound"));
+      await this.#patch(key, metadata, { operation }).catch(undefinedOn("NotFound"));
       return true;
     },
   };
@@ -254,7 +254,7 @@ export class GcsBucket extends ObjectStore {
         { method: "DELETE", path: this.#api.pathOf(key, call), query: { ifGenerationMatch } },
         call,
       )
-      .then(discard, ignoreCodes("NotFound", "Stale"));
+      .then(discard, undefinedOn("NotFound", "Stale"));
   }
 
   async #find(key: string, call: Call): Promise<Resource | undefined> {
@@ -265,7 +265,7 @@ export class GcsBucket extends ObjectStore {
         { method: "GET", path: this.#api.pathOf(key, call), query: { projection: "full" } },
         call,
       )
-      .catch(ignoreCodes("NotFound"));
+      .catch(undefinedOn("NotFound"));
   }
 
   #putWhole(key: string, properties: ObjectProperties, body: Buffer, call: Call & Conditional) {

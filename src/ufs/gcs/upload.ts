@@ -6,11 +6,10 @@
  */
 import { randomUUID } from "node:crypto";
 import { crc32c } from "@node-rs/crc32";
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { timeoutSignal } from "../../lib/clock.ts";
 import type { RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
-import { ignoreCodes } from "../errors.ts";
 import { discard } from "../http/client.ts";
 import { type PartOptions, sendParts, smallestPartBytes } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
@@ -65,7 +64,7 @@ export function uploadWhole(
     const send = () =>
       api.json({ ...insertion(api, object, "multipart", predefinedAcl), headers, body }, call);
     // A wrong checksum has the same status and reason as an invalid request, but does not recur.
-    return (await send().catch(ignoreCodes("UfsRejected"))) ?? send();
+    return (await send().catch(undefinedOn("UfsRejected"))) ?? send();
   });
 }
 

@@ -9,6 +9,7 @@
 import { link } from "node:fs/promises";
 import pMap from "p-map";
 import { batchesOf } from "../../lib/collections/batches.ts";
+import { groupBy } from "../../lib/collections/groups.ts";
 import { syncPath } from "../../lib/os/file-io.ts";
 import { requirePermit } from "../errors.ts";
 import { splitPath } from "../paths.ts";
@@ -28,14 +29,8 @@ export async function createFiles(
   options: CreateOptions,
   nameOf: (path: string) => string,
 ): Promise<(string | undefined)[]> {
-  const directories = new Map<string, NewFile[]>();
-  for (const file of files) {
-    if (file.attributes.acls?.access !== undefined) continue;
-    const { parent } = splitPath(file.path);
-    const others = directories.get(parent);
-    if (others === undefined) directories.set(parent, [file]);
-    else others.push(file);
-  }
+  const withoutAcls = files.filter((file) => file.attributes.acls?.access === undefined);
+  const directories = groupBy(withoutAcls, ({ path }) => splitPath(path).parent);
   const created = new Map<NewFile, string | undefined>();
   // Process several directories at once if no single directory has enough files to reach the
   // concurrency limit.

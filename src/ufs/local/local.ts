@@ -11,12 +11,12 @@
  * double, about a quarter of a microsecond.
  */
 import { opendir, rename, symlink, unlink, writeFile } from "node:fs/promises";
-import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { hasCode, toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
 import type { HiddenKey } from "../object-store/encrypting-store.ts";
 import type { Anchor } from "./anchor.ts";
 import { requireExpected } from "../conditions.ts";
-import { ignoreCodes, requirePermit, refuseIfAborted } from "../errors.ts";
+import { requirePermit, refuseIfAborted } from "../errors.ts";
 import { applyToEntry, unfinishedDirectoryMode } from "./attributes.ts";
 import { type HostBoundary, resolveRoot } from "./boundary.ts";
 import {
@@ -182,7 +182,7 @@ export class LocalFileSystem implements UnderFileSystem {
   ): Promise<Omit<UfsListEntry, "name"> | undefined> {
     const child = joinPath(path, name);
     if (!this.#directories.disks.startsAt(child)) return entryOf(anchor, name);
-    const stat = await this.stat(child).catch(ignoreCodes("Unavailable", "PermissionDenied"));
+    const stat = await this.stat(child).catch(undefinedOn("Unavailable", "PermissionDenied"));
     return stat ?? { ...defaultDirectory, mode: 0o700 };
   }
 
@@ -213,7 +213,7 @@ export class LocalFileSystem implements UnderFileSystem {
   intendedOwnerOf(path: string, fingerprint: string): Promise<number | undefined> {
     return this.#directories
       .at(path, cannot(this, "stat", path), (host) => readIntendedOwner(host, fingerprint))
-      .catch(ignoreCodes("NotFound", "NotDirectory"));
+      .catch(undefinedOn("NotFound", "NotDirectory"));
   }
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {

@@ -7,11 +7,11 @@
  * 2. `removeEmpty` never deletes a user's files.
  */
 import { link, lstat, mkdir, rename, rmdir, unlink } from "node:fs/promises";
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { type Anchor, namesIn } from "./anchor.ts";
 import type { BatchThreads } from "./batch-threads.ts";
-import { requirePermit, ignoreCodes } from "../errors.ts";
+import { requirePermit } from "../errors.ts";
 import { dropReplaced } from "./replaced.ts";
 import { statMatchesFingerprint } from "./stat.ts";
 import { splitPath } from "../paths.ts";
@@ -135,7 +135,7 @@ export async function retainRenameTarget(
 export async function isPresent(changes: LocalChanges, path: string): Promise<boolean> {
   const { parent, name } = splitPath(path);
   const stat = changes.changing(parent, (anchor) => lstatIfAny(anchor.child(name)));
-  return (await stat.catch(ignoreCodes("NotFound", "PermissionDenied"))) !== undefined;
+  return (await stat.catch(undefinedOn("NotFound", "PermissionDenied"))) !== undefined;
 }
 
 /** Keeps a deleted file at a hidden path for open handles. Returns false if not permitted. */
@@ -211,5 +211,5 @@ export async function lstatIfAny(host: Buffer) {
 }
 
 export async function ignoreMissingPath(change: () => Promise<void>): Promise<void> {
-  await change().catch(ignoreCodes("NotFound", "NotDirectory"));
+  await change().catch(undefinedOn("NotFound", "NotDirectory"));
 }

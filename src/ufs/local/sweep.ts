@@ -1,6 +1,7 @@
 /** Deletes abandoned hidden files in a local directory (../sweep.ts). */
 import { unlink } from "node:fs/promises";
-import { ignoreCodes, refuseIfAborted, requirePermit } from "../errors.ts";
+import { undefinedOn } from "../../lib/errors.ts";
+import { refuseIfAborted, requirePermit } from "../errors.ts";
 import { hiddenKindOf, sweepFiles, sweepPageLength } from "../sweep.ts";
 import type { SweepOptions, SweepPage } from "../types.ts";
 import { type Anchor, namesIn } from "./anchor.ts";
@@ -34,5 +35,5 @@ export async function sweepDirectory(
     return { candidates, after: hidden.length > names.length ? names.at(-1) : undefined };
   };
   const page = directories.within(path, operation, sweep);
-  return (await page.catch(ignoreCodes("NotFound", "NotDirectory"))) ?? { candidates: [] };
+  return (await page.catch(undefinedOn("NotFound", "NotDirectory"))) ?? { candidates: [] };
 }

@@ -3,13 +3,12 @@
  * the write layer, and only that layer's whiteouts (whiteouts.ts) take effect.
  */
 import { buffer } from "node:stream/consumers";
-import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { hasCode, toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { areSameBytes, requireExpected, requireMetadata } from "../conditions.ts";
 import { changeSecondsOf, secondsOf } from "../local/stat.ts";
 import { internalComponentsOf, quoteUfsPath, splitPath } from "../paths.ts";
-import { withoutObjectAcl } from "../permissions.ts";
-import { rightsOf } from "../permissions.ts";
+import { withoutObjectAcl, rightsOf } from "../permissions.ts";
 import type {
   Conditional,
   Expected,
@@ -32,7 +31,7 @@ import {
   putWhiteout,
   putProvenance,
 } from "./whiteouts.ts";
-import { ignoreCodes, isUnreachable } from "../errors.ts";
+import { isUnreachable } from "../errors.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import { guardingLower, isMoreOpen } from "./directory-rights.ts";
 
@@ -241,7 +240,7 @@ export class UnionLayers {
   /** Stats a path in one layer. Returns undefined if it is missing or invalid there. */
   async statIn(layer: UnionLayer, path: string): Promise<UfsStat | undefined> {
     const stat = withLayerName(layer, layer.ufs.stat(path));
-    return stat.catch(ignoreCodes("InvalidArgument", "NameTooLong"));
+    return stat.catch(undefinedOn("InvalidArgument", "NameTooLong"));
   }
 
   /** Returns the layers that have a matching entry at the path, or are unreachable. */

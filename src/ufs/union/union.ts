@@ -12,7 +12,7 @@
  * 4. A write needs only the write layer, if that has the parent directory. It assumes that
  *    unreachable layers have the same path.
  */
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isLogPath, isStagingPath, isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { deleteEach } from "../batch-delete.ts";
 import {
@@ -70,7 +70,6 @@ import {
   putProvenance,
 } from "./whiteouts.ts";
 import { relocate, type Relocation } from "./relocate.ts";
-import { ignoreCodes } from "../errors.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import { conflictError } from "../conditions.ts";
 
@@ -327,7 +326,7 @@ export class UnionFileSystem implements UnderFileSystem {
     // An earlier attempt did the rename. Repeat it to get its result, then finish the cleanup.
     const moved = await this.#layers.write.ufs
       .rename(from, to, options)
-      .catch(ignoreCodes("NotFound"));
+      .catch(undefinedOn("NotFound"));
     if (moved === undefined) return { movedToUnlinkedPath: false };
     await this.#endMove(from, to, options);
     return moved;

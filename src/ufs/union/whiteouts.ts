@@ -9,14 +9,13 @@
  *
  * HASH is the hash of the entry's name, which keeps markers within the name length limit.
  */
-import { hasCode } from "../../lib/errors.ts";
+import { hasCode, undefinedOn } from "../../lib/errors.ts";
 import { markPrefix, whiteoutPrefix } from "../../lib/reserved-names.ts";
 import { contentPart, secondsOf } from "../local/stat.ts";
 import { splitPath, hashOf, joinPath } from "../paths.ts";
 import type { OperationControl, UfsAttributes, UfsStat, UnderFileSystem } from "../types.ts";
 import { Readable } from "node:stream";
 import { json } from "node:stream/consumers";
-import { ignoreCodes } from "../errors.ts";
 
 const provenancePrefix = `${markPrefix}from-`;
 /** Maximum number of previous fingerprints per copy. The oldest are dropped. */
@@ -31,7 +30,7 @@ function markPath(prefix: string, path: string): string {
 }
 
 /** Treats `NameTooLong` as "not found": a marker file whose path is too long cannot exist. */
-const ifTooLong = ignoreCodes("NameTooLong");
+const ifTooLong = undefinedOn("NameTooLong");
 
 export async function hasWhiteout(ufs: UnderFileSystem, path: string): Promise<boolean> {
   return (await ufs.stat(markPath(whiteoutPrefix, path)).catch(ifTooLong)) !== undefined;

@@ -1,6 +1,7 @@
 /** Deletes abandoned hidden files in an HDFS directory (../sweep.ts). */
+import { undefinedOn } from "../../lib/errors.ts";
 import { privateDirectories, temporaryPrefix } from "../../lib/reserved-names.ts";
-import { ignoreCodes, requirePermit } from "../errors.ts";
+import { requirePermit } from "../errors.ts";
 import { latin1Of, replacedName, replacedPrefix, textOf } from "../paths.ts";
 import { sweepFiles } from "../sweep.ts";
 import type { SweepOptions, SweepPage } from "../types.ts";
@@ -17,7 +18,7 @@ export async function sweepDirectory(
   const prefix = privateDirectories.includes(path) ? "" : temporaryPrefix;
   const batch = await hdfs
     .list(place, textOf(options.after ?? prefix), operation, options.signal)
-    .catch(ignoreCodes("NotFound"));
+    .catch(undefinedOn("NotFound"));
   if (batch === undefined) return { candidates: [] };
   // HDFS sets the atime on creation. The mtime is not enough, because a running write may already
   // have backdated it to that of the Weir file.
@@ -34,7 +35,7 @@ export async function sweepDirectory(
     replacedNameOf: (name: string) => replacedName(latin1Of(partOf(name))),
     remove: async (name: string) => {
       requirePermit(options, operation);
-      await hdfs.remove(`${place}/${name}`, operation).catch(ignoreCodes("NotEmpty"));
+      await hdfs.remove(`${place}/${name}`, operation).catch(undefinedOn("NotEmpty"));
     },
   };
   const hasMore = batch.left > 0 && names.at(-1)?.startsWith(prefix) === true;

@@ -12,7 +12,7 @@
 import { randomUUID } from "node:crypto";
 import { Readable } from "node:stream";
 import { userInfo } from "node:os";
-import { WeirError } from "../../lib/errors.ts";
+import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import {
   isPrivateDirectory,
@@ -28,7 +28,6 @@ import {
   connectionError,
   requirePermit,
   refuseIfAborted,
-  ignoreCodes,
   mountRefusal,
   requireComplete,
 } from "../errors.ts";
@@ -167,7 +166,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     const place = this.#hdfsPathOf(path, operation);
     const value = await this.#hdfs
       .getXattr(place, intendedOwnerName, operation)
-      .catch(ignoreCodes("NotFound"))
+      .catch(undefinedOn("NotFound"))
       .catch(ignoreRefusal);
     if (value === undefined) return undefined;
     const now = fingerprintIfAny(await this.#hdfs.status(place, operation));
@@ -328,7 +327,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
       // a retry returns early and would leave that copy behind.
       await this.#hdfs
         .rename(replacedPath(source), replacedPath(target), operation)
-        .catch(ignoreCodes("NotFound"));
+        .catch(undefinedOn("NotFound"));
     }
     requirePermit(options, operation);
     await this.#hdfs.rename(source, target, operation);
@@ -505,7 +504,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     const { owner, permission } = await this.#requireStatus(place, operation);
     if ((Number.parseInt(permission, 8) & 0o77) !== 0) return false;
     this.#ownUser ??= await this.#newOwnerIn(place, operation).catch(
-      ignoreCodes("PermissionDenied"),
+      undefinedOn("PermissionDenied"),
     );
     return owner === this.#ownUser;
   }
@@ -526,7 +525,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     if (path === undefined) return { movedToUnlinkedPath: false };
     const status = this.#hdfs.status(this.#hdfsPathOf(path, operation), operation);
     return {
-      movedToUnlinkedPath: (await status.catch(ignoreCodes("PermissionDenied"))) !== undefined,
+      movedToUnlinkedPath: (await status.catch(undefinedOn("PermissionDenied"))) !== undefined,
     };
   }
 
@@ -541,7 +540,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     }
     requirePermit(control, operation);
     // Leave the directory in place if another client has just created an entry in it.
-    await this.#hdfs.remove(place, operation).catch(ignoreCodes("NotEmpty"));
+    await this.#hdfs.remove(place, operation).catch(undefinedOn("NotEmpty"));
   }
 
   #statOf(status: FileStatus): UfsStat {

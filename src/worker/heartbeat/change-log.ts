@@ -6,6 +6,7 @@
  */
 import type { BlockFileId } from "../../blocks/types.ts";
 import { Column } from "../../lib/collections/column.ts";
+import { bisect } from "../../lib/collections/sorted-ids.ts";
 
 export interface Change {
   readonly sequence: number;
@@ -154,11 +155,5 @@ function firstAfter<T>(
   sequenceOf: (entry: T) => number,
   sequence: number,
 ): number {
-  let [from, to] = [0, sorted.length];
-  while (from < to) {
-    const middle = (from + to) >>> 1;
-    if (sequenceOf(sorted[middle]!) > sequence) to = middle;
-    else from = middle + 1;
-  }
-  return from;
+  return bisect(sorted.length, (at) => sequenceOf(sorted[at]!) <= sequence);
 }

@@ -26,7 +26,7 @@ import { waitAtMost } from "../../lib/clock.ts";
 import { noteRateLimit, noteUfsWait, waitForUfs } from "../../lib/waits.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
-import type { WorkerId } from "../../lib/ids.ts";
+import type { WorkerId, MountId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { MissReason } from "../eviction/cache-uses.ts";
 import { markSecondCopy, noteHandover } from "../eviction/second-copies.ts";
@@ -37,7 +37,6 @@ import { FetchTable } from "./fetch-table.ts";
 import { HintedRanges } from "./hinted-ranges.ts";
 import type { Peers } from "./peers.ts";
 import { type Source, UfsReads, type UfsReadsOptions } from "./ufs-reads.ts";
-import type { MountId } from "../../lib/ids.ts";
 import type { Priority } from "../../lib/ufs-rate-limits.ts";
 
 export interface BlockLoaderOptions extends UfsReadsOptions {

@@ -4,6 +4,7 @@
  */
 import { LRUCache } from "lru-cache";
 import { pageBytes } from "../../blocks/pages.ts";
+import { deleteFromSet } from "../../lib/collections/groups.ts";
 import type { Fetch } from "./fetch.ts";
 
 const maxRetainedBytes = 64 * 1024 * 1024;
@@ -37,9 +38,7 @@ export class FetchTable {
   }
 
   remove(stripe: string, fetch: Fetch): void {
-    const fetches = this.#byStripe.get(stripe)!;
-    fetches.delete(fetch);
-    if (fetches.size === 0) this.#byStripe.delete(stripe);
+    deleteFromSet(this.#byStripe, stripe, fetch);
     // Slow readers continue from the disk, so that they tie up no more than a page.
     if (fetch.to - fetch.from > pageBytes) fetch.release();
   }

@@ -2,13 +2,13 @@
 import { existsSync, readFileSync, rmSync } from "node:fs";
 import { dirname } from "node:path";
 import type { Command } from "commander";
-import { sleep, systemClock } from "../../../lib/clock.ts";
+import { connectWith } from "../../../client/monitoring/cluster-view.ts";
+import { sleep } from "../../../lib/clock.ts";
 import { accessIn } from "../../../lib/config/access.ts";
 import type { Config } from "../../../lib/config/config.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
-import { silentLogger } from "../../../lib/logger.ts";
 import { makePrivateDirectory, replaceFile } from "../../../lib/os/private-files.ts";
-import { MasterConnection } from "../../../rpc/leader-discovery/master-connection.ts";
+import type { MasterConnection } from "../../../rpc/leader-discovery/master-connection.ts";
 import { publicApi } from "../../../rpc/protocol/master/logins.ts";
 import { Credentials, loginFileOf, tokenFileOf } from "../../../security/tls/credentials.ts";
 import {
@@ -77,12 +77,7 @@ function mastersOf(config: Config): MasterConnection {
   if (config.security.insecure) {
     throw new WeirError("NotSupported", "Cannot sign in or out: the cluster runs without security");
   }
-  return new MasterConnection({
-    masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
-    credentials: new Credentials(config, "anonymous"),
-    logger: silentLogger,
-    clock: systemClock,
-  });
+  return connectWith(config, new Credentials(config, "anonymous"));
 }
 
 async function signIn(masters: MasterConnection, { stderr }: CliContext) {

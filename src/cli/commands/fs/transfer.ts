@@ -14,7 +14,7 @@ import {
   unlink,
   utimes,
 } from "node:fs/promises";
-import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
+import { hasCode, rethrowAs, WeirError } from "../../../lib/errors.ts";
 import type { FileStatus, WriteType } from "../../../rpc/protocol/namespace.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { modeOfCopy } from "../../../client/metadata/acls.ts";
@@ -45,9 +45,9 @@ export async function getFile(
 ): Promise<Transferred> {
   let bytes = 0;
   const mode = await modeOfCopy(client.inodes, status);
-  const target = await open(local, "w", mode).catch((error: unknown) => {
-    throw toWeirError(error, `Cannot write "${local.toString()}"`);
-  });
+  const target = await open(local, "w", mode).catch(
+    rethrowAs(`Cannot write "${local.toString()}"`),
+  );
   try {
     for await (const chunk of progress.count(client.readFile(path))) {
       await target.writeFile(chunk);
@@ -127,9 +127,7 @@ export async function putTree(
   options: WriteOptions & { readonly recursive?: true },
   progress: Progress,
 ): Promise<Transferred> {
-  const stat = await lstat(local).catch((error: unknown) => {
-    throw toWeirError(error, `Cannot put "${local}"`);
-  });
+  const stat = await lstat(local).catch(rethrowAs(`Cannot put "${local}"`));
   if (stat.isDirectory() && options.recursive !== true) {
     throw new WeirError("IsDirectory", `Cannot put "${local}": it is a directory; use --recursive`);
   }

@@ -12,6 +12,7 @@
  *    a different version while another handle writes through the cache, and the first open of a
  *    file that was written only with direct I/O.
  */
+import { addToSet, deleteFromSet } from "../../../lib/collections/groups.ts";
 import { lru } from "../../../lib/collections/lru.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
@@ -141,19 +142,15 @@ export class PageCache {
     const file = this.#files.get(handle);
     if (file === undefined) return false;
     this.#files.delete(handle);
-    const open = this.#open.get(file.inode)!;
-    open.delete(handle);
-    if (open.size === 0) this.#open.delete(file.inode);
+    deleteFromSet(this.#open, file.inode, handle);
     const wroteDirectly = file.writes === "filling" || file.writes === "divergent";
     if (wroteDirectly) this.forget(file.inode);
     if (file.isSoleWriter) this.#pageless.set(file.inode, true);
-    return wroteDirectly && open.size > 0;
+    return wroteDirectly && this.#open.has(file.inode);
   }
 
   #enter(handle: number, file: OpenFile): void {
     this.#files.set(handle, file);
-    const open = this.#open.get(file.inode);
-    if (open === undefined) this.#open.set(file.inode, new Set([handle]));
-    else open.add(handle);
+    addToSet(this.#open, file.inode, handle);
   }
 }

@@ -9,6 +9,7 @@
  *    waiters also grants their locks, in arrival order.
  * 3. A session's `waits` lists all its byte-range waits, for deadlock detection.
  */
+import { addToGroup, addToSet, groupBy } from "../../../lib/collections/groups.ts";
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { Failure } from "../../../rpc/protocol/command-result.ts";
@@ -164,9 +165,7 @@ function waitsOfSession(
 ): ReadonlyMap<string, ReadonlySet<InodeId>> {
   const owners = new Map<string, Set<InodeId>>();
   for (const { owner, inode } of sessionOf(state, session)?.waits ?? []) {
-    const known = owners.get(owner);
-    if (known === undefined) owners.set(owner, new Set([inode]));
-    else known.add(inode);
+    addToSet(owners, owner, inode);
   }
   return owners;
 }
@@ -181,14 +180,7 @@ function waitsOf({ held, waiting }: Locks): WaitsOfFile {
 }
 
 function byOwner(locks: readonly FileLock[]): Map<string, readonly FileLock[]> {
-  const owners = new Map<string, FileLock[]>();
-  for (const each of locks) {
-    const name = nameOfOwner(each);
-    const known = owners.get(name);
-    if (known === undefined) owners.set(name, [each]);
-    else known.push(each);
-  }
-  return owners;
+  return groupBy(locks, nameOfOwner);
 }
 
 /**
@@ -388,9 +380,7 @@ function waitsMissingFrom(other: Locks, one: Locks): ReadonlyMap<SessionId, read
   const owners = new Map<SessionId, string[]>();
   for (const { position, lock: awaited } of one.waiting) {
     if (awaited.family !== "fcntl" || known.has(position)) continue;
-    const there = owners.get(awaited.session);
-    if (there === undefined) owners.set(awaited.session, [awaited.owner]);
-    else there.push(awaited.owner);
+    addToGroup(owners, awaited.session, awaited.owner);
   }
   return owners;
 }

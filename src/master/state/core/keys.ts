@@ -115,20 +115,12 @@ export const revocationsKey = "meta/revocations";
 /** Key of the join tokens, oldest first. */
 export const joinTokensKey = "meta/joinTokens";
 
-export type CounterName =
-  | "Inode"
-  | "Mount"
-  | "Worker"
-  | "Lineage"
-  | "WritebackOp"
-  | "TreeOp"
-  | "TrashedFile"
-  | "DataPolicy";
+export type CounterName = keyof typeof counterKeys;
 /** Key of the counter that holds the next id of a kind. */
 export function counterKey(name: CounterName): string {
   return counterKeys[name];
 }
-const counterKeys: Readonly<Record<CounterName, string>> = {
+export const counterKeys = {
   Inode: "meta/nextInode",
   Mount: "meta/nextMount",
   Worker: "meta/nextWorker",

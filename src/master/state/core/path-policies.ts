@@ -155,3 +155,9 @@ export function effectiveOf(reader: PointReader, id: InodeId): EffectivePolicy {
   });
   return { policy: { ...noPolicy, ...policy }, sources };
 }
+
+/** Returns the quota that is set on the directory itself. */
+export function quotaOf(reader: PointReader, directory: InodeId) {
+  const node = inodeOf(reader, directory);
+  return node && ownPolicy(reader, node)?.quota;
+}

@@ -8,13 +8,13 @@
  * even if its future path is moved or removed.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import type { Quota, StagedResult } from "../../../rpc/protocol/namespace.ts";
+import type { StagedResult } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../context/context.ts";
 import { outputChargeKey, outputUsageKey } from "../core/keys.ts";
 import type { Lineage, Link } from "../core/model.ts";
 import { ancestorsOf, inodeOf, lineageOf, pathOf } from "../core/queries.ts";
-import { ownPolicy } from "../core/path-policies.ts";
+import { quotaOf } from "../core/path-policies.ts";
 import { type OutputCharge, outputCharge, outputUsage } from "../core/output-rows.ts";
 import { occupantOf, outputTreeOf, placeOf } from "./outputs.ts";
 
@@ -82,11 +82,6 @@ function quotasAt(reader: PointReader, place: Link): InodeId[] {
   const old = occupantOf(reader, place);
   const ancestors = ancestorsOf(reader, old?.kind === "directory" ? old.id : place.parent);
   return [...ancestors].filter((directory) => quotaOf(reader, directory) !== undefined);
-}
-
-function quotaOf(reader: PointReader, directory: InodeId): Quota | undefined {
-  const node = inodeOf(reader, directory);
-  return node && ownPolicy(reader, node)?.quota;
 }
 
 function chargeOf(reader: PointReader, output: InodeId): OutputCharge | undefined {

@@ -11,7 +11,7 @@ import { type Context, patchInode, refuse } from "../context/context.ts";
 import { keptUsageKey } from "../core/keys.ts";
 import type { Inode, Link } from "../core/model.ts";
 import { ancestorsOf, inodeOf, keptUsageOf, retainedRootOf, treeOf } from "../core/queries.ts";
-import { ownPolicy } from "../core/path-policies.ts";
+import { quotaOf } from "../core/path-policies.ts";
 import type { Retained } from "../core/inode-trash.ts";
 
 type Charge = Retained["charge"];
@@ -80,11 +80,6 @@ export function requireNoRetainedGrowth(reader: PointReader, file: Inode, size: 
   const charged = retainedRootOf(reader, file.id)?.trash!.retained!.charge.directories;
   if (charged?.some((id) => quotaOf(reader, id) !== undefined) !== true) return;
   refuse("QuotaExceeded", "it was deleted or replaced under a quota, and cannot grow any more");
-}
-
-function quotaOf(reader: PointReader, directory: InodeId) {
-  const node = inodeOf(reader, directory);
-  return node && ownPolicy(reader, node)?.quota;
 }
 
 function usageOf(reader: PointReader, directory: InodeId): KeptUsage {

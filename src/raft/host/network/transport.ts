@@ -15,6 +15,7 @@
 import { once } from "node:events";
 import type { AddressInfo, Socket } from "node:net";
 import type { Clock } from "../../../lib/clock.ts";
+import { addToGroup } from "../../../lib/collections/groups.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import type { Logger } from "../../../lib/logger.ts";
 import { decode, encode } from "../../../lib/codec/schema.ts";
@@ -244,9 +245,7 @@ export class Transport {
       if (last === undefined || !haveSameBytes(last.message, message)) {
         last = { message, encoded: encodeMessage(message) };
       }
-      const queued = payloads.get(message.to);
-      if (queued === undefined) payloads.set(message.to, [last.encoded]);
-      else queued.push(last.encoded);
+      addToGroup(payloads, message.to, last.encoded);
     }
     for (const [to, queued] of payloads) {
       const link = this.#links.get(to);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { capabilitiesOf } from "../../../../src/lib/ufs-capabilities.ts";
-import { ignoreCodes } from "../../../../src/ufs/errors.ts";
+import { undefinedOn } from "../../../../src/lib/errors.ts";
 import { openUfs } from "../../../../src/ufs/open.ts";
 import { describeSweepContract } from "../../../contract/sweep.ts";
 import {
@@ -55,7 +55,7 @@ export function describeContract(
         for (const path of await ufs.deleteDirectories!(all, {}))
           assert.equal(await ufs.stat(path), undefined);
         assert.equal((await ufs.stat("d"))?.mode, 0o750);
-        await write("d", null).catch(ignoreCodes("Conflict"));
+        await write("d", null).catch(undefinedOn("Conflict"));
         assert.equal(String(await readWhole(ufs, "d/f")), "theirs");
       } finally {
         await ufs.close();

@@ -11,8 +11,9 @@ import type { Gateway } from "../../context.ts";
 import { write } from "../../exchange.ts";
 import type { Api } from "../api.ts";
 import { problemOf } from "../problem.ts";
+import { describeIn } from "./describe.ts";
 
-const tags = ["files"];
+const describe = describeIn("files");
 const framesType = "application/vnd.weir.frames";
 const frameKind = { last: 0, more: 1, error: 2 };
 /** Memory for reading ahead. A response takes a quarter of what is free, but at least the minimum. */
@@ -23,15 +24,12 @@ export function batchRoutes(api: Api, { logger }: Gateway): void {
 
   api.post("/files/read", {
     config: { asksMasters: true },
-    schema: {
-      operationId: "readFiles",
-      summary: "Read many files or byte ranges, with an error per file",
-      tags,
+    ...describe("readFiles", "Read many files or byte ranges, with an error per file", {
       body: schemas.readRequest,
       response: {
         200: { description: schemas.framesText, content: { [framesType]: { schema: fileBytes } } },
       },
-    },
+    }),
     handler: async ({ client, body: { files } }, reply) => {
       // With a start, a whole file shares its version with the other ranges of its path.
       const ranges = files.map((file) => ({ start: 0, ...file, path: fromApiPath(file.path) }));
@@ -45,13 +43,10 @@ export function batchRoutes(api: Api, { logger }: Gateway): void {
 
   api.post("/files/prefetch", {
     config: { asksMasters: true },
-    schema: {
-      operationId: "prefetchFiles",
-      summary: "Fetch files from the UFS that will be read soon",
-      tags,
+    ...describe("prefetchFiles", "Fetch files from the UFS that will be read soon", {
       body: schemas.prefetchRequest,
       response: { 200: schemas.prefetchResult },
-    },
+    }),
     handler: async ({ client, body: { paths }, socket }) => {
       const errors = [];
       let index = 0;

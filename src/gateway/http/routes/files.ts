@@ -7,9 +7,10 @@ import { fileInfoOf, locationsOf, parseMode } from "../../../api/files.ts";
 import { fromApiPath, toApiPath } from "../../../api/paths.ts";
 import { noContent, pathQuery } from "../../../api/schemas/common.ts";
 import * as schemas from "../../../api/schemas/files.ts";
+import { describeIn } from "./describe.ts";
 import { waitFor } from "./recovery.ts";
 
-const tags = ["files"];
+const describe = describeIn("files");
 /** Long enough to detect a refused change, and below the usual idle timeout of proxies. */
 const settleWaitMs = 45_000;
 
@@ -21,13 +22,10 @@ export function fileRoutes(api: Api): void {
 
 function addBarriers(api: Api): void {
   api.post("/files/sync", {
-    schema: {
-      operationId: "syncFile",
-      summary: "Load the changes to a path that were made directly in the UFS",
-      tags,
+    ...describe("syncFile", "Load the changes to a path that were made directly in the UFS", {
       body: schemas.syncRequest,
       response: { 204: noContent },
-    },
+    }),
     handler: async ({ client, body }, reply) => {
       // Otherwise each retry of a client that timed out would add another walk of the tree.
       await waitFor(reply, undefined, (signal) =>
@@ -38,13 +36,14 @@ function addBarriers(api: Api): void {
   });
 
   api.post("/files/settle", {
-    schema: {
-      operationId: "settleFile",
-      summary: "Wait until the queued changes to a path, even its deletion, are in the UFS",
-      tags,
-      body: pathQuery,
-      response: { 200: schemas.settled },
-    },
+    ...describe(
+      "settleFile",
+      "Wait until the queued changes to a path, even its deletion, are in the UFS",
+      {
+        body: pathQuery,
+        response: { 200: schemas.settled },
+      },
+    ),
     handler: async ({ client, body }, reply) => {
       const done = await waitFor(reply, settleWaitMs, (signal) =>
         client.barriers.settle(fromApiPath(body.path), signal),
@@ -56,13 +55,10 @@ function addBarriers(api: Api): void {
 
 function addQueries(api: Api): void {
   api.get("/files/stat", {
-    schema: {
-      operationId: "statFile",
-      summary: "Return the attributes of a path",
-      tags,
+    ...describe("statFile", "Return the attributes of a path", {
       querystring: schemas.statQuery,
       response: { 200: schemas.fileInfo },
-    },
+    }),
     handler: async ({ client, query: { path, follow, cache } }) => {
       // The size and ETag must not reflect the uncommitted writes of a concurrent request.
       const committed = (await client.resolve(fromApiPath(path), { follow })).status;
@@ -73,13 +69,10 @@ function addQueries(api: Api): void {
   });
 
   api.get("/files/list", {
-    schema: {
-      operationId: "listFiles",
-      summary: "List one page of a directory",
-      tags,
+    ...describe("listFiles", "List one page of a directory", {
       querystring: schemas.listQuery,
       response: { 200: schemas.fileList },
-    },
+    }),
     handler: async ({ client, query: { path, after, limit, namesOnly, cache } }) => {
       const options = { after: after ? fromApiPath(after) : undefined, limit, namesOnly };
       const page = await client.listPage(fromApiPath(path), options);
@@ -94,13 +87,10 @@ function addQueries(api: Api): void {
   });
 
   api.get("/files/locations", {
-    schema: {
-      operationId: "locateFile",
-      summary: "List the hosts that have each block of a file",
-      tags,
+    ...describe("locateFile", "List the hosts that have each block of a file", {
       querystring: schemas.locationsQuery,
       response: { 200: schemas.fileLocations },
-    },
+    }),
     handler: async ({ client, query: { path, offset, length = Infinity } }) =>
       locationsOf(await client.replicas.locations(fromApiPath(path)), { offset, length }),
   });
@@ -108,25 +98,19 @@ function addQueries(api: Api): void {
 
 function addChanges(api: Api): void {
   api.post("/files/mkdir", {
-    schema: {
-      operationId: "makeDirectory",
-      summary: "Create a directory",
-      tags,
+    ...describe("makeDirectory", "Create a directory", {
       body: schemas.mkdirRequest,
       response: { 200: schemas.fileInfo },
-    },
+    }),
     handler: async ({ client, body: { path, parents, mode } }) =>
       fileInfoOf(path, await client.mkdir(fromApiPath(path), { parents, mode: parseMode(mode) })),
   });
 
   api.post("/files/rename", {
-    schema: {
-      operationId: "renameFile",
-      summary: "Rename a file or directory within one mount",
-      tags,
+    ...describe("renameFile", "Rename a file or directory within one mount", {
       body: schemas.renameRequest,
       response: { 204: noContent },
-    },
+    }),
     handler: async ({ client, body: { from, to, noReplace } }, reply) => {
       await client.rename(fromApiPath(from), fromApiPath(to), { noReplace });
       return reply.code(204).send(null);
@@ -134,14 +118,11 @@ function addChanges(api: Api): void {
   });
 
   api.patch("/files/attributes", {
-    schema: {
-      operationId: "setFileAttributes",
-      summary: "Change the mode, owner or times of a path",
-      tags,
+    ...describe("setFileAttributes", "Change the mode, owner or times of a path", {
       querystring: pathQuery,
       body: schemas.attributeChanges,
       response: { 200: schemas.fileInfo },
-    },
+    }),
     handler: async ({ client, query: { path }, body: { mode, uid, gid, atimeMs, mtimeMs } }) => {
       const [atime, mtime] = [atimeMs, mtimeMs].map((ms) =>
         ms === undefined ? undefined : timestampAt(Math.floor(ms)),
@@ -152,13 +133,10 @@ function addChanges(api: Api): void {
   });
 
   api.delete("/files", {
-    schema: {
-      operationId: "deleteFile",
-      summary: "Delete a file, an empty directory or a tree",
-      tags,
+    ...describe("deleteFile", "Delete a file, an empty directory or a tree", {
       querystring: schemas.deleteQuery,
       response: { 204: noContent },
-    },
+    }),
     handler: async ({ client, query: { path, recursive } }, reply) => {
       await client.remove(fromApiPath(path), { recursive });
       return reply.code(204).send(null);

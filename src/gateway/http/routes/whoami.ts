@@ -2,18 +2,18 @@
 import type { Gateway } from "../../context.ts";
 import type { Api } from "../api.ts";
 import { whoami } from "../../../api/schemas/whoami.ts";
+import { describeIn } from "./describe.ts";
+
+const describe = describeIn("cluster");
 
 export function whoamiRoutes(api: Api, { config, quorum }: Gateway): void {
   api.get(
     "/whoami",
     {
       config: { health: true },
-      schema: {
-        operationId: "whoami",
-        summary: "Describe the caller",
-        tags: ["cluster"],
+      ...describe("whoami", "Describe the caller", {
         response: { 200: whoami },
-      },
+      }),
     },
     ({ user }) => ({
       ...user,

@@ -1,42 +1,7 @@
 /** Checks mounts, workers, counters, write-back operations, garbage and lineages. Pure. */
 import type { DataPolicyId, InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import type { Schema } from "../../lib/codec/schema.ts";
-import {
-  blockFileOfKey,
-  clockKey,
-  clusterKey,
-  conditionalWritesKey,
-  configurationKey,
-  contentionKey,
-  counterKey,
-  counterKeys,
-  type CounterName,
-  dataPolicyIdsKey,
-  dataPolicyKey,
-  derivedIdKey,
-  firstIdOf,
-  hostKey,
-  inodeCountKey,
-  joinTokensKey,
-  leaseSummaryKey,
-  lineageOfKey,
-  mountIdsKey,
-  mountKey,
-  nameOfArrival,
-  nameOfTombstone,
-  parseGarbageKey,
-  revocationsKey,
-  syncIntervalsKey,
-  termsKey,
-  treeKey,
-  treeOpIdsKey,
-  ttlClockKey,
-  ufsMoveKey,
-  userKey,
-  workerKey,
-  workerUuidKey,
-  writebackOpKey,
-} from "../state/core/keys.ts";
+import * as keys from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { baseVersion } from "../../rpc/protocol/conflicts.ts";
 import { type CheckContext, facts, recordOf, formatKey } from "./check-context.ts";
@@ -50,29 +15,29 @@ import { revocations } from "../../rpc/protocol/revocations.ts";
 
 /** Schemas of the `meta/` rows. */
 const metaSchemas: ReadonlyMap<string, Schema<unknown>> = new Map<string, Schema<unknown>>([
-  [clusterKey, model.cluster],
-  [termsKey, model.terms],
-  [clockKey, model.stateClock],
-  [configurationKey, model.storedConfiguration],
-  [mountIdsKey, model.mountIds],
-  [inodeCountKey, model.count],
-  [treeKey, model.tree],
-  [leaseSummaryKey, leaseSummary],
-  [contentionKey, contention],
-  [conditionalWritesKey, conditionalWrites],
-  [syncIntervalsKey, model.count],
-  [revocationsKey, revocations],
-  [joinTokensKey, storedJoinTokens],
-  [ttlClockKey, model.stateClock],
-  [treeOpIdsKey, model.treeOpIds],
-  [dataPolicyIdsKey, model.dataPolicyIds],
-  ...Object.values(counterKeys).map((key) => [key, model.storedId] as const),
+  [keys.clusterKey, model.cluster],
+  [keys.termsKey, model.terms],
+  [keys.clockKey, model.stateClock],
+  [keys.configurationKey, model.storedConfiguration],
+  [keys.mountIdsKey, model.mountIds],
+  [keys.inodeCountKey, model.count],
+  [keys.treeKey, model.tree],
+  [keys.leaseSummaryKey, leaseSummary],
+  [keys.contentionKey, contention],
+  [keys.conditionalWritesKey, conditionalWrites],
+  [keys.syncIntervalsKey, model.count],
+  [keys.revocationsKey, revocations],
+  [keys.joinTokensKey, storedJoinTokens],
+  [keys.ttlClockKey, model.stateClock],
+  [keys.treeOpIdsKey, model.treeOpIds],
+  [keys.dataPolicyIdsKey, model.dataPolicyIds],
+  ...Object.values(keys.counterKeys).map((key) => [key, model.storedId] as const),
 ]);
 
 export class TableRows {
   readonly #context: CheckContext;
   readonly #meta = new Map<string, unknown>();
-  readonly #greatest = new Map<CounterName, number>();
+  readonly #greatest = new Map<keys.CounterName, number>();
   /** Queued operations of each mount. */
   readonly #queued = new Map<MountId, number>();
   readonly #policies: DataPolicyId[] = [];
@@ -97,17 +62,17 @@ export class TableRows {
 
   user(key: string, value: Uint8Array): void {
     const name = recordOf(this.#context, model.account, key, value)?.user.name;
-    if (name !== undefined) this.#checkKey(key, userKey(name), `user "${name}"`);
+    if (name !== undefined) this.#checkKey(key, keys.userKey(name), `user "${name}"`);
   }
 
   host(key: string, value: Uint8Array): void {
     const name = recordOf(this.#context, joinedHost, key, value)?.name;
-    if (name !== undefined) this.#checkKey(key, hostKey(name), `host "${name}"`);
+    if (name !== undefined) this.#checkKey(key, keys.hostKey(name), `host "${name}"`);
   }
 
   derivedId(key: string, value: Uint8Array): void {
     const id = recordOf(this.#context, model.derivedId, key, value)?.id;
-    if (id !== undefined) this.#checkKey(key, derivedIdKey(id), `the derived id ${id}`);
+    if (id !== undefined) this.#checkKey(key, keys.derivedIdKey(id), `the derived id ${id}`);
   }
 
   #metaRow(key: string, value: Uint8Array): void {
@@ -118,11 +83,11 @@ export class TableRows {
     }
     const record = recordOf(this.#context, schema, key, value);
     if (record !== undefined) this.#meta.set(key, record);
-    if (key === clusterKey && record !== undefined) {
+    if (key === keys.clusterKey && record !== undefined) {
       this.#context.tables.blockSizeBytes = (record as model.Cluster).blockSizeBytes;
     }
-    if (key === treeOpIdsKey) this.#context.tables.treeOps = (record ?? []) as model.TreeOpIds;
-    if (key === treeKey) this.#context.tables.tree = record as model.Tree | undefined;
+    if (key === keys.treeOpIdsKey) this.#context.tables.treeOps = (record ?? []) as model.TreeOpIds;
+    if (key === keys.treeKey) this.#context.tables.tree = record as model.Tree | undefined;
   }
 
   #mountRow(key: string, value: Uint8Array): void {
@@ -130,7 +95,7 @@ export class TableRows {
     if (mount === undefined) return;
     const { mounts, mountRoots, covered } = this.#context.tables;
     this.#see("Mount", mount.id);
-    this.#checkKey(key, mountKey(mount.id), `mount id ${mount.id}`);
+    this.#checkKey(key, keys.mountKey(mount.id), `mount id ${mount.id}`);
     if (mountRoots.has(mount.root)) {
       this.#report(
         "mounts",
@@ -151,16 +116,16 @@ export class TableRows {
     this.#see("Worker", worker.id);
     this.#context.tables.workers.add(worker.id);
     if (worker.state === "live") this.#context.tables.live.add(worker.id);
-    this.#checkKey(key, workerKey(worker.id), `worker id ${worker.id}`);
-    if (worker.state !== "gone") this.#addUuid(workerUuidKey(worker.uuid), 0 - worker.id);
+    this.#checkKey(key, keys.workerKey(worker.id), `worker id ${worker.id}`);
+    if (worker.state !== "gone") this.#addUuid(keys.workerUuidKey(worker.uuid), 0 - worker.id);
   }
 
   #policyRow(key: string, value: Uint8Array): void {
-    const id = firstIdOf(key) as DataPolicyId;
+    const id = keys.firstIdOf(key) as DataPolicyId;
     this.#see("DataPolicy", id);
     this.#policies.push(id);
     recordOf(this.#context, model.dataPolicy, key, value);
-    if (dataPolicyKey(id) === key) return;
+    if (keys.dataPolicyKey(id) === key) return;
     this.#report(
       "row",
       `row ${formatKey(key)}`,
@@ -184,13 +149,13 @@ export class TableRows {
    */
   endSmall(): void {
     const { mounts, workers } = this.#context.tables;
-    const listed = (this.#meta.get(mountIdsKey) ?? []) as readonly MountId[];
+    const listed = (this.#meta.get(keys.mountIdsKey) ?? []) as readonly MountId[];
     const same = listed.length === mounts.size && listed.every((id) => mounts.has(id));
     if (!same) {
       const wanted = [...mounts.keys()].join(", ");
       this.#report("mounts", "the list of mounts", `is ${listed.join(", ")}`, wanted);
     }
-    const policies = (this.#meta.get(dataPolicyIdsKey) ?? []) as readonly DataPolicyId[];
+    const policies = (this.#meta.get(keys.dataPolicyIdsKey) ?? []) as readonly DataPolicyId[];
     if (policies.join() !== this.#policies.join()) {
       const wanted = this.#policies.join(", ");
       this.#report(
@@ -211,7 +176,7 @@ export class TableRows {
   queue(table: number, key: string, value: Uint8Array): void {
     const { known } = this.#context;
     if (table === 0) {
-      const id = lineageOfKey(key);
+      const id = keys.lineageOfKey(key);
       this.#see("Lineage", id);
       const lineage = recordOf(this.#context, model.lineage, key, value);
       if (lineage === undefined) return;
@@ -220,9 +185,9 @@ export class TableRows {
       const op = recordOf(this.#context, model.writebackOp, key, value);
       if (op !== undefined) this.#operation(key, op);
     } else if (table === 2) {
-      known.add(facts.tombstone(firstIdOf(key) as InodeId, nameOfTombstone(key)));
+      known.add(facts.tombstone(keys.firstIdOf(key) as InodeId, keys.nameOfTombstone(key)));
     } else {
-      known.add(facts.arrival(firstIdOf(key) as InodeId, nameOfArrival(key)));
+      known.add(facts.arrival(keys.firstIdOf(key) as InodeId, keys.nameOfArrival(key)));
     }
   }
 
@@ -236,13 +201,13 @@ export class TableRows {
     const { known } = this.#context;
     this.#see("WritebackOp", op.id);
     this.#queued.set(op.mountId, (this.#queued.get(op.mountId) ?? 0) + 1);
-    this.#checkKey(key, writebackOpKey(op.mountId, op.id), `operation id ${op.id}`);
+    this.#checkKey(key, keys.writebackOpKey(op.mountId, op.id), `operation id ${op.id}`);
     const { action } = op;
     if (action.kind === "migrate") {
       const { filesInTransit } = this.#context.tables;
       filesInTransit.set(action.treeOp, (filesInTransit.get(action.treeOp) ?? 0) + 1);
     }
-    const reserved = this.#meta.get(conditionalWritesKey) as ConditionalWrite[] | undefined;
+    const reserved = this.#meta.get(keys.conditionalWritesKey) as ConditionalWrite[] | undefined;
     if (op.isConditional === true && reserved?.some((each) => each.op === op.id) !== true) {
       this.#report("writeback", `operation ${op.id}`, "is conditional", "a reserved name");
     }
@@ -250,7 +215,7 @@ export class TableRows {
     if ("replaces" in action && action.replaces !== undefined) {
       known.add(facts.op(op.id, action.replaces));
     }
-    if (isMove(op)) known.add(facts.queuedMove(ufsMoveKey(op.mountId, op.id)));
+    if (isMove(op)) known.add(facts.queuedMove(keys.ufsMoveKey(op.mountId, op.id)));
     const { tombstone, arrival } = op;
     if (tombstone !== undefined)
       known.add(facts.tombstoneOf(op.id, tombstone.directory, tombstone.name));
@@ -276,7 +241,8 @@ export class TableRows {
     if (table === 0) {
       const op = recordOf(this.#context, model.writebackOp, key, value);
       const subject = `operation ${formatKey(key)}`;
-      const indexKey = op !== undefined && isMove(op) ? ufsMoveKey(op.mountId, op.id) : undefined;
+      const indexKey =
+        op !== undefined && isMove(op) ? keys.ufsMoveKey(op.mountId, op.id) : undefined;
       if (indexKey !== undefined && !known.has(facts.indexedMove(indexKey))) {
         this.#report("writeback", subject, "is missing from the index of moves", "an index row");
       }
@@ -295,9 +261,9 @@ export class TableRows {
       return;
     }
     const op = recordOf(this.#context, model.storedId, key, value);
-    const directory = firstIdOf(key) as InodeId;
+    const directory = keys.firstIdOf(key) as InodeId;
     const isArrival = table === 2;
-    const name = isArrival ? nameOfArrival(key) : nameOfTombstone(key);
+    const name = isArrival ? keys.nameOfArrival(key) : keys.nameOfTombstone(key);
     const fact = isArrival ? facts.arrivalOf : facts.tombstoneOf;
     if (op === undefined || known.has(fact(op, directory, name))) return;
     const is = `${isArrival ? "awaits creation" : "is hidden"} by operation ${op}`;
@@ -334,7 +300,7 @@ export class TableRows {
    */
   garbage(key: string): void {
     const { known, part, parts } = this.#context;
-    const garbage = parseGarbageKey(key);
+    const garbage = keys.parseGarbageKey(key);
     if (garbage === undefined) {
       this.#report(
         "row",
@@ -352,7 +318,7 @@ export class TableRows {
    * outlive its block file, so a missing block file is not reported.
    */
   staging(key: string, value: Uint8Array): void {
-    const { inode, writeId } = blockFileOfKey(key);
+    const { inode, writeId } = keys.blockFileOfKey(key);
     const row = recordOf(this.#context, model.staging, key, value);
     if (row !== undefined) this.#context.known.add(facts.staging(inode, writeId, row.path));
   }
@@ -362,25 +328,25 @@ export class TableRows {
    * retain, and short/ lists those with too few replicas.
    */
   holderIndexRow(kind: "dirty" | "short", key: string): void {
-    const { inode, writeId } = blockFileOfKey(key);
-    this.#context.relation.add(facts[kind](firstIdOf(key) as WorkerId, inode, writeId), 1);
+    const { inode, writeId } = keys.blockFileOfKey(key);
+    this.#context.relation.add(facts[kind](keys.firstIdOf(key) as WorkerId, inode, writeId), 1);
   }
 
   /** The number of inodes that the state claims to have. */
   get statedInodes(): number {
-    return (this.#meta.get(inodeCountKey) ?? 0) as number;
+    return (this.#meta.get(keys.inodeCountKey) ?? 0) as number;
   }
 
   /** Checks the inode count, id counters and worker UUID index after all rows are read. */
-  counters(inodes: number, greatest: Partial<Record<CounterName, number>>): void {
+  counters(inodes: number, greatest: Partial<Record<keys.CounterName, number>>): void {
     const count = this.statedInodes;
     if (count !== inodes) {
       this.#report("counters", "the number of inodes", `is ${count}`, `${inodes}`);
     }
-    for (const name of counterNames) {
+    for (const name of Object.keys(keys.counterKeys) as keys.CounterName[]) {
       const taken = Math.max(greatest[name] ?? 0, this.#greatest.get(name) ?? 0);
       if (this.#next(name) > taken) continue;
-      const subject = `the next id (${counterKey(name)})`;
+      const subject = `the next id (${keys.counterKey(name)})`;
       this.#report(
         "counters",
         subject,
@@ -399,11 +365,11 @@ export class TableRows {
     }
   }
 
-  #next(name: CounterName): number {
-    return (this.#meta.get(counterKey(name)) ?? 1) as number;
+  #next(name: keys.CounterName): number {
+    return (this.#meta.get(keys.counterKey(name)) ?? 1) as number;
   }
 
-  #see(name: CounterName, id: number): void {
+  #see(name: keys.CounterName, id: number): void {
     this.#greatest.set(name, Math.max(this.#greatest.get(name) ?? 0, id));
   }
 

@@ -24,43 +24,7 @@ import { type PathPolicy, pathPolicy } from "../../rpc/protocol/path-policy.ts";
 import { isInodeUnused, type BlockFileName } from "../state/extents/block-files.ts";
 import { soleExtentRows, decodeExtent, extentsFrom } from "../state/extents/extent-rows.ts";
 import { endOf } from "../state/extents/extents.ts";
-import {
-  allLeasesRange,
-  allStagingRange,
-  clearingOfKey,
-  clearingRange,
-  compactKey,
-  compactRange,
-  blockFileKey,
-  blockFileOfKey,
-  blockFileRange,
-  edgeKey,
-  edgeRange,
-  extentRange,
-  garbageRange,
-  inodeAtEnd,
-  inodeKey,
-  holderIndexKey,
-  holderIndexRange,
-  lineageOfKey,
-  lineageRange,
-  nameOfEdge,
-  nameOfXattr,
-  policyRange,
-  recallRange,
-  sessionKey,
-  sessionOfKey,
-  sessionRange,
-  underReplicatedRange,
-  sparseKey,
-  sparseRange,
-  treeDirectoryRange,
-  treeOpOfKey,
-  treeOpRange,
-  writebackOpRange,
-  writeIdOfBlockFile,
-  xattrRange,
-} from "../state/core/keys.ts";
+import * as keys from "../state/core/keys.ts";
 import {
   type BlockFile,
   blockFile,
@@ -135,9 +99,9 @@ export async function namesBelow(
   limit: number,
   name?: string,
 ): Promise<NameBelow[]> {
-  const last = name === undefined ? undefined : edgeKey(directory, name);
-  const page = await reader.iterate(after(edgeRange(directory), last), limit);
-  return page.map(([key, value]) => ({ name: nameOfEdge(key), ...decode(edge, value, key) }));
+  const last = name === undefined ? undefined : keys.edgeKey(directory, name);
+  const page = await reader.iterate(after(keys.edgeRange(directory), last), limit);
+  return page.map(([key, value]) => ({ name: keys.nameOfEdge(key), ...decode(edge, value, key) }));
 }
 
 /** Yields a directory's entries after `name` in byte order, in pages of up to `limit`. */
@@ -194,8 +158,8 @@ export async function listDirectory(
   const all = await namesBelow(reader, directory, page.limit + 1, page.after);
   const names = upTo === undefined ? all : all.filter(({ name }) => name <= upTo);
   const entries: { name: string; status: FileStatus }[] = [];
-  const keys = names.map(({ child }) => inodeKey(child));
-  await reader.readAhead(keys);
+  const inodeKeys = names.map(({ child }) => keys.inodeKey(child));
+  await reader.readAhead(inodeKeys);
   for (const { name, child } of names.slice(0, page.limit)) {
     // The inode may have been deleted or replaced since the page was read.
     const status =
@@ -203,14 +167,17 @@ export async function listDirectory(
       inodeStatus(reader, edgeOf(reader, directory, name)?.child ?? child);
     if (status !== undefined) entries.push({ name, status });
   }
-  if ((inodeOf(reader, directory)?.childCount ?? 0) > hugeList) reader.evictReadAhead(keys);
+  if ((inodeOf(reader, directory)?.childCount ?? 0) > hugeList) reader.evictReadAhead(inodeKeys);
   return { entries, more: names.length > page.limit };
 }
 
 /** Returns all recorded tree operations, oldest first. Their number is bounded. */
 export async function treeOpsPage(reader: StateReader): Promise<{ id: TreeOpId; op: TreeOp }[]> {
-  const page = await reader.iterate(treeOpRange, pageSize);
-  return page.map(([key, value]) => ({ id: treeOpOfKey(key), op: decode(treeOp, value, key) }));
+  const page = await reader.iterate(keys.treeOpRange, pageSize);
+  return page.map(([key, value]) => ({
+    id: keys.treeOpOfKey(key),
+    op: decode(treeOp, value, key),
+  }));
 }
 
 /**
@@ -222,17 +189,17 @@ export async function openTreeDirectories(
   id: TreeOpId,
   limit: number,
 ): Promise<({ readonly directory: InodeId } & TreeDirectory)[]> {
-  const page = await reader.iterate(treeDirectoryRange(id), limit);
+  const page = await reader.iterate(keys.treeDirectoryRange(id), limit);
   return page.map(([key, value]) => ({
-    directory: inodeAtEnd(key),
+    directory: keys.inodeAtEnd(key),
     ...decode(treeDirectory, value, key),
   }));
 }
 
 /** Names of all extended attributes of an inode, in byte order. */
 export async function xattrNames(reader: StateReader, inode: InodeId): Promise<string[]> {
-  const rows = await reader.iterate(xattrRange(inode), maxXattrs);
-  return rows.map(([key]) => nameOfXattr(key));
+  const rows = await reader.iterate(keys.xattrRange(inode), maxXattrs);
+  return rows.map(([key]) => keys.nameOfXattr(key));
 }
 
 /**
@@ -256,7 +223,8 @@ export async function extentsOf(
   const before = from === 0 ? {} : { since: extentsFrom(node, from, blockSizeBytes).from };
   const extents: Extent[] = [];
   const rows =
-    soleExtentRows(reader, node) ?? keysOf(reader, { ...extentRange(node, from, end), ...before });
+    soleExtentRows(reader, node) ??
+    keysOf(reader, { ...keys.extentRange(node, from, end), ...before });
   for await (const stored of rows) {
     const extent = decodeExtent(stored);
     const isAlias = node.content.kind === "spliced" && extent.writeId === node.content.named;
@@ -274,8 +242,8 @@ export async function blockFilesOf(
   inode: InodeId,
 ): Promise<(BlockFile & { writeId: WriteId })[]> {
   const blockFiles: (BlockFile & { writeId: WriteId })[] = [];
-  for await (const [key, value] of keysOf(reader, blockFileRange(inode))) {
-    blockFiles.push({ writeId: writeIdOfBlockFile(key), ...decode(blockFile, value, key) });
+  for await (const [key, value] of keysOf(reader, keys.blockFileRange(inode))) {
+    blockFiles.push({ writeId: keys.writeIdOfBlockFile(key), ...decode(blockFile, value, key) });
   }
   return blockFiles;
 }
@@ -292,9 +260,9 @@ export async function heldBlockFilesPage(
   const last =
     page.after === undefined
       ? undefined
-      : holderIndexKey(worker, page.after.inode, page.after.writeId);
-  const keys = await reader.iterate(after(holderIndexRange(worker), last), page.limit);
-  return keys.map(([key]) => blockFileOfKey(key));
+      : keys.holderIndexKey(worker, page.after.inode, page.after.writeId);
+  const rows = await reader.iterate(after(keys.holderIndexRange(worker), last), page.limit);
+  return rows.map(([key]) => keys.blockFileOfKey(key));
 }
 
 /** Maximum number of a worker's dirty block files to count. */
@@ -310,12 +278,12 @@ export async function unpersistedOn(
 ): Promise<{ blockFiles: number; bytes: number; soleReplicas: number; more: boolean }> {
   const unpersisted = { blockFiles: 0, bytes: 0, soleReplicas: 0, more: false };
   const rowsFor = (key: string) => {
-    const { inode, writeId } = blockFileOfKey(key);
-    return [blockFileKey(inode, writeId), inodeKey(inode)];
+    const { inode, writeId } = keys.blockFileOfKey(key);
+    return [keys.blockFileKey(inode, writeId), keys.inodeKey(inode)];
   };
-  for await (const [key] of keysOf(reader, holderIndexRange(worker), rowsFor)) {
+  for await (const [key] of keysOf(reader, keys.holderIndexRange(worker), rowsFor)) {
     if (unpersisted.blockFiles === maxDuties) return { ...unpersisted, more: true };
-    const { inode, writeId } = blockFileOfKey(key);
+    const { inode, writeId } = keys.blockFileOfKey(key);
     const usage = blockFileOf(reader, inode, writeId);
     if (usage === undefined || usage.references === 0 || isInodeUnused(inodeOf(reader, inode)))
       continue;
@@ -329,12 +297,12 @@ export async function unpersistedOn(
 
 /** Yields the files that have dirty block files on the worker. */
 export function filesHeldBy(reader: StateReader, worker: WorkerId): AsyncGenerator<InodeId, void> {
-  return filesOf(reader, holderIndexRange(worker));
+  return filesOf(reader, keys.holderIndexRange(worker));
 }
 
 /** Yields the files that have staging objects: temporary UFS copies of unpersisted data. */
 export function stagedFiles(reader: StateReader): AsyncGenerator<InodeId, void> {
-  return filesOf(reader, allStagingRange);
+  return filesOf(reader, keys.allStagingRange);
 }
 
 /**
@@ -343,8 +311,8 @@ export function stagedFiles(reader: StateReader): AsyncGenerator<InodeId, void> 
  */
 export async function countObsoleteStaging(reader: StateReader): Promise<number> {
   let count = 0;
-  for await (const [key] of keysOf(reader, allStagingRange)) {
-    const { inode, writeId } = blockFileOfKey(key);
+  for await (const [key] of keysOf(reader, keys.allStagingRange)) {
+    const { inode, writeId } = keys.blockFileOfKey(key);
     const file = inodeOf(reader, inode);
     const isLive = file !== undefined && file.content.kind !== "object" && !isInodeUnused(file);
     if (!isLive || (blockFileOf(reader, inode, writeId)?.references ?? 0) === 0) count++;
@@ -359,13 +327,13 @@ export function underReplicatedFiles(
   reader: StateReader,
   writeReplicas: number,
 ): AsyncGenerator<InodeId, void> {
-  return filesOf(reader, underReplicatedRange(writeReplicas));
+  return filesOf(reader, keys.underReplicatedRange(writeReplicas));
 }
 
 async function* filesOf(reader: StateReader, range: ReachingRange): AsyncGenerator<InodeId, void> {
   let previous: InodeId | undefined;
   for await (const [key] of keysOf(reader, range)) {
-    const { inode } = blockFileOfKey(key);
+    const { inode } = keys.blockFileOfKey(key);
     if (inode !== previous) yield inode;
     previous = inode;
   }
@@ -373,12 +341,12 @@ async function* filesOf(reader: StateReader, range: ReachingRange): AsyncGenerat
 
 /** Yields the files that had unpersisted data on this worker which no live worker has now. */
 export function lostFilesOf(reader: StateReader, worker: WorkerId): AsyncGenerator<InodeId, void> {
-  return lostFilesIn(reader, holderIndexRange(worker));
+  return lostFilesIn(reader, keys.holderIndexRange(worker));
 }
 
 /** All files with unpersisted data that no live worker holds. A file may be listed repeatedly. */
 export async function* lostFiles(reader: StateReader): AsyncGenerator<InodeId, void> {
-  yield* lostFilesIn(reader, underReplicatedRange(1));
+  yield* lostFilesIn(reader, keys.underReplicatedRange(1));
   for (const { id, state } of workersOf(reader)) {
     if (state !== "live") yield* lostFilesOf(reader, id);
   }
@@ -390,7 +358,7 @@ async function* lostFilesIn(
 ): AsyncGenerator<InodeId, void> {
   let previous: InodeId | undefined;
   for await (const [key] of keysOf(reader, range)) {
-    const { inode, writeId } = blockFileOfKey(key);
+    const { inode, writeId } = keys.blockFileOfKey(key);
     const row = blockFileOf(reader, inode, writeId);
     if (inode === previous || row === undefined || !isBlockFileLost(reader, row)) continue;
     previous = inode;
@@ -407,7 +375,7 @@ export async function garbageBefore(
   beforeMs: number,
   limit: number,
 ): Promise<string[]> {
-  const page = await reader.iterate(garbageRange(beforeMs), limit);
+  const page = await reader.iterate(keys.garbageRange(beforeMs), limit);
   return page.map(([key]) => key);
 }
 
@@ -421,8 +389,8 @@ export async function clearingsPage(
   isWanted: (clearing: { inode: InodeId; generation: number }) => boolean,
 ): Promise<{ inode: InodeId; generation: number }[]> {
   const page = [];
-  for await (const [key] of keysOf(reader, clearingRange)) {
-    const clearing = clearingOfKey(key);
+  for await (const [key] of keysOf(reader, keys.clearingRange)) {
+    const clearing = keys.clearingOfKey(key);
     if (isWanted(clearing) && page.push(clearing) === limit) break;
   }
   return page;
@@ -436,27 +404,27 @@ interface InodePage {
 
 /** Returns a page of the files queued for block file garbage collection. */
 export async function inodesNeedingGc(reader: StateReader, page: InodePage): Promise<InodeId[]> {
-  const last = page.after === undefined ? undefined : sparseKey(page.after);
-  const found = await reader.iterate(after(sparseRange, last), page.limit);
-  return found.map(([key]) => inodeAtEnd(key));
+  const last = page.after === undefined ? undefined : keys.sparseKey(page.after);
+  const found = await reader.iterate(after(keys.sparseRange, last), page.limit);
+  return found.map(([key]) => keys.inodeAtEnd(key));
 }
 
 /** Returns a page of the files queued for compaction. */
 export async function inodesToCompact(reader: StateReader, page: InodePage): Promise<InodeId[]> {
-  const last = page.after === undefined ? undefined : compactKey(page.after);
-  const found = await reader.iterate(after(compactRange, last), page.limit);
-  return found.map(([key]) => inodeAtEnd(key));
+  const last = page.after === undefined ? undefined : keys.compactKey(page.after);
+  const found = await reader.iterate(after(keys.compactRange, last), page.limit);
+  return found.map(([key]) => keys.inodeAtEnd(key));
 }
 
 /** Returns up to `limit` inodes whose writer has been asked to give up its write lease. */
 export async function recalledPage(reader: StateReader, limit: number): Promise<InodeId[]> {
-  const page = await reader.iterate(recallRange, limit);
-  return page.map(([key]) => inodeAtEnd(key));
+  const page = await reader.iterate(keys.recallRange, limit);
+  return page.map(([key]) => keys.inodeAtEnd(key));
 }
 
 /** Yields the inodes that have a write lease, ordered by session. */
 export async function* leasedInodes(reader: StateReader): AsyncGenerator<InodeId, void> {
-  for await (const [key] of keysOf(reader, allLeasesRange)) yield inodeAtEnd(key);
+  for await (const [key] of keysOf(reader, keys.allLeasesRange)) yield keys.inodeAtEnd(key);
 }
 
 /** Returns a page of sessions in id order, starting after the id `page.after`. */
@@ -464,10 +432,10 @@ export async function sessionsPage(
   reader: StateReader,
   page: { readonly after: SessionId | undefined; readonly limit: number },
 ): Promise<{ id: SessionId; session: Session }[]> {
-  const last = page.after === undefined ? undefined : sessionKey(page.after);
-  const found = await reader.iterate(after(sessionRange, last), page.limit);
+  const last = page.after === undefined ? undefined : keys.sessionKey(page.after);
+  const found = await reader.iterate(after(keys.sessionRange, last), page.limit);
   return found.map(([key, value]) => ({
-    id: sessionOfKey(key),
+    id: keys.sessionOfKey(key),
     session: decode(session, value, key),
   }));
 }
@@ -485,7 +453,7 @@ export async function pendingWritebackOpsPage(
   mount: MountId,
   page: { readonly after: WritebackOpId | undefined; readonly limit: number },
 ): Promise<WritebackOp[]> {
-  const found = await reader.iterate(writebackOpRange(mount, page.after), page.limit);
+  const found = await reader.iterate(keys.writebackOpRange(mount, page.after), page.limit);
   return found.map(([key, value]) => decode(writebackOp, value, key));
 }
 
@@ -494,7 +462,7 @@ export async function* pendingWritebackOps(
   reader: StateReader,
   mount: MountId,
 ): AsyncGenerator<WritebackOp, void> {
-  for await (const [key, value] of keysOf(reader, writebackOpRange(mount))) {
+  for await (const [key, value] of keysOf(reader, keys.writebackOpRange(mount))) {
     yield decode(writebackOp, value, key);
   }
 }
@@ -556,9 +524,9 @@ export async function policiesPage(
   reader: StateReader,
   page: { readonly after: InodeId | undefined; readonly limit: number },
 ): Promise<{ policies: { inode: InodeId; path: string; policy: PathPolicy }[]; more: boolean }> {
-  const found = await reader.iterate(policyRange(page.after), page.limit + 1);
+  const found = await reader.iterate(keys.policyRange(page.after), page.limit + 1);
   const policies = found.slice(0, page.limit).map(([key, value]) => {
-    const inode = inodeAtEnd(key);
+    const inode = keys.inodeAtEnd(key);
     // An inode that is retained, in a removed tree, or unlinked but still open, has no path.
     const path = pathOf(reader, inode) ?? "";
     return { inode, path, policy: decode(pathPolicy, value, key) };
@@ -578,9 +546,9 @@ export async function lineagesPage(
     readonly labels?: Readonly<Record<string, string>> | undefined;
   },
 ): Promise<{ lineages: LineageInfo[]; more: boolean; next: LineageId | undefined }> {
-  const found = await reader.iterate(lineageRange(page.after), page.limit + 1);
+  const found = await reader.iterate(keys.lineageRange(page.after), page.limit + 1);
   const lineages = found.slice(0, page.limit).map(([key, value]) => {
-    return lineageInfoOf(lineageOfKey(key), decode(lineage, value, key));
+    return lineageInfoOf(keys.lineageOfKey(key), decode(lineage, value, key));
   });
   return {
     lineages: lineages.filter(({ job }) => hasLabels(job, page.labels ?? {})),

@@ -39,34 +39,7 @@ import type { MountTarget } from "../../../rpc/protocol/tasks.ts";
 import { withoutCredentials } from "../../../rpc/protocol/credentials.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { noUsage, weightOf } from "./usage.ts";
-import {
-  clockKey,
-  clusterKey,
-  blockFileKey,
-  type CounterName,
-  counterKey,
-  dataPolicyIdsKey,
-  dataPolicyKey,
-  edgeKey,
-  inodeCountKey,
-  inodeKey,
-  holderIndexKey,
-  lineageKey,
-  mountIdsKey,
-  mountKey,
-  parentKey,
-  readingKey,
-  sessionKey,
-  treeKey,
-  treeOpKey,
-  writebackOpKey,
-  workerKey,
-  workerUuidKey,
-  xattrKey,
-  reservationKey,
-  uploadLeaseKey,
-  keptUsageKey,
-} from "./keys.ts";
+import * as keys from "./keys.ts";
 import {
   accessAclBit,
   type Cluster,
@@ -114,7 +87,7 @@ import { formerOf, persistenceOf, sourceOf, uploadOpOf } from "./file-states.ts"
 
 /** The cluster's identity, or undefined before `bootstrap`. */
 export function clusterOf(reader: PointReader): Cluster | undefined {
-  return reader.read(cluster, clusterKey);
+  return reader.read(cluster, keys.clusterKey);
 }
 
 /**
@@ -129,37 +102,37 @@ export function ufsOwnerOf(reader: PointReader): string {
 const zeroClock: StateClock = { clusterTimeMs: 0, wallTime: { sec: 0, nsec: 0 } };
 /** Cluster time and the last wall time, as of the last applied entry. */
 export function clockOf(reader: PointReader): StateClock {
-  return reader.read(stateClock, clockKey) ?? zeroClock;
+  return reader.read(stateClock, keys.clockKey) ?? zeroClock;
 }
 
 export function inodeOf(reader: PointReader, id: InodeId): Inode | undefined {
-  return reader.read(inode, inodeKey(id));
+  return reader.read(inode, keys.inodeKey(id));
 }
 
 /** Returns the number of inodes, including directories and inodes awaiting reclamation. */
 export function inodeCount(reader: PointReader): number {
-  return reader.read(count, inodeCountKey) ?? 0;
+  return reader.read(count, keys.inodeCountKey) ?? 0;
 }
 
 /** Returns a counter's next id without allocating it. */
-export function nextId(reader: PointReader, name: CounterName): number {
-  return reader.read(storedId, counterKey(name)) ?? 1;
+export function nextId(reader: PointReader, name: keys.CounterName): number {
+  return reader.read(storedId, keys.counterKey(name)) ?? 1;
 }
 
 export function edgeOf(reader: PointReader, parent: InodeId, name: string): Edge | undefined {
-  return reader.read(edge, edgeKey(parent, name));
+  return reader.read(edge, keys.edgeKey(parent, name));
 }
 
 /** Returns all links of an inode. Parentless directories and unlinked inodes have none. */
 export function linksOf(reader: PointReader, id: InodeId): Links {
   const only = inodeOf(reader, id)?.link;
-  return only === undefined ? (reader.read(links, parentKey(id)) ?? []) : [only];
+  return only === undefined ? (reader.read(links, keys.parentKey(id)) ?? []) : [only];
 }
 
 /** Returns the parent directory and name of the inode's first (primary) hard link. */
 export function primaryLinkOf(reader: PointReader, id: InodeId): Link | undefined {
   if (id === rootInodeId) return undefined;
-  return inodeOf(reader, id)?.link ?? reader.read(links, parentKey(id))?.[0];
+  return inodeOf(reader, id)?.link ?? reader.read(links, keys.parentKey(id))?.[0];
 }
 
 /**
@@ -241,7 +214,7 @@ export function statusOf(inode: Inode): FileStatus {
  * cluster is bootstrapped.
  */
 export function treeOf(reader: PointReader): Tree | undefined {
-  return reader.read(tree, treeKey);
+  return reader.read(tree, keys.treeKey);
 }
 
 /** Returns the usage of a directory's subtree, or of a single non-directory inode. */
@@ -257,7 +230,7 @@ export function inodeUsageOf(reader: PointReader, id: InodeId): InodeUsage | und
 
 /** Returns the retained data that counts at a mount root or a directory with a quota, if any. */
 export function keptUsageOf(reader: PointReader, directory: InodeId): KeptUsage | undefined {
-  return reader.read(keptUsage, keptUsageKey(directory));
+  return reader.read(keptUsage, keys.keptUsageKey(directory));
 }
 
 /** Returns the retained inode that `id` is, or is below (namespace/retain.ts). */
@@ -295,7 +268,7 @@ export function inodeStatus(reader: PointReader, id: InodeId): FileStatus | unde
 
 /** Returns an extended attribute without checking permissions. */
 export function xattrOf(reader: PointReader, id: InodeId, name: string): Uint8Array | undefined {
-  return reader.read(xattrValue, xattrKey(id, name));
+  return reader.read(xattrValue, keys.xattrKey(id, name));
 }
 
 /**
@@ -444,12 +417,12 @@ export function mayReach(reader: PointReader, link: Link, caller: Caller): boole
 }
 
 export function mountOf(reader: PointReader, id: MountId): Mount | undefined {
-  return reader.read(mount, mountKey(id));
+  return reader.read(mount, keys.mountKey(id));
 }
 
 /** Returns all mounts in creation order, starting with the root. */
 export function mountsOf(reader: PointReader): Mount[] {
-  const ids = reader.read(mountIds, mountIdsKey) ?? [];
+  const ids = reader.read(mountIds, keys.mountIdsKey) ?? [];
   return ids.map((id) => mountOf(reader, id)!);
 }
 
@@ -484,7 +457,7 @@ export function mountTargetOf(mount: Mount): MountTarget {
 }
 
 export function sessionOf(reader: PointReader, id: SessionId): Session | undefined {
-  return reader.read(session, sessionKey(id));
+  return reader.read(session, keys.sessionKey(id));
 }
 
 /** Returns whether the session exists and is not closing. */
@@ -494,11 +467,11 @@ export function isOpen(reader: PointReader, id: SessionId): boolean {
 }
 
 export function workerOf(reader: PointReader, id: WorkerId): Worker | undefined {
-  return reader.read(worker, workerKey(id));
+  return reader.read(worker, keys.workerKey(id));
 }
 
 export function workerByUuid(reader: PointReader, uuid: string): Worker | undefined {
-  const id = reader.read(storedId, workerUuidKey(uuid));
+  const id = reader.read(storedId, keys.workerUuidKey(uuid));
   return id === undefined ? undefined : workerOf(reader, id as WorkerId);
 }
 
@@ -515,7 +488,7 @@ export function blockFileOf(
   inode: InodeId,
   writeId: WriteId,
 ): BlockFile | undefined {
-  return reader.read(blockFile, blockFileKey(inode, writeId));
+  return reader.read(blockFile, keys.blockFileKey(inode, writeId));
 }
 
 /** Returns the inode under which a file's block files are stored. It is another one for a part. */
@@ -531,13 +504,14 @@ export function writerLeaseOf(
 ): Inode["lease"] {
   const role = file?.multipart?.kind;
   if (file?.lease?.writeId === writeId) return role === "part" ? undefined : file.lease;
-  const part = role === "whole" ? reader.read(storedId, uploadLeaseKey(inode, writeId)) : undefined;
+  const part =
+    role === "whole" ? reader.read(storedId, keys.uploadLeaseKey(inode, writeId)) : undefined;
   return part === undefined ? undefined : inodeOf(reader, part as InodeId)!.lease;
 }
 
 /** Returns the versions of the file that must be kept because client sessions still read them. */
 export function readingsOf(reader: PointReader, id: InodeId): Readings {
-  return reader.read(readings, readingKey(id)) ?? [];
+  return reader.read(readings, keys.readingKey(id)) ?? [];
 }
 
 /**
@@ -591,7 +565,9 @@ export function isHolder(
   reader: PointReader,
   replica: { worker: WorkerId; inode: InodeId; writeId: WriteId },
 ): boolean {
-  return reader.get(holderIndexKey(replica.worker, replica.inode, replica.writeId)) !== undefined;
+  return (
+    reader.get(keys.holderIndexKey(replica.worker, replica.inode, replica.writeId)) !== undefined
+  );
 }
 
 /**
@@ -616,7 +592,7 @@ export function blockFileUse(
 }
 
 export function reservationOf(reader: PointReader, writeId: WriteId): Reservation | undefined {
-  return reader.read(reservation, reservationKey(writeId));
+  return reader.read(reservation, keys.reservationKey(writeId));
 }
 
 /**
@@ -632,7 +608,7 @@ export function isReserved(reader: PointReader, id: { inode: InodeId; writeId: W
 }
 
 export function lineageOf(reader: PointReader, id: LineageId): Lineage | undefined {
-  return reader.read(lineage, lineageKey(id));
+  return reader.read(lineage, keys.lineageKey(id));
 }
 
 /** Returns the record of the job whose output the inode is, if any. */
@@ -702,16 +678,16 @@ export function isUncomputed(reader: PointReader, inode: Inode): boolean {
 }
 
 export function treeOpOf(reader: PointReader, id: TreeOpId): TreeOp | undefined {
-  return reader.read(treeOp, treeOpKey(id));
+  return reader.read(treeOp, keys.treeOpKey(id));
 }
 
 export function dataPolicyOf(reader: PointReader, id: DataPolicyId): DataPolicy | undefined {
-  return reader.read(dataPolicy, dataPolicyKey(id));
+  return reader.read(dataPolicy, keys.dataPolicyKey(id));
 }
 
 /** Returns all data policies in creation order. */
 export function dataPoliciesOf(reader: PointReader): DataPolicyInfo[] {
-  const ids = reader.read(dataPolicyIds, dataPolicyIdsKey) ?? [];
+  const ids = reader.read(dataPolicyIds, keys.dataPolicyIdsKey) ?? [];
   return ids.map((id) => {
     const { name, root, migration, everyMs, nextRunAt, running, runs } = dataPolicyOf(reader, id)!;
     return { id, name, path: pathOf(reader, root), migration, everyMs, nextRunAt, running, runs };
@@ -720,10 +696,10 @@ export function dataPoliciesOf(reader: PointReader): DataPolicyInfo[] {
 
 /** Finds a queued write-back operation in any mount. */
 export function writebackOpOf(reader: PointReader, id: WritebackOpId): WritebackOp | undefined {
-  for (const mountId of reader.read(mountIds, mountIdsKey) ?? []) {
+  for (const mountId of reader.read(mountIds, keys.mountIdsKey) ?? []) {
     // A mount is always cached, but a missing row is looked up on disk.
     if (mountOf(reader, mountId)?.pendingOps === 0) continue;
-    const found = reader.read(writebackOp, writebackOpKey(mountId, id));
+    const found = reader.read(writebackOp, keys.writebackOpKey(mountId, id));
     if (found !== undefined) return found;
   }
   return undefined;
@@ -732,7 +708,7 @@ export function writebackOpOf(reader: PointReader, id: WritebackOpId): Writeback
 /** Returns the inode's latest upload, mkdir or symlink operation, if it is still queued. */
 export function persistOpOf(reader: PointReader, inode: Inode): WritebackOp | undefined {
   const op = uploadOpOf(inode);
-  return op && reader.read(writebackOp, writebackOpKey(inode.mountId, op));
+  return op && reader.read(writebackOp, keys.writebackOpKey(inode.mountId, op));
 }
 
 /** Returns the unlinked file whose object the operation deletes or overwrites, if it names one. */

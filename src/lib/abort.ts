@@ -3,7 +3,7 @@
  * that: Node 20 records each derived signal in its sources forever, and fails after 2^24 of them.
  */
 import { setMaxListeners } from "node:events";
-import { systemClock, timeoutError } from "./clock.ts";
+import { afterUnless, systemClock, timeoutError } from "./clock.ts";
 import { scopedWait } from "./scoped-wait.ts";
 
 /** Makes `controller` abort when `signal` does, until the returned function is called. */
@@ -32,16 +32,24 @@ export function joinSignals(...sources: (AbortSignal | undefined)[]): {
   return { signal: controller.signal, unlink };
 }
 
+interface TimeoutOptions {
+  /** If it returns true at the deadline, the timeout starts over. */
+  readonly isExcused?: () => boolean | undefined;
+  /** Returns the reason for the abort, in place of a `TimeoutError`. */
+  readonly errorOf?: () => Error;
+}
+
 /** Gives `run` a signal that, until it ends, aborts with `signal` or with a `TimeoutError`. */
 export async function withTimeout<T>(
   delayMs: number,
   signal: AbortSignal | undefined,
   run: (signal: AbortSignal) => Promise<T>,
   clock = systemClock,
+  { isExcused, errorOf = () => timeoutError(delayMs) }: TimeoutOptions = {},
 ): Promise<T> {
   const controller = new AbortController();
   const unlink = linkAbort(signal, controller);
-  const cancel = clock.after(delayMs, () => controller.abort(timeoutError(delayMs)));
+  const cancel = afterUnless(clock, delayMs, isExcused, () => controller.abort(errorOf()));
   try {
     return await run(controller.signal);
   } finally {

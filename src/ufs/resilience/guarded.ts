@@ -10,10 +10,10 @@
  * 4. Throttling lowers that bound, and each success raises it again (AIMD). Throttled reads and
  *    lookups are repeated here, because a program waits for them. Write-back repeats changes.
  */
-import { joinSignals, linkAbort, raced } from "../../lib/abort.ts";
+import { joinSignals, linkAbort, raced, withTimeout } from "../../lib/abort.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { removeItem } from "../../lib/collections/lists.ts";
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { rethrowAs, toWeirError, WeirError } from "../../lib/errors.ts";
 import { scopedWait } from "../../lib/scoped-wait.ts";
 import { cancellation, refuseIfAborted } from "../errors.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
@@ -349,22 +349,13 @@ class Guard {
 
   /** Checks that the UFS responds, bypassing the circuit breaker. */
   async #probe(): Promise<void> {
-    const controller = new AbortController();
     const operation = cannot(this, "list", "");
-    const cancel = this.#clock.after(this.#limits.callMs, () => {
-      controller.abort(this.#timeoutError(operation, this.#limits.callMs));
-    });
-    try {
-      const { signal } = controller;
-      await raced(
-        this.#opened().then((ufs) => ufs.list("", { limit: 0, signal })),
-        signal,
-      );
-    } catch (thrown) {
-      throw toWeirError(thrown, operation);
-    } finally {
-      cancel();
-    }
+    const { callMs } = this.#limits;
+    const list = async (signal: AbortSignal) =>
+      (await this.#opened()).list("", { limit: 0, signal });
+    await withTimeout(callMs, undefined, (signal) => raced(list(signal), signal), this.#clock, {
+      errorOf: () => this.#timeoutError(operation, callMs),
+    }).catch(rethrowAs(operation));
   }
 
   /**

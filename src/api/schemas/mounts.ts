@@ -87,7 +87,6 @@ export const newMount = z.strictObject({
     .describe("Instead of `uri`: the layers of a union, highest priority first"),
   writeLayer: z.string().optional().describe("The layer that receives writes"),
 });
-export type NewMount = z.input<typeof newMount>;
 
 const ufsChanges = {
   readOnly: z.boolean().optional(),

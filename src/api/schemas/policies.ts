@@ -72,7 +72,6 @@ export type PathPolicy = z.infer<typeof pathPolicy>;
 export const policyChanges = z
   .strictObject(removable({ ...simpleKeys, ...compoundKeys(count.nullish()) }))
   .describe("An absent key stays unchanged, and null removes it");
-export type PolicyChanges = z.input<typeof policyChanges>;
 
 /** Query parameters of `GET /policies`. */
 export const policyQuery = z.strictObject({

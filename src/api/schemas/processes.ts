@@ -91,7 +91,6 @@ export type LogPage = z.infer<typeof logPage>;
 
 /** PUT /api/v1/processes/:id/log-level: the request and the response. */
 export const logLevelSetting = z.object({ level: logLevel });
-export type LogLevelSetting = z.infer<typeof logLevelSetting>;
 
 export const auditQuery = z.object({
   category: z.enum(["admin", "denied", "files"]).default("admin"),

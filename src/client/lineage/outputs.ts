@@ -1,6 +1,6 @@
 /** Prepares the paths that a user names as a job's outputs. */
 import { posix } from "node:path";
-import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
+import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import { validateDefinition } from "../../rpc/protocol/lineage/job-validation.ts";
 import { type PathPlace, splitPath } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
@@ -39,11 +39,8 @@ export function requireRecordable({ job, inputs, outputs }: JobDefinition): void
  * @throws WeirError `InvalidArgument` if they would be inside another job's output
  */
 export async function placeOutput(paths: Paths, path: string): Promise<PathPlace> {
-  try {
-    return await paths.place(path);
-  } catch (error) {
-    if (!hasCode(error, "NotFound")) throw error;
-  }
+  const place = await paths.place(path).catch(undefinedOn("NotFound"));
+  if (place !== undefined) return place;
   const directory = posix.dirname(path);
   const { parent, name } = await placeOutput(paths, directory);
   if ((await paths.inodes.getStatus(parent)).lineageId !== undefined) {

@@ -14,6 +14,7 @@
  *    a later round.
  */
 import { sleepOn } from "../../lib/clock.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { maxExpired } from "../../rpc/protocol/leader-commands.ts";
@@ -259,10 +260,8 @@ export class TtlExpiry {
     if (names.length === 0 || !this.#isTrusted) return;
     // Skip the deletion while write-back has a backlog. The next scan finds these names again.
     if (isUfsBehind(this.#options, directory)) return;
-    const commands: Command[] = [];
-    for (let from = 0; from < names.length; from += maxExpired) {
-      commands.push({ kind: "expire", directory, names: names.slice(from, from + maxExpired) });
-    }
+    const expire = (batch: string[]): Command => ({ kind: "expire", directory, names: batch });
+    const commands = batchesOf(names, maxExpired).map(expire);
     await propose(commands, leaderTerm.signal);
   }
 }

@@ -8,7 +8,7 @@ import type { Schema } from "../../lib/codec/schema.ts";
 import { accessAclName } from "../../rpc/inode-rules/acl.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Request } from "../../rpc/protocol/commands.ts";
-import type { Timestamp } from "../../rpc/protocol/namespace.ts";
+import { isSameTime } from "../../rpc/protocol/namespace.ts";
 import type { KeyValue, PointReader, ScanRange } from "../metastore/types.ts";
 import { isHidden } from "./access/visibility.ts";
 import type { TransactionalState } from "./context/context.ts";
@@ -209,8 +209,4 @@ function hasSameAttributes(before: Inode, after: Inode): boolean {
 
 function hasSameRights(a: Inode, b: Inode): boolean {
   return a.mode === b.mode && a.uid === b.uid && a.gid === b.gid;
-}
-
-function isSameTime(a: Timestamp, b: Timestamp): boolean {
-  return a.sec === b.sec && a.nsec === b.nsec;
 }

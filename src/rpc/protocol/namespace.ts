@@ -33,6 +33,10 @@ export const maxNameBytes = 255;
 export const timestamp = struct({ sec: signed, nsec: unsigned() });
 export type Timestamp = Infer<typeof timestamp>;
 
+export function isSameTime(a: Timestamp, b: Timestamp): boolean {
+  return a.sec === b.sec && a.nsec === b.nsec;
+}
+
 export const fileKind = word(
   "file",
   "directory",

@@ -11,7 +11,7 @@
  * double, about a quarter of a microsecond.
  */
 import { opendir, rename, symlink, unlink, writeFile } from "node:fs/promises";
-import { hasCode, toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
+import { toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
 import type { HiddenKey } from "../object-store/encrypting-store.ts";
 import type { Anchor } from "./anchor.ts";
@@ -194,14 +194,9 @@ export class LocalFileSystem implements UnderFileSystem {
   async stat(path: string): Promise<UfsStat | undefined> {
     const operation = cannot(this, "stat", path);
     if (this.#directories.isHidden(path)) return undefined;
-    try {
-      return await this.#directories.at(path, operation, (_, anchor, name) =>
-        entryOf(anchor, name || "."),
-      );
-    } catch (thrown) {
-      if (hasCode(thrown, "NotFound", "NotDirectory")) return undefined;
-      throw thrown;
-    }
+    return this.#directories
+      .at(path, operation, (_, anchor, name) => entryOf(anchor, name || "."))
+      .catch(undefinedOn("NotFound", "NotDirectory"));
   }
 
   propertiesOf(path: string): Promise<PortableProperties | undefined> {

@@ -769,7 +769,7 @@ export class BlockStore {
   }
 }
 
-function notHere(id: BlockFileId, blockIndex: number): WeirError {
+export function notHere(id: BlockFileId, blockIndex: number): WeirError {
   return new WeirError(
     "NotFound",
     `Cannot read block ${blockIndex} of "${blockFileName(id)}": this worker has no replica`,

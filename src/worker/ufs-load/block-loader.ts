@@ -30,7 +30,7 @@ import type { WorkerId, MountId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { MissReason } from "../eviction/cache-uses.ts";
 import { markSecondCopy, noteHandover } from "../eviction/second-copies.ts";
-import type { BlockStore } from "../storage/block-store.ts";
+import { type BlockStore, notHere } from "../storage/block-store.ts";
 import type { BlockFile } from "../storage/block-file.ts";
 import { Fetch, FetchQueue, follow, type Hops } from "./fetch.ts";
 import { FetchTable } from "./fetch-table.ts";
@@ -177,7 +177,7 @@ export class BlockLoader {
       } else {
         // A source that the reader did not know of is not cached: its block length may be outdated.
         source ??= await options.staged?.();
-        if (source === undefined) throw failure ?? notHere(request);
+        if (source === undefined) throw failure ?? notHere(request.blockFile, request.blockIndex);
         const to =
           failedAt === at || fetch !== undefined ? stop : this.#missingUpTo(request, at, stop);
         const hops = this.#hopsFor(request, at, miss);
@@ -597,11 +597,6 @@ export class BlockLoader {
 
 function maxHopsOf({ mayForward, isRedirected }: Miss): Hops {
   return mayForward === true ? 2 : isRedirected === true ? 1 : 0;
-}
-
-function notHere({ blockFile, blockIndex }: Block): WeirError {
-  const operation = `Cannot read block ${blockIndex} of "${blockFileName(blockFile)}"`;
-  return new WeirError("NotFound", `${operation}: this worker has no replica`);
 }
 
 function noSpace({ blockFile, blockIndex }: Block): WeirError {

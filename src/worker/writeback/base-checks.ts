@@ -387,12 +387,7 @@ export class BaseChecks {
     for (const each of prefixesOf(path)) {
       if (each.startsWith(substitutePrefix, each.lastIndexOf("/") + 1)) continue;
       if (each === path) return each;
-      try {
-        if ((await this.stat(each)) === undefined) return each;
-      } catch (thrown) {
-        if (hasCode(thrown, "NameTooLong")) return each;
-        throw thrown;
-      }
+      if ((await this.stat(each).catch(undefinedOn("NameTooLong"))) === undefined) return each;
     }
     return undefined;
   }

@@ -5,7 +5,7 @@ import { toApiPath } from "../../../api/paths.ts";
 import type { FileInfo, FileLocations } from "../../../api/schemas/files.ts";
 import type { DirectoryEntry } from "../../../client/file-system.ts";
 import type { WeirClient } from "../../../client/client.ts";
-import { hasCode } from "../../../lib/errors.ts";
+import { undefinedOn } from "../../../lib/errors.ts";
 import type {
   FileReplicas,
   FileStatus,
@@ -109,12 +109,10 @@ async function leadsToDirectory(
   { kind }: FileStatus,
 ): Promise<boolean> {
   if (kind !== "symlink") return false;
-  try {
-    return (await client.stat(path, { follow: true })).kind === "directory";
-  } catch (error) {
-    if (hasCode(error, "NotFound", "NotDirectory", "InvalidArgument")) return false;
-    throw error;
-  }
+  const target = await client
+    .stat(path, { follow: true })
+    .catch(undefinedOn("NotFound", "NotDirectory", "InvalidArgument"));
+  return target?.kind === "directory";
 }
 
 async function* entriesOf(

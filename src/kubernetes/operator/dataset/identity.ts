@@ -21,7 +21,7 @@ export interface Identity {
   readonly owner: Owner;
 }
 
-type Name = Pick<Identity, "namespace" | "name">;
+export type Name = Pick<Identity, "namespace" | "name">;
 
 /** Above the default range of SSSD, and below the uids of provisioned volumes. */
 const uids = { from: 2_001_000_000, to: 2_100_000_000 };

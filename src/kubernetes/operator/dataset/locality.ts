@@ -1,5 +1,6 @@
 /** Decides which label a node gets for a Dataset, and which affinity its pods get. No I/O. */
 import type { V1Affinity, V1Pod } from "@kubernetes/client-node";
+import type { Name } from "./identity.ts";
 
 /** Lists a pod's Datasets, separated by commas, in place of its claims. Empty opts out. */
 const datasetsAnnotation = "weir.io/datasets";
@@ -9,13 +10,7 @@ const weights = { high: 50, low: 10 } as const;
 export type Level = keyof typeof weights;
 
 /** Returns the key of a Dataset's node label. */
-export function nodeLabelOf({
-  namespace,
-  name,
-}: {
-  readonly namespace: string;
-  readonly name: string;
-}): string {
+export function nodeLabelOf({ namespace, name }: Name): string {
   return `${namespace}.dataset.weir.io/${name}`;
 }
 

@@ -10,6 +10,7 @@
  *    visibility.ts.
  */
 import {
+  type AccessAttributes,
   chmodMode,
   isDeniedBySticky,
   isMember,
@@ -19,7 +20,7 @@ import {
   setUserId,
   withoutSetId,
 } from "../../../rpc/inode-rules/access.ts";
-import type { Actor, FileKind } from "../../../rpc/protocol/namespace.ts";
+import type { Actor } from "../../../rpc/protocol/namespace.ts";
 import { type Context, requireMutable, refuse } from "../context/context.ts";
 import type { Inode } from "../core/model.ts";
 import { may } from "../core/queries.ts";
@@ -114,14 +115,6 @@ export function requireSuperuser(context: Context): void {
   refuse("NotPermitted", `${describeCaller(context.caller)} is not the superuser`);
 }
 
-/** Requested attributes of a new inode. */
-interface NewOwnership {
-  readonly kind: FileKind;
-  readonly mode: number;
-  readonly uid: number;
-  readonly gid: number;
-}
-
 /**
  * Checks that the caller may create an inode with this owner and group, and returns its mode.
  * `inherits` means that the new inode takes its group from the parent directory. An executable
@@ -129,7 +122,7 @@ interface NewOwnership {
  */
 export function checkedCreateMode(
   context: Context,
-  created: NewOwnership,
+  created: AccessAttributes,
   inherits: boolean,
 ): number {
   const { caller } = context;

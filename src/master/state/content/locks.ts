@@ -66,11 +66,7 @@ export function lock(context: Context, command: CommandOf<"lock">): ResultOf<"lo
   const status = statusOf(node);
   if (obstacle === undefined) {
     const after = withLock(own, held);
-    if (!fitsLimit(after, held))
-      refuse(
-        "TooManyLocks",
-        `the file has ${held.length} locks, and this request would exceed the limit`,
-      );
+    requireWithinLimit(after, held);
     settle(context, inode, { held: after, waiting }, partsWithin(own, before));
     return { status };
   }
@@ -193,11 +189,7 @@ export function unlock(context: Context, command: CommandOf<"unlock">): void {
   const { held, waiting } = locksOf(context.state, inode);
   const isOver = isWhole(command) ? waiting.filter((each) => isSameOwner(each.lock, own)) : [];
   const left = withoutRange(own, held);
-  if (!fitsLimit(left, held))
-    refuse(
-      "TooManyLocks",
-      `the file has ${held.length} locks, and this request would exceed the limit`,
-    );
+  requireWithinLimit(left, held);
   for (const { position } of isOver) context.notes.changes.endedWait(position, context.session);
   const after = { held: left, waiting: waiting.filter((each) => !isOver.includes(each)) };
   settle(context, inode, after, partsWithin(own, held));
@@ -383,4 +375,10 @@ function waitsMissingFrom(other: Locks, one: Locks): ReadonlyMap<SessionId, read
     addToGroup(owners, awaited.session, awaited.owner);
   }
   return owners;
+}
+
+function requireWithinLimit(after: readonly FileLock[], held: readonly FileLock[]): void {
+  if (fitsLimit(after, held)) return;
+  const reason = `the file has ${held.length} locks, and this request would exceed the limit`;
+  refuse("TooManyLocks", reason);
 }

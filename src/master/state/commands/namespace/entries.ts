@@ -3,10 +3,10 @@ import type { InodeId, WriteId } from "../../../../lib/ids.ts";
 import type { CommandOf, ResultOf, StatusResult } from "../../../../rpc/protocol/commands.ts";
 import { setGroupId } from "../../../../rpc/inode-rules/access.ts";
 import {
-  type FileKind,
-  type Timestamp,
-  type WriteType,
   type Actor,
+  type FileKind,
+  isSameTime,
+  type WriteType,
 } from "../../../../rpc/protocol/namespace.ts";
 import { noPolicy, type PathPolicy } from "../../../../rpc/protocol/path-policy.ts";
 import { exchange } from "../../namespace/exchange.ts";
@@ -591,8 +591,4 @@ function mayDifferInUfs(
   const { rights } = queued.action;
   const { mode, uid, gid } = patchRights(rights, given);
   return mode !== rights.mode || uid !== rights.uid || gid !== rights.gid;
-}
-
-function isSameTime(a: Timestamp, b: Timestamp): boolean {
-  return a.sec === b.sec && a.nsec === b.nsec;
 }

@@ -51,11 +51,13 @@ function lastIdOf(key: string): number {
 }
 
 /** Returns the function that builds a table's keys of the form `<prefix><id>`. */
+// oxlint-disable-next-line typescript/no-unnecessary-type-parameters -- keeps kinds of ids apart
 function keyById<Id extends number>(prefix: string): (value: Id) => string {
   return (value) => prefix + id(value);
 }
 
 /** Like `keyById`, for `<prefix><id>/<id>`. */
+// oxlint-disable-next-line typescript/no-unnecessary-type-parameters -- keeps kinds of ids apart
 function keyByIds<A extends number, B extends number>(prefix: string): (a: A, b: B) => string {
   return (a, b) => `${prefix}${id(a)}/${id(b)}`;
 }
@@ -66,6 +68,7 @@ function keyByName(prefix: string): (inode: InodeId, name: string) => string {
 }
 
 /** Returns the function that gives the range of a table's keys that begin with `<prefix><id>/`. */
+// oxlint-disable-next-line typescript/no-unnecessary-type-parameters -- keeps kinds of ids apart
 function rangeById<Id extends number>(prefix: string): (value: Id) => KeyRange {
   return (value) => prefixRange(`${prefix}${id(value)}/`);
 }

@@ -104,8 +104,6 @@ describe("written data", () => {
       writeId,
       fingerprint: "etag",
       size: 250,
-      shown: undefined,
-      named: undefined,
       since: undefined,
       lastHolders: holders,
       holes: undefined,

@@ -7,7 +7,6 @@
  * whether for this leader or an earlier one.
  */
 import { assert } from "../../lib/assert.ts";
-import { oncePerIteration } from "../../lib/event-loop.ts";
 import type { InodeId, LineageId, MountId, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type WritebackOp, type WritebackOpAction, writebackOp } from "../state/core/model.ts";
@@ -385,9 +384,14 @@ export class WritebackQueue {
     return { reason: "openReaders", untilMs: clock.monotonicMs() + leftMs };
   }
 
-  readonly #planRound = oncePerIteration(() => {
-    if (!this.#options.leaderTerm.signal.aborted) this.#round();
-  });
+  #planRound(): void {
+    if (this.#roundPlanned || this.#options.leaderTerm.signal.aborted) return;
+    this.#roundPlanned = true;
+    setImmediate(() => {
+      this.#roundPlanned = false;
+      if (!this.#options.leaderTerm.signal.aborted) this.#round();
+    });
+  }
 
   #round(): void {
     const { clock, endingElsewhere } = this.#options;

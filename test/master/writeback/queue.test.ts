@@ -99,6 +99,20 @@ describe("WritebackQueue", () => {
     assert.equal(persistenceOf[machine.at("/after").writeback.kind], "persisted");
   });
 
+  it("waits for the startup delay even if woken, and then executes new operations", async () => {
+    const { machine, clock } = fixture;
+    const { seen } = recorder();
+    const queue = makeQueue();
+    machine.mkdir("/early");
+    queue.resume();
+    for (let i = 0; i < 10; i++) await turn();
+    assert.deepEqual(seen, []);
+    clock.advance(restMs);
+    await drained();
+    machine.mkdir("/late");
+    await drained();
+  });
+
   for (const event of ["it pauses", "somebody waits"]) {
     it(`yields to a busy program until ${event}`, async () => {
       const { machine, clock } = fixture;

@@ -86,6 +86,18 @@ describe("WritebackQueue", () => {
     return { seen, worker };
   }
 
+  it("runs operations although a worker registers during the startup delay", async () => {
+    makeQueue();
+    fixture.worker("w", obey);
+    await turn();
+    await turn();
+    fixture.clock.advance(restMs);
+    await turn();
+    await turn();
+    fixture.machine.mkdir("/d");
+    await drained();
+  });
+
   it("executes both inherited and new operations", async () => {
     const { machine } = fixture;
     const { seen, worker } = recorder();

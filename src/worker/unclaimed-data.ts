@@ -1,4 +1,4 @@
-/** Lets an administrator save or discard dirty data that a restored backup does not know. */
+/** Lets an administrator save or discard dirty data that the masters do not know. */
 import type { Logger } from "../lib/logger.ts";
 import { workerApi } from "../rpc/protocol/worker-api.ts";
 import type { RpcServer } from "../rpc/tcp/server.ts";

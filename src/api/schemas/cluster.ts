@@ -50,7 +50,7 @@ const worker = z.object({
   heartbeatAgeMs: count.optional().describe("Absent if the master has never heard from it"),
   unpersistedBytes: totalBytes.describe("Tier space that cannot be evicted before write-back"),
   drainBytesPerSecond: bytesPerSecond,
-  unclaimedBytes: count.describe("Unpersisted data that a restored backup does not know"),
+  unclaimedBytes: count.describe("Unpersisted data that the masters do not know"),
   failingDisks: z.array(z.object({ path: z.string(), reason: z.string() })),
 });
 export type Worker = z.infer<typeof worker>;

@@ -32,7 +32,7 @@ function troubleText(worker: number, trouble: DiskTrouble): string {
   const kept =
     unclaimed === undefined
       ? ""
-      : `Worker ${worker} keeps ${unclaimedText(unclaimed)} that the restored backup does not know; see weir workers discard --help\n`;
+      : `Worker ${worker} keeps ${unclaimedText(unclaimed)} that the masters do not know; see weir workers discard --help\n`;
   return `${damaged}${failed.join("")}${kept}`;
 }
 

@@ -1,4 +1,4 @@
-/** Saves a worker's dirty data that a restored backup does not know as local files. */
+/** Saves a worker's dirty data that the masters do not know as local files. */
 import { constants } from "node:fs";
 import { type FileHandle, mkdir, open } from "node:fs/promises";
 import { join } from "node:path";

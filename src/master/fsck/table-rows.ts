@@ -17,6 +17,7 @@ import { revocations } from "../../rpc/protocol/revocations.ts";
 const metaSchemas: ReadonlyMap<string, Schema<unknown>> = new Map<string, Schema<unknown>>([
   [keys.clusterKey, model.cluster],
   [keys.termsKey, model.terms],
+  [keys.abandonedWritesKey, model.abandonedWrites],
   [keys.clockKey, model.stateClock],
   [keys.configurationKey, model.storedConfiguration],
   [keys.mountIdsKey, model.mountIds],

@@ -38,6 +38,7 @@ import { execute } from "../runtime/leader-loop.ts";
 import { rateLimitsOf } from "../../lib/ufs-rate-limits.ts";
 import { requireOnlyProcess } from "../workers/duplicates.ts";
 import { sourceOf } from "../state/core/file-states.ts";
+import { abandonedAmong } from "../state/cluster/abandoned-writes.ts";
 
 /** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a silent one. */
 const maxWaitMs = silentAfterMs - 1000;
@@ -158,6 +159,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       resync,
       register,
       released: evictable,
+      abandoned: abandonedAmong(metastore, evictable),
       untracked: [...evictable, ...clean]
         .filter((each) => isInUfs(metastore, each))
         .map(({ inode, writeId }) => ({ inode, writeId })),

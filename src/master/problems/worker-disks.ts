@@ -33,8 +33,8 @@ export function workerDiskProblems(
         kind: "unclaimedData",
         worker,
         count: blockFiles,
-        message: `Worker ${worker} at ${address} keeps ${bytesText(bytes)} of unpersisted data that the restored backup does not know`,
-        hint: `Restore a newer backup, or save the data with weir workers export ${worker} DIR. Then run: weir workers discard ${worker}`,
+        message: `Worker ${worker} at ${address} keeps ${bytesText(bytes)} of unpersisted data that the masters do not know`,
+        hint: `It is newer than a restored backup, or its writer vanished during fsync. Restore a newer backup, or save the data with weir workers export ${worker} DIR. Then run: weir workers discard ${worker}`,
       }),
     ),
     ...full.map((path) =>

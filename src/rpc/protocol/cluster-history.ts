@@ -132,5 +132,5 @@ export function mismatchText(
 export function repairHint({ kind }: Continuity): string {
   return kind === "otherCluster"
     ? "to get the old cluster back, stop the masters and run weir backup restore"
-    : "put the masters' latest data directories back or, if those are gone, run weir backup create and restore that backup";
+    : "put the masters' latest data directories back. If those are gone, or are back already, run weir backup create and restore that backup";
 }

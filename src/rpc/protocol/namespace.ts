@@ -579,7 +579,7 @@ export const diskTrouble = struct({
   ),
   /** Directories whose file system is full. */
   full: appended(list(text)),
-  /** Dirty data that a restored backup does not know. It stays until an administrator discards it. */
+  /** Dirty data that the masters do not know. It stays until an administrator discards it. */
   unclaimed: appended(unclaimedData),
 });
 export type DiskTrouble = Infer<typeof diskTrouble>;

@@ -741,6 +741,11 @@ export const heartbeatReply = struct({
   released: optional(list(blockFileId)),
   /** Released replicas that need no more reports, because their data is in the UFS. */
   untracked: appended(list(blockFileId)),
+  /**
+   * Released replicas whose writer has vanished after committing `size` bytes. The worker keeps a longer
+   * one if it was synced (master/state/cluster/abandoned-writes.ts).
+   */
+  abandoned: appended(list(struct({ inode: inodeId, writeId, size: unsigned() }))),
   /** Replicas that the master misses. The worker must report those that it has, even clean ones. */
   wanted: appended(list(blockFileId)),
   /** Cached data that was deleted or replaced, up to log index `upTo`. Only the leader sets this. */

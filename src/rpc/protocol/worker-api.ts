@@ -289,7 +289,7 @@ export const workerApi = {
   ),
   /** Renews all leases of this connection. */
   renewLeases: method("renewLeases", struct({}), struct({ leaseMs: unsigned() })),
-  /** Streams the content of the block files that a restored backup does not know. */
+  /** Streams the content of the block files that the masters do not know. */
   readUnclaimed: streamMethod(
     "readUnclaimed",
     struct({}),

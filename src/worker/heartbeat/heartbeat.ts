@@ -414,8 +414,12 @@ export class WorkerHeartbeat {
       logger.warn({ err, blockFile }, "failed to mark a block file as clean");
     const { released = [], untracked = [] } = reply;
     const inUfs = new Set(untracked.map(blockFileName));
+    const committed = new Map(reply.abandoned?.map((each) => [blockFileName(each), each.size]));
     for (const id of released) {
-      blockStore.release(id, { isInUfs: inUfs.has(blockFileName(id)) }).catch(warn(id));
+      const name = blockFileName(id);
+      blockStore
+        .release(id, { isInUfs: inUfs.has(name), abandonedAt: committed.get(name) ?? Infinity })
+        .catch(warn(id));
     }
     for (const id of untracked) blockStore.untrack(id).catch(warn(id));
     if (reply.obsolete !== undefined) await this.#orphans.take(reply.obsolete);

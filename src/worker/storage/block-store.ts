@@ -70,7 +70,7 @@ export class BlockStore {
   readonly space: Capacity;
   readonly placement: Placement;
   /**
-   * The dirty block files with data that a restored backup does not know. One is `reported` like any
+   * The dirty block files with data that the masters do not know. One is `reported` like any
    * other, because the backup may know its first part. It becomes `silent` when the masters have no
    * use for it, or they would order its deletion again and again.
    */
@@ -600,10 +600,15 @@ export class BlockStore {
     this.#changed(blockFile);
   }
 
-  /** Marks a block file as clean, which allows its eviction. It stays tracked unless `isInUfs`. */
-  async release(id: BlockFileId, { isInUfs = false } = {}): Promise<void> {
+  /**
+   * Marks a block file as clean, which allows its eviction. It stays tracked unless `isInUfs`. If it was
+   * synced and has more bytes than its vanished writer committed (`abandonedAt`), it becomes unclaimed.
+   */
+  async release(id: BlockFileId, { isInUfs = false, abandonedAt = Infinity } = {}): Promise<void> {
     const blockFile = await this.lookUp(id);
     if (blockFile?.dirty !== true || blockFile.writers > 0) return;
+    const hasSyncedTail = blockFile.syncedRevision > 0 && blockFile.prefixLength > abandonedAt;
+    if (hasSyncedTail && !this.unclaimed.has(blockFile)) this.unclaimed.set(blockFile, "reported");
     if (this.keepIfUnclaimed(blockFile)) return;
     if (isInUfs) this.changes.noteRemoval(blockFile.row!);
     else this.#setSpare(blockFile, true);

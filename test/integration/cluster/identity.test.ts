@@ -12,6 +12,8 @@ import { weir, weirJson } from "../support/weir-command.ts";
 import { versionEtag } from "../../../src/gateway/s3/objects/record.ts";
 import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
 import { firstReadOf, openRawBlocks, readText } from "../../support/raw-blocks.ts";
+import { mountedAt } from "../../../src/fuse/mount-point.ts";
+import { unmount } from "../../../src/lib/os/unmount.ts";
 
 describe("a cluster's identity [needs: fuse]", function () {
   this.timeout(180_000);
@@ -144,7 +146,7 @@ describe("a cluster's identity [needs: fuse]", function () {
     await untilMountReads("d/edited", "version 1");
     await untilMountReads("d/log", "head,");
     await eventually("the gateway", async () => (await viaGateway("/b/f")) === "bbbb");
-    await untilStatus(/keeps .* of unpersisted data that the restored backup does not know/);
+    await untilStatus(/keeps .* of unpersisted data that the masters do not know/);
     // Once persisted, the log's first part no longer keeps its block file dirty.
     await must("fs", "persist", "--wait", "/d/log");
     await cluster.workers[0]!.stop();
@@ -293,5 +295,56 @@ describe("a worker that has joined rolled-back masters", function () {
     await assert.rejects(readText(raw, now!.id, late), refused);
     const control = client.inodes.workers.connection(now!);
     await assert.rejects(control.call(workerApi.tiers, {}, { deadlineMs: 10_000 }), refused);
+  });
+});
+
+describe("a rollback that no worker can notice [needs: fuse]", function () {
+  this.timeout(120_000);
+  let cluster: LocalCluster;
+  let mount: ControlledProcess;
+  const at = (...names: string[]) => join(cluster.directory, ...names);
+
+  after(async () => {
+    if ((await mountedAt(at("mnt"))) !== undefined) await unmount(at("mnt"), { lazy: true });
+    await mount.kill();
+    await cluster.close();
+    await rm(cluster.directory, { recursive: true, force: true });
+  });
+
+  it("leaves the data that was synced after the copy on the worker, and reports it", async () => {
+    const directory = await mkdtemp(join(tmpdir(), "weir-rollback-"));
+    const overrides = { master: { sessionTimeoutMs: 3000, writebackDelayMs: 0 } };
+    cluster = await LocalCluster.start({ directory, masters: 1, workers: 1, overrides });
+    const [master, worker] = [cluster.masters[0]!, cluster.workers[0]!];
+    mount = cluster.process("fuse", "fuse", []);
+    mount.start();
+    await mount.ready(60_000);
+    const log = await open(at("mnt/log"), "a");
+    await log.write("first,");
+    await log.sync();
+    master.pause();
+    await cp(at("master-1"), at("copy"), { recursive: true });
+    const records = ["mem", "ssd"].map((tier) => at("worker-1", tier, "cluster"));
+    const oldRecord = await readFile(records[0]!);
+    master.resume();
+    await log.write("second");
+    await log.sync();
+    mount.pause();
+    await Promise.all([master.kill(), worker.kill()]);
+    await mount.kill();
+    await log.close().catch(() => undefined);
+
+    for (const path of records) await writeFile(path, oldRecord);
+    await rm(at("master-1"), { recursive: true });
+    await cp(at("copy"), at("master-1"), { recursive: true });
+    for (const each of [master, worker]) each.start();
+    for (const each of [master, worker]) await each.ready(60_000);
+    const isReported = async () =>
+      /keeps 12 B of unpersisted data/.test((await weir(cluster.configPath, "status")).stdout);
+    await eventually("the report", isReported, 60_000);
+    await weirJson(cluster.configPath, "workers", "export", "1", at("rescued"));
+    const names = await readdir(at("rescued"));
+    const texts = await Promise.all(names.map((name) => readFile(at("rescued", name), "utf8")));
+    assert.deepEqual(texts, ["first,second"]);
   });
 });

@@ -32,8 +32,9 @@ const pollMs = 500;
 const discardTimeoutMs = 600_000;
 
 const unclaimedHelp = `
-After a restore, workers keep the unpersisted data that was written since the backup. It has no
-paths any more. Restore a newer backup to get it back with its paths, or export it: each file
+After a restore, workers keep the unpersisted data that was written since the backup. They also keep
+the data of an fsync that a power loss has interrupted. It has no paths any more.
+Restore a newer backup to get it back with its paths, or export it: each file
 INODE.WRITE then has the bytes that one program wrote to one file, in the order of writing.
 Discarding it cannot be undone.`;
 
@@ -104,7 +105,7 @@ export function registerWorkers(program: Command, context: CliContext): void {
       }),
     );
 
-  command("export <name> <dir>", "Save a worker's data that a restored backup does not know", [
+  command("export <name> <dir>", "Save a worker's data that the masters do not know", [
     "export 3 rescued",
   ])
     .addHelpText("after", unclaimedHelp)
@@ -117,9 +118,7 @@ export function registerWorkers(program: Command, context: CliContext): void {
       }),
     );
 
-  command("discard <name>", "Delete a worker's data that a restored backup does not know", [
-    "discard 3",
-  ])
+  command("discard <name>", "Delete a worker's data that the masters do not know", ["discard 3"])
     .addHelpText("after", unclaimedHelp)
     .action((name: string, options: CommonOptions) =>
       withPaths(context, options, ["discard", name], async (client, output) => {

@@ -20,11 +20,12 @@ import {
 } from "../context/context.ts";
 import { leaseKey, recallKey, uploadLeaseKey } from "../core/keys.ts";
 import { type Inode, presence } from "../core/model.ts";
-import { inodeOf, isOpen, blockFileInodeOf } from "../core/queries.ts";
+import { blockFileInodeOf, blockFileOf, inodeOf, isOpen } from "../core/queries.ts";
 import { isEntryFull, persistByWriteType } from "../writeback/queue.ts";
 import { nearestValue } from "../core/path-policies.ts";
 import { patchPrevious, previousOf } from "../extents/previous-content.ts";
 import { indexPartLease, requireLeasable } from "../multipart/parts.ts";
+import { noteAbandoned } from "../cluster/abandoned-writes.ts";
 
 /** Rejects the command unless the inode is a regular file. */
 export function requireFile(inode: Inode): void {
@@ -126,6 +127,10 @@ export function endLease(
   const { writeId, sealedOn: holders } = lease;
   const inode = blockFileInodeOf(file);
   if (inode !== id) context.state.delete(uploadLeaseKey(inode, writeId));
+  if (lease.session !== context.session) {
+    const size = blockFileOf(context.state, inode, writeId)?.size ?? 0;
+    noteAbandoned(context, { inode, writeId, size });
+  }
   retireBlockFile(context, inode, writeId);
   // Workers keep a leased block file even if it has spilled.
   if (holders) context.notes.events.push({ kind: "holdersReleased", inode, writeId, holders });

@@ -96,6 +96,7 @@ function idKeys<Id extends number>(make: (value: Id) => string): (value: Id) => 
 
 export const clusterKey = "meta/cluster";
 export const termsKey = "meta/terms";
+export const abandonedWritesKey = "meta/abandonedWrites";
 export const clockKey = "meta/clock";
 /** The last committed cluster membership. */
 export const configurationKey = "meta/configuration";

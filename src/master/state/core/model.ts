@@ -103,6 +103,15 @@ export type Cluster = Infer<typeof cluster>;
 export const terms = list(termStart);
 
 /**
+ * `meta/abandonedWrites` (cluster/abandoned-writes.ts), oldest first. `size` bytes were committed. For a
+ * reservation, `inode` is its first id, and `used` its bitmap.
+ */
+export const abandonedWrites = list(
+  struct({ inode: inodeId, writeId, size: unsigned(), used: appended(bytes) }),
+);
+export type AbandonedWrite = Infer<typeof abandonedWrites>[number];
+
+/**
  * The replicated clock, stored at `meta/clock`. Neither time ever decreases. `meta/ttlClock` holds
  * an earlier reading, which TTL expiry uses to detect clock jumps.
  */

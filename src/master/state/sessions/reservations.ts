@@ -17,6 +17,7 @@ import { type Context, refuse } from "../context/context.ts";
 import { counterKey, reservationKey, sessionKey } from "../core/keys.ts";
 import { reservation, session, storedId } from "../core/model.ts";
 import { isReserved, nextId, reservationOf, sessionOf } from "../core/queries.ts";
+import { noteAbandoned } from "../cluster/abandoned-writes.ts";
 
 export function reserveInodes(context: Context): ResultOf<"reserveInodes"> {
   const { state, session: owner } = context;
@@ -44,7 +45,11 @@ export function releaseInodes(context: Context, { writeId }: CommandOf<"releaseI
 /** Releases all inode ids that a session has reserved. */
 export function endReservations(context: Context, id: SessionId): void {
   const held = reservationsOf(context, id);
-  for (const writeId of held) context.state.delete(reservationKey(writeId));
+  for (const writeId of held) {
+    const { first: inode, used } = reservationOf(context.state, writeId)!;
+    if (id !== context.session) noteAbandoned(context, { inode, writeId, size: 0, used });
+    context.state.delete(reservationKey(writeId));
+  }
   if (held.length > 0) setReservations(context, id, []);
 }
 

@@ -8,6 +8,7 @@ import {
 } from "../../../../src/rpc/protocol/reserved-inodes.ts";
 import { createFileCommand as file } from "../../../support/new-files.ts";
 import { blockSizeBytes, createCommand, Machine } from "../machine-fixture.ts";
+import { abandonedAmong } from "../../../../src/master/state/cluster/abandoned-writes.ts";
 
 function prepared() {
   const machine = Machine.make();
@@ -31,6 +32,19 @@ describe("A reserved inode id", () => {
     machine.done({ kind: "rmdir", parent: rootInodeId, name: "d" });
     machine.refused("LeaseLost", file("f", id(0)), session);
     assert.equal(machine.create("/g").inode, id(inodesPerReservation).inode);
+  });
+
+  it("counts as abandoned only if it is unused, and its session expires in a later term", () => {
+    const abandonedAfter = (hasElection: boolean, isClosedByClient: boolean) => {
+      const { machine, session, id } = prepared();
+      machine.done(file("f", id(0)), session);
+      if (hasElection) machine.done({ kind: "beginTerm", term: 2, startedMs: 2 });
+      machine.done({ kind: "closeSession", session }, isClosedByClient ? session : undefined);
+      return abandonedAmong(machine.state, [id(0), id(1)]).map(({ inode }) => inode - id(0).inode);
+    };
+    assert.deepEqual(abandonedAfter(true, false), [1]);
+    assert.deepEqual(abandonedAfter(true, true), []);
+    assert.deepEqual(abandonedAfter(false, false), []);
   });
 
   it("belongs to its session and its range", () => {

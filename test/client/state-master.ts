@@ -110,9 +110,8 @@ export class StateMaster {
     // There is no UFS here.
     const observer = {
       freshness: new Freshness(() => 0),
-      namesToCheck: () => [],
-      isUnlisted: () => false,
-      checkOpened: () => Promise.resolve(),
+      cached: { stateOf: () => "loaded" },
+      writeChecks: { namesToCheck: () => [], checkOpened: () => Promise.resolve() },
     };
     const services = {
       layouts,

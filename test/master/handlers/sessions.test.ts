@@ -44,7 +44,10 @@ describe("a mount with an unreadable UFS", () => {
       leader: () =>
         Promise.resolve({
           dispatcher,
-          observer: { loadAttributes: async () => undefined, namesToCheck: () => [] },
+          observer: {
+            loadAttributes: async () => undefined,
+            writeChecks: { namesToCheck: () => [] },
+          },
         }),
       leading: () => undefined,
     } as unknown as MasterParts;

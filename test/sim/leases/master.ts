@@ -153,9 +153,9 @@ export class Master {
       layouts,
       observer: {
         freshness: new Freshness(() => leadership.clusterTimeMs()),
-        namesToCheck: () => [],
+        writeChecks: { namesToCheck: () => [] },
         loadAttributes: () => undefined,
-        isUnlisted: () => false,
+        cached: { stateOf: () => "loaded" },
       },
     };
     const leading = () =>

@@ -16,7 +16,7 @@ import { latestTermOf } from "./history.ts";
 
 const maxRemembered = 4096;
 
-/** Call when a write lease or a reservation of inode ids ends without a word from its session. */
+/** Call when a write lease or a reservation of inode ids ends that its session has not released. */
 export function noteAbandoned({ state }: Context, write: AbandonedWrite): void {
   if (!isOfEarlierTerm(state, write)) return;
   const known = state.read(abandonedWrites, abandonedWritesKey) ?? [];

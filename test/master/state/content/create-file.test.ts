@@ -34,17 +34,16 @@ describe("A reserved inode id", () => {
     assert.equal(machine.create("/g").inode, id(inodesPerReservation).inode);
   });
 
-  it("counts as abandoned only if it is unused, and its session expires in a later term", () => {
-    const abandonedAfter = (hasElection: boolean, isClosedByClient: boolean) => {
+  it("counts as abandoned only if it is unused, and its session ends in a later term", () => {
+    const abandonedAfter = (hasElection: boolean) => {
       const { machine, session, id } = prepared();
       machine.done(file("f", id(0)), session);
       if (hasElection) machine.done({ kind: "beginTerm", term: 2, startedMs: 2 });
-      machine.done({ kind: "closeSession", session }, isClosedByClient ? session : undefined);
+      machine.done({ kind: "closeSession", session });
       return abandonedAmong(machine.state, [id(0), id(1)]).map(({ inode }) => inode - id(0).inode);
     };
-    assert.deepEqual(abandonedAfter(true, false), [1]);
-    assert.deepEqual(abandonedAfter(true, true), []);
-    assert.deepEqual(abandonedAfter(false, false), []);
+    assert.deepEqual(abandonedAfter(true), [1]);
+    assert.deepEqual(abandonedAfter(false), []);
   });
 
   it("belongs to its session and its range", () => {

@@ -40,7 +40,7 @@ export const writebackMutants: readonly Mutant[] = [
     file: "src/master/workers/task-dispatcher.ts",
     find: "if (queued.mayBeRunning === true) return;",
     replace: "",
-    suites: ["test/worker/writeback/concurrent-change.test.ts"],
+    suites: ["test/master/workers/task-dispatcher.test.ts"],
   },
   {
     name: "assigns tasks to a worker that follows a newer leader",

@@ -60,6 +60,7 @@ export interface StateCheckOptions {
 
 /** All key prefixes of the state, in order. */
 const keyPrefixes = [
+  "abandoned/",
   "answers/",
   "arrival/",
   "ban/",
@@ -202,6 +203,7 @@ export class StateCheck {
     yield passOver(["base/", "conflict/"], (table, key, value) => {
       tables.ufsName(table, key, value);
     });
+    yield passOver(["abandoned/"], (_, key, value) => tables.abandonedWrite(key, value));
     yield passOver(["derivedid/"], (_, key, value) => tables.derivedId(key, value));
     yield passOver(["user/"], (_, key, value) => tables.user(key, value));
     yield passOver(["host/"], (_, key, value) => tables.host(key, value));

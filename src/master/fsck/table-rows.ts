@@ -17,7 +17,6 @@ import { revocations } from "../../rpc/protocol/revocations.ts";
 const metaSchemas: ReadonlyMap<string, Schema<unknown>> = new Map<string, Schema<unknown>>([
   [keys.clusterKey, model.cluster],
   [keys.termsKey, model.terms],
-  [keys.abandonedWritesKey, model.abandonedWrites],
   [keys.clockKey, model.stateClock],
   [keys.configurationKey, model.storedConfiguration],
   [keys.mountIdsKey, model.mountIds],
@@ -69,6 +68,10 @@ export class TableRows {
   host(key: string, value: Uint8Array): void {
     const name = recordOf(this.#context, joinedHost, key, value)?.name;
     if (name !== undefined) this.#checkKey(key, keys.hostKey(name), `host "${name}"`);
+  }
+
+  abandonedWrite(key: string, value: Uint8Array): void {
+    recordOf(this.#context, model.abandonedWrite, key, value);
   }
 
   derivedId(key: string, value: Uint8Array): void {

@@ -10,6 +10,7 @@ import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import { withTimeout } from "../../lib/abort.ts";
 import { indexOfPosition, type WorkerId } from "../../lib/ids.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
+import { abandonedAmong } from "../state/cluster/abandoned-writes.ts";
 import type { BlockFileName } from "../state/extents/block-files.ts";
 import { blockFileKey, holderIndexKey, inodeKey } from "../state/core/keys.ts";
 import { blockFileUse, isHolder, workerOf } from "../state/core/queries.ts";
@@ -87,7 +88,10 @@ export class OrphanSweeper {
       if (this.#dropping.has(worker) || workerOf(reader, worker)?.state !== "live") continue;
       this.#dropping.add(worker);
       logger.debug({ worker, blockFiles: blockFiles.length }, "dropping orphans");
-      const task = { kind: "dropBlockFiles", blockFiles, includesDirty: true } as const;
+      // A session expires, and this scan finds its block file before the worker's next heartbeat can
+      // learn that it is abandoned. That heartbeat makes it clean or unclaimed.
+      const includesDirty = abandonedAmong(reader, blockFiles).length === 0;
+      const task = { kind: "dropBlockFiles", blockFiles, includesDirty } as const;
       withTimeout(30_000, leaderTerm.signal, (signal) =>
         dispatcher.run(task, { only: worker, urgent: true }, signal),
       )

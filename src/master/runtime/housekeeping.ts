@@ -2,6 +2,7 @@
  * Runs the leader's periodic cleanup tasks in turn. Each task reads the current state and does a
  * limited amount of work per round.
  */
+import { type AbandonedWritesOptions, forgetAbandonedWrites } from "../gc/abandoned-writes.ts";
 import { clearObsoleteExtents, type ObsoleteExtentsOptions } from "../gc/obsolete-extents.ts";
 import { OrphanSweeper, type OrphanSweeperOptions } from "../gc/orphan-sweeper.ts";
 import { HolderCheck, type HolderCheckOptions } from "../replication/holder-check.ts";
@@ -14,8 +15,10 @@ import { FailureDetector, type FailureDetectorOptions } from "../workers/failure
 import { repeatWhileLeading } from "./leader-loop.ts";
 
 const intervalMs = 500;
+const abandonedIntervalMs = 600_000;
 
 type HousekeepingOptions = FailureDetectorOptions &
+  AbandonedWritesOptions &
   OrphanSweeperOptions &
   ExpiryContext &
   ObsoleteExtentsOptions &
@@ -45,5 +48,10 @@ export function startHousekeeping(options: HousekeepingOptions): void {
       await clearObsoleteExtents(options);
       await orphans.step();
     },
+  });
+  void repeatWhileLeading(options, {
+    operation: "Cannot remove the records of abandoned writes",
+    pauseMs: abandonedIntervalMs,
+    step: () => forgetAbandonedWrites(options),
   });
 }

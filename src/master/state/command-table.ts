@@ -17,6 +17,7 @@ import { endBlockFileGc, moveExtents, startBlockFileGc } from "./extents/block-f
 import { lowerHeight } from "./namespace/heights.ts";
 import { publish } from "./commands/writeback/publish.ts";
 import { endDraft } from "./content/drafts.ts";
+import { forgetAbandonedWrites } from "./cluster/abandoned-writes.ts";
 import { fenceLease } from "./content/leases.ts";
 import { endLockWait, lock, unlock } from "./content/locks.ts";
 import { dropInputs, expandInputs } from "./lineage/input-commands.ts";
@@ -337,6 +338,7 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
   revokeDirectories: describe(revokeDirectories, "leader", "selfChecked", "noQuota", "noScan"),
   endDirectoryLeases: describe(endDirectoryLeases, "leader", "noInodes", "noQuota", "noScan"),
   fenceLease: describe(fenceLease, "leader", inode, "noQuota", "noScan"),
+  forgetAbandonedWrites: describe(forgetAbandonedWrites, "leader", "noInodes", "noQuota", "noScan"),
 
   // Workers
   registerWorker: describe(workers.registerWorker, "leader", "noInodes", "noQuota", "noScan"),

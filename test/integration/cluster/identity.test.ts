@@ -342,6 +342,10 @@ describe("a rollback that no worker can notice [needs: fuse]", function () {
     const isReported = async () =>
       /keeps 12 B of unpersisted data/.test((await weir(cluster.configPath, "status")).stdout);
     await eventually("the report", isReported, 60_000);
+    for (const each of [master, worker]) await each.kill();
+    for (const each of [master, worker]) each.start();
+    for (const each of [master, worker]) await each.ready(60_000);
+    await eventually("the report after a restart", isReported, 60_000);
     await weirJson(cluster.configPath, "workers", "export", "1", at("rescued"));
     const names = await readdir(at("rescued"));
     const texts = await Promise.all(names.map((name) => readFile(at("rescued", name), "utf8")));

@@ -83,7 +83,13 @@ export function workerSuspect(context: Context, command: CommandOf<"workerSuspec
 export function workerLost(context: Context, command: CommandOf<"workerLost">): void {
   const workerRow = requireWorker(context, command.worker);
   const { mayReturn } = command;
-  context.state.write(worker, workerKey(workerRow.id), { ...workerRow, state: "lost", mayReturn });
+  const lostAt = workerRow.lostAt ?? context.index;
+  context.state.write(worker, workerKey(workerRow.id), {
+    ...workerRow,
+    state: "lost",
+    mayReturn,
+    lostAt,
+  });
   context.notes.events.push({ kind: "workerLost", worker: workerRow.id });
   if (command.holdsLease !== true) workerSuspect(context, { ...command, kind: "workerSuspect" });
 }

@@ -129,7 +129,7 @@ export function endLease(
   if (inode !== id) context.state.delete(uploadLeaseKey(inode, writeId));
   if (lease.session !== context.session) {
     const size = blockFileOf(context.state, inode, writeId)?.size ?? 0;
-    noteAbandoned(context, { inode, writeId, size });
+    noteAbandoned(context, writeId, { inode, size });
   }
   retireBlockFile(context, inode, writeId);
   // Workers keep a leased block file even if it has spilled.

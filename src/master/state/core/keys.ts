@@ -96,7 +96,6 @@ function idKeys<Id extends number>(make: (value: Id) => string): (value: Id) => 
 
 export const clusterKey = "meta/cluster";
 export const termsKey = "meta/terms";
-export const abandonedWritesKey = "meta/abandonedWrites";
 export const clockKey = "meta/clock";
 /** The last committed cluster membership. */
 export const configurationKey = "meta/configuration";
@@ -331,6 +330,8 @@ export const sessionRange = prefixRange("session/");
 export const sessionOfKey = lastIdOf as (key: string) => SessionId;
 
 export const reservationKey = idKeys(keyById<WriteId>("reserved/"));
+export const abandonedWriteKey = keyById<WriteId>("abandoned/");
+export const abandonedWriteRange = prefixRange("abandoned/");
 
 /** Key of the number of sessions that a user has open. */
 export function sessionCountKey(owner: string): string {

@@ -103,13 +103,11 @@ export type Cluster = Infer<typeof cluster>;
 export const terms = list(termStart);
 
 /**
- * `meta/abandonedWrites` (cluster/abandoned-writes.ts), oldest first. `size` bytes were committed. For a
- * reservation, `inode` is its first id, and `used` its bitmap.
+ * `abandoned/<writeId>` (cluster/abandoned-writes.ts). `size` bytes were committed. For a reservation,
+ * `inode` is its first id, and `used` its bitmap.
  */
-export const abandonedWrites = list(
-  struct({ inode: inodeId, writeId, size: unsigned(), used: appended(bytes) }),
-);
-export type AbandonedWrite = Infer<typeof abandonedWrites>[number];
+export const abandonedWrite = struct({ inode: inodeId, size: unsigned(), used: appended(bytes) });
+export type AbandonedWrite = Infer<typeof abandonedWrite>;
 
 /**
  * The replicated clock, stored at `meta/clock`. Neither time ever decreases. `meta/ttlClock` holds
@@ -634,6 +632,8 @@ export const worker = struct({
   incarnation: appended(text),
   /** The name in the certificate with which it last registered: that of its host, if it has joined. */
   certificateName: appended(text),
+  /** The log index at which it became lost. It has no data of later writes. */
+  lostAt: appended(unsigned()),
 });
 export type Worker = Infer<typeof worker>;
 

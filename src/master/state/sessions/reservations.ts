@@ -47,7 +47,7 @@ export function endReservations(context: Context, id: SessionId): void {
   const held = reservationsOf(context, id);
   for (const writeId of held) {
     const { first: inode, used } = reservationOf(context.state, writeId)!;
-    if (id !== context.session) noteAbandoned(context, { inode, writeId, size: 0, used });
+    if (id !== context.session) noteAbandoned(context, writeId, { inode, size: 0, used });
     context.state.delete(reservationKey(writeId));
   }
   if (held.length > 0) setReservations(context, id, []);

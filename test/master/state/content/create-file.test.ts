@@ -46,6 +46,20 @@ describe("A reserved inode id", () => {
     assert.deepEqual(abandonedAfter(false), []);
   });
 
+  it("stays abandoned however many other sessions end", () => {
+    const { machine, session, id } = prepared();
+    machine.isChecked = false;
+    const reserve = Array.from(
+      { length: maxReservationsPerSession },
+      () => ({ kind: "reserveInodes" }) as const,
+    );
+    const others = Array.from({ length: 70 }, () => machine.openSession());
+    for (const other of others) machine.allDone(reserve, other);
+    machine.done({ kind: "beginTerm", term: 2, startedMs: 2 });
+    for (const each of [session, ...others]) machine.done({ kind: "closeSession", session: each });
+    assert.equal(abandonedAmong(machine.state, [id(0)]).length, 1);
+  });
+
   it("belongs to its session and its range", () => {
     const { machine, session, id } = prepared();
     const other = machine.openSession();

@@ -401,6 +401,10 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     const writeId = inodeOf(present.machine.state, inode)?.lease?.writeId ?? (1 as WriteId);
     return { kind: "fenceLease", inode, writeId };
   },
+  forgetAbandonedWrites: (present) => ({
+    kind: "forgetAbandonedWrites",
+    writeIds: present.some(present.keys("abandoned/"), 20).map((key) => firstIdOf(key) as WriteId),
+  }),
   reapGarbage: (present) => {
     const keys = present.some(present.keys("garbage/"), 20);
     const inodes = keys.flatMap((key) => parseGarbageKey(key)?.inode ?? []);

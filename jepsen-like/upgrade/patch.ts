@@ -89,8 +89,8 @@ export const patch: readonly Edit[] = [
   before(
     "the import of the handler",
     "src/master/state/command-table.ts",
-    'type Kind = Command["kind"];',
-    'import { setBirthTime } from "./namespace/commands.ts";\n',
+    '} from "./commands/namespace/entries.ts";',
+    ", setBirthTime ",
   ),
   before(
     "the command's descriptor",

@@ -48,6 +48,7 @@ const calls: { readonly [Name in CallName]: CallTraits<Name> } = {
   previousFingerprints: { ...stats, fallback: () => [] },
   versionOf: stats,
   newDisks: { kind: "lookup", verb: "list", fallback: () => [] },
+  isNearlyFull: stats,
   checkWritable: { kind: "lookup", verb: "write to" },
   write: { kind: "upload", verb: "write", controlAt: 2 },
   createFiles: { kind: "upload", verb: `write ${batch}`, controlAt: 1, fallback: () => [] },

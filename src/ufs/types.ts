@@ -595,6 +595,8 @@ export interface UnderFileSystem {
    * @throws WeirError as `write`
    */
   checkWritable?(): Promise<void>;
+  /** Returns whether the disk of the root is about to run out of space or inodes. */
+  isNearlyFull?(): Promise<boolean | undefined>;
   /**
    * Returns the local disks on the way to the directory `listed` that the UFS was not opened with.
    * Without `listed`, looks at the whole UFS, and checks the disks that it was opened with.

@@ -132,7 +132,7 @@ export const configSchema = z
         workerTimeoutMs: milliseconds.prefault("10min"),
         /**
          * How long deleted or overwritten content stays readable through open files. Limited to 2 ×
-         * `sessionTimeoutMs` while tiers are nearly full.
+         * `sessionTimeoutMs` while tiers are nearly full, and to 3 s for deleted files in a full UFS.
          */
         retiredGraceMs: milliseconds.prefault("10min"),
         /** A multipart upload of the S3 API is aborted if it receives no part for this long. */

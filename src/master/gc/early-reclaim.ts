@@ -1,9 +1,9 @@
 /**
  * Frees overwritten and deleted content before the usual grace period ends, if it is stored on a
- * worker that is short of space or in a temporary (staging) UFS object. Content is never freed
- * while a client has it open, write-back is reading it or a job needs it.
+ * worker that is short of space, in a hidden file of a full UFS or in a temporary (staging) UFS
+ * object. Content is never freed while a client has it open, write-back is reading it or a job needs it.
  */
-import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import { isInodeUnused, isRead } from "../state/extents/block-files.ts";
 import {
   allStagingRange,
@@ -32,6 +32,8 @@ export interface EarlyReclaimOptions extends LeaderContext {
   readonly clusterTimeMs: () => number;
   /** Returns the workers that have refused a write for lack of space, or are about to. */
   readonly shortOfSpace: () => readonly WorkerId[];
+  /** Returns the mounts whose UFS has run out of space, or is about to. */
+  readonly fullMounts: () => readonly MountId[];
   /** Age of the file's oldest write-back in flight; 0 if there is none. */
   readonly persistingMs: (inode: InodeId) => number;
   /** Whether the file's content is needed to recompute a job's outputs. */
@@ -48,14 +50,18 @@ export function reclaimEarly(options: EarlyReclaimOptions): Promise<void> {
     // After an election, give clients a full grace period to retain the versions they have open.
     if (beforeMs < electedMs) return;
     const workers = options.shortOfSpace();
-    if (workers.length === 0 && (await reader.iterate(allStagingRange, 1)).length === 0) return;
+    const mounts = options.fullMounts();
+    const hasSpace = workers.length + mounts.length === 0;
+    if (hasSpace && (await reader.iterate(allStagingRange, 1)).length === 0) return;
     const isCostly = ({ staged, holders }: BlockFile) =>
       staged !== undefined || holders.some((holder) => workers.includes(holder));
     const page = await walk.next(garbageRange(beforeMs));
     await reader.readAhead(page.map((key) => inodeKey(parseGarbageKey(key)!.inode)));
     const keys: string[] = [];
     for (const key of page) {
-      if ((await reclaimable(options, parseGarbageKey(key)!)).some(isCostly)) keys.push(key);
+      const garbage = parseGarbageKey(key)!;
+      const isHidden = mounts.some((mount) => hasUnusedObject(options, garbage, mount));
+      if (isHidden || (await reclaimable(options, garbage)).some(isCostly)) keys.push(key);
     }
     for (const batch of batchesOf(keys, keysPerEntry)) {
       await propose([{ kind: "reapGarbage", keys: batch }], leaderTerm.signal);
@@ -63,6 +69,17 @@ export function reclaimEarly(options: EarlyReclaimOptions): Promise<void> {
   };
   const operation = "Cannot reclaim superseded content";
   return repeatWhileLeading(options, { operation, pauseMs: everyMs, step });
+}
+
+/** Returns whether the item is a deleted file whose object `mount` keeps for readers that it does not have. */
+function hasUnusedObject(
+  { reader, isRetained }: EarlyReclaimOptions,
+  { inode, writeId }: GarbageId,
+  mount: MountId,
+): boolean {
+  const file = writeId === wholeInode ? inodeOf(reader, inode) : undefined;
+  const isKept = file?.mountId === mount && file.location?.kind === "unlinked";
+  return isKept && isInodeUnused(file) && !isRetained(inode);
 }
 
 /**

@@ -8,7 +8,7 @@ import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { refusedNameCodes, type UfsObstacle } from "../../rpc/protocol/conflicts.ts";
 import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
-import type { UfsAction } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult, UfsAction } from "../../rpc/protocol/tasks.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import {
   type Mount,
@@ -46,6 +46,7 @@ import { findUpload } from "./lost-uploads.ts";
 import { executeBatch } from "./small-batch.ts";
 import { type MountQueue, pathsOf } from "./mount-queue.ts";
 import type { PendingWriteback } from "./pending-op.ts";
+import type { UfsSpace } from "./ufs-space.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
@@ -71,6 +72,7 @@ const conditionalAttempts = 3;
 /** The part of a mount's state that attempts update. */
 export interface MountProgress {
   readonly writeback: MountQueue;
+  readonly space: UfsSpace;
   isUfsUnreachable: boolean;
   /** Time of the last successful operation, or the start of the leader term. */
   endedMs: number;
@@ -204,6 +206,7 @@ export class WritebackAttempts {
         throw failureOf(result, `Cannot ${verbs[op.action.kind]} "${pathsOf(op)[0] ?? ""}"`);
       }
       this.#setReachable(op, true);
+      this.#noteSpace(op, work.action, result);
       if (result.obstacle !== undefined && op.isConditional === true) {
         await this.#commit([pending], [done(op, { skipped: true })]);
         this.#resync(op);
@@ -293,6 +296,7 @@ export class WritebackAttempts {
       if (result.kind !== "ufsDone")
         throw failureOf(result, `Cannot delete "${objects[0]!.path}" and others`);
       this.#setReachable(first!.op, true);
+      this.#noteSpace(first!.op, action, result);
       const { movedToUnlinkedPath = [], failed = [], skipped = [] } = result.files ?? {};
       const errors = new Map(failed.map((each) => [each.op, each]));
       const gone = files.filter(({ op }) => !errors.has(op.id));
@@ -328,12 +332,20 @@ export class WritebackAttempts {
     if (isReachable) queue.endedMs = this.#options.clock.monotonicMs();
   }
 
+  #noteSpace({ mountId }: WritebackOp, action: UfsAction, result: UfsDone): void {
+    const space = this.#queues.get(mountId)?.space;
+    const nowMs = this.#options.clock.monotonicMs();
+    if (result.isNearlyFull === true) space?.ranOut(nowMs);
+    space?.succeeded(nowMs, { hasFreed: freesSpace(action, result) });
+  }
+
   /** Decides what follows a failed attempt: a retry, the end of the operation, or a permanent failure. */
   #handleFailure(pending: PendingWriteback, error: WeirError): void {
     const { op } = pending;
     const { reader, logger, clock } = this.#options;
     const failure = failureClassOf(error);
     if (failure === "outage" || failure === "throttled") this.#setReachable(op, false);
+    if (error.code === "NoSpace") this.#queues.get(op.mountId)?.space.ranOut(clock.monotonicMs());
     if (isSuperseded(reader, op)) {
       this.#stop(pending);
       return;
@@ -480,6 +492,23 @@ export class WritebackAttempts {
       this.#queues.get(op.mountId)?.writeback.delete(op.id);
     }
     this.#planRound();
+  }
+}
+
+type UfsDone = Extract<TaskResult, { kind: "ufsDone" }>;
+
+/** Returns whether a finished action has removed data from the UFS, and not only hidden it. */
+function freesSpace(action: UfsAction, { movedToUnlinkedPath, files }: UfsDone): boolean {
+  if (movedToUnlinkedPath === true) return false;
+  switch (action.kind) {
+    case "persist":
+      return action.layout.status.size < (action.base?.object?.size ?? 0);
+    case "rename":
+      return action.targetBase?.object !== undefined;
+    case "deleteFiles":
+      return (files?.movedToUnlinkedPath.length ?? 0) < action.files.length;
+    default:
+      return action.kind === "delete";
   }
 }
 

@@ -21,6 +21,7 @@ import {
   WritebackAttempts,
 } from "./attempts.ts";
 import { ExpeditedOps } from "./expedited.ts";
+import { UfsSpace } from "./ufs-space.ts";
 import { untilSearched } from "./lost-uploads.ts";
 import { isStillRead } from "./task-builder.ts";
 import { isSmall, opsPerBatch } from "./small-batch.ts";
@@ -221,6 +222,11 @@ export class WritebackQueue {
     return queue.writeback.hasStuck && !queue.writeback.isFull;
   }
 
+  /** Returns the mounts whose UFS has run out of space, or is about to. */
+  fullMounts(): MountId[] {
+    return [...this.#queues].flatMap(([mount, { space }]) => (space.isFull ? [mount] : []));
+  }
+
   /** Counts the jobs whose outputs were lost before write-back and are not recomputed yet. */
   lostJobs(mount: MountId): number {
     const jobs = new Set<LineageId>();
@@ -338,6 +344,7 @@ export class WritebackQueue {
         expedited: new ExpeditedOps(writeback),
         complete: false,
         late: undefined,
+        space: new UfsSpace(),
         isUfsUnreachable: false,
         deletes: writeCapabilitiesOf(mountOf(this.#options.reader, mount)).deletesInBatches
           ? new DeleteWindow()
@@ -378,8 +385,9 @@ export class WritebackQueue {
     const takesObject = fileRemovedBy(op) !== undefined;
     if (!takesObject || queuedMs === undefined || isConditional === true) return undefined;
     // A local UFS needs no delay. It always moves a deleted file to a hidden path, where clients
-    // that have it open can still read it.
-    if (capabilitiesOf(mountOf(reader, mountId)).retainsDeleted) return undefined;
+    // that have it open can still read it. But a full disk may have no space for that name.
+    const { retainsDeleted } = capabilitiesOf(mountOf(reader, mountId));
+    if (retainsDeleted && !this.#queueOf(mountId).space.isFull) return undefined;
     const leftMs = Math.max(0, queuedMs + deleteDelayMs - clusterTimeMs());
     return { reason: "openReaders", untilMs: clock.monotonicMs() + leftMs };
   }
@@ -421,7 +429,9 @@ export class WritebackQueue {
       // `#planRoundFor` relies on a round at the end of the yielding, even if nothing is ready yet.
       nextMs = Math.min(nextMs, dueMs, stuckCheckMs, busyProgram?.untilMs ?? Infinity);
       if (writeback.hasUnchecked) this.#planRound();
-      if (!queue.complete && (writeback.isLow || (expedited.hasUnloaded && writeback.space > 0)))
+      // The deletes that would make space may be far behind the uploads that wait for it.
+      const looksAhead = expedited.hasUnloaded || waitsForSpace(queue);
+      if (!queue.complete && (writeback.isLow || (looksAhead && writeback.space > 0)))
         void this.#refill(mount, queue);
     }
     this.#cancelTimer?.();
@@ -437,7 +447,7 @@ export class WritebackQueue {
       nowMs,
       fenced,
       isUfsUnreachable,
-      busyProgram: pacer?.yieldOf(mount),
+      busyProgram: waitsForSpace(this.#queueOf(mount)) ? undefined : pacer?.yieldOf(mount),
       moreChanges: pacer?.hold,
       blockerOf: (id) => writeback.blockerOf(id),
       inFlight: (lane) => writeback.inFlight(lane),
@@ -500,13 +510,19 @@ export class WritebackQueue {
   }
 
   /**
-   * Removes failing operations that later changes have made obsolete. Returns when to check again.
+   * Removes failing operations that later changes have made obsolete, and retries the others if space
+   * was freed. Returns when to check again.
    */
   #dropSuperseded(queue: MountState, now: number, decide: Decide): number {
     const { writeback, stuckCheckMs } = queue;
     if (!writeback.hasStuck) return Infinity;
     if (now < stuckCheckMs) return stuckCheckMs;
     queue.stuckCheckMs = now + stuckCheckIntervalMs;
+    if (queue.space.takeRetry(now)) {
+      for (const { op, pause } of writeback.all())
+        if (pause?.reason === "backoff") writeback.wake(op.id);
+      this.#planRound();
+    }
     for (const pending of writeback.nextStuck(stuckPerCheck)) {
       if (pending.phase === "failed") {
         if (writeback.offer(pending, "retry", decide) === "now")
@@ -545,6 +561,10 @@ export class WritebackQueue {
     }
     this.#planRound();
   }
+}
+
+function waitsForSpace({ space, writeback }: MountState): boolean {
+  return space.isFull && writeback.hasStuck;
 }
 
 /** Whether an operation uploads a file that was written under another name. */

@@ -558,6 +558,8 @@ export const taskResult = union({
     markerSec: appended(unsigned()),
     /** For a task with `others`: the result of each operation, in order. */
     batch: appended(list(batchOutcome)),
+    /** The operation has moved an object to a hidden path on a disk that is nearly full. */
+    isNearlyFull: appended(boolean),
   },
   jobDone: {
     taskId: unsigned(),

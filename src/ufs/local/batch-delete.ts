@@ -31,9 +31,10 @@ export async function removeFiles(
 ): Promise<readonly FileDeleteResult[]> {
   const retained = files.find(({ unlinked }) => unlinked !== undefined)?.unlinked;
   const unlinkedDir = retained && splitPath(retained.path).parent;
+  const must = files.some(({ unlinked }) => unlinked?.must === true);
   const results =
     unlinkedDir !== undefined &&
-    (await tryIfPermitted(() => createUnlinkedDirectory(changes, unlinkedDir)))
+    (await tryIfPermitted(() => createUnlinkedDirectory(changes, unlinkedDir), { must }))
       ? await changes.changing(unlinkedDir, (anchor) =>
           removeAll(changes, { files, validate, unlinkedDir: anchor }, control),
         )
@@ -116,7 +117,8 @@ async function removeOne(
   const retained = unlinked && unlinkedDir?.child(splitPath(unlinked.path).name);
   let isKept = false;
   const keep =
-    retained && (async (put: PutAway) => (isKept = await tryIfPermitted(() => put(retained))));
+    retained &&
+    (async (put: PutAway) => (isKept = await tryIfPermitted(() => put(retained), unlinked)));
   let operation = `Cannot delete "${path}"`;
   try {
     operation = validate(path);

@@ -36,7 +36,7 @@ import { LocalListing } from "./listing.ts";
 import { sweepDirectory } from "./sweep.ts";
 import { entryOf, fingerprintOf } from "./stat.ts";
 import { dropReplaced, moveReplaced, openVersion } from "./replaced.ts";
-import { isPresent, retainRenameTarget, removeEmpty, removeFile } from "./removal.ts";
+import { isNearlyFull, isPresent, retainRenameTarget, removeEmpty, removeFile } from "./removal.ts";
 import {
   cannot,
   cannotRename,
@@ -240,11 +240,10 @@ export class LocalFileSystem implements UnderFileSystem {
     return this.#directories.changing(parent, operation, async (anchor) => {
       if (options.retainAt !== undefined) {
         await requireExpectedEntry(anchor, name, options.expected, operation);
-        await retainRenameTarget(
-          this.#directories.changes(operation),
-          anchor.child(name),
-          options.retainAt,
-        );
+        await retainRenameTarget(this.#directories.changes(operation), anchor.child(name), {
+          path: options.retainAt,
+          must: true,
+        });
       }
       return replaceFile(
         anchor,
@@ -283,6 +282,10 @@ export class LocalFileSystem implements UnderFileSystem {
     if (options.of === "file") return removeFile(changes, path, options);
     await removeEmpty(changes, path, options);
     return { movedToUnlinkedPath: false };
+  }
+
+  isNearlyFull(): Promise<boolean> {
+    return isNearlyFull(this.#directories.changes(cannot(this, "stat", "")));
   }
 
   deleteFiles(
@@ -333,7 +336,7 @@ export class LocalFileSystem implements UnderFileSystem {
           requirePermit(options, operation);
           if (unlinked !== undefined) {
             await check();
-            await retainRenameTarget(changes, targetAnchor.child(target.name), unlinked.path);
+            await retainRenameTarget(changes, targetAnchor.child(target.name), unlinked);
           }
           // Weir may keep the file's previous version under a hidden name. Move the previous
           // version first: a retry that finds the file already renamed would skip this step.

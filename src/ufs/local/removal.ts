@@ -6,7 +6,7 @@
  * 1. Deleting a file never deletes a directory, and vice versa.
  * 2. `removeEmpty` never deletes a user's files.
  */
-import { link, lstat, mkdir, rename, rmdir, unlink } from "node:fs/promises";
+import { link, lstat, mkdir, rename, rmdir, statfs, unlink } from "node:fs/promises";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { type Anchor, namesIn } from "./anchor.ts";
@@ -40,6 +40,7 @@ export interface LocalChanges {
   readonly threads: BatchThreads;
 }
 
+type Unlinked = NonNullable<FileRemoval["unlinked"]>;
 type FileRemoval = Extract<Removal, { of: "file" }> & OperationControl;
 
 /** Deletes a file. Leaves a directory, or a file with a different fingerprint, in place. */
@@ -50,7 +51,7 @@ export async function removeFile(
 ): Promise<FileDeleteResult> {
   const { parent, name } = splitPath(path);
   const { unlinked, fingerprint } = options;
-  const keep = unlinked && ((put: PutAway) => moveToUnlinkedPath(changes, unlinked.path, put));
+  const keep = unlinked && ((put: PutAway) => moveToUnlinkedPath(changes, unlinked, put));
   let changed: Pick<FileDeleteResult, "isChanged"> = {};
   await ignoreMissingPath(async () => {
     await changes.changing(parent, async (anchor) => {
@@ -116,20 +117,18 @@ export async function unlinkOrRetain(
 }
 
 /**
- * Keeps a file that a rename is about to replace readable, by hard-linking it to `retainedPath`.
+ * Keeps a file that a rename is about to replace readable, by hard-linking it to a hidden path.
  * Unlike moving it, this never leaves the original name missing, even after a crash.
  */
 export async function retainRenameTarget(
   changes: LocalChanges,
   host: Buffer,
-  retainedPath: string,
+  unlinked: Unlinked,
 ): Promise<void> {
   const stat = await lstatIfAny(host);
   if (stat?.isFile() !== true) return;
   // EEXIST means that an earlier attempt created the link.
-  await moveToUnlinkedPath(changes, retainedPath, (target) =>
-    ignoring(link(host, target), "EEXIST"),
-  );
+  await moveToUnlinkedPath(changes, unlinked, (target) => ignoring(link(host, target), "EEXIST"));
 }
 
 export async function isPresent(changes: LocalChanges, path: string): Promise<boolean> {
@@ -141,16 +140,27 @@ export async function isPresent(changes: LocalChanges, path: string): Promise<bo
 /** Keeps a deleted file at a hidden path for open handles. Returns false if not permitted. */
 async function moveToUnlinkedPath(
   changes: LocalChanges,
-  path: string,
+  { path, must }: Unlinked,
   put: PutAway,
 ): Promise<boolean> {
   const { parent, name } = splitPath(path);
-  return tryIfPermitted(async () => {
-    await createUnlinkedDirectory(changes, parent);
-    await changes.changing(parent, async (anchor) => {
-      await put(anchor.child(name));
-      await syncPath(anchor.self);
-    });
+  return tryIfPermitted(
+    async () => {
+      await createUnlinkedDirectory(changes, parent);
+      await changes.changing(parent, async (anchor) => {
+        await put(anchor.child(name));
+        await syncPath(anchor.self);
+      });
+    },
+    { must },
+  );
+}
+
+/** Returns whether less than 5 % and 1 GiB of the root's disk are available, or hardly an inode. */
+export function isNearlyFull(changes: LocalChanges): Promise<boolean> {
+  return changes.changing("", async (root) => {
+    const { bavail, blocks, bsize, ffree, files } = await statfs(root.self);
+    return bavail < Math.min(blocks / 20, 2 ** 30 / bsize) || ffree < Math.min(files / 20, 1000);
   });
 }
 
@@ -161,13 +171,22 @@ export async function createUnlinkedDirectory(changes: LocalChanges, path: strin
   await changes.changing(path, () => Promise.resolve());
 }
 
-export async function tryIfPermitted(change: () => Promise<void>): Promise<boolean> {
+/**
+ * Runs a step of keeping a deleted file, and returns false if the file cannot be kept. On a full disk,
+ * the hidden name may need a block that only this delete can free. So only a file that is known to
+ * have readers (`must`) waits for space.
+ */
+export async function tryIfPermitted(
+  change: () => Promise<void>,
+  { must = false } = {},
+): Promise<boolean> {
   try {
     await change();
     return true;
   } catch (thrown) {
     if (cannotRetainCodes.has(systemCode(thrown) ?? "")) return false;
     if (hasCode(thrown, "PermissionDenied")) return false;
+    if (!must && ["ENOSPC", "EDQUOT"].includes(systemCode(thrown) ?? "")) return false;
     throw thrown;
   }
 }

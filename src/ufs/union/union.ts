@@ -150,6 +150,11 @@ export class UnionFileSystem implements UnderFileSystem {
     return this.layerWith(fingerprint)?.intendedOwnerOf?.(path, own);
   }
 
+  async isNearlyFull(): Promise<boolean> {
+    const each = this.#layers.all.map(async ({ ufs }) => ufs.isNearlyFull?.());
+    return (await Promise.all(each)).includes(true);
+  }
+
   async clientPropertiesOf(path: string, of: Move["of"]): Promise<FoundProperties | undefined> {
     const visible = await this.#layers.find(path, cannot(this, "stat", path));
     for (const layer of visible?.contributing ?? []) {

@@ -219,7 +219,17 @@ export class TaskExecutor {
     const [obstacle] = obstacles;
     const executor = new WritebackExecutor(ufs, this.#options, attempt);
     const done = obstacle ? { obstacle } : await executor.perform(task.action, task.parents);
-    return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, ...done };
+    // Another program may have filled the disk, so that no write of Weir's has failed.
+    const hasKept = done.movedToUnlinkedPath || done.files?.movedToUnlinkedPath.length;
+    const isNearlyFull = hasKept ? await ufs.isNearlyFull?.().catch(() => undefined) : undefined;
+    return {
+      kind: "ufsDone",
+      taskId,
+      op: task.op,
+      fingerprint: undefined,
+      ...done,
+      ...(isNearlyFull && { isNearlyFull }),
+    };
   }
 
   async *#readJobInput(...args: Parameters<JobOptions["readFile"]>): AsyncIterable<Uint8Array> {

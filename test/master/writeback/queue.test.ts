@@ -499,6 +499,36 @@ describe("WritebackQueue", () => {
     await drained();
   });
 
+  it("retries an upload that did not fit as soon as a delete has freed space", async () => {
+    const { machine, clock } = fixture;
+    let isFull = true;
+    const { seen, worker } = recorder((task) =>
+      isFull && shown(task) === "persist f"
+        ? { kind: "failed", taskId: task.taskId, code: "NoSpace", message: "it is full" }
+        : obey(task),
+    );
+    const queue = startQueue();
+    machine.mkdir("/old");
+    await drained();
+    assert.deepEqual(queue.fullMounts(), []);
+    machine.write("/f", 10, { holders: [worker], session: machine.openSession() });
+    for (let count = 1; count <= 7; count++) {
+      await eventually(`attempt ${String(count)}`, () => seen.length === count + 1);
+      await turn();
+      if (count < 7) clock.advance(60_000);
+    }
+    assert.deepEqual(queue.fullMounts(), [machine.at("/").mountId]);
+    machine.done({ kind: "rmdir", parent: machine.at("/").id, name: "old" });
+    await eventually("the delete", () => machine.pending().length === 1);
+    isFull = false;
+    clock.advance(1000);
+    await drained();
+    clock.advance(120_000);
+    machine.mkdir("/later");
+    await drained();
+    assert.deepEqual(queue.fullMounts(), []);
+  });
+
   it("retries a failed queue read without new operations", async () => {
     const { machine, clock } = fixture;
     const { state } = machine;

@@ -50,6 +50,7 @@ export function startCleanup(
   void reclaimEarly({
     ...shared,
     shortOfSpace,
+    fullMounts: () => writeback.fullMounts(),
     isRetained,
     persistingMs: (inode) => writeback.persistingMs(inode),
   });

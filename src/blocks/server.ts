@@ -7,7 +7,6 @@ import { toWeirError, WeirError } from "../lib/errors.ts";
 import { FairQueue, Overloaded, transferCost } from "../lib/fair-queue.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
-import { rateLimited } from "../lib/rate-limited-logger.ts";
 import type { BlockToken } from "../security/block-tokens.ts";
 import { createBlockClient } from "./client.ts";
 import type { BlockConnection } from "./nats-connection/connection.ts";
@@ -87,8 +86,7 @@ export function serveBlocks(
   connection: BlockConnection,
   options: ServeBlocksOptions,
 ): { close(): Promise<void> } {
-  const { worker, service, threads, deadlineMs, attemptTimeoutMs } = options;
-  const logger = rateLimited(options.logger);
+  const { worker, service, threads, deadlineMs, attemptTimeoutMs, logger } = options;
   const users = new UserStreams();
   // The NATS server, which all users share too, works longer on each chunk than the worker does.
   const queue = new FairQueue({

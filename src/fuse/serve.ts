@@ -1,7 +1,8 @@
 /**
  * The serving process of a mount, started by its supervisor (main.ts).
  * Arguments: `--config weir.yaml [--mount DIR] [-o OPTIONS [--sloppy]]`.
- * `--masters HOST:PORT,…` can replace `--config`.
+ * `--masters HOST:PORT,…` can replace `--config`. `--log FILE` names the file that standard output
+ * goes to, if this process must rotate it.
  */
 import { randomUUID } from "node:crypto";
 import { resolve } from "node:path";
@@ -14,6 +15,7 @@ import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import { exitCodeOf, toWeirError, WeirError } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
+import { RotatedLog } from "../lib/logs/rotation.ts";
 import { settingsOfMasters, settingsOfOptions } from "../lib/config/mount-options.ts";
 import { cpuUse } from "../lib/os/cpu-starvation.ts";
 import { announceMount } from "../lib/os/mount-presence.ts";
@@ -45,6 +47,7 @@ async function main(): Promise<void> {
     options: {
       config: { type: "string" },
       insecure: { type: "boolean" },
+      log: { type: "string" },
       masters: { type: "string" },
       mount: { type: "string" },
       options: { type: "string", short: "o" },
@@ -63,6 +66,7 @@ async function main(): Promise<void> {
     "fuse.source": values.source,
     ...settingsOfOptions(values.options ?? "", values.sloppy),
   });
+  if (values.log !== undefined) await new RotatedLog(values.log, config.logs).start().check();
   const logger = createLogger("fuse", config.logLevel);
   const monitor = await serveMonitor({ role: "mount", config, logger });
   monitor.whyNotReady = () => "not mounted yet";

@@ -3,6 +3,7 @@ import { pino } from "pino";
 import { jsonWithoutJobOutput } from "./job-output.ts";
 import { LineOutput } from "./os/output.ts";
 import { LogBuffer, type LogLevel } from "./log-buffer.ts";
+import { RepeatSummary } from "./logs/repeats.ts";
 
 export interface Logger {
   debug(fields: object, message: string): void;
@@ -39,9 +40,11 @@ export const processLog = {
 /**
  * Returns a logger that writes JSON lines, tagged with `component`, to standard output. Lines that
  * cannot be written are dropped and counted. It uses `LineOutput` because pino's default output
- * hangs on a full disk.
+ * hangs on a full disk. Repeated errors are summarised, except at the debug level.
  */
 export function createLogger(component: string, level = "info"): Logger {
+  // Registered first, so that the output still writes the summaries when it flushes at exit.
+  process.on("exit", () => summary.flush());
   output = new LineOutput(process.stdout, (lines) => logger.warn({ lines }, "log lost lines"));
   const options = {
     level,
@@ -51,7 +54,10 @@ export function createLogger(component: string, level = "info"): Logger {
   const write = (record: string) => processLog.append(jsonWithoutJobOutput(record));
   const logger = pino(options, { write });
   current = logger;
-  return logger;
+  const summary = new RepeatSummary(logger);
+  const at = (level: LogLevel) => (fields: object, message: string) =>
+    (logger.level === "debug" ? logger : summary)[level](fields, message);
+  return { debug: at("debug"), info: at("info"), warn: at("warn"), error: at("error") };
 }
 
 export const silentLogger: Logger = {

@@ -14,7 +14,6 @@ import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
 import { cpuUse, isStarved } from "../lib/os/cpu-starvation.ts";
 import { packageVersion } from "../lib/package.ts";
-import { rateLimited } from "../lib/rate-limited-logger.ts";
 import { certificatesIn, isExpiring } from "../security/tls/certificates.ts";
 import type { Credentials } from "../security/tls/credentials.ts";
 import { Metrics } from "./registry.ts";
@@ -48,7 +47,7 @@ export class Monitor {
   /** @throws WeirError `ConfigInvalid` for an unusable `metrics.tokenFile` */
   constructor({ role, config, logger, credentials }: MonitorOptions) {
     this.#config = config;
-    this.#logger = rateLimited(logger);
+    this.#logger = logger;
     if (!config.metrics.enabled) return;
     readScrapeToken(config);
     const metrics = new Metrics(logger);

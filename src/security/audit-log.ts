@@ -7,12 +7,13 @@
  * 3. Recording never throws and never waits for the disk.
  */
 import { createReadStream } from "node:fs";
-import { appendFile, lstat, mkdir, rename } from "node:fs/promises";
+import { appendFile, lstat, mkdir } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { text as readText } from "node:stream/consumers";
 import type { SecurityConfig } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
+import { rotateByRename } from "../lib/logs/rotation.ts";
 import { ignoring } from "../lib/os/file-io.ts";
 import type { Principal } from "./principal.ts";
 
@@ -198,9 +199,7 @@ class RotatingFile {
     }
     const size = (await ignoring(lstat(path), "ENOENT"))?.size ?? 0;
     if (size > 0 && size + Buffer.byteLength(text) > this.#settings.fileBytes) {
-      for (let n = this.#settings.rotatedFiles; n > 0; n--) {
-        await ignoring(rename(n === 1 ? path : `${path}.${n - 1}`, `${path}.${n}`), "ENOENT");
-      }
+      await rotateByRename(path, this.#settings.rotatedFiles);
     }
     await appendFile(path, text, { mode: 0o600 });
   }

@@ -46,8 +46,8 @@ export async function mountInBackground(options: {
 }): Promise<MountReady> {
   const { args, log: path, environment, signal } = options;
   const log = openLog(path);
-  const offset = fstatSync(log).size;
-  const child = spawn(process.execPath, [...nodeArguments("fuse/main"), ...args], {
+  let offset = fstatSync(log).size;
+  const child = spawn(process.execPath, [...nodeArguments("fuse/main"), ...args, "--log", path], {
     // Do not hold on to the caller's working directory or terminal.
     cwd: "/",
     detached: true,
@@ -61,6 +61,8 @@ export async function mountInBackground(options: {
     do {
       const hasEnded =
         child.pid === undefined || child.exitCode !== null || child.signalCode !== null;
+      // The process rotates a full log when it starts.
+      if (fstatSync(log).size < offset) offset = 0;
       const logText = textFrom(log, offset);
       const ready = readinessIn(logText, child.pid);
       if (ready !== undefined) return ready;

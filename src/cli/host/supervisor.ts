@@ -3,21 +3,14 @@
  * exits, and reports on each through a file in the `run` directory.
  */
 import { spawn } from "node:child_process";
-import {
-  closeSync,
-  copyFileSync,
-  existsSync,
-  openSync,
-  readFileSync,
-  rmSync,
-  statSync,
-  truncateSync,
-} from "node:fs";
+import { closeSync, existsSync, openSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { sleep } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { logOf } from "../../lib/config/local-layout.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { summarisingLines } from "../../lib/logs/repeats.ts";
+import { RotatedLog } from "../../lib/logs/rotation.ts";
 import { readPidFile, removePidFile } from "../../lib/os/pid-file.ts";
 import { lockHolder, takeLock } from "../../lib/os/pid-lock.ts";
 import { replaceFile } from "../../lib/os/private-files.ts";
@@ -52,8 +45,6 @@ export interface Runner {
 
 export const tokenVariable = "WEIR_JOIN_TOKEN";
 const graceMs = 5000;
-const maxLogBytes = 64 * 1024 ** 2;
-const rotateEveryMs = 60_000;
 
 const statePath = (layout: HostLayout, role: ProcessRole) => join(layout.run, `${role}.state`);
 const stopPath = (layout: HostLayout) => join(layout.run, "stopped.json");
@@ -74,13 +65,12 @@ export async function supervise(
     for (const each of roles) rmSync(statePath(layout, each), { force: true });
     rmSync(stopPath(layout), { force: true });
     await stopOrphans(layout, config);
-    const children = roles.map((role) => ({ role, child: childOf(layout, record, role, onEvent) }));
+    const children = roles.map((role) => ({ role, child: childOf(files, record, role, onEvent) }));
     await Promise.all(children.map(({ child }) => child.start()));
     for (const { role, child } of children) void report(statePath(layout, role), child, signal);
-    const logs = [...roles, "host"].map((name) => logOf(layout, name));
-    const rotating = setInterval(() => logs.forEach(rotateLog), rotateEveryMs);
-    await runAgent(files, onEvent, signal);
-    clearInterval(rotating);
+    const rotation = new RotatedLog(logOf(layout, "host"), config.logs).start();
+    await runAgent(files, summarisingLines(onEvent), signal);
+    rotation.stop();
     const failures: string[] = [];
     for (const { role, child } of children.reverse()) {
       // A master has nothing to save, and one that was just removed is exiting with an error anyway.
@@ -97,7 +87,7 @@ export async function supervise(
 }
 
 function childOf(
-  layout: HostLayout,
+  { layout, config: { logs } }: HostFiles,
   { name, mountOptions }: HostRecord,
   role: ProcessRole,
   onEvent: (line: string) => void,
@@ -114,7 +104,7 @@ function childOf(
     ...(role === "worker" && workerTuning),
   };
   const ready = /^READY (\{.*\})$/m;
-  const spec = { name: role, program: process.execPath, args, environment, ready };
+  const spec = { name: role, program: process.execPath, args, environment, ready, logs };
   return new SupervisedChild(spec, layout, onEvent);
 }
 
@@ -131,17 +121,6 @@ async function report(path: string, child: SupervisedChild, signal: AbortSignal)
       // A full disk must not end the supervisor.
     }
     await sleep(policies.slow.maxMs, signal).catch(() => undefined);
-  }
-}
-
-/** Keeps one predecessor. The file is truncated and not renamed, because its process has it open. */
-function rotateLog(path: string): void {
-  try {
-    if (statSync(path).size < maxLogBytes) return;
-    copyFileSync(path, `${path}.1`);
-    truncateSync(path);
-  } catch {
-    // The log is missing, or the disk is full.
   }
 }
 

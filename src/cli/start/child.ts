@@ -7,10 +7,12 @@
  *    supervisor can be found.
  */
 import { type ChildProcess, spawn } from "node:child_process";
-import { closeSync, fstatSync, openSync, readSync } from "node:fs";
+import { closeSync, fstatSync, openSync, readSync, statSync } from "node:fs";
 import { systemClock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { type Layout, logOf } from "../../lib/config/local-layout.ts";
+import { summarisingLines } from "../../lib/logs/repeats.ts";
+import { RotatedLog, type Rotation } from "../../lib/logs/rotation.ts";
 import { removePidFile, writePidFile } from "../../lib/os/pid-file.ts";
 import { durationText } from "../../lib/units.ts";
 import { policies } from "../../lib/retry/policies.ts";
@@ -28,6 +30,7 @@ export interface ChildSpec {
    * group, the group must match a JSON object that reports the listening `port`.
    */
   readonly ready: RegExp;
+  readonly logs: Rotation;
   /** Runs before each start, to clean up after a crash. */
   readonly beforeStart?: (() => Promise<void>) | undefined;
 }
@@ -47,11 +50,14 @@ type Directories = Pick<Layout, "home" | "logs" | "run">;
 const stableAfterMs = 10_000;
 /** `ready` rejects after this many failed starts. */
 const attemptsToBecomeReady = 3;
+/** The readiness line is among the first this many bytes that a process logs. */
+const startOfLogBytes = 64 * 1024;
 
 export class SupervisedChild {
   readonly spec: ChildSpec;
   readonly #layout: Directories;
   readonly #onEvent: (line: string) => void;
+  readonly #rotation: RotatedLog;
   #shouldRun = false;
   #process: ChildProcess | undefined;
   #readiness: Readiness | undefined;
@@ -63,7 +69,8 @@ export class SupervisedChild {
   constructor(spec: ChildSpec, layout: Directories, onEvent: (line: string) => void) {
     this.spec = spec;
     this.#layout = layout;
-    this.#onEvent = onEvent;
+    this.#onEvent = summarisingLines(onEvent);
+    this.#rotation = new RotatedLog(this.log, spec.logs);
   }
 
   get name(): string {
@@ -83,6 +90,7 @@ export class SupervisedChild {
   async start(): Promise<void> {
     this.#shouldRun = true;
     this.#restarts.reset();
+    this.#rotation.start(() => this.#mayRotate());
     if (this.#process === undefined) await this.#spawn();
   }
 
@@ -126,6 +134,7 @@ export class SupervisedChild {
   /** Sends `signal`, then SIGKILL after `graceMs`. Returns whether the process exited with 0. */
   async stop(graceMs: number, signal = stopSignal()): Promise<boolean> {
     this.suspend();
+    this.#rotation.stop();
     const child = this.#process;
     if (child === undefined) return this.#hasExitedCleanly;
     child.kill(signal);
@@ -141,7 +150,8 @@ export class SupervisedChild {
 
   async #spawn(): Promise<void> {
     await this.spec.beforeStart?.();
-    if (!this.#shouldRun) return;
+    await this.#rotation.check();
+    if (!this.#shouldRun || this.#process !== undefined) return;
     const log = openSync(this.log, "a", 0o600);
     try {
       this.#logOffset = fstatSync(log).size;
@@ -182,11 +192,22 @@ export class SupervisedChild {
     });
   }
 
-  /** Reads the first 64 KiB that the current process logged, which includes the readiness line. */
+  /** A rotation must not take away the readiness line or the last error before they are read. */
+  #mayRotate(): boolean {
+    try {
+      if (this.readiness() !== undefined) return true;
+      return statSync(this.log).size > this.#logOffset + startOfLogBytes;
+    } catch {
+      // The log has been removed.
+      return false;
+    }
+  }
+
+  /** Reads the start of the current process's log. */
   #logText(): string {
     const log = openSync(this.log, "r");
     try {
-      const buffer = Buffer.alloc(64 * 1024);
+      const buffer = Buffer.alloc(startOfLogBytes);
       return buffer.toString("utf8", 0, readSync(log, buffer, 0, buffer.length, this.#logOffset));
     } finally {
       closeSync(log);

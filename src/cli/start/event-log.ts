@@ -5,6 +5,7 @@
 import { appendFileSync } from "node:fs";
 import { type Output, paint } from "../format/output.ts";
 import { type Layout, logOf } from "../../lib/config/local-layout.ts";
+import { RotatedLog, type Rotation } from "../../lib/logs/rotation.ts";
 
 export class EventLog {
   /** If true, events are written only to the file. */
@@ -27,8 +28,9 @@ export class EventLog {
   }
 
   /** Starts logging to `supervisor.log`, beginning with the events buffered so far. */
-  writeTo(layout: Pick<Layout, "logs">): void {
+  writeTo(layout: Pick<Layout, "logs">, rotation: Rotation): void {
     this.#file = logOf(layout, "supervisor");
+    new RotatedLog(this.#file, rotation).start();
     for (const line of this.#early) this.#append(line);
   }
 

@@ -271,6 +271,7 @@ async function prepare(from: {
           ...environment,
         },
         ready: /^READY (\{.*\})$/m,
+        logs: config.logs,
         beforeStart,
       },
       layout,

@@ -76,6 +76,18 @@ export const configSchema = z
     /** Minimum severity of log messages. */
     logLevel: z.enum(["debug", "info", "warn", "error"]).default("info"),
     /**
+     * [Rotation](../operations/processes.md#log-files) of the log files of `weir start`, joined
+     * hosts and mounts in the background.
+     */
+    logs: z
+      .strictObject({
+        /** Size at which a log file is rotated. */
+        fileBytes: measure(size, 64 * 1024).prefault("16MiB"),
+        /** Number of rotated files to keep for each process. */
+        rotatedFiles: z.number().int().min(1).max(1000).default(4),
+      })
+      .prefault({}),
+    /**
      * Addresses of the masters. A new cluster needs 1, 3, 5 or 7, and a majority must be running.
      * Use `weir cluster` to change the members later.
      */

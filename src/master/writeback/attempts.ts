@@ -44,7 +44,7 @@ import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { WritebackPacer } from "./pacer.ts";
 import { findUpload } from "./lost-uploads.ts";
 import { executeBatch } from "./small-batch.ts";
-import { type MountQueue, pathsOf } from "./mount-queue.ts";
+import { type MountQueue, pathsOf, stuckAttempts } from "./mount-queue.ts";
 import type { PendingWriteback } from "./pending-op.ts";
 import type { UfsSpace } from "./ufs-space.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
@@ -329,7 +329,9 @@ export class WritebackAttempts {
     const queue = this.#queues.get(mountId);
     if (queue === undefined) return;
     queue.isUfsUnreachable = !isReachable;
-    if (isReachable) queue.endedMs = this.#options.clock.monotonicMs();
+    if (!isReachable) return;
+    queue.endedMs = this.#options.clock.monotonicMs();
+    queue.writeback.releaseRefused();
   }
 
   #noteSpace({ mountId }: WritebackOp, action: UfsAction, result: UfsDone): void {
@@ -415,6 +417,10 @@ export class WritebackAttempts {
       this.#commit([pending], [failed, ...retry]).catch(() => this.#stop(pending));
       return;
     }
+    // A bucket's policy denies all uploads for a weekend, or a disk is full. Each queued file would
+    // find that out again every minute. One at a time is enough, and any success releases the rest.
+    if (attempts >= stuckAttempts && hasCode(error, "PermissionDenied", "NoSpace"))
+      pending.pause = { reason: "storeRefuses", untilMs: Infinity, next: pending.pause };
     logger.warn(
       { op: op.id, attempts, error: error.message },
       "write-back operation failed; retrying",

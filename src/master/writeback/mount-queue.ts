@@ -43,6 +43,8 @@ const pausedPerRestMs = 500;
 const batchedPerOp = 8;
 /** Consecutive failures after which an operation counts as stuck. */
 export const stuckAttempts = 3;
+/** While nothing succeeds, one of the operations that the UFS keeps refusing is retried this often. */
+const probeEveryMs = 2000;
 
 export interface StuckOps {
   readonly count: number;
@@ -83,6 +85,9 @@ export class MountQueue {
   readonly #paused = new Set<PendingWriteback>();
   /** No delayed operation is due before this monotonic time. */
   #pausedUntilMs = Infinity;
+  /** The operations that are paused by `storeRefuses`, in the order of their turns. */
+  readonly #refused = new Set<PendingWriteback>();
+  #nextProbeMs = 0;
   readonly #started = new Set<PendingWriteback>();
   readonly #startedInBatches = new Set<PendingWriteback>();
   /** The `failed` operations that block no others. */
@@ -234,6 +239,10 @@ export class MountQueue {
 
   /** Starts the operations that run alone, as far as `decide` allows. Retries go first. */
   startReady(now: number, decide: Decide): PendingWriteback[] {
+    if (this.#refused.size > 0 && now >= this.#nextProbeMs) {
+      this.#nextProbeMs = now + probeEveryMs;
+      this.releaseRefused(1);
+    }
     if (this.#isBlocked) this.#detachAttributeChanges();
     return [...this.startLane("retry", now, decide), ...this.startLane("single", now, decide)];
   }
@@ -282,7 +291,18 @@ export class MountQueue {
 
   /** No delayed operation is due before this monotonic time. */
   get pausedUntilMs(): number {
-    return this.#pausedUntilMs;
+    return Math.min(this.#pausedUntilMs, this.#refused.size > 0 ? this.#nextProbeMs : Infinity);
+  }
+
+  /** Returns up to `max` of the operations that wait for their turn to their own backoff. */
+  releaseRefused(max = Infinity): void {
+    let left = max;
+    for (const pending of this.#refused) {
+      if (left-- === 0) break;
+      this.#refused.delete(pending);
+      pending.pause = pending.pause?.next;
+      this.#pausedUntilMs = Math.min(this.#pausedUntilMs, pending.pause?.untilMs ?? 0);
+    }
   }
 
   /** See `StartFacts.inFlight`. */
@@ -399,6 +419,7 @@ export class MountQueue {
     if (phase === "failed" && !blocksOthers(pending.op)) this.#failed.add(pending);
     if (phase !== "paused") return;
     this.#paused.add(pending);
+    if (pending.pause?.reason === "storeRefuses") this.#refused.add(pending);
     this.#pausedUntilMs = Math.min(this.#pausedUntilMs, pending.pause?.untilMs ?? 0);
   }
 
@@ -415,6 +436,7 @@ export class MountQueue {
     if (this.#started.delete(pending) || this.#startedInBatches.delete(pending))
       this.#runningPaths.delete(pending.op);
     this.#paused.delete(pending);
+    this.#refused.delete(pending);
     this.#failed.delete(pending);
     pending.isExpedited = false;
   }

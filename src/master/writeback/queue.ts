@@ -520,7 +520,7 @@ export class WritebackQueue {
     queue.stuckCheckMs = now + stuckCheckIntervalMs;
     if (queue.space.takeRetry(now)) {
       for (const { op, pause } of writeback.all())
-        if (pause?.reason === "backoff") writeback.wake(op.id);
+        if ((pause?.next ?? pause)?.reason === "backoff") writeback.wake(op.id);
       this.#planRound();
     }
     for (const pending of writeback.nextStuck(stuckPerCheck)) {

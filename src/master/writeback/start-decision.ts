@@ -27,6 +27,7 @@ export const recheckMs = { fence: 50, deleteBatch: 100, upload: 500 };
  * - `earlierOp`: `op` has an overlapping path, and has not ended (path-order.ts).
  * - `openReaders`: it destroys an object, and clients may yet report that they have the file open.
  * - `backoff`: its last attempt has failed (attempts.ts).
+ * - `storeRefuses`: the UFS keeps denying it or is full, and such retries take turns (mount-queue.ts).
  * - `unreportedWorkers`: a new leader does not know yet what the workers are running (fence.ts).
  * - `earlierLeader`: a worker is still running it for an earlier leader (fence.ts).
  * - `deleteBatch`: further deletes will join its batch (delete-window.ts).

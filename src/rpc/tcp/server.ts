@@ -18,7 +18,6 @@ import type { AddressInfo, Socket } from "node:net";
 import { TLSSocket } from "node:tls";
 import { untrustedFrameBytes } from "../../lib/codec/framing.ts";
 import { takeUfsWaitMs } from "../../lib/waits.ts";
-import { rateLimited } from "../../lib/rate-limited-logger.ts";
 import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { type Leave, Overloaded } from "../../lib/fair-queue.ts";
@@ -230,7 +229,7 @@ export class RpcServer {
     admitBookmark,
   }: RpcServerOptions) {
     this.#scheduler = scheduler;
-    this.#logger = rateLimited(logger);
+    this.#logger = logger;
     this.#intercept = intercept ?? ((_request, _call, run) => run());
     this.#authorize = authorize ?? ((_method, request) => request);
     this.#handlers.set(authenticate.name, {

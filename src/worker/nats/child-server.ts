@@ -17,7 +17,6 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { findListener, type LoopbackListener } from "../../lib/os/loopback-listener.ts";
 import { hasVersion, natsCommand } from "../../lib/os/nats-program.ts";
-import { rateLimited } from "../../lib/rate-limited-logger.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 
@@ -71,7 +70,7 @@ export class ChildServer {
 
   private constructor(options: ChildServerOptions) {
     this.#options = options;
-    this.#logger = rateLimited(options.logger);
+    this.#logger = options.logger;
     this.#port = options.port;
   }
 
@@ -209,7 +208,7 @@ export class ChildServer {
         if (message === "Server is ready") resolve((this.#isReady = true));
         if (level === "FTL" || level === undefined) reason = message;
         // Errors are mostly those of single clients, such as failed handshakes.
-        if (level === "INF") this.#options.logger.debug({ message }, "nats-server");
+        if (level === "INF") this.#logger.debug({ message }, "nats-server");
         else this.#logger.warn({ message }, "nats-server");
       });
     });

@@ -207,6 +207,7 @@ describe("a supervised process", () => {
           args: ["-c", script],
           environment: {},
           ready: /^READY (\{.*\})$/m,
+          logs: { fileBytes: 1024 ** 2, rotatedFiles: 1 },
         },
         layout,
         (line) => events.push(line),

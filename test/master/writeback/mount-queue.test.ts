@@ -68,6 +68,20 @@ describe("MountQueue", () => {
     assert.deepEqual(start(51), [2]);
   });
 
+  it("retries one refused operation at a time, until a success releases the others", () => {
+    for (const id of [1, 2, 3, 4, 5]) writeback.put(make(id, `d${id}`));
+    for (const id of start(0)) {
+      const pending = writeback.get(id as WritebackOpId)!;
+      const next = backoff(id === 5 ? 9000 : 10);
+      pending.pause = { reason: "storeRefuses", untilMs: Infinity, next };
+      writeback.stop(pending);
+    }
+    assert.deepEqual([start(100), start(2000), start(2100)], [[1], [], [2]]);
+    assert.equal(writeback.pausedUntilMs, 4100);
+    writeback.releaseRefused();
+    assert.deepEqual([start(2200), start(9000)], [[3, 4], [5]]);
+  });
+
   it("lets a failed operation block others only if it removes something", () => {
     for (const op of [make(1, "a"), make(2, "a/b"), remove(3, "c"), make(4, "c")]) {
       writeback.put(op);

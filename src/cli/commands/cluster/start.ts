@@ -132,7 +132,7 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
   } catch (error) {
     throw diskFull(error, context.cwd) ?? error;
   }
-  events.writeTo(cluster.layout);
+  events.writeTo(cluster.layout, cluster.config.logs);
   if (options.insecure === true) {
     printEvent(output, "Security is off: every user of this machine can act as you through Weir.");
   }

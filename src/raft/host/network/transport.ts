@@ -19,7 +19,6 @@ import { addToGroup } from "../../../lib/collections/groups.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import type { Logger } from "../../../lib/logger.ts";
 import { decode, encode } from "../../../lib/codec/schema.ts";
-import { rateLimited } from "../../../lib/rate-limited-logger.ts";
 import { shortened } from "../../../lib/truncate-text.ts";
 import type { Credentials } from "../../../security/tls/credentials.ts";
 import { hasRole, type Principal } from "../../../security/principal.ts";
@@ -119,7 +118,7 @@ interface Inbound {
 export class Transport {
   readonly #options: TransportOptions;
   readonly #server: Listener;
-  readonly #peerLogger: Logger;
+  readonly #logger: Logger;
   readonly #sockets = new Set<Socket>();
   readonly #links = new Map<NodeId, Link>();
   /** Each peer's newest open connection. */
@@ -149,7 +148,7 @@ export class Transport {
 
   private constructor(options: TransportOptions) {
     this.#options = options;
-    this.#peerLogger = rateLimited(options.logger);
+    this.#logger = options.logger;
     this.#server = new Listener(options.credentials, (socket, peer) => {
       this.#track(socket);
       const stranger = new FramedSocket(socket, Number.POSITIVE_INFINITY);
@@ -182,7 +181,7 @@ export class Transport {
       );
     }
     transport.#server.on("error", ({ message: error }) =>
-      transport.#peerLogger.error({ error }, "cannot accept a connection"),
+      transport.#logger.error({ error }, "cannot accept a connection"),
     );
     return transport;
   }
@@ -360,7 +359,7 @@ export class Transport {
     const who = shortened(peer);
     const why = shortened(reason, longestReason);
     if (!this.#isFirstOccurrence(`${who}: ${why}`)) return;
-    this.#peerLogger.error({ peer: who, reason: why }, `Cannot work with master "${who}": ${why}`);
+    this.#logger.error({ peer: who, reason: why }, `Cannot work with master "${who}": ${why}`);
   }
 
   /** Returns true the first time that a message is seen. */
@@ -398,7 +397,7 @@ export class Transport {
   }
 
   #noteFailed(from: string, thrown: unknown): void {
-    const logger = this.#peerLogger;
+    const logger = this.#logger;
     const isDamage = thrown instanceof Error && hasCode(thrown.cause, "ProtocolError");
     const error = isDamage ? thrown.cause : thrown;
     const message = error instanceof Error ? error.message : String(error);

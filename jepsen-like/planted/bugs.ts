@@ -229,9 +229,9 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "deletes dirty data that a restored backup does not know",
-      file: "src/worker/tasks/cache-tasks.ts",
-      find: "if (!blockStore.keepIfUnclaimed(blockFile)) drop(blockFile);",
-      replace: "drop(blockFile);",
+      file: "src/worker/storage/block-store.ts",
+      find: "const state = this.unclaimed.get(blockFile);",
+      replace: "this.unclaimed.delete(blockFile); const state = this.unclaimed.get(blockFile);",
     },
     workload: "mistakes",
     nemesis: "restore-backup",

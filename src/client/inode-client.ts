@@ -16,7 +16,6 @@ import type {
   LockOptions,
 } from "./file-system.ts";
 import type { FileLocks } from "./locks/file-locks.ts";
-import type { LockOwners } from "./locks/lock-owners.ts";
 import { InodeCommands } from "./metadata/inode-commands.ts";
 import type { LocalState } from "./metadata/inode-metadata.ts";
 import type { OpenFiles } from "./files/open-files.ts";
@@ -36,7 +35,6 @@ interface Dependencies extends LocalState {
   readonly transfers: Transfers;
   readonly traffic: ClientTraffic;
   readonly versions: Pick<OwnVersions, "include">;
-  readonly lockOwners: Pick<LockOwners, "wake" | "wakeAll">;
   /** Builds the components that send their own requests through `inodes`. */
   connect(inodes: InodeClient): { opens: OpenFiles; commits: Commits; locks: FileLocks };
   /** Returns a client with other options that shares this one's open files and caches. */
@@ -156,15 +154,15 @@ export class InodeClient extends InodeCommands implements FileSystem {
   }
 
   onChange(change: Parameters<ChangeListener["onChange"]>[0]): void {
-    const { inodes, recalled = [], endedWaits = [] } = change;
-    this.#dependencies.lockOwners.wake(endedWaits);
+    const { index, inodes, recalled = [], endedWaits = [] } = change;
+    this.#dependencies.waits.notify(index, endedWaits, recalled);
     this.#opens.recalled(recalled);
     this.#opens.changed(inodes);
   }
 
   /** Called when notifications may have been missed: after a gap, a connect or a disconnect. */
   onGap(): void {
-    this.#dependencies.lockOwners.wakeAll();
+    this.#dependencies.waits.wakeAll();
     this.#opens.missed();
   }
 

@@ -27,6 +27,7 @@ import { LocatedPages } from "./read/located-pages.ts";
 import { Owners } from "./read/owners.ts";
 import { ReadBudget } from "./read/read-ahead.ts";
 import { distanceTo, ReplicaChoice } from "./read/replica-choice.ts";
+import { Waits } from "./session/waits.ts";
 import { LocalStorage } from "./short-circuit/local-storage.ts";
 import { ClientTraffic } from "./traffic.ts";
 import { attemptTimeoutMs, Workers } from "./workers.ts";
@@ -58,7 +59,9 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
     logger,
   });
   const lockOwners = new LockOwners();
+  const waits = new Waits(options);
   session.whenExpired((id) => {
+    waits.wakeAll();
     for (const inode of lockOwners.ended(id)) {
       const text = `Cannot use inode ${inode}: a lock on it was lost with session ${id}, which expired`;
       files.get(inode)?.lose(new WeirError("SessionExpired", text));
@@ -73,12 +76,12 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
   function clientFor(user: InodeClientOptions): InodeClient {
     const connect = (inodes: InodeClient) => {
       const writers = { inodes, workers, candidates, sharing, files, versions, budget, cleanup };
-      const writes = makeWriteTargets(user, writers);
+      const writes = makeWriteTargets(user, { ...writers, waits });
       const host = makeFileHost(user, { inodes, reads, writes, traffic });
       const opens = new OpenFiles(user, { inodes, files, host });
       const newFiles = { reservations, smallWrites, candidates, budget };
       const commits = new Commits(user, { ...newFiles, inodes, files, opens, versions, traffic });
-      return { opens, commits, locks: new FileLocks(user, { inodes, files, lockOwners }) };
+      return { opens, commits, locks: new FileLocks(user, { inodes, files, lockOwners, waits }) };
     };
     const close = async (opens: OpenFiles) => {
       prefetcher?.close();
@@ -95,7 +98,7 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
       workers.close();
     };
     const exposed = { workers, prefetcher, transfers, traffic };
-    const state = { files, atimes, layouts, versions, lockOwners };
+    const state = { files, atimes, layouts, versions, waits };
     return new InodeClient(user, { ...exposed, ...state, connect, close, clientFor });
   }
 

@@ -4,7 +4,7 @@
  *
  * Invariant: errors are identified by `code` and `outcome`, never by their message.
  */
-import type { WorkerId } from "./ids.ts";
+import type { InodeId, Position, WorkerId } from "./ids.ts";
 
 /** Error codes: first the state machine's results, then operational failures. */
 export type ErrorCode =
@@ -62,23 +62,37 @@ export type ErrorCode =
  */
 export type Outcome = "notApplied" | "unknown";
 
+/** A session's place in the queue for a file's write lease. The change feed reports `wait`. */
+export interface LeaseWait {
+  readonly inode: InodeId;
+  readonly wait: Position;
+}
+
 /** An operational failure. `message` has the form `Cannot VERB "OBJECT": REASON`. */
 export class WeirError extends Error {
   readonly code: ErrorCode;
   readonly outcome: Outcome;
   /** The worker to ask instead, if a block read was refused as `Busy` because its stripe is hot. */
   declare readonly redirectTo?: WorkerId;
+  /** Set on a `LeaseConflict` if the masters have queued the session. */
+  declare readonly queued?: LeaseWait;
 
   constructor(
     code: ErrorCode,
     message: string,
-    options: { cause?: unknown; outcome?: Outcome; redirectTo?: WorkerId | undefined } = {},
+    options: {
+      cause?: unknown;
+      outcome?: Outcome;
+      redirectTo?: WorkerId | undefined;
+      queued?: LeaseWait | undefined;
+    } = {},
   ) {
     super(message, options.cause === undefined ? undefined : { cause: options.cause });
     this.name = "WeirError";
     this.code = code;
     this.outcome = options.outcome ?? "notApplied";
     if (options.redirectTo !== undefined) this.redirectTo = options.redirectTo;
+    if (options.queued !== undefined) this.queued = options.queued;
   }
 }
 

@@ -33,7 +33,7 @@ const maxLinks = 256;
 const harmless: ReadonlySet<ClientCommand["kind"]> = new Set([
   ...(["acquireDirectories", "releaseDirectories", "reserveInodes", "releaseInodes"] as const),
   ...(["touchAtimes", "retain", "release", "persist", "lowerHeight", "emptyTrash"] as const),
-  ...(["lock", "unlock", "endLockWait"] as const),
+  ...(["lock", "unlock", "endLockWait", "endLeaseWait"] as const),
   ...(["startUpload", "putPart", "joinParts", "abortUpload"] as const),
 ]);
 

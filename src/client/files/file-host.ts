@@ -28,7 +28,7 @@ interface HostDependencies {
   readonly traffic: ClientTraffic;
 }
 
-interface WriterDependencies extends Pick<WriteTargets, "budget" | "cleanup"> {
+interface WriterDependencies extends Pick<WriteTargets, "budget" | "cleanup" | "waits"> {
   readonly inodes: InodeCommands;
   readonly workers: Workers;
   readonly candidates: () => Promise<Candidate[]>;
@@ -92,7 +92,17 @@ export function makeFileHost(
 
 export function makeWriteTargets(
   options: InodeClientOptions,
-  { inodes, workers, candidates, sharing, files, versions, budget, cleanup }: WriterDependencies,
+  {
+    inodes,
+    workers,
+    candidates,
+    sharing,
+    files,
+    versions,
+    budget,
+    cleanup,
+    waits,
+  }: WriterDependencies,
 ): WriteTargets {
   const { session, blocks, clock, logger, config, cache, masters } = options;
   const { operationTimeoutMs, writeReplicas, strictWriteReplicas, placement } = config.client;
@@ -107,6 +117,7 @@ export function makeWriteTargets(
     logger,
     operationTimeoutMs,
     outages,
+    waits,
     cleanup,
     blockFiles: new BlockFileOpener({ blocks, sharing, clock, logger }),
     budget,

@@ -105,7 +105,7 @@ export class OpenFiles {
         lease,
         blockFileInode,
       });
-    }
+    } else if (usable) file.writer?.learnLease();
     const draft = status.draft === "new" ? status.draft : undefined;
     const openOptions = {
       read: unnamed !== true,
@@ -211,7 +211,7 @@ export class OpenFiles {
 
   /** Releases write leases that other clients are waiting for. */
   recalled(inodes: readonly InodeId[]): void {
-    for (const inode of inodes) this.#files.get(inode)?.writer?.recall();
+    for (const inode of inodes) this.#files.get(inode)?.writer?.onRecalled();
   }
 
   /**

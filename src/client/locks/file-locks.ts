@@ -28,20 +28,15 @@ import type { ResponseFreshness } from "../metadata/cache.ts";
 import type { InodeClientOptions } from "../inode-client-options.ts";
 import type { SharedFiles } from "../files/shared-files.ts";
 import type { LockOwners } from "./lock-owners.ts";
+import { pollWithoutFeedMs, type Waits } from "../session/waits.ts";
 import type { LockOptions } from "../file-system.ts";
 import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
-
-/**
- * How often a blocked lock request polls the masters. Polling can be rare while the change feed
- * (the masters' notification stream) is connected, because it announces granted locks.
- */
-const pollWithFeedMs = 30_000;
-const pollWithoutFeedMs = 1000;
 
 interface Dependencies {
   readonly inodes: Pick<InodeMetadata, "read">;
   readonly files: Pick<SharedFiles, "get">;
   readonly lockOwners: LockOwners;
+  readonly waits: Waits;
 }
 
 export class FileLocks {
@@ -49,12 +44,14 @@ export class FileLocks {
   readonly #metadata: Dependencies["inodes"];
   readonly #files: Dependencies["files"];
   readonly #owners: LockOwners;
+  readonly #waits: Waits;
 
-  constructor(options: InodeClientOptions, { inodes, files, lockOwners }: Dependencies) {
+  constructor(options: InodeClientOptions, { inodes, files, lockOwners, waits }: Dependencies) {
     this.#options = options;
     this.#metadata = inodes;
     this.#files = files;
     this.#owners = lockOwners;
+    this.#waits = waits;
   }
 
   /**
@@ -201,8 +198,8 @@ export class FileLocks {
         wake = resolve;
       });
       // Watch before querying, to avoid a lost wake-up.
-      const unwatch = this.#owners.watch(wait, wake);
-      const stop = clock.after(cache.isFeedLive ? pollWithFeedMs : pollWithoutFeedMs, wake);
+      const unwatch = this.#waits.watch(wait, wake);
+      let stop: (() => void) | undefined;
       signal?.addEventListener("abort", wake, { once: true });
       try {
         const { requestedAtMs } = cache.mark();
@@ -221,11 +218,12 @@ export class FileLocks {
           return this.#followed(status);
         }
         if (found?.isWaiting === false) return undefined;
+        if (found === undefined || !cache.isFeedLive) stop = clock.after(pollWithoutFeedMs, wake);
         await woken;
         if (isInterrupted()) return await this.#interrupted(inode, lock, wait);
       } finally {
         unwatch();
-        stop();
+        stop?.();
         signal?.removeEventListener("abort", wake);
       }
     }

@@ -7,7 +7,7 @@
  *    unlocks the whole file or its session ends.
  * 2. A lock reported as granted stays in `held` until its owner releases it.
  */
-import type { InodeId, Position, SessionId } from "../../lib/ids.ts";
+import type { InodeId, SessionId } from "../../lib/ids.ts";
 import {
   type FileLock,
   type LockRange,
@@ -27,8 +27,6 @@ interface Locks {
 export class LockOwners {
   /** For each inode and lock owner: the locks held, and the session that acquired them. */
   readonly #owners = new Map<InodeId, Map<string, Locks>>();
-  /** A callback for each blocked lock request, keyed by the request's position in the Raft log. */
-  readonly #waits = new Map<Position, () => void>();
   /** The last queued rollback of each owner, by inode and owner. */
   readonly #rollbacks = new Map<string, Promise<void>>();
 
@@ -76,27 +74,7 @@ export class LockOwners {
       for (const [owner] of lost) owners.delete(owner);
       if (owners.size === 0) this.#owners.delete(inode);
     }
-    this.wakeAll();
     return inodes;
-  }
-
-  /**
-   * Calls `wake` whenever the blocked lock request `wait` should be checked again. Returns a
-   * function that unsubscribes.
-   */
-  watch(wait: Position, wake: () => void): () => void {
-    this.#waits.set(wait, wake);
-    return () => this.#waits.delete(wait);
-  }
-
-  /** Wakes the given blocked lock requests. Those that belong to other clients are ignored. */
-  wake(waits: readonly Position[]): void {
-    if (this.#waits.size === 0) return;
-    for (const wait of waits) this.#waits.get(wait)?.();
-  }
-
-  wakeAll(): void {
-    for (const wake of [...this.#waits.values()]) wake();
   }
 
   /** Runs `rollBack`, which must not reject, after the owner's earlier rollbacks have ended. */

@@ -40,12 +40,14 @@ import {
 } from "../write/until-persisted.ts";
 import type { Layouts } from "../read/layouts.ts";
 import { directoryPages } from "./directory-pages.ts";
+import type { Waits } from "../session/waits.ts";
 import type { RetryLimits } from "../retry-while-busy.ts";
 
 const listPageSize = 500;
 
 /** The client's own knowledge of files, which adds to the masters' responses. */
 export interface LocalState {
+  readonly waits: Waits;
   readonly files: SharedFiles;
   readonly atimes: Atimes;
   readonly layouts: Layouts;
@@ -66,10 +68,10 @@ export abstract class InodeMetadata {
     | { readonly user: TokenUser | undefined; readonly actor: Actor | "unknown" }
     | undefined;
 
-  constructor(options: InodeClientOptions, { files, atimes, layouts }: LocalState) {
+  constructor(options: InodeClientOptions, { files, atimes, layouts, waits }: LocalState) {
     const { masters, cache, leaseHolder, clock, config } = options;
     const { operationTimeoutMs } = config.client;
-    this.limits = { clock, operationTimeoutMs, outages: masters.outages };
+    this.limits = { clock, operationTimeoutMs, outages: masters.outages, waits };
     this.leases = leaseHolder && new DirectoryLeases(options, leaseHolder, this);
     this.layouts = layouts.through(masters);
     this.options = options;

@@ -468,6 +468,22 @@ export class InodeWriter {
     this.#isBaseUnsynced = this.#mayBeUnsynced(status);
   }
 
+  /**
+   * Called when a create has opened the file again and acquired its lease. A writer that does not
+   * know of the lease would neither answer a recall nor release it.
+   */
+  learnLease(): void {
+    this.#enqueue(async () => {
+      if (this.#lease.held === undefined && this.#failure === undefined) await this.#lease.take();
+    }).catch(() => undefined);
+  }
+
+  /** Releases the lease at the end of this writer's turn, because another session waits for it. */
+  onRecalled(): void {
+    this.#recalledMs = this.#targets.clock.monotonicMs();
+    this.#lease.endTurn();
+  }
+
   /** Commits and releases the lease because another session is, or may be, waiting for it. */
   recall(): void {
     this.#recalledMs = this.#targets.clock.monotonicMs();
@@ -485,7 +501,7 @@ export class InodeWriter {
    * Commits and starts a new lease, for a bulk writer that pauses or may have missed a recall.
    * Releasing the lease would upload the whole unfinished file each time. Keeping it unchanged
    * would keep the block file open, which workers cannot move, and a missed recall would not be
-   * repeated. With a new lease, a waiting writer's next attempt sends a new recall.
+   * repeated. The masters recall the new lease at once if a writer is waiting.
    */
   #renew(): void {
     void this.#exclusively(async () => {

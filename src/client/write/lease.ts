@@ -28,6 +28,12 @@ const bulkIdleMs = 60_000;
 const bulkWithoutRecallsMs = 20_000;
 /** How often to check whether the writer is idle or can no longer receive lease recalls. */
 const watchMs = 1000;
+/**
+ * A writer that is recalled keeps a new lease for up to `turnMs`, unless it pauses for `turnIdleMs`.
+ * Otherwise two busy writers would hand the lease over, and commit, after each write.
+ */
+const turnMs = 100;
+const turnIdleMs = 5;
 
 export interface Lease {
   readonly session: SessionId;
@@ -62,6 +68,7 @@ export class WriteLease {
   readonly #targets: WriteTargets;
   #held: Lease | undefined;
   #lastUseMs = 0;
+  #takenMs = 0;
   /** Bytes written under the current lease. */
   #writtenBytes = 0;
   #isPaused = false;
@@ -73,7 +80,7 @@ export class WriteLease {
     this.#inode = inode;
     this.#targets = targets;
     this.#held = options.held;
-    if (options.held !== undefined) this.#watch();
+    if (options.held !== undefined) this.#beginTurn();
   }
 
   get held(): Lease | undefined {
@@ -114,7 +121,7 @@ export class WriteLease {
       this.#held = { session: id, writeId, token };
       this.#options.onTaken(status);
     });
-    this.#watch();
+    this.#beginTurn();
   }
 
   /** Acquires the lease and executes `command` atomically. Returns both results. */
@@ -122,7 +129,7 @@ export class WriteLease {
     command: ClientCommand,
     operation: string,
   ): Promise<{ readonly leased: Done; readonly changed: Changed }> {
-    const { session, cleanup, clock } = this.#targets;
+    const { session, cleanup } = this.#targets;
     const id = this.#options.requiredSession() ?? (await session.ensure());
     const { results, index, requestedAtMs } = await session.mutate(
       [{ kind: "lease", inode: this.#inode }, command],
@@ -135,8 +142,7 @@ export class WriteLease {
     const { writeId, token } = leased;
     if (writeId !== undefined && !cleanup.isSpent(writeId)) {
       this.#held = { session: id, writeId, token };
-      this.#lastUseMs = clock.monotonicMs();
-      this.#watch();
+      this.#beginTurn();
     }
     return { leased, changed: { status, index, requestedAtMs } };
   }
@@ -154,6 +160,17 @@ export class WriteLease {
     if (!isAborted) return;
     this.abort();
     throw new WeirError("LeaseLost", `${operation}: the lease has ended`);
+  }
+
+  /** Calls `onIdle` when the turn is over, because the lease was recalled. */
+  endTurn(): void {
+    if (this.#held === undefined) return;
+    const { clock } = this.#targets;
+    const endMs = Math.min(this.#takenMs + turnMs, this.#lastUseMs + turnIdleMs);
+    const leftMs = endMs - clock.monotonicMs();
+    if (leftMs <= 0) return this.#options.onIdle();
+    this.unwatch();
+    this.#stopWatching = clock.after(leftMs, () => this.endTurn());
   }
 
   /** Resets the idle timer. */
@@ -198,6 +215,18 @@ export class WriteLease {
     );
     unwrap(results[0]!, operation);
     return unwrap(results[1]!, operation) as Leased;
+  }
+
+  #beginTurn(): void {
+    const { clock, waits } = this.#targets;
+    this.#takenMs = this.#lastUseMs = clock.monotonicMs();
+    this.#watch();
+    // A lease that is granted ahead of other waiters is recalled at once. That notification is not
+    // repeated, and may have arrived before the grant.
+    if (this.#held === undefined || waits?.isRecalled(this.#inode, this.#held.writeId) !== true)
+      return;
+    this.unwatch();
+    this.#stopWatching = clock.after(turnIdleMs, () => this.endTurn());
   }
 
   #watch(): void {

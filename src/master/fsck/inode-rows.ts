@@ -31,6 +31,7 @@ import { UsageRows } from "./usage-rows.ts";
 import { XattrRows } from "./xattr-rows.ts";
 import type { DirectoryTree } from "./directory-tree.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
+import { isLeaseWanted } from "../state/content/lease-queue.ts";
 import { isInodeUnused } from "../state/extents/block-files.ts";
 import { addPartReferences, checkPartLease } from "./multipart-rows.ts";
 import { checkRetainedInode } from "./retention-rows.ts";
@@ -548,10 +549,10 @@ export class InodeRows {
       const is = `has version ${inode.version} and ${inode.holds} holds, and ${readers} sessions read versions of it`;
       this.#report("holds", subject, is, "a hold for each, and no later version");
     }
-    if (this.#isRecalled !== (inode.lease?.recalledAtMs !== undefined)) {
+    if (this.#isRecalled !== isLeaseWanted(inode)) {
       const is = this.#isRecalled
-        ? "has a recall row but no recalled lease"
-        : "has a recalled lease but no recall row";
+        ? "has a recall row but no recalled lease or waiter"
+        : "has a recalled lease or a waiter but no recall row";
       this.#report("leases", subject, is, "both or none");
     }
     const { held = [], waiting = [] } = this.#locks ?? {};

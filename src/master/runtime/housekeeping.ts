@@ -9,6 +9,7 @@ import { HolderCheck, type HolderCheckOptions } from "../replication/holder-chec
 import {
   closeExpiredSessions,
   type ExpiryContext,
+  newMissedTurns,
   revokeOverdueLeases,
 } from "../sessions/expiry.ts";
 import { FailureDetector, type FailureDetectorOptions } from "../workers/failure-detector.ts";
@@ -28,6 +29,7 @@ type HousekeepingOptions = FailureDetectorOptions &
 export function startHousekeeping(options: HousekeepingOptions): void {
   const failures = new FailureDetector(options);
   const orphans = new OrphanSweeper(options);
+  const missedTurns = newMissedTurns();
   const holders = new HolderCheck({
     ...options,
     propose: (commands) => options.propose(commands, options.leaderTerm.signal),
@@ -44,7 +46,7 @@ export function startHousekeeping(options: HousekeepingOptions): void {
     step: async () => {
       await holders.step();
       await closeExpiredSessions(options);
-      await revokeOverdueLeases(options);
+      await revokeOverdueLeases(options, missedTurns);
       await clearObsoleteExtents(options);
       await orphans.step();
     },

@@ -1,5 +1,7 @@
 /** Closes the sessions, and revokes the write leases, of clients that have stopped responding. */
 import { batchesOf } from "../../lib/collections/batches.ts";
+import { type Lru, lru } from "../../lib/collections/lru.ts";
+import { mayReturn } from "../state/content/lease-queue.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { recalledPage, sessionPages } from "../reads/listings.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
@@ -17,6 +19,17 @@ const sessionsPerEntry = 16;
 const leasesPerEntry = 64;
 /** How long a client that keeps renewing its session may take to give up a write lease. */
 const slowHolderMs = 300_000;
+/**
+ * How long a free write lease is kept for the first waiter. The time doubles with each turn that it
+ * has missed. Otherwise a client that is always slower than this would never get the lease.
+ */
+const turnMs = 3000;
+const maxTurnMs = 24_000;
+
+/** The number of missed turns, by session and file. A new leader starts again at zero. */
+export function newMissedTurns(): Lru<string, number> {
+  return lru(4096);
+}
 
 export interface ExpiryContext extends LeaderContext {
   readonly leadership: Pick<Leadership, "clusterTimeMs">;
@@ -65,13 +78,24 @@ export function revokeAtMs(
   return recalledAtMs + (hasResponded ? slowHolderMs : silentHolderMs);
 }
 
-/** Revokes the recalled write leases that were not given up in time. */
-export async function revokeOverdueLeases(context: ExpiryContext): Promise<void> {
+/** Revokes the recalled write leases that were not given up in time, and ends unused turns. */
+export async function revokeOverdueLeases(
+  context: ExpiryContext,
+  missedTurns = newMissedTurns(),
+): Promise<void> {
   const { reader, leadership, leaderTerm, logger } = context;
   const now = leadership.clusterTimeMs();
   const commands: Command[] = [];
   for (const inode of await recalledPage(reader, pageLimit)) {
-    const lease = inodeOf(reader, inode)?.lease;
+    const { lease, leaseQueue } = inodeOf(reader, inode) ?? {};
+    if (leaseQueue?.turnSinceMs !== undefined) {
+      const { session, wait } = leaseQueue.waiters[0]!;
+      const missed = missedTurns.get(`${session} ${inode}`) ?? 0;
+      const endMs = leaseQueue.turnSinceMs + Math.min(turnMs << missed, maxTurnMs);
+      if (endMs > now && mayReturn(reader, session)) continue;
+      if (turnMs << missed < maxTurnMs) missedTurns.set(`${session} ${inode}`, missed + 1);
+      commands.push({ kind: "endLeaseWait", inode, wait });
+    }
     if (lease?.recalledAtMs === undefined) continue;
     const holder = sessionOf(reader, lease.session);
     if (holder !== undefined && revokeAtMs(lease.recalledAtMs, holder) > now) continue;

@@ -18,6 +18,7 @@ import { lowerHeight } from "./namespace/heights.ts";
 import { publish } from "./commands/writeback/publish.ts";
 import { endDraft } from "./content/drafts.ts";
 import { forgetAbandonedWrites } from "./cluster/abandoned-writes.ts";
+import { endLeaseWait } from "./content/lease-queue.ts";
 import { fenceLease } from "./content/leases.ts";
 import { endLockWait, lock, unlock } from "./content/locks.ts";
 import { dropInputs, expandInputs } from "./lineage/input-commands.ts";
@@ -257,6 +258,7 @@ const clientTable: Table<ClientCommand["kind"]> = {
   releaseLease: describe(content.releaseLease, writers, inode, "noQuota", "noScan", {
     skips: ["budget", "visibility", "leases"],
   }),
+  endLeaseWait: describe(endLeaseWait, writers, inode, "noQuota", "noScan", releasing),
   endDraft: describe(endDraft, writers, inode, "noQuota", "noScan"),
   retain: describe(content.retain, readers, inode, "noQuota", "noScan", {
     skips: ["leases", "reservations"],

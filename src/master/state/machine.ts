@@ -12,7 +12,7 @@
  * 5. A client's request that exceeds its row budget is rolled back as a whole (context/row-budget.ts).
  */
 import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts";
-import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import type { CommandResult, Failure } from "../../rpc/protocol/command-result.ts";
 import type { Command, EntryPayload, Request } from "../../rpc/protocol/commands.ts";
 import { plausibleTime } from "./namespace/times.ts";
 import { isLater } from "../../rpc/inode-rules/relatime.ts";
@@ -383,7 +383,8 @@ function requireVisible({ state, caller }: Context, command: Command): void {
 }
 
 /** Builds an error result. The detail may quote client input and is stored, so it is truncated. */
-function refused({ code, detail }: Pick<Refusal, "code" | "detail">): CommandResult {
+function refused({ code, detail, queued }: Omit<Failure, "ok">): CommandResult {
+  if (queued !== undefined) return { ok: false, code, detail, queued };
   if (detail.length <= maxDetailLength) return { ok: false, code, detail };
   // Drop a split surrogate pair, which would not survive encoding.
   const cut = detail.slice(0, maxDetailLength).replace(/\p{Surrogate}$/u, "");

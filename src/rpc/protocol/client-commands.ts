@@ -384,6 +384,11 @@ export const clientCommands = {
    * was already granted is not released.
    */
   endLockWait: returning(["hasEnded"], { inode, wait: unsigned<Position>() }),
+  /**
+   * Leaves the queue for a file's write lease, which a command that fails with `LeaseConflict`
+   * joins. The leader sends it for a waiter that does not use its turn.
+   */
+  endLeaseWait: { inode, wait: unsigned<Position>() },
 
   // Write-back
   /** Retries a failed write-back operation. Superuser only. */

@@ -1,5 +1,5 @@
 /** The result of a command, in its wire and storage format. */
-import { knownCode, WeirError } from "../../lib/errors.ts";
+import { knownCode, type LeaseWait, WeirError } from "../../lib/errors.ts";
 import type { DataPolicyId, Position, TreeOpId } from "../../lib/ids.ts";
 import {
   appended,
@@ -72,16 +72,29 @@ export interface Failure {
    */
   readonly code: string;
   readonly detail: string;
+  /** Set on a `LeaseConflict` if the session was queued. */
+  readonly queued?: LeaseWait | undefined;
 }
+
+const leaseWait = struct({ inode: inodeId, wait: unsigned<Position>() });
 
 export type CommandResult = Done | Failure;
 
 export const commandResult: Schema<CommandResult> = {
-  layout: ["result", resultFields],
-  toWire: (result) => (result.ok ? [resultFields.toWire(result)] : [result.code, result.detail]),
+  layout: ["result", resultFields, leaseWait],
+  toWire: (result) => {
+    if (result.ok) return [resultFields.toWire(result)];
+    const { code, detail, queued } = result;
+    return queued === undefined ? [code, detail] : [code, detail, leaseWait.toWire(queued)];
+  },
   fromWire: (wire, at) => {
-    const [first, detail] = (Array.isArray(wire) ? wire : []) as unknown[];
-    if (typeof first === "string") return { ok: false, code: first, detail: String(detail) };
+    const [first, detail, queued] = (Array.isArray(wire) ? wire : []) as unknown[];
+    if (typeof first === "string") {
+      const failure = { ok: false, code: first, detail: String(detail) } as const;
+      return queued === undefined
+        ? failure
+        : { ...failure, queued: leaseWait.fromWire(queued, at) };
+    }
     return { ok: true, ...resultFields.fromWire(first, at) };
   },
   weigh: (result) => (result.ok ? resultFields.weigh(result) : 100 + result.detail.length),
@@ -90,5 +103,7 @@ export const commandResult: Schema<CommandResult> = {
 /** Returns a successful result or throws its error, prefixed with `operation` ("Cannot …"). */
 export function unwrap(result: CommandResult, operation: string): Done {
   if (result.ok) return result;
-  throw new WeirError(knownCode(result.code), `${operation}: ${result.detail}`);
+  throw new WeirError(knownCode(result.code), `${operation}: ${result.detail}`, {
+    queued: result.queued,
+  });
 }

@@ -370,7 +370,15 @@ function checkInode(
     assert.ok(state.get(retainedKey(session, inode.id)), "a version is held, and not the inode");
     assert.ok(version <= inode.version);
   }
-  const isRecalled = inode.lease?.recalledAtMs !== undefined;
+  const { lease, leaseQueue } = inode;
+  if (leaseQueue !== undefined) {
+    const sessions = leaseQueue.waiters.map(({ session }) => session);
+    assert.ok(sessions.length > 0 && new Set(sessions).size === sessions.length);
+    assert.equal(leaseQueue.turnSinceMs !== undefined, lease === undefined, "a turn is missing");
+    if (lease !== undefined)
+      assert.ok(lease.recalledAtMs !== undefined && !sessions.includes(lease.session));
+  }
+  const isRecalled = (lease?.recalledAtMs ?? leaseQueue) !== undefined;
   assert.equal(state.get(recallKey(inode.id)) !== undefined, isRecalled, "a recall of no lease");
 }
 

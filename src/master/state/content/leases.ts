@@ -1,12 +1,10 @@
 /**
  * Write leases. A lease gives one session the exclusive right to change a file, and a write id that
- * identifies the data it writes. If another session wants to write, the lease is recalled: its
- * holder is asked to release it.
+ * identifies the data it writes. If another session wants to write, it joins the file's queue
+ * (lease-queue.ts) and the lease is recalled: its holder is asked to release it.
  *
- * Invariants
- * 1. The row `lease/<session>/<inode>` exists if and only if that session has the inode's lease.
- * 2. The row `recall/<inode>` exists if and only if the lease is recalled. This lets a new leader
- *    find and revoke overdue leases.
+ * Invariant: the row `lease/<session>/<inode>` exists if and only if that session has the inode's
+ * lease.
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
@@ -18,13 +16,14 @@ import {
   refuse,
   patchInode,
 } from "../context/context.ts";
-import { leaseKey, recallKey, uploadLeaseKey } from "../core/keys.ts";
+import { leaseKey, uploadLeaseKey } from "../core/keys.ts";
 import { type Inode, presence } from "../core/model.ts";
-import { blockFileInodeOf, blockFileOf, inodeOf, isOpen } from "../core/queries.ts";
+import { blockFileInodeOf, blockFileOf, inodeOf } from "../core/queries.ts";
 import { isEntryFull, persistByWriteType } from "../writeback/queue.ts";
 import { nearestValue } from "../core/path-policies.ts";
 import { patchPrevious, previousOf } from "../extents/previous-content.ts";
 import { indexPartLease, requireLeasable } from "../multipart/parts.ts";
+import { endTurn, passTurn, requireTurn } from "./lease-queue.ts";
 import { noteAbandoned } from "../cluster/abandoned-writes.ts";
 
 /** Rejects the command unless the inode is a regular file. */
@@ -37,7 +36,7 @@ export function refuseRolledBack(): never {
   return refuse("Stale", "a failed overwrite was rolled back meanwhile; open the file again");
 }
 
-/** Grants or reuses the session's lease. Fails with `LeaseConflict` if another session has it. */
+/** Grants or reuses the session's lease. Fails as `requireTurn` does. */
 export function grantLease(context: Context, id: InodeId): WriteId {
   const inode = inodeOf(context.state, id)!;
   const { session } = context;
@@ -47,13 +46,14 @@ export function grantLease(context: Context, id: InodeId): WriteId {
   if (inode.isRolledBack === true) refuseRolledBack();
   if (session === 0) refuse("InvalidArgument", "a write lease needs a session");
   if (inode.lease?.session === session) return inode.lease.writeId;
-  requireNoOtherLease(context, inode);
+  requireTurn(context, inode);
   if (inode.lease !== undefined) endLease(context, id);
   const writeId = context.position as number as WriteId;
   patchInternal(context, id, {
     lease: { session, writeId },
   });
   context.state.put(leaseKey(session, id), presence);
+  endTurn(context, inode);
   indexPartLease(context, inode, writeId);
   if (inode.writeType === undefined && context.usage.tree.defaults > 0) {
     // A file from the UFS has no write type yet. It must keep being written back.
@@ -71,28 +71,10 @@ export function firstLease(context: Context): NonNullable<Inode["lease"]> {
   return { session, writeId: context.position as number as WriteId };
 }
 
-/**
- * If another open session holds the file's write lease, asks it to release the lease and fails with
- * `LeaseConflict`.
- */
+/** Guards a command that changes a file without taking its lease. Fails as `requireTurn` does. */
 export function requireNoOtherLease(context: Context, inode: Inode): void {
-  const holder = inode.lease?.session;
-  if (holder === undefined || holder === context.session || !isOpen(context.state, holder)) return;
-  refuse("LeaseConflict", `session ${holder} is writing the file`, (after) => {
-    recall(after, inode.id);
-  });
-}
-
-/**
- * Asks the holder to release its lease because another session is waiting. Asking again does not
- * extend the holder's deadline.
- */
-function recall(context: Context, id: InodeId): void {
-  const lease = inodeOf(context.state, id)?.lease;
-  if (lease === undefined || lease.recalledAtMs !== undefined) return;
-  patchInternal(context, id, { lease: { ...lease, recalledAtMs: context.clusterTimeMs } });
-  context.state.put(recallKey(id), presence);
-  context.notes.changes.recalled.push(id);
+  requireTurn(context, inode);
+  endTurn(context, inode);
 }
 
 /**
@@ -121,8 +103,8 @@ export function endLease(
   const { lease } = file;
   if (lease === undefined) return;
   context.state.delete(leaseKey(lease.session, id));
-  if (lease.recalledAtMs !== undefined) context.state.delete(recallKey(id));
   patchInternal(context, id, { lease: undefined });
+  passTurn(context, file, continues === true);
   if (previousOf(file) !== undefined) patchPrevious(context, id, { flushedAt: context.wallTime });
   const { writeId, sealedOn: holders } = lease;
   const inode = blockFileInodeOf(file);

@@ -5,7 +5,7 @@
  * Invariant: when a command is rejected, the state machine rolls back its writes, along with the
  * events and change notifications that it recorded.
  */
-import type { ErrorCode } from "../../../lib/errors.ts";
+import type { ErrorCode, LeaseWait } from "../../../lib/errors.ts";
 import type {
   InodeId,
   LineageId,
@@ -135,7 +135,7 @@ export interface Changes {
   readonly links: readonly (readonly [InodeId, InodeId])[];
   /** Inodes whose write lease another session waits for. */
   readonly recalled?: readonly InodeId[] | undefined;
-  /** The queued lock requests that were granted or cancelled, identified by their log positions. */
+  /** The waits for a lock or a write lease that are over, identified by their log positions. */
   readonly endedWaits?: readonly Position[] | undefined;
   /** The session of each of `endedWaits`. */
   readonly waiters?: readonly SessionId[] | undefined;
@@ -224,13 +224,20 @@ export class Refusal extends Error {
   readonly detail: string;
   /** Runs after the rollback, for changes that must survive the rejection. */
   readonly afterwards: ((context: Context) => void) | undefined;
+  readonly queued: LeaseWait | undefined;
 
-  constructor(code: string, detail: string, afterwards?: (context: Context) => void) {
+  constructor(
+    code: string,
+    detail: string,
+    afterwards?: (context: Context) => void,
+    queued?: LeaseWait,
+  ) {
     super(detail);
     this.name = "Refusal";
     this.code = code;
     this.detail = detail;
     this.afterwards = afterwards;
+    this.queued = queued;
   }
 }
 
@@ -346,6 +353,7 @@ export function patchInternal(
       | "hasOtherObjects"
       | "holds"
       | "lease"
+      | "leaseQueue"
       | "link"
       | "cleared"
       | "extentCount"

@@ -384,6 +384,15 @@ export const inode = struct({
   isRolledBack: appended(boolean),
   /** Set on a directory whose writers have recalled wide leases, which no longer cover it. */
   isContended: appended(boolean),
+  /** The sessions that wait for the write lease (content/lease-queue.ts). Absent if none do. */
+  leaseQueue: appended(
+    struct({
+      /** In arrival order. `wait` is the log position of the session's first refused command. */
+      waiters: list(struct({ session: sessionId, wait: unsigned<Position>() })),
+      /** Cluster time at which the first waiter was told that the lease is free. */
+      turnSinceMs: optional(unsigned()),
+    }),
+  ),
 });
 export type Inode = Infer<typeof inode>;
 

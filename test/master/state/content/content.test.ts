@@ -122,6 +122,7 @@ describe("the write lease", () => {
     assert.equal(machine.inode(inode).lease?.recalledAtMs, asked, "the time counts from the first");
     assert.equal(machine.done({ kind: "lease", inode }, session).writeId, writeId);
     machine.done(commitCommand({ inode, writeId, release: true }), session);
+    machine.done({ kind: "closeSession", session: second });
     machine.done({ kind: "lease", inode }, third);
     assert.equal(machine.inode(inode).lease?.recalledAtMs, undefined);
   });

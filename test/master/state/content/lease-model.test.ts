@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import {
   type InodeId,
+  type Position,
   rootInodeId,
   type SessionId,
   type WriteId,
@@ -19,6 +20,8 @@ interface File {
   version: number;
   lease: { readonly client: number; isRecalled: boolean } | undefined;
   readonly holders: Set<number>;
+  /** The clients that wait for the lease, in arrival order. */
+  waiters: number[];
 }
 
 const client = fc.nat(2);
@@ -31,7 +34,11 @@ const step = fc.oneof(
     client,
     file,
   }),
-  fc.record({ kind: fc.constantFrom("fence" as const, "reap" as const), client, file }),
+  fc.record({
+    kind: fc.constantFrom("fence" as const, "reap" as const, "giveUp" as const),
+    client,
+    file,
+  }),
   fc.record({ kind: fc.constant("reconnect" as const), client, file }),
 );
 type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
@@ -48,6 +55,7 @@ class Model {
       version: 1,
       lease: undefined,
       holders: new Set<number>(),
+      waiters: [],
     }));
   }
 
@@ -64,11 +72,16 @@ class Model {
       for (const each of this.files) {
         if (each.lease?.client === by) each.lease = undefined;
         each.holders.delete(by);
+        each.waiters = each.waiters.filter((waiter) => waiter !== by);
       }
       return "done";
     }
     if (kind === "fence") {
       if (of.lease?.isRecalled === true) of.lease = undefined;
+      return "done";
+    }
+    if (kind === "giveUp") {
+      of.waiters = of.waiters.filter((waiter) => waiter !== by);
       return "done";
     }
     if (kind === "release") {
@@ -91,11 +104,13 @@ class Model {
       of.lease = undefined;
       return "done";
     }
-    if (of.lease !== undefined && of.lease.client !== by) {
-      of.lease.isRecalled = true;
+    if ((of.lease?.client ?? of.waiters[0] ?? by) !== by) {
+      if (of.lease !== undefined) of.lease.isRecalled = true;
+      if (!of.waiters.includes(by)) of.waiters.push(by);
       return "LeaseConflict";
     }
-    if (kind === "lease") of.lease ??= { client: by, isRecalled: false };
+    if (of.lease === undefined) of.waiters.shift();
+    if (kind === "lease") of.lease ??= { client: by, isRecalled: of.waiters.length > 0 };
     else of.version++;
     return "done";
   }
@@ -128,6 +143,12 @@ class Clients {
         return driver.answer({ kind: "closeSession", session });
       case "fence":
         return driver.answer({ kind: "fenceLease", inode, writeId });
+      case "giveUp": {
+        const own = node?.leaseQueue?.waiters.find((each) => each.session === session);
+        // Without a wait of its own, the client tries to end another's, which must have no effect.
+        const wait = (own ?? node?.leaseQueue?.waiters[0])?.wait ?? (1 as Position);
+        return driver.answer({ kind: "endLeaseWait", inode, wait }, session);
+      }
       case "unlink": {
         const name = String(place);
         return driver.answer({ kind, parent: rootInodeId, name, held: true }, session);

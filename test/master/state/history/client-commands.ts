@@ -452,6 +452,12 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const waits = locksOf(present.machine.state, inode).waiting;
     return { kind: "endLockWait", inode, wait: present.id(waits.map(({ position }) => position)) };
   },
+  endLeaseWait: (present) => {
+    const recalled = present.marked("recall/");
+    const inode = recalled.length === 0 ? present.file() : present.id(recalled);
+    const waiters = inodeOf(present.machine.state, inode)?.leaseQueue?.waiters ?? [];
+    return { kind: "endLeaseWait", inode, wait: present.id(waiters.map(({ wait }) => wait)) };
+  },
   retryWriteback: (present) => ({ kind: "retryWriteback", op: present.writebackEntry(true) }),
   discardWriteback: (present) => ({ kind: "discardWriteback", op: present.writebackEntry(true) }),
   dismissConflicts: (present) => {

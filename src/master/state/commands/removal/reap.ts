@@ -34,6 +34,7 @@ import {
   writeIdOfBlockFile,
 } from "../../core/keys.ts";
 import { dropDirectory } from "../namespace/entries.ts";
+import { forgetLeaseWaits } from "../../content/lease-queue.ts";
 import { forgetLocks } from "../../content/locks.ts";
 import { dropFileLink, forgetDirectory, forgetFileLink } from "../../namespace/links.ts";
 import { type Inode, type Link, removedInodeId } from "../../core/model.ts";
@@ -114,6 +115,7 @@ function reapInode(context: Context, inode: Inode): { rows: number; isGone: bool
     if (inode.location?.kind === "unlinked" && inode.location.owner === ufsOwnerOf(context.state))
       queueUnlinkedDelete(context, inode.mountId, inode.id);
     forgetLocks(context, inode.id);
+    forgetLeaseWaits(context, inode);
     if (inode.lineage?.readers === undefined) deleteInode(context, inode.id);
     else hollowOut(context, inode);
   }

@@ -49,7 +49,7 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
     "integration/namespace/users.",
   ],
   components: ["lib/proxy/clients.", "scripts/plan.", "scripts/mutants."],
-  "large-data-set": ["integration/reads/large-data-set."],
+  "large-data-set": ["integration/reads/large-data-set.", "integration/cluster/idle-large-cache."],
   monitoring: ["integration/cluster/visible-faults.", "integration/monitoring/prometheus."],
   engines: ["integration/lineage/engine."],
   programs: ["integration/fuse/programs.", "integration/cli/completion."],

@@ -51,8 +51,24 @@ export function workerOf(worker: WorkerInfo): Worker {
   };
 }
 
-function tierOf({ medium, quotaBytes, usedBytes }: TierUsage): Tier {
-  return { medium, capacityBytes: quotaBytes, usedBytes };
+function tierOf({
+  medium,
+  quotaBytes,
+  usedBytes,
+  pinnedBytes = 0,
+  dirtyBytes = 0,
+}: TierUsage): Tier {
+  const cachedBytes = Math.max(0, usedBytes - pinnedBytes - dirtyBytes);
+  const freeBytes = Math.max(0, quotaBytes - usedBytes);
+  return {
+    medium,
+    capacityBytes: quotaBytes,
+    usedBytes,
+    pinnedBytes,
+    dirtyBytes,
+    cachedBytes,
+    freeBytes,
+  };
 }
 
 export function processOf(listed: ListedProcess): ProcessEntry {

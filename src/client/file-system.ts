@@ -406,6 +406,10 @@ export interface Capacity {
   readonly inodes: number;
   readonly capacityBytes: number;
   readonly usedBytes: number;
+  /** For the whole cluster: the bytes in the workers' tiers. The parts do not overlap. */
+  readonly cache?:
+    | { readonly pinnedBytes: number; readonly dirtyBytes: number; readonly cachedBytes: number }
+    | undefined;
   /** Undefined if the number of inodes is unlimited. */
   readonly freeInodes?: number | undefined;
 }

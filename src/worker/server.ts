@@ -116,7 +116,7 @@ const ufsTaskSlots = 32;
 /** How long the start waits for NATS. */
 const natsWaitMs = 2000;
 const startDeadlineMs = 10_000;
-const pinsDeadlineMs = 5000;
+const pinsDeadlineMs = 30_000;
 const mountTargetsDeadlineMs = 10_000;
 /** A call that is repeated loses its place in the queue. Pings detect a leader that is gone. */
 const ufsTokensDeadlineMs = 600_000;
@@ -395,19 +395,15 @@ export async function startWorker(
 
   const pins = new Pins({
     blockStore,
-    ask: async (inodes, signal) => {
-      const options = {
-        deadlineMs: pinsDeadlineMs,
-        idempotent: true,
-        from: "any",
-        signal,
-      } as const;
-      const {
-        any,
-        pinned,
-        media = [],
-      } = await masters.call(masterApi.pinned, { inodes, worker: id! }, options);
-      return any ? new Map(pinned.map((inode, i) => [inode, media[i]])) : undefined;
+    ask: async (request, signal) => {
+      const limits = { deadlineMs: pinsDeadlineMs, idempotent: true, signal };
+      const options = request.hasChanged ? limits : ({ ...limits, from: "any" } as const);
+      const { pinned, media } = await masters.call(
+        masterApi.pinned,
+        { ...request, worker: id! },
+        options,
+      );
+      return new Map(pinned.map((inode, i) => [inode, media[i]]));
     },
     logger,
   });
@@ -443,7 +439,7 @@ export async function startWorker(
     onSchemes: preloadLibraries,
     throttles,
     natsProblem: () => connection.problem,
-    misplaced: () => pins.misplaced,
+    pins,
     blockSizeBytes: own.blockSizeBytes,
     logger,
     onFatal: fail,

@@ -3,7 +3,11 @@ import { Meter } from "../../components/status.tsx";
 import { formatBytes } from "../../lib/format.ts";
 
 /** Shows how full a tier is. A full cache is normal, so the bar never turns into a warning. */
-export function TierUsage({ medium, usedBytes, capacityBytes }: Tier) {
+export function TierUsage(tier: Tier) {
+  const { medium, usedBytes, capacityBytes } = tier;
+  const parts = (["pinned", "dirty", "cached", "free"] as const).map(
+    (part) => `${formatBytes(tier[`${part}Bytes`])} ${part}`,
+  );
   return (
     <div class="stack tight">
       <div class="row between small">
@@ -13,6 +17,7 @@ export function TierUsage({ medium, usedBytes, capacityBytes }: Tier) {
         </span>
       </div>
       <Meter share={usedBytes / capacityBytes} label={`${medium} used`} />
+      <span class="muted small">{parts.join(", ")}</span>
     </div>
   );
 }

@@ -37,7 +37,15 @@ const election = z.object({
 });
 export type Election = z.infer<typeof election>;
 
-const tier = z.object({ medium, capacityBytes: totalBytes, usedBytes: totalBytes });
+const tier = z.object({
+  medium,
+  capacityBytes: totalBytes,
+  usedBytes: totalBytes.describe("The sum of pinned, dirty and cached bytes"),
+  pinnedBytes: totalBytes.describe("Persisted data that a pin or a minimum replica count protects"),
+  dirtyBytes: totalBytes.describe("Replicas of unpersisted data"),
+  cachedBytes: totalBytes.describe("Data that can be evicted at any time"),
+  freeBytes: totalBytes,
+});
 export type Tier = z.infer<typeof tier>;
 
 const worker = z.object({

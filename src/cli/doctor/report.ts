@@ -47,6 +47,7 @@ const checkOfProblem: Record<Problem["kind"], CheckName> = {
   unfinalizedUpgrade: "masters",
   wrongCluster: "masters",
   unclaimedData: "workers",
+  fullCache: "workers",
   noWorkers: "workers",
   lostWorker: "workers",
   suspectWorker: "workers",

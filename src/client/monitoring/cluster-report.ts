@@ -70,8 +70,15 @@ function capacityOf(workers: readonly WorkerInfo[]): TierUsage[] {
   const live = workers.flatMap(({ state, tiers }) => (state === "live" ? tiers : []));
   return (["MEM", "SSD", "HDD"] as const).flatMap((medium) => {
     const tiers = live.filter((tier) => tier.medium === medium);
-    const quotaBytes = tiers.reduce((sum, tier) => sum + tier.quotaBytes, 0);
-    const usedBytes = tiers.reduce((sum, tier) => sum + tier.usedBytes, 0);
-    return tiers.length === 0 ? [] : { medium, quotaBytes, usedBytes };
+    const total = (key: Exclude<keyof TierUsage, "medium">) =>
+      tiers.reduce((sum, tier) => sum + (tier[key] ?? 0), 0);
+    if (tiers.length === 0) return [];
+    return {
+      medium,
+      quotaBytes: total("quotaBytes"),
+      usedBytes: total("usedBytes"),
+      pinnedBytes: total("pinnedBytes"),
+      dirtyBytes: total("dirtyBytes"),
+    };
   });
 }

@@ -2,6 +2,7 @@
  * Deletes orphaned block files: those that a worker reports but the metadata does not reference.
  * Workers remove orphaned cached data themselves (worker/heartbeat/orphaned-data.ts).
  * A block file counts as orphaned only after the log entry that issued its write id was applied.
+ * After a scan that found nothing, the next one waits for a change.
  */
 import { assert } from "../../lib/assert.ts";
 import { addToGroup } from "../../lib/collections/groups.ts";
@@ -9,7 +10,7 @@ import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import { withTimeout } from "../../lib/abort.ts";
 import { indexOfPosition, type WorkerId } from "../../lib/ids.ts";
-import type { LeaderContext } from "../runtime/leader-loop.ts";
+import type { ChangeCounter, LeaderContext } from "../runtime/leader-loop.ts";
 import { abandonedAmong } from "../state/cluster/abandoned-writes.ts";
 import type { BlockFileName } from "../state/extents/block-files.ts";
 import { blockFileKey, holderIndexKey, inodeKey } from "../state/core/keys.ts";
@@ -30,7 +31,7 @@ const sweepsPerStep = 10;
 const maxSweptReplicas = 1000;
 /**
  * Maximum pause between two complete scans, in cleanup rounds. The pause is one round for each
- * batch checked since an orphan was last found. Without it, an idle leader would scan continuously.
+ * batch checked since an orphan was last found. Without it, a busy leader would scan continuously.
  */
 const maxSweepPauseRounds = 60;
 
@@ -38,7 +39,7 @@ interface Replica extends BlockFileName {
   readonly worker: WorkerId;
 }
 
-export interface OrphanSweeperOptions extends LeaderContext {
+export interface OrphanSweeperOptions extends LeaderContext, ChangeCounter {
   readonly appliedIndex: () => number;
   readonly locations: Locations;
   readonly dispatcher: TaskDispatcher;
@@ -50,6 +51,8 @@ export class OrphanSweeper {
   /** Batches that the current scan has checked since it last found an orphan. */
   #cleanBatches = 0;
   #sweepPauseRounds = 0;
+  /** The change count when the last scan began. Undefined if that scan must be repeated anyway. */
+  #scannedAt: number | undefined;
   /** Workers with an outstanding request to delete orphaned block files. */
   readonly #dropping = new Set<WorkerId>();
   readonly #failures: FailureLog;
@@ -68,7 +71,12 @@ export class OrphanSweeper {
   async step(): Promise<void> {
     const { reader, locations, dispatcher, leaderTerm, logger } = this.#options;
     if (this.#sweepPauseRounds > 0 && --this.#sweepPauseRounds > 0) return;
-    this.#sweep ??= replicasIn(locations);
+    if (this.#sweep === undefined) {
+      const changeCount = this.#options.changeCount();
+      if (changeCount === this.#scannedAt) return;
+      this.#scannedAt = changeCount;
+      this.#sweep = replicasIn(locations);
+    }
     const orphans = new Map<WorkerId, BlockFileName[]>();
     for (let i = 0; i < sweepsPerStep; i++) {
       const next = this.#sweep.next();
@@ -115,6 +123,8 @@ export class OrphanSweeper {
       holderIndexKey(worker, inode, writeId),
       inodeKey(inode),
     ]);
+    const scannedAt = this.#scannedAt;
+    this.#scannedAt = undefined;
     await reader.readAhead([...new Set(rows)]);
     const appliedIndex = this.#options.appliedIndex();
     const orphans = replicas.filter(
@@ -122,6 +132,8 @@ export class OrphanSweeper {
         indexOfPosition(each.writeId) <= appliedIndex && blockFileUse(reader, each) === "unknown",
     );
     assert(!orphans.some((each) => isHolder(reader, each)), "a held replica counts as an orphan");
+    const isUndecided = replicas.some((each) => indexOfPosition(each.writeId) > appliedIndex);
+    if (orphans.length === 0 && !isUndecided) this.#scannedAt = scannedAt;
     return orphans;
   }
 }

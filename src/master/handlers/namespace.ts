@@ -536,6 +536,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
         : { capacityBytes: bytes.limit, usedBytes: bytes.used };
     return {
       ...space,
+      cache: inode === undefined ? cacheContents(parts) : undefined,
       inodes: inodes?.used ?? inodeCount(metastore),
       freeInodes: inodes && Math.max(0, inodes.limit - inodes.used),
       freeQuotaBytes: bytes && Math.max(0, bytes.limit - bytes.used),
@@ -722,6 +723,18 @@ export function missing(code: Missing, operation: string, caller: Actor): WeirEr
     InvalidArgument: "it leads through too many symbolic links",
   };
   return new WeirError(code, `${operation}: ${reasons[code]}`);
+}
+
+function cacheContents({ metastore, registry }: MasterParts) {
+  const sum = { pinnedBytes: 0, dirtyBytes: 0, cachedBytes: 0 };
+  for (const { id } of workersOf(metastore).filter(({ state }) => state === "live")) {
+    for (const [place, { pinnedBytes, dirtyBytes }] of registry.heldBytes(id).entries()) {
+      sum.pinnedBytes += pinnedBytes;
+      sum.dirtyBytes += dirtyBytes;
+      sum.cachedBytes += Math.max(0, registry.usedBytes(id)[place]! - pinnedBytes - dirtyBytes);
+    }
+  }
+  return sum;
 }
 
 /**

@@ -2,18 +2,11 @@
 import { WeirError } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { noPolicy } from "../../rpc/protocol/path-policy.ts";
-import { ttlClockKey } from "../state/core/keys.ts";
+import { inodeKey, ttlClockKey } from "../state/core/keys.ts";
 import { type Inode, stateClock } from "../state/core/model.ts";
-import { effectiveOf, ownPolicy } from "../state/core/path-policies.ts";
+import { effectiveOf, nearestValue, ownPolicy } from "../state/core/path-policies.ts";
 import { clockDriftMs, clockToleranceMs, isClockTrusted } from "../state/policies/ttl.ts";
-import {
-  clockOf,
-  inodeOf,
-  inodeUsageOf,
-  pathOf,
-  writebackErrorOf,
-  treeOf,
-} from "../state/core/queries.ts";
+import { clockOf, inodeOf, inodeUsageOf, pathOf, writebackErrorOf } from "../state/core/queries.ts";
 import { cacheStatesOf, cacheUsageOf } from "../reads/cache-states.ts";
 import { policiesPage } from "../reads/listings.ts";
 import {
@@ -94,18 +87,24 @@ export function servePaths(server: MasterServer, parts: MasterParts): void {
     cacheUsageOf(metastore, (await parts.leader(signal)).layouts, page),
   );
 
-  server.handle(masterApi.pinned, ({ inodes, worker }) => {
+  server.handle(masterApi.pinned, async ({ inodes, worker, hasChanged }, { signal }) => {
     checkBatchSize(inodes.length);
-    const { pins = 0, replications = 0 } = treeOf(metastore) ?? {};
-    const any = pins + replications > 0;
+    const leader = hasChanged ? await parts.leader(signal) : undefined;
+    // The worker does not ask again, so the answer must include the change that was announced.
+    if (leader === undefined) await readBarrier(parts, "linearizable", { signal });
+    const keys = inodes.map(inodeKey);
+    await metastore.readAhead(keys);
     let known: CachePlan | undefined;
     const plan = () => (known ??= new CachePlan(metastore));
-    const found = (any ? inodes : []).flatMap((inode) => {
+    const found = inodes.flatMap((inode) => {
       const pin = pinOf({ reader: metastore, plan }, inode, worker);
+      const hasMax = () => nearestValue(metastore, inode, "replication")?.max !== undefined;
+      if (leader && (pin !== undefined || hasMax())) leader.replicas.recheck(inode);
       return pin === undefined ? [] : [{ inode, medium: pin.medium }];
     });
-    const pinned = found.map(({ inode }) => inode);
-    return { any, pinned, media: found.map(({ medium }) => medium) };
+    // Sweeps visit every cached file, which would displace the rows that clients use.
+    metastore.evictReadAhead(keys);
+    return { pinned: found.map(({ inode }) => inode), media: found.map(({ medium }) => medium) };
   });
 
   server.handle(masterApi.policies, async ({ after, limit, caller }, { signal }) => {

@@ -20,6 +20,7 @@ import {
 import type { StateReader } from "../metastore/types.ts";
 import { findConflicts, conflictsPage } from "../writeback/conflicts.ts";
 import type { UfsChecks } from "../problems/ufs-checks.ts";
+import { findFullCache } from "../problems/full-cache.ts";
 import { workerDiskProblems } from "../problems/worker-disks.ts";
 import { lostFiles } from "../reads/listings.ts";
 import { findFrequentElections, starvedWorkers } from "../problems/starvation.ts";
@@ -68,6 +69,7 @@ const finders: readonly Finder[] = [
   findUnreachableUfs,
   findStuckWriteback,
   findStuckWork,
+  findFullCache,
   findConflicts,
   findFailingSpills,
   findStarvedWorkers,

@@ -165,6 +165,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
         .map(({ inode, writeId }) => ({ inode, writeId })),
       wanted: registry.wantedAfter(beat),
       obsolete: parts.leading()?.obsolete.since(beat.obsoleteAfter),
+      pins: parts.leading()?.pinChanges.since(beat.pinsAfter),
       // Whether the worker may send its full block report now; only a few may do so at once. Check
       // again here, because another worker may have finished during the long poll.
       slot: hasSlot || registry.takeSlot(beat),
@@ -249,14 +250,18 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   const describe = (isForAdmin: boolean): WorkerInfo[] => {
     const known = workersOf(metastore).filter(({ state }) => state !== "gone");
     return known.map(({ id, uuid, host, address, state, tiers, ...drain }) => {
-      const used = registry.usedBytes(id);
+      const [used, held] = [registry.usedBytes(id), registry.heldBytes(id)];
       return {
         id,
         uuid,
         host,
         address,
         state,
-        tiers: tiers.map((tier, place) => ({ ...tier, usedBytes: used[place] ?? 0 })),
+        tiers: tiers.map((tier, place) => ({
+          ...tier,
+          usedBytes: used[place] ?? 0,
+          ...held[place],
+        })),
         silentMs: registry.silentMs(id),
         // Only admins see disk problems, because the messages reveal paths on the worker's host.
         disks: isForAdmin ? registry.disks(id) : undefined,

@@ -7,6 +7,7 @@
  *    complete. Until then, `isBeingCopied` keeps the leader from allowing the replica's eviction.
  * 2. Failed copies are retried with backoff.
  * 3. Every copy has a timeout, so a live worker with a hung disk cannot block other copies forever.
+ * 4. A pin's data is requested only from a worker that reports space for it.
  */
 import { lru } from "../../lib/collections/lru.ts";
 import { hasCode, knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
@@ -55,6 +56,9 @@ const exclusionMs = 10 * 60_000;
 /** Maximum number of block files whose copy failures are remembered. */
 const maxFailures = 10_000;
 
+/** The reason for missing replicas that no retry removes. */
+export const tooFewWorkers = "no other worker is reachable";
+
 /** A reachable worker that can receive replicas. */
 export interface CopyTarget {
   readonly id: WorkerId;
@@ -62,6 +66,8 @@ export interface CopyTarget {
   readonly zone?: string | undefined;
   /** Free space, including evictable data. */
   readonly freeBytes: number;
+  /** How much more pinned data the worker would load. */
+  readonly pinRoomBytes?: number | undefined;
   /** The media of the worker's tiers. */
   readonly media: readonly Medium[];
 }
@@ -87,6 +93,13 @@ export interface ReplicaCopyOptions {
   readonly signal: AbortSignal;
 }
 
+/** Data that a worker has no space for. The copy can advance once `nextBytes` fit. */
+export interface Lack {
+  readonly worker: WorkerId;
+  readonly bytes: number;
+  readonly nextBytes: number;
+}
+
 type NewCopyTask = Extract<NewTask, { kind: "copyBlockFile" }>;
 type Stripes = Pick<MissingPiece, "stripes" | "bytes" | "holders">;
 
@@ -99,6 +112,7 @@ interface Destination {
   readonly target: WorkerId;
   readonly medium: Medium | undefined;
   readonly bytesPerSecond?: number | undefined;
+  readonly isPinned?: boolean;
   /** Cancels the copy. */
   readonly signal?: AbortSignal;
 }
@@ -142,6 +156,10 @@ export class BlockFileCopier {
     return this.#inFlight.get(nameOf(inode, writeId))?.has(worker) === true;
   }
 
+  isInFlight(inode: InodeId, writeId: WriteId): boolean {
+    return this.#inFlight.has(nameOf(inode, writeId));
+  }
+
   /** Returns the background copies that have failed and are still being retried. */
   failing(): Repetition[] {
     const nowMs = this.#options.clock.monotonicMs();
@@ -180,7 +198,7 @@ export class BlockFileCopier {
       if (this.#isExcluded(target) || this.isBeingCopied(target, inode, part.writeId)) continue;
       this.#startDirty(inode, part, { target, medium });
     }
-    return targets.length < missing ? "no other worker is reachable" : failure?.reason;
+    return targets.length < missing ? tooFewWorkers : failure?.reason;
   }
 
   /** Returns the copies that a policy needs. */
@@ -199,25 +217,48 @@ export class BlockFileCopier {
     const suitable = medium && targets().filter(({ media }) => media.includes(medium));
     return {
       replicas: min,
-      available: this.#available(),
+      available: this.available(),
       presumed: cached.unanswered.filter((id) => acceptsNewReplicas(reader, id)),
       preferred: suitable && new Set(suitable.map(({ id }) => id)),
     };
   }
 
-  /** Like `copy`, for a UFS object. */
+  /** Like `copy`, for a UFS object. Leaves out the workers that have no space, and returns them. */
   async cache(object: StoredObject, cached: CachedObject, wanted: Minimum) {
-    const { clock, leaderTerm } = this.#options;
-    const [{ inode, writeId }, { medium }] = [object, wanted];
     const shortfall = await this.shortfallOf(object, cached, wanted);
+    const [targets, lacks] = [new Array<WorkerId>(), new Array<Lack>()];
+    for (const worker of new Set(shortfall.pieces.flatMap((piece) => piece.targets))) {
+      const pieces = shortfall.pieces.filter((piece) => piece.targets.includes(worker));
+      const { from, to } = pieces[0]!.stripes[0]!;
+      const bytes = pieces.reduce((sum, piece) => sum + piece.bytes, 0);
+      if (this.hasPinRoom(worker, to - from)) targets.push(worker);
+      else lacks.push({ worker, bytes, nextBytes: to - from });
+    }
+    const failure =
+      targets.length === 0 ? undefined : await this.#cacheOn(targets, object, shortfall, wanted);
+    return { failure, lacks, isShort: shortfall.isShort, hasTried: targets.length > 0 };
+  }
+
+  hasPinRoom(worker: WorkerId, bytes: number): boolean {
+    const target = this.#options.targets().find(({ id }) => id === worker);
+    return target !== undefined && bytes <= (target.pinRoomBytes ?? Infinity);
+  }
+
+  /** Starts the copies to these workers. Returns why they must be tried again, if that is known. */
+  async #cacheOn(
+    targets: readonly WorkerId[],
+    object: StoredObject,
+    shortfall: Shortfall,
+    { medium }: Minimum,
+  ): Promise<string | undefined> {
+    const { clock, leaderTerm } = this.#options;
+    const { inode, writeId } = object;
     const failure = this.#failures.get(nameOf(inode, writeId));
-    const reason = shortfall.isShort ? "no other worker is reachable" : undefined;
-    if (shortfall.pieces.length === 0) return reason;
     if (failure !== undefined && clock.monotonicMs() < failure.untilMs) return failure.reason;
     await this.#recordHolders(object, shortfall);
     const mount = inodeOf(this.#options.reader, inode)?.mountId;
     const isLimited = mount !== undefined && this.#options.rateLimits?.isLimited(mount) === true;
-    for (const target of new Set(shortfall.pieces.flatMap((piece) => piece.targets))) {
+    for (const target of targets) {
       if (isLimited) {
         if (!(await this.#hasRoomUnderLimit())) return "it waits for a mount's rate limit";
       } else while (this.#count >= maxConcurrent) await Promise.race(this.#all());
@@ -227,13 +268,13 @@ export class BlockFileCopier {
       let leftBytes = pieces.reduce((sum, { bytes }) => sum + bytes, 0);
       const work = async () => {
         for (const piece of pieces) {
-          await this.#cache(object, piece, { target, medium });
+          await this.#cache(object, piece, { target, medium, isPinned: true });
           leftBytes -= piece.bytes;
         }
       };
       this.#start(object, target, work, () => -leftBytes, isLimited);
     }
-    return reason ?? failure?.reason;
+    return failure?.reason;
   }
 
   /** Waits for running loads, but not for a rate limit, which would hold up the caller's other files. */
@@ -251,7 +292,7 @@ export class BlockFileCopier {
    */
   async planLoad(object: StoredObject, cached: CachedObject, replicas: number) {
     const { reader, plan } = this.#options;
-    const responding = [...this.#available()].filter((id) => !cached.unanswered.includes(id));
+    const responding = [...this.available()].filter((id) => !cached.unanswered.includes(id));
     const expected = workersOf(reader).filter(
       ({ id, state, draining }) => state === "live" && !draining && !this.#isExcluded(id),
     );
@@ -270,7 +311,8 @@ export class BlockFileCopier {
     return this.#cache(object, piece, { target, medium: undefined, ...limits });
   }
 
-  #available(): Set<WorkerId> {
+  /** Returns the workers that can take replicas. */
+  available(): Set<WorkerId> {
     return new Set(this.#options.targets().flatMap(({ id }) => (this.#isExcluded(id) ? [] : id)));
   }
 
@@ -295,17 +337,20 @@ export class BlockFileCopier {
     await Promise.allSettled(this.#stripedHolders(object, cached).map(join));
   }
 
-  /** Like `join`, but in the background, and only while few copies are running. */
-  joinSoon(object: StoredObject, cached: CachedObject): void {
+  /** Like `join`, but in the background, unless many copies are running. Then returns false. */
+  joinSoon(object: StoredObject, cached: CachedObject): boolean {
     const nowMs = this.#options.clock.monotonicMs();
     const name = nameOf(object.inode, object.writeId);
     const isDue = nowMs >= (this.#joinedAtMs.get(name) ?? -Infinity) + policies.background.maxMs;
-    if (!isDue || this.#inFlight.has(name) || this.#count >= maxConcurrent / 2) return;
-    for (const target of this.#stripedHolders(object, cached)) {
+    const holders = isDue ? this.#stripedHolders(object, cached) : [];
+    if (holders.length === 0) return true;
+    if (this.#inFlight.has(name) || this.#count >= maxConcurrent / 2) return false;
+    for (const target of holders) {
       this.#joinedAtMs.set(name, nowMs);
       const work = () => this.#cache(object, "join", { target, medium: undefined });
       this.#start(object, target, work, () => 0);
     }
+    return true;
   }
 
   #stripedHolders({ inode, size }: StoredObject, cached: CachedObject): WorkerId[] {
@@ -540,7 +585,7 @@ export class BlockFileCopier {
 
   async #cache(object: StoredObject, piece: Stripes | "join", to: Destination): Promise<void> {
     const { inode, writeId, size } = object;
-    const { target, medium, bytesPerSecond } = to;
+    const { target, medium, bytesPerSecond, isPinned } = to;
     const ufs = await this.#options.objectOf(inode);
     if (ufs?.writeId !== writeId) {
       throw new WeirError("Stale", `${copying(object, target)}: the UFS content has changed`);
@@ -550,7 +595,7 @@ export class BlockFileCopier {
     else {
       const { stripes, holders, bytes } = piece;
       const from = holders.filter((id) => id !== target);
-      await this.#run({ ...task, from, stripes, bytesPerSecond }, to, bytes);
+      await this.#run({ ...task, from, stripes, bytesPerSecond, isPinned }, to, bytes);
     }
   }
 
@@ -608,7 +653,7 @@ function copying({ inode, writeId }: BlockFileName, worker: WorkerId): string {
 
 export function noTargetError({ inode, writeId }: BlockFileName): WeirError {
   const operation = `Cannot copy block file ${nameOf(inode, writeId)}`;
-  return new WeirError("Unavailable", `${operation}: no other worker is reachable`);
+  return new WeirError("Unavailable", `${operation}: ${tooFewWorkers}`);
 }
 
 function nameOf(inode: InodeId, writeId: WriteId): string {

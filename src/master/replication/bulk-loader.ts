@@ -58,6 +58,8 @@ export interface BulkLoad {
   readonly isPrefetch?: boolean;
   /** The zone whose owners get the files, if each zone has its own cache. */
   readonly zone?: string | undefined;
+  /** Returns false to skip a file. */
+  readonly admits?: (file: Inode, owner: WorkerId) => boolean;
 }
 
 export class BulkLoader {
@@ -86,7 +88,8 @@ export class BulkLoader {
     const byOwner = new Map<WorkerId, Inode[]>();
     for (const file of files) {
       const owner = ownerOf(file);
-      if (owner !== undefined) byOwner.set(owner, [...(byOwner.get(owner) ?? []), file]);
+      if (owner !== undefined && load.admits?.(file, owner) !== false)
+        byOwner.set(owner, [...(byOwner.get(owner) ?? []), file]);
     }
     const batches = [...byOwner].flatMap(([worker, own]) =>
       batchesOf(own, maxBulkLoadFiles).map((batch) => {

@@ -78,6 +78,8 @@ export function allOf({ inode, writeId, size }: StoredObject) {
 
 /** Valid for the workers that existed when it was made. */
 export class CachePlan {
+  /** Suspect workers keep their rank, so the workers that stand in for them come later in it. */
+  readonly suspectCount: number;
   readonly #sharesHost: boolean;
   readonly #draining: readonly WorkerId[];
   readonly #placement: Placement;
@@ -88,6 +90,7 @@ export class CachePlan {
     const hosts = workers.flatMap(({ state, host }) => (state === "live" ? host : []));
     this.#sharesHost = hosts.length > 1 && new Set(hosts).size === 1;
     this.#draining = workers.flatMap(({ id, draining }) => (draining === true ? id : []));
+    this.suspectCount = workers.filter((each) => each.state === "live" && each.isSuspect).length;
     this.#placement = new Placement(workers);
     this.#blockSizeBytes = clusterOf(reader)!.blockSizeBytes;
   }

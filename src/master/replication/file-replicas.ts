@@ -16,6 +16,7 @@ import type { Locations } from "../workers/locations.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import { allOf, type Shortfall, storedObjectOf } from "./cache-plan.ts";
 import type { Caches } from "./cached-replicas.ts";
+import type { LoadBudget } from "./load-budget.ts";
 import { partsOf } from "./target-replicas.ts";
 
 /**
@@ -44,6 +45,8 @@ export interface ReplicationRequest {
    * the concurrency limit is reached.
    */
   readonly tryAcquireSlot: () => (() => void) | undefined;
+  /** Limits the data that is loaded from the UFS. */
+  readonly budget?: LoadBudget | undefined;
   readonly onProgress: CopyProgressCallback;
   readonly signal: AbortSignal;
 }
@@ -115,7 +118,7 @@ function objectOf({ reader }: FileReplicasOptions, inode: InodeId) {
 
 async function piecesOf(
   inode: InodeId,
-  { replicas, includeDirty, bytesPerSecond, signal }: ReplicationRequest,
+  { replicas, includeDirty, bytesPerSecond, budget, signal }: ReplicationRequest,
   options: FileReplicasOptions,
 ): Promise<Piece[]> {
   const { reader, locations, lookup, copier, clock } = options;
@@ -138,12 +141,21 @@ async function piecesOf(
     const cached = await lookup.find(allOf(object));
     shortfall = await copier.planLoad(object, cached, replicas);
     if (shortfall === undefined) await retry.pause();
-    else await copier.join(object, cached, limits);
+    else {
+      await copier.join(object, cached, limits);
+      budget?.reset(inode);
+      for await (const stripe of options.plan().stripesOf(object)) {
+        for (const worker of cached.holdersOf(stripe))
+          if (!cached.isSecondCopy(worker, stripe))
+            budget?.count(inode, worker, stripe.to - stripe.from);
+      }
+    }
   }
   for (const { stripes, bytes, targets, ...piece } of shortfall.pieces) {
     const [holders, left] = [[...piece.holders], [...targets]];
     const addReplica = async () => {
       const target = left.shift()!;
+      budget?.claim(inode, target, bytes);
       await copier.load(object, { stripes, bytes, holders: [...holders] }, target, limits);
       holders.push(target);
     };

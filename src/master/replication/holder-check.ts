@@ -11,8 +11,8 @@
  * 2. Only finished writes are checked, because their data is never sent again.
  * 3. A damaged replica is retained unless a reachable holder has a complete one or lineage can
  *    recompute it. Two damaged replicas may together contain all the data.
- * 4. All dirty replicas are scanned periodically in bounded steps. Reported removals are checked
- *    immediately.
+ * 4. All dirty replicas are scanned periodically in bounded steps, unless nothing has changed or was
+ *    suspected since the last scan began. Reported removals are checked immediately.
  */
 import type { WorkerId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -35,7 +35,7 @@ import type { Locations } from "../workers/locations.ts";
 import { TimeSlice } from "../runtime/time-slice.ts";
 import type { Heartbeat, WorkerRegistry } from "../workers/registry.ts";
 import type { BlockFileName } from "../state/extents/block-files.ts";
-import type { LeaderContext } from "../runtime/leader-loop.ts";
+import type { ChangeCounter, LeaderContext } from "../runtime/leader-loop.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 
 /** Each `step` scans up to `pagesPerStep` pages of `pageSize` block files for every worker. */
@@ -57,6 +57,8 @@ interface Check {
   /** Scan cursor. If undefined, a new scan starts at `walkAtMs`. */
   after: BlockFileName | undefined;
   walkAtMs: number;
+  /** The change count when the last scan began. Undefined if there has been a suspect since. */
+  walkedAt: number | undefined;
   /**
    * Replicas that appear to be missing. Each counts as lost if the worker's block report number
    * `decidedBy` still lacks it.
@@ -64,7 +66,7 @@ interface Check {
   readonly suspects: Map<string, BlockFileName & { readonly decidedBy: number }>;
 }
 
-export interface HolderCheckOptions extends Omit<LeaderContext, "propose"> {
+export interface HolderCheckOptions extends Omit<LeaderContext, "propose">, ChangeCounter {
   readonly locations: Locations;
   readonly registry: WorkerRegistry;
   readonly propose: (commands: readonly Command[]) => Promise<CommandResult[]>;
@@ -108,6 +110,7 @@ export class HolderCheck {
       generation: progress.generation,
       after: undefined,
       walkAtMs: 0,
+      walkedAt: undefined,
       suspects: new Map(),
     };
     this.#checks.set(worker, check);
@@ -179,6 +182,11 @@ export class HolderCheck {
   async #walk(worker: WorkerId, check: Check): Promise<void> {
     const { reader, registry, clock } = this.#options;
     if (clock.monotonicMs() < check.walkAtMs) return;
+    if (check.after === undefined) {
+      const changeCount = this.#options.changeCount();
+      if (changeCount === check.walkedAt) return;
+      check.walkedAt = changeCount;
+    }
     for (let pages = 0; pages < pagesPerStep && check.suspects.size < maxSuspects; pages++) {
       const page = await heldBlockFilesPage(reader, worker, {
         after: check.after,
@@ -211,15 +219,17 @@ export class HolderCheck {
     const progress = this.#options.registry.reportProgressOf(beat.worker);
     if (beat.full || check === undefined || progress?.generation !== check.generation) return;
     for (const blockFile of [...beat.removed, ...beat.changed]) {
-      if (check.suspects.size >= maxSuspects) return;
-      this.#suspect(beat.worker, blockFile, check);
+      if (check.suspects.size < maxSuspects) this.#suspect(beat.worker, blockFile, check);
+      else check.walkedAt = undefined;
     }
   }
 
   #suspect(worker: WorkerId, blockFile: BlockFileName, check: Check): void {
     const { inode, writeId } = blockFile;
     const name = `${inode}.${writeId}`;
-    if (check.suspects.has(name) || !this.#isMissing(worker, blockFile)) return;
+    if (!this.#isMissing(worker, blockFile)) return;
+    check.walkedAt = undefined;
+    if (check.suspects.has(name)) return;
     const decidedBy = this.#options.registry.askFor(worker, blockFile);
     check.suspects.set(name, { inode, writeId, decidedBy });
   }

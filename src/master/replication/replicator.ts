@@ -1,14 +1,19 @@
 /**
  * Maintains the replica counts that policies and writers request, adding and dropping replicas as
- * needed. Periodically scans subtrees with a replication policy and under-replicated dirty files. A
- * policy change or a lost worker triggers a scan immediately. Runs for one leader term and keeps no
- * state that the next leader needs.
+ * needed. Runs for one leader term and keeps no state that the next leader needs.
+ *
+ * A *round* scans every subtree with a pin or a replication policy. It runs at the start of the term,
+ * when the workers change, and when a full worker has space again. Between rounds, only changed files
+ * are checked: log entries and the workers (worker/eviction/pins.ts) say which. Under-replicated
+ * dirty files have an index, which is scanned periodically.
  *
  * Invariants
  * 1. Only cached replicas are dropped, never dirty ones.
  * 2. Directories are loaded from the UFS only if they are pinned. A minimum replica count applies
  *    only to files whose metadata is already loaded.
  * 3. The scans for dirty data make no `CacheLookup`.
+ * 4. A file that lacks replicas is checked again in the next step, unless it waits for space or for
+ *    another worker. It then rests until a round or a change.
  */
 import pMap from "p-map";
 import { linkAbort, withTimeout } from "../../lib/abort.ts";
@@ -17,13 +22,14 @@ import { sleepOn } from "../../lib/clock.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { PathPolicy } from "../../rpc/protocol/path-policy.ts";
-import type { StateEvent } from "../state/context/context.ts";
+import type { Changes, StateEvent } from "../state/context/context.ts";
 import type { Inode } from "../state/core/model.ts";
 import { isInodeUnused } from "../state/extents/block-files.ts";
 import { bitOf } from "../state/core/path-policies.ts";
 import {
   inodeOf,
   isReachable,
+  primaryLinkOf,
   acceptsNewReplicas,
   treeOf,
   workerOf,
@@ -32,8 +38,17 @@ import {
 import { maxBulkFileBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { CachedObject, CacheLookup } from "./cache-lookup.ts";
 import { allOf, type CachedReplica, type StoredObject, storedObjectOf } from "./cache-plan.ts";
-import { BlockFileCopier, type CopierOptions } from "./block-file-copier.ts";
-import { repeatWhileLeading } from "../runtime/leader-loop.ts";
+import {
+  BlockFileCopier,
+  type CopierOptions,
+  type Lack,
+  tooFewWorkers,
+} from "./block-file-copier.ts";
+import { changesHomes } from "./pin-changes.ts";
+import { lru } from "../../lib/collections/lru.ts";
+import { policies as retryPolicies } from "../../lib/retry/policies.ts";
+import { backoffMs } from "../../lib/retry/retry.ts";
+import { type ChangeCounter, repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { filesHeldBy, underReplicatedFiles, policiesPage } from "../reads/listings.ts";
 import { runRateLimitedDrains } from "./rate-limited-drains.ts";
 import { TreeWalk } from "../reads/tree-walk.ts";
@@ -52,7 +67,7 @@ import { pagesOf } from "../../lib/collections/pages.ts";
 import { isPersisted, sourceOf } from "../state/core/file-states.ts";
 
 /**
- * After each full scan, the replicator pauses for as long as the scan took, within these bounds.
+ * After each step, the replicator pauses for as long as the step took, within these bounds.
  */
 const shortestRestMs = 2000;
 const longestRestMs = 60_000;
@@ -64,9 +79,11 @@ const strayRanks = 2;
 const loadTimeoutMs = 60_000;
 /** Maximum number of under-replicated files remembered for reporting. */
 const maxShort = 10_000;
+/** More changed files than this cause a round instead. */
+const maxChanged = 100_000;
 const awaitedConcurrency = 8;
 
-export interface ReplicatorOptions extends CopierOptions {
+export interface ReplicatorOptions extends CopierOptions, ChangeCounter {
   readonly lookup: Pick<CacheLookup, "find">;
   /** Asks workers to drop replicas. */
   readonly drop: (replicas: readonly CachedReplica[], signal: AbortSignal) => Promise<number>;
@@ -86,6 +103,8 @@ type Files = AsyncGenerator<ScannedFile, void>;
 interface ScannedFile {
   readonly node: Inode;
   readonly policies: Policies;
+  /** False if the scan is only for dirty data. */
+  readonly isLookedUp?: boolean;
   /** Set if the file has a UFS object whose replicas are to be checked. */
   readonly stored?: { readonly object: StoredObject; readonly cached: CachedObject };
 }
@@ -94,6 +113,12 @@ interface ScannedFile {
 export interface UnderReplicatedFile {
   readonly inode: InodeId;
   readonly reason: string;
+  /** Set if workers have no space for the replicas that the policy of inode `setOn` requires. */
+  readonly waiting?: {
+    readonly policy: "pin" | "replication";
+    readonly setOn: InodeId;
+    readonly lacks: readonly Lack[];
+  };
 }
 
 export class Replicator {
@@ -101,12 +126,20 @@ export class Replicator {
   readonly #loadFailures: FailureLog;
   readonly #copyFailures: FailureLog;
   readonly copier: BlockFileCopier;
-  /** Scans that take priority over the periodic round. */
+  /** Scans that take priority over rounds and changed files. */
   readonly #urgent: (() => Files)[] = [];
   /** Time of the next scan for under-replicated dirty data. */
   #holdersAtMs = 0;
-  #short = new Map<InodeId, string>();
-  #nextShort = new Map<InodeId, string>();
+  readonly #short = new Map<InodeId, UnderReplicatedFile>();
+  #isListIncomplete = false;
+  #isRoundDue = true;
+  /** The workers that could take replicas at the last step. */
+  #available = "";
+  /** The inodes to check in the next step. The value is true if that includes their subtree. */
+  #changed = new Map<InodeId, boolean>();
+  /** For each full worker, the least space with which a waiting copy could advance. */
+  readonly #neededBytes = new Map<WorkerId, number>();
+  readonly #failedLoads = lru<InodeId, { count: number; untilMs: number }>(maxShort);
   #resting = new AbortController();
   /** The most recently queued copies of `replicateNow`, by source. */
   readonly #awaited = new Map<WorkerId | undefined, Promise<void>[]>();
@@ -132,21 +165,35 @@ export class Replicator {
       pauseMs: 0,
       step: async () => {
         const beginMs = clock.monotonicMs();
-        await this.#round();
+        await this.#step().catch((thrown: unknown) => {
+          this.#isRoundDue = true;
+          throw thrown;
+        });
         await this.#rest(clock.monotonicMs() - beginMs);
       },
     });
   }
 
-  /** Files found under-replicated in the previous or the current round. */
   get underReplicated(): readonly UnderReplicatedFile[] {
-    const all = new Map([...this.#short, ...this.#nextShort]);
-    return [...all].map(([inode, reason]) => ({ inode, reason }));
+    return [...this.#short.values()];
   }
 
-  /** Handles the events of an applied log entry. */
-  applied(events: readonly StateEvent[]): void {
+  /** Whether more files are under-replicated than `underReplicated` lists. */
+  get isListIncomplete(): boolean {
+    return this.#isListIncomplete;
+  }
+
+  /** Handles an applied log entry. */
+  applied(events: readonly StateEvent[], changes: Pick<Changes, "inodes" | "links">): void {
+    const followsFiles = this.#short.size > 0 || this.#hasPolicies();
+    if (followsFiles) {
+      for (const inode of changes.inodes) this.recheck(inode);
+      for (const [, child] of changes.links) this.recheck(child, true);
+    }
     for (const event of events) {
+      if (followsFiles && (event.kind === "holdersReleased" || event.kind === "objectDropped"))
+        this.recheck(event.inode);
+      this.#isRoundDue ||= changesHomes.has(event.kind);
       if (event.kind === "policyChanged")
         this.#urgent.push(() => this.#lookedUp(this.#below(event.inode)));
       else if (
@@ -159,6 +206,12 @@ export class Replicator {
       else if (event.kind !== "workerRegistered") continue;
       this.#resting.abort();
     }
+  }
+
+  /** Has the next step check a file, or with `isTree` all files below a directory. */
+  recheck(inode: InodeId, isTree = false): void {
+    if (this.#changed.size >= maxChanged) this.#isRoundDue = true;
+    else if (isTree || !this.#changed.has(inode)) this.#changed.set(inode, isTree);
   }
 
   /**
@@ -219,15 +272,61 @@ export class Replicator {
     this.#resting = new AbortController();
   }
 
-  async #round(): Promise<void> {
+  async #step(): Promise<void> {
+    const changed = this.#changed;
+    this.#changed = new Map();
     this.#holdersAtMs = 0;
     await this.#runUrgent();
-    for await (const file of this.#lookedUp(this.#all())) {
+    const isRound = this.#startsRound();
+    // A round leaves out the files that no policy covers.
+    if (isRound) for (const inode of this.#short.keys()) this.recheck(inode);
+    for await (const file of this.#lookedUp(isRound ? this.#all() : this.#among(changed))) {
       await this.#reconcile(file);
       await this.#runUrgent();
     }
-    this.#short = this.#nextShort;
-    this.#nextShort = new Map();
+  }
+
+  #startsRound(): boolean {
+    const available = [...this.copier.available()].join();
+    this.#isRoundDue ||=
+      available !== this.#available ||
+      [...this.#neededBytes].some(([worker, bytes]) => this.copier.hasPinRoom(worker, bytes)) ||
+      (this.#isListIncomplete && this.#short.size < maxShort / 2);
+    this.#available = available;
+    if (!this.#isRoundDue || !this.#options.isInformed()) return false;
+    this.#isRoundDue = this.#isListIncomplete = false;
+    this.#neededBytes.clear();
+    return true;
+  }
+
+  #hasPolicies(): boolean {
+    const { pins = 0, transfers = 0 } = treeOf(this.#options.reader) ?? {};
+    return pins + transfers > 0;
+  }
+
+  /** Yields the changed files that a policy covers, or that were under-replicated. */
+  async *#among(changed: ReadonlyMap<InodeId, boolean>): Files {
+    const { reader } = this.#options;
+    const parentOf = (inode: InodeId) => primaryLinkOf(reader, inode)?.parent;
+    let mayHaveLeft = false;
+    for (const inode of changed.keys())
+      if (this.#short.has(inode) && !inodeOf(reader, inode)) this.#short.delete(inode);
+    for await (const file of this.#throttled(changed.keys())) {
+      const { node, policies } = file;
+      const isCovered = coversReplicas(policies);
+      let above = isCovered ? parentOf(node.id) : undefined;
+      while (above !== undefined && changed.get(above) !== true) above = parentOf(above);
+      // The walk of that directory includes this inode.
+      if (above !== undefined && coversReplicas(replicaPolicyOf(reader, above))) continue;
+      if (node.kind !== "directory") {
+        if (isCovered || this.#short.has(node.id)) yield file;
+      } else if (changed.get(node.id) !== true) await this.#loadPinned(node);
+      else if (isCovered) yield* this.#below(node.id);
+      else mayHaveLeft ||= node.childCount > 0;
+    }
+    // A directory may have left a policy, with files that were under-replicated.
+    for (const inode of mayHaveLeft ? this.#short.keys() : [])
+      if (!coversReplicas(replicaPolicyOf(reader, inode))) this.recheck(inode);
   }
 
   async #runUrgent(): Promise<void> {
@@ -246,7 +345,8 @@ export class Replicator {
   /** Adds what the workers cache of each file, a page at a time. */
   async *#lookedUp(files: Files): Files {
     const page: ScannedFile[] = [];
-    const flush = () => Promise.all(page.splice(0).map((file) => this.#lookUp(file)));
+    const flush = () =>
+      Promise.all(page.splice(0).map((file) => this.#lookUp({ ...file, isLookedUp: true })));
     let dueMs = 0;
     for await (const file of files) {
       // Loading directories can make a page slow, and urgent scans run only between files.
@@ -261,8 +361,12 @@ export class Replicator {
     const { lookup, plan, wallTime, isInformed } = this.#options;
     const object = storedObjectOf(file.node);
     const { stored: min, max, medium } = targetReplicas(file.policies, file.node, wallTime());
+    if (object === undefined || (min === 0 && max === undefined)) return file;
     // A worker that is still scanning its tiers does not know what it has.
-    if (object === undefined || (min === 0 && max === undefined) || !isInformed()) return file;
+    if (!isInformed()) {
+      this.#isRoundDue = true;
+      return { ...file, isLookedUp: false };
+    }
     // There can be very many small files, so ask all workers only if one is missing in its homes.
     if (max === undefined && object.size <= maxBulkFileBytes) {
       const homes = new Set([...object.lastHolders, ...plan().homesOf(object, min + strayRanks)]);
@@ -276,20 +380,19 @@ export class Replicator {
   /** Yields every file covered by a pin or replication policy. */
   async *#all(): Files {
     const { reader } = this.#options;
-    const { pins = 0, transfers = 0 } = treeOf(reader) ?? {};
-    if (pins + transfers === 0) return;
+    if (!this.#hasPolicies()) return;
     const pages = pagesOf(
       (after?: InodeId) => policiesPage(reader, { after, limit: namesPerPage }),
       ({ policies, more }) => (more ? policies.at(-1)?.inode : undefined),
     );
     for await (const { policies } of pages) {
       for (const { inode, policy } of policies)
-        if (affectsReplicas(policy)) yield* this.#below(inode);
+        if (affectsReplicas(policy)) yield* this.#below(inode, hasOwnPolicy);
     }
   }
 
-  /** Yields the files at or below `root`, skipping subtrees with their own replication policy. */
-  async *#below(root: InodeId): Files {
+  /** Yields the files at or below `root`, except in the subtrees to skip. */
+  async *#below(root: InodeId, isSkipped: (inode: Inode) => boolean = () => false): Files {
     const { reader, clock, leaderTerm } = this.#options;
     const inode = inodeOf(reader, root);
     if (inode === undefined || inode.nlink === 0) return;
@@ -299,7 +402,7 @@ export class Replicator {
     }
     if (!isReachable(reader, root)) return;
     await this.#loadPinned(inode);
-    const walk = new TreeWalk(reader, root, ({ policies = 0 }) => (policies & copyBits) !== 0);
+    const walk = new TreeWalk(reader, root, isSkipped);
     let seen = 0;
     for (let page = await walk.next(namesPerPage); page !== undefined; ) {
       const policies = replicaPolicyOf(reader, page.directory);
@@ -349,12 +452,18 @@ export class Replicator {
   async #loadPinned({ id, loaded }: Inode): Promise<void> {
     const { reader, load, leaderTerm, clock } = this.#options;
     if (loaded || !replicaPolicyOf(reader, id).has("pin")) return;
+    const { count, untilMs } = this.#failedLoads.get(id) ?? { count: 0, untilMs: 0 };
+    if (clock.monotonicMs() < untilMs) return this.recheck(id);
     try {
       await withTimeout(loadTimeoutMs, leaderTerm.signal, (signal) => load(id, signal), clock);
       this.#loadFailures.succeeded(id);
+      this.#failedLoads.delete(id);
     } catch (thrown) {
       leaderTerm.signal.throwIfAborted();
       this.#loadFailures.failed(thrown, { directory: id }, id);
+      const pauseMs = backoffMs(retryPolicies.background, count);
+      this.#failedLoads.set(id, { count: count + 1, untilMs: clock.monotonicMs() + pauseMs });
+      this.recheck(id);
     }
   }
 
@@ -390,38 +499,59 @@ export class Replicator {
     }).length;
   }
 
-  async #reconcile({ node: { id }, policies, stored }: ScannedFile): Promise<void> {
+  async #reconcile({ node: { id }, policies, stored, isLookedUp }: ScannedFile): Promise<void> {
     const { reader, locations, drop, plan, leaderTerm, wallTime, isInformed } = this.#options;
     const parts = await partsOf(reader, locations, id);
     const inode = inodeOf(reader, id);
-    if (inode === undefined || isInodeUnused(inode) || (parts.length === 0 && !stored)) return;
+    if (inode === undefined || isInodeUnused(inode)) return void this.#short.delete(id);
     const target = targetReplicas(policies, inode, wallTime());
     let reason: string | undefined;
+    let lacks: readonly Lack[] = [];
+    let isSettled = true;
     for (const part of parts) {
       const min = minOf(part, target) - this.#countRateLimited(id, part);
-      if (part.holders.length < min && isInformed()) {
-        const reasonNow = await this.copier.copy(id, part, { min, medium: target.medium });
-        reason ??= reasonNow;
-      }
+      if (part.holders.length >= min) continue;
+      const reasonNow = isInformed()
+        ? await this.copier.copy(id, part, { min, medium: target.medium })
+        : undefined;
+      reason ??= reasonNow;
+      isSettled &&= reasonNow === tooFewWorkers && !this.copier.isInFlight(id, part.writeId);
     }
     await this.#releaseLeaving(id, parts, target);
     const isCurrent = stored !== undefined && stored.object.writeId === sourceOf(inode)?.writeId;
-    if (isCurrent && target.stored > 0) {
-      const wanted = { min: target.stored, medium: target.medium };
-      // This comes first, because it can name all of a worker's data, and so the new copies too.
-      const strays = await this.copier.straysOf(stored.object, stored.cached, wanted);
-      if (strays.length > 0) await drop(strays, leaderTerm.signal);
-      const reasonNow = await this.copier.cache(stored.object, stored.cached, wanted);
-      reason ??= reasonNow;
-      if (policies.has("pin")) this.copier.joinSoon(stored.object, stored.cached);
+    if (isCurrent) {
+      const { object, cached } = stored;
+      isSettled &&= !cached.unanswered.some((worker) => acceptsNewReplicas(reader, worker));
+      if (target.stored > 0) {
+        const wanted = { min: target.stored, medium: target.medium };
+        // This comes first, because it can name all of a worker's data, and so the new copies too.
+        const strays = await this.copier.straysOf(object, cached, wanted);
+        if (strays.length > 0) await drop(strays, leaderTerm.signal);
+        const result = await this.copier.cache(object, cached, wanted);
+        reason ??= result.failure ?? (result.isShort ? tooFewWorkers : undefined);
+        lacks = result.lacks;
+        const isJoined = !policies.has("pin") || this.copier.joinSoon(object, cached);
+        isSettled &&= isJoined && !result.hasTried;
+      }
     }
-    this.#short.delete(id);
-    this.#nextShort.delete(id);
-    if (reason !== undefined && this.#nextShort.size < maxShort) this.#nextShort.set(id, reason);
+    // A file can leave the scans for dirty data without a change, and must then leave the list too.
+    if (!isSettled || (!isLookedUp && (reason !== undefined || this.#short.has(id))))
+      this.recheck(id);
+    if (lacks.length > 0) this.#noteShort(waitingFile(id, policies, lacks));
+    else if (reason !== undefined) this.#noteShort({ inode: id, reason });
+    else if (isLookedUp === true) this.#short.delete(id);
     if (!isCurrent || target.max === undefined || !isPersisted(inode)) return;
     const keep = Math.max(target.max, target.stored);
     const surplus = await plan().surplus(stored.object, stored.cached, keep);
     if (surplus.length > 0) await drop(surplus, leaderTerm.signal);
+  }
+
+  #noteShort(file: UnderReplicatedFile): void {
+    for (const { worker, nextBytes } of file.waiting?.lacks ?? [])
+      this.#neededBytes.set(worker, Math.min(nextBytes, this.#neededBytes.get(worker) ?? Infinity));
+    if (this.#short.size < maxShort || this.#short.has(file.inode))
+      this.#short.set(file.inode, file);
+    else this.#isListIncomplete = true;
   }
 
   /**
@@ -463,6 +593,25 @@ function restAfter(tookMs: number): number {
 }
 
 const copyBits = bitOf("pin") + bitOf("replication") + bitOf("writeReplicas");
+
+function hasOwnPolicy({ policies = 0 }: Inode): boolean {
+  return (policies & copyBits) !== 0;
+}
+
+function coversReplicas(policies: Policies): boolean {
+  return [...policies.values()].some(({ policy }) => affectsReplicas(policy));
+}
+
+/** Describes a file that waits for space. */
+function waitingFile(
+  inode: InodeId,
+  policies: Policies,
+  lacks: readonly Lack[],
+): UnderReplicatedFile {
+  const policy = policies.has("pin") ? "pin" : "replication";
+  const waiting = { policy, setOn: policies.get(policy)!.inode, lacks } as const;
+  return { inode, reason: `worker ${lacks[0]!.worker} has no space for it`, waiting };
+}
 
 function affectsReplicas({ pin, replication, writeReplicas }: PathPolicy): boolean {
   return (pin ?? replication ?? writeReplicas) !== undefined;

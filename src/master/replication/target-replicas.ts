@@ -106,7 +106,14 @@ export function pinOf(
   if (file === undefined) return undefined;
   const object = storedObjectOf(file);
   // Any worker may own stripes of a large file, and a dirty file's holders will be its last holders.
-  const isHome = !object || plan().isLarge(object) || plan().homesOf(object, min).includes(worker);
+  // Every replica that counts towards the minimum is protected, or loads would evict each other.
+  const isHome =
+    !object ||
+    plan().isLarge(object) ||
+    object.lastHolders.includes(worker) ||
+    plan()
+      .homesOf(object, min + plan().suspectCount)
+      .includes(worker);
   return isHome ? { medium: undefined } : undefined;
 }
 

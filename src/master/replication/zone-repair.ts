@@ -1,6 +1,6 @@
 /**
  * Moves dirty replicas that share a zone to a zone that has none, for example after that zone was
- * down or full when they were written. Runs for one leader term, and keeps no state.
+ * down or full when they were written. Runs for one leader term.
  *
  * Invariants
  * 1. A replica is released only after its replacement is recorded, and while the other holders
@@ -14,7 +14,7 @@ import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { type FailureDomains, shareZone, spread } from "../../rpc/failure-domains.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import { heldBlockFilesPage } from "../reads/listings.ts";
-import { repeatWhileLeading } from "../runtime/leader-loop.ts";
+import { type ChangeCounter, repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { type BlockFileName, isInodeUnused } from "../state/extents/block-files.ts";
 import { blockFileOf, inodeOf, workerOf } from "../state/core/queries.ts";
 import type { BlockFileCopier, CopierOptions, CopyTarget } from "./block-file-copier.ts";
@@ -40,12 +40,13 @@ const freeShare = 0.25;
 /** How long a worker receives no replicas after a copy to it has failed. */
 const failurePauseMs = 30_000;
 
-type Options = CopierOptions & {
-  readonly wallTime: () => Timestamp;
-  /** Whether all reachable workers have sent their block reports. */
-  readonly isInformed: () => boolean;
-  readonly copier: Pick<BlockFileCopier, "addHolderAt" | "isBeingCopied">;
-};
+type Options = CopierOptions &
+  ChangeCounter & {
+    readonly wallTime: () => Timestamp;
+    /** Whether all reachable workers have sent their block reports. */
+    readonly isInformed: () => boolean;
+    readonly copier: Pick<BlockFileCopier, "addHolderAt" | "isBeingCopied">;
+  };
 
 export function runZoneRepair(options: Options): Promise<void> {
   const repair = new ZoneRepair(options);
@@ -60,6 +61,9 @@ class ZoneRepair {
   readonly #options: Options;
   readonly #failures: FailureLog;
   readonly #pausedUntilMs = new Map<WorkerId, number>();
+  /** Describes the cluster at the start of the last scan, if that found nothing to move. */
+  #settled: string | undefined;
+  #hasFound = false;
 
   constructor(options: Options) {
     this.#options = options;
@@ -72,10 +76,14 @@ class ZoneRepair {
     const workers = this.#options.targets();
     const zones = new Set(workers.flatMap(({ zone }) => zone ?? []));
     if (zones.size < 2 || !this.#options.isInformed()) return;
+    const state = `${this.#options.changeCount()} ${workers.map(({ id }) => id).join()}`;
+    if (state === this.#settled) return;
+    this.#hasFound = false;
     for (const worker of workers) {
       if (workers.some((each) => each !== worker && shareZone(each, worker)))
         await this.#scanWorker(worker, [...zones]);
     }
+    this.#settled = this.#hasFound ? undefined : state;
   }
 
   async #scanWorker(worker: CopyTarget, zones: readonly string[]): Promise<void> {
@@ -93,6 +101,7 @@ class ZoneRepair {
       heldBlockFilesPage(reader, worker.id, { after, limit: pageSize });
     for await (const page of pagesUntilShort(pageSize, fetch)) {
       const crowded = page.filter(isCrowded);
+      this.#hasFound ||= crowded.length > 0;
       const inodes = new Set(crowded.map(({ inode }) => inode));
       await pMap(inodes, (inode) => this.#repairFile(inode, crowded), { concurrency: filesAtOnce });
       await sleepOn(clock, (pagePauseMs * page.length) / pageSize, leaderTerm.signal);

@@ -44,6 +44,12 @@ export interface LeaderContext {
   readonly logger: Logger;
 }
 
+/** Lets a periodic scan of dirty replicas rest while nothing happens. */
+export interface ChangeCounter {
+  /** Grows with each change of the namespace, of the workers or of their reported replicas. */
+  readonly changeCount: () => number;
+}
+
 type LoopContext = { leaderTerm: Pick<LeaderTerm, "signal">; clock: Clock; logger: Logger };
 
 export interface LeaderLoop {

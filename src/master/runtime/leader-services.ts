@@ -5,6 +5,7 @@ import type { StateReader } from "../metastore/types.ts";
 import type { UfsRateLimits } from "../rate-limits/ufs-rate-limits.ts";
 import type { LayoutBuilder } from "../reads/layouts.ts";
 import type { Caches } from "../replication/cached-replicas.ts";
+import { PinChanges } from "../replication/pin-changes.ts";
 import { Releases } from "../workers/releases.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { prefetchBase } from "../writeback/base-prefetch.ts";
@@ -32,6 +33,7 @@ export interface LeaderServices
   readonly leases: LeaseRecalls;
   readonly releases: Releases;
   readonly obsolete: ObsoleteObjects;
+  readonly pinChanges: PinChanges;
   /** Passes the events of an applied log entry to the services. */
   applied(event: AppliedEvent): void;
 }
@@ -63,7 +65,12 @@ export function startLeaderServices(options: LeaderServicesOptions): LeaderServi
     leases,
     releases: new Releases(),
     obsolete: new ObsoleteObjects(options.appliedIndex()),
-    applied: (event) => deliver(services, options.reader, event),
+    pinChanges: new PinChanges(options),
+    applied: (event) => {
+      const { events = [], changes } = event.applied ?? {};
+      if (events.length > 0 || changes?.size) context.noteChange();
+      deliver(services, options.reader, event);
+    },
   };
   startCleanup(context, services);
   return services;
@@ -76,13 +83,15 @@ function deliver(
 ): void {
   const { dispatcher, layouts, leaderTerm } = services;
   services.leases.applied(applied?.changes.leaseRecalls);
-  const events = applied?.events ?? [];
+  if (applied === undefined) return;
+  const { events, changes } = applied;
+  services.pinChanges.applied(events, changes);
+  services.replicas.applied(events, changes);
   if (events.length === 0) return;
   services.observer.changedNames.applied(events, index);
   services.writebackDelay.applied(events);
   services.writeback.applied(events);
   services.treeOps.applied(events);
-  services.replicas.applied(events);
   services.releases.applied(events);
   services.obsolete.applied(events, index);
   services.checkpoints.applied(events);

@@ -1,7 +1,7 @@
 /** The idempotent per-file actions of a data job: load, replicate, free and persist. */
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { isOwner, permission } from "../../rpc/inode-rules/access.ts";
 import type { Actor, DataJob } from "../../rpc/protocol/namespace.ts";
 import type { Inode } from "../state/core/model.ts";
@@ -16,6 +16,7 @@ import {
   type FileReplicasOptions,
   type CopyProgressCallback,
 } from "../replication/file-replicas.ts";
+import { LoadBudget } from "../replication/load-budget.ts";
 import { RateLimiter } from "../runtime/rate-limit.ts";
 import { surplusReplicas, replicaPolicyOf } from "../replication/target-replicas.ts";
 import { execute, type Propose } from "../runtime/leader-loop.ts";
@@ -42,6 +43,8 @@ export interface FileActionsOptions extends FileReplicasOptions {
   readonly drop: (replicas: readonly CachedReplica[], signal: AbortSignal) => Promise<number>;
   /** Returns the number of workers available for loading. */
   readonly workers: () => number;
+  /** Returns the bytes that a worker can cache beside its pinned and dirty data. */
+  readonly roomOn: (worker: WorkerId) => number;
   readonly clock: Clock;
 }
 
@@ -52,6 +55,7 @@ export class FileActions {
   readonly #signal: AbortSignal;
   readonly #onSlotFreed: () => void;
   readonly #rateLimit: RateLimiter;
+  readonly #budget: LoadBudget;
   /** Fraction of the job's concurrency limit that the files in progress use, where 1 means full. */
   #share = 0;
   readonly #toDrop: CachedReplica[] = [];
@@ -72,6 +76,7 @@ export class FileActions {
     this.#caller = params.caller;
     this.#onSlotFreed = params.onSlotFreed;
     this.#rateLimit = new RateLimiter(options.clock);
+    this.#budget = new LoadBudget(options.roomOn);
     this.#signal = signal;
   }
 
@@ -93,7 +98,13 @@ export class FileActions {
   async loadSmall(inodes: readonly InodeId[]): Promise<number> {
     const { what, bytesPerSecond } = this.#job;
     if (what !== "load" || bytesPerSecond !== undefined) return 0;
-    const load = { caller: this.#caller, signal: this.#signal };
+    const admits = ({ id, size }: Inode, owner: WorkerId) => {
+      const budget = this.#budgetFor(id);
+      if (budget?.fits(owner, size) === false) return false;
+      budget?.count(id, owner, size);
+      return true;
+    };
+    const load = { caller: this.#caller, signal: this.#signal, admits };
     const files = await this.#options.bulkLoader.spread(inodes, load);
     return files.reduce((sum, { size }) => sum + size, 0);
   }
@@ -109,6 +120,7 @@ export class FileActions {
     try {
       await this.#settle(node, onProgress);
     } finally {
+      this.#budget.finish(inode);
       end();
     }
   }
@@ -165,12 +177,20 @@ export class FileActions {
       replicas,
       includeDirty: what === "replicate",
       bytesPerSecond,
+      budget: this.#budgetFor(inode.id),
       onProgress,
       rateLimit: (bytes: number) => this.#rateLimited(bytes),
       tryAcquireSlot: () => (this.hasFreeSlot ? this.#begin(share) : undefined),
       signal: this.#signal,
     };
     await copyFile(inode.id, request, this.#options);
+  }
+
+  /** The workers themselves limit the data that a policy protects, and never evict it for a load. */
+  #budgetFor(inode: InodeId): LoadBudget | undefined {
+    const policies = replicaPolicyOf(this.#options.reader, inode);
+    const isKept = policies.has("pin") || policies.get("replication")?.policy.replication?.min;
+    return isKept ? undefined : this.#budget;
   }
 
   /**

@@ -66,6 +66,8 @@ interface Replica {
 
 export class Locations {
   readonly atRisk = new AtRiskReplicas();
+  /** Grows whenever a replica is added or removed. */
+  changeCount = 0;
   readonly #chunks: Chunk[] = [];
   /** Number of table rows ever allocated. */
   #end = 0;
@@ -312,6 +314,7 @@ export class Locations {
     chunk.blocks[row] = 0;
     chunk.nexts[row] = none;
     life.replicas++;
+    this.changeCount++;
     return slot;
   }
 
@@ -337,6 +340,7 @@ export class Locations {
     const life = this.#lives.get(chunk.lives[row]!);
     if (life === undefined) this.#stale--;
     else life.replicas--;
+    this.changeCount++;
     this.#scattered.delete(slot);
     chunk.lives[row] = 0;
     chunk.nexts[row] = this.#firstFree;

@@ -343,6 +343,16 @@ export class WorkerRegistry {
     return this.#reports.get(worker)?.latest.usedBytes ?? [];
   }
 
+  /** Returns the pinned and dirty bytes of each tier, as last reported. */
+  heldBytes(worker: WorkerId): NonNullable<Heartbeat["held"]> {
+    return this.#reports.get(worker)?.latest.held ?? [];
+  }
+
+  /** Returns how much more pinned data the worker would load, as last reported. */
+  pinRoomBytes(worker: WorkerId): number | undefined {
+    return this.#reports.get(worker)?.latest.pinRoomBytes;
+  }
+
   /** Returns the disk problems that the worker last reported. */
   disks(worker: WorkerId): DiskTrouble | undefined {
     return this.#reports.get(worker)?.latest.disks;

@@ -83,7 +83,7 @@ export class VersionedList {
 function stableRow(worker: WorkerInfo): WorkerInfo {
   return {
     ...worker,
-    tiers: worker.tiers.map((tier) => ({ ...tier, usedBytes: 0 })),
+    tiers: worker.tiers.map(({ medium, quotaBytes }) => ({ medium, quotaBytes, usedBytes: 0 })),
     silentMs: rounded(worker.silentMs),
     disks: undefined,
     misplaced: undefined,

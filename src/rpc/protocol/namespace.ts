@@ -543,7 +543,15 @@ export function replacedSource(layout: FileLayout, path: string): string | undef
 export const medium = word("MEM", "SSD", "HDD");
 export type Medium = Infer<typeof medium>;
 
-export const tierUsage = struct({ medium, quotaBytes: unsigned(), usedBytes: unsigned() });
+export const tierUsage = struct({
+  medium,
+  quotaBytes: unsigned(),
+  usedBytes: unsigned(),
+  /** The clean part of `usedBytes` that a pin or a minimum replica count protects. */
+  pinnedBytes: appended(unsigned()),
+  /** The unpersisted part of `usedBytes`. */
+  dirtyBytes: appended(unsigned()),
+});
 export type TierUsage = Infer<typeof tierUsage>;
 
 /**

@@ -49,6 +49,7 @@ export const problemKinds = [
   "unfinalizedUpgrade",
   "wrongCluster",
   "unclaimedData",
+  "fullCache",
 ] as const;
 
 /**

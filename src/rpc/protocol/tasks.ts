@@ -405,6 +405,8 @@ export const task = union({
     toDisk: appended(toDisk),
     /** Fetch nothing. If the worker has the whole object in stripes, turn those into one file. */
     isJoin: appended(boolean),
+    /** A pin or a minimum replica count requires this replica. */
+    isPinned: appended(boolean),
   },
   /** Asks what the worker has of bytes [from, to) of each block file. Counts as no access. */
   findCached: {
@@ -647,6 +649,20 @@ export const unhealthyMount = struct({
 });
 export type UnhealthyMount = Infer<typeof unhealthyMount>;
 
+/** A position in a leader's list of pin changes. */
+const pinPosition = struct({ term: unsigned(), sequence: unsigned() });
+
+/** The files whose pin or minimum replica count may have changed. */
+const pinChangeList = struct({
+  /** False if the cluster has no pin or replication policy. */
+  any: boolean,
+  inodes: list(inodeId),
+  upTo: pinPosition,
+  /** The list does not reach back to `pinsAfter`, so the worker must check all of its files. */
+  hasGap: boolean,
+});
+export type PinChangeList = Infer<typeof pinChangeList>;
+
 export const heartbeat = struct({
   worker: workerId,
   /** Random id, generated each time the worker starts. */
@@ -720,6 +736,12 @@ export const heartbeat = struct({
   retried: appended(list(retriedOp)),
   /** Why the worker cannot reach its NATS server. */
   natsProblem: appended(text),
+  /** The `upTo` of the last `pins` list that the worker has received. */
+  pinsAfter: appended(pinPosition),
+  /** For each tier, the parts of `usedBytes` that other cached data cannot displace. */
+  held: appended(list(struct({ pinnedBytes: unsigned(), dirtyBytes: unsigned() }))),
+  /** How much more pinned data the worker would load. */
+  pinRoomBytes: appended(unsigned()),
 });
 
 /** The fields that name a rate limit. */
@@ -777,6 +799,8 @@ export const heartbeatReply = struct({
   schemes: appended(list(text)),
   /** The limits of all mounts, so that a new one also applies to work that is already running. */
   rateLimits: appended(list(struct({ ...limitId, perSecond: unsigned() }))),
+  /** Only the leader sets this. */
+  pins: appended(pinChangeList),
 });
 export type HeartbeatReply = Infer<typeof heartbeatReply>;
 

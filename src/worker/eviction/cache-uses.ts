@@ -65,6 +65,12 @@ export class CacheUses {
     return this.#refusedBytes;
   }
 
+  /** How much more pinned data `admits` accepts. */
+  get pinRoomBytes(): number {
+    this.#expire(this.#nowMs());
+    return Math.max(0, Math.floor(this.#options.space.pinRoomBytes - this.#expectedBytes));
+  }
+
   /**
    * Decides whether to cache a miss, and if so makes room for it. In a stripe, the missing bytes
    * start at `page`. A refused prefetch does not count as a use, because the read follows.
@@ -74,18 +80,22 @@ export class CacheUses {
     const nowMs = this.#nowMs();
     this.#expire(nowMs);
     const isSecondCopy = reason === "secondCopy";
-    if (reason === "load" || (space.pinned.has(id.inode) && !isSecondCopy)) {
-      this.#expect(id, { bytes, isReused: true }, nowMs);
-      return true;
-    }
+    const isPinned = space.pinned.has(id.inode) && !isSecondCopy;
     const needed = this.#expectedBytes + bytes;
     const hasRoom = this.hasRoomFor(bytes);
     const coldest = hasRoom ? undefined : space.coldestFor(bytes);
+    const fits = hasRoom || coldest !== undefined || space.fitsWithoutEviction(needed);
+    if (reason === "load" || isPinned) {
+      // Refuse before the download, which the leader would otherwise repeat with every retry.
+      const canStore = fits || space.fitsWithoutEviction(bytes);
+      if (!canStore || (isPinned && bytes > this.pinRoomBytes)) return false;
+      this.#expect(id, { bytes, isReused: true }, nowMs);
+      return true;
+    }
     if (isSecondCopy && !hasRoom && coldest?.isSecondCopy !== true) return false;
     // To a sole copy, the space of a second copy is as good as free.
     const rival = coldest?.isSecondCopy === isSecondCopy ? coldest : undefined;
     const victim = rival && index.usageOf(rival);
-    const fits = hasRoom || coldest !== undefined || space.fitsWithoutEviction(needed);
     const isEarly = rival?.loaded && rival.readBlocks === 0 && this.#isFresh(victim!, nowMs);
     // The history is lost at a restart, so it is incomplete while recovered data is the coldest.
     const mayBeOld = victim !== undefined && victim.usedMs <= this.#startMs;

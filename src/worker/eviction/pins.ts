@@ -1,52 +1,100 @@
 /**
- * Periodically asks the masters which of this worker's files are pinned, and moves their replicas
- * to the requested storage medium (MEM, SSD or HDD). The answers are kept only in memory. If
- * nothing in the cluster is pinned, each poll costs a single request.
+ * Learns from the masters which of this worker's files are pinned, and moves their replicas to the
+ * requested storage medium. A minimum replica count protects a replica as a pin does. The answers
+ * are kept only in memory.
+ *
+ * The worker asks about a file only when one of these happens, so an idle worker sends no request:
+ * - The leader announces that the file's pin may have changed (master/replication/pin-changes.ts).
+ * - A replica of it is created, deleted or becomes clean here. This request goes to the leader,
+ *   which then restores missing replicas and drops surplus ones.
+ * - The worker may have missed an announcement. It then sweeps: it asks about every file once.
+ *
+ * Invariant: a file stays queued until the masters have answered for it.
  */
-import type { BlockFileId } from "../../blocks/types.ts";
+import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { FailureLog } from "../../lib/retry/failure-log.ts";
 import type { Medium, MisplacedPins } from "../../rpc/protocol/namespace.ts";
+import type { PinChangeList } from "../../rpc/protocol/tasks.ts";
 import type { Summary } from "../storage/block-file-index.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 
-/** Inodes per request, and the pauses between requests and between rounds. */
 const pageSize = 500;
+/** The pause between the requests of a sweep. */
 const pagePauseMs = 200;
-const roundPauseMs = 5000;
+const roundPauseMs = 1000;
+/** The pause after a scan of the index, as a multiple of its duration. */
+const pausePerScanMs = 10;
+const maxScanPauseMs = 5000;
 
 export interface PinsOptions {
   readonly blockStore: BlockStore;
-  /** Returns the pinned inodes and their media, or undefined if the cluster has no pins. */
+  /** Returns the pinned inodes and their media. `hasChanged` reports changes of their replicas. */
   readonly ask: (
-    inodes: readonly InodeId[],
+    request: { readonly inodes: readonly InodeId[]; readonly hasChanged: boolean },
     signal: AbortSignal,
-  ) => Promise<ReadonlyMap<InodeId, Medium | undefined> | undefined>;
+  ) => Promise<ReadonlyMap<InodeId, Medium | undefined>>;
   readonly logger: Logger;
 }
 
 export class Pins {
+  /** The position up to which announcements were received, or are covered by a sweep. */
+  after: PinChangeList["upTo"] | undefined;
   readonly #options: PinsOptions;
-  #misplaced: readonly MisplacedPins[] = [];
+  readonly #moveFailures: FailureLog;
+  /** Whether the cluster has any pin or replication policy. */
+  #any = false;
+  #isSweepDue = false;
+  #announced = new Set<InodeId>();
+  readonly #changed = new Map<string, BlockFileId>();
+  /** For each medium, the replicas that could not move there: their total and smallest size. */
+  #left = new Map<Medium, { bytes: number; minBytes: number }>();
+  #isPlacingDue = false;
+  /** When the index may be scanned again. */
+  #scanAtMs = 0;
 
   constructor(options: PinsOptions) {
     this.#options = options;
+    this.#moveFailures = new FailureLog("the move of a pinned replica", options, {
+      hint: "Check the disks of this worker's tiers",
+    });
+    options.blockStore.listeners.add((id) => {
+      if (this.#any) this.#changed.set(blockFileName(id), id);
+    });
   }
 
   /** Pinned data that could not be moved to the storage medium that its pin requests. */
   get misplaced(): readonly MisplacedPins[] {
-    return this.#misplaced;
+    const { tiers } = this.#options.blockStore;
+    return [...this.#left].map(([medium, { bytes }]) => ({
+      medium,
+      bytes,
+      hasTier: tiers.some((tier) => tier.medium === medium),
+    }));
   }
 
-  /** Periodically fetches pins and moves pinned replicas to their medium, until `signal` aborts. */
+  /** Handles the leader's announcement. */
+  take({ any, inodes, upTo, hasGap }: PinChangeList): void {
+    this.after = upTo;
+    this.#any = any;
+    this.#isSweepDue ||= hasGap;
+    for (const inode of inodes) this.#announced.add(inode);
+  }
+
+  /** Runs rounds until `signal` aborts. Never rejects. */
   async watch(signal: AbortSignal): Promise<void> {
+    const { blockStore } = this.#options;
     const failures = new FailureLog("the check of pins", this.#options);
-    while (!signal.aborted) {
+    await blockStore.scanned;
+    for (let wasScanned = blockStore.isScanned; !signal.aborted; ) {
+      // A disk that has hung since startup has returned, with files that no sweep has seen.
+      this.#isSweepDue ||= blockStore.isScanned !== wasScanned;
+      wasScanned = blockStore.isScanned;
       try {
-        await this.#askRound(signal);
-        await this.#place(signal);
+        await this.round(signal);
         failures.succeeded();
       } catch (error) {
         if (signal.aborted) return;
@@ -56,65 +104,127 @@ export class Pins {
     }
   }
 
-  async #askRound(signal: AbortSignal): Promise<void> {
+  /** Handles the changes since the last round. @throws WeirError if the masters do not answer */
+  async round(signal: AbortSignal): Promise<void> {
+    if (!this.#any) return await this.#unpinAll(signal);
+    await this.#checkChanged(signal);
+    const beganMs = performance.now();
+    if (beganMs < this.#scanAtMs) return;
+    if (this.#isSweepDue || this.#announced.size > 0) await this.#checkAnnounced(signal);
+    if (this.#isPlacingDue || this.#hasRoomForLeft()) await this.#place(signal);
+    const nowMs = performance.now();
+    this.#scanAtMs = nowMs + Math.min(maxScanPauseMs, pausePerScanMs * (nowMs - beganMs));
+  }
+
+  async #unpinAll(signal: AbortSignal): Promise<void> {
+    const { index, space } = this.#options.blockStore;
+    for (const each of [space.pinned, this.#announced, this.#changed, this.#left]) each.clear();
+    this.#isSweepDue = this.#isPlacingDue = false;
+    if (index.pinnedCount === 0) return;
+    for await (const { id } of index.summaries(signal))
+      index.setPinned(id, space.pinned.has(id.inode));
+  }
+
+  async #checkChanged(signal: AbortSignal): Promise<void> {
+    for (const page of batchesOf([...this.#changed], pageSize)) {
+      // A change during the request queues its block file again.
+      for (const [name] of page) this.#changed.delete(name);
+      const ids = page.map(([, id]) => id);
+      await this.#check(ids, [], true, signal).catch((error: unknown) => {
+        for (const [name, id] of page) this.#changed.set(name, id);
+        throw error;
+      });
+      this.#isPlacingDue ||= this.#left.size > 0;
+    }
+  }
+
+  /** Finds the block files of the announced inodes, or all, by a scan of the local index. */
+  async #checkAnnounced(signal: AbortSignal): Promise<void> {
+    const { index, space } = this.#options.blockStore;
+    const [isSweep, announced] = [this.#isSweepDue, this.#announced];
+    [this.#isSweepDue, this.#announced] = [false, new Set()];
+    const isDue = (inode: InodeId) => isSweep || announced.has(inode);
+    // Pins of files that have no replica here, because it was evicted or is about to be loaded.
+    const unseen = new Set(isSweep ? space.pinned.keys() : announced);
+    const page: BlockFileId[] = [];
+    const inodes = new Set<InodeId>();
+    try {
+      for await (const { id } of index.summaries(signal)) {
+        if (!isDue(id.inode)) continue;
+        unseen.delete(id.inode);
+        page.push(id);
+        if (inodes.add(id.inode).size < pageSize) continue;
+        inodes.clear();
+        await this.#check(page.splice(0), [], false, signal);
+        await sleep(pagePauseMs, signal);
+      }
+      await this.#check(page, [], false, signal);
+      const known = [...unseen].filter((inode) => space.pinned.has(inode));
+      for (const some of batchesOf(known, pageSize)) await this.#check([], some, false, signal);
+      this.#isPlacingDue ||= this.#left.size > 0;
+    } catch (error) {
+      this.#isSweepDue ||= isSweep;
+      for (const inode of announced) this.#announced.add(inode);
+      throw error;
+    }
+  }
+
+  /** Asks about the files of some block files and about `others`, and records the answer. */
+  async #check(
+    ids: readonly BlockFileId[],
+    others: readonly InodeId[],
+    hasChanged: boolean,
+    signal: AbortSignal,
+  ): Promise<void> {
     const { blockStore, ask } = this.#options;
-    const { index } = blockStore;
-    const { pinned } = blockStore.space;
-    if ((await ask([], signal)) === undefined) {
-      pinned.clear();
-      if (index.pinnedCount === 0) return;
-      for await (const { id } of index.summaries(signal)) index.setPinned(id, false);
-      return;
+    const { index, space, placement } = blockStore;
+    const inodes = [...new Set([...ids.map(({ inode }) => inode), ...others])];
+    if (inodes.length === 0) return;
+    const answer = await ask({ inodes, hasChanged }, signal);
+    for (const inode of inodes) {
+      if (answer.has(inode)) space.pinned.set(inode, answer.get(inode));
+      else space.pinned.delete(inode);
     }
-    const confirmed = new Set<InodeId>();
-    const page = new Set<InodeId>();
-    const waiting: BlockFileId[] = [];
-    const askPage = async (): Promise<void> => {
-      const answer = await ask([...page], signal);
-      for (const inode of page) {
-        if (answer?.has(inode) === true) pinned.set(inode, answer.get(inode));
-        else pinned.delete(inode);
-      }
-      for (const inode of page) if (pinned.has(inode)) confirmed.add(inode);
-      for (const id of waiting.splice(0)) index.setPinned(id, pinned.has(id.inode));
-      page.clear();
-      await sleep(pagePauseMs, signal);
-    };
-    for await (const { id } of index.summaries(signal)) {
-      if (confirmed.has(id.inode)) index.setPinned(id, true);
-      else {
-        page.add(id.inode);
-        waiting.push(id);
-      }
-      if (page.size === pageSize) await askPage();
+    for (const id of ids) {
+      index.setPinned(id, answer.has(id.inode));
+      const blockFile = answer.get(id.inode) === undefined ? undefined : blockStore.peek(id);
+      this.#isPlacingDue ||=
+        blockFile !== undefined && placement.mediumFor(blockFile) !== undefined;
     }
-    if (page.size > 0) await askPage();
-    for (const inode of pinned.keys()) if (!confirmed.has(inode)) pinned.delete(inode);
+  }
+
+  /** Returns whether a replica that could not move would now fit beside pinned and dirty data. */
+  #hasRoomForLeft(): boolean {
+    const { tiers, index } = this.#options.blockStore;
+    return tiers.some((tier) => {
+      const { pinnedBytes, dirtyBytes } = index.heldIn(tier);
+      const roomBytes = tier.limitBytes - pinnedBytes - dirtyBytes;
+      return tier.isInService && roomBytes >= (this.#left.get(tier.medium)?.minBytes ?? Infinity);
+    });
   }
 
   /** Moves pinned replicas to their medium, one at a time. */
   async #place(signal: AbortSignal): Promise<void> {
-    const { blockStore, logger } = this.#options;
-    const left = new Map<Medium, number>();
-    if (blockStore.space.pinned.size === 0) {
-      this.#misplaced = [];
-      return;
-    }
+    const { index, space, placement } = this.#options.blockStore;
+    const left = new Map<Medium, { bytes: number; minBytes: number }>();
+    this.#isPlacingDue = false;
     const isElsewhere = ({ id, directory }: Summary) =>
-      (blockStore.space.pinned.get(id.inode) ?? directory.medium) !== directory.medium;
-    for await (const blockFile of blockStore.index.inTurns(isElsewhere, signal)) {
-      const medium = blockStore.placement.mediumFor(blockFile);
+      (space.pinned.get(id.inode) ?? directory.medium) !== directory.medium;
+    for await (const blockFile of index.inTurns(isElsewhere, signal)) {
+      const { key, bytes, writers } = blockFile;
+      const medium = placement.mediumFor(blockFile);
       if (medium === undefined) continue;
-      const isPlaced = await blockStore.placement.place(blockFile, medium).catch((err: unknown) => {
-        logger.warn({ err, blockFile: blockFile.key, medium }, "failed to move a pinned replica");
-        return false;
-      });
-      if (!isPlaced) left.set(medium, (left.get(medium) ?? 0) + blockFile.bytes);
+      this.#isPlacingDue ||= writers > 0;
+      try {
+        const isPlaced = await placement.place(blockFile, medium);
+        this.#moveFailures.succeeded(key);
+        if (isPlaced) continue;
+      } catch (error) {
+        this.#moveFailures.failed(error, { blockFile: key, medium }, key);
+      }
+      const known = left.get(medium) ?? { bytes: 0, minBytes: bytes };
+      left.set(medium, { bytes: known.bytes + bytes, minBytes: Math.min(known.minBytes, bytes) });
     }
-    this.#misplaced = [...left].map(([medium, bytes]) => ({
-      medium,
-      bytes,
-      hasTier: blockStore.tiers.some((tier) => tier.medium === medium),
-    }));
+    this.#left = left;
   }
 }

@@ -21,7 +21,6 @@ import { Retry } from "../../lib/retry/retry.ts";
 import type { RpcClient } from "../../rpc/tcp/client.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
-import type { MisplacedPins } from "../../rpc/protocol/namespace.ts";
 import {
   type HeartbeatReply,
   isLookup,
@@ -32,6 +31,7 @@ import {
 import type { NatsServer } from "../../blocks/nats-connection/access.ts";
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { BlockStore } from "../storage/block-store.ts";
+import type { Pins } from "../eviction/pins.ts";
 import { runLookups } from "./lookups.ts";
 import { OrphanedData } from "./orphaned-data.ts";
 import { Reporter } from "./reporter.ts";
@@ -70,8 +70,7 @@ export interface HeartbeatOptions {
   /** Receives the URI schemes of the mounts, with every response of the leader. */
   readonly onSchemes?: (schemes: readonly string[]) => void;
   readonly throttles?: Pick<Throttles, "apply" | "isLimited">;
-  /** Returns the data that is pinned to one storage medium but stored on another. */
-  readonly misplaced: () => readonly MisplacedPins[];
+  readonly pins: Pick<Pins, "misplaced" | "after" | "take">;
   /** Returns why the worker cannot reach its NATS server. */
   readonly natsProblem?: () => string | undefined;
   readonly blockSizeBytes: number;
@@ -340,7 +339,10 @@ export class WorkerHeartbeat {
             metricsUrl: this.#options.metricsUrl,
             obsoleteAfter: this.#orphans.obsoleteAfter,
             unhealthy: this.#options.unhealthy(),
-            misplaced: this.#options.misplaced(),
+            misplaced: this.#options.pins.misplaced,
+            pinsAfter: this.#options.pins.after,
+            held: blockStore.tiers.map((tier) => blockStore.index.heldIn(tier)),
+            pinRoomBytes: blockStore.uses.pinRoomBytes,
             disks: blockStore.diskTrouble,
             term: this.#tasks.term,
             ending: this.#tasks.ending,
@@ -397,6 +399,7 @@ export class WorkerHeartbeat {
     this.#options.throttles?.apply(reply.rateLimits ?? []);
     const tasks = reply.tasks.filter((task) => !isLookup(task));
     if (!reply.leader || !this.#tasks.take({ ...reply, tasks }, sentMs)) return;
+    if (reply.pins !== undefined) this.#options.pins.take(reply.pins);
     const source = {
       master,
       term: reply.term,

@@ -1,12 +1,15 @@
 /**
  * Removes deleted and replaced data from the cache. The masters do not know who caches it, so the
  * leader announces it to all workers. A worker that may have missed an announcement sweeps its index:
- * it asks any master about each block file.
+ * it asks any master about each block file. Otherwise it asks only about data that arrives after its
+ * announcement, because it was still loading or its reader had an old layout.
  *
  * Invariant: a dirty replica is never removed here. Only the leader may order that.
  */
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { policies } from "../../lib/retry/policies.ts";
@@ -19,8 +22,9 @@ import type { BlockStore } from "../storage/block-store.ts";
 const pageSize = 500;
 /** The masters limit the rate of all sweeps, so a request may have to wait for its turn. */
 const deadlineMs = 60_000;
-/** Finds data that was still loading when it was announced. */
-const sweepEveryMs = 60 * 60_000;
+/** Data that arrives even later than this many announcements stays until it is evicted. */
+const maxRemembered = 20_000;
+const roundPauseMs = 5000;
 
 export interface OrphanedDataOptions {
   readonly masters: Pick<MasterConnection, "call">;
@@ -34,26 +38,40 @@ export class OrphanedData {
   readonly #options: OrphanedDataOptions;
   /** Aborted to request a sweep. */
   #pause = new AbortController();
+  readonly #announced = lru<string, true>(maxRemembered);
+  /** Announced objects that were stored afterwards. */
+  readonly #late = new Map<string, BlockFileId>();
 
   constructor(options: OrphanedDataOptions) {
     this.#options = options;
+    const { blockStore } = options;
+    blockStore.listeners.add((id) => {
+      const object = { inode: id.inode, writeId: id.writeId };
+      const name = blockFileName(object);
+      if (this.#announced.has(name) && blockStore.peek(id)) this.#late.set(name, object);
+    });
   }
 
   /** Handles the leader's announcement. */
   async take({ blockFiles, upTo, hasGap }: NonNullable<HeartbeatReply["obsolete"]>): Promise<void> {
     this.obsoleteAfter = upTo;
     if (hasGap) this.#pause.abort();
+    for (const id of blockFiles) this.#announced.set(blockFileName(id), true);
     for (const id of blockFiles) await this.#drop(id);
   }
 
-  /** Sweeps whenever that is due, until `signal` aborts. Never rejects. */
+  /** Checks late data and sweeps whenever that is due, until `signal` aborts. Never rejects. */
   async run(signal: AbortSignal): Promise<void> {
     await this.#options.blockStore.scanned;
     signal.addEventListener("abort", () => this.#pause.abort(), { once: true });
     while (!signal.aborted) {
-      await sleep(sweepEveryMs, this.#pause.signal).catch(() => undefined);
-      this.#pause = new AbortController();
-      if (!signal.aborted) await this.#sweep(signal);
+      await sleep(roundPauseMs, this.#pause.signal).catch(() => undefined);
+      const late = [...this.#late.values()];
+      this.#late.clear();
+      if (this.#pause.signal.aborted && !signal.aborted) {
+        this.#pause = new AbortController();
+        await this.#sweep(signal);
+      } else for (const page of batchesOf(late, pageSize)) await this.#check(page, signal);
     }
   }
 

@@ -8,6 +8,7 @@
  * 2. A block file calls `onChange` after each change to state that its row stores.
  * 3. Each row is in one heap of its tier: `held` if it is dirty or known to be pinned, else `free`.
  *    So a search for victims does not have to pass over those.
+ * 4. `charged` is called for each change of a block file's size, so `heldIn` needs no scan.
  */
 import type { BlockFileId } from "../../blocks/types.ts";
 import { Column } from "../../lib/collections/column.ts";
@@ -35,6 +36,12 @@ export interface Summary {
   readonly isUnverified: boolean;
 }
 
+/** The bytes in a tier that other cached data cannot displace. Dirty data does not count as pinned. */
+export interface HeldBytes {
+  pinnedBytes: number;
+  dirtyBytes: number;
+}
+
 export interface BlockFileIndexOptions {
   readonly tiers: readonly Tier[];
   readonly blockSizeBytes: number;
@@ -55,6 +62,7 @@ export class BlockFileIndex {
   readonly #flags = new Column(Uint8Array);
   readonly #usedMs = new Column(Float64Array);
   readonly #heaps: readonly { readonly free: RowHeap; readonly held: RowHeap }[];
+  readonly #heldBytes: readonly HeldBytes[];
   #pinnedCount = 0;
 
   constructor(options: BlockFileIndexOptions) {
@@ -63,6 +71,7 @@ export class BlockFileIndex {
     const positions = new Column(Int32Array);
     const heap = () => new RowHeap((row) => this.#rankAt(row), positions);
     this.#heaps = options.tiers.map(() => ({ free: heap(), held: heap() }));
+    this.#heldBytes = options.tiers.map(() => ({ pinnedBytes: 0, dirtyBytes: 0 }));
   }
 
   get size(): number {
@@ -77,6 +86,15 @@ export class BlockFileIndex {
   countIn({ place }: Tier): number {
     const { free, held } = this.#heaps[place]!;
     return free.size + held.size;
+  }
+
+  heldIn({ place }: Tier): Readonly<HeldBytes> {
+    return this.#heldBytes[place]!;
+  }
+
+  /** Call before a block file's size changes by `bytes`. */
+  charged({ row }: BlockFile, bytes: number): void {
+    if (row !== undefined) this.#count(row, bytes);
   }
 
   get(id: BlockFileId): BlockFile | undefined {
@@ -105,12 +123,14 @@ export class BlockFileIndex {
    * Adds a block file and returns its row. If it is an idle record, the index keeps no reference to
    * this object, and the caller must not use it again.
    */
-  add(blockFile: BlockFile, { usedMs, isReused }: Usage): number {
+  add(blockFile: BlockFile, { usedMs, isReused }: Usage, isPinned = false): number {
     const row = this.#ids.add(blockFile.id);
     this.#places.set(row, blockFile.tier.place);
     this.#flags.set(row, (isReused ? flag.reused : 0) | flagsOf(blockFile));
     this.#usedMs.set(row, usedMs);
     this.#heapOf(row).add(row);
+    this.#count(row, blockFile.bytes);
+    this.#setPinned(row, isPinned, blockFile.bytes);
     if (this.#save(row, blockFile)) return row;
     blockFile.row = row;
     blockFile.onChange = this.#update;
@@ -119,7 +139,8 @@ export class BlockFileIndex {
 
   delete(blockFile: BlockFile): void {
     const row = blockFile.row!;
-    this.#setPinned(row, false);
+    this.#setPinned(row, false, blockFile.bytes);
+    this.#count(row, -blockFile.bytes);
     this.#heapOf(row).delete(row);
     this.#homes.set(row, undefined);
     this.#idleObjects.delete(row);
@@ -152,13 +173,15 @@ export class BlockFileIndex {
 
   setPinned(id: BlockFileId, isPinned: boolean): void {
     const row = this.#ids.find(id);
-    if (row !== undefined) this.#setPinned(row, isPinned);
+    if (row === undefined || this.#flagsWith(row, flag.pinned, isPinned) === this.#flags.get(row))
+      return;
+    this.#setPinned(row, isPinned, this.at(row)!.bytes);
   }
 
-  #setPinned(row: number, isPinned: boolean): void {
+  #setPinned(row: number, isPinned: boolean, bytes: number): void {
     const flags = this.#flagsWith(row, flag.pinned, isPinned);
     if (flags !== this.#flags.get(row)) this.#pinnedCount += isPinned ? 1 : -1;
-    this.#refile(row, this.#places.get(row), flags);
+    this.#refile(row, this.#places.get(row), flags, bytes);
   }
 
   /**
@@ -217,6 +240,7 @@ export class BlockFileIndex {
       row,
       blockFile.tier.place,
       (this.#flags.get(row) & (flag.reused | flag.pinned)) | flagsOf(blockFile),
+      blockFile.bytes,
     );
     if (this.#save(row, blockFile)) this.#holdWeakly(row, blockFile);
   };
@@ -235,12 +259,20 @@ export class BlockFileIndex {
     this.#collected.register(blockFile, row);
   }
 
-  #refile(row: number, place: number, flags: number): void {
+  #refile(row: number, place: number, flags: number, bytes: number): void {
     if (place === this.#places.get(row) && flags === this.#flags.get(row)) return;
+    this.#count(row, -bytes);
     this.#heapOf(row).delete(row);
     this.#places.set(row, place);
     this.#flags.set(row, flags);
     this.#heapOf(row).add(row);
+    this.#count(row, bytes);
+  }
+
+  #count(row: number, bytes: number): void {
+    const [held, flags] = [this.#heldBytes[this.#places.get(row)]!, this.#flags.get(row)];
+    if ((flags & flag.dirty) !== 0) held.dirtyBytes += bytes;
+    else if ((flags & (flag.pinned | flag.secondCopy)) === flag.pinned) held.pinnedBytes += bytes;
   }
 
   #flagsWith(row: number, bit: number, isSet: boolean): number {

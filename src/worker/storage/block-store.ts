@@ -79,6 +79,8 @@ export class BlockStore {
   beforeCreate: Promise<unknown> | undefined;
   /** The highest write id in each directory at startup. Known before the scan completes. */
   readonly highestWriteIds = new Map<TierDirectory, WriteId>();
+  /** Called when a block file was created or deleted, has lost a block, or has become clean. */
+  readonly listeners = new Set<(id: BlockFileId) => void>();
   readonly #options: BlockStoreOptions;
   readonly #dirty = new DirtyBlockFiles();
   /** The clean block files that are tracked. */
@@ -104,6 +106,7 @@ export class BlockStore {
       noteDamage: (blockFile, blocks) => this.checks.noteAll(blockFile, blocks),
       removed: (path) => this.verified.forget(path),
       grown: (blockFile, bytes) => {
+        index.charged(blockFile, bytes);
         this.#dirty.charged(blockFile, bytes);
         this.stripes.charged(blockFile, bytes);
       },
@@ -432,6 +435,7 @@ export class BlockStore {
     blockFile.revision = 1000 * Math.floor(this.#options.clock.wallMs());
     this.#charge(blockFile, bytes);
     this.#add(blockFile, this.uses.created(blockFile));
+    this.#notify(blockFile);
     return blockFile;
   }
 
@@ -616,6 +620,7 @@ export class BlockStore {
     this.#dirty.delete(blockFile);
     this.space.resetBackoff(blockFile.tier);
     this.#changed(blockFile);
+    this.#notify(blockFile);
     for (const blockIndex of [...blockFile.damaged]) this.#dropBlock(blockFile, blockIndex);
     await writeSidecar(blockFile, { sync: false });
   }
@@ -639,6 +644,7 @@ export class BlockStore {
     blockFile.loaded = true;
     this.#charge(blockFile, -length);
     this.#changed(blockFile);
+    this.#notify(blockFile);
     // A failure to save this change can be ignored: after a restart, the corrupt block would be
     // detected and dropped again.
     void writeSidecar(blockFile, { sync: false }).catch(() => undefined);
@@ -656,6 +662,7 @@ export class BlockStore {
     blockFile.dropped = true;
     this.#delete(blockFile);
     this.#charge(blockFile, -blockFile.bytes);
+    this.#notify(blockFile);
     blockFile.leases = 0;
     this.settleLeases(blockFile);
     this.verified.forget(blockFile.path);
@@ -738,7 +745,7 @@ export class BlockStore {
     if (blockFile.dirty) this.#dirty.add(blockFile);
     if (blockFile.isSpare) this.#spare.add(blockFile);
     this.stripes.add(blockFile);
-    return this.index.add(blockFile, usage);
+    return this.index.add(blockFile, usage, this.space.pinned.has(blockFile.id.inode));
   }
 
   #delete(blockFile: BlockFile): void {
@@ -750,7 +757,12 @@ export class BlockStore {
     this.index.delete(blockFile);
   }
 
+  #notify({ id }: BlockFile): void {
+    for (const listener of this.listeners) listener(id);
+  }
+
   #charge(blockFile: BlockFile, bytes: number): void {
+    this.index.charged(blockFile, bytes);
     this.#dirty.charged(blockFile, bytes);
     this.stripes.charged(blockFile, bytes);
     blockFile.bytes += bytes;

@@ -39,8 +39,10 @@ export async function copyBlockFile(
   options: CopyOptions,
   signal: AbortSignal,
 ): Promise<void> {
-  // Record the pin now, so that the new replica is created in the medium it is pinned to.
-  if (task.medium !== undefined) options.blockStore.space.pinned.set(task.inode, task.medium);
+  // Record the pin now, so that the new replica is created in the medium it is pinned to, and the
+  // next load does not evict it.
+  if (task.isPinned === true || task.medium !== undefined)
+    options.blockStore.space.pinned.set(task.inode, task.medium);
   if (task.ufs !== undefined) await cache(task, task.ufs, options, signal);
   else await copyDirty(task, options, signal);
 }

@@ -22,6 +22,12 @@ import { chooseVictims, isEvictable, isMovable, type Watermarks } from "../evict
 const watermarks = { high: 0.95, low: 0.85 };
 
 /**
+ * Pinned data is loaded until it fills this fraction of the tiers, together with dirty data. The rest
+ * takes other reads, and writes that would otherwise evict pinned data only to have it loaded again.
+ */
+const maxPinnedShare = 0.9;
+
+/**
  * Number of block files above which searching a tier for eviction candidates is expensive. After
  * such a search fails, the next one is delayed by ten times its duration. Otherwise every write
  * would rescan a tier that is full of dirty data.
@@ -54,6 +60,21 @@ export class Capacity {
   /** Number of replicas evicted since startup. */
   get evictions(): number {
     return this.#evictions;
+  }
+
+  get pinnedBytes(): number {
+    const { tiers, index } = this.#options;
+    return tiers.reduce((sum, tier) => sum + index.heldIn(tier).pinnedBytes, 0);
+  }
+
+  /** How much more pinned data may be loaded. Negative if there is too much already. */
+  get pinRoomBytes(): number {
+    const { tiers, index } = this.#options;
+    const roomIn = (tier: Tier) => {
+      const { pinnedBytes, dirtyBytes } = index.heldIn(tier);
+      return tier.isInService ? maxPinnedShare * tier.limitBytes - pinnedBytes - dirtyBytes : 0;
+    };
+    return Math.floor(tiers.reduce((sum, tier) => sum + roomIn(tier), 0));
   }
 
   watermarksOf({ limitBytes }: Tier): Watermarks {

@@ -492,9 +492,11 @@ export class BlockLoader {
 
   /** A load must fit beside the rest of its object, or it would evict that and report success. */
   #fits({ blockFile }: Block, bytes: number, reason: MissReason): boolean {
-    const { stripes, tiers, dirtyBytes } = this.#options.blockStore;
-    const ownBytes = reason === "load" ? stripes.bytesOf(blockFile) : 0;
-    return dirtyBytes + ownBytes + bytes <= tiers.reduce((sum, tier) => sum + tier.limitBytes, 0);
+    const { stripes, tiers, dirtyBytes, space } = this.#options.blockStore;
+    const isEvictable = reason === "load" && !space.pinned.has(blockFile.inode);
+    const keptBytes =
+      dirtyBytes + space.pinnedBytes + (isEvictable ? stripes.bytesOf(blockFile) : 0);
+    return keptBytes + bytes <= tiers.reduce((sum, tier) => sum + tier.limitBytes, 0);
   }
 
   /** Whether a fetch covers a whole object, which can then be stored as an ordinary block file. */

@@ -6,6 +6,7 @@ import { WeirClient } from "../../../src/client/client.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
+import { cacheFiles } from "../support/cached-files.ts";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { callsIn, scrape } from "../../support/rpc-counts.ts";
@@ -16,7 +17,6 @@ type Budget = Record<string, { readonly loops: number; readonly everyMs: number 
 
 const idleBudget: Budget = {
   heartbeat: { loops: 6, everyMs: 1000 },
-  pinned: { loops: 2, everyMs: 5000 },
   status: { loops: 1, everyMs: 500 },
   pollRelay: { loops: 3, everyMs: 10_000 },
   confirmFeed: { loops: 1, everyMs: 2000 },
@@ -77,7 +77,7 @@ describe("periodic calls", function () {
       assert.ok(after.has("heartbeat"));
       excess = (kinds ?? [...after.keys()]).flatMap((kind) => {
         const { loops = 0, everyMs = 1 } = idleBudget[kind] ?? {};
-        const count = after.get(kind)! - (before.get(kind) ?? 0);
+        const count = (after.get(kind) ?? 0) - (before.get(kind) ?? 0);
         return count > loops * Math.ceil(elapsedMs / everyMs) ? [`${count} ${kind}`] : [];
       });
       if (excess.length === 0) return;
@@ -97,5 +97,10 @@ describe("periodic calls", function () {
 
   it("are all that an idle cluster does, about ten times a second", async () => {
     await assertQuiet(() => sleep(6000));
+  });
+
+  it("do not grow with cached files and pins", async () => {
+    await cacheFiles(client, directory, { count: 1000, pinnedCount: 100 });
+    await assertQuiet(() => sleep(6000), ["pinned", "checkCached", "taskResults", "heartbeat"]);
   });
 });

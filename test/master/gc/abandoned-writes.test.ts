@@ -34,7 +34,10 @@ describe("An abandoned write", () => {
       const unclaimed = { blockFiles: 1, bytes: 1 };
       const registry = {
         hasFullReport: (id: WorkerId) => id === worker && hasReported,
-        disks: () => (hasUnclaimed ? { damagedBlocks: 0, repairedBlocks: 0, failing: [], unclaimed } : undefined),
+        disks: () =>
+          hasUnclaimed
+            ? { damagedBlocks: 0, repairedBlocks: 0, failing: [], unclaimed }
+            : undefined,
       };
       await forgetAbandonedWrites({ ...context, locations, registry });
       return machine.state.entries("abandoned/").length > 0;
@@ -50,6 +53,24 @@ describe("An abandoned write", () => {
     assert.ok(!(await isKept()));
   });
 
+  it("does not keep the search for orphans running while nothing changes", async () => {
+    const { machine, locations, dispatcher } = fixture;
+    const { context, worker } = abandon();
+    const file = machine.write("/kept", 10, { session: machine.openSession(), holders: [worker] });
+    locations.put(worker, file.inode, file.writeId, [0]);
+    let scans = 0;
+    const inodes = locations.inodes.bind(locations);
+    locations.inodes = () => (scans++, inodes());
+    const appliedIndex = () => machine.index;
+    const options = { locations, dispatcher, appliedIndex, changeCount: appliedIndex };
+    const sweeper = new OrphanSweeper({ ...context, ...options });
+    for (let i = 0; i < 200; i++) await sweeper.step();
+    assert.equal(scans, 1);
+    machine.mkdir("/change");
+    for (let i = 0; i < 200; i++) await sweeper.step();
+    assert.equal(scans, 2);
+  });
+
   it("is not deleted as an orphan while it is dirty", async () => {
     const { worker, inode, writeId, locations, context } = abandon();
     locations.put(worker, inode, writeId, [0]);
@@ -58,7 +79,14 @@ describe("An abandoned write", () => {
       run: (task: unknown) => (tasks.push(task), Promise.resolve({ kind: "dropped" })),
     } as unknown as TaskDispatcher;
     const appliedIndex = () => fixture.machine.index;
-    await new OrphanSweeper({ ...context, locations, dispatcher, appliedIndex }).step();
+    const changeCount = appliedIndex;
+    await new OrphanSweeper({
+      ...context,
+      locations,
+      dispatcher,
+      appliedIndex,
+      changeCount,
+    }).step();
     const blockFiles = [{ inode, writeId }];
     assert.deepEqual(tasks, [{ kind: "dropBlockFiles", blockFiles, includesDirty: false }]);
   });

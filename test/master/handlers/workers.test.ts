@@ -44,6 +44,7 @@ function answering(
       leading: () => ({
         releases,
         obsolete: new ObsoleteObjects(0),
+        pinChanges: { since: () => undefined },
         replicas: { copier: { isBeingCopied: () => false } },
         dispatcher: { cancelledOf: () => [] },
       }),

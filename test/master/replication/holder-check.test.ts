@@ -83,6 +83,7 @@ describe("HolderCheck", () => {
       clock,
       leaderTerm,
       logger: silentLogger,
+      changeCount: () => machine.index + locations.changeCount,
       repair: (of, { inode, writeId }) => {
         clock.advance(decisionMs);
         repairs.push({ worker: of, inode, writeId });

@@ -4,6 +4,7 @@ import type { InodeId, MountId, WorkerId } from "../../../src/lib/ids.ts";
 import { dropReplicas } from "../../../src/master/replication/cached-replicas.ts";
 import { storedObjectOf } from "../../../src/master/replication/cache-plan.ts";
 import { stuckCopies } from "../../../src/master/problems/stuck-work.ts";
+import { findFullCache } from "../../../src/master/problems/full-cache.ts";
 import { Replicator } from "../../../src/master/replication/replicator.ts";
 import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import { pinOf } from "../../../src/master/replication/target-replicas.ts";
@@ -12,7 +13,7 @@ import type { Medium } from "../../../src/rpc/protocol/namespace.ts";
 import { noPolicy, type PathPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { blockSizeBytes, createCommand, entryOf, pageOf } from "../state/machine-fixture.ts";
-import { LeaderFixture, obey } from "../support/leader-fixture.ts";
+import { LeaderFixture, obey, renameCommand } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
 import { sourceOf } from "../../../src/master/state/core/file-states.ts";
 
@@ -25,6 +26,8 @@ describe("replication policies", () => {
     fixture.machine.mkdir("/a");
     tasks = [];
     loaded = [];
+    pinRoomOn = () => undefined;
+    lookups = 0;
     answer = ({ taskId }) => ({ kind: "copied", taskId });
   });
   afterEach(() => fixture.end());
@@ -40,6 +43,8 @@ describe("replication policies", () => {
   let answer: (task: CopyTask) => TaskResult;
   let loaded: InodeId[];
   let isInformed = true;
+  let pinRoomOn: (worker: WorkerId) => number | undefined;
+  let lookups: number;
 
   function workers(...names: string[]): WorkerId[] {
     return names.map((name) =>
@@ -55,6 +60,7 @@ describe("replication policies", () => {
     const { machine, locations, dispatcher, leaderTerm, clock, propose } = fixture;
     const replicas = new Replicator({
       ...fixture.caches,
+      lookup: { find: (...args) => (lookups++, fixture.caches.lookup.find(...args)) },
       reader: machine.state,
       locations,
       propose,
@@ -76,6 +82,7 @@ describe("replication policies", () => {
         return Promise.resolve();
       },
       isInformed: () => isInformed,
+      changeCount: () => machine.index,
       wallTime: () => ({ sec: machine.wallSeconds, nsec: 0 }),
       targets: () =>
         all
@@ -84,10 +91,11 @@ describe("replication policies", () => {
             id,
             host: `host ${String(id)}`,
             freeBytes: 1000 - id,
+            pinRoomBytes: pinRoomOn(id),
             media: mediaOf(id),
           })),
     });
-    machine.onApplied = ({ events }) => replicas.applied(events);
+    machine.onApplied = ({ events, changes }) => replicas.applied(events, changes);
     return replicas;
   }
 
@@ -600,7 +608,7 @@ describe("replication policies", () => {
     const { machine } = fixture;
     const { inode: below } = machine.mkdir("/a/below");
     machine.unload(below);
-    start(all);
+    const replicas = start(all);
     set({ replication: { min: 1, max: undefined } });
     await pass();
     assert.deepEqual(loaded, []);
@@ -610,8 +618,76 @@ describe("replication policies", () => {
     const { id } = machine.at("/a/below/below");
     assert.equal(holdersOf(id).length, 1);
     fixture.cached.evictAll(holdersOf(id)[0]!);
+    replicas.recheck(id);
     await pass();
     assert.equal(holdersOf(id).length, 1);
+  });
+
+  for (const [name, policy] of [
+    ["pin", { pin: {} }],
+    ["replication", { replication: { min: 1, max: undefined } }],
+  ] as const) {
+    it(`rest while the files of a ${name} policy do not fit, and resume when space appears`, async () => {
+      const all = workers("u");
+      for (let i = 0; i < 20; i++) evicted(`/a/${i}`, all[0]!);
+      let capacity = 125;
+      pinRoomOn = () => capacity - 10 * tasks.length;
+      set(policy);
+      const replicas = start(all);
+      const problems = () => findFullCache({ reader: fixture.machine.state, replicas });
+      await pass();
+      const [loads, looked] = [tasks.length, lookups];
+      assert.ok(loads >= 12 && loads < 20 && tasks.every(({ isPinned }) => isPinned));
+      assert.match(problems()[0]!.hint, new RegExp(`clear PATH ${name}`));
+      const detail = `${10 * (20 - loads)} B not loaded`;
+      assert.deepEqual(problems()[0]!.examples, [{ path: "/a", detail }]);
+      await pass(40);
+      assert.deepEqual([tasks.length, lookups], [loads, looked]);
+      capacity = 1000;
+      await pass();
+      assert.deepEqual([tasks.length, problems()], [20, []]);
+    });
+  }
+
+  it("forget the files that waited for space once they leave the pin", async () => {
+    const { machine } = fixture;
+    const all = workers("u");
+    machine.mkdir("/a/moved");
+    for (const path of ["/a/moved/x", "/a/deleted", "/a/kept"]) evicted(path, all[0]!);
+    pinRoomOn = () => 0;
+    set({ pin: {} });
+    const replicas = start(all);
+    await pass();
+    assert.equal(replicas.underReplicated.length, 3);
+    machine.done(renameCommand(machine, "/a/moved", "/moved"));
+    machine.done({ kind: "unlink", parent: machine.at("/a").id, name: "deleted", held: false });
+    await pass();
+    assert.equal(replicas.underReplicated.length, 1);
+    machine.done({ kind: "clearPathPolicy", inode: machine.at("/a").id, keys: ["pin"] });
+    await pass();
+    assert.deepEqual([replicas.underReplicated, tasks], [[], []]);
+  });
+
+  it("load what is renamed into a pin, without looking at its other files again", async () => {
+    const { machine } = fixture;
+    const all = workers("u");
+    for (let i = 0; i < 50; i++) stored(`/a/${i}`, all);
+    machine.mkdir("/b");
+    const files = ["/b/x", "/y"].map((path) => evicted(path, all[0]!));
+    set({ pin: {} });
+    start(all);
+    await pass();
+    lookups = 0;
+    await pass(40);
+    assert.equal(lookups, 0);
+    machine.done(renameCommand(machine, "/b", "/a/b"));
+    machine.done(renameCommand(machine, "/y", "/a/y"));
+    await pass();
+    assert.deepEqual(
+      files.map(({ inode }) => holdersOf(inode)),
+      [all, all],
+    );
+    assert.ok(lookups <= 6, `${lookups} lookups`);
   });
 
   it("do not count a second copy, which no pin protects", async () => {

@@ -57,6 +57,7 @@ describe("dirty replicas in zones", () => {
       drop: () => Promise.resolve(0),
       load: () => Promise.resolve(),
       isInformed: () => true,
+      changeCount: () => machine.index,
       wallTime: () => ({ sec: machine.wallSeconds, nsec: 0 }),
       targets: () => {
         listings++;
@@ -69,7 +70,7 @@ describe("dirty replicas in zones", () => {
           }));
       },
     });
-    machine.onApplied = ({ events }) => replicas.applied(events);
+    machine.onApplied = ({ events, changes }) => replicas.applied(events, changes);
   }
 
   /** Writes a file, and returns a function that lists its holders. */

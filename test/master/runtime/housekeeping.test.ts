@@ -89,6 +89,7 @@ describe("Housekeeping", () => {
     startHousekeeping({
       isShortOfSpace: () => false,
       repair: () => false,
+      changeCount: () => machine.index + locations.changeCount,
       reader,
       appliedIndex: () => machine.index,
       locations,

@@ -1,4 +1,5 @@
 /** Runs leader services on a real in-memory state machine with scripted workers. */
+import { basename, dirname } from "node:path";
 import { setMaxListeners } from "node:events";
 import { type InodeId, rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
 import type { LeaderTerm } from "../../../src/master/runtime/leadership.ts";
@@ -37,6 +38,18 @@ export class ObservedMachine extends Machine {
     this.onApplied(applied);
     return applied;
   }
+}
+
+/** Returns the command that renames one absolute path to another. */
+export function renameCommand(machine: Machine, from: string, to: string): Command {
+  return {
+    kind: "rename",
+    sourceParent: machine.at(dirname(from)).id,
+    sourceName: basename(from),
+    targetParent: machine.at(dirname(to)).id,
+    targetName: basename(to),
+    noReplace: false,
+  };
 }
 
 export class LeaderFixture {

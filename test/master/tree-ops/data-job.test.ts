@@ -35,12 +35,14 @@ describe("data jobs", () => {
   let isInformed: boolean;
   let onPage: () => void;
   let polls: number;
+  let roomBytes: number;
 
   beforeEach(() => {
     fixture = new LeaderFixture();
     copied = [];
     refreshed = [];
     polls = 0;
+    roomBytes = Infinity;
     isInformed = true;
     onPage = () => undefined;
     answer = ({ taskId }) => ({ kind: "copied", taskId });
@@ -105,6 +107,7 @@ describe("data jobs", () => {
           drop: (some, ending) => dropReplicas(dispatcher, some, ending),
           load: (directory) => load(directory),
           copier,
+          roomOn: () => roomBytes,
           bulkLoader: {
             refresh: (inodes, options) => bulkLoader.refresh(inodes, options),
             spread: async () => {

@@ -134,8 +134,25 @@ describe("admission to a block store", () => {
     assert.ok(has(51));
   });
 
+  it("refuses pinned loads beyond nine tenths of the tiers, and leaves the rest to reads", async () => {
+    await open([20 * fileBytes]);
+    for (const inode of inodes(1, 30)) {
+      blockStore.space.pinned.set(blockFileOf(inode).inode, undefined);
+      await fetch(inode, "load");
+    }
+    assert.deepEqual(inodes(1, 30).filter(has), inodes(1, 18));
+    assert.deepEqual(
+      [blockStore.space.pinnedBytes, blockStore.uses.pinRoomBytes],
+      [18 * fileBytes, 0],
+    );
+    await read([50]);
+    assert.ok(has(50));
+    blockStore.drop(blockStore.peek(blockFileOf(1))!);
+    assert.equal(blockStore.uses.pinRoomBytes, fileBytes);
+  });
+
   it("refuses reads while dirty and pinned data fill the tiers", async () => {
-    await open([2 * fileBytes]);
+    await open([2.5 * fileBytes]);
     await blockStore.put(blockFileOf(1), Buffer.alloc(fileBytes), { loaded: false });
     blockStore.space.pinned.set(blockFileOf(2).inode, undefined);
     await read([2, 3]);

@@ -47,11 +47,12 @@ export function registerUsage(command: AddCommand, context: CliContext): void {
           );
         }),
     );
-  command("df", "Show the cache capacity and the size of the namespace", ["df"]).action(
-    (options: CommonOptions) =>
-      withClient(context, options, async (client, output) => {
-        await attempt(["show", "/"], () => showSpace(client, output));
-      }),
+  command("df", "Show pinned, dirty, cached and free space, and the size of the namespace", [
+    "df",
+  ]).action((options: CommonOptions) =>
+    withClient(context, options, async (client, output) => {
+      await attempt(["show", "/"], () => showSpace(client, output));
+    }),
   );
 }
 
@@ -116,14 +117,27 @@ function duTable(lines: readonly Line[], sizeText: (bytes: number) => string): s
 }
 
 async function showSpace(client: WeirClient, output: Output): Promise<void> {
-  const { inodes, capacityBytes, usedBytes } = await client.inodes.statFs();
+  const { inodes, capacityBytes, cache } = await client.inodes.statFs();
+  const { pinnedBytes = 0, dirtyBytes = 0, cachedBytes = 0 } = cache ?? {};
+  const usedBytes = pinnedBytes + dirtyBytes + cachedBytes;
+  const freeBytes = Math.max(0, capacityBytes - usedBytes);
   const { usage, complete, kept } = await client.policies.usage("/");
-  const value = { capacityBytes, usedBytes, freeBytes: capacityBytes - usedBytes, inodes };
+  const value = {
+    capacityBytes,
+    usedBytes,
+    pinnedBytes,
+    dirtyBytes,
+    cachedBytes,
+    freeBytes,
+    inodes,
+  };
   printResult(output, { ...value, namespace: { ...usage, complete, kept } }, () =>
     sheet([
       ["tiers", bytesText(capacityBytes)],
-      ["used", bytesText(usedBytes)],
-      ["free", bytesText(capacityBytes - usedBytes)],
+      ["pinned", bytesText(pinnedBytes)],
+      ["dirty", bytesText(dirtyBytes)],
+      ["cached", bytesText(cachedBytes)],
+      ["free", bytesText(freeBytes)],
       ["inodes", countText(inodes)],
       ["content", `${complete ? "" : "at least "}${bytesText(usage.bytes)}`],
       ["not persisted", bytesText(usage.unpersistedBytes)],

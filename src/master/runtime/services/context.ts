@@ -71,6 +71,7 @@ export function serviceContext(options: LeaderServicesOptions) {
     return planned.plan;
   };
   const caches: Caches = { reader, lookup, plan };
+  let changeCount = 0;
   const shared = {
     ...caches,
     ...options,
@@ -79,6 +80,7 @@ export function serviceContext(options: LeaderServicesOptions) {
     rateLimits,
     run: dispatcher.run.bind(dispatcher),
     clusterTimeMs: () => leadership.clusterTimeMs(),
+    changeCount: () => changeCount + options.locations.changeCount,
     ...workerTimeoutsOf(config.master),
   };
   const layouts = new LayoutBuilder({
@@ -98,5 +100,5 @@ export function serviceContext(options: LeaderServicesOptions) {
     const wallTime = { sec: Math.floor(wallMs / 1000), nsec: 0 };
     return { clusterTimeMs: leadership.clusterTimeMs(), wallTime };
   };
-  return { shared, workers, caches, layouts, drop, now };
+  return { shared, workers, caches, layouts, drop, now, noteChange: () => changeCount++ };
 }

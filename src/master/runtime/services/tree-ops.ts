@@ -45,6 +45,7 @@ export function startTreeOps(
         copier: replicas.copier,
         bulkLoader,
         workers: () => workers.staying().length,
+        roomOn: workers.roomOn,
         pendingChanges: (inode, lastOp) => {
           hurryWriteback();
           return pendingChangesAt(shared.reader, writeback, inode, lastOp);

@@ -12,6 +12,8 @@ import type { LeaderTerm } from "../leadership.ts";
  * UFS to free space.
  */
 const spillWatermark = 0.75;
+/** Workers evict cached data above this fraction of their capacity (worker/tiers/capacity.ts). */
+const evictionWatermark = 0.95;
 
 export class WorkerView {
   readonly #reader: StateReader;
@@ -42,8 +44,16 @@ export class WorkerView {
       host,
       zone,
       freeBytes: quotaOf(tiers) - this.#registry.dirtyBytes(id),
+      pinRoomBytes: this.#registry.pinRoomBytes(id),
       media: tiers.map(({ medium }) => medium),
     }));
+
+  /** The bytes that a worker can cache beside its pinned and dirty data. */
+  readonly roomOn = (id: WorkerId) => {
+    const held = this.#registry.heldBytes(id);
+    const heldBytes = held.reduce((sum, each) => sum + each.pinnedBytes + each.dirtyBytes, 0);
+    return evictionWatermark * quotaOf(workerOf(this.#reader, id)?.tiers ?? []) - heldBytes;
+  };
 
   /** True if dirty data fills more than half of any worker's capacity. */
   readonly isCrowded = () =>

@@ -103,6 +103,15 @@ export type StateEvent =
   | { readonly kind: "objectDropped"; readonly inode: InodeId; readonly writeId: WriteId }
   /** The inode's path policy changed. */
   | { readonly kind: "policyChanged"; readonly inode: InodeId }
+  /** That change concerns its pin or its minimum replica count. */
+  | { readonly kind: "pinChanged"; readonly inode: InodeId }
+  /** The inode inherits its policies from another directory. Undefined means that it has no link. */
+  | {
+      readonly kind: "parentChanged";
+      readonly inode: InodeId;
+      readonly from: InodeId | undefined;
+      readonly to: InodeId | undefined;
+    }
   | { readonly kind: "lineageRecorded"; readonly lineage: LineageId }
   | { readonly kind: "lineageChanged"; readonly lineage: LineageId }
   /** No attempt refers to these logs any more. */

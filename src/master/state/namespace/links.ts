@@ -151,8 +151,10 @@ function setLinks(context: Context, id: InodeId, given: Links, nlink?: number): 
       patchInternal(context, id, { gatheredAtMs: context.clusterTimeMs });
     }
   }
-  if (from !== first?.parent) context.usage.moved(now, from, first?.parent);
-  if (from !== first?.parent && now.trash?.retained !== undefined) endRetention(context, now);
+  if (from === first?.parent) return;
+  context.usage.moved(now, from, first?.parent);
+  context.notes.events.push({ kind: "parentChanged", inode: id, from, to: first?.parent });
+  if (now.trash?.retained !== undefined) endRetention(context, now);
 }
 
 /** Returns an inode's new links with its spare link last, and updates the fields about that link. */

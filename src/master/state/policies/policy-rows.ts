@@ -16,4 +16,9 @@ export function putPolicy(context: Context, inode: Inode, policy: PathPolicy): v
   if (policy.syncIntervalMs !== undefined) noteIntervals(context);
   countPolicy(context, before, policies === undefined ? undefined : policy);
   context.notes.events.push({ kind: "policyChanged", inode: inode.id });
+  const isSamePin =
+    (before?.pin === undefined) === (policy.pin === undefined) &&
+    before?.pin?.medium === policy.pin?.medium &&
+    before?.replication?.min === policy.replication?.min;
+  if (!isSamePin) context.notes.events.push({ kind: "pinChanged", inode: inode.id });
 }

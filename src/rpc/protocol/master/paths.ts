@@ -166,16 +166,16 @@ export const pathMethods = {
   ),
   /**
    * Returns which of `inodes` must not be evicted, because they are pinned or have only their
-   * minimum number of replicas. `any` is false if no file in the cluster can be protected that way.
+   * minimum number of replicas. With `hasChanged`, the worker has created or deleted replicas of
+   * these files, and the leader checks their replica counts.
    */
   pinned: method(
     "pinned",
-    struct({ inodes: list(inode), worker: workerId }),
+    struct({ inodes: list(inode), worker: workerId, hasChanged: boolean }),
     struct({
-      any: boolean,
       pinned: list(inode),
       /** The required medium, if any, for each entry of `pinned`. */
-      media: appended(list(optional(medium))),
+      media: list(optional(medium)),
     }),
   ),
   /** Inodes that have a policy of their own, in the order of their ids. */

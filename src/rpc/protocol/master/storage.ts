@@ -274,6 +274,10 @@ export const storageMethods = {
       freeInodes: appended(unsigned()),
       /** Remaining bytes, if a quota limits them. */
       freeQuotaBytes: appended(unsigned()),
+      /** Without `inode`: what the tiers of the live workers contain. The parts do not overlap. */
+      cache: appended(
+        struct({ pinnedBytes: unsigned(), dirtyBytes: unsigned(), cachedBytes: unsigned() }),
+      ),
     }),
   ),
 };

@@ -304,6 +304,8 @@ export interface Move {
    * copy, which a later delete would take for Weir's own.
    */
   readonly keepsEqualTargets?: boolean | undefined;
+  /** Globs for further names that an object store copies last (lib/commit-markers.ts). */
+  readonly commitMarkers?: readonly string[] | undefined;
   /**
    * Properties of the file that the rename replaces. A union mount passes them when that file is in
    * a different layer, where this UFS cannot read them.

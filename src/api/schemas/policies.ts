@@ -26,6 +26,10 @@ const simpleKeys = {
   syncIntervalMs: z.int().min(-1).describe("Maximum age of UFS metadata; -1 is unlimited"),
   immutable: z.boolean().describe("Rejects all changes"),
   trashSeconds: count.describe("For how long the trash keeps deleted files; 0 turns it off"),
+  commitMarkers: z
+    .array(z.string())
+    .readonly()
+    .describe("Globs for file names that reach the UFS after the files in their directory"),
 };
 
 function compoundKeys<T extends z.ZodType>(field: T) {

@@ -18,6 +18,10 @@ import type { WriteTargets } from "./targets.ts";
 export type DraftKind = NonNullable<FileStatus["draft"]>;
 export type DraftOutcome = Extract<ClientCommand, { kind: "endDraft" }>["outcome"];
 
+/** An overwrite is a log if it is still open after this time, and has written no more than this. */
+const logAfterMs = 30_000;
+const maxLogBytes = 16 * 1024 ** 2;
+
 export class Draft {
   /** One object for each open handle that must close before the file counts as fully written. */
   readonly holders = new Set<object>();
@@ -25,8 +29,18 @@ export class Draft {
   readonly #session: WriteTargets["session"];
   readonly #cleanup: WriteTargets["cleanup"];
   #open: { readonly session: SessionId; readonly kind: DraftKind } | undefined;
+  readonly #clock: WriteTargets["clock"];
+  readonly #onLog: () => void;
+  #writtenBytes = 0;
+  #cancelTimer: (() => void) | undefined;
 
-  constructor(inode: InodeId, { session, cleanup }: WriteTargets) {
+  /**
+   * `onLog` must complete the draft. `job > run.log` empties the log of an earlier run, and may not
+   * close it for days. A checkpoint is written faster, is larger, or has no bytes until it is ready.
+   */
+  constructor(inode: InodeId, { session, cleanup, clock }: WriteTargets, onLog: () => void) {
+    this.#clock = clock;
+    this.#onLog = onLog;
     this.#cleanup = cleanup;
     this.#inode = inode;
     this.#session = session;
@@ -52,6 +66,17 @@ export class Draft {
   begin(session: SessionId, kind: DraftKind, holder: object): void {
     this.#open = { session, kind };
     this.holders.add(holder);
+    this.#writtenBytes = 0;
+    this.#cancelTimer?.();
+    this.#cancelTimer = this.#clock.after(logAfterMs, () => {
+      const isSmall = this.#writtenBytes > 0 && this.#writtenBytes <= maxLogBytes;
+      if (this.kind === "overwrite" && isSmall) this.#onLog();
+    });
+  }
+
+  /** Counts the bytes of a write as soon as it is made, because it may wait for space. */
+  countWrite(bytes: number): void {
+    this.#writtenBytes += bytes;
   }
 
   /**
@@ -61,7 +86,9 @@ export class Draft {
   update({ draft: kind }: Pick<FileStatus, "draft">): void {
     if (this.#open === undefined) return;
     this.#open = kind && { session: this.#open.session, kind };
-    if (kind === undefined) this.holders.clear();
+    if (kind !== undefined) return;
+    this.holders.clear();
+    this.#cancelTimer?.();
   }
 
   /** @throws WeirError `SessionExpired` if the session that began overwriting the file has ended */

@@ -130,7 +130,11 @@ export class InodeWriter {
     this.#isBaseUnsynced = this.#mayBeUnsynced(status);
     this.#requestedReplicas = options.writeReplicas;
     this.#isPart = options.blockFileInode !== undefined;
-    this.draft = new Draft(inode, targets);
+    this.draft = new Draft(inode, targets, () => {
+      // A failure is kept, and the next write or close reports it.
+      const flushed = this.flush({ release: false, sync: false, endDraft: "complete" });
+      targets.cleanup.inBackground(flushed.catch(() => undefined));
+    });
     const lease = new WriteLease(inode, targets, {
       requiredSession: () => this.draft.requiredSession,
       held: options.lease,
@@ -224,6 +228,7 @@ export class InodeWriter {
    * Buffers a write, waiting while the buffer is full. An undefined `offset` appends to the file.
    */
   async write(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {
+    this.draft.countWrite(data.length);
     if (this.#throttled === undefined && this.#fits(data.length))
       return this.#append(offset, data, loan);
     const run = () => this.#writeInParts(offset, data, loan);

@@ -230,6 +230,14 @@ export class WritebackAttempts {
     }
   }
 
+  /** Ends a conditional write that has not started, without any effect. Never rejects. */
+  async abandon(pending: PendingWriteback, error: string): Promise<void> {
+    const { propose, leaderTerm } = this.#options;
+    // It must not start any more, even if the outcome of the proposal is unknown.
+    pending.pause = { reason: "backoff", untilMs: Infinity };
+    await propose([done(pending.op, { error })], leaderTerm.signal).catch(() => undefined);
+  }
+
   /** Returns true if an earlier attempt has uploaded a file that is now lost. Never rejects. */
   async #completeIfUploaded(pending: PendingWriteback, cancel: AbortSignal): Promise<boolean> {
     try {

@@ -11,12 +11,14 @@
  * 2. A delay ends when a client or another operation waits for the upload.
  */
 import type { Clock } from "../../lib/clock.ts";
+import { treeOfMarker } from "../../lib/commit-markers.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { StateEvent } from "../state/context/context.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type WritebackOp, writebackOp } from "../state/core/model.ts";
 import { inodeOf, touchesPath } from "../state/core/queries.ts";
+import { targetPathOf } from "../state/writeback/base-versions.ts";
 import type { PointReader } from "../metastore/types.ts";
 
 const maxDelayFactor = 5;
@@ -82,6 +84,12 @@ export class WritebackDelay {
 
   #queued(op: WritebackOp): void {
     const { action } = op;
+    if (op.markerDepth !== undefined) {
+      const tree = treeOfMarker(targetPathOf(op), op.markerDepth);
+      for (const [inode, delay] of this.#delays) {
+        if (delay.op.mountId === op.mountId && touchesPath(delay.op, tree)) this.flush(inode);
+      }
+    }
     if (action.kind === "persist") {
       // A file has one upload per hard link. Delaying the primary link's upload is enough, because
       // the other uploads wait for it.

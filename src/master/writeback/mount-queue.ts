@@ -11,13 +11,18 @@
  * 3. File deletions and small operations run in batches, and count less toward `lookAhead`. An
  *    operation that could not run in a batch runs individually from then on.
  * 4. Uploads of the same file run in order, even if they use different paths.
+ * 5. A commit marker also waits for the uploads and renames in its tree that have an earlier place,
+ *    failed or not, unless these wait for the marker.
+ * 6. An operation's blockers have its rank or a lower one, so they pass the backlog with it.
  */
 import { getHeapStatistics } from "node:v8";
 import type { WritebackOpId } from "../../lib/ids.ts";
-import { SortedIds } from "../../lib/collections/sorted-ids.ts";
+import { treeOfMarker } from "../../lib/commit-markers.ts";
 import { maxExamples } from "../../rpc/protocol/problems.ts";
 import type { WritebackOp } from "../state/core/model.ts";
 import { remainingPathsOf } from "../state/core/queries.ts";
+import { targetPathOf } from "../state/writeback/base-versions.ts";
+import { placeOf } from "../state/writeback/places.ts";
 import { PathOrder } from "./path-order.ts";
 import {
   enter,
@@ -27,6 +32,7 @@ import {
   type PendingWriteback,
   type Phase,
 } from "./pending-op.ts";
+import { ReadyLane } from "./ready-lane.ts";
 import { RunningPaths } from "./running-paths.ts";
 import { type Start, type StartLane, stopsLane } from "./start-decision.ts";
 
@@ -41,6 +47,10 @@ const alwaysHeld = 4096;
 const pausedPerRestMs = 500;
 /** When deciding whether enough work is loaded, this many batched operations count as one. */
 const batchedPerOp = 8;
+/** A place so few ids ahead gains nothing. Most merged renames have one, and stay in id order. */
+const minGainIds = 16;
+/** The rank of a conditional write, whose client waits. */
+const firstRank = 0;
 /** Consecutive failures after which an operation counts as stuck. */
 export const stuckAttempts = 3;
 /** While nothing succeeds, one of the operations that the UFS keeps refusing is retried this often. */
@@ -62,16 +72,19 @@ export class MountQueue {
   /** All loaded operations, in id order. */
   readonly #pending = new Map<WritebackOpId, PendingWriteback>();
   /**
-   * Orders operations whose paths overlap. A permanently failed operation is left out unless it
-   * still blocks later operations (see `blocksOthers`).
+   * Orders operations whose paths overlap. A permanently failed operation has no paths here unless
+   * it still blocks later operations (see `blocksOthers`).
    */
-  readonly #order = new PathOrder<WritebackOpId>();
-  /** The `ready` operations. Retries take turns; the other lanes are in id order. */
+  readonly #order = new PathOrder<WritebackOpId>((id, blocker) => {
+    const { rank } = this.#pending.get(id)!;
+    if (rank < id) this.#promote(blocker, rank, { runsAlone: true });
+  });
+  /** The `ready` operations. Retries take turns; the other lanes are in rank order. */
   readonly #lanes = {
-    single: new SortedIds<WritebackOpId>(),
-    retry: new Set<WritebackOpId>(),
-    small: new SortedIds<WritebackOpId>(),
-    deletes: new SortedIds<WritebackOpId>(),
+    single: new ReadyLane(),
+    retry: new Set<PendingWriteback>(),
+    small: new ReadyLane(),
+    deletes: new ReadyLane(),
   };
   /** The number of batches in flight. The scheduler keeps it, because it forms the tasks. */
   readonly batches = { small: 0, deletes: 0 };
@@ -93,7 +106,16 @@ export class MountQueue {
   /** The `failed` operations that block no others. */
   readonly #failed = new Set<PendingWriteback>();
   readonly #runningPaths = new RunningPaths();
+  /** The operations that have inherited a place, with that place. */
+  readonly #places = new Map<WritebackOpId, WritebackOpId>();
+  readonly #markers = new Set<PendingWriteback>();
+  readonly #currentPathOf: (op: WritebackOp) => string | undefined;
   #lastId: WritebackOpId | undefined;
+
+  /** `currentPathOf` returns the path that an operation's file has after all queued renames. */
+  constructor(currentPathOf: (op: WritebackOp) => string | undefined = targetPathOf) {
+    this.#currentPathOf = currentPathOf;
+  }
 
   /** The highest operation id ever loaded. */
   get lastId(): WritebackOpId | undefined {
@@ -112,7 +134,7 @@ export class MountQueue {
   /** The number of deletions that are ready for a batch, and the oldest one. */
   get readyDeletes(): { readonly count: number; readonly oldest: WritebackOpId | undefined } {
     const [oldest] = this.#lanes.deletes;
-    return { count: this.#lanes.deletes.size, oldest };
+    return { count: this.#lanes.deletes.size, oldest: oldest?.op.id };
   }
 
   /** Number of operations that may be loaded from the metastore next. Zero if memory is low. */
@@ -173,7 +195,7 @@ export class MountQueue {
 
   /** Whether any stuck operation can hold up others. */
   get #isBlocked(): boolean {
-    return this.#stuck.size > this.#failed.size;
+    return this.#stuck.size > (this.#markers.size > 0 ? 0 : this.#failed.size);
   }
 
   get hasStuck(): boolean {
@@ -207,6 +229,7 @@ export class MountQueue {
     const pending: PendingWriteback = {
       op,
       phase: op.failed === undefined ? "blocked" : "failed",
+      rank: former?.rank ?? op.id,
       attempts: 0,
       error: undefined,
       isLost: false,
@@ -224,9 +247,72 @@ export class MountQueue {
     if (op.failed === undefined || blocksOthers(op)) {
       this.#order.put(op.id, [...pathsOf(op), ...contentPathOf(op)]);
     } else {
-      this.#order.delete(op.id);
+      this.#order.put(op.id, []);
       this.#failed.add(pending);
     }
+    this.inheritPlace(op);
+    if (op.markerDepth === undefined) return;
+    this.#markers.add(pending);
+    if (op.isConditional !== true) return;
+    for (const id of [op.id, ...this.#predecessorsOf(op)]) this.#promote(id, firstRank);
+  }
+
+  /** Gives a loaded operation the place that `op`, its current row, has. */
+  inheritPlace(op: WritebackOp, { runsAlone = false } = {}): void {
+    const place = placeOf(op);
+    if (place === op.id || !this.#pending.has(op.id)) return;
+    this.#places.set(op.id, place);
+    if (op.id - place > minGainIds) this.#promote(op.id, place, { runsAlone });
+  }
+
+  /**
+   * Lowers the rank of an operation and of its blockers. Those leave their batches: a busy file has a
+   * chain of superseded uploads, and if each took the time of a batch, the chain would only grow.
+   */
+  #promote(first: WritebackOpId, rank: number, { runsAlone = false } = {}): void {
+    for (let id: WritebackOpId | undefined = first; id !== undefined; id = this.blockerOf(id)) {
+      const pending = this.#pending.get(id)!;
+      const { phase, op } = pending;
+      if (pending.rank <= rank || phase === "inFlight" || phase === "committing") return;
+      if (phase === "ready") this.#lanes[laneOf(pending)].delete(pending);
+      pending.rank = rank;
+      if ((runsAlone || id !== first) && op.action.kind !== "mkdir") pending.isBatchable = false;
+      if (phase === "ready") this.#lanes[laneOf(pending)].add(pending);
+    }
+  }
+
+  /** Returns an operation for which a commit marker must wait, besides those on its own paths. */
+  predecessorOf(marker: WritebackOp): PendingWriteback | undefined {
+    const [id] = this.#predecessorsOf(marker);
+    return id && this.#pending.get(id);
+  }
+
+  /** Yields the operations that hold up a commit marker. Failed ones come first. */
+  *#predecessorsOf(marker: WritebackOp): Generator<WritebackOpId> {
+    const tree = treeOfMarker(targetPathOf(marker), marker.markerDepth!);
+    const isInTree = (path?: string) => tree === "" || path?.startsWith(`${tree}/`) === true;
+    // A failed upload lets the rename of its directory pass, which may have moved it into the tree.
+    for (const { op } of this.#failed) {
+      if (!bringsData(op) || (this.#places.get(op.id) ?? op.id) >= marker.id) continue;
+      if (isInTree(targetPathOf(op)) || isInTree(this.#currentPathOf(op))) yield op.id;
+    }
+    for (const id of this.#order.below(tree, marker.id)) {
+      if (bringsData(this.#pending.get(id)!.op)) yield id;
+    }
+    for (const [id, place] of this.#places) {
+      if (id < marker.id || place > marker.id) continue;
+      if (!isInTree(targetPathOf(this.#pending.get(id)!.op))) continue;
+      // A job writes d/f and d/_SUCCESS, renames d, and rewrites f. The new upload follows the rename,
+      // which follows the marker. The marker therefore waits only for the next step toward such an
+      // upload, and not if that step is this marker or a later one.
+      const head = this.#order.headOf(id, Infinity)!;
+      if (head < marker.id || this.#pending.get(head)!.op.markerDepth === undefined) yield head;
+    }
+  }
+
+  /** Decides again about a waiting commit marker, which a later operation may have superseded. */
+  recheck(id: WritebackOpId): void {
+    if (this.#pending.get(id)?.phase === "blocked") this.#order.recheck(id);
   }
 
   delete(id: WritebackOpId): void {
@@ -234,6 +320,7 @@ export class MountQueue {
     if (pending === undefined) return;
     this.#discard(pending);
     this.#pending.delete(id);
+    this.#places.delete(id);
     this.#order.delete(id);
   }
 
@@ -252,10 +339,10 @@ export class MountQueue {
     this.#takeFree();
     this.#endPauses(now);
     const started: PendingWriteback[] = [];
-    for (const id of this.#lanes[lane]) {
-      const pending = this.#pending.get(id)!;
+    for (const pending of this.#lanes[lane]) {
       const start = this.offer(pending, lane, decide);
-      if (start === "now" ? started.push(pending) === max : stopsLane(start, lane)) break;
+      const isAhead = pending.rank < pending.op.id;
+      if (start === "now" ? started.push(pending) === max : stopsLane(start, lane, isAhead)) break;
     }
     return started;
   }
@@ -272,6 +359,9 @@ export class MountQueue {
       // Since it became ready, a conflict has changed an earlier operation's paths to overlap its own.
       this.#moveTo(pending, "blocked");
       this.#order.checkFree(pending.op.id);
+    } else if (start.reason === "markerAfterData" || start.reason === "markerHeld") {
+      this.#moveTo(pending, "blocked");
+      this.#order.waitFor(pending.op.id, start.op);
     } else if (start.reason === "coalescing" || start.reason === "jobInput") {
       pending.pause = start;
       this.#moveTo(pending, "paused");
@@ -318,8 +408,12 @@ export class MountQueue {
   /** Returns the operation that must run next for `id` to get its turn, which may be `id` itself. */
   headOf(id: WritebackOpId): PendingWriteback | undefined {
     this.#takeFree();
-    const head = this.#order.headOf(id);
-    return head && this.#pending.get(head);
+    const headId = this.#order.headOf(id);
+    const head = headId && this.#pending.get(headId);
+    if (head?.op.markerDepth === undefined) return head;
+    const predecessor = this.predecessorOf(head.op)?.op.id;
+    const next = predecessor && this.#order.headOf(predecessor);
+    return next === undefined ? head : this.#pending.get(next);
   }
 
   /** Returns false if the operation has ended or changed since `pending` was made for it. */
@@ -415,7 +509,7 @@ export class MountQueue {
     const from = pending.phase;
     enter(pending, phase);
     this.#unfile(pending, from);
-    if (phase === "ready") this.#lanes[laneOf(pending)].add(pending.op.id);
+    if (phase === "ready") this.#lanes[laneOf(pending)].add(pending);
     if (phase === "failed" && !blocksOthers(pending.op)) this.#failed.add(pending);
     if (phase !== "paused") return;
     this.#paused.add(pending);
@@ -428,11 +522,12 @@ export class MountQueue {
     this.#unfile(pending);
     this.#stuck.delete(pending);
     this.#attributeChanges.delete(pending);
+    this.#markers.delete(pending);
   }
 
   /** Removes an operation from the collections of the phase that it leaves. */
   #unfile(pending: PendingWriteback, phase = pending.phase): void {
-    if (phase === "ready") this.#lanes[laneOf(pending)].delete(pending.op.id);
+    if (phase === "ready") this.#lanes[laneOf(pending)].delete(pending);
     if (this.#started.delete(pending) || this.#startedInBatches.delete(pending))
       this.#runningPaths.delete(pending.op);
     this.#paused.delete(pending);
@@ -450,6 +545,11 @@ function hasSpareHeap(): boolean {
 
 export function isFileDelete({ action }: WritebackOp): boolean {
   return action.kind === "delete" && action.of === "file";
+}
+
+/** Whether commit markers wait for an operation. A queued conditional write is not committed yet. */
+function bringsData({ action: { kind }, isConditional }: WritebackOp): boolean {
+  return (kind === "persist" || kind === "rename" || kind === "symlink") && isConditional !== true;
 }
 
 /** Whether a permanently failed operation still blocks later ones on its paths. */

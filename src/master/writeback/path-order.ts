@@ -41,6 +41,12 @@ export class PathOrder<Id extends number> {
   /** Operations whose blocker was removed and that must be rechecked. */
   readonly #unchecked: Iterator<Entry<Id>>[] = [];
   #free: Id[] = [];
+  readonly #onBlocked: ((id: Id, blocker: Id) => void) | undefined;
+
+  /** `onBlocked` is called whenever an operation registers with a blocker. */
+  constructor(onBlocked?: (id: Id, blocker: Id) => void) {
+    this.#onBlocked = onBlocked;
+  }
 
   /** Adds an operation, or replaces its paths. */
   put(id: Id, paths: readonly string[], reach: Reach = "below"): void {
@@ -53,7 +59,7 @@ export class PathOrder<Id extends number> {
       }
     }
     this.#entries.set(id, { id, nodes, reach, blocker: undefined, watchers: undefined });
-    if (this.checkFree(id)) this.#free.push(id);
+    this.recheck(id);
   }
 
   delete(id: Id): void {
@@ -80,10 +86,28 @@ export class PathOrder<Id extends number> {
     if (entry === undefined) return false;
     const blocker = this.#entries.get(latestBlocker(entry));
     if (blocker === undefined) return true;
+    this.waitFor(id, blocker.id);
+    return false;
+  }
+
+  /** Rechecks `id` when `blockerId` is removed or replaced. Their paths need not overlap. */
+  waitFor(id: Id, blockerId: Id): void {
+    const [entry, blocker] = [this.#entries.get(id)!, this.#entries.get(blockerId)!];
     entry.blocker?.watchers?.delete(entry);
     entry.blocker = blocker;
     (blocker.watchers ??= new Set()).add(entry);
-    return false;
+    this.#onBlocked?.(id, blockerId);
+  }
+
+  /** Makes `takeFree` return an operation unless an earlier one on its paths blocks it. */
+  recheck(id: Id): void {
+    if (this.checkFree(id)) this.#free.push(id);
+  }
+
+  /** Yields the operations below a directory that are older than `id`, newest first. */
+  *below(directory: string, id: Id): Generator<Id> {
+    const ids = this.#nodes.get(directory)?.below;
+    for (let at = ids?.before(id); at !== undefined; at = ids!.before(at)) yield at;
   }
 
   /** Returns the newest operation that `id` must wait for. Unlike `checkFree`, changes nothing. */
@@ -92,9 +116,9 @@ export class PathOrder<Id extends number> {
     return entry && this.#entries.get(latestBlocker(entry))?.id;
   }
 
-  /** Follows an operation's blockers to one that is free. Gives up on a very long chain. */
-  headOf(id: Id): Id | undefined {
-    for (let steps = 0; this.#entries.has(id) && steps < maxChainLength; steps++) {
+  /** Follows an operation's blockers to one that is free. Gives up after `maxSteps`. */
+  headOf(id: Id, maxSteps = maxChainLength): Id | undefined {
+    for (let steps = 0; this.#entries.has(id) && steps < maxSteps; steps++) {
       const blocker = this.blockerOf(id);
       if (blocker === undefined) return id;
       id = blocker;

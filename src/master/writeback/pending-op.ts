@@ -52,6 +52,11 @@ export interface PendingWriteback {
   readonly op: WritebackOp;
   /** Changed only by `enter`. */
   readonly phase: Phase;
+  /**
+   * Ready operations start in the order of their ranks. It is the operation's id, its inherited place,
+   * or the rank of an operation that waits for it. It only decreases.
+   */
+  rank: number;
   /** Failed attempts in this leader term. */
   attempts: number;
   error: string | undefined;

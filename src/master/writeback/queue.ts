@@ -12,6 +12,9 @@ import { writebackOpKey } from "../state/core/keys.ts";
 import { type WritebackOp, type WritebackOpAction, writebackOp } from "../state/core/model.ts";
 import type { StateEvent } from "../state/context/context.ts";
 import { targetPathOf } from "../state/writeback/base-versions.ts";
+import { nearIds } from "../state/writeback/places.ts";
+import { conditionalWritesOf } from "../state/writeback/reserved-entries.ts";
+import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { isSuperseded } from "../state/writeback/superseded.ts";
 import { fileRemovedBy, inodeOf, mountOf, mountsOf, touchesPath } from "../state/core/queries.ts";
 import {
@@ -52,6 +55,8 @@ const stuckPerCheck = 500;
  */
 const deleteDelayMs = 2000;
 const reloadDelayMs = 1000;
+/** For how long a conditional write waits for the operations before it. */
+const conditionalWaitMs = 30_000;
 
 /** The current leader's progress on an operation. */
 export interface WritebackProgress {
@@ -70,6 +75,10 @@ interface MountState extends MountProgress {
    * Undefined when no page is loading.
    */
   late: WritebackOpId[] | undefined;
+  /** The queue is loaded up to this id even if enough operations can run. See also `#isLoaded`. */
+  wantedId: number;
+  /** The loaded conditional uploads, each with the monotonic time at which it stops waiting. */
+  readonly deadlines: Map<WritebackOpId, number>;
   readonly expedited: ExpeditedOps;
   /** Only for a bucket, where a batch saves requests. */
   readonly deletes: DeleteWindow | undefined;
@@ -115,7 +124,12 @@ export class WritebackQueue {
         this.#queued(event.mount, event.op);
       } else if (event.kind === "writebackOpChanged") {
         this.#changed(event.mount, event.op);
+      } else if (event.kind === "placeInherited") {
+        const op = this.#options.reader.read(writebackOp, writebackOpKey(event.mount, event.op));
+        if (op !== undefined)
+          this.#queueOf(event.mount).writeback.inheritPlace(op, { runsAlone: event.isRepeated });
       } else if (event.kind === "writebackOpDone") {
+        this.#queues.get(event.mount)?.deadlines.delete(event.op);
         this.#queues.get(event.mount)?.writeback.delete(event.op);
         this.#queues.get(event.mount)?.expedited.delete(event.op);
         this.#planRound();
@@ -272,7 +286,7 @@ export class WritebackQueue {
     // operation, such as the mkdir of its directory, so all that is queued so far must start.
     if (op?.isConditional === true) {
       pacer?.hurry();
-      this.expedite(op);
+      queue.wantedId = Math.max(queue.wantedId, id);
     }
     if (op !== undefined) this.#cancelSuperseded(queue, op);
     if (queue.late === undefined) this.#append(queue, op);
@@ -320,8 +334,8 @@ export class WritebackQueue {
    * changes faster than it can be uploaded, and would never reach the UFS.
    *
    * - A program rewrites the file in place. Once that has cancelled an upload, the next may finish.
-   * - A program writes a temporary file and renames it over the last one. Each save is a new inode, so
-   *   the upload of one save is cancelled only by a delete, and not by the next save.
+   * - A program saves by rename or by HTTP upload, so that each save is a new inode. An upload that
+   *   stands for an earlier one is cancelled only by a delete, and not by the next save.
    */
   #cancelSuperseded(queue: MountState, later: WritebackOp): void {
     for (const { op, cancel } of queue.writeback.started) {
@@ -330,7 +344,10 @@ export class WritebackQueue {
       if (isChangeOf(op.action.inode, later.action)) {
         if (queue.interrupted.has(op.action.inode)) continue;
         queue.interrupted.add(op.action.inode);
-      } else if (standsForRename(op) && later.action.kind !== "delete") continue;
+      } else if (later.action.kind !== "delete") {
+        const now = this.#options.reader.read(writebackOp, writebackOpKey(op.mountId, op.id));
+        if (now?.formerId !== undefined) continue;
+      }
       cancel.abort();
     }
   }
@@ -338,13 +355,20 @@ export class WritebackQueue {
   #queueOf(mount: MountId): MountState {
     let queue = this.#queues.get(mount);
     if (queue === undefined) {
-      const writeback = new MountQueue();
+      const { reader } = this.#options;
+      const writeback = new MountQueue(({ action }) => {
+        const file = action.inode && inodeOf(reader, action.inode);
+        return file && ufsPathOf(reader, file);
+      });
+      const writes = conditionalWritesOf(reader).map(({ op }) => op);
       queue = {
         writeback,
         expedited: new ExpeditedOps(writeback),
         complete: false,
         late: undefined,
         space: new UfsSpace(),
+        wantedId: Math.max(0, ...writes),
+        deadlines: new Map(),
         isUfsUnreachable: false,
         deletes: writeCapabilitiesOf(mountOf(this.#options.reader, mount)).deletesInBatches
           ? new DeleteWindow()
@@ -358,10 +382,10 @@ export class WritebackQueue {
     return queue;
   }
 
-  #add({ writeback, deletes }: MountState, op: WritebackOp): void {
+  #add({ writeback, deletes, deadlines }: MountState, op: WritebackOp): void {
     if (writeback.get(op.id) !== undefined) return;
     assert(op.id > (writeback.lastId ?? 0), "a write-back operation is loaded after a later one");
-    const { pacer, reader } = this.#options;
+    const { pacer, reader, clock, clusterTimeMs } = this.#options;
     const isBusy =
       pacer !== undefined &&
       (pacer.isInBurst || (mountOf(reader, op.mountId)?.pendingOps ?? 0) > inFlightPerMount);
@@ -376,6 +400,42 @@ export class WritebackQueue {
       ([previous, op].some(standsForRename) ||
         (previous.action.kind === "setAttributes" && !writeback.get(previous.id)!.isBatchable));
     writeback.put(op, pause, isBusy && !isSavedAgain && isSmall(reader, op));
+    if (previous?.markerDepth !== undefined) writeback.recheck(previous.id);
+    if (op.isConditional !== true) return;
+    this.expedite(op);
+    const leftMs = (op.queuedMs ?? 0) + conditionalWaitMs - clusterTimeMs();
+    if (op.markerDepth !== undefined) deadlines.set(op.id, clock.monotonicMs() + leftMs);
+  }
+
+  /**
+   * Gives up the conditional writes that have waited too long for earlier operations. No leader has
+   * started such a write, so it has had no effect. Returns when to check again.
+   */
+  #abandonOverdue({ writeback, deadlines }: MountState, now: number): number {
+    let nextMs = Infinity;
+    for (const [id, deadlineMs] of deadlines) {
+      const pending = writeback.get(id);
+      if (pending === undefined) continue;
+      nextMs = Math.min(nextMs, deadlineMs > now ? deadlineMs : now + stuckCheckIntervalMs);
+      if (deadlineMs > now) continue;
+      deadlines.set(id, now + stuckCheckIntervalMs);
+      const start = this.startOf(pending.op);
+      const isBlocked = start !== "now" && "op" in start && pending.attempts === 0;
+      // An earlier proposal to give it up may have failed.
+      if (isBlocked || pending.pause?.untilMs === Infinity) {
+        const error = `earlier changes in its directory have not reached the UFS in ${conditionalWaitMs / 1000} s; see weir writeback ls`;
+        void this.#attempts.abandon(pending, error);
+      }
+    }
+    return nextMs;
+  }
+
+  /** Returns whether all operations up to `id` are loaded, and all that run far ahead of their ids. */
+  #isLoaded(mount: MountId, id: number): boolean {
+    const { complete, writeback } = this.#queueOf(mount);
+    if (complete) return true;
+    const aheadOp = mountOf(this.#options.reader, mount)?.aheadOp ?? 0;
+    return (writeback.lastId ?? 0) >= Math.max(id, aheadOp);
   }
 
   /** Returns the `openReaders` pause of an operation that deletes or replaces a file's object. */
@@ -428,9 +488,11 @@ export class WritebackQueue {
       );
       // `#planRoundFor` relies on a round at the end of the yielding, even if nothing is ready yet.
       nextMs = Math.min(nextMs, dueMs, stuckCheckMs, busyProgram?.untilMs ?? Infinity);
+      nextMs = Math.min(nextMs, this.#abandonOverdue(queue, now));
       if (writeback.hasUnchecked) this.#planRound();
       // The deletes that would make space may be far behind the uploads that wait for it.
-      const looksAhead = expedited.hasUnloaded || waitsForSpace(queue);
+      const looksAhead =
+        expedited.hasUnloaded || waitsForSpace(queue) || !this.#isLoaded(mount, queue.wantedId);
       if (!queue.complete && (writeback.isLow || (looksAhead && writeback.space > 0)))
         void this.#refill(mount, queue);
     }
@@ -442,14 +504,22 @@ export class WritebackQueue {
 
   #factsOf(mount: MountId, nowMs: number, fenced: StartFacts["fenced"]): StartFacts {
     const { reader, pacer, isCoalescing, replacesJobInput } = this.#options;
-    const { writeback, deletes, isUfsUnreachable } = this.#queueOf(mount);
+    const queue = this.#queueOf(mount);
+    const { writeback, deletes, isUfsUnreachable } = queue;
     return {
       nowMs,
       fenced,
       isUfsUnreachable,
-      busyProgram: waitsForSpace(this.#queueOf(mount)) ? undefined : pacer?.yieldOf(mount),
+      busyProgram: waitsForSpace(queue) ? undefined : pacer?.yieldOf(mount),
       moreChanges: pacer?.hold,
       blockerOf: (id) => writeback.blockerOf(id),
+      predecessorOf: (marker) => {
+        const found = writeback.predecessorOf(marker)?.op;
+        // An upload behind the marker may have inherited a place before it.
+        if (found !== undefined || this.#isLoaded(mount, marker.id + nearIds)) return found;
+        queue.wantedId = Math.max(queue.wantedId, marker.id + nearIds);
+        return "notLoaded";
+      },
       inFlight: (lane) => writeback.inFlight(lane),
       isGatheringDeletes: () => deletes?.isOpen === true,
       isSuperseded: (op) => isSuperseded(reader, op),

@@ -25,6 +25,8 @@ export const recheckMs = { fence: 50, deleteBatch: 100, upload: 500 };
  * - `notLoaded`: the leader has not read this far into the replicated queue (queue.ts).
  * - `failed`: the UFS has refused it for good. An operator must retry or discard it.
  * - `earlierOp`: `op` has an overlapping path, and has not ended (path-order.ts).
+ * - `markerAfterData`: it is a commit marker, and follows `op` in its tree (mount-queue.ts).
+ * - `markerHeld`: the same, but `op` has failed for good. An operator must retry or discard that.
  * - `openReaders`: it destroys an object, and clients may yet report that they have the file open.
  * - `backoff`: its last attempt has failed (attempts.ts).
  * - `storeRefuses`: the UFS keeps denying it or is full, and such retries take turns (mount-queue.ts).
@@ -39,9 +41,10 @@ export const recheckMs = { fence: 50, deleteBatch: 100, upload: 500 };
  */
 export type Wait =
   | Pause
-  | { readonly reason: "earlierOp"; readonly untilMs: number; readonly op: WritebackOpId }
+  | { readonly reason: BlockedReason; readonly untilMs: number; readonly op: WritebackOpId }
   | { readonly reason: SharedReason | "failed" | "earlierLeader"; readonly untilMs: number };
 
+type BlockedReason = "earlierOp" | "markerAfterData" | "markerHeld";
 /** The reasons that apply to many operations of a mount at once. */
 type SharedReason = "notLoaded" | "unreportedWorkers" | "deleteBatch" | HoldReason | "noSlot";
 type HoldReason = (typeof holdReasons)[number];
@@ -62,6 +65,8 @@ export interface StartFacts {
   readonly moreChanges: Hold | undefined;
   /** Returns the newest earlier operation that must end first. */
   readonly blockerOf: (id: WritebackOpId) => WritebackOpId | undefined;
+  /** Returns an operation in a commit marker's tree that must end first. */
+  readonly predecessorOf: (marker: WritebackOp) => WritebackOp | "notLoaded" | undefined;
   /** Counts a lane's batches or operations in flight. `single` includes all that run alone. */
   readonly inFlight: (lane: Lane) => number;
   readonly isGatheringDeletes: () => boolean;
@@ -81,6 +86,12 @@ export function decideStart(pending: PendingWriteback, lane: StartLane, facts: S
   // These waits protect data, or a UFS that fails. They apply in every lane.
   const blocker = facts.blockerOf(op.id);
   if (blocker !== undefined) return { reason: "earlierOp", op: blocker, untilMs: Infinity };
+  const data = op.markerDepth === undefined ? undefined : facts.predecessorOf(op);
+  if (data !== undefined && !facts.isSuperseded(op)) {
+    if (data === "notLoaded") return { reason: data, untilMs: Infinity };
+    const reason = data.failed === undefined ? "markerAfterData" : "markerHeld";
+    return { reason, op: data.id, untilMs: Infinity };
+  }
   if (pause !== undefined && pause.untilMs > nowMs) return pause;
   if (fenced?.has(op.id) !== false) {
     const reason = fenced === undefined ? "unreportedWorkers" : "earlierLeader";
@@ -120,9 +131,12 @@ export function hasSlot(lane: StartLane, facts: StartFacts): boolean {
   return inFlight("single") < max && (lane === "single" || inFlight("retry") < max / 2);
 }
 
-/** Returns whether the later operations of the lane must wait too, so that none need be asked. */
-export function stopsLane({ reason }: Wait, lane: Lane): boolean {
+/**
+ * Returns whether the later operations of the lane must wait too, so that none need be asked. They may
+ * have lower ids if this one `isAhead` of its own.
+ */
+export function stopsLane({ reason }: Wait, lane: Lane, isAhead = false): boolean {
   // A hold covers all ids from some id on, but in the `single` lane only the mergeable operations.
-  if (reason === "busyProgram" || reason === "moreChanges") return lane !== "single";
+  if (reason === "busyProgram" || reason === "moreChanges") return lane !== "single" && !isAhead;
   return reason === "unreportedWorkers" || reason === "deleteBatch" || reason === "noSlot";
 }

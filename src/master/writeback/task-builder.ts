@@ -21,6 +21,7 @@ import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { asExecuted, precedes, rightsLimitOf } from "../state/writeback/overtaking.ts";
 import { takesLaterVersion } from "../state/writeback/superseded.ts";
 import { clusterOf, inodeOf, writebackOpOf, rightsOf } from "../state/core/queries.ts";
+import { nearestValue } from "../state/core/path-policies.ts";
 import { unlinkedPathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { unwrittenProperties } from "../state/writeback/properties.ts";
@@ -137,6 +138,7 @@ export async function workOf(
         ...knownDirectoryOf(reader, inodeOf(reader, inode), from),
         maySubstitute: action.maySubstitute,
         remaining: action.remaining,
+        ...(of === "directory" && { commitMarkers: nearestValue(reader, inode, "commitMarkers") }),
         replacedProperties: action.replacedProperties,
         targetBase: isExchangePath(to) ? undefined : baseOf(reader, targetNameOf(op)),
       });

@@ -9,6 +9,7 @@ import {
   optional,
   signed,
   struct,
+  text,
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
@@ -62,6 +63,8 @@ export const pathPolicy = struct({
   immutable: appended(boolean),
   /** For how long the trash keeps deleted files. 0 turns an inherited trash off. */
   trashSeconds: appended(unsigned()),
+  /** Globs for further file names that are commit markers (lib/commit-markers.ts). */
+  commitMarkers: appended(list(text)),
 });
 export type PathPolicy = Infer<typeof pathPolicy>;
 
@@ -82,6 +85,7 @@ export const policyKeys = [
   "strictWriteReplicas",
   "immutable",
   "trashSeconds",
+  "commitMarkers",
 ] as const satisfies readonly (keyof PathPolicy)[];
 export const policyKey = word(...policyKeys);
 export type PolicyKey = Infer<typeof policyKey>;

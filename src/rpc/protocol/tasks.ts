@@ -171,6 +171,8 @@ export const ufsAction = union({
     directory: appended(knownDirectory),
     /** Only these files, relative to `from`, are still to be moved. */
     remaining: appended(list(name)),
+    /** For a directory: the names of further commit markers, from its path policy. */
+    commitMarkers: appended(list(text)),
   },
   mkdir: {
     path: name,

@@ -8,12 +8,13 @@
  *
  * Invariant: a directory's marker is copied before anything below it, and deleted after everything
  * below it. A prefix without its marker is open to anyone who mounts the bucket, and a crash could
- * leave it so.
+ * leave it so. Likewise, a commit marker such as `_SUCCESS` is copied after everything else.
  */
 import { Readable } from "node:stream";
 import { isDeepStrictEqual } from "node:util";
 import pMap from "p-map";
 import { batchesOf } from "../../lib/collections/batches.ts";
+import { markerDepthOf, treeOfMarker } from "../../lib/commit-markers.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { areSameBytes, conflictError, requireExpected } from "../conditions.ts";
 import { requirePermit } from "../errors.ts";
@@ -46,7 +47,8 @@ import {
 } from "./responses.ts";
 import { type ObjectStore, pageLimit } from "./store.ts";
 
-type DirectoryControl = Conditional & Pick<Move, "onDenied" | "keepsEqualTargets">;
+type DirectoryControl = Conditional &
+  Pick<Move, "onDenied" | "keepsEqualTargets" | "commitMarkers">;
 
 type MarkerMoves = readonly Promise<unknown>[];
 
@@ -194,6 +196,8 @@ class DirectoryRename {
   readonly #copies = new Map<string, string | undefined>();
   /** Keys of the objects that could not be copied, and of the markers above them. */
   readonly #staying = new Set<string>();
+  /** The reason why the latest of those objects stays. */
+  #denial: unknown;
 
   constructor(
     store: ObjectStore,
@@ -233,6 +237,8 @@ class DirectoryRename {
     const keepMarkersAbove = (key: string) => {
       for (const each of markersAbove(key)) markers.delete(each);
     };
+    /** The copies of commit markers, by the key of their tree. */
+    const commits = new Map<string, { key: string; copy: () => Promise<unknown> }[]>();
     for await (const listed of store.pagesBelow(source, operation)) {
       // The listing of a directory that spans pages is too old by its end to prove it empty, so its
       // marker is left to the next pass.
@@ -267,7 +273,13 @@ class DirectoryRename {
         const { key } = object;
         const mayBeThere = token !== undefined || present.has(this.#targetOf(key));
         const after = markersAbove(key).flatMap((each) => markerMoves.get(each) ?? []);
-        const moved = this.#move(object, { mayBeThere, deletes, after });
+        const start = () => this.#move(object, { mayBeThere, deletes, after });
+        const tree = deletes ? undefined : this.#treeOf(key);
+        if (tree !== undefined) {
+          if (!commits.has(tree)) commits.set(tree, []);
+          return commits.get(tree)!.push({ key, copy: start });
+        }
+        const moved = start();
         if (isMarker(object)) markerMoves.set(key, moved);
         // Only the copying pass may leave an object, so that its markers are known to stay.
         if (!deletes) return moved.catch((thrown: unknown) => this.#leave(key, thrown, after));
@@ -290,7 +302,27 @@ class DirectoryRename {
       await control.pace?.();
     }
     await this.#deleteMarkers(markers);
+    await this.#copyCommits(commits);
     return hasObjects;
+  }
+
+  /** If an object is a commit marker at its target, returns the key prefix of its tree at the source. */
+  #treeOf(key: string): string | undefined {
+    const path = Buffer.from(this.#targetOf(key)).toString("latin1");
+    const depth = key.endsWith("/") ? undefined : markerDepthOf(path, this.#control.commitMarkers);
+    return depth && below(treeOfMarker(key, depth));
+  }
+
+  /** Copies inner trees first, and a tree's markers in key order. They stay if any of its files does. */
+  async #copyCommits(commits: Map<string, { key: string; copy: () => Promise<unknown> }[]>) {
+    const copyAll = async (tree: string) => {
+      for (const { key, copy } of commits.get(tree)!) {
+        if (this.#staying.has(tree)) await this.#leave(key, this.#denial, []);
+        else await copy().catch((thrown: unknown) => this.#leave(key, thrown, []));
+      }
+    };
+    for (const level of deepestFirst(commits.keys()))
+      await pMap(level, copyAll, requestConcurrency);
   }
 
   /** Deletes the markers of emptied directories, deepest first, and clears the map. */
@@ -309,10 +341,7 @@ class DirectoryRename {
         for (const each of markersAbove(key)) markers.delete(each);
       }
     };
-    const levels: string[][] = [];
-    for (const key of markers.keys()) (levels[markersAbove(key).length] ??= []).push(key);
-    for (const level of Object.values(levels).reverse())
-      await pMap(level, remove, requestConcurrency);
+    for (const level of deepestFirst(markers.keys())) await pMap(level, remove, requestConcurrency);
     markers.clear();
   }
 
@@ -324,6 +353,7 @@ class DirectoryRename {
     if (onDenied === undefined || !hasCode(thrown, "PermissionDenied") || key.endsWith("/"))
       throw thrown;
     onDenied(await pathOfKey(this.#store, key, this.#operation), thrown);
+    this.#denial = thrown;
     this.#staying.add(key);
     for (const each of markersAbove(key)) this.#staying.add(each);
   }
@@ -443,6 +473,13 @@ function isMarker({ key }: ListedObject): boolean {
 /** Returns the keys that the markers of the directories above an object or marker would have. */
 function markersAbove(key: string): string[] {
   return [...key.slice(0, -1).matchAll(/\//g)].map(({ index }) => key.slice(0, index + 1));
+}
+
+/** Groups the keys of directories by depth. */
+function deepestFirst(keys: Iterable<string>): string[][] {
+  const levels: string[][] = [];
+  for (const key of keys) (levels[markersAbove(key).length] ??= []).push(key);
+  return Object.values(levels).reverse();
 }
 
 /** Unlike a fingerprint, this changes if the same bytes are written again. */

@@ -12,6 +12,7 @@
  * 4. A write needs only the write layer, if that has the parent directory. It assumes that
  *    unreachable layers have the same path.
  */
+import { commitsSiblings } from "../../lib/commit-markers.ts";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isLogPath, isStagingPath, isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { deleteEach } from "../batch-delete.ts";
@@ -636,14 +637,20 @@ export class UnionFileSystem implements UnderFileSystem {
     const layers = this.#layers;
     const control = controlOf(options);
     const operation = cannotRename(this, from, to);
-    const { expected, onDenied, keepsEqualTargets } = options;
+    const { expected, onDenied, keepsEqualTargets, commitMarkers } = options;
     const context = { union: this, layers, control, operation, onDenied };
     const isCopiedUp = await copyUpTree(context, from, found);
     if (isCopiedUp) await layers.hideOthers(from, control);
     const isClear = await this.#clearTarget(to, control);
     const { ufs } = layers.write;
     if (isClear && isCopiedUp) {
-      const move = { of: "directory", expected, onDenied, keepsEqualTargets } as const;
+      const move = {
+        of: "directory",
+        expected,
+        onDenied,
+        keepsEqualTargets,
+        commitMarkers,
+      } as const;
       await ufs.rename(from, to, { ...move, ...control });
       return;
     }
@@ -664,31 +671,38 @@ export class UnionFileSystem implements UnderFileSystem {
   ): Promise<void> {
     const control = controlOf(options);
     await this.#layers.write.ufs.setAttributes(to, rightsOf(found.stat), control);
+    const { keepsEqualTargets, commitMarkers } = options;
     const staying = new Set<string>();
+    const moveEntry = async (name: string, kind: string) => {
+      const of = kind === "directory" ? "directory" : "file";
+      const onDenied: Move["onDenied"] =
+        options.onDenied &&
+        ((path, error) => {
+          options.onDenied!(path, error);
+          staying.add(name);
+        });
+      try {
+        const move = { of, onDenied, keepsEqualTargets, commitMarkers, ...control } as const;
+        await this.rename(`${from}/${name}`, `${to}/${name}`, move);
+      } catch (thrown) {
+        if (!onDenied || of !== "file" || !hasCode(thrown, "PermissionDenied")) throw thrown;
+        onDenied(`${from}/${name}`, thrown);
+      }
+    };
+    /** The commit markers, which move after everything else, with their kinds. */
+    const last = new Map<string, string>();
     for (let after: string | undefined; ; ) {
       // Moved entries disappear from the listing, so repeat a page until only staying ones are left.
       const page = await this.list(from, { after, limit: movedAtOnce });
-      const left = page.entries.filter(({ name }) => !staying.has(name));
+      const left = page.entries.filter(({ name }) => !staying.has(name) && !last.has(name));
       if (left.length === 0 && page.last) break;
       if (left.length === 0) after = page.after;
       for (const { name, kind } of left) {
-        const of = kind === "directory" ? "directory" : "file";
-        const onDenied: Move["onDenied"] =
-          options.onDenied &&
-          ((path, error) => {
-            options.onDenied!(path, error);
-            staying.add(name);
-          });
-        try {
-          const { keepsEqualTargets } = options;
-          const move = { of, onDenied, keepsEqualTargets, ...control } as const;
-          await this.rename(`${from}/${name}`, `${to}/${name}`, move);
-        } catch (thrown) {
-          if (!onDenied || of !== "file" || !hasCode(thrown, "PermissionDenied")) throw thrown;
-          onDenied(`${from}/${name}`, thrown);
-        }
+        if (commitsSiblings(name, commitMarkers)) last.set(name, kind);
+        else await moveEntry(name, kind);
       }
     }
+    for (const [name, kind] of last) await moveEntry(name, kind);
     await this.#deleteEmpty(from, control);
   }
 

@@ -4,6 +4,7 @@
  *
  * Invariant: a file that stays keeps the directories above it, and so their protection.
  */
+import { markerDepthOf, treeOfMarker } from "../../lib/commit-markers.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { markPrefix, temporaryPrefix } from "../../lib/reserved-names.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
@@ -20,12 +21,13 @@ const maxDeniedFiles = 256;
 interface Rename {
   readonly from: string;
   readonly to: string;
+  readonly commitMarkers?: readonly string[] | undefined;
 }
 
 /** Moves a directory. Returns an obstacle if some files had to stay. */
 export async function moveDirectory(
   ufs: UnderFileSystem,
-  { from, to }: Rename,
+  { from, to, commitMarkers }: Rename,
   control: OperationControl,
 ): Promise<UfsObstacle | undefined> {
   const denied = new Map<string, WeirError>();
@@ -36,7 +38,7 @@ export async function moveDirectory(
     const isHidden = [temporaryPrefix, markPrefix].some((each) => `${to}/${path}`.includes(each));
     if (isHidden || denied.size > maxDeniedFiles) throw deniedError(path, error);
   };
-  const conditions = { expected: null, keepsEqualTargets: true };
+  const conditions = { expected: null, keepsEqualTargets: true, commitMarkers };
   await ufs.rename(from, to, { of: "directory", ...conditions, onDenied, ...control });
   return obstacleOf(from, denied);
 }
@@ -47,12 +49,21 @@ export async function moveDirectory(
  */
 export async function moveRemaining(
   ufs: UnderFileSystem,
-  { from, to, remaining }: Rename & { readonly remaining: readonly string[] },
+  { from, to, remaining, commitMarkers }: Rename & { readonly remaining: readonly string[] },
   control: OperationControl,
 ): Promise<UfsObstacle | undefined> {
   const denied = new Map<string, WeirError>();
-  for (const path of remaining) {
+  const treeOf = (path: string) => {
+    const depth = markerDepthOf(`${to}/${path}`, commitMarkers);
+    return depth && treeOfMarker(path, depth);
+  };
+  // Commit markers come last, inner trees first, and stay as long as a file of their tree does.
+  const orderOf = (path: string) => -(treeOf(path)?.length ?? Number.MAX_SAFE_INTEGER);
+  for (const path of remaining.toSorted((a, b) => orderOf(a) - orderOf(b))) {
     try {
+      const tree = treeOf(path);
+      for (const [other, error] of tree === undefined ? [] : denied)
+        if (tree === "" || other.startsWith(`${tree}/`)) throw error;
       await moveFile(ufs, { from: `${from}/${path}`, to: `${to}/${path}` }, control);
     } catch (thrown) {
       // This attempt may have moved other files already. If it ended with an error, the masters would
@@ -86,7 +97,8 @@ async function moveFile(
 
 function obstacleOf(from: string, denied: ReadonlyMap<string, WeirError>): UfsObstacle | undefined {
   const remaining = [...denied.keys()].sort();
-  const [first] = remaining;
+  // A commit marker that stays for another file's sake comes later.
+  const [first] = denied.keys();
   if (first === undefined) return undefined;
   const { message } = deniedError(`${from}/${first}`, denied.get(first)!);
   const others = remaining.length > 1 ? ` (and ${remaining.length - 1} more files)` : "";

@@ -560,10 +560,11 @@ export class WritebackExecutor {
 
   /** Renames a directory, including any files that were created in it outside Weir. */
   async #renameDirectory(action: ActionOf<"rename">): Promise<Outcome> {
-    const { from, to, directory, remaining } = action;
+    const { from, to, directory, remaining, commitMarkers } = action;
     const control = this.#attempt;
+    const rename = { from, to, commitMarkers };
     if (remaining !== undefined)
-      return { obstacle: await moveRemaining(this.#ufs, { from, to, remaining }, control) };
+      return { obstacle: await moveRemaining(this.#ufs, { ...rename, remaining }, control) };
     const checks = this.#checks;
     const [source, target] = await Promise.all([checks.stat(from), checks.stat(to)]);
     if ((source ?? target)?.kind !== "directory") return skipped;
@@ -571,7 +572,7 @@ export class WritebackExecutor {
     if (isReplaced(directory, source))
       return target?.directoryId === directory?.base.directoryId ? {} : skipped;
     if (source && target && (await checks.wouldOverwrite(source, target))) return occupied(to);
-    const obstacle = await moveDirectory(this.#ufs, { from, to }, control);
+    const obstacle = await moveDirectory(this.#ufs, rename, control);
     return obstacle === undefined ? {} : { obstacle };
   }
 

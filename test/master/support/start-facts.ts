@@ -11,6 +11,7 @@ export const idleMount: StartFacts = {
   busyProgram: undefined,
   moreChanges: undefined,
   blockerOf: () => undefined,
+  predecessorOf: () => undefined,
   inFlight: () => 0,
   isGatheringDeletes: () => false,
   isSuperseded: () => false,

@@ -76,6 +76,16 @@ describe("the rename of a directory in a bucket", () => {
     assert.deepEqual([...client.etags.keys()].sort(), [...notes, "to/a", "to/b"]);
   });
 
+  it("copies commit markers after the other objects, and inner ones first", async () => {
+    for (const key of ["_SUCCESS", "_delta_log/0.json", "a.done", "p/_SUCCESS", "p/z"])
+      client.etags.set(`from/${key}`, `"${key}"`);
+    const control = { commitMarkers: ["*.done"] };
+    await renameBelow(bucket, { source: "from", target: "to" }, control, "Cannot rename");
+    const copies = [...client.etags.keys()].filter((key) => key.startsWith("to/"));
+    const last = ["to/p/_SUCCESS", "to/_SUCCESS", "to/_delta_log/0.json", "to/a.done"];
+    assert.deepEqual(copies.slice(3), last);
+  });
+
   it("preserves each object's first and latest fingerprints over repeated renames", async () => {
     let [source, latest] = ["from", ""];
     for (let i = 0; i < 40; i++) {

@@ -130,6 +130,7 @@ interface SetOptions extends CommonOptions, NonNullable<PolicyParts["owner"]> {
   readonly strictWriteReplicas?: "yes" | "no";
   readonly immutable?: true;
   readonly trash?: number;
+  readonly commitMarkers?: string[];
   readonly syncInterval?: number;
   readonly quotaBytes?: number | "none";
   readonly quotaInodes?: number | "none";
@@ -183,6 +184,11 @@ function registerSetting(command: AddCommand, context: CliContext): void {
       "--trash <duration>",
       "Keep deleted files for this long (see weir trash); off overrides an inherited time",
       (text) => (text === "off" ? 0 : parseDuration(text)),
+    )
+    .option(
+      "--commit-markers <names>",
+      "Comma-separated names or globs of files that, like _SUCCESS, reach the UFS after the others in their directory; none overrides inherited names",
+      (text) => (text === "none" ? [] : text.split(",")),
     )
     .optionsGroup("Limits (none removes one):")
     .option("--replication-min <count>", "Minimum number of replicas", number)
@@ -246,6 +252,7 @@ function policyOf(options: SetOptions): Partial<PathPolicy> {
     strictWriteReplicas: options.strictWriteReplicas && options.strictWriteReplicas === "yes",
     immutable: options.immutable,
     trashSeconds: options.trash && secondsOf(options.trash),
+    commitMarkers: options.commitMarkers,
     syncIntervalMs: options.syncInterval,
   };
 }

@@ -29,6 +29,7 @@ export const keyNames: Readonly<Record<PolicyKey, string>> = {
   strictWriteReplicas: "strict-write-replicas",
   immutable: "immutable",
   trashSeconds: "trash",
+  commitMarkers: "commit-markers",
 };
 
 const texts: { readonly [K in PolicyKey]: (value: NonNullable<PathPolicy[K]>) => string } = {
@@ -58,6 +59,7 @@ const texts: { readonly [K in PolicyKey]: (value: NonNullable<PathPolicy[K]>) =>
   strictWriteReplicas: (value) => (value ? "yes" : "no"),
   immutable: () => "yes",
   trashSeconds: (seconds) => (seconds === 0 ? "off" : spanText(seconds * 1000)),
+  commitMarkers: (names) => names.join(", ") || "none",
 };
 
 function valueText<K extends PolicyKey>(key: K, value: NonNullable<PathPolicy[K]>): string {

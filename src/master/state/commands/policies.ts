@@ -1,4 +1,5 @@
 /** Commands that set and clear path policies. */
+import { compileGlob } from "../../../lib/glob.ts";
 import type { CommandOf, StatusResult } from "../../../rpc/protocol/commands.ts";
 import {
   noPolicy,
@@ -82,9 +83,23 @@ function requireOwnedInode(context: Context, id: Inode["id"]): Inode {
   return inode;
 }
 
+/** Each upload's name is compared with all of them. */
+const maxCommitMarkers = 16;
+
+function isNameGlob(pattern: string): boolean {
+  try {
+    compileGlob(pattern);
+    return /^[^/]{1,255}$/.test(pattern);
+  } catch {
+    return false;
+  }
+}
+
 function validationErrorOf(inode: Inode, policy: PathPolicy): string | undefined {
   if (bitsOf(policy) === undefined) return "the policy is empty, expected at least one key";
   if (inode.kind !== "directory") {
+    if (policy.commitMarkers !== undefined)
+      return `a ${inode.kind} has no commit markers, expected a directory`;
     if (policy.quota !== undefined) return `a ${inode.kind} has no quota, expected a directory`;
     if (policy.owner !== undefined)
       return `a ${inode.kind} cannot have an owner policy, expected a directory`;
@@ -107,6 +122,12 @@ function validationErrorOf(inode: Inode, policy: PathPolicy): string | undefined
   if (policy.immutable === false) return "immutable is false, expected true; clear the key instead";
   if ((policy.trashSeconds ?? 0) > maxTrashSeconds)
     return "the trash keeps files for at most 3650d";
+  const { commitMarkers = [] } = policy;
+  if (commitMarkers.length > maxCommitMarkers)
+    return `${commitMarkers.length} commit markers, expected at most ${maxCommitMarkers}`;
+  const invalid = commitMarkers.find((each) => !isNameGlob(each));
+  if (invalid !== undefined)
+    return `"${invalid}" is no commit marker, expected a file name or a glob, without a slash`;
   if (ttl?.seconds === 0) return "the TTL must be at least 1 second";
   if (syncIntervalMs !== undefined && syncIntervalMs < -1) {
     return `an interval of ${syncIntervalMs} ms, expected 0 or more, or -1 for never`;

@@ -72,6 +72,13 @@ export type StateEvent =
     }
   /** The operation was marked as failed, or is to be retried. */
   | { readonly kind: "writebackOpChanged"; readonly mount: MountId; readonly op: WritebackOpId }
+  /** The operation has a new `formerId`. `isRepeated` if the one that it stands for had one too. */
+  | {
+      readonly kind: "placeInherited";
+      readonly mount: MountId;
+      readonly op: WritebackOpId;
+      readonly isRepeated: boolean;
+    }
   | { readonly kind: "writebackOpDone"; readonly mount: MountId; readonly op: WritebackOpId }
   /** Finished write-back operations may have changed these directory entries in the UFS. */
   | { readonly kind: "ufsChanged"; readonly names: readonly Link[] }

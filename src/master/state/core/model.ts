@@ -130,6 +130,8 @@ export const tree = struct({
   immutables: unsigned(),
   /** Number of policies that turn the trash on. Absent means 0. */
   trashes: appended(unsigned()),
+  /** Number of policies that name commit markers. Absent means 0. */
+  commitMarkers: appended(unsigned()),
 });
 export type Tree = Infer<typeof tree>;
 
@@ -608,6 +610,8 @@ export const mount = struct({
   /** Operations with lower ids precede a chmod or move that opens, or closes, a directory's files. */
   openedOp: appended(unsigned()),
   closedOp: appended(unsigned()),
+  /** The latest operation whose place is far ahead of its id (writeback/places.ts). */
+  aheadOp: appended(unsigned()),
 });
 export type Mount = Infer<typeof mount>;
 
@@ -812,7 +816,10 @@ export const writebackOp = struct({
    * written after the request, which is no conflict.
    */
   isObserved: appended(boolean),
-  /** The oldest withdrawn upload that this one stands for. A wait for that one includes this one. */
+  /**
+   * The oldest withdrawn or superseded operation that this one stands for. A wait for that one includes
+   * this one, which also has its place in the queue (writeback/places.ts).
+   */
   formerId: appended(unsigned<WritebackOpId>()),
   /** Like `mergeable`, but for attributes only: the upload replaces an object, so it must stay. */
   takesAttributes: appended(boolean),
@@ -823,6 +830,8 @@ export const writebackOp = struct({
   hides: appended(boolean),
   /** For a change of a file's rights, the version of the file when it was queued. */
   forVersion: appended(unsigned()),
+  /** Set if it brings a commit marker into place: the number of path components below its tree. */
+  markerDepth: appended(unsigned()),
 });
 export type WritebackOp = Infer<typeof writebackOp>;
 

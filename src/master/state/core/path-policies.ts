@@ -53,6 +53,7 @@ export function countsOf(policy: PathPolicy | undefined): PolicyCounts {
     replications: one("replication"),
     immutables: one("immutable"),
     trashes: (policy?.trashSeconds ?? 0) > 0 ? 1 : 0,
+    commitMarkers: one("commitMarkers"),
   };
 }
 

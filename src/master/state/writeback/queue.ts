@@ -15,6 +15,9 @@
  */
 import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
 import { exchangePath } from "../../../lib/reserved-names.ts";
+import { markerDepthOf } from "../../../lib/commit-markers.ts";
+import { nearestValue } from "../core/path-policies.ts";
+import { noteAhead, passOnPlace } from "./places.ts";
 import { releaseName } from "./base-versions.ts";
 import {
   allocateId,
@@ -109,11 +112,13 @@ export function queue(context: Context, request: Queued): WritebackOpId {
     revokes: request.revokes,
     forVersion: request.forVersion,
     hides: request.hides,
+    markerDepth: depthIfMarker(context, request),
   };
   sealBefore(context, op);
   context.state.add(writebackOp, writebackOpKey(mountId, id), enterNames(context, op), true);
   if (isMove(op)) context.state.write(storedId, ufsMoveKey(mountId, id), id);
   addPendingOps(context, mountId, 1);
+  noteAhead(context, op);
   if (action.kind === "rename") noteMove(context, op);
   else noteAccessChange(context, mountId, op);
   const left = directoryLosingEntry(op);
@@ -121,6 +126,18 @@ export function queue(context: Context, request: Queued): WritebackOpId {
   const { position } = context;
   context.notes.events.push({ kind: "writebackOpQueued", mount: mountId, op: id, position });
   return id;
+}
+
+/** Returns `WritebackOp.markerDepth` for a new operation. */
+function depthIfMarker(context: Context, { action, directories, isConditional }: Queued) {
+  const isFileMove = action.kind === "rename" && action.of === "file";
+  if (action.kind !== "persist" && action.kind !== "symlink" && !isFileMove) return undefined;
+  const patterns =
+    (context.usage.tree.commitMarkers ?? 0) > 0
+      ? nearestValue(context.state, directories.at(-1)!, "commitMarkers")
+      : undefined;
+  const depth = markerDepthOf(action.kind === "rename" ? action.to : action.path, patterns);
+  return depth ?? (isConditional && 1);
 }
 
 /** Returns the directory that loses a UFS entry through this delete or rename, if any. */
@@ -365,11 +382,12 @@ export function queuePersist(context: Context, inode: Inode, withdrawn?: Withdra
   if (revertOf(inode) !== undefined) return;
   const names = linksOf(context.state, inode.id);
   requireEntryBudget(context, names.length);
-  forgetFailed(context, inode);
+  const failed = forgetFailed(context, inode);
   if (names.length === 0 || !isWritable(context, inode.mountId)) return;
   const earlier = withdrawn ?? withdrawUploads(context, inode.id, { isRewritten: true });
   const file = earlier === undefined ? inode : inodeOf(context.state, inode.id)!;
   for (const [i, link] of names.entries()) persistLink(context, file, link, i === 0, earlier);
+  if (failed !== undefined) passOnPlace(context, failed);
 }
 
 /** Queues an upload of the file's current version for one link. */
@@ -420,10 +438,13 @@ export function queueHardLink(context: Context, inode: Inode, link: Link): void 
 
 /**
  * Removes the inode's failed upload from the queue, once a new upload or an unlink supersedes it.
+ * Returns that upload.
  */
-export function forgetFailed(context: Context, inode: Inode): void {
+export function forgetFailed(context: Context, inode: Inode): WritebackOp | undefined {
   const op = persistOpOf(context.state, inode);
-  if (op?.failed !== undefined) dropFailed(context, op);
+  if (op?.failed === undefined) return undefined;
+  dropFailed(context, op);
+  return op;
 }
 
 /** Returns whether the file's current version is in the UFS or queued for upload. */

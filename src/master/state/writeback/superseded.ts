@@ -14,14 +14,16 @@ export function fileToUpload(reader: PointReader, op: WritebackOp): Inode | unde
 /**
  * Returns whether a queued upload should write the file's current version instead of the version it
  * was queued for. Otherwise a continuously written file would never be persisted. Files with
- * several hard links are normally excluded, because all their UFS copies must match.
+ * several hard links are normally excluded, because all their UFS copies must match. So are commit
+ * markers, because a later version may describe files that are queued behind this upload.
  */
 export function takesLaterVersion(reader: PointReader, op: WritebackOp): boolean {
   const { action } = op;
   if (action.kind !== "persist" || !action.primary) return false;
   const file = inodeOf(reader, action.inode);
   if (file === undefined || isHeldBack(file)) return false;
-  return (file.lease !== undefined && file.nlink === 1) || updatesReplacement(op, file);
+  const isOpen = file.lease !== undefined && file.nlink === 1;
+  return (isOpen && op.markerDepth === undefined) || updatesReplacement(op, file);
 }
 
 /**

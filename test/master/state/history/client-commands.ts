@@ -92,6 +92,7 @@ function policy(present: Present): PathPolicy {
     writeType: present.one(["MUST_CACHE", "THROUGH"] as const),
     readType: "NO_CACHE",
     trashSeconds: present.below(30),
+    commitMarkers: ["a*"],
     writeReplicas: present.below(4),
     syncIntervalMs: present.below(100),
     owner: { uid: 7, gid: undefined, mode: undefined, umask: 0o22 },

@@ -22,6 +22,7 @@ import {
 } from "../../writeback/base-versions.ts";
 import { afterSkipped } from "../../conflicts/conflicts.ts";
 import { asExecuted } from "../../writeback/overtaking.ts";
+import { passOnPlace } from "../../writeback/places.ts";
 import { guardsObject, hideOldObject } from "../../writeback/private-objects.ts";
 import { putOp, attributesEnded, dequeueOp } from "../../writeback/queue-rows.ts";
 import { markPersisted, moveSource } from "../../content/content.ts";
@@ -106,8 +107,12 @@ function finish(
   const isEarly =
     done.written !== undefined && op.id < (mountOf(context.state, op.mountId)!.closedOp ?? 0);
   const isLate = op.forVersion !== undefined && op.forVersion !== node?.version;
-  if ((done.fingerprint ?? done.stored) === undefined) hideOldObject(context, op);
+  const isVoid = (done.fingerprint ?? done.stored) === undefined;
+  if (isVoid) hideOldObject(context, op);
   else if (isEarly || isLate || op.hides === true) restoreRights(context, op);
+  // A rename has moved another file's object if the upload before it was superseded.
+  const hasMovedOld = op.action.kind === "rename" && base.inode !== op.action.inode;
+  if (node?.kind !== "directory" && (isVoid || hasMovedOld)) passOnPlace(context, op);
 }
 
 /** Records the unlinked object of a file that the operation does not name (`isAtOthersName`). */
@@ -178,6 +183,12 @@ function requireFailed(
  */
 export function retryWriteback(context: Context, command: CommandOf<"retryWriteback">): void {
   const op = requireFailed(context, command);
+  retry(context, op);
+  // A commit marker that the failure has held must wait for the new upload too.
+  if (op.action.kind === "persist") passOnPlace(context, op);
+}
+
+function retry(context: Context, op: WritebackOp): void {
   const { action } = op;
   if (action.kind === "delete" || action.kind === "rename") {
     putOp(context, { ...op, failed: undefined });

@@ -1,0 +1,57 @@
+/**
+ * Hands the place of an upload that stored nothing to the operations that store the file instead.
+ *
+ * A checkpoint is saved every 2 s behind a backlog of 20 s. Each upload is superseded before its turn,
+ * and the newest one is always at the end of the queue. It therefore inherits the place of the first.
+ *
+ * A place (`formerId`) only decides which operation gets the next slot, and which commit markers wait
+ * for it. Operations on overlapping paths still run in id order, so a newer version never passes a
+ * rename or a change of rights. It takes them along instead (master/writeback/mount-queue.ts).
+ */
+import type { WritebackOpId } from "../../../lib/ids.ts";
+import { type Context, patchMount } from "../context/context.ts";
+import { uploadOpOf } from "../core/file-states.ts";
+import { arrivalKey, writebackOpKey } from "../core/keys.ts";
+import { storedId, type WritebackOp, writebackOp } from "../core/model.ts";
+import { edgeOf, inodeOf, mountOf, primaryLinkOf } from "../core/queries.ts";
+import { targetNameOf } from "./base-versions.ts";
+
+/** An operation is at most this many ids behind its place, unless `Mount.aheadOp` covers it. */
+export const nearIds = 256;
+
+/** Returns an operation's place. A commit marker keeps none, because it must follow newer data too. */
+export function placeOf({ id, formerId = id, markerDepth }: WritebackOp): WritebackOpId {
+  return markerDepth === undefined ? formerId : id;
+}
+
+/** Makes every leader load the queue up to an operation that may run far ahead of its id. */
+export function noteAhead(context: Context, op: WritebackOp): void {
+  if (op.id - placeOf(op) <= nearIds) return;
+  if (op.id > (mountOf(context.state, op.mountId)!.aheadOp ?? 0))
+    patchMount(context, op.mountId, { aheadOp: op.id });
+}
+
+/** Call when a file's upload or rename has left the queue without bringing its content to its name. */
+export function passOnPlace(context: Context, op: WritebackOp): void {
+  const { state } = context;
+  const { action, mountId, formerId = op.id } = op;
+  if (action.kind !== "persist" && action.kind !== "rename") return;
+  // A save by rename or by an HTTP upload is a new inode under the same name.
+  const own = inodeOf(state, action.inode);
+  const isKept = own !== undefined && own.nlink > 0 && own.trash?.retained === undefined;
+  const isPrimary = action.kind === "rename" || action.primary;
+  const link = isKept && isPrimary ? primaryLinkOf(state, own.id) : targetNameOf(op);
+  const edge = link && edgeOf(state, link.parent, link.name);
+  if (edge?.kind !== "file") return;
+  const upload = uploadOpOf(inodeOf(state, edge.child));
+  const arrival = state.read(storedId, arrivalKey(link!.parent, link!.name));
+  for (const id of [upload, arrival as WritebackOpId | undefined]) {
+    const heir = id && state.read(writebackOp, writebackOpKey(mountId, id));
+    if (heir === undefined || (heir.formerId ?? heir.id) <= formerId) continue;
+    const advanced = { ...heir, formerId };
+    state.write(writebackOp, writebackOpKey(mountId, heir.id), advanced);
+    noteAhead(context, advanced);
+    const isRepeated = op.formerId !== undefined;
+    context.notes.events.push({ kind: "placeInherited", mount: mountId, op: heir.id, isRepeated });
+  }
+}

@@ -1,0 +1,337 @@
+/** Checks when rewritten files and commit markers reach the UFS, relative to other changes. */
+import assert from "node:assert/strict";
+import fc from "fast-check";
+import { seededRandom } from "../../../src/lib/clock.ts";
+import { markerDepthOf } from "../../../src/lib/commit-markers.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
+import type { InodeId } from "../../../src/lib/ids.ts";
+import { targetPathOf } from "../../../src/master/state/writeback/base-versions.ts";
+import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
+import { checkInvariants } from "../state/invariants.ts";
+import { createCommand } from "../state/machine-fixture.ts";
+import { World } from "../support/writeback-world.ts";
+
+/** Makes changes by path, and remembers the order in which contents were written. */
+class Files {
+  readonly world = new World(seededRandom(1));
+  /** The UFS refuses uploads to this path. */
+  refused: string | undefined;
+  readonly #contents: string[] = [];
+  #fillers = 0;
+
+  constructor(isBucket = true) {
+    const { world } = this;
+    if (isBucket) world.mountAsBucket();
+    const write = world.ufs.write.bind(world.ufs);
+    world.ufs.write = (path, ...rest) =>
+      path === this.refused
+        ? Promise.reject(new WeirError("UfsRejected", "refused"))
+        : write(path, ...rest);
+  }
+
+  /** Returns the directory entry for a path, and creates the directories above it. */
+  link(path: string): { parent: InodeId; name: string } {
+    const { machine, top } = this.world;
+    const names = path.split("/");
+    let parent = top;
+    for (const name of names.slice(0, -1)) {
+      machine.run(createCommand(parent, name, { fileKind: "directory", mode: 0o755 }));
+      parent = machine.child(parent, name)!;
+    }
+    return { parent, name: names.at(-1)! };
+  }
+
+  inode(path: string): InodeId | undefined {
+    const { parent, name } = this.link(path);
+    return this.world.machine.child(parent, name);
+  }
+
+  /** Returns the new content's number. Later contents have higher ones. */
+  write(path: string): number {
+    const { parent, name } = this.link(path);
+    this.world.write(parent, name);
+    return this.#contents.push(this.world.contentOf(this.inode(path)!));
+  }
+
+  save(path: string): number {
+    const content = this.write(`${path}.tmp`);
+    this.rename(`${path}.tmp`, path);
+    return content;
+  }
+
+  /** Writes a file as the S3 API does. Returns its inode too. */
+  put(path: string, isConditional = false): [number, InodeId] {
+    const { machine, session } = this.world;
+    const { parent, name } = this.link(path);
+    const unnamed = createCommand(parent, name, { lease: true, unnamed: true });
+    const { inode } = machine.done(unnamed, session).status!;
+    this.world.writeEnd(inode, { from: 0, to: 24, release: true });
+    const publish = { inode, parent, name, expected: undefined, isConditional };
+    machine.done({ kind: "publish", ...publish }, session);
+    return [this.#contents.push(this.world.contentOf(inode)), inode];
+  }
+
+  rename(from: string, to: string): void {
+    const [source, target] = [this.link(from), this.link(to)];
+    const names = { sourceName: source.name, targetName: target.name, noReplace: false };
+    const parents = { sourceParent: source.parent, targetParent: target.parent };
+    this.world.machine.done({ kind: "rename", ...names, ...parents });
+  }
+
+  unlink(path: string): void {
+    this.world.machine.done({ kind: "unlink", ...this.link(path), held: false });
+  }
+
+  chmod(path: string, mode: number): void {
+    const none = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+    this.world.machine.done({ kind: "setAttributes", inode: this.inode(path)!, mode, ...none });
+  }
+
+  /** Queues uploads in another tree. They have too many extents for a batch. */
+  fill(count: number): void {
+    const { machine, session } = this.world;
+    const { parent } = this.link("filler/f");
+    for (let i = 0; i < count; i++) {
+      const create = createCommand(parent, `${this.#fillers++}`, { lease: true });
+      const { inode } = machine.done(create, session).status!;
+      this.world.writeEnd(inode, { from: 0, to: 900, release: true });
+    }
+  }
+
+  /** Returns the number of the content that the UFS has, or 0. */
+  stored(path: string): number {
+    return this.#contents.indexOf(String(this.world.ufs.nodes.get(path)?.content)) + 1;
+  }
+
+  /** Runs until the UFS has at least this content. */
+  untilStored(path: string, content: number): Promise<void> {
+    return this.world.runUntil(() => this.stored(path) >= content);
+  }
+
+  /** Returns why the newest operation on a path waits. */
+  reasonOf(path: string): string {
+    const op = this.world.machine.pending().findLast((each) => targetPathOf(each) === path)!;
+    const start = this.world.leader.queue.startOf(op);
+    return start === "now" ? start : start.reason;
+  }
+
+  untilWaits(path: string, reason: string): Promise<void> {
+    return this.world.runUntil(() => this.reasonOf(path) === reason);
+  }
+}
+
+describe("the order of write-back", () => {
+  let files: Files;
+  afterEach(() => files?.world.end());
+
+  /** More than the leader loads or starts at a time. */
+  const backlog = 400;
+  const saves: Record<string, (path: string, round: number) => number> = {
+    "in place": (path) => files.write(path),
+    "in place, with a chmod": (path, round) => {
+      files.chmod(path, round % 2 === 0 ? 0o600 : 0o644);
+      return files.write(path);
+    },
+    "by rename": (path) => files.save(path),
+    "by HTTP upload": (path) => files.put(path)[0],
+    "after its removal": (path) => {
+      files.unlink(path);
+      return files.write(path);
+    },
+  };
+  for (const [way, save] of Object.entries(saves)) {
+    for (const isBucket of way === "by rename" ? [true, false] : [true]) {
+      it(`keeps the place of a file saved ${way} in a ${isBucket ? "bucket" : "file system"} [slow]`, async () => {
+        files = new Files(isBucket);
+        files.write("d/f");
+        await files.world.settle();
+        save("d/f", 0);
+        files.fill(backlog);
+        save("d/f", 1);
+        files.world.newLeader();
+        await files.untilStored("d/f", save("d/f", 2));
+        assert.ok(files.world.ufs.nodes.size < backlog / 2, "it has waited for the backlog");
+      }).timeout(60_000);
+    }
+  }
+
+  it("finishes an upload although a file is replaced during each one", async () => {
+    files = new Files();
+    const { world } = files;
+    let uploads = 0;
+    world.execute = async (task, run) => {
+      if (task.kind !== "writebackOp" || task.action.kind !== "persist") return run();
+      assert.ok(++uploads < 5, "each upload is cancelled");
+      files.put("f");
+      for (let i = 0; i < 12; i++) await world.steps.next();
+      return run();
+    };
+    await files.untilStored("f", files.put("f")[0]);
+  });
+
+  it("recognizes commit markers", () => {
+    const depths = {
+      _SUCCESS: 1,
+      "t/_SUCCESS.crc": undefined,
+      "t/_delta_log/1.json": 2,
+      "t/my_delta_log/1.json": undefined,
+      "t/_delta_log/1.parquet": undefined,
+      "metadata/v1.metadata.json": 2,
+      "t/metadata/v1.json": undefined,
+      "t/a.done": 1,
+      "t/aba": undefined,
+      "t/ab-ba": 1,
+    };
+    for (const [path, depth] of Object.entries(depths))
+      assert.equal(markerDepthOf(path, ["*.done", "ab*ba"]), depth, path);
+  });
+
+  for (const end of ["retryWriteback", "discardWriteback"] as const) {
+    it(`holds a marker behind a failed upload until ${end}, and no other`, async () => {
+      files = new Files();
+      const { world } = files;
+      const policy = { ...noPolicy, commitMarkers: ["*.done"] };
+      world.machine.done({ kind: "setPathPolicy", inode: world.top, policy });
+      files.refused = "staged/data";
+      const data = files.write("staged/data");
+      files.rename("staged", "t/part");
+      const marker = files.write("t/job.done");
+      await files.untilStored("t/later", files.write("t/later"));
+      await files.untilStored("u/_SUCCESS", files.write("u/_SUCCESS"));
+      await files.untilWaits("t/job.done", "markerHeld");
+      world.newLeader();
+      await files.untilWaits("t/job.done", "markerHeld");
+      world.machine.done({ kind: end, op: world.machine.pending()[0]!.id });
+      await files.untilStored("t/job.done", marker);
+      assert.equal(files.stored("t/part/data"), end === "retryWriteback" ? data : 0);
+    });
+  }
+
+  it("lets a marker pass later uploads and open files, and drops a removed one", async () => {
+    files = new Files();
+    files.write("t/open");
+    await files.world.settle();
+    files.world.writeEnd(files.inode("t/open")!, { from: 0, to: 24, release: false });
+    const marker = files.write("t/_SUCCESS");
+    files.refused = "t/later";
+    files.write("t/later");
+    await files.untilStored("t/_SUCCESS", marker);
+    files.write("t/_SUCCESS");
+    await files.untilWaits("t/_SUCCESS", "markerHeld");
+    files.unlink("t/_SUCCESS");
+    await files.world.runUntil(() => files.stored("t/_SUCCESS") === 0);
+  });
+
+  it("does not hold a marker for an upload that waits for the marker", async () => {
+    files = new Files(false);
+    files.write("t/data");
+    files.write("t/_SUCCESS");
+    files.chmod("t", 0o700);
+    files.write("t/data");
+    await files.world.settle();
+  });
+
+  it("takes the predecessors of a conditional write past the backlog [slow]", async () => {
+    files = new Files();
+    files.fill(backlog);
+    const data = Array.from({ length: 20 }, (_, i) => files.write(`t/${i}`));
+    await files.untilStored("t/_delta_log/0.json", files.put("t/_delta_log/0.json", true)[0]);
+    assert.deepEqual(
+      data.map((_, i) => files.stored(`t/${i}`)),
+      data,
+    );
+    assert.ok(files.world.ufs.nodes.size < backlog / 2, "it has waited for the backlog");
+  }).timeout(60_000);
+
+  it("gives up a conditional write without effect after 30 s behind its data", async () => {
+    files = new Files();
+    const { machine } = files.world;
+    files.refused = "t/data";
+    files.write("t/data");
+    const [, inode] = files.put("t/lock", true);
+    const queuedMs = machine.clusterTimeMs;
+    await files.world.runUntil(() => machine.clusterTimeMs > queuedMs + 10_000);
+    files.world.newLeader();
+    await files.world.runUntil(() => machine.inode(inode).conditional?.state !== "pending");
+    assert.equal(machine.inode(inode).conditional?.state, "failed");
+    assert.equal(Math.floor((machine.clusterTimeMs - queuedMs) / 10_000), 3);
+    files.refused = undefined;
+    await files.world.settleFailed();
+    assert.deepEqual([files.stored("t/lock"), files.inode("t/lock")], [0, undefined]);
+  });
+});
+
+describe("commit markers in random histories", () => {
+  const kinds = [
+    ...(["write", "write", "save", "put", "replace", "chmod", "stage", "fill"] as const),
+    ...(["marker", "marker", "marker", "run", "run", "refuse", "retry", "newLeader"] as const),
+  ];
+  const steps = fc.array(fc.noBias(fc.tuple(fc.constantFrom(...kinds), fc.nat(2), fc.nat(11))), {
+    maxLength: 30,
+    size: "max",
+  });
+
+  async function check(all: [(typeof kinds)[number], number, number][], files: Files) {
+    const { world } = files;
+    /** The latest content of each data file. */
+    const latest = new Map<string, number>();
+    const markers: { path: string; content: number; needs: [string, number][] }[] = [];
+    const run = (isOver: (round: number) => boolean) => {
+      let round = 0;
+      return world.runUntil(() => {
+        for (const { path, content, needs } of markers) {
+          if (files.stored(path) !== content) continue;
+          for (const [data, needed] of needs)
+            assert(files.stored(data) >= needed, `"${path}" arrives before "${data}"`);
+        }
+        return isOver(round++) || world.machine.pending().length === 0;
+      });
+    };
+    for (const [i, [kind, which, how]] of all.entries()) {
+      const path = ["t/a", "t/b", "t/p/c"][which]!;
+      if (kind === "write" || kind === "save") latest.set(path, files[kind](path));
+      else if (kind === "put") latest.set(path, files.put(path)[0]);
+      else if (kind === "replace" && latest.has(path)) {
+        // The UFS may lack the file between its removal and its next upload.
+        for (const each of markers) each.needs = each.needs.filter(([data]) => data !== path);
+        files.unlink(path);
+        latest.set(path, files.write(path));
+      } else if (kind === "chmod" && latest.has(path)) files.chmod(path, how % 2 ? 0o600 : 0o644);
+      else if (kind === "stage") {
+        latest.set(`t/s${i}/f`, files.write(`${how % 2 ? "t/" : ""}_temporary/${i}/f`));
+        files.rename(`${how % 2 ? "t/" : ""}_temporary/${i}`, `t/s${i}`);
+      } else if (kind === "marker") {
+        const path = ["t/_SUCCESS", `t/_delta_log/${i}.json`, "t/p/_SUCCESS"][which]!;
+        const needs = [...latest].filter(([data]) => which < 2 || data.startsWith("t/p/"));
+        markers.push({ path, needs, content: how % 2 ? files.save(path) : files.write(path) });
+      } else if (kind === "fill") files.fill(how + which === 0 ? 330 : 3 * how);
+      else if (kind === "run") await run((round) => round >= 4 * how);
+      else if (kind === "refuse") {
+        files.refused = path;
+        await run((round) => round > 200 || world.machine.pending().some((op) => op.failed));
+        files.refused = undefined;
+      } else if (kind === "retry") world.decide();
+      else if (kind === "newLeader") world.newLeader();
+    }
+    await run(() => {
+      world.decide();
+      return false;
+    });
+    for (const [path, content] of latest) assert.equal(files.stored(path), content, path);
+    checkInvariants(world.machine.state);
+  }
+
+  for (const store of ["file system", "bucket"]) {
+    it(`reach a ${store} after the data that was queued before them`, async () => {
+      const property = fc.asyncProperty(steps, async (all) => {
+        const files = new Files(store === "bucket");
+        try {
+          await check(all, files);
+        } finally {
+          files.world.end();
+        }
+      });
+      await fc.assert(property, { numRuns: Number(process.env["WEIR_MODEL_RUNS"] ?? 40) });
+    }).timeout(300_000);
+  }
+});

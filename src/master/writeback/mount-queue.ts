@@ -22,7 +22,7 @@ import { maxExamples } from "../../rpc/protocol/problems.ts";
 import type { WritebackOp } from "../state/core/model.ts";
 import { remainingPathsOf } from "../state/core/queries.ts";
 import { targetPathOf } from "../state/writeback/base-versions.ts";
-import { placeOf } from "../state/writeback/places.ts";
+import { minGainIds, placeOf } from "../state/writeback/places.ts";
 import { PathOrder } from "./path-order.ts";
 import {
   enter,
@@ -47,8 +47,6 @@ const alwaysHeld = 4096;
 const pausedPerRestMs = 500;
 /** When deciding whether enough work is loaded, this many batched operations count as one. */
 const batchedPerOp = 8;
-/** A place so few ids ahead gains nothing. Most merged renames have one, and stay in id order. */
-const minGainIds = 16;
 /** The rank of a conditional write, whose client waits. */
 const firstRank = 0;
 /** Consecutive failures after which an operation counts as stuck. */

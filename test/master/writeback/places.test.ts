@@ -16,6 +16,8 @@ class Files {
   readonly world = new World(seededRandom(1));
   /** The UFS refuses uploads to this path. */
   refused: string | undefined;
+  /** From 900 bytes on, a file has too many extents for a batch. */
+  size = 24;
   readonly #contents: string[] = [];
   #fillers = 0;
 
@@ -49,8 +51,11 @@ class Files {
   /** Returns the new content's number. Later contents have higher ones. */
   write(path: string): number {
     const { parent, name } = this.link(path);
-    this.world.write(parent, name);
-    return this.#contents.push(this.world.contentOf(this.inode(path)!));
+    const { machine, session } = this.world;
+    const create = createCommand(parent, name, { lease: true, exclusive: false });
+    const { inode } = machine.done(create, session).status!;
+    this.world.writeEnd(inode, { from: 0, to: this.size, release: true });
+    return this.#contents.push(this.world.contentOf(inode));
   }
 
   save(path: string): number {
@@ -65,7 +70,7 @@ class Files {
     const { parent, name } = this.link(path);
     const unnamed = createCommand(parent, name, { lease: true, unnamed: true });
     const { inode } = machine.done(unnamed, session).status!;
-    this.world.writeEnd(inode, { from: 0, to: 24, release: true });
+    this.world.writeEnd(inode, { from: 0, to: this.size, release: true });
     const publish = { inode, parent, name, expected: undefined, isConditional };
     machine.done({ kind: "publish", ...publish }, session);
     return [this.#contents.push(this.world.contentOf(inode)), inode];
@@ -125,7 +130,7 @@ describe("the order of write-back", () => {
   afterEach(() => files?.world.end());
 
   /** More than the leader loads or starts at a time. */
-  const backlog = 400;
+  const backlog = 330;
   const saves: Record<string, (path: string, round: number) => number> = {
     "in place": (path) => files.write(path),
     "in place, with a chmod": (path, round) => {
@@ -143,6 +148,7 @@ describe("the order of write-back", () => {
     for (const isBucket of way === "by rename" ? [true, false] : [true]) {
       it(`keeps the place of a file saved ${way} in a ${isBucket ? "bucket" : "file system"} [slow]`, async () => {
         files = new Files(isBucket);
+        files.size = 900;
         files.write("d/f");
         await files.world.settle();
         save("d/f", 0);
@@ -233,6 +239,7 @@ describe("the order of write-back", () => {
 
   it("takes the predecessors of a conditional write past the backlog [slow]", async () => {
     files = new Files();
+    files.size = 900;
     files.fill(backlog);
     const data = Array.from({ length: 20 }, (_, i) => files.write(`t/${i}`));
     await files.untilStored("t/_delta_log/0.json", files.put("t/_delta_log/0.json", true)[0]);
@@ -304,7 +311,7 @@ describe("commit markers in random histories", () => {
         const path = ["t/_SUCCESS", `t/_delta_log/${i}.json`, "t/p/_SUCCESS"][which]!;
         const needs = [...latest].filter(([data]) => which < 2 || data.startsWith("t/p/"));
         markers.push({ path, needs, content: how % 2 ? files.save(path) : files.write(path) });
-      } else if (kind === "fill") files.fill(how + which === 0 ? 330 : 3 * how);
+      } else if (kind === "fill") files.fill(2 * how);
       else if (kind === "run") await run((round) => round >= 4 * how);
       else if (kind === "refuse") {
         files.refused = path;

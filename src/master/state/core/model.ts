@@ -612,6 +612,8 @@ export const mount = struct({
   closedOp: appended(unsigned()),
   /** The latest operation whose place is far ahead of its id (writeback/places.ts). */
   aheadOp: appended(unsigned()),
+  /** The places of the latest uploads that left the queue with their file, for its successor. */
+  leftPlaces: appended(list(struct({ parent: inodeId, name, place: unsigned<WritebackOpId>() }))),
 });
 export type Mount = Infer<typeof mount>;
 

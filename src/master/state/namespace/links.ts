@@ -42,6 +42,7 @@ import {
   requeueUploads,
 } from "../writeback/queue.ts";
 import { ufsMayHold } from "../writeback/queue-rows.ts";
+import { leavePlace } from "../writeback/places.ts";
 import { dropFailed } from "../writeback/private-objects.ts";
 import { releaseName } from "../writeback/base-versions.ts";
 import { countHardLink, failedLinkWrite } from "../writeback/hard-links.ts";
@@ -287,6 +288,7 @@ export function dropFileLink(context: Context, child: Inode, link: Link): void {
   if (withdrawn !== undefined) {
     forgetFileLink(context, inodeOf(context.state, child.id)!, link);
     requeueUploads(context, child.id, withdrawn, { left: link });
+    if (child.nlink === 1) leavePlace(context, child, link, withdrawn.formerId);
     return;
   }
   if (withdrawCreation(context, child, link)) {
@@ -312,7 +314,8 @@ export function dropFileLink(context: Context, child: Inode, link: Link): void {
 /** Unlinks a file without changing the UFS. */
 export function forgetFileLink(context: Context, child: Inode, link: Link): void {
   if (child.nlink === 1) {
-    forgetFailed(context, child);
+    const failed = forgetFailed(context, child);
+    if (failed !== undefined) leavePlace(context, failed, link, failed.formerId ?? failed.id);
     if (child.lineage?.readers !== undefined) inputRemoved(context, child);
   } else countHardLink(context, child.mountId, -1);
   const unwritten = failedLinkWrite(context, child, link);

@@ -8,16 +8,20 @@
  * for it. Operations on overlapping paths still run in id order, so a newer version never passes a
  * rename or a change of rights. It takes them along instead (master/writeback/mount-queue.ts).
  */
-import type { WritebackOpId } from "../../../lib/ids.ts";
+import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
 import { type Context, patchMount } from "../context/context.ts";
 import { uploadOpOf } from "../core/file-states.ts";
 import { arrivalKey, writebackOpKey } from "../core/keys.ts";
-import { storedId, type WritebackOp, writebackOp } from "../core/model.ts";
-import { edgeOf, inodeOf, mountOf, primaryLinkOf } from "../core/queries.ts";
+import { type Link, storedId, type WritebackOp, writebackOp } from "../core/model.ts";
+import { edgeOf, inodeOf, mountOf, nextId, primaryLinkOf } from "../core/queries.ts";
 import { targetNameOf } from "./base-versions.ts";
 
 /** An operation is at most this many ids behind its place, unless `Mount.aheadOp` covers it. */
 export const nearIds = 256;
+
+/** A place so few ids ahead gains nothing. Most merged renames have one. */
+export const minGainIds = 16;
+const maxLeftPlaces = 16;
 
 /** Returns an operation's place. A commit marker keeps none, because it must follow newer data too. */
 export function placeOf({ id, formerId = id, markerDepth }: WritebackOp): WritebackOpId {
@@ -29,6 +33,38 @@ export function noteAhead(context: Context, op: WritebackOp): void {
   if (op.id - placeOf(op) <= nearIds) return;
   if (op.id > (mountOf(context.state, op.mountId)!.aheadOp ?? 0))
     patchMount(context, op.mountId, { aheadOp: op.id });
+}
+
+/**
+ * Call when an upload leaves the queue because its file loses the name `link`. A program may be saving
+ * the file by `rm f` and a new `f`, whose upload does not exist yet.
+ */
+export function leavePlace(
+  context: Context,
+  { mountId, failed }: Pick<WritebackOp, "mountId" | "failed">,
+  { parent, name }: Link,
+  place: WritebackOpId,
+): void {
+  // A failed upload may hold a commit marker, however recent it is.
+  if (failed === undefined && nextId(context.state, "WritebackOp") - place <= minGainIds) return;
+  const { leftPlaces = [] } = mountOf(context.state, mountId)!;
+  const kept = [...leftPlaces, { parent, name, place }].slice(-maxLeftPlaces);
+  patchMount(context, mountId, { leftPlaces: kept });
+}
+
+/** Returns `formerId` for a new upload or rename to `link`, which uses up the place left there. */
+export function takePlace(
+  context: Context,
+  { mountId, formerId }: Pick<WritebackOp, "mountId" | "formerId">,
+  link: Link,
+): WritebackOpId | undefined {
+  const { leftPlaces, pendingOps } = mountOf(context.state, mountId)!;
+  if (leftPlaces === undefined) return formerId;
+  const left = leftPlaces.find(({ parent, name }) => parent === link.parent && name === link.name);
+  if (left === undefined && pendingOps > 0) return formerId;
+  const others = pendingOps > 0 ? leftPlaces.filter((each) => each !== left) : [];
+  patchMount(context, mountId, { leftPlaces: others.length > 0 ? others : undefined });
+  return left !== undefined && left.place < (formerId ?? Infinity) ? left.place : formerId;
 }
 
 /** Call when a file's upload or rename has left the queue without bringing its content to its name. */

@@ -17,7 +17,7 @@ import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
 import { exchangePath } from "../../../lib/reserved-names.ts";
 import { markerDepthOf } from "../../../lib/commit-markers.ts";
 import { nearestValue } from "../core/path-policies.ts";
-import { noteAhead, passOnPlace } from "./places.ts";
+import { noteAhead, passOnPlace, takePlace } from "./places.ts";
 import { releaseName } from "./base-versions.ts";
 import {
   allocateId,
@@ -230,6 +230,7 @@ export function queueRename(
   const replaced = sourceOf(replaces) && replaces!.id;
   const op = queue(context, {
     mountId: inode.mountId,
+    formerId: inode.kind === "file" ? takePlace(context, inode, to) : undefined,
     action: {
       kind: "rename",
       from: source,
@@ -412,7 +413,7 @@ function persistLink(
     mountId: node.mountId,
     mergeable,
     takesAttributes: (primary && earlier !== undefined && mergeable === undefined) || undefined,
-    formerId,
+    formerId: takePlace(context, { mountId: node.mountId, formerId }, link),
     formerPaths: paths?.filter((each) => each !== path && each !== reads),
     action: { kind: "persist", path, inode, version, size, primary, reads, replaces, rights },
     directories: [link.parent],

@@ -8,7 +8,7 @@
  * for it. Operations on overlapping paths still run in id order, so a newer version never passes a
  * rename or a change of rights. It takes them along instead (master/writeback/mount-queue.ts).
  */
-import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
+import type { WritebackOpId } from "../../../lib/ids.ts";
 import { type Context, patchMount } from "../context/context.ts";
 import { uploadOpOf } from "../core/file-states.ts";
 import { arrivalKey, writebackOpKey } from "../core/keys.ts";

@@ -110,7 +110,7 @@ export const facts = {
   draft: (session: SessionId, inode: InodeId) => `draft\0${inode}\0${session}`,
   /**
    * States that a session holds or waits for a lock on the inode. `lockWait` is counted once for
-   * each byte-range lock that the session waits for.
+   * each lock that the session waits for.
    */
   locker: (session: SessionId, inode: InodeId) => `locker\0${inode}\0${session}`,
   lockWait: (session: SessionId, inode: InodeId) => `lockWait\0${inode}\0${session}`,

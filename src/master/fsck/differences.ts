@@ -72,7 +72,7 @@ function describe(
     );
   }
   if (kind === "locker" || kind === "lockWait") {
-    const what = kind === "locker" ? "holds or awaits a lock" : "awaits a byte-range lock";
+    const what = kind === "locker" ? "holds or awaits a lock" : "awaits a lock";
     const who = `session ${rest[0]!}`;
     return mismatch(
       "leases",

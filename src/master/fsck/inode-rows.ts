@@ -561,7 +561,7 @@ export class InodeRows {
       relation.add(facts.locker(session, inode.id), -1);
     }
     for (const { lock } of waiting) {
-      if (lock.family === "fcntl") relation.add(facts.lockWait(lock.session, inode.id), -1);
+      relation.add(facts.lockWait(lock.session, inode.id), -1);
     }
     const draft = draftOf(inode);
     if (draft !== undefined) relation.add(facts.draft(draft.session, inode.id), -1);

@@ -2,6 +2,7 @@
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { type Lru, lru } from "../../lib/collections/lru.ts";
 import { mayReturn } from "../state/content/lease-queue.ts";
+import { hasStalledQueue, locksOf } from "../state/content/locks.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { recalledPage, sessionPages } from "../reads/listings.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
@@ -37,7 +38,7 @@ export interface ExpiryContext extends LeaderContext {
 
 /**
  * Closes the sessions that were not renewed in time, those whose closing is unfinished, and those
- * that a forced upgrade has left too old.
+ * that a forced upgrade has left too old. The same pass over the sessions checks their lock waits.
  */
 export async function closeExpiredSessions(context: ExpiryContext): Promise<void> {
   const { reader, leadership, leaderTerm } = context;
@@ -56,6 +57,21 @@ export async function closeExpiredSessions(context: ExpiryContext): Promise<void
         leaderTerm.signal,
       );
     }
+    await passStalledLockWaiters(context, page);
+  }
+}
+
+/** Unblocks the lock requests of these sessions that wait behind a stalled waiter. */
+async function passStalledLockWaiters(
+  context: ExpiryContext,
+  sessions: readonly { readonly session: Session }[],
+): Promise<void> {
+  const { reader, leadership, leaderTerm } = context;
+  const now = leadership.clusterTimeMs();
+  const awaited = sessions.flatMap(({ session }) => session.waits ?? []).map(({ inode }) => inode);
+  for (const inode of new Set(awaited)) {
+    if (hasStalledQueue(locksOf(reader, inode), now))
+      await context.propose([{ kind: "passLockWaiters", inode }], leaderTerm.signal);
   }
 }
 

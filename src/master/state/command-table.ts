@@ -20,7 +20,7 @@ import { endDraft } from "./content/drafts.ts";
 import { forgetAbandonedWrites } from "./cluster/abandoned-writes.ts";
 import { endLeaseWait } from "./content/lease-queue.ts";
 import { fenceLease } from "./content/leases.ts";
-import { endLockWait, lock, unlock } from "./content/locks.ts";
+import { endLockWait, lock, passLockWaiters, unlock } from "./content/locks.ts";
 import { dropInputs, expandInputs } from "./lineage/input-commands.ts";
 import { recordHashes } from "./lineage/input-hashes.ts";
 import { deleteDataPolicy, runDataPolicy, setDataPolicy } from "./tree-ops/data-policies.ts";
@@ -339,6 +339,7 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
   recallDirectories: describe(recallDirectories, "leader", "selfChecked", "noQuota", "noScan"),
   revokeDirectories: describe(revokeDirectories, "leader", "selfChecked", "noQuota", "noScan"),
   endDirectoryLeases: describe(endDirectoryLeases, "leader", "noInodes", "noQuota", "noScan"),
+  passLockWaiters: describe(passLockWaiters, "leader", inode, "noQuota", "noScan", releasing),
   fenceLease: describe(fenceLease, "leader", inode, "noQuota", "noScan"),
   forgetAbandonedWrites: describe(forgetAbandonedWrites, "leader", "noInodes", "noQuota", "noScan"),
 

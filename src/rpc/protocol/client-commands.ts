@@ -374,6 +374,7 @@ export const clientCommands = {
   /**
    * Acquires a flock(2) or fcntl(2) lock, replacing the owner's locks in that range. On conflict,
    * it fails with `Locked`. With `waits`, it queues the request instead, or fails with `Deadlock`.
+   * It then also queues behind conflicting waiters, unless the owner has a lock on the file.
    * A queued request gets a `wait`, which the change feed reports when the wait ends.
    */
   lock: returning(["status", "wait?"], { inode, ...requestedLock, waits: boolean }),

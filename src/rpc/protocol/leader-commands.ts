@@ -490,6 +490,8 @@ export const leaderCommands = {
   // Leases
   /** Revokes a write lease whose owner was asked to release it and did not do so in time. */
   fenceLease: { inode, writeId },
+  /** Lets lock requests pass the waiters that one holder has blocked for too long. */
+  passLockWaiters: { inode },
   /** Removes the records of abandoned writes whose data no worker has. */
   forgetAbandonedWrites: { writeIds: list(writeId) },
 

@@ -119,6 +119,22 @@ describe("a leader with recalled directory leases", () => {
     assert.equal(await leasesAfter(400), 2);
   });
 
+  it("wakes the requests that wait for a lease in arrival order, without an entry for each", async () => {
+    const service = startService();
+    await leasesAfter(200);
+    const woken: number[] = [];
+    for (const i of [0, 1, 2]) {
+      machine.refused("Busy", createCommand(rootInodeId, `f${i}`));
+      const recalls = machine.applied.at(-1)!.blockedBy![0]!;
+      void service.untilAnswered(recalls).then(() => woken.push(i));
+    }
+    const { index } = machine;
+    await leasesAfter(revokeAfterMs + 300);
+    assert.deepEqual(woken, [0, 1, 2]);
+    // The holder's other leases are recalled, and this one is revoked.
+    assert.equal(machine.index - index, 2);
+  });
+
   async function blockListing() {
     const page = pageOf(rootInodeId, [entryOf("f")], { omitsChanged: true });
     const outcome = stage.proposer.enqueue(requestOf([page]), { aborted: false });

@@ -472,14 +472,18 @@ function checkLocks(state: InspectableState, inodes: ReadonlySet<InodeId>): void
       assert.ok(isHeld(lock, held));
       lockers.add(lockerKey(lock.session, inode));
     }
-    for (const { lock } of waiting) {
+    for (const [place, { lock }] of waiting.entries()) {
       const isFull = held.length >= maxHeld;
       assert.ok(
-        isFull || firstConflictingLock(lock, held),
+        isFull ||
+          firstConflictingLock(lock, [
+            ...held,
+            ...waiting.slice(0, place).map((each) => each.lock),
+          ]),
         "somebody waits for what he could have",
       );
       lockers.add(lockerKey(lock.session, inode));
-      if (lock.family === "fcntl") waits.push(`${lock.session} ${lock.owner} ${inode}`);
+      waits.push(`${lock.session} ${lock.owner} ${inode}`);
     }
   }
   assert.deepEqual(

@@ -2,12 +2,21 @@
  * Cluster-wide file locks. `lock/<inode>` stores the held locks and the waiters. Locks are
  * replicated, so clients need not reclaim them after a leader change.
  *
+ * A blocking request also waits behind earlier waiters that it conflicts with, so that a stream of
+ * readers cannot starve a writer. That does not apply to an owner who holds a lock on the file.
+ *
+ * Such a queue can deadlock where Linux would not. A script holds a shared lock, a writer waits for
+ * it, and the script's child, which is another owner, asks for a shared lock. So once the same
+ * holder has blocked a waiter for `passAfterMs`, others may pass that waiter until the holder is gone.
+ * The time doubles whenever that happens, so readers that are merely slow cannot starve it either.
+ *
  * Invariants
  * 1. `locker/<session>/<inode>` exists exactly while the session holds or awaits a lock there, so
  *    that a session's locks can be found and released when it ends.
- * 2. Every waiter is blocked by a held lock or by the `maxHeld` limit. The command that unblocks
- *    waiters also grants their locks, in arrival order.
- * 3. A session's `waits` lists all its byte-range waits, for deadlock detection.
+ * 2. Every waiter is blocked by a held lock, an earlier waiter or the `maxHeld` limit. The command
+ *    that unblocks waiters also grants their locks, in arrival order.
+ * 3. A session's `waits` lists all its waits, for deadlock detection and for the leader's timer.
+ * 4. A waiter's `blocker` names an owner who holds a conflicting lock.
  */
 import { addToGroup, addToSet, groupBy } from "../../../lib/collections/groups.ts";
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
@@ -44,6 +53,10 @@ const longestOwner = 64;
 /** Maximum number of owners visited by deadlock detection. */
 const maxOwnersVisited = 100;
 
+const passAfterMs = 5000;
+
+type Waiter = Locks["waiting"][number];
+
 const none: Locks = { held: [], waiting: [] };
 
 export function locksOf(reader: PointReader, inode: InodeId): Locks {
@@ -64,13 +77,17 @@ export function lock(context: Context, command: CommandOf<"lock">): ResultOf<"lo
   const held = family === "flock" ? withoutRange(own, before) : before;
   const obstacle = firstConflictingLock(own, held);
   const status = statusOf(node);
-  if (obstacle === undefined) {
+  const isBehind =
+    command.waits &&
+    waiting.some((each) => holdsBack(each, own)) &&
+    !before.some((each) => isSameOwner(each, own));
+  if (obstacle === undefined && !isBehind) {
     const after = withLock(own, held);
     requireWithinLimit(after, held);
     settle(context, inode, { held: after, waiting }, partsWithin(own, before));
     return { status };
   }
-  if (!command.waits) {
+  if (obstacle !== undefined && !command.waits) {
     if (held.length < before.length) {
       settle(context, inode, { held, waiting }, partsWithin(own, before));
     }
@@ -79,17 +96,54 @@ export function lock(context: Context, command: CommandOf<"lock">): ResultOf<"lo
   if (waiting.length >= maxWaiting) {
     refuse("TooManyLocks", `${waiting.length} lock requests are already waiting`);
   }
-  if (family === "fcntl" && wouldDeadlock(context.state, own, held)) {
+  if (obstacle !== undefined && family === "fcntl" && wouldDeadlock(context.state, own, held)) {
     refuse(
       "Deadlock",
       `session ${obstacle.session} has a lock on it, and waiting would cause a deadlock`,
     );
   }
   const { position } = context;
-  const after = { held, waiting: [...waiting, { position, lock: own }] };
-  if (held.length < before.length) settle(context, inode, after, partsWithin(own, before));
-  else put(context, inode, after);
+  const waiter = blockedBy(context, { position, lock: own }, obstacle);
+  const after = { held, waiting: [...waiting, waiter] };
+  settle(context, inode, after, held.length < before.length ? partsWithin(own, before) : []);
   return { wait: position, status };
+}
+
+/** Returns whether a blocking request for `lock` must let an earlier waiter go first. */
+function holdsBack(earlier: Waiter, lock: FileLock): boolean {
+  return earlier.blocker?.isPassed !== true && conflictsWithLock(earlier.lock, lock);
+}
+
+/** Records that a waiter is now blocked by another holder than before, or by none. */
+function blockedBy(context: Context, waiter: Waiter, obstacle: FileLock | undefined): Waiter {
+  const sinceMs = context.clusterTimeMs;
+  return {
+    ...waiter,
+    blocker: obstacle && { owner: nameOfOwner(obstacle), sinceMs, isPassed: false },
+  };
+}
+
+function isStalled({ blocker, passCount = 0 }: Waiter, nowMs: number): boolean {
+  return blocker?.isPassed === false && nowMs - blocker.sinceMs >= passAfterMs * 2 ** passCount;
+}
+
+/** Returns whether the leader should send `passLockWaiters` at this cluster time. */
+export function hasStalledQueue({ waiting }: Locks, nowMs: number): boolean {
+  return (
+    waiting.some(({ blocker }) => blocker === undefined) &&
+    waiting.some((each) => isStalled(each, nowMs))
+  );
+}
+
+/** Lets later requests pass the waiters that one holder has blocked for too long. */
+export function passLockWaiters(context: Context, { inode }: CommandOf<"passLockWaiters">): void {
+  const { held, waiting: before } = locksOf(context.state, inode);
+  const waiting = before.map((each) => {
+    if (!isStalled(each, context.clusterTimeMs)) return each;
+    const blocker = { ...each.blocker!, isPassed: true };
+    return { ...each, blocker, passCount: (each.passCount ?? 0) + 1 };
+  });
+  settle(context, inode, { held, waiting }, []);
 }
 
 /** Returns whether replacing `before` with `after` respects the per-file lock limit. */
@@ -206,7 +260,7 @@ export function endLockWait(
     ({ position, lock: awaited }) => position !== wait || awaited.session !== context.session,
   );
   if (left.length === waiting.length) return { hasEnded: true };
-  put(context, inode, { held, waiting: left });
+  settle(context, inode, { held, waiting: left }, []);
   return { hasEnded: false };
 }
 
@@ -231,7 +285,7 @@ export function forgetLocks(context: Context, inode: InodeId): void {
 
 /**
  * Grants locks to unblocked waiters and stores the result. `freed` lists the released or downgraded
- * locks; only waiters that conflicted with them need a full check.
+ * locks; of the waiters that a holder blocks, only those that conflicted with them need a check.
  */
 function settle(
   context: Context,
@@ -242,31 +296,38 @@ function settle(
   const held = new HeldLocks(requested.held);
   const free = [...freed];
   let { waiting } = requested;
-  // If the file was near its lock limit, recheck every waiter, because some may have been blocked
-  // by the limit and not by a conflicting lock.
-  let isFull = isNearlyFull(locksOf(context.state, inode).held.length);
-  // Repeat, because granting a downgrade to a shared lock may unblock earlier waiters.
-  for (let [from, end] = [0, -1]; end !== free.length; ) {
-    [from, end] = [Math.max(end, 0), free.length];
-    isFull ||= isNearlyFull(held.size);
-    waiting = waiting.filter(({ position, lock: own }) => {
-      if (!isFull && !conflictsWithFreed(own, free, from)) return true;
-      const had = held.isBlocked(own) ? undefined : held.add(own);
-      if (had === undefined) return true;
+  // Repeat, because granting a downgrade to a shared lock may unblock earlier waiters. A chain of
+  // downgrades takes many passes, so only the first and the last check those that no holder blocks.
+  for (let [from, isThorough] = [0, true]; ; ) {
+    const end = free.length;
+    const left: Waiter[] = [];
+    /** The earlier waiters, except those that only the lock limit blocks. */
+    const ahead: Waiter[] = [];
+    for (let waiter of waiting) {
+      const { lock: own, blocker } = waiter;
+      const isSkipped = blocker === undefined && !isThorough && !held.hasOwner(own);
+      const isUnchanged =
+        blocker !== undefined &&
+        (!conflictsWithFreed(own, free, from) || held.isBlockedBy(blocker.owner, own));
+      if (!isSkipped && !isUnchanged) waiter = blockedBy(context, waiter, held.obstacleTo(own));
+      const mustWait =
+        isSkipped ||
+        waiter.blocker !== undefined ||
+        (!held.hasOwner(own) && ahead.some((each) => holdsBack(each, own)));
+      const had = mustWait ? undefined : held.add(own);
+      if (mustWait) ahead.push(waiter);
+      if (had === undefined) {
+        left.push(waiter);
+        continue;
+      }
       free.push(...had);
-      context.notes.changes.endedWait(position, own.session);
-      return false;
-    });
+      context.notes.changes.endedWait(waiter.position, own.session);
+    }
+    waiting = left;
+    if (isThorough && free.length === end) break;
+    [from, isThorough] = [end, free.length === end];
   }
   put(context, inode, { held: held.all, waiting });
-}
-
-/**
- * Returns whether granting one more lock could exceed the per-file limit. A grant that splits an
- * existing lock adds two entries.
- */
-function isNearlyFull(held: number): boolean {
-  return held >= maxHeld - 1;
 }
 
 /** Returns whether `own` conflicts with any of the released locks in `freed.slice(from)`. */
@@ -287,20 +348,24 @@ class HeldLocks {
     this.#byOwner = byOwner(held);
   }
 
-  get size(): number {
-    return this.#all.size;
-  }
-
   get all(): readonly FileLock[] {
     return [...this.#all];
   }
 
-  /** Returns whether any held lock conflicts with `lock`. */
-  isBlocked(lock: FileLock): boolean {
+  /** Returns the oldest held lock that conflicts with `lock`. */
+  obstacleTo(lock: FileLock): FileLock | undefined {
     for (const each of lock.isExclusive ? this.#all : this.#exclusive) {
-      if (conflictsWithLock(each, lock)) return true;
+      if (conflictsWithLock(each, lock)) return each;
     }
-    return false;
+    return undefined;
+  }
+
+  isBlockedBy(owner: string, lock: FileLock): boolean {
+    return this.#byOwner.get(owner)?.some((each) => conflictsWithLock(each, lock)) === true;
+  }
+
+  hasOwner(lock: FileLock): boolean {
+    return this.#byOwner.has(nameOfOwner(lock));
   }
 
   /** Adds a lock. Returns the owner's replaced locks, or undefined if the limit is reached. */
@@ -344,7 +409,7 @@ function sessionsIn({ held, waiting }: Locks): ReadonlySet<SessionId> {
   return new Set([...held, ...waiting.map((each) => each.lock)].map(({ session }) => session));
 }
 
-/** Updates each session's list of blocked fcntl(2) lock requests, which deadlock detection uses. */
+/** Updates each session's list of blocked lock requests. */
 function noteWaits({ state }: Context, inode: InodeId, before: Locks, after: Locks): void {
   const ended = waitsMissingFrom(after, before);
   const begun = waitsMissingFrom(before, after);
@@ -364,14 +429,14 @@ function noteWaits({ state }: Context, inode: InodeId, before: Locks, after: Loc
 }
 
 /**
- * Returns the owners of the blocked fcntl(2) lock requests that are in `one` but not in `other`,
+ * Returns the owners of the blocked lock requests that are in `one` but not in `other`,
  * grouped by session.
  */
 function waitsMissingFrom(other: Locks, one: Locks): ReadonlyMap<SessionId, readonly string[]> {
   const known = new Set(other.waiting.map(({ position }) => position));
   const owners = new Map<SessionId, string[]>();
   for (const { position, lock: awaited } of one.waiting) {
-    if (awaited.family !== "fcntl" || known.has(position)) continue;
+    if (known.has(position)) continue;
     addToGroup(owners, awaited.session, awaited.owner);
   }
   return owners;

@@ -501,7 +501,19 @@ export type Readings = Infer<typeof readings>;
  */
 export const locks = struct({
   held: list(fileLock),
-  waiting: list(struct({ position: unsigned<Position>(), lock: fileLock })),
+  waiting: list(
+    struct({
+      position: unsigned<Position>(),
+      lock: fileLock,
+      /**
+       * A holder that has blocked the request since this cluster time. With `isPassed`, later
+       * requests no longer wait behind this one. Absent if no held lock is in the way.
+       */
+      blocker: appended(struct({ owner: text, sinceMs: unsigned(), isPassed: boolean })),
+      /** How often `isPassed` was set. */
+      passCount: appended(unsigned()),
+    }),
+  ),
 });
 export type Locks = Infer<typeof locks>;
 
@@ -517,7 +529,7 @@ export const session = struct({
   closing: boolean,
   /** All executed requests have sequence numbers below this. */
   executedBelow: unsigned(),
-  /** The session's pending waits for byte-range locks, if any. */
+  /** The session's pending waits for locks, if any. */
   waits: appended(list(struct({ owner: name, inode: inodeId }))),
   /** The principal that may use the session (auth/session-owners.ts). */
   owner: appended(text),

@@ -395,6 +395,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     firstInode: 0,
   }),
   beginTerm: (present) => ({ kind: "beginTerm", term: 2, startedMs: present.below(1000) }),
+  passLockWaiters: (present) => ({ kind: "passLockWaiters", inode: present.locked() }),
   fenceLease: (present) => {
     const recalled = present.marked("recall/");
     const inode = recalled.length === 0 ? present.file() : present.id(recalled);

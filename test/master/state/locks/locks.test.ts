@@ -6,6 +6,10 @@ import type { InodeId, Position, SessionId } from "../../../../src/lib/ids.ts";
 import { lockKey, sessionKey } from "../../../../src/master/state/core/keys.ts";
 import { locksOf, maxHeld } from "../../../../src/master/state/content/locks.ts";
 import { session } from "../../../../src/master/state/core/model.ts";
+import {
+  closeExpiredSessions,
+  type ExpiryContext,
+} from "../../../../src/master/sessions/expiry.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import { endless } from "../../../../src/rpc/inode-rules/locks.ts";
 import { leader, Machine, requestOf } from "../machine-fixture.ts";
@@ -63,6 +67,78 @@ describe("Locks on files", () => {
     assert.deepEqual(endedBy(unlock(lock()), ann), [first]);
     assert.deepEqual(endedBy(unlock(lock({ owner: "first" })), bob), [second, third]);
   });
+
+  for (const family of ["fcntl", "flock"] as const) {
+    describe(`of ${family} for which a writer waits`, () => {
+      const reader = (owner: string) => ({ family, owner, isExclusive: false });
+      let writer: Position;
+
+      beforeEach(() => {
+        [ann, bob] = [machine.openSession(1e9), machine.openSession(1e9)];
+        machine.done(lock(reader("first")), ann);
+        writer = wait(bob, { family, owner: "writer" })!;
+      });
+
+      const release = (owner: string) => {
+        machine.done(unlock(lock(reader(owner))), ann);
+        return machine.applied.at(-1)!.changes.endedWaits;
+      };
+
+      /** Runs the leader's periodic check, and returns the waits that it ends. */
+      async function endedAfter(ms: number): Promise<Position[]> {
+        machine.clusterTimeMs += ms;
+        const ended: Position[] = [];
+        const propose = async (commands: Command[]) => {
+          ended.push(...machine.apply(requestOf(commands)).changes.endedWaits!);
+        };
+        const leadership = { clusterTimeMs: () => machine.clusterTimeMs };
+        const context = { reader: machine.state, leadership, leaderTerm: {}, propose };
+        await closeExpiredSessions(context as unknown as ExpiryContext);
+        return ended;
+      }
+
+      it("go to it before later readers", () => {
+        const readers = [wait(ann, reader("second")), wait(ann, reader("third"))];
+        assert.deepEqual(release("first"), [writer]);
+        assert.deepEqual(endedBy(unlock(lock({ family, owner: "writer" })), bob), readers);
+      });
+
+      it("go at once to a non-blocking reader and to a holder", () => {
+        machine.done(lock(reader("second")), ann);
+        assert.equal(wait(ann, reader("first")), undefined);
+        release("second");
+        assert.equal(wait(ann, { family, owner: "first" }), undefined);
+      });
+
+      it("go to later readers when it gives up", () => {
+        const second = wait(ann, reader("second"));
+        assert.deepEqual(endedBy({ kind: "endLockWait", inode: file, wait: writer }, bob), [
+          second,
+        ]);
+      });
+
+      it("go to the holder's children after 5 s, with one log entry", async () => {
+        const child = wait(ann, reader("child"));
+        assert.deepEqual(await endedAfter(4999), []);
+        assert.deepEqual(await endedAfter(1), [child]);
+        release("child");
+        assert.equal(wait(ann, reader("next child")), undefined);
+        await endedAfter(30_000);
+        const { index } = machine;
+        await endedAfter(3600_000);
+        assert.equal(machine.index, index);
+      });
+
+      it("go to it in the end, even if each reader takes longer than that", async () => {
+        wait(ann, reader("second"));
+        await endedAfter(8000);
+        release("first");
+        assert.ok(wait(ann, reader("third")));
+        assert.deepEqual(await endedAfter(8000), []);
+        assert.deepEqual(release("second"), [writer]);
+      });
+    });
+  }
 
   it("are released with their session, as are its waits", () => {
     machine.done(lock(), ann);

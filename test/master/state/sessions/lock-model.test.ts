@@ -59,7 +59,9 @@ class Model {
     // A downgrade from exclusive to shared may unblock earlier waiters.
     for (let count = Infinity; this.waiting.length < count; ) {
       count = this.waiting.length;
-      this.waiting = this.waiting.filter((each) => !this.#takes(each));
+      const left: typeof this.waiting = [];
+      for (const each of this.waiting) if (!this.#takes(each, left)) left.push(each);
+      this.waiting = left;
     }
   }
 
@@ -71,13 +73,20 @@ class Model {
     );
     const answer = result.ok ? (result.wait === undefined ? "taken" : "waits") : result.code;
     const otherwise = waits ? (this.#closesCircle(of) ? "Deadlock" : "waits") : "Locked";
-    assert.equal(answer, this.#takes(of) ? "taken" : otherwise);
+    assert.equal(answer, this.#takes(of, waits ? this.waiting : []) ? "taken" : otherwise);
     if (result.ok && result.wait !== undefined) {
       this.waiting.push({ ...of, position: result.wait });
     }
   }
 
-  #takes(wish: Wish): boolean {
+  #takes(wish: Wish, earlier: readonly Wish[]): boolean {
+    const isHolder = this.held[wish.owner]!.some((has) => has !== undefined);
+    const isAhead = (other: Wish) =>
+      other.owner !== wish.owner &&
+      (other.isExclusive || wish.isExclusive) &&
+      other.from < wish.from + wish.length &&
+      wish.from < other.from + other.length;
+    if (!isHolder && earlier.some(isAhead)) return false;
     if (this.#inWayOf(wish).length > 0) return false;
     this.held[wish.owner]!.fill(wish.isExclusive, wish.from, wish.from + wish.length);
     return true;

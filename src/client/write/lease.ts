@@ -168,9 +168,9 @@ export class WriteLease {
     const { clock } = this.#targets;
     const endMs = Math.min(this.#takenMs + turnMs, this.#lastUseMs + turnIdleMs);
     const leftMs = endMs - clock.monotonicMs();
-    if (leftMs <= 0) return this.#options.onIdle();
     this.unwatch();
-    this.#stopWatching = clock.after(leftMs, () => this.endTurn());
+    if (leftMs > 0) this.#stopWatching = clock.after(leftMs, () => this.endTurn());
+    else this.#options.onIdle();
   }
 
   /** Resets the idle timer. */

@@ -6,9 +6,11 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { WeirClient } from "../../../src/client/client.ts";
 import type { FileHandle } from "../../../src/client/file-system.ts";
+import type { WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
 import { ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+import { TestSession, createCommand } from "../support/master-cluster.ts";
 import { weirJson } from "../support/weir-command.ts";
 
 interface Members {
@@ -143,6 +145,28 @@ describe("The write lease", function () {
     holder!.signal("SIGUSR2");
     assert.deepEqual(await ended(), ["LeaseLost", "LeaseLost"]);
     assert.equal(await contentOf(client, "/held"), "after!");
+  });
+
+  it("keeps its queue across a change of leader, and skips a waiter that stays away", async () => {
+    const client = await connect("a");
+    await client.writeFile("/turns", Buffer.from(""), {});
+    const { inode } = await client.stat("/turns");
+    const owner = await TestSession.open(client.masters);
+    const absent = await TestSession.open(client.masters);
+    const { writeId } = await owner.do({ kind: "lease", inode });
+    const place = () =>
+      absent.do({ kind: "lease", inode }).then(
+        () => assert.fail("the lease was granted"),
+        (error: WeirError) => error.queued!.wait,
+      );
+    const before = await place();
+    const handle = await client.open("/turns", "r+");
+    const writing = handle.write(0, Buffer.from("after")).then(() => handle.close());
+    await restartLeader();
+    assert.equal(await place(), before);
+    await owner.do({ kind: "releaseLease", inode, writeId: writeId! });
+    await writing;
+    assert.equal(await contentOf(client, "/turns"), "after");
   });
 
   it("is revoked from a paused client even if the leader dies during the recall", async () => {

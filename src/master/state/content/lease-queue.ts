@@ -13,7 +13,7 @@
  * 4. The row `recall/<inode>` exists if and only if the file has waiters or a recalled lease. The
  *    leader finds overdue leases and turns through it.
  */
-import type { InodeId, SessionId } from "../../../lib/ids.ts";
+import type { SessionId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type Context, patchInternal, Refusal } from "../context/context.ts";
 import { recallKey } from "../core/keys.ts";

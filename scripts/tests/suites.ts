@@ -115,7 +115,7 @@ export const suites: readonly Suite[] = [
     runsAlone: true,
     launcher: ["sh", "scripts/in-namespaces.sh"],
   },
-  { name: "large-data-set", summary: "a cached epoch over 300,000 files", runsAlone: true },
+  { name: "large-data-set", summary: "an epoch and idleness with large caches", runsAlone: true },
   { name: "monitoring", summary: "metrics, health checks and alerts, with a real Prometheus" },
   { name: "python", summary: "the Python package with fsspec, pandas, zarr and Dask" },
   { name: "s3-api", summary: "the AWS CLI, boto3, rclone, DuckDB and Delta Lake on the S3 API" },

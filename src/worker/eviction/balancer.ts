@@ -34,6 +34,8 @@ export class Balancer {
   readonly #options: BalancerOptions;
   readonly #failures: FailureLog;
   readonly #retryAtMs = new WeakMap<BlockFile, number>();
+  /** Tiers full of pins in which a search found nothing to move, with their usage at that time. */
+  readonly #resting = new Map<Tier, { usage: string; untilMs: number }>();
 
   constructor(options: BalancerOptions) {
     this.#options = options;
@@ -78,6 +80,10 @@ export class Balancer {
     const { space, tiers } = blockStore;
     const { highBytes, lowBytes } = space.watermarksOf(tier);
     if (tier.usedBytes <= highBytes) return;
+    const { pinnedBytes, dirtyBytes } = blockStore.index.heldIn(tier);
+    const usage = `${tier.usedBytes} ${pinnedBytes} ${dirtyBytes}`;
+    const rest = this.#resting.get(tier);
+    if (rest?.usage === usage && clock.monotonicMs() < rest.untilMs) return;
     // Go on toward the low watermark only as far as slower tiers have room. Evicting that much
     // would just leave part of the cache empty.
     const slower = tiers.slice(tier.place + 1).filter(({ isInService }) => isInService);
@@ -86,6 +92,8 @@ export class Balancer {
     for (let startBytes = highBytes, isMore = true; isMore; startBytes = goalBytes) {
       const beganMs = clock.monotonicMs();
       const leavers = this.#leaversOf(tier, { highBytes: startBytes, lowBytes }, goalBytes);
+      if (leavers.length === 0 && pinnedBytes > lowBytes)
+        this.#resting.set(tier, { usage, untilMs: beganMs + retryMs });
       isMore = (await this.#shed(leavers, beganMs, signal)) && leavers.length === batchSize;
     }
   }

@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import type { WeirClient } from "../../../src/client/client.ts";
 import { eventually } from "../../support/eventually.ts";
 
@@ -16,6 +17,8 @@ export async function cacheFiles(
     const parent = join(store, i < pinnedCount ? "pinned" : "other", `${Math.floor(i / 1000)}`);
     if (i % 1000 === 0 || i === pinnedCount) mkdirSync(parent, { recursive: true });
     writeFileSync(join(parent, `${i}`), "data");
+    // Let the client renew its session.
+    if (i % 500 === 0) await nextTurn();
   }
   await client.mounts.add("/cached", `file://${store}`);
   const { id } = await client.treeOps.startDataJob("/cached", {

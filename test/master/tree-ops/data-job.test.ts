@@ -181,6 +181,14 @@ describe("data jobs", () => {
     for (const path of paths) assert.deepEqual(holdersOf(path), [ownerOf(path)], path);
   });
 
+  it("fail the files of a load that exceed a worker, instead of evicting the others", async () => {
+    stored(Array.from({ length: 40 }, (_, i) => `/t/a/${i}`));
+    roomBytes = 55;
+    leaderTerm();
+    const { done, failed, failures } = await end(start("/t", {}));
+    assert.deepEqual([done, failed, copied.length, failures[0]!.code], [10, 30, 10, "NoSpace"]);
+  });
+
   it("refresh the rank of what is already cached, in a directory or a single file", async () => {
     stored(["/t/a/cold"]);
     stored(["/t/a/there"], [workers[1]!]);

@@ -30,7 +30,10 @@ export class LoadBudget {
 
   /** Like `count`, for bytes that are about to be loaded. @throws WeirError `NoSpace` */
   claim(inode: InodeId, worker: WorkerId, bytes: number): void {
-    if (this.fits(worker, bytes)) return this.count(inode, worker, bytes);
+    if (this.fits(worker, bytes)) {
+      this.count(inode, worker, bytes);
+      return;
+    }
     const room = bytesText(Math.max(0, this.#roomOn(worker)));
     const reason = `worker ${worker} has no space for it; the job exceeds the ${room} that the worker can cache beside pinned and dirty data`;
     throw new WeirError("NoSpace", `Cannot load inode ${inode}: ${reason}`);

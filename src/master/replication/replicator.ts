@@ -453,7 +453,10 @@ export class Replicator {
     const { reader, load, leaderTerm, clock } = this.#options;
     if (loaded || !replicaPolicyOf(reader, id).has("pin")) return;
     const { count, untilMs } = this.#failedLoads.get(id) ?? { count: 0, untilMs: 0 };
-    if (clock.monotonicMs() < untilMs) return this.recheck(id);
+    if (clock.monotonicMs() < untilMs) {
+      this.recheck(id);
+      return;
+    }
     try {
       await withTimeout(loadTimeoutMs, leaderTerm.signal, (signal) => load(id, signal), clock);
       this.#loadFailures.succeeded(id);
@@ -503,7 +506,10 @@ export class Replicator {
     const { reader, locations, drop, plan, leaderTerm, wallTime, isInformed } = this.#options;
     const parts = await partsOf(reader, locations, id);
     const inode = inodeOf(reader, id);
-    if (inode === undefined || isInodeUnused(inode)) return void this.#short.delete(id);
+    if (inode === undefined || isInodeUnused(inode)) {
+      this.#short.delete(id);
+      return;
+    }
     const target = targetReplicas(policies, inode, wallTime());
     let reason: string | undefined;
     let lacks: readonly Lack[] = [];

@@ -106,7 +106,10 @@ export class Pins {
 
   /** Handles the changes since the last round. @throws WeirError if the masters do not answer */
   async round(signal: AbortSignal): Promise<void> {
-    if (!this.#any) return await this.#unpinAll(signal);
+    if (!this.#any) {
+      await this.#unpinAll(signal);
+      return;
+    }
     await this.#checkChanged(signal);
     const beganMs = performance.now();
     if (beganMs < this.#scanAtMs) return;

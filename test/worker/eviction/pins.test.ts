@@ -19,7 +19,8 @@ describe("pins", () => {
   beforeEach(async () => {
     root = await temporaryDirectory();
     ({ blockStore } = await openStore(twoTiers(root.path, [2 ** 24, 2500])));
-    [truth, asked, isDown] = [new Map(), [], false];
+    truth = new Map();
+    [asked, isDown] = [[], false];
     pins = new Pins({
       blockStore,
       logger: silentLogger,

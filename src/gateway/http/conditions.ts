@@ -9,6 +9,8 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 /** The properties of a file that conditions refer to. `etag` includes its quotes. */
 export interface Validators extends Pick<FileStatus, "mtime"> {
   readonly etag: string;
+  /** Other tags of the same bytes, with quotes. */
+  readonly aliases?: readonly string[];
 }
 
 /** Adds the REST API's entity tag to a status. */
@@ -45,7 +47,7 @@ export function isUnmodified(headers: IncomingHttpHeaders, file: Validators): bo
 function isListed(tags: string, file: Validators | undefined): boolean {
   if (file === undefined) return false;
   // Many S3 clients leave out the quotes.
-  const forms = [file.etag, file.etag.slice(1, -1)];
+  const forms = [file.etag, ...(file.aliases ?? [])].flatMap((tag) => [tag, tag.slice(1, -1)]);
   return tags === "*" || tags.split(",").some((tag) => forms.includes(tag.trim()));
 }
 

@@ -10,7 +10,7 @@ import { isExpected } from "../http/conditions.ts";
 import { S3Error, toS3Error } from "./errors.ts";
 import { modifiedAt } from "./listing/parameters.ts";
 import { findsMarker } from "./markers.ts";
-import { asMatched, preconditionFailed, validatorsOf } from "./objects/conditions.ts";
+import { preconditionFailed, validatorsOf } from "./objects/conditions.ts";
 import { findObject } from "./objects/describe.ts";
 import { digestXattr } from "../../rpc/inode-rules/xattr.ts";
 import { etagOf } from "./objects/record.ts";
@@ -212,7 +212,7 @@ function matches(
   etag: string,
 ) {
   return (
-    isExpected({ "if-match": ETag }, validatorsOf(asMatched({ status, etag }, ETag))) &&
+    isExpected({ "if-match": ETag }, validatorsOf({ status, etag })) &&
     (time === undefined || Date.parse(time) === modifiedAt(status).getTime()) &&
     (Size === undefined || Size.trim() === String(status.kind === "file" ? status.size : 0))
   );

@@ -14,7 +14,7 @@ import { xattrRefusal } from "../state/access/xattr-permissions.ts";
 import { xattrKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
 import { clusterOf, inodeOf, may, xattrOf } from "../state/core/queries.ts";
-import { ufsEtagOf } from "../state/mounts/buckets.ts";
+import { firstEtagOf, ufsEtagOf } from "../state/mounts/buckets.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import { beforeOverwrite, hidesPrevious } from "../state/extents/previous-content.ts";
 
@@ -61,8 +61,8 @@ export async function withXattr(
 }
 
 /**
- * Adds the fields from which the S3 API makes an ETag. `ufsEtag` needs read permission, because it is
- * a hash of the content.
+ * Adds the fields from which the S3 API makes an ETag. An object's ETag needs read permission,
+ * because it is a hash of the content.
  */
 export function withUfsEtag(reader: PointReader, caller: Actor, given: FileStatus): FileStatus {
   const restoredAt = clusterOf(reader)?.restoredAt;
@@ -71,8 +71,9 @@ export function withUfsEtag(reader: PointReader, caller: Actor, given: FileStatu
   const inode = current && beforeOverwrite(current);
   if (inode?.version !== status.version || hidesPrevious(inode, caller)) return status;
   const ufsEtag = ufsEtagOf(reader, inode);
-  const isShown = ufsEtag !== undefined && may(reader, caller, inode, permission.read);
-  return isShown ? { ...status, ufsEtag } : status;
+  const firstEtag = firstEtagOf(reader, inode);
+  const isShown = (ufsEtag ?? firstEtag) && may(reader, caller, inode, permission.read);
+  return isShown ? { ...status, ufsEtag, firstEtag } : status;
 }
 
 const digestSubject = struct({ inode: unsigned(), version: unsigned() });

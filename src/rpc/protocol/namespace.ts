@@ -317,6 +317,11 @@ export const fileStatus = struct({
    * by the calls that can set `ufsEtag`.
    */
   restoredAt: appended(unsigned()),
+  /**
+   * The ETag under which this version was found in a bucket. Weir's copies of the object may have
+   * changed `ufsEtag` since. Set like that, but not for a version that was written through Weir.
+   */
+  firstEtag: appended(text),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 

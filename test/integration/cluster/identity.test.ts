@@ -9,7 +9,7 @@ import { eventually } from "../../support/eventually.ts";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 import { weir, weirJson } from "../support/weir-command.ts";
-import { versionEtag } from "../../../src/gateway/s3/objects/record.ts";
+import { versionEtag } from "../../../src/rpc/inode-rules/version-etag.ts";
 import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
 import { firstReadOf, openRawBlocks, readText } from "../../support/raw-blocks.ts";
 import { mountedAt } from "../../../src/fuse/mount-point.ts";

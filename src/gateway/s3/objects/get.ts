@@ -53,7 +53,7 @@ async function getObject(request: S3Request): Promise<S3Reply | undefined> {
   for (let retry: Retry | undefined; ; ) {
     try {
       const object = await requireObject(request, options);
-      return await respond(request, asMatched(object, request.headers["if-match"]));
+      return await respond(request, asMatched(object, request.headers));
     } catch (error) {
       if (response.headersSent || !hasCode(error, "Stale", "Lost", "NotFound")) throw error;
       // The object was replaced before its first byte was read.

@@ -17,6 +17,7 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
+import { versionEtag } from "../../../rpc/inode-rules/version-etag.ts";
 import {
   digestXattr,
   maxXattrValueBytes,
@@ -90,9 +91,13 @@ export function decodeRecord(file: FileStatus, xattrs: readonly Xattr[] = []): O
   };
 }
 
-/** Returns the ETag without quotes, given the value of the file's `digestXattr`. */
+/**
+ * Returns the ETag without quotes, given the value of the file's `digestXattr`. A version keeps the
+ * ETag with which it appeared, whatever its object gets in the bucket: DuckDB fails a query if the
+ * ETags of its range reads differ.
+ */
 export function etagOf(file: FileStatus, value: Uint8Array | undefined): string {
-  return digestOf(file, value)?.etag ?? file.ufsEtag ?? versionEtag(file);
+  return digestOf(file, value)?.etag ?? file.firstEtag ?? versionEtag(file);
 }
 
 export function checksumTypeOf({ value }: Checksum): "COMPOSITE" | "FULL_OBJECT" {
@@ -107,16 +112,6 @@ function digestOf(file: FileStatus, value: Uint8Array | undefined): ObjectDigest
     /^[\da-f]{32}(-\d{1,5})?$/.test(digest.etag) &&
     /^[\w+/=-]{0,64}$/.test(digest.checksum?.value ?? "");
   return isValid ? digest : undefined;
-}
-
-/**
- * The ETag of a file that has no digest and is not in a bucket. The suffix tells clients that it is
- * not an MD5. The mtime is left out, because a listing may not know it yet. A restore changes the
- * ETag, or a client's cached copy of the lost version 5 would pass for the new version 5.
- */
-export function versionEtag({ inode, version, size, restoredAt = 0 }: FileStatus): string {
-  const hex = (value: number, digits: number) => value.toString(16).padStart(digits, "0");
-  return `${hex(inode, 14)}${hex(version, 10)}${hex((size + restoredAt) % 2 ** 32, 8)}-1`;
 }
 
 function tryDecode<T>(schema: Schema<T>, value: Uint8Array | undefined): T | undefined {

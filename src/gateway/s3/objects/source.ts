@@ -7,7 +7,7 @@ import { hasCode } from "../../../lib/errors.ts";
 import { isExpected, isUnmodified } from "../../http/conditions.ts";
 import { S3Error } from "../errors.ts";
 import type { S3Request } from "../request.ts";
-import { asMatched, preconditionFailed, readConditions, validatorsOf } from "./conditions.ts";
+import { preconditionFailed, readConditions, validatorsOf } from "./conditions.ts";
 import { type ObjectAddress, openObject, requireObject, type S3Object } from "./describe.ts";
 
 /** The headers that an operation must declare if it calls `withCopySource`. */
@@ -31,7 +31,7 @@ export async function withCopySource<T>(
   const conditions = Object.fromEntries(
     readConditions.map((name) => [name, request.headers[`x-amz-copy-source-${name}`]]),
   );
-  const validators = validatorsOf(asMatched(object, conditions["if-match"]));
+  const validators = validatorsOf(object);
   if (!isExpected(conditions, validators) || isUnmodified(conditions, validators)) {
     throw preconditionFailed();
   }

@@ -7,7 +7,7 @@ import { S3Error } from "../errors.ts";
 import { isMarker } from "../markers.ts";
 import { bucketPath, objectPath } from "../paths.ts";
 import type { S3Request } from "../request.ts";
-import { checkWrite, isConditionalWrite } from "./conditions.ts";
+import { checkWrite, isConditionalWrite, type Version } from "./conditions.ts";
 import { findObject } from "./describe.ts";
 import { type ObjectMetadata, requireStorable } from "./metadata.ts";
 import { digestXattr } from "../../../rpc/inode-rules/xattr.ts";
@@ -36,9 +36,7 @@ export async function storeObject(
     return storeMarker(request, source, metadata, options.mode);
   const path = objectPath(request);
   const check = async (status: FileStatus | undefined) => {
-    const current =
-      status?.kind === "file" ? { status, etag: await currentEtag(request, status) } : undefined;
-    checkWrite(request, current);
+    checkWrite(request, status?.kind === "file" ? await withEtags(request, status) : undefined);
     return precondition?.(status) ?? true;
   };
   const { status } = await request.client.replaceFile(path, source, {
@@ -130,12 +128,13 @@ async function makePrivateDirectory(request: S3Request, copiedMode: number): Pro
 }
 
 /**
- * Fetches the ETag of `file`. If the file was replaced meanwhile, returns its replacement's ETag.
+ * Fetches the ETags of `file`. If the file was replaced meanwhile, returns its replacement.
  * That is safe, because publishing detects the replacement and checks the conditions again.
  */
-async function currentEtag(request: S3Request, file: FileStatus): Promise<string> {
+async function withEtags(request: S3Request, file: FileStatus): Promise<Version> {
   const found = await request.client
     .resolve(objectPath(request), { noSymlinks: true, asObject: true, xattrs: [digestXattr] })
     .catch(undefinedOn("NotFound", "NotDirectory"));
-  return etagOf(found?.status ?? file, found?.xattrs?.[0]?.value);
+  const status = found?.status ?? file;
+  return { status, etag: etagOf(status, found?.xattrs?.[0]?.value) };
 }

@@ -58,6 +58,7 @@ import { requireNoRetainedGrowth } from "../retention/charges.ts";
 import type { InodeLineage } from "../core/inode-lineage.ts";
 import { type Edit, type FileEvent, onObject } from "../core/file-events.ts";
 import { type FormerObject, oldObjectIn, sourceOf } from "../core/file-states.ts";
+import { withSameEtag } from "../mounts/buckets.ts";
 
 /**
  * Each written range may replace this many extents for free. Only further extents count towards
@@ -316,7 +317,8 @@ export function markPersisted(
         : lastHoldersOf(blockFileOf(context.state, inode.id, writeId)?.holders ?? []);
     const cleared =
       inode.content.kind === "object" ? inode.cleared : clearExtents(context, inode, writeId);
-    const source = { writeId, fingerprint, size: inode.size, holes: holesOf(inode), lastHolders };
+    const object = withSameEtag(context.state, inode, fingerprint);
+    const source = { writeId, size: inode.size, holes: holesOf(inode), lastHolders, ...object };
     transition(
       context,
       inode.id,
@@ -340,7 +342,9 @@ export function markPersisted(
 /** Records that the UFS now has the content from before a file's overwrite. */
 function markPreviousPersisted(context: Context, inode: Inode, fingerprint: string): void {
   const { size, mtime, rights } = previousOf(inode)!;
-  const content = { kind: "object", source: newSource(context, fingerprint, size) } as const;
+  const object = withSameEtag(context.state, beforeOverwrite(inode), fingerprint);
+  const source = { ...newSource(context, fingerprint, size), ...object };
+  const content = { kind: "object", source } as const;
   patchPrevious(context, inode.id, { content, extentCount: 0, tailFrom: undefined });
   const oldObject = { fingerprint, size, mtime, inode: inode.id, rights };
   transition(context, inode.id, { kind: "oldObjectChanged", oldObject });

@@ -10,7 +10,7 @@ import { type Context, createInode, patchInode, transition } from "../context/co
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import { addEdge, addLink, forgetFileLink, removeLink } from "../namespace/links.ts";
 import type { Inode, InodePatch, Link, WritebackOp } from "../core/model.ts";
-import { inodeOf, linksOf, persistOpOf, rightsOf, writebackOpOf } from "../core/queries.ts";
+import { clusterOf, inodeOf, linksOf, persistOpOf, rightsOf, writebackOpOf } from "../core/queries.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import { persistFile, queueHardLink } from "../writeback/queue.ts";
 import { withoutHeaders } from "../writeback/properties.ts";
@@ -36,8 +36,11 @@ import {
   type Revert,
   revertOf,
   type Source,
+  sourceOf,
 } from "../core/file-states.ts";
 import { removeDraft } from "../extents/previous-content.ts";
+import { versionEtag } from "../../../rpc/inode-rules/version-etag.ts";
+import { digestXattr } from "../../../rpc/inode-rules/xattr.ts";
 
 /** Returns the object that the UFS is known to hold for a file. */
 export function oldObjectOf({ state }: Context, file: Inode): OldObject | undefined {
@@ -115,7 +118,7 @@ export function restoreFromUfs(context: Context, id: Inode["id"], revert: Revert
   // Whoever has the inode open or linked may have no right to the old content.
   const isAlike = object.inode === id && areSameRights(rights, rightsOf(state, file));
   if (isAlike && !keepsBytes && file.trash?.retained === undefined)
-    restoreInPlace(context, file, object);
+    restoreInPlace(context, file, object, revert);
   else restoreAsNewInode(context, file, { ...object, rights }, { ...revert, keepsBytes });
 }
 
@@ -129,8 +132,8 @@ export function continueRevert(context: Context, id: Inode["id"]): void {
 }
 
 /** Discards the file's unpersisted content and points it back to its old object in the UFS. */
-function restoreInPlace(context: Context, file: Inode, object: OldObject): void {
-  transition(context, file.id, revertedTo(context, object), {
+function restoreInPlace(context: Context, file: Inode, object: OldObject, revert: Revert): void {
+  transition(context, file.id, revertedTo(context, object, revert.previous), {
     ...attributesOf(object, file, file.version + 1),
     cleared: file.extentCount > 0 ? startClearing(context, file, 0) : file.cleared,
     compaction: withoutRunning(file.compaction),
@@ -181,7 +184,7 @@ function restoreAsNewInode(
     context,
     { kind, ...superuserOnly, mountId },
     { ...attributesOf(object, file, 1), writeType, link, nlink: 1 + hardLinks.length },
-    revertedTo(context, object),
+    revertedTo(context, object, previous),
   );
   adoptRights(context, restored.id, rights);
   addEdge(context, restored, link);
@@ -216,8 +219,20 @@ function restoreAsNewInode(
   if (!isStored && object.inode !== undefined) queueRights(context, restored.id);
 }
 
-function revertedTo(context: Context, { fingerprint, size }: OldObject): FileEvent {
-  return { kind: "reverted", source: newSource(context, fingerprint, size) };
+function revertedTo(context: Context, object: OldObject, previous: Revert["previous"]): FileEvent {
+  const source = newSource(context, object.fingerprint, object.size);
+  return { kind: "reverted", source: { ...source, firstEtag: etagOf(context, object, previous) } };
+}
+
+/** Returns the ETag that the S3 API has shown during the failed overwrite, if not the object's own. */
+function etagOf({ state }: Context, object: OldObject, previous: Revert["previous"]) {
+  const [{ inode, fingerprint }, source] = [object, sourceOf(previous)];
+  if (previous?.content.kind !== "object" || source?.fingerprint !== fingerprint) return undefined;
+  if (source.firstEtag !== "") return source.firstEtag;
+  // The digest ends with its version. The object of a single upload has the same ETag.
+  if (inode === undefined || previous.xattrNames?.includes(digestXattr)) return undefined;
+  const { version, size } = previous;
+  return versionEtag({ inode, version, size, restoredAt: clusterOf(state)?.restoredAt });
 }
 
 function attributesOf({ size, mtime }: OldObject, file: Inode, version: number): InodePatch {

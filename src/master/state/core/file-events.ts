@@ -57,7 +57,7 @@ type Events = {
   /** The data of a deleted file was freed, but a recorded job keeps its inode. */
   hollowed: object;
   /** The same object has a new fingerprint or new cached replicas. */
-  sourceChanged: { patch: Partial<Pick<Source, "fingerprint" | "lastHolders">> };
+  sourceChanged: { patch: Partial<Pick<Source, "fingerprint" | "lastHolders" | "firstEtag">> };
   /** The file has taken over an outdated object, or Weir has learned more about that. */
   oldObjectChanged: { oldObject: OldObject | undefined };
   /** Jobs can no longer rely on the former object, because its name or fingerprint may change. */

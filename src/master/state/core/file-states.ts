@@ -39,6 +39,11 @@ const source = struct({
   holes: appended(unsigned()),
   /** Workers that had all of the object when it was uploaded or loaded. They may have evicted it. */
   lastHolders: appended(list(workerId)),
+  /**
+   * The ETag under which the S3 API has shown this version, if the fingerprint may differ from it.
+   * Empty if that was no object's ETag, as for a file that was written through Weir.
+   */
+  firstEtag: appended(text),
 });
 export type Source = Infer<typeof source>;
 

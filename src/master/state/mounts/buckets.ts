@@ -42,3 +42,18 @@ export function ufsEtagOf(reader: PointReader, file: Inode): string | undefined 
   const { fingerprint } = unpinFingerprint(file.content.source.fingerprint);
   return bucket && fingerprint.slice(bucket.name === undefined ? 0 : bucket.name.length + 1);
 }
+
+/** Returns the ETag under which the file's current version was found in an object store, if it was. */
+export function firstEtagOf(reader: PointReader, file: Inode): string | undefined {
+  if (file.content.kind !== "object") return undefined;
+  return (file.content.source.firstEtag ?? ufsEtagOf(reader, file)) || undefined;
+}
+
+/** Returns the fields that give a file's source a new fingerprint, and keep its ETag in the S3 API. */
+export function withSameEtag(reader: PointReader, file: Inode, fingerprint: string) {
+  const source = sourceOf(file);
+  const isSame = source?.fingerprint === fingerprint && file.content.kind === "object";
+  if (isSame || bucketsOf(reader, file).length === 0)
+    return { fingerprint, firstEtag: source?.firstEtag };
+  return { fingerprint, firstEtag: firstEtagOf(reader, file) ?? "" };
+}

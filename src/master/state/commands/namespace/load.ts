@@ -72,6 +72,7 @@ import {
 import { admitDirectory, requireKnownRights } from "../../conflicts/listed-directories.ts";
 import { areSameRights, pickRights, withMode } from "../../../../rpc/inode-rules/rights.ts";
 import { draftOf, isPersisted, sourceOf } from "../../core/file-states.ts";
+import { withSameEtag } from "../../mounts/buckets.ts";
 
 /** Applies one page of a listing. `Stale` means that the directory must be listed again. */
 export function loadPage(context: Context, command: CommandOf<"loadPage">): void {
@@ -205,7 +206,8 @@ function adoptCopy(context: Context, file: Inode, link: Link, entry: UfsEntry): 
   const { fingerprint, copyOf } = entry;
   if (!isRefreshable(file) || sourceOf(file)!.fingerprint !== copyOf) return;
   if (!isPrimaryLink(context.state, file, link)) return;
-  transition(context, file.id, { kind: "sourceChanged", patch: { fingerprint } });
+  const patch = withSameEtag(context.state, file, fingerprint);
+  transition(context, file.id, { kind: "sourceChanged", patch });
   const base = baseOf(context.state, link);
   if (base.object) putBase(context, link, { ...base, object: { ...base.object, fingerprint } });
 }

@@ -58,6 +58,7 @@ import {
   sourceOf,
   uploadOpOf,
 } from "../../core/file-states.ts";
+import { withSameEtag } from "../../mounts/buckets.ts";
 
 function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"] }): WritebackOp {
   return writebackOpOf(context.state, id) ?? refuse("NotFound", `no operation ${id} is queued`);
@@ -373,7 +374,8 @@ function objectTouched(context: Context, op: WritebackOp, file: Inode, done: Out
   const old = oldObjectIn(file);
   if (done.error !== undefined || fingerprint === undefined) return;
   if (!isSameObject(context, op, (old ?? sourceOf(file))?.fingerprint, done)) return;
-  if (old === undefined) transition(context, id, { kind: "sourceChanged", patch: { fingerprint } });
+  const patch = withSameEtag(context.state, file, fingerprint);
+  if (old === undefined) transition(context, id, { kind: "sourceChanged", patch });
   else transition(context, id, { kind: "oldObjectChanged", oldObject: { ...old, fingerprint } });
 }
 
@@ -418,7 +420,8 @@ function fileMigrated(
     sourceOf(inode) !== undefined &&
     inode.persistedVersion === action.version;
   if (isItsObject && fingerprint !== undefined) {
-    transition(context, inode.id, { kind: "sourceChanged", patch: { fingerprint } });
+    const patch = withSameEtag(context.state, inode, fingerprint);
+    transition(context, inode.id, { kind: "sourceChanged", patch });
   }
   const end = error !== undefined ? "failed" : fingerprint === undefined ? "superseded" : "done";
   migrationEnded(context, action.treeOp, { inode: action.inode, end, error });

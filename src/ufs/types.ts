@@ -357,6 +357,8 @@ export interface WriteOptions extends Conditional {
    * retry of the write may read from it. Best effort.
    */
   readonly keeps?: string | undefined;
+  /** The bytes that the new file shares with the version `keeps`. A UFS may copy them by itself. */
+  readonly unchanged?: Unchanged | undefined;
   /** A hidden path (see `unlinkedPath`) at which to retain the replaced file. Needs `expected`. */
   readonly retainAt?: string | undefined;
   /**
@@ -369,6 +371,19 @@ export interface WriteOptions extends Conditional {
    * such as waiting for upload memory, and for long requests that have their own timeout.
    */
   readonly untimed?: (<T>(waiting: Promise<T>) => Promise<T>) | undefined;
+}
+
+/** Bytes [from, to) of a file. */
+export interface ByteRange {
+  readonly from: number;
+  readonly to: number;
+}
+
+export interface Unchanged {
+  /** Sorted, and not adjacent. Both files have these bytes at the same offsets. */
+  readonly ranges: readonly ByteRange[];
+  /** Makes the source skip these sorted parts of `ranges`. Call it before reading the source. */
+  omit(copied: readonly ByteRange[]): void;
 }
 
 /** A small file for `createFiles`. */

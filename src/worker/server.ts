@@ -355,7 +355,7 @@ export async function startWorker(
     sweeper,
     masters,
     stageOutput: outputStager(masters, mounts, ufsOwner),
-    readFile: (layout, signal, lost) => readWholeFile(layout, sources, signal, lost),
+    readFile: (layout, ...rest) => readWholeFile(layout, sources, ...rest),
     existsInNamespace: (...args) => existsInNamespace(masters, ...args),
     holeBytesOf: (layout, signal) => holeBytesOf(layout, sources.ask, signal),
     readRange: (layout, range, signal) => readRangeOf(layout, range, sources, signal),

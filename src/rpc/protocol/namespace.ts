@@ -545,6 +545,21 @@ export function replacedSource(layout: FileLayout, path: string): string | undef
   return isRead ? ufs.fingerprint : undefined;
 }
 
+/**
+ * Returns the ranges [from, to) in which a layout has the bytes of its UFS object, sorted and joined.
+ * Unmodified bytes never change their offset.
+ */
+export function unchangedRanges({ ufs, segments }: FileLayout): { from: number; to: number }[] {
+  const ranges: { from: number; to: number }[] = [];
+  for (const { block, fileOffset, length } of segments) {
+    if (block === undefined || block.writeId !== ufs?.writeId) continue;
+    const last = ranges.at(-1);
+    if (last?.to === fileOffset) last.to += length;
+    else ranges.push({ from: fileOffset, to: fileOffset + length });
+  }
+  return ranges;
+}
+
 export const medium = word("MEM", "SSD", "HDD");
 export type Medium = Infer<typeof medium>;
 

@@ -105,7 +105,9 @@ class EncryptingStore extends ObjectStore {
       path === undefined
         ? source
         : convertSectors("encrypt", { secret: await this.#hiddenKey(), path, offset: 0 }, source);
-    return this.#inner.put(key, stored, options, operation);
+    // Each key has its own cipher stream, so encrypted parts cannot be copied.
+    const base = path === undefined ? options.base : undefined;
+    return this.#inner.put(key, stored, { ...options, base }, operation);
   }
 
   async copy(

@@ -75,7 +75,7 @@ import { removeEmpty, removeMarker, removeObject } from "./removal.ts";
 import { renameBelow, renameObject } from "./rename.ts";
 import { type Head, objectFingerprint, type ObjectHead, statOf } from "./responses.ts";
 import { statKey } from "./stat.ts";
-import type { ObjectStore, ScanControl } from "./store.ts";
+import type { ObjectStore, ScanControl, PutOptions } from "./store.ts";
 import { sweepPrefix } from "./sweep.ts";
 import { readClientProperties, withChange, writeClientProperties } from "./client-properties.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
@@ -302,17 +302,19 @@ export class ObjectFileSystem implements UnderFileSystem {
     rejectExchangePath(path, operation);
     const { key } = await this.#target(path, operation);
     await requireHolesWithinLimit(options, this.#maxHoleBytes, operation);
-    const { keeps } = options;
+    const { keeps, unchanged } = options;
     // Copying a large object can outlast any fixed timeout.
     const retain = (found: ObjectHead, at: string) =>
       untimed(options, retainHiddenCopy(this.#store, found, at, options, operation));
     const replaced = replacedKey(key);
+    let base: PutOptions["base"];
     if (keeps !== undefined && replaced !== undefined) {
       const found = await findKnown(this.#store, key, keeps, operation);
       // An interrupted attempt may have made the copy. For a small object, asking costs as much.
       const isLarge = (found?.head.ContentLength ?? 0) > smallestPartBytes;
       const copy = isLarge ? await findKnown(this.#store, replaced, keeps, operation) : undefined;
       if (found !== undefined && copy === undefined) await retain(found, replaced);
+      base = found && unchanged && { ...found, ...unchanged };
     }
     if (options.retainAt !== undefined) {
       const found = await findKnown(this.#store, key, options.expected ?? undefined, operation);
@@ -323,7 +325,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     const head = await this.#inheritedBy(key, options, operation);
     const properties = await this.#propertiesFor(key, head, options, operation);
     const isCompared = head !== undefined;
-    return this.#store.put(key, source, { ...options, properties, isCompared }, operation);
+    return this.#store.put(key, source, { ...options, properties, isCompared, base }, operation);
   }
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {

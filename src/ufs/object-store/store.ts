@@ -11,6 +11,7 @@ import type {
   ListOptions,
   OperationControl,
   ReadOptions,
+  Unchanged,
   WriteOptions,
 } from "../types.ts";
 import { below } from "./keys.ts";
@@ -50,6 +51,8 @@ export interface PutOptions
   extends CopyOptions,
     Pick<WriteOptions, "size" | "untimed" | "contentId"> {
   readonly properties: ObjectProperties;
+  /** An object from which the store may copy parts, instead of reading them from the source. */
+  readonly base?: (Unchanged & { readonly key: string; readonly head: Head }) | undefined;
 }
 
 export type ScanControl = Pick<ListOptions, "onProgress" | "pace">;

@@ -52,7 +52,7 @@ import { BucketProperties, copyDirectives, type PropertiesOptions } from "./prop
 import { controlled } from "./requests.ts";
 import { copySource, toPage } from "./responses.ts";
 import { type ServerKind, watchServerKind } from "./server-kind.ts";
-import { upload } from "./upload.ts";
+import { type Upload, upload } from "./upload.ts";
 import { versionError } from "./version-errors.ts";
 import { Versioning } from "./versioning.ts";
 
@@ -250,6 +250,7 @@ export class Bucket extends ObjectStore {
       fence: this.#fence,
       assumed: size > smallestPartBytes ? undefined : await assumedBy(options, this),
       uploads: this.#uploads,
+      base: this.#copyableBase(options),
     };
     void this.#uploads.sweepOnce();
     const etag = await this.#run(operation, signal, () => upload(target, source));
@@ -260,6 +261,20 @@ export class Bucket extends ObjectStore {
     // The response had no usable ETag, so get the fingerprint with a HEAD. For example, Ceph's
     // gateway omits the ETag when it completes a multipart upload.
     return objectFingerprint(await this.head(key, operation));
+  }
+
+  /** Returns the base of an upload, if the server can copy parts of exactly that version. */
+  #copyableBase({ base }: PutOptions): Upload["base"] {
+    const etag = fingerprintOf(base?.head.ETag ?? "");
+    if (base === undefined || !isUsableEtag(etag)) return undefined;
+    if (!this.canCopy(base.key, etag) || !this.#canCopyParts(base.key)) return undefined;
+    const source = { CopySource: copySource(this.#name, base.key), CopySourceIfMatch: `"${etag}"` };
+    return { ...base, source };
+  }
+
+  /** Ceph decodes the source of a part twice, and then copies another key or crashes. */
+  #canCopyParts(source: string): boolean {
+    return !this.#mayBeCeph || !/[%?]/.test(source);
   }
 
   /**
@@ -375,8 +390,7 @@ export class Bucket extends ObjectStore {
       return this.put(target, content, { ...options, size, properties, contentId }, operation);
     };
     const copied = await this.#run(operation, signal, async () => {
-      // Ceph decodes the source of a part twice, and then copies another key or crashes.
-      const canCopyParts = !this.#mayBeCeph || !/[%?]/.test(source);
+      const canCopyParts = this.#canCopyParts(source);
       const needsParts = size > maxCopyBytes;
       if (!this.canCopy(source, etag) || (needsParts && !canCopyParts)) return reupload();
       if (needsParts || (uploadedByParts && canCopyParts)) {

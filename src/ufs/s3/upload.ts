@@ -1,9 +1,16 @@
-/** Uploads a stream as one object: a single PUT up to 16 MiB, a multipart upload above that. */
+/**
+ * Uploads a stream as one object: a single PUT up to 16 MiB, a multipart upload above that. The server
+ * copies the parts that equal those of the replaced object.
+ */
 import { createHash } from "node:crypto";
 import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
-import { isNoSuchObject, refuseIfAborted } from "../errors.ts";
+import pMap from "p-map";
+import { hasCode } from "../../lib/errors.ts";
+import { isRefusal } from "../../lib/ufs-failures.ts";
+import { isNoSuchObject, refuseIfAborted, s3Error } from "../errors.ts";
 import {
   digestOf,
+  partBytesOf,
   type PartOptions,
   sendParts,
   sendWhole,
@@ -13,10 +20,17 @@ import {
 } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import { fingerprintOf } from "../object-store/responses.ts";
+import type { ByteRange, Unchanged } from "../types.ts";
 import type { Assumed, Condition, Fence } from "./fence.ts";
 import type { Sdk } from "./middleware.ts";
 import { completing, type MultipartUploads, type OpenUpload } from "./multipart.ts";
 import { controlled } from "./requests.ts";
+
+const copiesAtOnce = 4;
+
+interface Base extends Unchanged {
+  readonly source: { readonly CopySource: string; readonly CopySourceIfMatch: string };
+}
 
 export interface Upload extends PartOptions {
   readonly sdk: Sdk;
@@ -29,6 +43,7 @@ export interface Upload extends PartOptions {
   readonly fence: Fence;
   readonly assumed: Assumed | undefined;
   readonly uploads: MultipartUploads;
+  readonly base: Base | undefined;
   /** Returns the key's current ETag, or undefined if there is no object. */
   readonly look: () => Promise<string | undefined>;
   /** As `look`, but throws `Conflict` unless the key has the expected version. */
@@ -65,16 +80,77 @@ function uploadParts(
 ): Promise<string | undefined> {
   const target = { Bucket: upload.bucket, Key: upload.key };
   return upload.uploads.run(target, upload, async (open, onPart) => {
-    const completed = await sendParts(source, upload, async (body, PartNumber) => {
+    const { size, base } = upload;
+    const partBytes = partBytesOf(size);
+    const parts = Array.from({ length: Math.ceil(size / partBytes) }, (_, index): PlannedPart => {
+      const from = index * partBytes;
+      return { PartNumber: index + 1, from, to: Math.min(size, from + partBytes) };
+    });
+    if (base !== undefined) await untimed(upload, copyParts(upload, base, { open, parts, onPart }));
+    const copied = parts.filter(({ ETag }) => ETag !== undefined);
+    const missing = parts.filter(({ ETag }) => ETag === undefined);
+    base?.omit(copied);
+    const rest = { ...upload, partBytes, size: missing.reduce((n, { from, to }) => n + to - from, 0) };
+    const sent = await sendParts(source, rest, async (body, number) => {
+      const { PartNumber } = missing[number - 1]!;
       onPart();
       const stored = await storedEtag(open, PartNumber, body);
       if (stored !== undefined) return { ETag: stored, PartNumber };
       return sendPart(upload, { ...open.upload, PartNumber }, body);
     });
+    const completed = [...copied, ...sent]
+      .map(({ ETag, PartNumber }) => ({ ETag, PartNumber }))
+      .sort((a, b) => a.PartNumber! - b.PartNumber!);
     return upload.fence.put({ ...upload, look: upload.check }, (condition) =>
       untimed(upload, complete(upload, open, completed, condition)),
     );
   });
+}
+
+interface PlannedPart extends ByteRange {
+  readonly PartNumber: number;
+  /** Set once the server has copied the part. */
+  ETag?: string | undefined;
+}
+
+/**
+ * Has the server copy the unchanged parts, and sets their ETags. Stops at a refusal, which a policy or
+ * the object's encryption can cause. The remaining parts are then sent like any other.
+ */
+async function copyParts(
+  upload: Upload,
+  { ranges, source }: Base,
+  { open, parts, onPart }: { open: OpenUpload; parts: readonly PlannedPart[]; onPart: () => void },
+): Promise<void> {
+  const { sdk, client, signal, operation } = upload;
+  const failures: unknown[] = [];
+  const copy = async (part: PlannedPart) => {
+    const { PartNumber, from, to } = part;
+    // A server that ignores the source stores an empty part, which S3 accepts only as the last one.
+    if (PartNumber < parts.length) part.ETag = open.stored.get(PartNumber);
+    if (part.ETag !== undefined || failures.length > 0) return;
+    const range = { PartNumber, CopySourceRange: `bytes=${from}-${to - 1}` };
+    const beforeAttempt = unlessCancelled(upload);
+    const input = controlled({ ...open.upload, ...source, ...range }, { beforeAttempt });
+    const { CopyPartResult } = await withGrace(signal, (options) =>
+      client.send(new sdk.UploadPartCopyCommand(input), options),
+    );
+    part.ETag = CopyPartResult?.ETag;
+    onPart();
+  };
+  const unchanged = parts.filter((part) =>
+    ranges.some(({ from, to }) => from <= part.from && part.to <= to),
+  );
+  // Wait for all copies even after an error, so that none arrives after the upload was aborted.
+  await pMap(unchanged, (part) => copy(part).catch((thrown: unknown) => failures.push(thrown)), {
+    concurrency: copiesAtOnce,
+  });
+  for (const thrown of failures) {
+    const error = s3Error(thrown, operation, signal);
+    if (!isRefusal(error) && !hasCode(error, "Stale", "NotFound")) throw thrown;
+  }
+  // If another program has replaced the object, the rest would be sent in vain.
+  if (failures.length > 0) await upload.check();
 }
 
 /** Returns the ETag of a part that need not be sent again. Verifies it unless KMS prevents that. */

@@ -13,6 +13,7 @@ import { type AskForLayout, layoutPages } from "./layout-pages.ts";
 import type { Others } from "../ufs-load/block-loader.ts";
 import { ObjectPieces, type Outcome, pieceBytes } from "./object-pieces.ts";
 import { shareEventLoop } from "../../lib/event-loop.ts";
+import type { ByteRange } from "../../ufs/types.ts";
 
 export interface LayoutSourceOptions {
   /** Reads through this worker's block service. */
@@ -34,6 +35,7 @@ const gatheredBytes = 256 * 1024;
 /**
  * Reads a whole file, given the first page of its layout. To salvage a damaged file, set `lost` to
  * the id of the write whose data is lost. Its unreadable bytes are then returned as zeros.
+ * Otherwise, the sorted ranges `omitted` of the first page are skipped.
  * @throws WeirError as `readLayout`; `Stale` if the file's version changes between layout pages
  */
 export function readWholeFile(
@@ -41,8 +43,9 @@ export function readWholeFile(
   options: LayoutSourceOptions,
   signal: AbortSignal,
   lost?: WriteId,
+  omitted: readonly ByteRange[] = [],
 ): AsyncIterable<Uint8Array> {
-  return coalesce(readPages(layout, options, signal, lost));
+  return coalesce(readPages(layout, options, signal, lost, omitted));
 }
 
 async function* readPages(
@@ -50,14 +53,19 @@ async function* readPages(
   options: LayoutSourceOptions,
   signal: AbortSignal,
   lost: WriteId | undefined,
+  omitted: readonly ByteRange[],
 ): AsyncIterable<Uint8Array> {
   let offset = 0;
   for await (const page of layoutPages(layout, options.ask, signal)) {
     const end = page.end ?? page.status.size;
-    if (lost === undefined)
-      yield* readRangeOf(page, { offset, length: end - offset }, options, signal);
-    else yield* salvagePage(page, lost, options, signal);
-    offset = end;
+    if (lost !== undefined) {
+      yield* salvagePage(page, lost, options, signal);
+      continue;
+    }
+    for (const { from, to } of [...(page === layout ? omitted : []), { from: end, to: end }]) {
+      if (from > offset) yield* readRangeOf(page, { offset, length: from - offset }, options, signal);
+      offset = to;
+    }
   }
 }
 

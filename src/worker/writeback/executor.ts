@@ -31,10 +31,11 @@ import {
   type ObjectVersion,
   refusedNameCodes,
 } from "../../rpc/protocol/conflicts.ts";
-import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
+import { type FileLayout, replacedSource, unchangedRanges } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult, UfsAction } from "../../rpc/protocol/tasks.ts";
 import { contentPart } from "../../ufs/local/stat.ts";
 import {
+  type ByteRange,
   defaultDirectory,
   type Expected,
   type FileDeleteResult,
@@ -69,12 +70,14 @@ type Attempt = OperationControl & { readonly signal: AbortSignal };
 export interface FileSources {
   /**
    * Reads a whole file. `lost` is the write id of data known to be lost: any of its bytes that
-   * cannot be read are returned as zeros instead of failing the read.
+   * cannot be read are returned as zeros instead of failing the read. Without `lost`, the sorted
+   * ranges `omitted` are skipped.
    */
   readonly readFile: (
     layout: FileLayout,
     signal: AbortSignal,
     lost?: WriteId,
+    omitted?: readonly ByteRange[],
   ) => AsyncIterable<Uint8Array>;
   readonly holeBytesOf: (layout: FileLayout, signal: AbortSignal) => Promise<number>;
 }
@@ -324,9 +327,9 @@ export class WritebackExecutor {
     const { signal, onProgress } = this.#attempt;
     const { size } = layout.status;
     let readError: unknown;
-    async function* bytes(): AsyncIterable<Uint8Array> {
+    async function* bytes(omitted?: readonly ByteRange[]): AsyncIterable<Uint8Array> {
       try {
-        yield* readFile(layout, signal, lost);
+        yield* readFile(layout, signal, lost, omitted);
       } catch (thrown) {
         readError = thrown;
         throw thrown;
@@ -364,11 +367,12 @@ export class WritebackExecutor {
       const changedRights = () => this.#changedRights(action, expected);
       const changed = await changedRights();
       if (changed !== undefined) return otherRights(path, changed);
+      let copied: readonly ByteRange[] = [];
       // An upload can take hours. If somebody runs chmod on the old file in the UFS meanwhile, the new
       // file would undo that. So the rights are checked again after the last chunk.
       async function* checkedBytes(): AsyncIterable<Uint8Array> {
         let takenBytes = 0;
-        for await (const chunk of bytes()) {
+        for await (const chunk of bytes(copied)) {
           takenBytes += chunk.length;
           yield chunk;
           // Report whole MiB. Otherwise the stuck upload of a small file would seem to advance
@@ -387,6 +391,10 @@ export class WritebackExecutor {
         attributes: { ...wanted, mtime },
         retainAt: await this.#pathToRetainAt(action),
         keeps: replacedSource(layout, path),
+        unchanged: {
+          ranges: unchangedRanges(layout),
+          omit: (ranges: readonly ByteRange[]) => void (copied = ranges),
+        },
         holeBytes: () => holeBytesOf(layout, signal),
         ...this.#attempt,
       };

@@ -130,7 +130,9 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     // polls: it starts with this poll and is renewed when the next one ends. If it expired in
     // between, long write-backs would be cancelled on every attempt.
     const longestMs = Math.min(beat.waitMs, Math.floor(writebackLeaseMs / 3));
-    const waitMs = Math.min(longestMs, released.length > 0 ? releaseWaitMs : maxWaitMs);
+    const carryOvers = () => parts.leading()?.carryOvers.since(beat.obsoleteAfter) ?? [];
+    const hasNews = released.length > 0 || carryOvers().length > 0;
+    const waitMs = Math.min(longestMs, hasNews ? releaseWaitMs : maxWaitMs);
     // Skip the long poll if the worker is in a different Raft term. A worker in an older term must
     // learn the new one promptly, because write-back waits for it to cancel the old leader's tasks.
     // A worker in a newer term would reject our tasks anyway.
@@ -164,6 +166,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
         .filter((each) => isInUfs(metastore, each))
         .map(({ inode, writeId }) => ({ inode, writeId })),
       wanted: registry.wantedAfter(beat),
+      carryOvers: carryOvers(),
       obsolete: parts.leading()?.obsolete.since(beat.obsoleteAfter),
       pins: parts.leading()?.pinChanges.since(beat.pinsAfter),
       // Whether the worker may send its full block report now; only a few may do so at once. Check

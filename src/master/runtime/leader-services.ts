@@ -93,6 +93,7 @@ function deliver(
   services.writeback.applied(events);
   services.treeOps.applied(events);
   services.releases.applied(events);
+  services.carryOvers.applied(events, index);
   services.obsolete.applied(events, index);
   services.checkpoints.applied(events);
   services.recovery.applied(events);

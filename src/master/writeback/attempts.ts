@@ -54,6 +54,7 @@ import { failureClassOf } from "../../lib/ufs-failures.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { backoffMs } from "../../lib/retry/retry.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
+import type { CarryOvers } from "../replication/carry-overs.ts";
 
 /** Maximum write-back results per log entry. Kept small, because applying blocks the event loop. */
 const resultsPerEntry = 64;
@@ -91,6 +92,7 @@ export interface AttemptOptions extends LeaderContext {
    * Returns the layout to persist, or undefined if the file is gone. Throws `Lost` for lost data.
    */
   readonly layoutOf: (op: WritebackOp) => Promise<FileLayout | undefined>;
+  readonly carryOvers?: Pick<CarryOvers, "around"> | undefined;
   /** Called with the layout of an upload that ran on its own, once its result is applied. */
   readonly onUploaded?: ((layout: FileLayout) => void) | undefined;
   /** Recomputes a lost file from lineage. Rejects if that is impossible. */
@@ -217,7 +219,14 @@ export class WritebackAttempts {
         return;
       }
       this.#forgetInterruption(op);
-      await this.#commit([pending], [done(op, { ...result, ...laterVersion(op, work) })]);
+      const command = done(op, { ...result, ...laterVersion(op, work) });
+      const commit = () => this.#commit([pending], [command]);
+      const [{ action }, { carryOvers }] = [work, this.#options];
+      // A salvaged file has zeros in place of bytes that a worker may still cache.
+      const isExact = action.kind === "persist" && action.salvage !== true;
+      if (isExact && carryOvers !== undefined && result.fingerprint !== undefined)
+        await carryOvers.around(action.layout, result.fingerprint, commit);
+      else await commit();
       this.#forgetReplaced(op, mount, work);
       if (work.action.kind === "persist") this.#options.onUploaded?.(work.action.layout);
       if (result.skipped === true) this.#resync(op);

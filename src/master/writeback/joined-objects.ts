@@ -59,7 +59,7 @@ export class JoinedObjects {
   }
 
   /** Returns the object that has exactly the layout's content, if it should be cached. */
-  #objectOf({ status, segments, ufs: former, cache }: FileLayout) {
+  #objectOf({ status, segments, cache }: FileLayout) {
     const { reader, layouts } = this.#options;
     const file = inodeOf(reader, status.inode);
     if (file?.content.kind !== "object" || file.nlink === 0) return undefined;
@@ -67,8 +67,6 @@ export class JoinedObjects {
     const isDense = segments.every(({ block }) => block !== undefined);
     if (file.multipart?.kind !== "whole" && (file.size < stripeBytes || !isDense)) return undefined;
     if (file.version !== status.version) return undefined;
-    // After a partial change, the rest would have to come from the UFS.
-    if (former && segments.some(({ block }) => block?.writeId === former.writeId)) return undefined;
     if (file.writeType === "THROUGH" || cache === false) return undefined;
     const [object, ufs] = [storedObjectOf(file), layouts.objectOf(file)];
     const isAdopted = segments[0]?.block?.writeId === object?.writeId;
@@ -86,6 +84,8 @@ export class JoinedObjects {
       const segments = layout.segments.filter(
         ({ fileOffset, length }) => fileOffset < stripe.to && fileOffset + length > stripe.from,
       );
+      // Unchanged bytes might have to come from the UFS. Cached ones are carried over.
+      if (segments.some(({ block }) => block?.writeId === layout.ufs?.writeId)) continue;
       const [worker] = plan().rank(object, stripe.from);
       // A part that has spilled is no longer on any worker.
       if (worker === undefined || segments.some(({ block }) => block?.staged)) continue;

@@ -546,13 +546,15 @@ export function replacedSource(layout: FileLayout, path: string): string | undef
 }
 
 /**
- * Returns the ranges [from, to) in which a layout has the bytes of its UFS object, sorted and joined.
- * Unmodified bytes never change their offset.
+ * Returns the ranges [from, to) in which a layout has the same bytes as its UFS object, sorted and
+ * joined.
  */
-export function unchangedRanges({ ufs, segments }: FileLayout): { from: number; to: number }[] {
+export function unchangedRanges(layout: FileLayout): { from: number; to: number }[] {
+  const { ufs, segments, blockSizeBytes } = layout;
   const ranges: { from: number; to: number }[] = [];
   for (const { block, fileOffset, length } of segments) {
     if (block === undefined || block.writeId !== ufs?.writeId) continue;
+    if (block.blockIndex * blockSizeBytes + block.offset !== fileOffset) continue;
     const last = ranges.at(-1);
     if (last?.to === fileOffset) last.to += length;
     else ranges.push({ from: fileOffset, to: fileOffset + length });

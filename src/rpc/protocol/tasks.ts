@@ -749,6 +749,16 @@ export const heartbeat = struct({
 /** The fields that name a rate limit. */
 export const limitId = { mount: mountId, layer: optional(text), resource: word(...resources) };
 
+/** The UFS object `to`, of `size` bytes, has replaced the object `from`, and equals it in `ranges`. */
+const carryOver = struct({
+  inode: inodeId,
+  from: writeId,
+  to: writeId,
+  size: unsigned(),
+  ranges: list(struct({ from: unsigned(), to: unsigned() })),
+});
+export type CarryOver = Infer<typeof carryOver>;
+
 export const heartbeatReply = struct({
   term: unsigned(),
   /** Whether this master is the leader. Workers accept tasks only from the leader. */
@@ -803,6 +813,8 @@ export const heartbeatReply = struct({
   rateLimits: appended(list(struct({ ...limitId, perSecond: unsigned() }))),
   /** Only the leader sets this. */
   pins: appended(pinChangeList),
+  /** Those after `obsoleteAfter`, the oldest first. The worker must take them before `obsolete`. */
+  carryOvers: appended(list(carryOver)),
 });
 export type HeartbeatReply = Infer<typeof heartbeatReply>;
 

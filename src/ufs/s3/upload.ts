@@ -90,7 +90,11 @@ function uploadParts(
     const copied = parts.filter(({ ETag }) => ETag !== undefined);
     const missing = parts.filter(({ ETag }) => ETag === undefined);
     base?.omit(copied);
-    const rest = { ...upload, partBytes, size: missing.reduce((n, { from, to }) => n + to - from, 0) };
+    const rest = {
+      ...upload,
+      partBytes,
+      size: missing.reduce((n, { from, to }) => n + to - from, 0),
+    };
     const sent = await sendParts(source, rest, async (body, number) => {
       const { PartNumber } = missing[number - 1]!;
       onPart();

@@ -425,6 +425,7 @@ export class WorkerHeartbeat {
         .catch(warn(id));
     }
     for (const id of untracked) blockStore.untrack(id).catch(warn(id));
+    for (const each of reply.carryOvers ?? []) blockStore.carryOvers.add(each);
     if (reply.obsolete !== undefined) await this.#orphans.take(reply.obsolete);
   }
 

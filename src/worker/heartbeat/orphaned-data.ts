@@ -57,7 +57,13 @@ export class OrphanedData {
     this.obsoleteAfter = upTo;
     if (hasGap) this.#pause.abort();
     for (const id of blockFiles) this.#announced.set(blockFileName(id), true);
-    for (const id of blockFiles) await this.#drop(id);
+    const dropAll = async () => {
+      for (const id of blockFiles) await this.#drop(id);
+    };
+    // A carry-over may still read from these objects, or add to them. Heartbeats must not wait for it.
+    const { pending } = this.#options.blockStore.carryOvers;
+    if (pending === undefined) await dropAll();
+    else void pending.then(dropAll);
   }
 
   /** Checks late data and sweeps whenever that is due, until `signal` aborts. Never rejects. */
@@ -76,6 +82,7 @@ export class OrphanedData {
   }
 
   async #sweep(signal: AbortSignal): Promise<void> {
+    await this.#options.blockStore.carryOvers.pending;
     const page = new Map<string, BlockFileId>();
     for await (const { id } of this.#options.blockStore.index.summaries(signal)) {
       const object = { inode: id.inode, writeId: id.writeId };
@@ -96,6 +103,7 @@ export class OrphanedData {
         const found = await masters.call(masterApi.checkCached, { blockFiles }, options);
         // After a restore from a backup, cached data may count as unpersisted again.
         for (const id of found.unpersisted) blockStore.track(id);
+        await blockStore.carryOvers.pending;
         for (const id of found.orphaned) await this.#drop(id);
         return;
       } catch (error) {

@@ -63,7 +63,8 @@ async function* readPages(
       continue;
     }
     for (const { from, to } of [...(page === layout ? omitted : []), { from: end, to: end }]) {
-      if (from > offset) yield* readRangeOf(page, { offset, length: from - offset }, options, signal);
+      if (from > offset)
+        yield* readRangeOf(page, { offset, length: from - offset }, options, signal);
       offset = to;
     }
   }

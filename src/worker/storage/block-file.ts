@@ -65,6 +65,8 @@ export interface NewBlockFile {
   readonly blockLength?: number;
   /** Overrides the choice of a tier. The caller has checked its space. */
   readonly tier?: Tier;
+  /** Overrides the choice of a directory in `tier`. */
+  readonly directory?: TierDirectory;
   readonly isSecondCopy?: boolean | undefined;
 }
 

@@ -25,6 +25,7 @@ import type { BlockInfo } from "../../blocks/block-checksums.ts";
 import { BlockFile, maxPackedBytes, type NewBlockFile, type Tier } from "./block-file.ts";
 import { readBlockFile } from "./block-reader.ts";
 import { blockOf, discard, syncData, writeSidecar, writeWhole } from "./data-files.ts";
+import { CarryOvers } from "./carry-overs.ts";
 import { BlockFileMoves } from "./moves.ts";
 import { joinPages, sendRanges } from "./stored-ranges.ts";
 import { Stripes } from "./stripes.ts";
@@ -65,6 +66,7 @@ export class BlockStore {
   readonly changes = new ChangeLog((row) => this.index.idAt(row));
   readonly uses: CacheUses;
   readonly stripes: Stripes = new Stripes(this);
+  readonly carryOvers: CarryOvers;
   readonly checks: ReplicaChecks;
   readonly verified: VerifiedFiles;
   readonly space: Capacity;
@@ -97,6 +99,7 @@ export class BlockStore {
     const { tiers, protectMs, clock, logger } = options;
     const index = (this.index = new BlockFileIndex(options));
     this.#removals = new FileRemovals(logger);
+    this.carryOvers = new CarryOvers(this, logger);
     const open = (blockFile: BlockFile) =>
       this.#open(blockFile, (directory, path) => directory.openFile(path, "r"));
     const changed = (blockFile: BlockFile) => this.#changed(blockFile);
@@ -417,7 +420,7 @@ export class BlockStore {
     }
     const { loaded, dirty, bytes, blockLength, isSecondCopy } = options;
     const tier = options.tier ?? this.space.find(id.inode, options);
-    const directory = tier?.directoryFor();
+    const directory = options.directory ?? tier?.directoryFor();
     if (tier === undefined || directory === undefined) throw this.#full({ key, loaded });
     const blockSizeBytes = id.stripe === undefined ? this.blockSizeBytes : pageBytes;
     const blockFile = new BlockFile({
@@ -733,6 +736,7 @@ export class BlockStore {
   async close(): Promise<void> {
     this.verified.close();
     this.#scan?.stop();
+    await this.carryOvers.close();
     await this.#scanned;
     await this.settle();
     for (const tier of this.#options.tiers) {

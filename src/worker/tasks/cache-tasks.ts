@@ -1,4 +1,5 @@
 /** The tasks that find and drop stored data. */
+import { waitAtMost } from "../../lib/clock.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { CachedData, Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import { markSecondCopy } from "../eviction/second-copies.ts";
@@ -8,12 +9,17 @@ import { storedBytesOf } from "../storage/stripes.ts";
 
 /** Block files looked up per event loop iteration. */
 const perTurn = 500;
+/** How long a lookup waits for pages that move to a new object. The leader would load them again. */
+const carryOverWaitMs = 500;
 
 /** Answers from the index alone, so that a hung disk does not delay the leader. */
 export async function findCached(
   { taskId, objects }: Extract<Task, { kind: "findCached" }>,
   blockStore: BlockStore,
 ): Promise<TaskResult> {
+  const { carryOvers } = blockStore;
+  if (objects.some((each) => carryOvers.isFilling(each)))
+    await waitAtMost(carryOverWaitMs, carryOvers.pending!);
   const found: CachedData[] = [];
   for (const [index, { inode, writeId, from, to }] of objects.entries()) {
     if (index % perTurn === perTurn - 1) await ownLoopIteration();

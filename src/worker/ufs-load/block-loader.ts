@@ -150,7 +150,8 @@ export class BlockLoader {
     while (at < end) {
       const stop = Math.min(end, at - (at % stripeBytes) + stripeBytes);
       try {
-        if (!blockStore.isScanned) await this.#lookUp(request, at);
+        if (!blockStore.isScanned || blockStore.carryOvers.isFilling(request.blockFile))
+          await this.#lookUp(request, at);
       } catch (error) {
         [failure, failedAt] = [error as Error, at];
       }
@@ -322,11 +323,13 @@ export class BlockLoader {
     if (source !== undefined && this.#isLimited(source.mountId)) noteRateLimit(request);
   }
 
-  /** Makes the startup scan find the files that may have byte `offset` of a block. */
+  /** Makes the startup scan and carry-overs provide the files that may have byte `offset` of a block. */
   async #lookUp(block: Block, offset: number): Promise<void> {
     const { blockStore } = this.#options;
+    const id = blockStore.stripes.idOf(block, offset);
+    await blockStore.carryOvers.fill(block.blockFile, id.stripe!);
     await blockStore.lookUp(block.blockFile);
-    await blockStore.lookUp(blockStore.stripes.idOf(block, offset));
+    await blockStore.lookUp(id);
   }
 
   /** Returns whether it matters who owns a range, as it does not for a hit of a sole copy. */

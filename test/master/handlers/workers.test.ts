@@ -43,6 +43,7 @@ function answering(
       raft: { members: () => [], status: {}, readIndex },
       leading: () => ({
         releases,
+        carryOvers: { since: () => [] },
         obsolete: new ObsoleteObjects(0),
         pinChanges: { since: () => undefined },
         replicas: { copier: { isBeingCopied: () => false } },

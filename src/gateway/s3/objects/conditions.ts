@@ -30,7 +30,9 @@ export function validatorsOf({ status, etag }: Version): Validators {
  * bucket's ETag would take any other in the response for a change.
  */
 export function asMatched<T extends Version>(version: T, headers: IncomingHttpHeaders): T {
-  const named = String(headers["if-match"] ?? headers["if-range"] ?? headers["if-none-match"] ?? "");
+  const named = String(
+    headers["if-match"] ?? headers["if-range"] ?? headers["if-none-match"] ?? "",
+  );
   const etag = [version.etag, ...aliasesOf(version.status)].find((each) => named.includes(each));
   return etag === undefined ? version : { ...version, etag };
 }

@@ -4,6 +4,7 @@ import { withRedactedError } from "../../lineage/visibility.ts";
 import { WritebackDelay } from "../../writeback/coalescing.ts";
 import { resync } from "../../writeback/conflicts.ts";
 import { fencedOps } from "../../writeback/fence.ts";
+import { CarryOvers } from "../../replication/carry-overs.ts";
 import { JoinedObjects } from "../../writeback/joined-objects.ts";
 import { persistOpenFiles } from "../../writeback/open-file-writeback.ts";
 import { WritebackPacer } from "../../writeback/pacer.ts";
@@ -20,6 +21,7 @@ export interface WritebackServices {
   readonly pacer: WritebackPacer;
   readonly staging: StagingObjects;
   readonly spiller: Spiller;
+  readonly carryOvers: CarryOvers;
   /**
    * Starts the delayed write-back of `inode`, or of all files, because a client is waiting for it.
    * Returns the ids of the operations that had been delayed.
@@ -55,8 +57,10 @@ export function startWriteback(
     hurryWriteback();
   });
   const joinedObjects = new JoinedObjects({ reader, layouts, dispatcher, plan });
+  const carryOvers = new CarryOvers(reader, () => registry.releasePolls());
   const writeback: WritebackQueue = new WritebackQueue({
     ...shared,
+    carryOvers,
     pacer,
     resync: (mountId, path) => resync({ reader, observer }, { mountId, path }, leaderTerm.signal),
     layoutOf: (op) => layouts.layoutToPersist(op),
@@ -79,5 +83,5 @@ export function startWriteback(
   const packedLayoutOf = layouts.packedLayoutOf.bind(layouts);
   const staging = new StagingObjects({ ...shared, packedLayoutOf });
   const spiller = new Spiller({ ...shared, shortOfSpace, staging, writeback });
-  return { writeback, writebackDelay, pacer, staging, spiller, hurryWriteback };
+  return { writeback, writebackDelay, pacer, staging, spiller, carryOvers, hurryWriteback };
 }

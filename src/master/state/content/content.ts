@@ -297,7 +297,8 @@ export function setContent(
  * If the file has not changed since, its extents are dropped and it is backed by the object alone.
  * If one write produced all of the content, the object takes that write's id, so cached blocks stay
  * valid. If the file has changed, its unmodified bytes are now read from the new object, which gets
- * a new write id because its blocks differ from the cached ones.
+ * a new write id because its blocks differ from the cached ones. The last holders stay, since they
+ * carry the unchanged pages over (replication/carry-overs.ts).
  *
  * The upload replaces the object atomically, so readers never see a mix of old and new.
  */
@@ -310,11 +311,9 @@ export function markPersisted(
   assert(persisted.version >= inode.persistedVersion, "a file's persisted version decreases");
   if (inode.version === persisted.version) {
     const writeId = adoptableWrite(context, inode) ?? (context.position as number as WriteId);
-    const known = sourceOf(inode);
     const lastHolders =
-      known?.writeId === writeId
-        ? known.lastHolders
-        : lastHoldersOf(blockFileOf(context.state, inode.id, writeId)?.holders ?? []);
+      lastHoldersOf(blockFileOf(context.state, inode.id, writeId)?.holders ?? []) ??
+      sourceOf(inode)?.lastHolders;
     const cleared =
       inode.content.kind === "object" ? inode.cleared : clearExtents(context, inode, writeId);
     const object = withSameEtag(context.state, inode, fingerprint);

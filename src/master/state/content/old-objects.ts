@@ -10,7 +10,14 @@ import { type Context, createInode, patchInode, transition } from "../context/co
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import { addEdge, addLink, forgetFileLink, removeLink } from "../namespace/links.ts";
 import type { Inode, InodePatch, Link, WritebackOp } from "../core/model.ts";
-import { clusterOf, inodeOf, linksOf, persistOpOf, rightsOf, writebackOpOf } from "../core/queries.ts";
+import {
+  clusterOf,
+  inodeOf,
+  linksOf,
+  persistOpOf,
+  rightsOf,
+  writebackOpOf,
+} from "../core/queries.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import { persistFile, queueHardLink } from "../writeback/queue.ts";
 import { withoutHeaders } from "../writeback/properties.ts";

@@ -267,7 +267,8 @@ function withFewerHoles(source: Source, bytes: number): Source {
  */
 export function onObject(content: Content, object: Source): Content {
   if (content.kind === "object" || content.kind === "cached") return content;
-  const source = { ...object, holes: content.source.holes };
+  const { holes, lastHolders } = content.source;
+  const source = { ...object, holes, lastHolders };
   if (content.kind === "overlay") return { ...content, source };
   return { ...content, source, named: content.named ?? content.source.writeId };
 }

@@ -114,13 +114,13 @@ export class CarryOvers {
   }
 
   /**
-   * Links a large block file whose full blocks are unchanged, as after an append. A smaller one becomes
-   * stripes, because a load drops it if it is incomplete.
+   * Links a block file whose full blocks are unchanged, as after an append. That of a small object
+   * becomes stripes, because a load would drop it for being incomplete.
    */
   async #linkBlockFile(queued: Queued): Promise<void> {
     const { blockSizeBytes } = this.#store;
     const whole = await this.#store.lookUp(queued.oldId);
-    if (whole === undefined || whole.end <= maxJoinedBytes) return;
+    if (whole === undefined || queued.size <= maxJoinedBytes) return;
     const end = whole.end - (whole.end % blockSizeBytes);
     if (end === 0 || !isUnchanged(queued, 0, end)) return;
     for (const { from } of stripesIn({ from: end, to: whole.end }, blockSizeBytes))

@@ -382,6 +382,7 @@ export class WritebackExecutor {
         if ((await changedRights()) !== undefined) throw conflictError(`Cannot write "${path}"`);
       }
       const { written, onWritten } = storeTime();
+      const keeps = replacedSource(layout, path);
       const options = {
         size,
         contentId: action.contentId,
@@ -390,9 +391,9 @@ export class WritebackExecutor {
         clientProperties: properties,
         attributes: { ...wanted, mtime },
         retainAt: await this.#pathToRetainAt(action),
-        keeps: replacedSource(layout, path),
+        keeps,
         unchanged: {
-          ranges: unchangedRanges(layout),
+          ranges: keeps === undefined ? [] : unchangedRanges(layout),
           omit: (ranges: readonly ByteRange[]) => void (copied = ranges),
         },
         holeBytes: () => holeBytesOf(layout, signal),

@@ -4,6 +4,8 @@ import { randomBytes, randomUUID } from "node:crypto";
 import { buffer } from "node:stream/consumers";
 import { S3 } from "@aws-sdk/client-s3";
 import { pageBytes } from "../../../../src/blocks/pages.ts";
+import { WeirClient } from "../../../../src/client/client.ts";
+import { silentLogger } from "../../../../src/lib/logger.ts";
 import { smallestPartBytes } from "../../../../src/ufs/object-store/parts.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { assertS3Error, type TestKey } from "../../../support/s3-api.ts";
@@ -110,6 +112,25 @@ describe("S3 API: write-back is invisible to readers [needs: s3]", function () {
         await assertS3Error(weir.headObject({ Bucket, Key, IfMatch: etag }), 412);
     });
   }
+
+  it("keeps the ETag through an overwrite that fails", async () => {
+    await origins["written"]!("reverted");
+    await persist("reverted");
+    const { etag } = await validatorsOf("reverted");
+    const { config } = parts.cluster;
+    const writer = await WeirClient.connect({ config, logger: silentLogger, name: "writer" });
+    async function* failing() {
+      yield Buffer.from("partial");
+      throw new Error("The program has crashed");
+    }
+    await assert.rejects(writer.writeFile(pathOf("reverted"), failing()), /crashed/);
+    await writer.close();
+    await eventually("the revert", async () => {
+      const { draft, size } = await parts.admin.stat(pathOf("reverted"));
+      return draft === undefined && size === 4;
+    });
+    assert.equal((await weir.headObject({ Bucket, Key: "reverted" })).ETag, etag);
+  });
 
   /** Runs `work`, and returns how many bytes of objects the workers have moved meanwhile. */
   async function trafficOf(work: () => Promise<unknown>) {

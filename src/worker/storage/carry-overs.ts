@@ -20,7 +20,23 @@ import type { Logger } from "../../lib/logger.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { CarryOver } from "../../rpc/protocol/tasks.ts";
 import type { BlockFile } from "./block-file.ts";
-import type { BlockStore } from "./block-store.ts";
+import type { BlockFileIndex } from "./block-file-index.ts";
+import type { Store, Stripes } from "./stripes.ts";
+
+/** The part of the block store that carry-overs use. */
+interface BlockStore extends Store {
+  readonly stripes: Stripes;
+  readonly scanned: Promise<void>;
+  readonly index: Pick<BlockFileIndex, "usageOf">;
+  readonly uses: { reused(blockFile: BlockFile): void };
+  charge(blockFile: BlockFile, bytes: number): void;
+  settleLeases(blockFile: BlockFile): void;
+  read(
+    id: BlockFileId,
+    blockIndex: number,
+    range: { readonly offset: number; readonly length: number },
+  ): AsyncIterable<Uint8Array>;
+}
 
 interface Queued extends CarryOver {
   readonly oldId: BlockFileId;

@@ -15,7 +15,7 @@ import type { Placement } from "../tiers/placement.ts";
 import type { BlockFile, NewBlockFile } from "./block-file.ts";
 
 /** The part of the block store that stripes are built on. */
-interface Store {
+export interface Store {
   readonly blockSizeBytes: number;
   readonly placement: Pick<Placement, "exclusively">;
   peek(id: BlockFileId): BlockFile | undefined;

@@ -192,6 +192,10 @@ export class WritebackAttempts {
       const rotates = pending.attempts > 0 && mount.disks !== undefined;
       const live = rotates ? workersOf(reader).filter(({ state }) => state === "live") : [];
       const prefer = live.length === 0 ? work.prefer : [live[pending.attempts % live.length]!.id];
+      // A file that is saved with a chmod or rename each time takes a chain of them along. If each step
+      // waited for a worker behind the running uploads, the chain would grow faster than it shrinks.
+      const isExpedited =
+        pending.isExpedited || (pending.rank < op.id && op.action.kind !== "persist");
       const result = await dispatcher.run(
         {
           kind: "writebackOp",
@@ -201,7 +205,7 @@ export class WritebackAttempts {
           parents: parentRightsOf(reader, op),
           directories: knownDirectoriesOf(reader, [op]),
         },
-        { prefer, urgent: false, isExpedited: pending.isExpedited, cancel: cancel.signal },
+        { prefer, urgent: false, isExpedited, cancel: cancel.signal },
         leaderTerm.signal,
       );
       if (result.kind !== "ufsDone") {

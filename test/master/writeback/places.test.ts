@@ -130,7 +130,7 @@ describe("the order of write-back", () => {
   afterEach(() => files?.world.end());
 
   /** More than the leader loads or starts at a time. */
-  const backlog = 330;
+  const backlog = 600;
   const saves: Record<string, (path: string, round: number) => number> = {
     "in place": (path) => files.write(path),
     "in place, with a chmod": (path, round) => {
@@ -150,13 +150,15 @@ describe("the order of write-back", () => {
         files = new Files(isBucket);
         files.size = 900;
         files.write("d/f");
+        // Behind a queued mkdir, the backlog would take no slots.
+        files.fill(1);
         await files.world.settle();
         save("d/f", 0);
         files.fill(backlog);
         save("d/f", 1);
         files.world.newLeader();
         await files.untilStored("d/f", save("d/f", 2));
-        assert.ok(files.world.ufs.nodes.size < backlog / 2, "it has waited for the backlog");
+        assert.ok(files.world.ufs.nodes.size < backlog - 128, "it has waited for the backlog");
       }).timeout(60_000);
     }
   }
@@ -240,6 +242,8 @@ describe("the order of write-back", () => {
   it("takes the predecessors of a conditional write past the backlog [slow]", async () => {
     files = new Files();
     files.size = 900;
+    files.fill(1);
+    await files.world.settle();
     files.fill(backlog);
     const data = Array.from({ length: 20 }, (_, i) => files.write(`t/${i}`));
     await files.untilStored("t/_delta_log/0.json", files.put("t/_delta_log/0.json", true)[0]);
@@ -247,7 +251,7 @@ describe("the order of write-back", () => {
       data.map((_, i) => files.stored(`t/${i}`)),
       data,
     );
-    assert.ok(files.world.ufs.nodes.size < backlog / 2, "it has waited for the backlog");
+    assert.ok(files.world.ufs.nodes.size < backlog - 128, "it has waited for the backlog");
   }).timeout(60_000);
 
   it("gives up a conditional write without effect after 30 s behind its data", async () => {

@@ -78,9 +78,12 @@ export function passOnPlace(context: Context, op: WritebackOp): void {
   const isPrimary = action.kind === "rename" || action.primary;
   const link = isKept && isPrimary ? primaryLinkOf(state, own.id) : targetNameOf(op);
   const edge = link && edgeOf(state, link.parent, link.name);
-  if (edge?.kind !== "file") return;
-  const upload = uploadOpOf(inodeOf(state, edge.child));
-  const arrival = state.read(storedId, arrivalKey(link!.parent, link!.name));
+  if (link === undefined || edge?.kind !== "file") return;
+  const file = inodeOf(state, edge.child)!;
+  const upload = uploadOpOf(file);
+  // The next version is still being written.
+  if (upload === undefined && file.lease !== undefined) leavePlace(context, op, link, formerId);
+  const arrival = state.read(storedId, arrivalKey(link.parent, link.name));
   for (const id of [upload, arrival as WritebackOpId | undefined]) {
     const heir = id && state.read(writebackOp, writebackOpKey(mountId, id));
     if (heir === undefined || (heir.formerId ?? heir.id) <= formerId) continue;

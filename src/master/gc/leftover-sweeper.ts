@@ -7,6 +7,7 @@
  * 1. A staging object, an unlinked file or a log is deleted only if its name has this cluster's id,
  *    and the metastore no longer refers to it. Rows precede their objects, so the check cannot be
  *    too early.
+ *    At an unmount and before the cluster stops, it is enough that nothing can read an unlinked file.
  * 2. A file's previous version stays while the file has changes that are not written back.
  */
 import { sleepOn } from "../../lib/clock.ts";
@@ -21,10 +22,13 @@ import {
   stagingDirectory,
   unlinkedDirectory,
 } from "../../lib/reserved-names.ts";
+import { type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
+import type { StateEvent } from "../state/context/context.ts";
+import { isInodeUnused } from "../state/extents/block-files.ts";
 import { prefixRange } from "../metastore/types.ts";
 import { keysOf } from "../reads/listings.ts";
 import { type LeaderContext, repeatWhileLeading } from "../runtime/leader-loop.ts";
-import { allStagingRange, baseKey, inodeKey } from "../state/core/keys.ts";
+import { allStagingRange, baseKey, garbageRange, inodeKey } from "../state/core/keys.ts";
 import {
   type Inode,
   inode as inodeSchema,
@@ -46,7 +50,7 @@ import { isRefreshable } from "../state/commands/namespace/load.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { hasPendingWriteback } from "../state/commands/writeback/conditional-writes.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
-import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import type { NewTask, TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { sourceOf } from "../state/core/file-states.ts";
 
 /** The first pass of a leader term begins no later than this. */
@@ -67,17 +71,68 @@ export interface LeftoverSweeperOptions extends LeaderContext {
 type Verdict = { readonly unused: readonly string[]; readonly busy: readonly string[] };
 type Judge = (candidates: readonly string[]) => Promise<Verdict> | Verdict;
 
+type SweepTask = Omit<Extract<NewTask, { kind: "sweep" }>, "kind">;
+type Page = { readonly candidates: readonly string[]; readonly after: string | undefined };
+
 const keepAll: Verdict = { unused: [], busy: [] };
+const mountEvents = new Set<StateEvent["kind"]>(["mounted", "mountUpdated", "unmounted"]);
 
 export class LeftoverSweeper {
   readonly #options: LeftoverSweeperOptions;
   readonly #failures: FailureLog;
+  /** The writable mounts. The state no longer has a mount when its `unmounted` event arrives. */
+  #targets: MountTarget[] = [];
 
   constructor(options: LeftoverSweeperOptions) {
     this.#options = options;
     this.#failures = new FailureLog("the sweep of hidden files", options, {
       graceMs: 0,
       hint: "Check that workers may list and delete in this UFS directory",
+    });
+    this.#readTargets();
+  }
+
+  /** Handles the events of an applied log entry. */
+  applied(events: readonly StateEvent[]): void {
+    for (const event of events) {
+      const gone = event.kind === "unmounted" && this.#targets.find(({ id }) => id === event.mount);
+      if (gone) void this.#releaseUnlinked({ ...gone, id: unmountedId });
+    }
+    if (events.some(({ kind }) => mountEvents.has(kind))) this.#readTargets();
+  }
+
+  /** Deletes the unlinked files that only their grace period keeps, because the cluster may never start again. */
+  async beforeStop(): Promise<void> {
+    const garbage = await this.#options.reader.iterate(
+      garbageRange(Number.MAX_SAFE_INTEGER - 1),
+      1,
+    );
+    if (garbage.length > 0)
+      await Promise.all(this.#targets.map((each) => this.#releaseUnlinked(each)));
+  }
+
+  #readTargets(): void {
+    this.#targets = mountsOf(this.#options.reader)
+      .filter(({ readOnly }) => !readOnly)
+      .map(mountTargetOf);
+  }
+
+  /** Deletes the unlinked files that no client or job needs, however young they are. Never rejects. */
+  async #releaseUnlinked(mount: MountTarget): Promise<void> {
+    const { reader, leaderTerm } = this.#options;
+    const isUnused = (name: string) => {
+      const file = inodeOf(reader, Number.parseInt(name, 10) as InodeId);
+      if (file === undefined || mountOf(reader, file.mountId) === undefined) return true;
+      return isInodeUnused(file) && file.lineage?.readers === undefined;
+    };
+    const judge = (names: readonly string[]) => ({
+      unused: this.#ownOf(names).filter(isUnused),
+      busy: [],
+    });
+    const task = { mount, path: unlinkedDirectory, ageMs: 0 };
+    await sweepPages((page) => this.#run({ ...task, ...page }), judge).catch((thrown: unknown) => {
+      if (!leaderTerm.signal.aborted)
+        this.#failures.failed(thrown, { uri: mount.uri, path: task.path });
     });
   }
 
@@ -193,28 +248,25 @@ export class LeftoverSweeper {
 
   /** Sweeps one UFS directory. After a failure, leaves it to the next pass. */
   async #sweep(mountId: MountId, path: string, judge: Judge): Promise<void> {
-    const { reader, run, leaderTerm, leftoverAgeMs: ageMs } = this.#options;
-    let after: string | undefined;
-    const step = async (verdict: Verdict) => {
-      const mount = mountOf(reader, mountId);
-      if (mount?.readOnly !== false) return { candidates: [], after: undefined };
-      const task = { kind: "sweep", mount: mountTargetOf(mount), path, ageMs, after } as const;
-      const result = await run({ ...task, ...verdict }, { urgent: false }, leaderTerm.signal);
-      await this.#pause();
-      if (result.kind !== "swept") throw failureOf(result, "Cannot sweep a directory");
-      return result;
-    };
+    const { reader, leaderTerm, leftoverAgeMs: ageMs } = this.#options;
     try {
-      do {
-        const page = await step(keepAll);
-        const verdict = page.candidates.length === 0 ? keepAll : await judge(page.candidates);
-        if (verdict.unused.length > 0) await step(verdict);
-        after = page.after;
-      } while (after !== undefined);
+      await sweepPages(async (page) => {
+        const mount = mountOf(reader, mountId);
+        if (mount?.readOnly !== false) return { candidates: [], after: undefined };
+        const task = { mount: mountTargetOf(mount), path, ageMs, ...page };
+        return await this.#run(task).finally(() => this.#pause());
+      }, judge);
     } catch (thrown) {
       if (leaderTerm.signal.aborted) throw thrown;
       this.#failures.failed(thrown, { mountId, path });
     }
+  }
+
+  async #run(task: SweepTask): Promise<Page> {
+    const { run, leaderTerm } = this.#options;
+    const result = await run({ kind: "sweep", ...task }, { urgent: false }, leaderTerm.signal);
+    if (result.kind !== "swept") throw failureOf(result, "Cannot sweep a directory");
+    return result;
   }
 
   async #pause(): Promise<void> {
@@ -222,6 +274,20 @@ export class LeftoverSweeper {
     await sleepOn(clock, stepPauseMs, leaderTerm.signal);
     leaderTerm.signal.throwIfAborted();
   }
+}
+
+/** Lists each page of a directory, and sends it again if `judge` finds unused files in it. */
+async function sweepPages(
+  step: (page: Verdict & Pick<Page, "after">) => Promise<Page>,
+  judge: Judge,
+): Promise<void> {
+  let after: string | undefined;
+  do {
+    const page = await step({ ...keepAll, after });
+    const verdict = page.candidates.length === 0 ? keepAll : await judge(page.candidates);
+    if (verdict.unused.length > 0) await step({ ...verdict, after });
+    after = page.after;
+  } while (after !== undefined);
 }
 
 /** Returns whether Weir has been inside a directory, rather than only seen it in its parent. */

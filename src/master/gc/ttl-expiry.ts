@@ -18,6 +18,7 @@ import { batchesOf } from "../../lib/collections/batches.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { maxExpired } from "../../rpc/protocol/leader-commands.ts";
+import { isExpendable } from "../state/commands/ttl.ts";
 import { ttlClockKey } from "../state/core/keys.ts";
 import { type Inode, stateClock, type StateClock } from "../state/core/model.ts";
 import {
@@ -222,8 +223,9 @@ export class TtlExpiry {
     for (const { name, node } of page.found) {
       if (!hasExpired(node, lifetime, this.#wallTime)) continue;
       if (lifetime.ttl.action === "delete") {
-        const isOver = isEmpty(node) && expiresWhenEmpty(node, parent, lifetime);
-        if (node.kind !== "directory" || isOver) expired.push(name);
+        // An entry that `expire` would keep must not cost a log entry in every scan.
+        const isOver = node.kind !== "directory" || expiresWhenEmpty(node, parent, lifetime);
+        if (isOver && isExpendable(reader, node)) expired.push(name);
       } else toFree.push(node);
     }
     await this.#expire(page.directory, expired, toFree);
@@ -239,8 +241,8 @@ export class TtlExpiry {
     if (!hasExpired(inode, lifetimeOf(inode, ttl), this.#wallTime)) return;
     const link = primaryLinkOf(reader, inode.id);
     if (link === undefined) return;
-    if (ttl.action === "delete") await this.#expire(link.parent, [link.name], []);
-    else await this.#expire(link.parent, [], [inode]);
+    if (ttl.action !== "delete") await this.#expire(link.parent, [], [inode]);
+    else if (isExpendable(reader, inode)) await this.#expire(link.parent, [link.name], []);
   }
 
   async #replicasOf(inode: Inode): Promise<readonly CachedReplica[]> {
@@ -264,8 +266,4 @@ export class TtlExpiry {
     const commands = batchesOf(names, maxExpired).map(expire);
     await propose(commands, leaderTerm.signal);
   }
-}
-
-function isEmpty(inode: Inode): boolean {
-  return inode.childCount === 0 && inode.loaded && !inode.mountPoint;
 }

@@ -1,6 +1,7 @@
 /**
  * RPC handlers that persist dirty data before a clean shutdown. See `rpc/flush.ts` for the client.
  */
+import { waitAtMost } from "../../lib/clock.ts";
 import pMap from "p-map";
 import { type InodeId, type WorkerId, rootInodeId } from "../../lib/ids.ts";
 import { policies } from "../../lib/retry/policies.ts";
@@ -39,6 +40,8 @@ const filesPerEntry = 64;
 /** Maximum write-back operations scanned per mount for a progress report, to keep polling cheap. */
 const maxCounted = 2000;
 const handOffConcurrency = 8;
+/** Shorter than the deadline of the call. */
+const hiddenFilesWaitMs = 5000;
 const maxExamples = 5;
 const sessionsPerPage = 1000;
 
@@ -80,8 +83,11 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.obsoleteStaging, async (_request, { signal }) => {
-    await confirmedLeader(parts, signal);
-    return { count: await countObsoleteStaging(metastore) };
+    const { leftovers } = await confirmedLeader(parts, signal);
+    const count = await countObsoleteStaging(metastore);
+    // This is then the last call of a cluster's flush.
+    if (count === 0) await waitAtMost(hiddenFilesWaitMs, leftovers.beforeStop(), parts.clock);
+    return { count };
   });
 
   server.handle(masterApi.handOff, async ({ worker }, { signal }) => {

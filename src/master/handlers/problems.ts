@@ -24,7 +24,13 @@ import { findFullCache } from "../problems/full-cache.ts";
 import { workerDiskProblems } from "../problems/worker-disks.ts";
 import { lostFiles } from "../reads/listings.ts";
 import { findFrequentElections, starvedWorkers } from "../problems/starvation.ts";
-import { stuckCopies, stuckJobs, stuckTreeOps, stuckWriteback } from "../problems/stuck-work.ts";
+import {
+  stuckCopies,
+  stuckJobs,
+  stuckPolicies,
+  stuckTreeOps,
+  stuckWriteback,
+} from "../problems/stuck-work.ts";
 import type { LeaderServices } from "../runtime/leader-services.ts";
 import { confirmedLeader, type MasterParts, type MasterServer, readBarrier } from "./context.ts";
 import type { WritebackQueue } from "../writeback/queue.ts";
@@ -305,6 +311,7 @@ function findStuckWork(sources: ProblemSources): Problem[] {
   return [
     ...stuckJobs(reader, recovery.attempted(), clusterTimeMs),
     ...stuckTreeOps(reader, stepFailures.list()),
+    ...stuckPolicies(reader),
     ...stuckCopies(reader, replicas.copier.failing(), replicas.underReplicated),
   ];
 }

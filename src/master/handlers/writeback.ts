@@ -5,6 +5,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { type Mount, type WritebackOp } from "../state/core/model.ts";
 import {
   inodeOf,
+  mountOf,
   mountsOf,
   pathOf,
   persistOpOf,
@@ -105,6 +106,13 @@ export function serveWriteback(server: MasterServer, parts: MasterParts): void {
     leader.hurryWriteback(inode);
     const queue = leader.writeback;
     const node = inodeOf(metastore, inode);
+    // Callers take a missing file for deleted, which counts as success.
+    const isUnstored = node?.kind === "file" && node.persistedVersion !== node.version;
+    if (isUnstored && mountOf(metastore, node.mountId) === undefined)
+      throw new WeirError(
+        "Lost",
+        `Cannot persist inode ${inode}: a forced unmount has discarded it`,
+      );
     // The inode of a recursively deleted file may still exist, but it has no UFS path.
     if (node === undefined || ufsPathOf(metastore, node) === undefined) throw noInode(inode);
     const { mountId, persistedVersion: storedVersion } = node;

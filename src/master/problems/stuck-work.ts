@@ -13,7 +13,8 @@ import {
 } from "../../rpc/protocol/problems.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Lineage, Mount } from "../state/core/model.ts";
-import { lineageOf, pathOf, writebackOpOf } from "../state/core/queries.ts";
+import { whyPolicyCannotRun } from "../state/tree-ops/data-policies.ts";
+import { dataPoliciesOf, lineageOf, pathOf, writebackOpOf } from "../state/core/queries.ts";
 import { pathsOf, type StuckOps, stuckAttempts } from "../writeback/mount-queue.ts";
 import type { WritebackQueue } from "../writeback/queue.ts";
 import type { Repetition } from "../runtime/repetition.ts";
@@ -114,6 +115,25 @@ export function failuresOfJob(
 export function stuckTreeOps(reader: StateReader, failing: readonly Repetition[]): Problem[] {
   const nouns = ["load or data job", "loads or data jobs"] as const;
   return report(withPaths(reader, failing), nouns, "The leader's log has each error");
+}
+
+/** Reports the scheduled migration policies whose directory or layer has gone. */
+export function stuckPolicies(reader: StateReader): Problem[] {
+  const examples = dataPoliciesOf(reader).flatMap(({ id, name, path = "(removed)", everyMs }) => {
+    const reason = everyMs === undefined ? undefined : whyPolicyCannotRun(reader, id);
+    return reason === undefined ? [] : { path, detail: `policy "${name}": ${reason}` };
+  });
+  const count = examples.length;
+  if (count === 0) return [];
+  return [
+    newProblem({
+      kind: "stuckWork",
+      count,
+      message: `${count} scheduled migration ${count === 1 ? "policy" : "policies"} cannot run`,
+      hint: "Set each again, or delete it: see weir policy migration --help",
+      examples: examples.slice(0, maxExamples),
+    }),
+  ];
 }
 
 /** Reports the failing copies of those files that still lack replicas. */

@@ -1,5 +1,6 @@
 /** Wires up the leader-only services, which start and stop with each leader term. */
 import { LeaseRecalls } from "../directory-leases/recalls.ts";
+import type { LeftoverSweeper } from "../gc/leftover-sweeper.ts";
 import { ObsoleteObjects } from "../gc/obsolete-objects.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { UfsRateLimits } from "../rate-limits/ufs-rate-limits.ts";
@@ -34,6 +35,7 @@ export interface LeaderServices
   readonly releases: Releases;
   readonly obsolete: ObsoleteObjects;
   readonly pinChanges: PinChanges;
+  readonly leftovers: LeftoverSweeper;
   /** Passes the events of an applied log entry to the services. */
   applied(event: AppliedEvent): void;
 }
@@ -57,6 +59,7 @@ export function startLeaderServices(options: LeaderServicesOptions): LeaderServi
     ...writeback,
     ...replication,
     ...startTreeOps(context, { ...ufs, ...writeback, ...replication }),
+    ...startCleanup(context, { ...writeback, ...lineage, ...replication }),
     leaderTerm,
     dispatcher,
     rateLimits,
@@ -72,7 +75,6 @@ export function startLeaderServices(options: LeaderServicesOptions): LeaderServi
       deliver(services, options.reader, event);
     },
   };
-  startCleanup(context, services);
   return services;
 }
 
@@ -92,6 +94,7 @@ function deliver(
   services.writebackDelay.applied(events);
   services.writeback.applied(events);
   services.treeOps.applied(events);
+  services.leftovers.applied(events);
   services.releases.applied(events);
   services.carryOvers.applied(events, index);
   services.obsolete.applied(events, index);

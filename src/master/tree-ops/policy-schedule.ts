@@ -5,10 +5,11 @@
 import type { DataPolicyId } from "../../lib/ids.ts";
 import type { DataPolicyInfo } from "../../rpc/protocol/namespace.ts";
 import { dataPoliciesOf } from "../state/core/queries.ts";
+import { whyPolicyCannotRun } from "../state/tree-ops/data-policies.ts";
 import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 
 const intervalMs = 5000;
-/** Retry delay after a rejected run, for example because its directory or layer is gone. */
+/** Retry delay after a rejected run, for example because too many data jobs are running. */
 const refusedPauseMs = 60_000;
 
 export function scheduleDataPolicies(context: LeaderContext): Promise<void> {
@@ -17,6 +18,8 @@ export function scheduleDataPolicies(context: LeaderContext): Promise<void> {
   const retryAtMs = new Map<DataPolicyId, number>();
   const isDue = ({ id, nextRunAt, running }: DataPolicyInfo) => {
     if (nextRunAt === undefined || running !== undefined) return false;
+    // It rests, and `weir status` reports it.
+    if (whyPolicyCannotRun(reader, id) !== undefined) return false;
     const isPaused = clock.monotonicMs() < (retryAtMs.get(id) ?? 0);
     return !isPaused && nextRunAt.sec * 1000 <= clock.wallMs();
   };

@@ -23,6 +23,7 @@ import {
   mayMigrate,
   unlistedMoveOf,
 } from "../state/tree-ops/migrations.ts";
+import { isCutShort } from "../state/tree-ops/progress.ts";
 import type { TreeOp } from "../state/core/model.ts";
 import { inodeOf, treeOpOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
@@ -40,6 +41,7 @@ const namesPerTurn = 100;
 const directoriesPerTurn = 64;
 /** How long an operation is suspended when write-back has a backlog. */
 const queuePauseMs = 500;
+const rootCheckMs = 1000;
 const maxRestMs = 1000;
 /** Under a rate limit, one step covers as many files as may be transferred in this time. */
 const rateLimitTurnMs = 1000;
@@ -94,7 +96,10 @@ export class TreeOps {
         treeOp.work.kind === "data"
           ? runDataJob(id, signal)
           : removeTree(id, signal, this.#options);
+      if (treeOp.work.kind === "data") void this.#cancelIfCutShort(id, signal);
       void job.then(() => {
+        // A job whose tree has gone ends with files still in flight.
+        ending.abort();
         unlink();
         this.#jobs.delete(id);
         // Queue the operation again, because a cancelled job may have left progress records of
@@ -105,6 +110,18 @@ export class TreeOps {
     }
     this.#open.add(id);
     this.#start();
+  }
+
+  /** Watches a data job until `signal` aborts. Its next step, which would notice too, may be far off. */
+  #cancelIfCutShort(id: TreeOpId, signal: AbortSignal): Promise<void> {
+    const { reader, propose, clock, logger } = this.#options;
+    const step = async () => {
+      const treeOp = treeOpOf(reader, id);
+      if (treeOp?.state !== "running" || !isCutShort(reader, treeOp)) return;
+      await propose([{ kind: "cancelTreeOp", treeOp: id }], signal);
+    };
+    const loop = { operation: `Cannot cancel data job ${id}`, pauseMs: rootCheckMs, step };
+    return repeatWhileLeading({ leaderTerm: { signal }, clock, logger }, loop);
   }
 
   /** Resumes the operations that earlier leaders left unfinished. */

@@ -146,6 +146,9 @@ export class WritebackQueue {
         // Retry the failing uploads, because the returning worker may have data that seemed lost.
         for (const mount of this.#queues.keys()) this.retryNow(mount);
       } else if (event.kind === "unmounted") {
+        // A forced unmount has discarded them, so they must not go on writing.
+        for (const { cancel } of this.#queues.get(event.mount)?.writeback.started ?? [])
+          cancel?.abort();
         this.#queues.delete(event.mount);
         this.#options.pacer?.unmounted(event.mount);
       } else if (event.kind === "treeOpCancelled") {

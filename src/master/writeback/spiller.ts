@@ -89,7 +89,7 @@ export class Spiller {
   }
 
   async #step(): Promise<void> {
-    const { reader, staging, registry, clock } = this.#options;
+    const { reader, staging, writeback, registry, clock } = this.#options;
     const workers = this.#options.shortOfSpace();
     if (workers.length === 0) this.#deferredAtMs.clear();
     const ids = await this.#nextBlockFiles(workers);
@@ -102,7 +102,8 @@ export class Spiller {
       const plan = this.#planFor(id, file, blockFile);
       if (plan === "keep") continue;
       if (staging.errorOf(file.mountId) === undefined) comingBytes += blockFile.size;
-      if (plan === "wait") continue;
+      if (plan === "wait" || staging.isBackingOff(file.mountId, writeback.quietMs(file.mountId)))
+        continue;
       if (!this.#queues.has(file.mountId)) this.#queues.set(file.mountId, []);
       this.#queues.get(file.mountId)!.push(id);
     }

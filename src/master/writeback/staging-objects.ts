@@ -38,6 +38,10 @@ import { RangeWalk } from "../reads/tree-walk.ts";
 const sweepEveryMs = 500;
 /** Callers ask again at once, so a failed upload or delete returns only after this delay. */
 const failureDelayMs = 2000;
+/** While a mount keeps failing, attempts pause for a quarter of that time, and at most this long. */
+const maxPauseMs = 30_000;
+/** The objects of a former mount are given up after their deletion has failed for this long. */
+const abandonAfterMs = 3_600_000;
 const deletesAtOnce = 8;
 /** How long the error of a failed upload is remembered. A successful upload clears it earlier. */
 const failureLifetimeMs = 60_000;
@@ -53,6 +57,13 @@ interface Unused extends BlockFileName {
   readonly mount: MountTarget;
 }
 
+/** The latest failed upload of a series that began at `sinceMs`. */
+interface Failure {
+  readonly message: string;
+  readonly sinceMs: number;
+  readonly atMs: number;
+}
+
 export class StagingObjects {
   readonly #options: StagingObjectsOptions;
   readonly #deleteFailures: FailureLog;
@@ -64,7 +75,9 @@ export class StagingObjects {
    * so that one hung UFS does not block the others.
    */
   readonly #cleaning = new Set<MountId>();
-  readonly #failures = new Map<MountId, { readonly message: string; readonly atMs: number }>();
+  readonly #failures = new Map<MountId, Failure>();
+  /** Since when no deletion has succeeded. */
+  readonly #undeletableSinceMs = new Map<MountId, number>();
   /**
    * No object is deleted before this time, as the previous leader's uploads may still be running.
    */
@@ -93,6 +106,17 @@ export class StagingObjects {
     const failure = this.#failures.get(mount);
     const sinceMs = this.#options.clock.monotonicMs() - failureLifetimeMs;
     return failure !== undefined && failure.atMs > sinceMs ? failure.message : undefined;
+  }
+
+  /**
+   * Returns whether uploads to the mount should pause after a failure. Each one takes a log entry, and
+   * fills a full disk again. Write-back that has succeeded since, `quietMs` ago, ends the pause.
+   */
+  isBackingOff(mount: MountId, quietMs: number): boolean {
+    const failure = this.#failures.get(mount);
+    if (failure === undefined) return false;
+    const agoMs = this.#options.clock.monotonicMs() - failure.atMs;
+    return agoMs < pauseAfter(failure.atMs - failure.sinceMs) && quietMs >= Math.floor(agoMs);
   }
 
   /**
@@ -134,7 +158,9 @@ export class StagingObjects {
     // If the block file was deleted during the upload, the failure is not the fault of the UFS.
     if (blockFileOf(reader, inode, writeId) === undefined) return undefined;
     const message = result.kind === "failed" ? result.message : `unexpected "${result.kind}"`;
-    this.#failures.set(mount.id, { message, atMs: clock.monotonicMs() });
+    const atMs = clock.monotonicMs();
+    const earlier = this.errorOf(mount.id) === undefined ? undefined : this.#failures.get(mount.id);
+    this.#failures.set(mount.id, { message, sinceMs: earlier?.sinceMs ?? atMs, atMs });
     return message;
   }
 
@@ -164,18 +190,31 @@ export class StagingObjects {
 
   /** Deletes unused objects. If a whole batch fails, leaves the rest to a later sweep. */
   async #clean(mount: MountId, objects: Unused[]): Promise<void> {
-    const { clock, leaderTerm } = this.#options;
+    const { reader, clock, leaderTerm, logger } = this.#options;
+    const sinceMs = this.#undeletableSinceMs.get(mount) ?? clock.monotonicMs();
+    const failingMs = () => clock.monotonicMs() - sinceMs;
     const tryDelete = (object: Unused) =>
       this.#delete(object).catch((thrown: unknown) => {
-        this.#deleteFailures.failed(thrown, { mountId: mount, path: object.path }, object.path);
+        const { path } = object;
+        // The bucket or its credentials often go with the mount, and then nobody can repair this.
+        if (mountOf(reader, mount) === undefined && failingMs() >= abandonAfterMs) {
+          logger.warn(
+            { uri: object.mount.uri, path },
+            "a staging object stays in an unmounted UFS",
+          );
+          return this.#forget(object).catch(() => false);
+        }
+        this.#deleteFailures.failed(thrown, { mountId: mount, path }, path);
         return false;
       });
+    this.#undeletableSinceMs.delete(mount);
     this.#cleaning.add(mount);
     while (objects.length > 0) {
       const batch = objects.splice(0, deletesAtOnce);
       const deleted = await Promise.all(batch.map(tryDelete));
       if (deleted.includes(true)) continue;
-      await sleepOn(clock, failureDelayMs, leaderTerm.signal);
+      this.#undeletableSinceMs.set(mount, sinceMs);
+      await sleepOn(clock, Math.max(failureDelayMs, pauseAfter(failingMs())), leaderTerm.signal);
       break;
     }
     this.#cleaning.delete(mount);
@@ -195,6 +234,14 @@ export class StagingObjects {
       const result = await run(task, { urgent: false }, leaderTerm.signal);
       if (result.kind !== "dropped") throw failureOf(result, "Cannot delete a staging object");
     }
-    return (await this.#proposeUntilApplied({ kind: "forgetStaging", ...object })).ok;
+    return await this.#forget(object);
   }
+
+  async #forget({ inode, writeId, path }: Omit<Unused, "mount">): Promise<boolean> {
+    return (await this.#proposeUntilApplied({ kind: "forgetStaging", inode, writeId, path })).ok;
+  }
+}
+
+function pauseAfter(failingMs: number): number {
+  return Math.min(failingMs / 4, maxPauseMs);
 }

@@ -160,7 +160,11 @@ export class TaskExecutor {
       case "sweep": {
         const { mount, path, ageMs, after, unused, busy } = task;
         const options = { ageMs, after, unused, busy, ...attempt };
-        const page = await this.#options.mounts.use(mount, "writeback").sweep?.(path, options);
+        const { mounts } = this.#options;
+        const sweep = async (ufs: UnderFileSystem) => ufs.sweep?.(path, options);
+        const page = await (mount.id === unmountedId
+          ? mounts.useOnce(mount, sweep)
+          : sweep(mounts.use(mount, "writeback")));
         return { kind: "swept", taskId, candidates: page?.candidates ?? [], after: page?.after };
       }
       case "pollQueues":

@@ -83,6 +83,20 @@ describe("TTL scans", () => {
     assert.equal(machine.exists("/t/a"), true, "somebody may have been given it");
   });
 
+  it("propose nothing for expired files that must stay", async () => {
+    const { machine } = fixture;
+    for (const path of ["/t", "/t/frozen"]) machine.mkdir(path);
+    machine.create("/t/frozen/f");
+    set("/t", { ttl: { seconds: 1, action: "delete" } });
+    set("/t/frozen", { immutable: true });
+    await pass(10);
+    assert.equal(machine.exists("/t/frozen/f"), true);
+    assert.deepEqual(
+      fixture.proposed.filter(({ kind }) => kind === "expire"),
+      [],
+    );
+  });
+
   it("process 200 names at a time, without pausing on an idle leader [slow]", async () => {
     const { machine } = fixture;
     machine.mkdir("/t");

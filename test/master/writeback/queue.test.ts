@@ -529,6 +529,22 @@ describe("WritebackQueue", () => {
     assert.deepEqual(queue.fullMounts(), []);
   });
 
+  it("cancels the running uploads of a mount that is unmounted", async () => {
+    const { machine, dispatcher } = fixture;
+    const { seen, worker } = recorder(() => new Promise(() => undefined));
+    const run = dispatcher.run.bind(dispatcher);
+    let cancel: AbortSignal | undefined;
+    dispatcher.run = (task, placement, signal) => {
+      cancel = placement.cancel;
+      return run(task, placement, signal);
+    };
+    const queue = startQueue();
+    machine.write("/f", 10, { holders: [worker], session: machine.openSession() });
+    await eventually("the upload", () => seen.length === 1);
+    queue.applied([{ kind: "unmounted", mount: machine.at("/").mountId }]);
+    assert.equal(cancel?.aborted, true);
+  });
+
   it("retries a failed queue read without new operations", async () => {
     const { machine, clock } = fixture;
     const { state } = machine;

@@ -84,7 +84,9 @@ export function detailsText(
     ...(samples.length > 0 && matched > samples.length
       ? [`  … and ${countText(matched - samples.length)} more`]
       : []),
-    ...failures.map(({ path, detail }) => `  failed: ${showPath(path)}: ${detail}`),
+    ...failures.map(
+      ({ path, detail }) => `  failed: ${path === "" ? "(removed)" : showPath(path)}: ${detail}`,
+    ),
     ...(failed > failures.length ? [`  … and ${countText(failed - failures.length)} more`] : []),
   ];
   return lines.map((line) => `${line}\n`).join("");

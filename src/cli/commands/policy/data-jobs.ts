@@ -119,7 +119,10 @@ export async function followTreeOp(
   );
 }
 
-/** Polls a data job until it ends. @throws WeirError `Cancelled` if `signal` fires first */
+/**
+ * Polls a data job until it ends.
+ * @throws WeirError `Cancelled` if the job was cancelled, or `signal` fires first
+ */
 export async function untilFinished(
   client: WeirClient,
   started: TreeOpInfo,
@@ -138,6 +141,13 @@ export async function untilFinished(
       );
     }
     current = await client.treeOps.get(id);
+  }
+  if (current.state === "cancelled") {
+    const reason = current.path === undefined ? ", as its path was removed or unmounted" : "";
+    throw new WeirError(
+      "Cancelled",
+      `Data job ${id} was cancelled${reason}: ${progressText(current)}`,
+    );
   }
   return current;
 }

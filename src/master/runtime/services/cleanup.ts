@@ -23,7 +23,7 @@ export function startCleanup(
     checkpoints,
     replicas,
   }: WritebackServices & LineageServices & ReplicationServices,
-): void {
+): { readonly leftovers: LeftoverSweeper } {
   const { config, moves, proposer, clusterTimeMs } = shared;
   const { isCrowded, shortOfSpace } = workers;
   const copying = { ...shared, workers: () => workers.staying().map(({ id }) => id) };
@@ -41,11 +41,12 @@ export function startCleanup(
     repair: replicas.copier.repair.bind(replicas.copier),
     isShortOfSpace: () => shortOfSpace().length > 0,
   });
-  void new LeftoverSweeper({
+  const leftovers = new LeftoverSweeper({
     ...shared,
     moveOf: (mount, path) => moves.moveOf(mount, path),
     leftoverAgeMs: config.master.leftoverAgeMs,
-  }).start();
+  });
+  void leftovers.start();
   const isRetained = (inode: InodeId) => recovery.isInput(inode) || checkpoints.isNeeded(inode);
   void reclaimEarly({
     ...shared,
@@ -68,4 +69,5 @@ export function startCleanup(
     busyMs: () => performance.eventLoopUtilization().active,
     requestsTaken: () => proposer.requestsTaken,
   });
+  return { leftovers };
 }

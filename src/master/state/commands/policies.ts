@@ -12,6 +12,7 @@ import {
   refuse,
   requireInode,
   requireUnfrozen,
+  requireWritableMount,
   requireValid,
 } from "../context/context.ts";
 import { lifetimeIn } from "../policies/lifetimes.ts";
@@ -38,6 +39,7 @@ export function setPathPolicy(context: Context, command: CommandOf<"setPathPolic
     requireSuperuser(context);
   }
   requireValid(validationErrorOf(inode, command.policy));
+  if (requested.ttl?.action === "delete") requireWritableMount(context, inode);
   const policy: Record<string, unknown> = { ...(ownPolicy(context.state, inode) ?? noPolicy) };
   for (const key of policyKeys) {
     if (command.policy[key] !== undefined) policy[key] = command.policy[key];

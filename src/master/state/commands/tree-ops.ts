@@ -31,7 +31,7 @@ import { type Inode, type TreeOp, treeDirectory } from "../core/model.ts";
 import { setAttributes, statusResult } from "./namespace/entries.ts";
 import { maxReplicas } from "./policies.ts";
 import { edgeOf, inodeOf, acceptsNewReplicas, may, treeOpOf, workersOf } from "../core/queries.ts";
-import { beginTreeOp, stopTreeOp, TreeProgress } from "../tree-ops/progress.ts";
+import { beginTreeOp, isCutShort, stopTreeOp, TreeProgress } from "../tree-ops/progress.ts";
 import { stepRemoval } from "./removal/trees.ts";
 import { isEntryFull } from "../writeback/queue.ts";
 
@@ -131,7 +131,7 @@ export function stepTreeOp(
   }
   const progress = new TreeProgress(context, id, treeOp);
   const outcome =
-    treeOp.state === "running"
+    treeOp.state === "running" && !isCutShort(context.state, treeOp)
       ? applyStep(context, command, { ...treeOp, work }, progress)
       : "isGone";
   if (outcome === "all" && last && isDataStep && !isFilePhase) {

@@ -18,6 +18,7 @@ import {
   requireDirectory,
   requireWritableMount,
 } from "../context/context.ts";
+import type { PointReader } from "../../metastore/types.ts";
 import { isMarkedImmutable } from "../context/immutable.ts";
 import { ttlClockKey } from "../core/keys.ts";
 import { dropFileLink } from "../namespace/links.ts";
@@ -25,7 +26,7 @@ import { type Inode, type Link, type StateClock, stateClock } from "../core/mode
 import { dropDirectory } from "./namespace/entries.ts";
 import { expiresWhenEmpty, hasExpired, lifetimeIn, lifetimeOf } from "../policies/lifetimes.ts";
 import { ownPolicy } from "../core/path-policies.ts";
-import { edgeOf, inodeOf, isOpen, isReachable } from "../core/queries.ts";
+import { edgeOf, inodeOf, isOpen, isReachable, mountOf } from "../core/queries.ts";
 import { isClockTrusted } from "../policies/ttl.ts";
 import { unremovableReason } from "../context/frozen.ts";
 import { draftOf } from "../core/file-states.ts";
@@ -52,7 +53,7 @@ export function expire(context: Context, command: CommandOf<"expire">): ResultOf
     const lifetime = own === undefined ? inherited : lifetimeOf(child, own);
     if (lifetime?.ttl.action !== "delete" || !hasExpired(child, lifetime, context.wallTime))
       continue;
-    if (!isExpendable(context, child)) continue;
+    if (!isExpendable(context.state, child)) continue;
     const isKept = child.kind === "directory" && !expiresWhenEmpty(child, directory, lifetime);
     if (isKept) continue;
     const link: Link = { parent: directory.id, name };
@@ -64,15 +65,16 @@ export function expire(context: Context, command: CommandOf<"expire">): ResultOf
 }
 
 /**
- * Returns whether TTL expiry may delete the inode. It must not be immutable. A file must have no
+ * Returns whether TTL expiry may delete the inode. It must not be read-only or immutable. A file must have no
  * writer, and a directory must be empty and have no policy of its own.
  */
-function isExpendable(context: Context, inode: Inode): boolean {
-  if (isMarkedImmutable(context.state, inode)) return false;
-  if (unremovableReason(context.state, inode) !== undefined) return false;
+export function isExpendable(reader: PointReader, inode: Inode): boolean {
+  if (mountOf(reader, inode.mountId)?.readOnly !== false || isMarkedImmutable(reader, inode))
+    return false;
+  if (unremovableReason(reader, inode) !== undefined) return false;
   if (inode.kind !== "directory") {
     if (draftOf(inode) !== undefined) return false;
-    return inode.lease === undefined || !isOpen(context.state, inode.lease.session);
+    return inode.lease === undefined || !isOpen(reader, inode.lease.session);
   }
   return (
     inode.childCount === 0 && inode.loaded && !inode.mountPoint && inode.policies === undefined

@@ -16,13 +16,15 @@ import {
   requireDirectory,
   requireValid,
 } from "../context/context.ts";
+import type { PointReader } from "../../metastore/types.ts";
 import { dataPolicyIdsKey, dataPolicyKey } from "../core/keys.ts";
 import { type DataPolicy, dataPolicy, dataPolicyIds, type Mount } from "../core/model.ts";
-import { dataPolicyOf, inodeOf, mountOf, nextId } from "../core/queries.ts";
+import { dataPolicyOf, inodeOf, isReachable, mountOf, nextId } from "../core/queries.ts";
 import { beginTreeOp, stopTreeOp } from "./progress.ts";
 
 export const maxDataPolicies = 256;
 const longestName = 64;
+const directoryGone = "its directory is gone";
 /** Minimum interval between scheduled runs. */
 export const shortestEveryMs = 60_000;
 
@@ -123,9 +125,8 @@ export function runDataPolicy(
   const { id, policy } = requirePolicy(context, command.name);
   if (policy.running !== undefined)
     refuse("Busy", `it is already running as operation ${policy.running}`);
-  const root = inodeOf(context.state, policy.root);
-  if (root === undefined) refuse("NotFound", "its directory is gone");
-  requireValid(validateMigrationLayers(mountOf(context.state, root.mountId), policy.migration));
+  if (!isReachable(context.state, policy.root)) refuse("NotFound", directoryGone);
+  requireValid(whyPolicyCannotRun(context.state, id));
   const migration = bytesPerSecond ? { ...policy.migration, bytesPerSecond } : policy.migration;
   const age = migration.olderThanMs;
   const before = age === undefined ? undefined : later(context.wallTime, -age);
@@ -147,6 +148,13 @@ export function runDataPolicy(
         : later(context.wallTime, policy.everyMs),
   });
   return { treeOp };
+}
+
+/** Returns what has become of a policy's directory or layers, if that keeps it from running. */
+export function whyPolicyCannotRun(reader: PointReader, id: DataPolicyId): string | undefined {
+  const { root, migration } = dataPolicyOf(reader, id)!;
+  if (!isReachable(reader, root)) return directoryGone;
+  return validateMigrationLayers(mountOf(reader, inodeOf(reader, root)!.mountId), migration);
 }
 
 /** Returns an error message if the migration's source or target layer is invalid for the mount. */

@@ -11,11 +11,12 @@ import type { InodeId, TreeOpId } from "../../../lib/ids.ts";
 import { type FilesDone, maxFailures } from "../../../rpc/protocol/leader-commands.ts";
 import type { Timestamp, TreeWork } from "../../../rpc/protocol/namespace.ts";
 import { isLater } from "../../../rpc/inode-rules/relatime.ts";
+import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse, allocateId } from "../context/context.ts";
 import { treeDirectoryKey, treeOpIdsKey, treeOpKey } from "../core/keys.ts";
 import { type TreeOp, treeDirectory, treeOp, treeOpIds } from "../core/model.ts";
 import { noteRunEnd } from "./policy-runs.ts";
-import { inodeOf, pathOf, treeOpOf } from "../core/queries.ts";
+import { inodeOf, isReachable, mountOf, pathOf, treeOpOf } from "../core/queries.ts";
 
 /** Number of finished operations retained. The oldest are deleted first. */
 export const rememberedTreeOps = 100;
@@ -65,6 +66,14 @@ function isOver(treeOp: TreeOp): boolean {
   return treeOp.openDirectories === 0 && treeOp.pendingFiles === 0;
 }
 
+/** Returns whether the operation's root has left the namespace, so that it can no longer do its work. */
+export function isCutShort(reader: PointReader, { root, work }: TreeOp): boolean {
+  if (work.kind === "remove" || isReachable(reader, root)) return false;
+  // A file that is deleted or replaced has nothing left to persist.
+  const file = work.kind === "data" && work.job.what === "persist" && inodeOf(reader, root);
+  return !file || file.kind !== "file" || mountOf(reader, file.mountId) === undefined;
+}
+
 function idsOf({ state }: Context): readonly TreeOpId[] {
   return state.read(treeOpIds, treeOpIdsKey) ?? [];
 }
@@ -105,7 +114,9 @@ function openDirectory(context: Context, id: TreeOpId, directory: InodeId): void
 export function stopTreeOp(context: Context, id: TreeOpId): void {
   const treeOp = treeOpOf(context.state, id);
   if (treeOp?.state !== "running") return;
-  putTreeOp(context, id, { ...treeOp, state: "cancelled" });
+  const progress = new TreeProgress(context, id, { ...treeOp, state: "cancelled" });
+  progress.failIfCutShort();
+  progress.put();
   context.notes.events.push({ kind: "treeOpCancelled", treeOp: id });
 }
 
@@ -212,6 +223,11 @@ export class TreeProgress {
     ];
   }
 
+  failIfCutShort(): void {
+    if (!isCutShort(this.#context.state, this.#before)) return;
+    this.fail(this.#before.root, "NotFound", "it was removed or unmounted meanwhile");
+  }
+
   get hasFailures(): boolean {
     return this.#now.failed > 0;
   }
@@ -231,6 +247,7 @@ export class TreeProgress {
     const { openDirectories, pendingFiles, done, scanned } = this;
     const left = openDirectories + pendingFiles;
     const state = before.state === "running" && left === 0 ? "done" : before.state;
+    if (state !== before.state) this.failIfCutShort();
     const now: TreeOp = { ...this.#now, state, openDirectories, pendingFiles, done, scanned };
     putTreeOp(this.#context, this.#id, now);
     if (left === 0 && !isOver(before)) noteRunEnd(this.#context, this.#id, now);

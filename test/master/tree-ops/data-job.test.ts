@@ -189,6 +189,20 @@ describe("data jobs", () => {
     assert.deepEqual([done, failed, copied.length, failures[0]!.code], [10, 30, 10, "NoSpace"]);
   });
 
+  it("end with a failure if their tree is removed, although no step follows", async () => {
+    const { machine, clock } = fixture;
+    isInformed = false;
+    leaderTerm();
+    const id = start("/t/a", {});
+    machine.done({ kind: "rmdir", parent: machine.at("/t").id, name: "a" });
+    await eventually("the end", () => {
+      clock.advance(1000);
+      return stateOf(id).openDirectories === 0;
+    });
+    const { state, failures } = stateOf(id);
+    assert.deepEqual([state, failures.map(({ code }) => code)], ["cancelled", ["NotFound"]]);
+  });
+
   it("refresh the rank of what is already cached, in a directory or a single file", async () => {
     stored(["/t/a/cold"]);
     stored(["/t/a/there"], [workers[1]!]);

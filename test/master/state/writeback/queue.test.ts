@@ -106,6 +106,7 @@ describe("written data", () => {
       size: 250,
       since: undefined,
       lastHolders: holders,
+      firstEtag: undefined,
       holes: undefined,
     });
     assert.deepEqual(

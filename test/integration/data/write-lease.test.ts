@@ -10,7 +10,7 @@ import type { WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
 import { ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
-import { TestSession, createCommand } from "../support/master-cluster.ts";
+import { TestSession } from "../support/master-cluster.ts";
 import { weirJson } from "../support/weir-command.ts";
 
 interface Members {
@@ -157,7 +157,7 @@ describe("The write lease", function () {
     const place = () =>
       absent.do({ kind: "lease", inode }).then(
         () => assert.fail("the lease was granted"),
-        (error: WeirError) => error.queued!.wait,
+        (error: unknown) => (error as WeirError).queued!.wait,
       );
     const before = await place();
     const handle = await client.open("/turns", "r+");

@@ -167,6 +167,22 @@ groups:
           summary: "Changes cannot be written to a UFS"
           runbook: docs/operations/monitoring.md#weirwritebackstuck
 
+      - alert: WeirWritebackBehind
+        expr: max by (cluster) (weir_cluster_writeback_oldest_age_seconds) > 1800
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A change has waited {{ $value | humanizeDuration }} for write-back"
+          runbook: docs/operations/monitoring.md#weirwritebackbehind
+
+      - alert: WeirUfsRefusesWrites
+        expr: max by (cluster) (weir_cluster_problems{kind="ufsRefusesWrites"}) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "A UFS is full, or denies all write-back"
+          runbook: docs/operations/monitoring.md#weirufsrefuseswrites
+
       - alert: WeirWorkStuck
         expr: max by (cluster) (weir_cluster_problems{kind="stuckWork"}) > 0
         for: 10m
@@ -190,6 +206,22 @@ groups:
         annotations:
           summary: "Files were changed both in Weir and directly in the UFS"
           runbook: docs/operations/monitoring.md#weirconflicts
+
+      - alert: WeirWrongCluster
+        expr: max by (cluster) (weir_cluster_problems{kind="wrongCluster"}) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The masters refuse a process that belongs to another cluster or history"
+          runbook: docs/operations/monitoring.md#weirwrongcluster
+
+      - alert: WeirUnclaimedData
+        expr: max by (cluster) (weir_cluster_problems{kind="unclaimedData"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A worker keeps unpersisted data that the masters do not know"
+          runbook: docs/operations/monitoring.md#weirunclaimeddata
 
       - alert: WeirCertificateExpiring
         expr: weir_certificate_expiry_timestamp_seconds and weir_certificate_expiring == 1

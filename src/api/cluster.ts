@@ -16,6 +16,7 @@ export function clusterOf(report: ClusterReport): Cluster {
     name: report.clusterName,
     id: report.clusterId,
     ...pick(report, "hasQuorum", "leader", "inodes", "unpersistedBytes", "pendingWriteback"),
+    oldestUnpersistedMs: report.oldestUnpersistedMs,
     masters: report.masters.map((each) => ({
       ...pick(each, "name", "address", "role", "isSlow", "term", "version", "error"),
       ...pick(each, "commitIndex", "appliedIndex"),

@@ -2,7 +2,7 @@
 import { withAbsolutePaths } from "../client/admin/writeback.ts";
 import { asOfOption } from "../lib/as-of.ts";
 import type { ConflictInfo } from "../rpc/protocol/conflicts.ts";
-import type { WritebackEntry } from "../rpc/protocol/master/storage.ts";
+import type { WritebackEntry, WritebackListing } from "../rpc/protocol/master/storage.ts";
 import type { MountInfo } from "../rpc/protocol/namespace.ts";
 import { epochMsOf, pick } from "./fields.ts";
 import type { TrafficByMount } from "../client/admin/mounts.ts";
@@ -46,7 +46,20 @@ export function operationOf(entry: WritebackEntry): WritebackOperation {
     path: toApiPath(path),
     to: to && toApiPath(to),
     error: entry.error && toApiMessage(entry.error),
+    ...entry.wait,
   };
+}
+
+export function changesOf({ writeback, unqueued }: WritebackListing): WritebackOperation[] {
+  const files = unqueued.map(({ path, mountId, wait }) => ({
+    mountId,
+    kind: "persist" as const,
+    state: "notQueued" as const,
+    attempts: 0,
+    path: toApiPath(path),
+    ...wait,
+  }));
+  return [...writeback.map(operationOf), ...files];
 }
 
 // Encodes a conflict id for use in URLs and JSON, since it can contain arbitrary bytes.

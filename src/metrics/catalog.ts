@@ -97,6 +97,9 @@ const leader = {
   ),
   weir_cluster_notifications_pending: gauge("Notified paths that are not checked yet."),
   weir_cluster_writeback_operations: gauge("Operations that wait for write-back to a UFS."),
+  weir_cluster_writeback_oldest_age_seconds: gauge(
+    "Age of the oldest change that is queued for write-back, or 0.",
+  ),
   weir_raft_member_up: gauge("1 if the master responds to the leader.", "member"),
   weir_raft_member_lag_entries: gauge("Log entries that the master has yet to store.", "member"),
 };

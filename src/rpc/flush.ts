@@ -35,6 +35,11 @@ export type FlushResult =
   | { readonly kind: "known"; readonly queue: FlushProgress; readonly dirty: DirtyFiles }
   | { readonly kind: "unknown"; readonly error: string };
 
+/** Says in one line what a flush waits for, with the last error. */
+export function waitText({ error, waitsFor }: FlushProgress): string | undefined {
+  return error === undefined ? waitsFor : `${waitsFor ?? "waits"}; last error: ${error}`;
+}
+
 /**
  * Persists all dirty files except MUST_CACHE ones, and waits for the queued write-back. The
  * `masters` connection must authenticate with the cluster secret. Never rejects.

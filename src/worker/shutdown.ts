@@ -57,8 +57,8 @@ export async function persistDirtyData(
   const left = await flush(masters, {
     ...options,
     stallMs,
-    onProgress: ({ operations, bytes, error }) =>
-      logger.info({ operations, bytes, error }, "persisting dirty data before stopping"),
+    onProgress: ({ operations, bytes, error, waitsFor }) =>
+      logger.info({ operations, bytes, error, waitsFor }, "persisting dirty data before stopping"),
   });
   flushed.abort();
   await moving;

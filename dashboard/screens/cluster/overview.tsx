@@ -8,6 +8,7 @@ import { api } from "../../lib/api.ts";
 import {
   dash,
   formatBytes,
+  formatDuration,
   formatCount,
   formatPercent,
   formatRate,
@@ -71,6 +72,8 @@ function Totals({ cluster, stats }: { cluster: Cluster; stats: ClusterStats | un
   const leaderNote = leader === undefined ? "No leader responds" : `Leader: ${leader}`;
   const workers = cluster.workers.filter(({ state }) => state !== "gone");
   const workersUp = workers.filter(({ state }) => state !== "lost" && state !== "suspect");
+  const { oldestUnpersistedMs: ageMs } = cluster;
+  const oldest = ageMs === undefined ? "" : `, oldest ${formatDuration(ageMs)}`;
   const count = (state: string) =>
     `${workers.filter((each) => each.state === state).length} ${state}`;
   return (
@@ -89,7 +92,9 @@ function Totals({ cluster, stats }: { cluster: Cluster; stats: ClusterStats | un
       <Stat
         label="Unpersisted"
         value={formatBytes(cluster.unpersistedBytes)}
-        note={pendingWriteback !== undefined && `${plural(pendingWriteback, "change")} queued`}
+        note={
+          pendingWriteback !== undefined && `${plural(pendingWriteback, "change")} queued${oldest}`
+        }
       />
       <Stat
         label="Masters up"

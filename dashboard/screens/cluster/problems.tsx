@@ -37,7 +37,7 @@ const details = [
       "slowRevalidation",
     ],
   },
-  { path: "/writeback", label: "View the queue", kinds: ["stuckWriteback"] },
+  { path: "/writeback", label: "View the queue", kinds: ["stuckWriteback", "ufsRefusesWrites"] },
   { path: "/writeback", label: "View conflicts", kinds: ["conflicts"] },
   { path: "/lineage", label: "View lineage", kinds: ["lostFiles"] },
   { path: "/upgrade", label: "View the upgrade", kinds: ["unfinalizedUpgrade"] },

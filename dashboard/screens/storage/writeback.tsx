@@ -57,6 +57,8 @@ function Queue() {
     query: { failed: show === "failed", after, limit: 25 },
   });
   const bytes = formatBytes(useHealth().cluster.data?.unpersistedBytes);
+  const oldestMs = queue.data?.oldestMs;
+  const oldest = oldestMs === undefined ? "" : ` · oldest change ${formatDuration(oldestMs)}`;
   const actions = (
     <>
       {queue.data?.operations.some(({ state }) => state === "failed") && (
@@ -78,7 +80,9 @@ function Queue() {
   return (
     <Card
       title="Queue"
-      description={queue.data && `${plural(queue.data.total, "operation")} · ${bytes} unpersisted`}
+      description={
+        queue.data && `${plural(queue.data.total, "operation")} · ${bytes} unpersisted${oldest}`
+      }
       actions={actions}
     >
       <Loaded resource={queue}>
@@ -87,7 +91,7 @@ function Queue() {
             label="Write-back queue"
             columns={columns}
             rows={operations}
-            rowKey={({ id }) => id}
+            rowKey={({ id, path }) => id ?? path}
             empty={
               (after ?? next) ? (
                 <Empty title="Nothing on this page" />
@@ -102,7 +106,7 @@ function Queue() {
   );
 }
 
-function subject({ kind, path, to, error, attempts }: WritebackOperation) {
+function subject({ kind, path, to, error, attempts, state, detail }: WritebackOperation) {
   return (
     <>
       {kind === "delete" || kind === "rename" ? <Name text={path} /> : <PathLink path={path} />}
@@ -111,6 +115,7 @@ function subject({ kind, path, to, error, attempts }: WritebackOperation) {
           → <PathLink path={to} />
         </div>
       )}
+      {state !== "failed" && <p class="muted small">It {detail}.</p>}
       {error && (
         <p class="muted small">
           {printable(error)} ({plural(attempts, "attempt")})
@@ -127,7 +132,7 @@ function stateBadge({ state, attempts }: WritebackOperation) {
 }
 
 function remedies({ id, kind, path }: WritebackOperation) {
-  const body = { ids: [id] };
+  const body = { ids: [id!] };
   const confirm = {
     title: "Discard this operation?",
     body: (

@@ -116,6 +116,9 @@ export const cluster = z.object({
   capacity: z.array(tier).describe("Totals of the live workers, fastest medium first"),
   unpersistedBytes: totalBytes.optional().describe("Size of all files that are not in a UFS yet"),
   pendingWriteback: count.optional().describe("Queued and running write-back operations"),
+  oldestUnpersistedMs: count
+    .optional()
+    .describe("Age of the oldest change that is queued for write-back"),
   underReplicatedFiles: count.optional(),
   upgrade: upgrade.optional().describe("Absent without a leader"),
 });

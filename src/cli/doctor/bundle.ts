@@ -83,7 +83,7 @@ function describeSystem(): object {
 async function addLocalLogs(add: Add, directory: string): Promise<void> {
   for (const entry of (await ignoring(readdir(directory, { withFileTypes: true }), "ENOENT")) ??
     []) {
-    if (!entry.isFile() || !entry.name.endsWith(".log")) continue;
+    if (!entry.isFile() || !/\.log(\.1)?$/.test(entry.name)) continue;
     await add(`logs/${entry.name}`, tailOf(join(directory, entry.name)));
   }
 }

@@ -64,6 +64,7 @@ const checkOfProblem: Record<Problem["kind"], CheckName> = {
   failingSpill: "ufs",
   lostFiles: "data",
   stuckWriteback: "data",
+  ufsRefusesWrites: "data",
   stuckWork: "data",
   conflicts: "data",
   deadMount: "mounts",

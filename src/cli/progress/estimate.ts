@@ -8,6 +8,8 @@ export interface Amounts {
   /** The caller's own estimate of the remaining time. Overrides the one computed from the rate. */
   readonly leftMs?: number | undefined;
   readonly detail?: string | undefined;
+  /** Why the work does not go faster. */
+  readonly waitsFor?: string | undefined;
 }
 
 /** One progress report, as --json prints it. Unknown values are absent. */
@@ -48,7 +50,7 @@ export class Estimator {
 
 /** Formats a report: `Uploading: 1.00 GB of 4.00 GB (25%), 100 MB/s, ETA 0:30`. */
 export function reportText(report: Report): string {
-  const { label, unit, done, total, perSecond, leftMs, elapsedMs, detail } = report;
+  const { label, unit, done, total, perSecond, leftMs, elapsedMs, detail, waitsFor } = report;
   const figure = unit === "bytes" ? bytesText : numberText;
   const noun = unit === "bytes" || unit === undefined ? "" : ` ${unit}`;
   const whole =
@@ -60,6 +62,7 @@ export function reportText(report: Report): string {
     perSecond !== undefined && `${figure(perSecond)}${noun}/s`,
     leftMs ? `ETA ${clockText(leftMs + 999)}` : `${clockText(elapsedMs)} elapsed`,
     detail,
+    waitsFor,
   ])}`;
 }
 

@@ -6,6 +6,7 @@
 import { setImmediate } from "node:timers/promises";
 import { type Clock, systemClock } from "../../lib/clock.ts";
 import type { CliContext, CommonOptions } from "../context.ts";
+import { showMessage } from "../paths.ts";
 import { type Amounts, Estimator, reportText } from "./estimate.ts";
 
 type Place = Pick<CliContext, "stderr" | "environment">;
@@ -92,6 +93,11 @@ export class Progress {
     Object.assign(this.#amounts, amounts);
   }
 
+  /** Sets the reason for the wait, which may quote a UFS's error and file names. */
+  waitsFor(reason: string | undefined): void {
+    this.#amounts.waitsFor = reason && showMessage(reason).replace(/\p{Cc}/gu, " ");
+  }
+
   add(count: number): void {
     this.update({ done: (this.#amounts.done ?? 0) + count });
   }
@@ -132,7 +138,11 @@ export class Progress {
     else {
       // Cut the line to the terminal's width, because a wrapped line could not be erased later.
       const width = (this.#stderr.columns || 80) - 1;
-      this.#stderr.write(eraseLine + reportText(progress).slice(0, width));
+      // The end of a long line is kept too, because the cause of an error comes last.
+      const text = reportText(progress);
+      const keepsEnd = progress.waitsFor !== undefined && text.length > width;
+      const end = keepsEnd ? `…${text.slice(-Math.ceil(width * 0.6))}` : "";
+      this.#stderr.write(eraseLine + text.slice(0, width - end.length) + end);
       drawn.add(this.#stderr);
     }
   }

@@ -1,4 +1,5 @@
 /** Shows the progress of a local cluster's shutdown, in `weir start` and in `weir stop`. */
+import { waitText } from "../../rpc/flush.ts";
 import type { CliContext, CommonOptions } from "../context.ts";
 import { countOf } from "../format/output.ts";
 import type { ShutdownStep } from "../start/shutdown.ts";
@@ -24,6 +25,7 @@ export async function withShutdownProgress<T>(
       const { bytes, more, operations } = step.queue;
       if (!more) progress.remaining(bytes);
       progress.update({ detail: `${countOf(operations, "operation")} left` });
+      progress.waitsFor(waitText(step.queue));
     }
     if (isNew) progress.print();
   }).finally(() => progress?.close());

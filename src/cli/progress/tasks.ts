@@ -48,6 +48,12 @@ export function persistingTask(client: WeirClient, path: string): Task {
     unit: "bytes",
     poll: async (progress) => {
       progress.remaining((await client.policies.usage(path)).usage.unpersistedBytes);
+      await explainingWriteback(client, path)(progress);
     },
   };
+}
+
+/** Returns a `poll` function that shows what the write-back below `path` waits for. */
+export function explainingWriteback(client: WeirClient, path: string): NonNullable<Task["poll"]> {
+  return async (progress) => progress.waitsFor(await client.writeback.waitsFor(path));
 }

@@ -170,6 +170,7 @@ export function leftText(left: FlushResult): string[] {
     ...filesText("Not persisted by choice (MUST_CACHE)", dirty.mustCache),
   ];
   if (queue.operations > 0) lines.push(`Write-back left: ${queueText(queue)}`);
+  if (queue.waitsFor !== undefined) lines.push(`Reason: ${queue.waitsFor}`);
   if (queue.error !== undefined) lines.push(`Last error: ${showMessage(queue.error)}`);
   return lines;
 }

@@ -1,6 +1,10 @@
 /** Manages write-back operations: namespace changes not yet applied to the UFS. */
-import type { MountId, WritebackOpId } from "../../lib/ids.ts";
-import type { WritebackEntry } from "../../rpc/protocol/master/storage.ts";
+import type { WritebackOpId } from "../../lib/ids.ts";
+import type {
+  WritebackCursor,
+  WritebackEntry,
+  WritebackListing,
+} from "../../rpc/protocol/master/storage.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { ConflictInfo } from "../../rpc/protocol/conflicts.ts";
 import type { Paths } from "../paths.ts";
@@ -10,11 +14,6 @@ import { pollUntil } from "../../lib/retry/retry.ts";
 
 const pageLimit = 1000;
 const maxListed = 100_000;
-
-interface QueuePosition {
-  readonly mountId: MountId;
-  readonly op: WritebackOpId;
-}
 
 /** Converts an entry's mount-relative paths to absolute paths. */
 export function withAbsolutePaths({ mount, path, to, ...rest }: WritebackEntry) {
@@ -38,7 +37,7 @@ export class Writeback {
   /** Yields outstanding operations; with `onlyFailed`, only those that failed permanently. */
   async *all(options: { readonly onlyFailed: boolean }): AsyncGenerator<WritebackEntry, void> {
     const { onlyFailed } = options;
-    const fetch = (after?: QueuePosition) => this.page({ after, onlyFailed, limit: pageLimit });
+    const fetch = (after?: WritebackCursor) => this.page({ after, onlyFailed, limit: pageLimit });
     for await (const page of pagesOf(fetch, ({ next }) => next)) yield* page.writeback;
   }
 
@@ -49,12 +48,47 @@ export class Writeback {
     return found;
   }
 
+  /** Yields the pages of `page`, until they have had 100,000 entries. */
+  async *pages(options: {
+    readonly onlyFailed: boolean;
+    readonly path?: string | undefined;
+  }): AsyncGenerator<WritebackListing, void> {
+    const fetch = (after?: WritebackCursor) => this.page({ ...options, after, limit: pageLimit });
+    let count = 0;
+    for await (const page of pagesOf(fetch, ({ next }) => next)) {
+      yield page;
+      count += page.writeback.length + page.unqueued.length;
+      if (count >= maxListed) return;
+    }
+  }
+
   /**
    * Returns one page of outstanding operations. If there are more, `next` is the cursor to
-   * continue.
+   * continue. With a `path`, lists the changes at or below it that the caller may see, including
+   * the files for which nothing is queued.
+   * @throws WeirError `NotPermitted` or `PermissionDenied` for an ordinary user without a `path`
    */
-  page(request: { after: QueuePosition | undefined; onlyFailed: boolean; limit: number }) {
-    return this.#paths.read(masterApi.writeback, request);
+  async page(request: {
+    after: WritebackCursor | undefined;
+    onlyFailed: boolean;
+    limit: number;
+    path?: string | undefined;
+  }): Promise<WritebackListing> {
+    const { path, ...query } = request;
+    if (path === undefined) return await this.#paths.read(masterApi.writeback, query);
+    const { inode } = await this.#paths.stat(path);
+    return await this.#paths.read(masterApi.writebackAt, { ...query, inode });
+  }
+
+  /** Says in one line what the write-back at or below `path` waits for, if anything. */
+  async waitsFor(path: string): Promise<string | undefined> {
+    const { inode } = await this.#paths.stat(path);
+    return (await this.#paths.read(masterApi.writebackWait, { inode })).waitsFor;
+  }
+
+  /** Counts all operations, and returns the age of the oldest change. Unlike `count`, hurries none. */
+  backlog() {
+    return this.#paths.read(masterApi.writebackBacklog, {});
   }
 
   /** Returns one page of conflicts. If there are more, `next` is the cursor to continue. */

@@ -18,6 +18,8 @@ export interface ClusterReport extends ClusterView {
   /** Total size of the files whose current version is not in a UFS yet. */
   readonly unpersistedBytes: number | undefined;
   readonly pendingWriteback: number | undefined;
+  /** Age of the oldest change that is queued for write-back. */
+  readonly oldestUnpersistedMs: number | undefined;
   /** Undefined without a leader. */
   readonly upgrade: UpgradeStatus | undefined;
 }
@@ -50,7 +52,7 @@ export async function reportCluster(
     source
       ?.call(masterApi.usageOf, { inodes: [rootInodeId], consistency: "stale" }, options)
       .catch(absent),
-    confirming?.call(masterApi.pendingWritebackOps, { inode: undefined }, options).catch(absent),
+    confirming?.call(masterApi.writebackBacklog, {}, options).catch(absent),
     confirming?.call(masterApi.upgradeStatus, {}, options).catch(absent),
   ]);
   const { workers } = confirmed ?? stale ?? view;
@@ -62,6 +64,7 @@ export async function reportCluster(
     capacity: capacityOf(workers),
     unpersistedBytes: root && wholeUsage(root.usage).unpersistedBytes,
     pendingWriteback: pending?.count,
+    oldestUnpersistedMs: pending?.oldestMs,
     upgrade,
   };
 }

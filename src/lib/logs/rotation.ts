@@ -87,7 +87,8 @@ export class RotatedLog {
     for (let oldest = this.#settings.rotatedFiles; ; oldest--) {
       try {
         await rm(copy, { force: true });
-        return await copyFile(this.#path, copy, constants.COPYFILE_EXCL);
+        await copyFile(this.#path, copy, constants.COPYFILE_EXCL);
+        return;
       } catch (error) {
         const { code } = error as NodeJS.ErrnoException;
         if (oldest === 0 || (code !== "ENOSPC" && code !== "EDQUOT")) throw error;

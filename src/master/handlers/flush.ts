@@ -9,7 +9,7 @@ import { pollUntil } from "../../lib/retry/retry.ts";
 import type { DirtyFiles, FlushProgress } from "../../rpc/protocol/durability.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
-import type { Inode } from "../state/core/model.ts";
+import type { Inode, WritebackOp } from "../state/core/model.ts";
 import {
   blockFileOf,
   inodeOf,
@@ -23,7 +23,9 @@ import {
   workersOf,
 } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
-import type { LeaderServices } from "../runtime/leader-services.ts";
+import type { ListingSources } from "../writeback/status/listing.ts";
+import { explainOp } from "../writeback/status/reasons.ts";
+import { listingSourcesOf } from "./writeback.ts";
 import {
   countObsoleteStaging,
   filesHeldBy,
@@ -71,7 +73,7 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.flushProgress, async ({ lastOp = Infinity }, { signal }) => {
     const leader = await confirmedLeader(parts, signal);
     leader.hurryWriteback();
-    return await progressOf(metastore, leader, lastOp);
+    return await progressOf(listingSourcesOf(parts, leader), lastOp);
   });
 
   server.handle(masterApi.dirtyFiles, async ({ worker }, { signal }) => {
@@ -168,11 +170,9 @@ async function summarize(reader: StateReader, files: AsyncIterable<Inode>): Prom
   return summary;
 }
 
-async function progressOf(
-  reader: StateReader,
-  { writeback }: LeaderServices,
-  lastOp: number,
-): Promise<FlushProgress> {
+async function progressOf(sources: ListingSources, lastOp: number): Promise<FlushProgress> {
+  const { reader, queue: writeback } = sources;
+  let shown: WritebackOp | undefined;
   const total = { operations: 0, bytes: 0, more: false, isActive: false };
   let error: string | undefined;
   for (const mount of mountsOf(reader)) {
@@ -184,12 +184,16 @@ async function progressOf(
     const ops = page.filter((op) => isQueuedBy(op, lastOp));
     total.more ||= ops.length === maxCounted;
     total.operations += ops.length === maxCounted ? mount.pendingOps : ops.length;
-    for (const { id, action, failed } of ops) {
+    for (const op of ops) {
+      const { id, action, failed } = op;
       const progress = writeback.progressOf(mount.id, id);
       if (action.kind === "persist") total.bytes += action.size;
       total.isActive ||= progress?.isInFlight === true;
-      error ??= failed?.error ?? progress?.error;
+      const own = failed?.error ?? progress?.error;
+      if (shown === undefined || (error === undefined && own !== undefined)) shown = op;
+      error ??= own;
     }
   }
-  return { ...total, bytes: Math.min(total.bytes, Number.MAX_SAFE_INTEGER), error };
+  const waitsFor = shown && `operation ${shown.id} ${explainOp(sources, shown).wait.detail}`;
+  return { ...total, bytes: Math.min(total.bytes, Number.MAX_SAFE_INTEGER), error, waitsFor };
 }

@@ -45,6 +45,9 @@ import { findUnfinalizedUpgrade } from "../runtime/upgrade.ts";
 /** Maximum number of lost files to count, so that the request stays fast after a large loss. */
 const maxLostFiles = 10_000;
 
+/** Longer than the renewal of expired credentials, or the repair of a policy by a deployment. */
+const minRefusalMs = 60_000;
+
 const insecure = newProblem({
   kind: "insecure",
   message: "Security is off: anyone who can reach a port has full access to files and hosts",
@@ -73,6 +76,7 @@ const finders: readonly Finder[] = [
   findWrongUfsClocks,
   findDeniedUfs,
   findUnreachableUfs,
+  findRefusingUfs,
   findStuckWriteback,
   findStuckWork,
   findFullCache,
@@ -154,9 +158,13 @@ function redacted(reader: StateReader, user: Caller, problem: Problem): Problem 
   const mount = mountOf(reader, problem.mountId);
   if (mount === undefined || !mayTraverse(reader, user, mount.root)) return undefined;
   // These messages end in ": <UFS error>". Cut that off, as it may name another user's file.
-  const quotesUfs = ["unreachableUfs", "ufsAccessDenied", "failingSpill", "failingQueue"].includes(
-    problem.kind,
-  );
+  const quotesUfs = [
+    "unreachableUfs",
+    "ufsAccessDenied",
+    "ufsRefusesWrites",
+    "failingSpill",
+    "failingQueue",
+  ].includes(problem.kind);
   return {
     ...problem,
     examples: [],
@@ -314,6 +322,19 @@ function findStuckWork(sources: ProblemSources): Problem[] {
     ...stuckPolicies(reader),
     ...stuckCopies(reader, replicas.copier.failing(), replicas.underReplicated),
   ];
+}
+
+function findRefusingUfs({ reader, writeback }: ProblemSources): Problem[] {
+  return mountsOf(reader).flatMap((mount) => {
+    const refusal = writeback.refusalOf(mount.id);
+    if (refusal === undefined || refusal.forMs < minRefusalMs) return [];
+    return newProblem({
+      kind: "ufsRefusesWrites",
+      mountId: mount.id,
+      message: `The UFS of ${mountLabel(reader, mount)} has refused all write-back for ${ageText(refusal.forMs)}: ${refusal.error}`,
+      hint: "Give it free space, or restore the permission to write. Write-back then resumes by itself",
+    });
+  });
 }
 
 function findStuckWriteback(sources: ProblemSources): Problem[] {

@@ -1,75 +1,68 @@
 /** RPC handlers for inspecting pending write-back. Only the leader knows its progress. */
-import type { WritebackOpId } from "../../lib/ids.ts";
-import type { WritebackEntry } from "../../rpc/protocol/master/storage.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { type Mount, type WritebackOp } from "../state/core/model.ts";
+import type { LeaderServices } from "../runtime/leader-services.ts";
 import {
   inodeOf,
   mountOf,
   mountsOf,
-  pathOf,
   persistOpOf,
   statusOf,
   writebackOpOf,
 } from "../state/core/queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
-import { pendingWritebackOpsPage } from "../reads/listings.ts";
 import { pendingChangesAt } from "../writeback/pending-changes.ts";
-import type { WritebackProgress } from "../writeback/queue.ts";
+import { oldestChangeMs } from "../writeback/status/backlog-age.ts";
+import { describeWait, type ListingSources, listWriteback } from "../writeback/status/listing.ts";
 import { confirmedLeader, type MasterParts, type MasterServer, noInode } from "./context.ts";
 import { treeBarrier } from "./lease-barrier.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
-import { requireAccess, requireSuperuser } from "../auth/read-permissions.ts";
+import { requireAccess, requireReachable, requireSuperuser } from "../auth/read-permissions.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { nearestValue } from "../state/core/path-policies.ts";
 
-/**
- * A response lists at most `maxPageSize` operations. To fill it, the handler reads `pageLength`
- * rows at a time and gives up after `maxScanned` rows.
- */
-const maxPageSize = 1000;
-const pageLength = 500;
-const maxScanned = 20_000;
 /** Each pause adds to the latency of a conditional write. The client asks again after a second. */
 const conditionalPoll: RetryPolicy = { firstMs: 5, maxMs: 5, attempts: 200 };
 
 export function serveWriteback(server: MasterServer, parts: MasterParts): void {
   const { metastore, leadership } = parts;
 
+  const topOf = (inode: InodeId, caller: Actor) => {
+    const top = inodeOf(metastore, inode);
+    if (top === undefined) throw noInode(inode);
+    requireReachable(metastore, caller, inode, "first");
+    return top;
+  };
+
   server.handle(masterApi.writeback, async (request, { signal }) => {
-    const { after, onlyFailed, limit, caller } = request;
-    requireSuperuser(caller, "Cannot list write-back operations");
-    const { writeback: queue } = await confirmedLeader(parts, signal);
-    const now = leadership.clusterTimeMs();
-    const writeback: WritebackEntry[] = [];
-    const max = Math.min(limit, maxPageSize);
-    let left = maxScanned;
-    // Sort by id so that mounts added between pages come last.
-    const mounts = mountsOf(metastore).sort((a, b) => a.id - b.id);
-    for (const mount of mounts) {
-      if (after !== undefined && mount.id < after.mountId) continue;
-      let last = after?.mountId === mount.id ? after.op : undefined;
-      for (;;) {
-        const page = await pendingWritebackOpsPage(metastore, mount.id, {
-          after: last,
-          limit: pageLength,
-        });
-        for (const op of page) {
-          if (writeback.length >= max || left-- <= 0)
-            return { writeback, next: { mountId: mount.id, op: last ?? (0 as WritebackOpId) } };
-          last = op.id;
-          if (onlyFailed && op.failed === undefined) continue;
-          const at = pathOf(metastore, mount.root) ?? "/";
-          writeback.push(
-            pendingWritebackOf(op, { mount, at, now, progress: queue.progressOf(mount.id, op.id) }),
-          );
-        }
-        if (page.length < pageLength) break;
-      }
-    }
-    return { writeback, next: undefined };
+    requireSuperuser(request.caller, "Cannot list write-back operations");
+    const sources = listingSourcesOf(parts, await confirmedLeader(parts, signal));
+    return await listWriteback(sources, { ...request, top: undefined });
+  });
+
+  server.handle(masterApi.writebackAt, async (request, { signal }) => {
+    const { inode, caller, after } = request;
+    const leader = await confirmedLeader(parts, signal);
+    topOf(inode, caller);
+    if (after === undefined) await treeBarrier(parts, inode, signal);
+    const top = topOf(inode, caller);
+    return await listWriteback(listingSourcesOf(parts, leader), { ...request, top });
+  });
+
+  server.handle(masterApi.writebackWait, async ({ inode, caller }, { signal }) => {
+    const sources = listingSourcesOf(parts, await confirmedLeader(parts, signal));
+    return { waitsFor: await describeWait(sources, { top: topOf(inode, caller), caller }) };
+  });
+
+  server.handle(masterApi.writebackBacklog, async (_request, { signal }) => {
+    await confirmedLeader(parts, signal);
+    return {
+      count: mountsOf(metastore).reduce((sum, { pendingOps }) => sum + pendingOps, 0),
+      oldestMs: await oldestChangeMs(metastore, parts.clock.wallMs()),
+    };
   });
 
   server.handle(masterApi.awaitConditional, async ({ inode }, { signal }) => {
@@ -139,26 +132,17 @@ export function serveWriteback(server: MasterServer, parts: MasterParts): void {
   });
 }
 
-function pendingWritebackOf(
-  { id, action, failed, queuedMs }: WritebackOp,
-  at: {
-    readonly mount: Mount;
-    readonly at: string;
-    readonly now: number;
-    readonly progress: WritebackProgress | undefined;
-  },
-): WritebackEntry {
-  const { progress } = at;
+export function listingSourcesOf(parts: MasterParts, leader: LeaderServices): ListingSources {
+  const unsent = leader.dispatcher.unsentOps();
   return {
-    op: id,
-    mountId: at.mount.id,
-    mount: at.at,
-    kind: action.kind,
-    path: action.kind === "rename" ? action.from : action.path,
-    to: action.kind === "rename" ? action.to : undefined,
-    state: failed !== undefined ? "failed" : progress?.isInFlight === true ? "inFlight" : "waiting",
-    attempts: failed?.attempts ?? progress?.attempts ?? 0,
-    error: failed?.error ?? progress?.error,
-    ageMs: queuedMs === undefined ? undefined : Math.max(0, at.now - queuedMs),
+    reader: parts.metastore,
+    queue: leader.writeback,
+    lacksWorker: (op) => unsent.has(op),
+    isThrottled: (mount) => leader.rateLimits.isThrottled(mount),
+    // A listing reads pages, and the reasons are those of the moment at which it reaches each.
+    get nowMs() {
+      return parts.clock.monotonicMs();
+    },
+    wallMs: parts.clock.wallMs(),
   };
 }

@@ -8,6 +8,7 @@ import { problemKinds } from "../../rpc/protocol/problems.ts";
 import { type MasterParts, readBarrier } from "../handlers/context.ts";
 import { leaderProblems } from "../handlers/problems.ts";
 import { clusterOf, inodeCount, mountsOf, workersOf } from "../state/core/queries.ts";
+import { oldestChangeMs } from "../writeback/status/backlog-age.ts";
 import type { Statistics } from "./statistics.ts";
 import { leaseSummaryOf } from "../state/directory-leases/table.ts";
 
@@ -115,6 +116,9 @@ function collectCluster(metrics: Metrics, parts: MasterParts): void {
   collect("weir_cluster_writeback_operations", () =>
     mountsOf(metastore).reduce((sum, { pendingOps }) => sum + pendingOps, 0),
   );
+  collect("weir_cluster_writeback_oldest_age_seconds", async () => {
+    return ((await oldestChangeMs(metastore, parts.clock.wallMs())) ?? 0) / 1000;
+  });
   collect("weir_raft_member_up", () =>
     Object.fromEntries(raft.members().map(({ name, isActive = false }) => [name, isActive])),
   );

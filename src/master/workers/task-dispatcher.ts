@@ -19,7 +19,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { oncePerIteration } from "../../lib/event-loop.ts";
-import type { MountId, WorkerId } from "../../lib/ids.ts";
+import type { MountId, WorkerId, WritebackOpId } from "../../lib/ids.ts";
 import { scopedWait } from "../../lib/scoped-wait.ts";
 import {
   batchConcurrency,
@@ -179,6 +179,13 @@ export class TaskDispatcher {
     const registry = this.#registry;
     const isUp = registry.mayBeRunning(worker) && registry.silentMs(worker) <= silentAfterMs;
     return isUp && this.#takesTasks(worker) && registry.reaches(worker, mount);
+  }
+
+  /** Returns the write-back operations whose tasks have not been sent to a worker yet. */
+  unsentOps(): Set<WritebackOpId> {
+    return new Set(
+      this.#queue.flatMap(({ task }) => (task.kind === "writebackOp" ? opsOf(task) : [])),
+    );
   }
 
   /** See `WorkerRegistry.noWorkerHint`. */

@@ -45,7 +45,7 @@ import type { WritebackPacer } from "./pacer.ts";
 import { findUpload } from "./lost-uploads.ts";
 import { executeBatch } from "./small-batch.ts";
 import { type MountQueue, pathsOf, stuckAttempts } from "./mount-queue.ts";
-import type { PendingWriteback } from "./pending-op.ts";
+import { isRefusedByStore, type PendingWriteback } from "./pending-op.ts";
 import type { UfsSpace } from "./ufs-space.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
@@ -383,6 +383,7 @@ export class WritebackAttempts {
     }
     pending.attempts++;
     pending.error = error.message;
+    pending.errorCode = error.code;
     pending.refusal = failure === "refused" ? error.code : undefined;
     pending.isLost = error.code === "Lost";
     if (pending.isLost) void this.#recompute(pending);
@@ -440,7 +441,7 @@ export class WritebackAttempts {
     }
     // A bucket's policy denies all uploads for a weekend, or a disk is full. Each queued file would
     // find that out again every minute. One at a time is enough, and any success releases the rest.
-    if (attempts >= stuckAttempts && hasCode(error, "PermissionDenied", "NoSpace"))
+    if (attempts >= stuckAttempts && isRefusedByStore(pending))
       pending.pause = { reason: "storeRefuses", untilMs: Infinity, next: pending.pause };
     logger.warn(
       { op: op.id, attempts, error: error.message },

@@ -26,6 +26,7 @@ import { minGainIds, placeOf } from "../state/writeback/places.ts";
 import { PathOrder } from "./path-order.ts";
 import {
   enter,
+  isRefusedByStore,
   type Lane,
   laneOf,
   type Pause,
@@ -173,6 +174,14 @@ export class MountQueue {
       if (examples.push({ op: pending.op, attempts, error }) === maxExamples) break;
     }
     return { count: this.#stuck.size, examples };
+  }
+
+  /** Returns an operation that the UFS keeps refusing. Checks only a sample. */
+  firstRefused(): PendingWriteback | undefined {
+    let left = alwaysHeld;
+    for (const pending of this.#stuck)
+      if (left-- === 0 || isRefusedByStore(pending)) return left < 0 ? undefined : pending;
+    return undefined;
   }
 
   /** Returns whether the UFS keeps denying an operation below `directory`. Checks only a sample. */

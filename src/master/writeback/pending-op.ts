@@ -60,6 +60,7 @@ export interface PendingWriteback {
   /** Failed attempts in this leader term. */
   attempts: number;
   error: string | undefined;
+  errorCode?: ErrorCode | undefined;
   /** The code of `error`, if the UFS refused the last attempt. */
   refusal?: ErrorCode | undefined;
   /** True if the last attempt found that the file's data is lost. */
@@ -76,6 +77,11 @@ export interface PendingWriteback {
   isExpedited: boolean;
   /** Cancels the attempt in flight. */
   cancel: AbortController | undefined;
+}
+
+/** Returns whether the last attempt met a refusal that lasts until somebody changes the UFS. */
+export function isRefusedByStore({ errorCode }: PendingWriteback): boolean {
+  return errorCode === "PermissionDenied" || errorCode === "NoSpace";
 }
 
 /** Moves an operation to its next phase. */

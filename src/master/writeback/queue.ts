@@ -26,6 +26,7 @@ import {
 import { ExpeditedOps } from "./expedited.ts";
 import { UfsSpace } from "./ufs-space.ts";
 import { untilSearched } from "./lost-uploads.ts";
+import { behindSinceMs } from "./status/backlog-age.ts";
 import { isStillRead } from "./task-builder.ts";
 import { isSmall, opsPerBatch } from "./small-batch.ts";
 import { pendingWritebackOpsPage } from "../reads/listings.ts";
@@ -61,9 +62,12 @@ const conditionalWaitMs = 30_000;
 /** The current leader's progress on an operation. */
 export interface WritebackProgress {
   readonly isInFlight: boolean;
+  /** Also true while its result is being committed. */
+  readonly hasStarted: boolean;
   /** Failed attempts in this leader term. */
   readonly attempts: number;
   readonly error: string | undefined;
+  readonly errorCode: PendingWriteback["errorCode"];
   readonly refusal: PendingWriteback["refusal"];
 }
 
@@ -203,8 +207,9 @@ export class WritebackQueue {
   progressOf(mount: MountId, op: WritebackOpId): WritebackProgress | undefined {
     const pending = this.#queues.get(mount)?.writeback.get(op);
     if (pending === undefined) return undefined;
-    const { phase, attempts, error, refusal } = pending;
-    return { isInFlight: phase === "inFlight", attempts, error, refusal };
+    const { phase, attempts, error, errorCode, refusal } = pending;
+    const hasStarted = phase === "inFlight" || phase === "committing";
+    return { isInFlight: phase === "inFlight", hasStarted, attempts, error, errorCode, refusal };
   }
 
   /** Returns why a queued operation waits, or "now" if it has started or is about to. */
@@ -230,6 +235,16 @@ export class WritebackQueue {
   /** Counts a mount's operations that failed permanently or keep failing. */
   stuck(mount: MountId): StuckOps {
     return this.#queues.get(mount)?.writeback.stuck() ?? { count: 0, examples: [] };
+  }
+
+  /** Returns the error with which a mount's UFS refuses operations, and for how long none has passed. */
+  refusalOf(mount: MountId): { readonly error: string; readonly forMs: number } | undefined {
+    const refused = this.#queues.get(mount)?.writeback.firstRefused();
+    if (refused === undefined) return undefined;
+    // The mount may have been idle before the operation was queued.
+    const sinceMs = behindSinceMs(this.#options.reader, refused.op) ?? 0;
+    const ageMs = this.#options.clock.wallMs() - sinceMs;
+    return { error: refused.error!, forMs: Math.min(ageMs, this.quietMs(mount)) };
   }
 
   /** Returns whether a mount's backlog is caused by failing operations rather than a slow UFS. */

@@ -1,5 +1,6 @@
 /** Wire types for making unpersisted data durable, on worker disks or in the UFS. */
 import {
+  appended,
   boolean,
   type Infer,
   list,
@@ -50,6 +51,8 @@ export const flushProgress = struct({
   /** Whether an operation is in flight. */
   isActive: boolean,
   error: optional(text),
+  /** What the first operation with an error waits for, or else the first of all. */
+  waitsFor: appended(text),
 });
 export type FlushProgress = Infer<typeof flushProgress>;
 

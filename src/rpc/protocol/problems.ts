@@ -50,6 +50,7 @@ export const problemKinds = [
   "wrongCluster",
   "unclaimedData",
   "fullCache",
+  "ufsRefusesWrites",
 ] as const;
 
 /**

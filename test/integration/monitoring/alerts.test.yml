@@ -55,3 +55,21 @@ tests:
           - { labels: '{alertname="WeirWorkerSuspect"}', value: 1 }
           - { labels: '{alertname="WeirNatsDown"}', value: 1 }
           - { labels: '{alertname="WeirCpuStarved"}', value: 1 }
+
+  - name: old changes, a refusing store and foreign data fire, also across a change of leader
+    interval: 15s
+    input_series:
+      - { series: 'weir_cluster_writeback_oldest_age_seconds{instance="m1"}', values: 1900x9 stale }
+      - { series: 'weir_cluster_writeback_oldest_age_seconds{instance="m2"}', values: _x10 2000x14 }
+      - { series: 'weir_cluster_writeback_oldest_age_seconds{cluster="b"}', values: 600x24 }
+      - { series: 'weir_cluster_problems{kind="ufsRefusesWrites"}', values: 1x24 }
+      - { series: 'weir_cluster_problems{kind="wrongCluster"}', values: 1x24 }
+      - { series: 'weir_cluster_problems{kind="unclaimedData"}', values: 1x24 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="WeirWritebackBehind"}', value: 1 }
+          - { labels: '{alertname="WeirUfsRefusesWrites"}', value: 1 }
+          - { labels: '{alertname="WeirWrongCluster"}', value: 1 }
+          - { labels: '{alertname="WeirUnclaimedData"}', value: 1 }

@@ -40,7 +40,13 @@ describe("work without progress", () => {
     const examples = leaders < 3 ? [] : [{ op: op!, ...failure }];
     const writeback = {
       stuck: () => ({ count: examples.length, examples }),
-      progressOf: () => ({ ...failure, isInFlight: false, refusal: undefined }),
+      progressOf: () => ({
+        ...failure,
+        isInFlight: false,
+        hasStarted: false,
+        errorCode: undefined,
+        refusal: undefined,
+      }),
     };
     const reports = histories.flatMap((each) => each.report());
     return stuckWriteback(mount, reports, { reader, writeback, clusterTimeMs: 0 }).count;

@@ -35,7 +35,14 @@ describe("Staging objects in a UFS that keeps failing", () => {
         return { kind: "failed", taskId: 0, code: "NoSpace", message: "it is full" };
       },
     });
-    const progress = { isInFlight: false, attempts: 1, error: "it is full", refusal: undefined };
+    const progress = {
+      isInFlight: false,
+      attempts: 1,
+      error: "it is full",
+      refusal: undefined,
+      hasStarted: false,
+      errorCode: undefined,
+    };
     const writeback = { progressOf: () => progress, quietMs: () => quietMs };
     new Spiller({
       ...context,

@@ -23,6 +23,7 @@ import {
 import { disksText } from "../../format/disks-text.ts";
 import { problemsText } from "../../format/problems-text.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
+import { ageText } from "../../../lib/units.ts";
 import { printResult, countOf, countText, sheet, table } from "../../format/output.ts";
 import { stateOf } from "../../../client/admin/workers.ts";
 import { type Addresses, addressesOf } from "../../endpoints.ts";
@@ -32,6 +33,8 @@ import { versionText } from "./upgrade.ts";
 
 interface Status extends ClusterView, Partial<Addresses> {
   readonly upgrade?: UpgradeStatus | undefined;
+  readonly pendingWriteback?: number | undefined;
+  readonly oldestUnpersistedMs?: number | undefined;
   readonly problems: readonly Problem[];
   /** These do not affect the exit status. */
   readonly warnings: readonly Problem[];
@@ -93,6 +96,12 @@ function replicasText(count: number): string | undefined {
     : `${countOf(count, "file is", "files are")} under-replicated: see weir policy ls --under-replicated`;
 }
 
+function writebackText({ pendingWriteback: count, oldestUnpersistedMs }: Status) {
+  if (!count || oldestUnpersistedMs === undefined) return undefined;
+  const queued = `${countOf(count, "operation")} queued`;
+  return `${queued}; the oldest unpersisted change is ${ageText(oldestUnpersistedMs)} old`;
+}
+
 export function statusText(status: Status): string {
   const isAnySilent = status.masters.some(({ role }) => role === "unresponsive");
   const head = sheet([
@@ -101,6 +110,7 @@ export function statusText(status: Status): string {
     ["leader", status.leader ?? (isAnySilent ? "unknown" : "none")],
     ["inodes", status.inodes === undefined ? "unknown" : countText(status.inodes)],
     ["replicas", replicasText(status.underReplicatedPaths ?? 0)],
+    ["write-back", writebackText(status)],
     ["dashboard", status.endpoints?.http],
     ["S3 API", status.endpoints?.s3],
     [

@@ -20,6 +20,7 @@ import { bytesText } from "../../../lib/bytes-text.ts";
 import { printResult, countOf, countText, table } from "../../format/output.ts";
 import { limitOption } from "../policy/load-free-persist.ts";
 import { type Progress, withProgress } from "../../progress/progress.ts";
+import { explainingWriteback } from "../../progress/tasks.ts";
 import { exportUnclaimed } from "../../../client/admin/unclaimed-data.ts";
 import { workerApi } from "../../../rpc/protocol/worker-api.ts";
 
@@ -78,8 +79,9 @@ export function registerWorkers(program: Command, context: CliContext): void {
         const end = options.cancel === true;
         await client.replicas.drain(id, { end, bytesPerSecond: options.limit });
         const isWaitedFor = options.background !== true && !end;
+        const poll = explainingWriteback(client, "/");
         const unpersisted = await (isWaitedFor
-          ? withProgress(context, options, { label: "Draining", unit: "bytes" }, (progress) =>
+          ? withProgress(context, options, { label: "Draining", unit: "bytes", poll }, (progress) =>
               drained(context, client, name, progress),
             )
           : client.replicas.unpersistedOn(id));

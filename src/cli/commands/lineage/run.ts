@@ -8,6 +8,7 @@ import { type JobOptions, lineageOf, withJobOptions } from "./job-options.ts";
 import { printLineage } from "./lineage.ts";
 import { jobToTrace, runTraced, tracedBefore } from "./trace.ts";
 import { type Task, withProgress } from "../../progress/progress.ts";
+import { explainingWriteback } from "../../progress/tasks.ts";
 import { jobsTask } from "./job-progress.ts";
 import { printWarnings } from "./warnings.ts";
 import { type LiveOptions, withLiveOutput, withQuiet } from "./logs.ts";
@@ -86,7 +87,8 @@ async function record(
   options: JobOptions,
   { client, context, output }: Connected,
 ): Promise<void> {
-  const { id, action } = await withProgress(context, options, { label: "Persisting inputs" }, () =>
+  const task = { label: "Persisting inputs", poll: explainingWriteback(client, "/") };
+  const { id, action } = await withProgress(context, options, task, () =>
     client.jobs.submit(definition),
   );
   const verbs = { recorded: "Recorded", updated: "Updated", unchanged: "Already recorded" };

@@ -1,6 +1,7 @@
 /** `weir writeback`: pending and failed UFS changes, and conflicts with changes in the UFS. */
 import type { Command } from "commander";
-import { conflictOf, operationOf } from "../../../api/storage.ts";
+import { changesOf, conflictOf } from "../../../api/storage.ts";
+import type { WritebackOperation } from "../../../api/schemas/writeback.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import { durationText } from "../../../lib/units.ts";
@@ -31,32 +32,29 @@ export function registerWriteback(program: Command, context: CliContext): void {
   writeback.hook("preSubcommand", (_, chosen) => {
     const [word] = writeback.args;
     if (word === undefined || word.startsWith("-") || word === chosen.name()) return;
+    // A path can only be meant for `ls`.
+    if (word.startsWith("/")) return;
     const names = writeback.commands.map((each) => each.name()).join(", ");
     writeback.error(`unknown command '${word}', expected one of ${names}`);
   });
-  command("ls", "List pending write-back operations, oldest first (default)", [
+  command("ls [path]", "List pending write-back, oldest first, and what it waits for (default)", [
     "ls",
+    "ls /data/model.ckpt",
     "ls --failed",
     "ls --json | jq '.[] | select(.attempts > 0)'",
   ])
+    .addHelpText(
+      "after",
+      "\nWith a path, any user may list the changes at or below it, and files that are not queued are shown too.",
+    )
     .option("--failed", "List only failed operations, which must be retried or discarded")
-    .action((options: CommonOptions & { failed?: true }) =>
+    .action((given: string | undefined, options: CommonOptions & { failed?: true }) =>
       withClient(context, options, async (client, output) => {
-        const found = await client.writeback.list({ onlyFailed: options.failed === true });
-        printResult(output, found.map(operationOf), (all) =>
-          table(
-            ["ID", "OPERATION", "PATH", "STATE", "ATTEMPTS", "AGE", "ERROR"],
-            all.map(({ id, kind, path, to, state, attempts, ageMs, error }) => [
-              id,
-              kind,
-              to === undefined ? path : `${path} → ${to}`,
-              state,
-              attempts,
-              ageMs === undefined ? "" : durationText(ageMs),
-              error ?? "",
-            ]),
-          ),
-        );
+        const path = given === undefined ? undefined : parsePath(given);
+        const found: WritebackOperation[] = [];
+        const pages = client.writeback.pages({ onlyFailed: options.failed === true, path });
+        for await (const page of pages) found.push(...changesOf(page));
+        printResult(output, found, changesText);
       }),
     );
   registerRetryOrDiscard(command, context, {
@@ -73,6 +71,22 @@ export function registerWriteback(program: Command, context: CliContext): void {
     done: "discarded",
   });
   registerConflicts(command, context);
+}
+
+function changesText(changes: readonly WritebackOperation[]): string {
+  return table(
+    ["ID", "OPERATION", "PATH", "STATE", "ATTEMPTS", "AGE", "REASON", "ERROR"],
+    changes.map(({ id, kind, path, to, state, attempts, ageMs, detail, error }) => [
+      id ?? "-",
+      kind,
+      to === undefined ? path : `${path} → ${to}`,
+      state,
+      attempts,
+      ageMs === undefined ? "" : durationText(ageMs),
+      detail,
+      error ?? "",
+    ]),
+  );
 }
 
 function registerConflicts(command: AddCommand, context: CliContext): void {

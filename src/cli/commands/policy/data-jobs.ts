@@ -26,7 +26,7 @@ import {
 import { showPath } from "../../paths.ts";
 import { detailsText, progressText, timeText, workText } from "./data-job-text.ts";
 import { type Progress, type Task, withProgress } from "../../progress/progress.ts";
-import { walkingTask, removingTask } from "../../progress/tasks.ts";
+import { explainingWriteback, walkingTask, removingTask } from "../../progress/tasks.ts";
 
 const labels = {
   load: "Loading",
@@ -153,8 +153,12 @@ export async function untilFinished(
 }
 
 function taskOf(client: WeirClient, { work, path }: TreeOpInfo): Task {
-  if (work.kind === "data") return { label: labels[work.job.what], unit: "bytes" };
-  if (work.kind === "migrate" && !work.isDryRun) return { label: "Migrating", unit: "bytes" };
+  const poll = explainingWriteback(client, path ?? "/");
+  if (work.kind === "data") {
+    const { what } = work.job;
+    return { label: labels[what], unit: "bytes", ...(what === "persist" && { poll }) };
+  }
+  if (work.kind === "migrate" && !work.isDryRun) return { label: "Migrating", unit: "bytes", poll };
   if (path === undefined) return { label: "Waiting", unit: "entries" };
   if (work.kind === "remove") return removingTask(client, path);
   return walkingTask(work.kind === "change" ? "Changing" : "Scanning", client, path);

@@ -1,7 +1,8 @@
 /** Routes for the write-back queue and for conflicts with changes made directly in a UFS. */
-import { conflictOf, decodeId, encodeId, operationOf } from "../../../api/storage.ts";
+import { changesOf, conflictOf, decodeId, encodeId } from "../../../api/storage.ts";
 import { httpStatusOf, WeirError, withOutcomeUnknown } from "../../../lib/errors.ts";
 import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
+import type { WritebackCursor } from "../../../rpc/protocol/master/storage.ts";
 import type { Api } from "../api.ts";
 import { fromApiPath } from "../../../api/paths.ts";
 import { pathQuery } from "../../../api/schemas/common.ts";
@@ -14,6 +15,20 @@ const decisions = [
   ["discard", "Discard failed operations without applying them to the UFS"],
 ] as const;
 
+function cursorText({ mountId, op, ahead = 0, names }: WritebackCursor): string {
+  return `${mountId}-${op}-${names === undefined ? ahead : `f${encodeId(names.join("/"))}`}`;
+}
+
+function parseCursor(text: string): WritebackCursor {
+  const [, mountId, op, ahead = 0, path] = /^(\d+)-(\d+)(?:-(\d+)|-f(.*))?$/.exec(text)!;
+  return {
+    mountId: Number(mountId) as MountId,
+    op: Number(op) as WritebackOpId,
+    ahead: Number(ahead),
+    names: path === undefined ? undefined : decodeId(path).split("/").filter(Boolean),
+  };
+}
+
 export function writebackRoutes(api: Api): void {
   api.get(
     "/writeback",
@@ -21,17 +36,17 @@ export function writebackRoutes(api: Api): void {
       querystring: schemas.writebackQuery,
       response: { 200: schemas.writebackPage },
     }),
-    async ({ client, query: { after = "0-0", failed, limit } }) => {
-      const [mountId, op] = after.split("-").map(Number) as [MountId, WritebackOpId];
-      const [{ writeback, next }, total] = await Promise.all([
-        client.writeback.page({ after: { mountId, op }, onlyFailed: failed, limit }),
-        client.writeback.count(),
-      ]);
-      return {
-        total,
-        operations: writeback.map(operationOf),
-        next: next && `${next.mountId}-${next.op}`,
+    async ({ client: { writeback }, query: { after, failed, limit, path } }) => {
+      const request = {
+        after: after === undefined ? undefined : parseCursor(after),
+        path: path === undefined ? undefined : fromApiPath(path),
       };
+      const [page, { count, oldestMs }] = await Promise.all([
+        writeback.page({ ...request, onlyFailed: failed, limit }),
+        writeback.backlog(),
+      ]);
+      const next = page.next && cursorText(page.next);
+      return { total: count, oldestMs, operations: changesOf(page), next };
     },
   );
 

@@ -341,6 +341,11 @@ const internalEvents = new Set<FileEvent["kind"]>([
   "objectRemoved",
 ]);
 
+/** Returns the leader's wall time for this entry, in Unix milliseconds. */
+export function wallMsOf({ wallTime }: Context): number {
+  return Math.max(0, wallTime.sec * 1000 + Math.floor(wallTime.nsec / 1e6));
+}
+
 /** Applies an event to an inode's states, and `patch` to its other fields. Returns the new record. */
 export function transition(
   context: Context,
@@ -351,6 +356,10 @@ export function transition(
   const current = inodeOf(context.state, id)!;
   if (patch !== undefined || !internalEvents.has(event.kind)) context.notes.changes.inode(id);
   const changed = Object.assign(withPatch(current, patch ?? {}), statesAfter(current, event));
+  if (event.kind === "uploadQueued" && current.kind === "file")
+    Object.assign(changed, { behindSinceMs: current.behindSinceMs ?? wallMsOf(context) });
+  else if (event.kind === "storedEarlier" || changed.writeback.kind === "persisted")
+    Object.assign(changed, { behindSinceMs: undefined });
   return replaceInode(context, current, changed);
 }
 
@@ -361,6 +370,7 @@ export function patchInternal(
   patch: Partial<
     Pick<
       Inode,
+      | "behindSinceMs"
       | "removedIndex"
       | "movedIndex"
       | "gatheredAtMs"

@@ -184,6 +184,11 @@ export const inode = struct({
    */
   extentCount: unsigned(),
   ...stateFields,
+  /**
+   * Wall time at which the first upload since the last successful one was queued. Unlike an
+   * operation's `queuedWallMs`, it outlasts the rewrites that supersede that upload.
+   */
+  behindSinceMs: appended(unsigned()),
   /** The write lease. If its session has ended, another session may take it. */
   lease: optional(
     struct({
@@ -775,6 +780,11 @@ export const writebackOp = struct({
   moves: boolean,
   /** Cluster time at which the operation was queued. */
   queuedMs: appended(unsigned()),
+  /**
+   * The same in Unix milliseconds, only for ages that people see. Cluster time would understate those:
+   * it stops during downtime, and a new leader resumes it from the last entry, which may be hours old.
+   */
+  queuedWallMs: appended(unsigned()),
   /** Set once retries have stopped. The UFS is unchanged; an operator must retry or discard. */
   failed: appended(
     struct({

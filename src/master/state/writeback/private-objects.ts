@@ -105,6 +105,7 @@ export function hideOldObject(context: Context, op: WritebackOp): void {
     tombstone: undefined,
     moves: false,
     queuedMs: op.queuedMs,
+    queuedWallMs: op.queuedWallMs,
     hides: true,
   });
 }

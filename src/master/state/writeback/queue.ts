@@ -26,6 +26,7 @@ import {
   patchInternal,
   refuse,
   transition,
+  wallMsOf,
 } from "../context/context.ts";
 import { ufsMoveKey, writebackOpKey } from "../core/keys.ts";
 import {
@@ -102,6 +103,7 @@ export function queue(context: Context, request: Queued): WritebackOpId {
     tombstone,
     moves,
     queuedMs,
+    queuedWallMs: wallMsOf(context),
     arrival,
     isConditional,
     mergeable: request.mergeable,

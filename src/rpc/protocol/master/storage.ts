@@ -19,6 +19,7 @@ import { inodeId as inode } from "../ids.ts";
 import { method } from "../../tcp/method.ts";
 import { fileStatus, mountInfo, spaceOutlook, workerInfo, writeType } from "../namespace.ts";
 import { consistency, appliedIndex, nothing, optionalCaller } from "./fields.ts";
+import { writebackWait } from "../writeback-waits.ts";
 import { conditionalOutcome, observation } from "../conflicts.ts";
 
 const syncCounts = {
@@ -43,10 +44,38 @@ export const writebackEntry = struct({
   attempts: unsigned(),
   /** The error of the last attempt. */
   error: optional(text),
-  /** Time since the operation was queued. */
+  /** Time since the operation, or the first upload that it supersedes, was queued. */
   ageMs: optional(unsigned()),
+  wait: writebackWait,
 });
 export type WritebackEntry = Infer<typeof writebackEntry>;
+
+const writebackCursor = struct({
+  mountId: unsigned<MountId>(),
+  op: unsigned<WritebackOpId>(),
+  /** The number of the mount's operations up to `op`. */
+  ahead: appended(unsigned()),
+  /** Set once all operations are listed: the last path that was searched for unqueued files. */
+  names: appended(list(name)),
+});
+export type WritebackCursor = Infer<typeof writebackCursor>;
+
+const writebackQuery = {
+  after: optional(writebackCursor),
+  /** List only failed operations. */
+  onlyFailed: boolean,
+  limit: unsigned(),
+  caller: optionalCaller,
+};
+
+const writebackListing = struct({
+  writeback: list(writebackEntry),
+  /** Files whose current content has no operation, with absolute paths. */
+  unqueued: list(struct({ path: name, mountId: unsigned<MountId>(), wait: writebackWait })),
+  /** Cursor for the next page; absent on the last page. */
+  next: optional(writebackCursor),
+});
+export type WritebackListing = Infer<typeof writebackListing>;
 
 /** A state of one master's worker list. Versions are comparable only within an epoch. */
 const listVersion = struct({ epoch: unsigned(), version: unsigned() });
@@ -201,20 +230,20 @@ export const storageMethods = {
     }),
   ),
   /** Lists write-back operations by mount and id, starting after `after`. */
-  writeback: method(
-    "writeback",
-    struct({
-      after: optional(struct({ mountId: unsigned<MountId>(), op: unsigned<WritebackOpId>() })),
-      /** List only failed operations. */
-      onlyFailed: boolean,
-      limit: unsigned(),
-      caller: optionalCaller,
-    }),
-    struct({
-      writeback: list(writebackEntry),
-      /** Cursor for the next page; absent on the last page. */
-      next: optional(struct({ mountId: unsigned<MountId>(), op: unsigned<WritebackOpId>() })),
-    }),
+  writeback: method("writeback", struct(writebackQuery), writebackListing),
+  /** Like `writeback`, for what the caller may see at or below an inode, with unqueued files. */
+  writebackAt: method("writebackAt", struct({ inode, ...writebackQuery }), writebackListing),
+  /** Says in one line what the write-back at or below an inode waits for, if anything. */
+  writebackWait: method(
+    "writebackWait",
+    struct({ inode, caller: optionalCaller }),
+    struct({ waitsFor: optional(text) }),
+  ),
+  /** Counts all operations, and returns the age of the oldest change. It hurries none of them. */
+  writebackBacklog: method(
+    "writebackBacklog",
+    struct({}),
+    struct({ count: unsigned(), oldestMs: optional(unsigned()) }),
   ),
   /**
    * Syncs a directory with its UFS, unless a sync began at or after cluster time `since` (default:

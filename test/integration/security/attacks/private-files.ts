@@ -54,6 +54,16 @@ export const attacks: Attack[] = [
   attack("count the changes in a private directory", (master, { inode }) =>
     master.call(masterApi.pendingChanges, { inode, lastOp: undefined }, within),
   ),
+  attack("list the write-back in a private directory", (master, { inode }) =>
+    master.call(
+      masterApi.writebackAt,
+      { inode, after: undefined, onlyFailed: false, limit: 9 },
+      within,
+    ),
+  ),
+  attack("ask what write-back in a private directory waits for", (master, { inode }) =>
+    master.call(masterApi.writebackWait, { inode }, within),
+  ),
   attack("list below a private directory", (master, { directory }) =>
     master.call(masterApi.list, { directory, after: undefined, limit: 9, consistency }, within),
   ),

@@ -109,6 +109,7 @@ import {
   patchRights,
   type RightsPatch,
 } from "../../../../rpc/inode-rules/rights.ts";
+import { inheritAge } from "../../writeback/behind-since.ts";
 
 /** Returns a result with the inode's current status. */
 export function statusResult({ state }: Context, id: InodeId): StatusResult {
@@ -444,6 +445,7 @@ export function rename(context: Context, command: CommandOf<"rename">): ResultOf
   protectMoved(context, source.id, from.parent, to.parent);
   if (source.conflictIndex !== undefined)
     patchInode(context, source.id, { conflictIndex: undefined });
+  inheritAge(context, source, target?.behindSinceMs);
   const replacedProperties = passOnProperties(context, source, target);
   source = inodeOf(context.state, source.id)!;
   if (target !== undefined && prepareReplacement(context, source, target)) {

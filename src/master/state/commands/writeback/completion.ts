@@ -21,6 +21,7 @@ import {
   victimOf,
 } from "../../writeback/base-versions.ts";
 import { afterSkipped } from "../../conflicts/conflicts.ts";
+import { settleAge } from "../../writeback/behind-since.ts";
 import { asExecuted } from "../../writeback/overtaking.ts";
 import { passOnPlace } from "../../writeback/places.ts";
 import { guardsObject, hideOldObject } from "../../writeback/private-objects.ts";
@@ -98,6 +99,8 @@ function finish(
   if (op.action.kind === "persist" || op.action.kind === "rename")
     releaseName(context, targetNameOf(op));
   settle(context, op, { ...done, actedOn: done.stored && object?.fingerprint });
+  const hasRun = op.action.kind === "rename" ? !done.skipped : done.fingerprint !== undefined;
+  settleAge(context, op, { isStored: hasRun && done.error === undefined });
   if (node?.kind === "file") trackDefaultHeaders(context, op, node, base);
   // Record a conflict for a rename or delete that the worker skipped, but only if Weir expected an
   // object at the source or target path.

@@ -528,16 +528,11 @@ type UfsDone = Extract<TaskResult, { kind: "ufsDone" }>;
 /** Returns whether a finished action has removed data from the UFS, and not only hidden it. */
 function freesSpace(action: UfsAction, { movedToUnlinkedPath, files }: UfsDone): boolean {
   if (movedToUnlinkedPath === true) return false;
-  switch (action.kind) {
-    case "persist":
-      return action.layout.status.size < (action.base?.object?.size ?? 0);
-    case "rename":
-      return action.targetBase?.object !== undefined;
-    case "deleteFiles":
-      return (files?.movedToUnlinkedPath.length ?? 0) < action.files.length;
-    default:
-      return action.kind === "delete";
-  }
+  if (action.kind === "persist")
+    return action.layout.status.size < (action.base?.object?.size ?? 0);
+  if (action.kind === "rename") return action.targetBase?.object !== undefined;
+  if (action.kind !== "deleteFiles") return action.kind === "delete";
+  return (files?.movedToUnlinkedPath.length ?? 0) < action.files.length;
 }
 
 /** Returns whether a file that is open for writing has changed since its upload was queued. */

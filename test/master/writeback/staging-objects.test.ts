@@ -6,7 +6,6 @@ import { stagingPath } from "../../../src/lib/reserved-names.ts";
 import { mountKey } from "../../../src/master/state/core/keys.ts";
 import { Spiller } from "../../../src/master/writeback/spiller.ts";
 import { StagingObjects } from "../../../src/master/writeback/staging-objects.ts";
-import type { TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { turn } from "../../support/manual-clock.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 
@@ -31,7 +30,7 @@ describe("Staging objects in a UFS that keeps failing", () => {
       packedLayoutOf: () => undefined as never,
       run: async ({ kind }) => {
         tasks.push(kind);
-        if (isFull && kind === "deleteStaging") return { kind: "dropped", taskId: 0 } as TaskResult;
+        if (isFull && kind === "deleteStaging") return { kind: "dropped", taskId: 0 };
         return { kind: "failed", taskId: 0, code: "NoSpace", message: "it is full" };
       },
     });

@@ -7,7 +7,7 @@
  *
  * Such a queue can deadlock where Linux would not. A script holds a shared lock, a writer waits for
  * it, and the script's child, which is another owner, asks for a shared lock. So once the same
- * holder has blocked a waiter for `passAfterMs`, others may pass that waiter until the holder is gone.
+ * holder has blocked a waiter for `passAfter`, others may pass that waiter until the holder is gone.
  * The time doubles whenever that happens, so readers that are merely slow cannot starve it either.
  *
  * Invariants
@@ -18,6 +18,7 @@
  * 3. A session's `waits` lists all its waits, for deadlock detection and for the leader's timer.
  * 4. A waiter's `blocker` names an owner who holds a conflicting lock.
  */
+import { backoffMs } from "../../../lib/retry/retry.ts";
 import { addToGroup, addToSet, groupBy } from "../../../lib/collections/groups.ts";
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
@@ -53,7 +54,8 @@ const longestOwner = 64;
 /** Maximum number of owners visited by deadlock detection. */
 const maxOwnersVisited = 100;
 
-const passAfterMs = 5000;
+/** How long one holder may block a waiter before others pass it. It doubles, so the waiter is served. */
+const passAfter = { firstMs: 5000, maxMs: Infinity };
 
 type Waiter = Locks["waiting"][number];
 
@@ -124,7 +126,7 @@ function blockedBy(context: Context, waiter: Waiter, obstacle: FileLock | undefi
 }
 
 function isStalled({ blocker, passCount = 0 }: Waiter, nowMs: number): boolean {
-  return blocker?.isPassed === false && nowMs - blocker.sinceMs >= passAfterMs * 2 ** passCount;
+  return blocker?.isPassed === false && nowMs - blocker.sinceMs >= backoffMs(passAfter, passCount);
 }
 
 /** Returns whether the leader should send `passLockWaiters` at this cluster time. */

@@ -332,7 +332,7 @@ function findRefusingUfs({ reader, writeback }: ProblemSources): Problem[] {
       kind: "ufsRefusesWrites",
       mountId: mount.id,
       message: `The UFS of ${mountLabel(reader, mount)} has refused all write-back for ${ageText(refusal.forMs)}: ${refusal.error}`,
-      hint: "Give it free space, or restore the permission to write. Write-back then resumes by itself",
+      hint: "Give it free space, restore the permission to write, or reduce its load. Write-back then resumes by itself",
     });
   });
 }

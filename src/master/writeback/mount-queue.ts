@@ -176,11 +176,20 @@ export class MountQueue {
     return { count: this.#stuck.size, examples };
   }
 
-  /** Returns an operation that the UFS keeps refusing. Checks only a sample. */
+  /** Returns an operation that the UFS keeps refusing or throttling. Checks only a sample. */
   firstRefused(): PendingWriteback | undefined {
     let left = alwaysHeld;
-    for (const pending of this.#stuck)
-      if (left-- === 0 || isRefusedByStore(pending)) return left < 0 ? undefined : pending;
+    for (const pending of this.#stuck) {
+      if (left-- === 0) break;
+      if (isRefusedByStore(pending)) return pending;
+    }
+    // A throttled attempt lasts 40 s, and few run at a time. In a long queue, many minutes pass
+    // before any operation counts as stuck.
+    left = alwaysHeld;
+    for (const pending of this.#pending.values()) {
+      if (left-- === 0) break;
+      if (pending.errorCode === "Busy") return pending;
+    }
     return undefined;
   }
 

@@ -82,6 +82,16 @@ describe("MountQueue", () => {
     assert.deepEqual([start(2200), start(9000)], [[3, 4], [5]]);
   });
 
+  it("counts an operation as refused after one throttled attempt, which lasts long", () => {
+    for (const op of [make(1, "a"), make(2, "b")]) writeback.put(op);
+    start(0);
+    const [denied, throttled] = [...writeback.all()];
+    writeback.stop(Object.assign(denied!, { attempts: 1, errorCode: "PermissionDenied" }));
+    assert.equal(writeback.firstRefused(), undefined);
+    writeback.stop(Object.assign(throttled!, { attempts: 1, errorCode: "Busy" }));
+    assert.equal(writeback.firstRefused(), throttled);
+  });
+
   it("lets a failed operation block others only if it removes something", () => {
     for (const op of [make(1, "a"), make(2, "a/b"), remove(3, "c"), make(4, "c")]) {
       writeback.put(op);

@@ -59,6 +59,8 @@ export interface Setup {
   readonly packageOf?: LocalClusterOptions["packageOf"];
   /** Whether clock faults also strike the FUSE mounts. */
   readonly skewsMounts?: boolean;
+  /** Whether each process has a session, and so a share of the processors, as under `weir start`. */
+  readonly ownSessions?: boolean;
   /** Names of further hosts, on which the workload starts processes itself. */
   readonly spareHosts?: readonly string[];
 }
@@ -224,7 +226,8 @@ async function makeWorld(
     hostOf: (name) => {
       const { address, command } = hostIn(surroundings, name);
       // As under `weir start`, each process competes for the processors with a session of its own.
-      return { address, command: faults.includes("busy-cpus") ? ["setsid", ...command] : command };
+      const hasSession = setup.ownSessions ?? faults.includes("busy-cpus");
+      return { address, command: hasSession ? ["setsid", ...command] : command };
     },
     environmentOf: (name, config) => environmentIn(surroundings, name, config),
     overrides: settingsOf(options, setup, surroundings),

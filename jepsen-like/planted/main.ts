@@ -1,16 +1,17 @@
 /**
  * Validates the fault tests: builds Weir with one known bug at a time and measures how long a
  * workload takes to detect it. Prints a Markdown table. Exits with status 1 if a bug is not
- * detected within five minutes.
+ * detected within five minutes. With `--soak`, does the same for the checkers of the tight soak.
  */
 import { spawn } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { readCommandLine, refuse } from "../../scripts/command-line.ts";
-import { misplaced, plant } from "../../test/mutation/mutant.ts";
+import { type Bug, misplaced, plant } from "../../test/mutation/mutant.ts";
 import { copyTree } from "../../test/mutation/tree.ts";
 import { type PlantedBug, plantedBugs } from "./bugs.ts";
+import { type SoakRun, soakRuns } from "./tight.ts";
 
 const root = resolve(import.meta.dirname, "../..");
 /** Durations of successive runs, each with a new seed. Most bugs appear in a short run. */
@@ -21,12 +22,14 @@ const errorTailBytes = 2000;
 const usage = `Usage: npm run planted -- [options]
   --only TEXT   Select bugs whose name contains TEXT (repeatable)
   --seed N      Set the fault seed of the first run; later runs increment it (default: 1)
+  --soak        Test the soak's tight profile. Its bugs share runs, which --only selects whole
   --list        List the selected bugs with their workloads and exit
 `;
 const { values } = readCommandLine("plant bugs", usage, {
   options: {
     only: { type: "string", multiple: true, default: [""] },
     seed: { type: "string", default: "1" },
+    soak: { type: "boolean", default: false },
     list: { type: "boolean", default: false },
   },
 });
@@ -34,17 +37,21 @@ const seed = Number(values.seed);
 if (!Number.isSafeInteger(seed)) {
   refuse(`Cannot use the seed "${values.seed}": expected an integer`, usage);
 }
-const chosen = plantedBugs.filter(({ bug }) => values.only.some((text) => bug.name.includes(text)));
-if (chosen.length === 0) {
+const isChosen = ({ name }: Bug) => values.only.some((text) => name.includes(text));
+const chosen = values.soak ? [] : plantedBugs.filter(({ bug }) => isChosen(bug));
+const chosenRuns = values.soak ? soakRuns.filter(({ bugs }) => bugs.some(isChosen)) : [];
+const soakBugs = chosenRuns.flatMap(({ bugs }) => bugs);
+if (chosen.length + soakBugs.length === 0) {
   refuse(`Cannot plant "${values.only.join(", ")}": no bug matches; see --list`, usage);
 }
 if (values.list) {
   for (const { bug, workload, nemesis } of chosen) {
     process.stdout.write(`${workload} (${nemesis}): ${bug.name}\n`);
   }
+  for (const { checker, name } of soakBugs) process.stdout.write(`soak (${checker}): ${name}\n`);
   process.exit(0);
 }
-const wrong = chosen.flatMap(({ bug }) => misplaced(root, bug));
+const wrong = [...chosen.map(({ bug }) => bug), ...soakBugs].flatMap((bug) => misplaced(root, bug));
 if (wrong.length > 0) {
   process.stderr.write(`${wrong.join("\n")}\n`);
   process.exit(1);
@@ -72,6 +79,36 @@ for (const planted of chosen) {
   process.stdout.write(
     `| ${[bug.name, workload, nemesis, after, by.replaceAll("|", "\\|")].join(" | ")} |\n`,
   );
+}
+for (const soakRun of chosenRuns) {
+  const lines = await soakWith(soakRun);
+  for (const { name, checker, shows } of soakRun.bugs) {
+    const by = lines.find((line) => line.startsWith(`  ${checker}: `) && shows.test(line))?.trim();
+    if (by === undefined) process.exitCode = 1;
+    const found = by === undefined ? ["NOT FOUND", ""] : [soakRun.time, by.slice(0, 200)];
+    const cells = [name, "soak", soakRun.phases, ...found];
+    process.stdout.write(`| ${cells.map((cell) => cell.replaceAll("|", "\\|")).join(" | ")} |\n`);
+  }
+}
+
+/** Returns the output of the tight soak with all bugs of a run, and copies it to standard error. */
+async function soakWith({ bugs, time, phases }: SoakRun): Promise<string[]> {
+  const planted = bugs.map((bug) => plant(place, bug));
+  try {
+    const build = await run(["scripts/build.sh", "programs"]);
+    if (build.status !== 0) throw new Error(`Cannot build the bugs of ${phases}: ${build.output}`);
+    const { output } = await run(
+      [
+        ...["scripts/jepsen.sh", "--profile", "tight", "--time", time, "--phases", phases],
+        ...["--timeout", "40s", "--out", mkdtempSync(join(place, "soak-"))],
+      ],
+      { WEIR_JEPSEN_MAIN: "jepsen-like/soak/main.ts" },
+    );
+    process.stderr.write(output);
+    return output.split("\n");
+  } finally {
+    for (const each of planted.toReversed()) each.undo();
+  }
 }
 
 /** Returns the first violation and the total run time, or undefined if every run passed. */
@@ -107,10 +144,10 @@ async function search({ bug, workload, nemesis }: PlantedBug) {
   }
 }
 
-async function run(script: readonly string[]) {
+async function run(script: readonly string[], environment: Record<string, string> = {}) {
   const child = spawn("sh", script, {
     cwd: place,
-    env: { ...process.env, WEIR_TEST_DIST: "1" },
+    env: { ...process.env, ...environment, WEIR_TEST_DIST: "1" },
     stdio: ["ignore", "pipe", "pipe"],
   });
   running = child;

@@ -9,24 +9,44 @@ import { growthProblems, growthText, judgeGrowth, shortestJudgedMs } from "./gro
 import { soakPlot } from "./plot.ts";
 import { Recorder } from "./recorder.ts";
 import { soak } from "./run.ts";
+import { reportTightSoak } from "./tight/main.ts";
+import { type Phase, phases } from "./tight/phases.ts";
 
 const usage = `Usage: npm run soak -- [options]
-  --time DURATION   duration of the work, from 1min to 2d (default: 20min)
-  --seed N          seed for faults and file sizes (default: random)
+  --profile NAME    "growth" looks for leaks under faults (default); "tight" checks progress and
+                    bounds with a slow store, a small cache and full disks
+  --time DURATION   duration of the work, from 1min (tight: 20s) to 2d (default: 20min)
+  --seed N          growth: seed for faults and file sizes (default: random)
+  --phases LIST     tight: some of ${Object.keys(phases).join(",")} (default: all)
+  --timeout TIME    tight: limit for anything that must happen eventually (default: 5min)
   --out DIR         directory for the plot, samples and logs (default: temporary, removed on success)
 
 Exit status: 0 if the run passed, 1 if it failed, 2 if it was too short to judge growth.
 `;
 const { values } = readCommandLine("run the soak test", usage, {
   options: {
+    profile: { type: "string", default: "growth" },
+    phases: { type: "string" },
+    timeout: { type: "string" },
     time: { type: "string", default: "20min" },
     seed: { type: "string", default: String(Math.floor(Math.random() * 1e6)) },
     out: { type: "string" },
   },
 });
-const { time, seed } = values;
+const { profile, time, seed } = values;
+const isTight = profile === "tight";
+if (!isTight && profile !== "growth")
+  refuse(`Cannot use --profile "${profile}": expected growth or tight`, usage);
+if (!isTight && (values.phases ?? values.timeout) !== undefined)
+  refuse("Cannot use --phases or --timeout without --profile tight", usage);
+const chosen = values.phases?.split(",") ?? Object.keys(phases);
+if (!chosen.every((name) => Object.hasOwn(phases, name)))
+  refuse(`Cannot use --phases "${chosen.join()}": there is no such phase`, usage);
+const timeoutMs =
+  duration.parse(values.timeout ?? "5min") ??
+  refuse(`Cannot use --timeout "${values.timeout}": expected a duration, such as 2min`, usage);
 const durationMs = duration.parse(time) ?? 0;
-if (durationMs < 60_000 || durationMs > 2 * 86_400_000)
+if (durationMs < (isTight ? 20_000 : 60_000) || durationMs > 2 * 86_400_000)
   refuse(`Cannot use --time "${time}": expected 1min to 2d, such as 20min or 2h`, usage);
 if (!/^\d{1,9}$/.test(seed)) refuse(`Cannot use --seed "${seed}": expected up to 9 digits`, usage);
 if (lacks("netns") || lacks("fuse") || lacks("s3"))
@@ -37,6 +57,10 @@ if (["cluster", "events.jsonl"].some((name) => existsSync(join(out, name))))
 
 process.env["AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED"] = "true";
 mkdirSync(out, { recursive: true });
+if (isTight) {
+  const options = { directory: out, durationMs, timeoutMs, phases: chosen as Phase[] };
+  process.exit(await reportTightSoak(options));
+}
 const recorder = new Recorder(out, durationMs);
 const { samples, events, victims } = recorder;
 const plot = (headline: string) =>

@@ -88,10 +88,10 @@ export class Recorder {
 }
 
 /** @throws AssertionError if `pending` hangs */
-export function unlessStuck<T>(pending: Promise<T>): Promise<T> {
+export function unlessStuck<T>(pending: Promise<T>, limitMs = stuckMs): Promise<T> {
   return new Promise((resolve, reject) => {
-    const message = `No result after ${stuckMs / 1000} s`;
-    const cancel = systemClock.after(stuckMs, () => reject(new AssertionError({ message })));
+    const message = `No result after ${limitMs / 1000} s`;
+    const cancel = systemClock.after(limitMs, () => reject(new AssertionError({ message })));
     pending.finally(cancel).then(resolve, reject);
   });
 }

@@ -1,10 +1,12 @@
 /** Measures a cluster's resources from outside: through /proc, its disks, a backup and the bucket. */
-import { lstat, mkdir, readdir, readFile } from "node:fs/promises";
+import { existsSync, statSync } from "node:fs";
+import { lstat, mkdir, readdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { paginateListObjectsV2 } from "@aws-sdk/client-s3";
 import { temporaryPrefix } from "../../src/lib/reserved-names.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import type { RpcClient } from "../../src/rpc/tcp/client.ts";
+import { eventually } from "../../test/support/eventually.ts";
 import type { ControlledProcess } from "../../test/support/local-cluster.ts";
 import { run } from "../cluster/command.ts";
 import { hostIn } from "../cluster/surroundings.ts";
@@ -19,6 +21,16 @@ export async function probeHeaps(directory: string): Promise<void> {
   await mkdir((env["SOAK_HEAP_DIRECTORY"] = join(directory, "heaps")));
   const probe = new URL("heap-probe.js", import.meta.url).href;
   env["NODE_OPTIONS"] = `${env["NODE_OPTIONS"] ?? ""} --expose-gc --import ${probe}`;
+}
+
+/** Has the probed processes report their live heap now, and waits for those that still run. */
+export async function refreshHeaps(directory: string): Promise<void> {
+  const heaps = join(directory, "heaps");
+  await writeFile(join(heaps, "request"), String(Date.now()));
+  const askedMs = (await lstat(join(heaps, "request"))).mtimeMs;
+  const isAwaited = (name: string) =>
+    existsSync(`/proc/${name}`) && statSync(join(heaps, name)).mtimeMs < askedMs;
+  await eventually("live heaps", async () => !(await readdir(heaps)).some(isAwaited), 120_000);
 }
 
 /** Omits the values that cannot be read, as during a fault. The verdict notices long gaps. */
@@ -53,7 +65,7 @@ export async function takeSamples(
     addProcess(`mount-${i + 1}`, servers[0]?.pid);
     addProcess(`supervisor-${i + 1}`, pid);
   }
-  addProcess("gateway", world.gateways[0]!.pid);
+  addProcess("gateway", world.gateways[0]?.pid);
   const hidden = hiddenKeys(world).then(({ length }) => length);
   add("Hidden UFS objects", "bucket", hidden);
   return (await Promise.all(pending)).flat();

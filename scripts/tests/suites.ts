@@ -59,6 +59,13 @@ export const suites: readonly Suite[] = [
   },
   { name: "counts", summary: "limits on requests, bytes and log entries", schedule: "required" },
   {
+    name: "short-soak",
+    summary: "progress, bounds and silence with a slow store, a small cache and full disks",
+    schedule: "required",
+    needs: ["netns", "s3", "fuse"],
+    commands: { tight: "npm run --silent soak -- --profile tight --time 45s --timeout 3min" },
+  },
+  {
     name: "long-counts",
     summary: "such limits for reads of buckets and for real programs",
     schedule: "alternating",

@@ -25,7 +25,7 @@ export async function scrape(server: ControlledProcess): Promise<Scrape> {
 }
 
 /** Returns all calls that a server has answered, by method. */
-export function callsIn({ text }: Scrape): Map<string, number> {
+export function callsIn({ text }: Pick<Scrape, "text">): Map<string, number> {
   const rows = text.matchAll(/^weir_rpc_duration_seconds_count\{.*method="(\w+)".*\} (\d+)$/gm);
   return new Map([...rows].map(([, method, count]) => [method!, Number(count)]));
 }

@@ -59,7 +59,8 @@ export async function surround(options: SurroundOptions): Promise<Surroundings> 
       atTheEnd(() => disk.close());
       disks.set(name, disk);
     }
-    await disks.get(owners[0]!)!.probe();
+    // Any sync(2) on the machine spoils the probe, so a run that only fills disks does without.
+    if (faults.some((kind) => !kind.startsWith("fill-"))) await disks.get(owners[0]!)!.probe();
   };
   await madeFor("masters' disks", () => mountFor(masters));
   await madeFor("workers' disks", () => mountFor(workers));

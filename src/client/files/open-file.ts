@@ -76,8 +76,8 @@ export class SharedFile {
   /** Resolves when the close that ends a draft has reached the masters, or has failed. */
   closed: Promise<unknown> | undefined;
   /**
-   * The masters may retain more than `held` lists, because this client has sent an unlink or has
-   * inherited the open file from an earlier process.
+   * The masters may retain more than `held` lists, because this client has sent an unlink,
+   * released a version, or inherited the open file from an earlier process.
    */
   mayBeHeld = false;
   /** Old file versions that the masters keep from deletion because this client still reads them. */

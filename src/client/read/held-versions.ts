@@ -92,6 +92,9 @@ export class HeldVersions {
     for (const version of [...file.held]) {
       if (read.has(version)) continue;
       file.held.delete(version);
+      // Retaining a version has also retained the inode, which only the last close releases.
+      // Otherwise a log that another mount once appended to could never be reclaimed.
+      file.mayBeHeld = true;
       // Skip this if the file was closed meanwhile: `closed()` has already released all its
       // versions.
       if (this.#isOpen(file)) this.#release({ kind: "release", inode: file.inode, version });

@@ -1,7 +1,7 @@
 /** The loads and faults of a cycle. They run at the same time, and each removes its own files. */
 import assert from "node:assert/strict";
 import { randomInt } from "node:crypto";
-import { readFile } from "node:fs/promises";
+import { readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import type { WritebackOperation } from "../../../src/api/schemas/writeback.ts";
 import { sleep } from "../../../src/lib/clock.ts";
@@ -68,7 +68,11 @@ async function turns(cycle: Cycle): Promise<void> {
     );
     const written = cycle.turns.filter(({ kind }) => kind === "append").map((each) => each.client);
     const isComplete = stored.trimEnd().split("\n").sort().join() === written.sort().join();
-    return isComplete ? [] : [`${directory}/append`];
+    if (isComplete) return [];
+    // The file is about to be removed.
+    const copy = join(world.cluster.directory, `${directory}-append`);
+    await writeFile(copy, stored);
+    return [`${directory}/append: ${written.length} lines were written, and ${copy} was stored`];
   };
   await cycle.persist(`/${directory}`, missing).end();
   await client.remove(`/${directory}`, { recursive: true });

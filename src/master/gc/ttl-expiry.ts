@@ -12,6 +12,8 @@
  * 3. Pinned files are not freed.
  * 4. Expiry never waits for a UFS. A scan that would add to a write-back backlog is suspended until
  *    a later round.
+ * 5. After a scan that found nothing to do, the next one waits until an entry expires, the namespace
+ *    changes, or a worker stores data. An idle cluster therefore neither scans nor asks workers.
  */
 import { sleepOn } from "../../lib/clock.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
@@ -24,8 +26,10 @@ import { type Inode, stateClock, type StateClock } from "../state/core/model.ts"
 import {
   expiresWhenEmpty,
   hasExpired,
+  type Lifetime,
   lifetimeIn,
   lifetimeOf,
+  ttlStartOf,
 } from "../state/policies/lifetimes.ts";
 import { bitOf, nearestValue, type Ttl } from "../state/core/path-policies.ts";
 import { primaryLinkOf, inodeOf, isReachable, treeOf } from "../state/core/queries.ts";
@@ -64,6 +68,8 @@ export interface TtlExpiryOptions extends LeaderContext, Omit<BacklogOptions, "r
    * Returns the current cluster time and wall time, as the leader would put them in a log entry.
    */
   readonly now: () => StateClock;
+  /** Returns a value that changes with the namespace, and whenever a worker stores data. */
+  readonly activity: () => string;
 }
 
 /** A TTL and the inode on which it is set. */
@@ -72,8 +78,17 @@ interface Found {
   readonly ttl: Ttl;
 }
 
+/** The conditions under which a scan need not be repeated. */
+interface Rest {
+  /** The `activity` before the scan began. */
+  readonly activity: string;
+  /** The wall time at which the next entry expires. 0 if the scan may have left work undone. */
+  untilSec: number;
+}
+
 interface Walk extends Found {
   readonly names: TreeWalk;
+  readonly rest: Rest;
 }
 
 export class TtlExpiry {
@@ -93,6 +108,8 @@ export class TtlExpiry {
    */
   #due = new Map<InodeId, number>();
   #nextDue = new Map<InodeId, number>();
+  /** The outcome of the last complete scan of each subtree. */
+  readonly #rests = new Map<InodeId, Rest>();
   #clockLookMs = 0;
   #isTrusted = false;
 
@@ -110,6 +127,7 @@ export class TtlExpiry {
     if ((treeOf(reader)?.ttls ?? 0) === 0) {
       this.#walk = undefined;
       this.#suspended.clear();
+      this.#rests.clear();
       return;
     }
     while (!leaderTerm.signal.aborted) {
@@ -117,7 +135,11 @@ export class TtlExpiry {
       this.#walk ??= await this.#nextWalk();
       if (this.#walk === undefined) return;
       const beganMs = clock.monotonicMs();
-      await this.#advance(this.#walk);
+      const { rest } = this.#walk;
+      await this.#advance(this.#walk).catch((thrown: unknown) => {
+        rest.untilSec = 0;
+        throw thrown;
+      });
       const tookMs = clock.monotonicMs() - beganMs;
       if (tookMs > 0) await sleepOn(clock, restFactor * tookMs, leaderTerm.signal);
     }
@@ -160,15 +182,22 @@ export class TtlExpiry {
       this.#nextDue.set(inode, due <= now && !isBlocked ? again : Math.min(due, again));
       const begun = this.#suspended.get(inode);
       if (isBlocked || (due > now && begun === undefined)) continue;
+      const activity = this.#options.activity();
+      const last = this.#rests.get(inode);
+      if (last?.activity === activity && this.#wallTime.sec < last.untilSec) continue;
+      const rest = { activity, untilSec: begun === undefined ? Infinity : 0 };
+      this.#rests.delete(inode);
       this.#suspended.delete(inode);
       const node = inodeOf(reader, inode);
       if (node === undefined || node.nlink === 0) continue;
-      if (node.kind !== "directory") await this.#expireFile(node, ttl);
-      else if (isReachable(reader, inode)) {
+      if (node.kind !== "directory") {
+        await this.#expireFile(node, ttl, rest);
+        this.#rests.set(inode, rest);
+      } else if (isReachable(reader, inode)) {
         // Skip subtrees that have their own TTL. A `delete` TTL also stops at mount points.
         const isExcluded = ({ policies = 0, mountPoint }: Inode) =>
           (policies & bitOf("ttl")) !== 0 || (mountPoint && ttl.action === "delete");
-        return { ...next, names: begun ?? new TreeWalk(reader, inode, isExcluded) };
+        return { ...next, rest, names: begun ?? new TreeWalk(reader, inode, isExcluded) };
       }
     }
   }
@@ -186,8 +215,8 @@ export class TtlExpiry {
       // Forget inodes whose TTL was removed.
       this.#due = this.#nextDue;
       this.#nextDue = new Map();
-      for (const inode of this.#suspended.keys())
-        if (!this.#due.has(inode)) this.#suspended.delete(inode);
+      for (const known of [this.#suspended, this.#rests])
+        for (const inode of known.keys()) if (!this.#due.has(inode)) known.delete(inode);
       this.#after = undefined;
       this.#isRoundRead = false;
       return false;
@@ -211,6 +240,7 @@ export class TtlExpiry {
     }
     const page = await walk.names.next(namesPerTurn);
     if (page === undefined) {
+      this.#rests.set(walk.inode, walk.rest);
       this.#walk = undefined;
       return;
     }
@@ -221,14 +251,21 @@ export class TtlExpiry {
     const lifetime = lifetimeIn(reader, page.directory);
     if (parent === undefined || lifetime === undefined) return;
     for (const { name, node } of page.found) {
-      if (!hasExpired(node, lifetime, this.#wallTime)) continue;
+      if (!this.#hasExpired(node, lifetime, walk.rest)) continue;
       if (lifetime.ttl.action === "delete") {
         // An entry that `expire` would keep must not cost a log entry in every scan.
         const isOver = node.kind !== "directory" || expiresWhenEmpty(node, parent, lifetime);
         if (isOver && isExpendable(reader, node)) expired.push(name);
       } else toFree.push(node);
     }
-    await this.#expire(page.directory, expired, toFree);
+    await this.#expire(page.directory, expired, toFree, walk.rest);
+  }
+
+  /** Ends `rest` when the inode expires, if that is still to come. */
+  #hasExpired(inode: Inode, lifetime: Lifetime, rest: Rest): boolean {
+    if (hasExpired(inode, lifetime, this.#wallTime)) return true;
+    rest.untilSec = Math.min(rest.untilSec, ttlStartOf(inode, lifetime).sec + lifetime.ttl.seconds);
+    return false;
   }
 
   get #wallTime(): StateClock["wallTime"] {
@@ -236,28 +273,35 @@ export class TtlExpiry {
   }
 
   /** Applies a TTL that is set directly on a file. */
-  async #expireFile(inode: Inode, ttl: Ttl): Promise<void> {
+  async #expireFile(inode: Inode, ttl: Ttl, rest: Rest): Promise<void> {
     const { reader } = this.#options;
-    if (!hasExpired(inode, lifetimeOf(inode, ttl), this.#wallTime)) return;
+    if (!this.#hasExpired(inode, lifetimeOf(inode, ttl), rest)) return;
     const link = primaryLinkOf(reader, inode.id);
     if (link === undefined) return;
-    if (ttl.action !== "delete") await this.#expire(link.parent, [], [inode]);
-    else if (isExpendable(reader, inode)) await this.#expire(link.parent, [link.name], []);
+    if (ttl.action !== "delete") await this.#expire(link.parent, [], [inode], rest);
+    else if (isExpendable(reader, inode)) await this.#expire(link.parent, [link.name], [], rest);
   }
 
-  async #replicasOf(inode: Inode): Promise<readonly CachedReplica[]> {
-    const { reader } = this.#options;
+  async #replicasOf(inode: Inode, rest: Rest): Promise<readonly CachedReplica[]> {
+    const { reader, lookup, plan } = this.#options;
+    const find: Caches["lookup"]["find"] = async (object) => {
+      const cached = await lookup.find(object);
+      if (cached.unanswered.length > 0) rest.untilSec = 0;
+      return cached;
+    };
     const isPinned = (treeOf(reader)?.pins ?? 0) > 0 && nearestValue(reader, inode.id, "pin");
-    return isPinned ? [] : await replicasToFree(this.#options, inode);
+    return isPinned ? [] : await replicasToFree({ reader, plan, lookup: { find } }, inode);
   }
 
   async #expire(
     directory: InodeId,
     names: readonly string[],
     toFree: readonly Inode[],
+    rest: Rest,
   ): Promise<void> {
     const { propose, drop, leaderTerm } = this.#options;
-    const replicas = (await Promise.all(toFree.map((file) => this.#replicasOf(file)))).flat();
+    const replicas = (await Promise.all(toFree.map((file) => this.#replicasOf(file, rest)))).flat();
+    if (replicas.length + names.length > 0) rest.untilSec = 0;
     if (replicas.length > 0) await drop(replicas, leaderTerm.signal);
     if (names.length === 0 || !this.#isTrusted) return;
     // Skip the deletion while write-back has a backlog. The next scan finds these names again.

@@ -353,6 +353,11 @@ export class WorkerRegistry {
     return this.#reports.get(worker)?.latest.pinRoomBytes;
   }
 
+  /** Returns the bytes that the worker has written to its tiers since its start, as last reported. */
+  tierWrittenBytes(worker: WorkerId): number | undefined {
+    return this.#reports.get(worker)?.latest.tierWrittenBytes;
+  }
+
   /** Returns the disk problems that the worker last reported. */
   disks(worker: WorkerId): DiskTrouble | undefined {
     return this.#reports.get(worker)?.latest.disks;

@@ -744,6 +744,8 @@ export const heartbeat = struct({
   held: appended(list(struct({ pinnedBytes: unsigned(), dirtyBytes: unsigned() }))),
   /** How much more pinned data the worker would load. */
   pinRoomBytes: appended(unsigned()),
+  /** Bytes written to all tiers since the worker started. */
+  tierWrittenBytes: appended(unsigned()),
 });
 
 /** The fields that name a rate limit. */

@@ -343,6 +343,9 @@ export class WorkerHeartbeat {
             pinsAfter: this.#options.pins.after,
             held: blockStore.tiers.map((tier) => blockStore.index.heldIn(tier)),
             pinRoomBytes: blockStore.uses.pinRoomBytes,
+            tierWrittenBytes: blockStore.tiers
+              .flatMap(({ directories }) => directories)
+              .reduce((sum, { writtenBytes }) => sum + writtenBytes, 0),
             disks: blockStore.diskTrouble,
             term: this.#tasks.term,
             ending: this.#tasks.ending,

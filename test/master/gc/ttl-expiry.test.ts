@@ -14,6 +14,8 @@ describe("TTL scans", () => {
   let fixture: LeaderFixture;
   let dropped: CachedReplica[];
   let jumpedSeconds = 0;
+  let lookups = 0;
+  let activity = 0;
   const fixtures: LeaderFixture[] = [];
 
   function begin(next = new LeaderFixture()): void {
@@ -21,8 +23,16 @@ describe("TTL scans", () => {
     fixtures.push(next);
     dropped = [];
     const { machine, caches, propose, leaderTerm, clock, dispatcher } = fixture;
+    machine.onApplied = () => activity++;
     new TtlExpiry({
       ...caches,
+      lookup: {
+        find: (object) => {
+          lookups++;
+          return caches.lookup.find(object);
+        },
+      },
+      activity: () => String(activity),
       reader: machine.state,
       propose,
       drop: (replicas, signal) => {
@@ -156,6 +166,25 @@ describe("TTL scans", () => {
     );
     assert.equal(machine.exists("/t/stored"), true);
   });
+
+  for (const path of ["/t", "/t/f"]) {
+    it(`ask no worker about freed files until one stores data, with the TTL on ${path}`, async () => {
+      const { machine, cached } = fixture;
+      const worker = fixture.worker("w", obey);
+      machine.mkdir("/t");
+      const file = machine.write("/t/f", 10, { session: machine.openSession(), holders: [worker] });
+      machine.settle();
+      set(path, { ttl: { seconds: 5, action: "free" } });
+      await pass(15);
+      lookups = 0;
+      await pass(30);
+      assert.equal(lookups, 0);
+      cached.put(worker, file, { from: 0, to: 10 });
+      activity++;
+      await pass(5);
+      assert.equal(dropped[0]?.inode, file.inode);
+    });
+  }
 
   it("suspend deletion during a clock jump", async () => {
     const { machine } = fixture;

@@ -34,6 +34,7 @@ export function startCleanup(
     isBacklogStuck: (mount) => writeback.isBacklogStuck(mount),
     drop,
     now,
+    activity: () => `${shared.changeCount()} ${workers.cacheActivity()}`,
   });
   startHousekeeping({
     ...shared,

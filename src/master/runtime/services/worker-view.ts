@@ -55,6 +55,16 @@ export class WorkerView {
     return evictionWatermark * quotaOf(workerOf(this.#reader, id)?.tiers ?? []) - heldBytes;
   };
 
+  /** Returns a value that changes whenever a worker stores or finds data. */
+  readonly cacheActivity = () =>
+    this.reachable()
+      .flatMap(({ id }) => [
+        id,
+        this.#registry.tierWrittenBytes(id),
+        ...this.#registry.usedBytes(id),
+      ])
+      .join();
+
   /** True if dirty data fills more than half of any worker's capacity. */
   readonly isCrowded = () =>
     workersOf(this.#reader).some(

@@ -48,18 +48,21 @@ export function lifetimeOf({ id }: Pick<Inode, "id">, ttl: Ttl): Lifetime {
   return { ttl, source: id, movedAt: undefined };
 }
 
+type Aging = Pick<Inode, "mtime" | "ctime" | "movedAt" | "content">;
+
 /** Returns whether the inode has expired at `now`. */
-export function hasExpired(
-  inode: Pick<Inode, "mtime" | "ctime" | "movedAt" | "content">,
-  { ttl, movedAt }: Lifetime,
-  now: Timestamp,
-): boolean {
+export function hasExpired(inode: Aging, lifetime: Lifetime, now: Timestamp): boolean {
+  return hasElapsed(ttlStartOf(inode, lifetime), lifetime.ttl.seconds, now);
+}
+
+/** Returns the time from which the inode's TTL counts. */
+export function ttlStartOf(inode: Aging, { movedAt }: Lifetime): Timestamp {
   let from = laterOf(inode.mtime, inode.ctime);
   const foundAt = sourceOf(inode)?.since;
   if (foundAt !== undefined) from = laterOf(from, { sec: foundAt, nsec: 0 });
   if (inode.movedAt !== undefined) from = laterOf(from, inode.movedAt);
   if (movedAt !== undefined) from = laterOf(from, movedAt);
-  return hasElapsed(from, ttl.seconds, now);
+  return from;
 }
 
 /**

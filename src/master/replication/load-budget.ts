@@ -1,11 +1,12 @@
 /**
  * Counts the cache space that one load job uses on each worker. Without a limit, a load that exceeds
- * the cache would evict its own first files and report success. A new leader counts only the files
- * that remain.
+ * the cache would evict its own first files and report success. The shares of finished files are part
+ * of the job's replicated progress, so a new leader continues the count.
  */
 import { bytesText } from "../../lib/bytes-text.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import type { CacheShares } from "../../rpc/protocol/leader-commands.ts";
 
 export class LoadBudget {
   readonly #roomOn: (worker: WorkerId) => number;
@@ -14,8 +15,9 @@ export class LoadBudget {
   readonly #shares = new Map<InodeId, [WorkerId, number][]>();
 
   /** `roomOn` returns the bytes that a worker can cache beside its pinned and dirty data. */
-  constructor(roomOn: (worker: WorkerId) => number) {
+  constructor(roomOn: (worker: WorkerId) => number, finished: CacheShares) {
     this.#roomOn = roomOn;
+    for (const { worker, bytes } of finished) this.#used.set(worker, bytes);
   }
 
   fits(worker: WorkerId, bytes: number): boolean {
@@ -46,8 +48,10 @@ export class LoadBudget {
     this.#shares.delete(inode);
   }
 
-  /** Makes a file's share final. */
-  finish(inode: InodeId): void {
+  /** Makes a file's share final, and returns it. */
+  finish(inode: InodeId): CacheShares {
+    const shares = this.#shares.get(inode) ?? [];
     this.#shares.delete(inode);
+    return shares.map(([worker, bytes]) => ({ worker, bytes }));
   }
 }

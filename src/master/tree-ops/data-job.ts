@@ -18,9 +18,15 @@ import type { InodeId, TreeOpId } from "../../lib/ids.ts";
 import { type PendingChanges, untilChangesPersisted } from "../../rpc/pending-changes.ts";
 import type { Actor, DataJob } from "../../rpc/protocol/namespace.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import { type FilesDone, maxFailures, maxTreeStep } from "../../rpc/protocol/leader-commands.ts";
+import {
+  type CacheShares,
+  type FilesDone,
+  maxFailures,
+  maxTreeStep,
+} from "../../rpc/protocol/leader-commands.ts";
 import { inodeOf, treeOpOf } from "../state/core/queries.ts";
-import { saturatingAdd } from "../state/tree-ops/progress.ts";
+import { LoadBudget } from "../replication/load-budget.ts";
+import { saturatingAdd, sumShares } from "../state/tree-ops/progress.ts";
 import type { LoadAttributes } from "../ufs-sync/attributes.ts";
 import { FileActions, type FileActionsOptions } from "./file-actions.ts";
 import {
@@ -69,6 +75,8 @@ interface ScannedEntry {
   /** Bytes of the file that are already processed. */
   settledBytes: number;
   end: FileOutcome | undefined;
+  /** The cache space that the file uses, once it has been processed. */
+  cached?: CacheShares;
 }
 
 /** A directory being processed, or the job's root if that is a file. */
@@ -102,8 +110,9 @@ export async function runDataJob(
   const treeOp = treeOpOf(options.reader, id);
   if (treeOp?.work.kind !== "data") return;
   setMaxListeners(0, signal);
-  const { root, caller, work } = treeOp;
-  await new Run({ id, root, job: work.job, caller }, options, signal).runToCompletion();
+  const { root, caller, work, cached = [] } = treeOp;
+  const budget = new LoadBudget(options.roomOn, cached);
+  await new Run({ id, root, job: work.job, caller, budget }, options, signal).runToCompletion();
 }
 
 /** A job's glob filter: which paths match, and which directories are worth descending into. */
@@ -130,6 +139,7 @@ class Run {
   readonly #selection: Selection;
   readonly #persists: boolean;
   readonly #actions: FileActions;
+  readonly #budget: LoadBudget;
   readonly #signal: AbortSignal;
   readonly #retry: Retry;
   readonly #options: DataJobOptions;
@@ -147,12 +157,14 @@ class Run {
       readonly root: InodeId;
       readonly job: DataJob;
       readonly caller: Actor;
+      readonly budget: LoadBudget;
     },
     options: DataJobOptions,
     signal: AbortSignal,
   ) {
     this.#id = params.id;
     this.#root = params.root;
+    this.#budget = params.budget;
     this.#selection = selectionOf(params.job.pattern);
     this.#persists = params.job.what === "persist";
     this.#actions = new FileActions(
@@ -371,6 +383,7 @@ class Run {
         .then((end) => {
           this.#inFlight--;
           entry.end = end;
+          entry.cached = this.#budget.finish(inode);
           entry.settledBytes = sizeNow();
           this.#notifyProgress();
         });
@@ -485,5 +498,6 @@ function sumOf(part: readonly ScannedEntry[]): Omit<FilesDone, "movedBytes"> {
     const { code, detail } = end;
     if (failures.length < maxFailures) failures.push({ inode, code, detail });
   }
-  return { ...sum, matchedBytes: bytesOf(part), failures };
+  const cached = sumShares(part.flatMap((entry) => entry.cached ?? []));
+  return { ...sum, matchedBytes: bytesOf(part), failures, ...(cached.length > 0 && { cached }) };
 }

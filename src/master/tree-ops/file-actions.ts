@@ -16,7 +16,7 @@ import {
   type FileReplicasOptions,
   type CopyProgressCallback,
 } from "../replication/file-replicas.ts";
-import { LoadBudget } from "../replication/load-budget.ts";
+import type { LoadBudget } from "../replication/load-budget.ts";
 import { RateLimiter } from "../runtime/rate-limit.ts";
 import { surplusReplicas, replicaPolicyOf } from "../replication/target-replicas.ts";
 import { execute, type Propose } from "../runtime/leader-loop.ts";
@@ -66,6 +66,7 @@ export class FileActions {
     params: {
       readonly job: DataJob;
       readonly caller: Actor;
+      readonly budget: LoadBudget;
       /** Called when work finishes, so that another file may be started. */
       readonly onSlotFreed: () => void;
     },
@@ -76,7 +77,7 @@ export class FileActions {
     this.#caller = params.caller;
     this.#onSlotFreed = params.onSlotFreed;
     this.#rateLimit = new RateLimiter(options.clock);
-    this.#budget = new LoadBudget(options.roomOn);
+    this.#budget = params.budget;
     this.#signal = signal;
   }
 
@@ -120,7 +121,6 @@ export class FileActions {
     try {
       await this.#settle(node, onProgress);
     } finally {
-      this.#budget.finish(inode);
       end();
     }
   }

@@ -358,6 +358,11 @@ export class WorkerRegistry {
     return this.#reports.get(worker)?.latest.tierWrittenBytes;
   }
 
+  /** Returns how much the worker's tiers can really hold, as last reported. */
+  capacityBytes(worker: WorkerId): number | undefined {
+    return this.#reports.get(worker)?.latest.capacityBytes;
+  }
+
   /** Returns the disk problems that the worker last reported. */
   disks(worker: WorkerId): DiskTrouble | undefined {
     return this.#reports.get(worker)?.latest.disks;

@@ -120,6 +120,10 @@ const checkedEntry = struct({
 /** Maximum number of failures that one step reports individually. */
 export const maxFailures = 8;
 
+/** Bytes of cache space on workers. */
+export const cacheShares = list(struct({ worker: workerId, bytes: unsigned() }));
+export type CacheShares = Infer<typeof cacheShares>;
+
 /** Results for the files processed in one step of a load, free, persist or replicate job. */
 export const filesDone = struct({
   /** Number and total size of the files that the job selected. */
@@ -139,6 +143,8 @@ export const filesDone = struct({
    * after (`is`) this step. A step whose `was` differs from the stored value is rejected as stale.
    */
   ahead: appended(struct({ was: unsigned(), is: unsigned() })),
+  /** The cache space that the finished files of a load use. */
+  cached: appended(cacheShares),
 });
 export type FilesDone = Infer<typeof filesDone>;
 

@@ -746,6 +746,8 @@ export const heartbeat = struct({
   pinRoomBytes: appended(unsigned()),
   /** Bytes written to all tiers since the worker started. */
   tierWrittenBytes: appended(unsigned()),
+  /** The sum of the quotas of the usable tiers, each limited by the space on its disks. */
+  capacityBytes: appended(unsigned()),
 });
 
 /** The fields that name a rate limit. */

@@ -346,6 +346,9 @@ export class WorkerHeartbeat {
             tierWrittenBytes: blockStore.tiers
               .flatMap(({ directories }) => directories)
               .reduce((sum, { writtenBytes }) => sum + writtenBytes, 0),
+            capacityBytes: blockStore.tiers
+              .filter(({ isInService }) => isInService)
+              .reduce((sum, { limitBytes }) => sum + Math.floor(limitBytes), 0),
             disks: blockStore.diskTrouble,
             term: this.#tasks.term,
             ending: this.#tasks.ending,

@@ -61,7 +61,7 @@ describe("data jobs", () => {
   afterEach(() => fixture.end());
 
   /** Starts a leader term that shares only the clock, state and workers with the previous one. */
-  function leaderTerm(): void {
+  function leaderTerm(term = fixture.leaderTerm): void {
     const { machine, propose, locations, dispatcher, clock } = fixture;
     const common = {
       ...fixture.caches,
@@ -98,7 +98,7 @@ describe("data jobs", () => {
     const service = new TreeOps({
       loadAttributes: () => Promise.resolve(),
       ...common,
-      leaderTerm: fixture.leaderTerm,
+      leaderTerm: term,
       load: (directory) => load(directory),
       runDataJob: (id, signal) =>
         runDataJob(id, signal, {
@@ -187,6 +187,23 @@ describe("data jobs", () => {
     leaderTerm();
     const { done, failed, failures } = await end(start("/t", {}));
     assert.deepEqual([done, failed, copied.length, failures[0]!.code], [10, 30, 10, "NoSpace"]);
+  });
+
+  it("count the space of a load's finished files under a new leader too", async () => {
+    stored(Array.from({ length: 40 }, (_, i) => `/t/${i < 10 ? "a" : "b/c"}/${i}`));
+    roomBytes = 105;
+    const { machine, leaderTerm: term } = fixture;
+    const ending = new AbortController();
+    machine.unload(machine.at("/t/b").id);
+    load = () => new Promise(() => undefined);
+    leaderTerm({ ...term, signal: ending.signal });
+    const id = start("/t", {});
+    await fixture.clock.until(eventually("the first files", () => stateOf(id).done === 10));
+    ending.abort();
+    load = () => Promise.resolve();
+    leaderTerm();
+    const { done, failed } = await end(id);
+    assert.deepEqual([done, failed], [20, 20]);
   });
 
   it("end with a failure if their tree is removed, although no step follows", async () => {

@@ -52,7 +52,9 @@ export class WorkerView {
   readonly roomOn = (id: WorkerId) => {
     const held = this.#registry.heldBytes(id);
     const heldBytes = held.reduce((sum, each) => sum + each.pinnedBytes + each.dirtyBytes, 0);
-    return evictionWatermark * quotaOf(workerOf(this.#reader, id)?.tiers ?? []) - heldBytes;
+    const capacityBytes =
+      this.#registry.capacityBytes(id) ?? quotaOf(workerOf(this.#reader, id)?.tiers ?? []);
+    return evictionWatermark * capacityBytes - heldBytes;
   };
 
   /** Returns a value that changes whenever a worker stores or finds data. */

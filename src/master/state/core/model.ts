@@ -65,6 +65,7 @@ import {
 } from "../../../rpc/protocol/conflicts.ts";
 import { inodeId, mountId, sessionId, workerId, writeId } from "../../../rpc/protocol/ids.ts";
 import { fileLock } from "../../../rpc/inode-rules/locks.ts";
+import { cacheShares } from "../../../rpc/protocol/leader-commands.ts";
 import { mountTarget } from "../../../rpc/protocol/tasks.ts";
 import { sessionHold, storedToken, user } from "../../../rpc/protocol/users.ts";
 import { clientProperties } from "../../../lib/object-properties.ts";
@@ -960,6 +961,8 @@ export const treeOp = struct({
    */
   skippedSince: appended(timestamp),
   movedBytes: appended(unsigned()),
+  /** The cache space that a load's finished files use, from which a new leader continues to count. */
+  cached: appended(cacheShares),
 });
 export type TreeOp = Infer<typeof treeOp>;
 

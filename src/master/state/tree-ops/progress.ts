@@ -7,8 +7,12 @@
  * 2. `meta/treeOps` lists the ids of all retained operations in ascending order.
  * 3. If a data policy started the operation, the outcome is recorded in that policy exactly once.
  */
-import type { InodeId, TreeOpId } from "../../../lib/ids.ts";
-import { type FilesDone, maxFailures } from "../../../rpc/protocol/leader-commands.ts";
+import type { InodeId, TreeOpId, WorkerId } from "../../../lib/ids.ts";
+import {
+  type CacheShares,
+  type FilesDone,
+  maxFailures,
+} from "../../../rpc/protocol/leader-commands.ts";
 import type { Timestamp, TreeWork } from "../../../rpc/protocol/namespace.ts";
 import { isLater } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -147,6 +151,14 @@ export function saturatingAdd(a: number, b: number): number {
   return Math.min(a + b, Number.MAX_SAFE_INTEGER);
 }
 
+/** Adds up the shares of each worker. */
+export function sumShares(shares: CacheShares): CacheShares {
+  const sums = new Map<WorkerId, number>();
+  for (const { worker, bytes } of shares)
+    sums.set(worker, saturatingAdd(sums.get(worker) ?? 0, bytes));
+  return Array.from(sums, ([worker, bytes]) => ({ worker, bytes }));
+}
+
 /** Accumulates one command's updates to a tree operation. */
 export class TreeProgress {
   readonly #context: Context;
@@ -199,6 +211,8 @@ export class TreeProgress {
     this.#now.matchedBytes = saturatingAdd(this.#now.matchedBytes, matchedBytes);
     this.#now.movedBytes = saturatingAdd(this.#now.movedBytes ?? 0, movedBytes);
     this.done += done;
+    if (files.cached !== undefined)
+      this.#now.cached = sumShares([...(this.#now.cached ?? []), ...files.cached]);
     const reported = failures.slice(0, maxFailures);
     for (const { inode, code, detail } of reported) this.fail(inode, code, detail);
     this.#now.failed += Math.max(0, failed - reported.length);

@@ -199,6 +199,14 @@ groups:
           summary: "Tiers are filling up, and data cannot be moved to the UFS"
           runbook: docs/operations/monitoring.md#weirspillfailing
 
+      - alert: WeirCacheFull
+        expr: max by (cluster) (weir_cluster_problems{kind="fullCache"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Pinned files or minimum replicas do not fit in the cache"
+          runbook: docs/operations/monitoring.md#weircachefull
+
       - alert: WeirConflicts
         expr: max by (cluster) (weir_cluster_problems{kind="conflicts"}) > 0
         for: 5m

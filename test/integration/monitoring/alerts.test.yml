@@ -73,3 +73,13 @@ tests:
           - { labels: '{alertname="WeirUfsRefusesWrites"}', value: 1 }
           - { labels: '{alertname="WeirWrongCluster"}', value: 1 }
           - { labels: '{alertname="WeirUnclaimedData"}', value: 1 }
+
+  - name: pins that do not fit fire only if that lasts
+    interval: 1m
+    input_series:
+      - { series: 'weir_cluster_problems{kind="fullCache",cluster="a"}', values: 1x16 }
+      - { series: 'weir_cluster_problems{kind="fullCache",cluster="b"}', values: 0x10 1x5 }
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{ labels: '{alertname="WeirCacheFull",cluster="a"}', value: 1 }]

@@ -241,6 +241,14 @@ groups:
             expires at {{ $value | humanizeTimestamp }}
           runbook: docs/operations/monitoring.md#weircertificateexpiring
 
+      - alert: WeirAuditFailing
+        expr: max by (cluster) (weir_cluster_problems{kind="failingAudit"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A master or worker cannot write its audit log"
+          runbook: docs/operations/monitoring.md#weirauditfailing
+
       - alert: WeirInsecure
         expr: max by (cluster) (weir_cluster_problems{kind="insecure"}) > 0
         for: 5m

@@ -402,7 +402,7 @@ function startRaft(
 /** Collects what the RPC handlers use. */
 function createParts(
   { config, own, logger, opened, late }: Startup,
-  { credentials, keyring, journal, metastore }: Storage,
+  { credentials, keyring, journal, metastore, audit }: Storage,
   running: Replica & Pick<MasterParts, "renewToken"> & { raft: RaftNode; leaderLink: LeaderLink },
 ): MasterParts {
   const { moves, leaderLink, ...components } = running;
@@ -412,6 +412,7 @@ function createParts(
     config,
     raft,
     journal,
+    audit,
     credentials,
     clock,
   });

@@ -73,6 +73,11 @@ export class AuditLog {
     this.#logger = logger;
   }
 
+  /** The error code of a file whose last write failed, if there is one. */
+  get failure(): string | undefined {
+    return Object.values(this.#files ?? {}).find(({ failure }) => failure !== undefined)?.failure;
+  }
+
   record(category: AuditCategory, event: AuditEvent): void {
     if (this.#files === undefined || (category === "denied" && !this.#admitsDenial(event))) return;
     const { principal, peer, operation, result } = event;
@@ -139,12 +144,13 @@ function lineOf(fields: object): string {
 class RotatingFile {
   /** Resolves when the buffer is empty. */
   writing: Promise<void> | undefined;
+  /** The error code of the last write, if that failed. */
+  failure: string | undefined;
   readonly #path: string;
   readonly #settings: Settings;
   readonly #logger: Logger;
   #buffer = "";
   #dropped = 0;
-  #isFailing = false;
 
   constructor(path: string, settings: Settings, logger: Logger) {
     this.#path = path;
@@ -178,13 +184,13 @@ class RotatingFile {
       this.#buffer = "";
       try {
         // A failed write may have left an incomplete line, so start the next record on a new line.
-        const start = this.#isFailing ? "\n" : "";
+        const start = this.failure === undefined ? "" : "\n";
         await this.#write(start + lines + (dropped === 0 ? "" : lineOf({ dropped })));
         this.#dropped -= dropped;
-        this.#isFailing = false;
+        this.failure = undefined;
       } catch (err) {
-        if (!this.#isFailing) this.#logger.error({ err }, "cannot write the audit log");
-        this.#isFailing = true;
+        if (this.failure === undefined) this.#logger.error({ err }, "cannot write the audit log");
+        this.failure = (err as NodeJS.ErrnoException).code ?? "an error";
         this.#dropped += lines.split("\n").length - 1;
       }
     }

@@ -439,6 +439,7 @@ export async function startWorker(
     onSchemes: preloadLibraries,
     throttles,
     natsProblem: () => connection.problem,
+    audit,
     pins,
     blockSizeBytes: own.blockSizeBytes,
     logger,

@@ -47,9 +47,11 @@ describe("the audit log", () => {
     writeFileSync(at(), "not a directory");
     log.record("admin", event);
     await log.close();
+    assert.equal(log.failure, "EEXIST");
     rmSync(at());
     log.record("admin", event);
     await log.close();
+    assert.equal(log.failure, undefined);
     assert.match(readFileSync(at("admin.log"), "utf8"), /"dropped":1\}/);
   });
 });

@@ -48,6 +48,8 @@ const checkOfProblem: Record<Problem["kind"], CheckName> = {
   wrongCluster: "masters",
   unclaimedData: "workers",
   fullCache: "workers",
+  quarantinedData: "workers",
+  failingAudit: "configuration",
   noWorkers: "workers",
   lostWorker: "workers",
   suspectWorker: "workers",

@@ -6,7 +6,12 @@ import type { InodeId } from "../../lib/ids.ts";
 import { ageText, clockOffsetText } from "../../lib/units.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
+import {
+  failingAudit,
+  maxExamples,
+  newProblem,
+  type Problem,
+} from "../../rpc/protocol/problems.ts";
 import type { Mount } from "../state/core/model.ts";
 import {
   canBeRecomputed,
@@ -71,6 +76,7 @@ type Finder = (sources: ProblemSources) => Problem[] | Promise<Problem[]>;
 const finders: readonly Finder[] = [
   findMissingWorkers,
   findWorkerDisks,
+  findFailingAudits,
   findNatsOutages,
   findLostFiles,
   findWrongUfsClocks,
@@ -178,6 +184,15 @@ function liveWorkers(reader: StateReader) {
 
 function findWorkerDisks({ reader, registry }: ProblemSources): Problem[] {
   return liveWorkers(reader).flatMap((each) => workerDiskProblems(each, registry.disks(each.id)));
+}
+
+function findFailingAudits({ reader, registry }: ProblemSources): Problem[] {
+  return liveWorkers(reader).flatMap(({ id, address }) => {
+    const code = registry.auditFailure(id);
+    return code === undefined
+      ? []
+      : { ...failingAudit(`worker ${id} at ${address}`, code), worker: id };
+  });
 }
 
 function findNatsOutages({ reader, registry }: ProblemSources): Problem[] {

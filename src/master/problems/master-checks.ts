@@ -16,6 +16,7 @@ import { MasterConnection } from "../../rpc/leader-discovery/master-connection.t
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import {
   deadMaster,
+  failingAudit,
   isWarning,
   newProblem,
   type Problem,
@@ -36,6 +37,7 @@ interface MasterChecksOptions {
   readonly config: Config;
   readonly raft: { members(): readonly MemberStatus[] };
   readonly journal: { oldestWriteAgeMs(): number };
+  readonly audit: { readonly failure: string | undefined };
   readonly credentials: Credentials | undefined;
   readonly clock: Clock;
 }
@@ -59,10 +61,12 @@ export class MasterChecks {
     cpuUse();
   }
 
-  /** Returns the problems of this master's disk and CPU. */
+  /** Returns the problems of this master's disk, audit log and CPU. */
   async own(): Promise<Problem[]> {
-    const [disk, use] = [await this.#diskProblems(), cpuStarvation()];
-    return use === undefined ? disk : [...disk, starvedMaster(this.#options.name, use)];
+    const { name, audit } = this.#options;
+    const [problems, use] = [[...(await this.#diskProblems())], cpuStarvation()];
+    if (audit.failure !== undefined) problems.push(failingAudit(`master ${name}`, audit.failure));
+    return use === undefined ? problems : [...problems, starvedMaster(name, use)];
   }
 
   async #diskProblems(): Promise<Problem[]> {

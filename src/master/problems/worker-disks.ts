@@ -1,5 +1,5 @@
 /**
- * Reports a worker's failing and full disks, and its unclaimed data, as cluster problems. Host paths
+ * Reports a worker's failing and full disks, and its unclaimed and quarantined data, as cluster problems. Host paths
  * appear only in the `examples` field, because only administrators can see it.
  */
 import type { WorkerId } from "../../lib/ids.ts";
@@ -11,7 +11,7 @@ export function workerDiskProblems(
   { id: worker, address }: { readonly id: WorkerId; readonly address: string },
   trouble: DiskTrouble | undefined,
 ): Problem[] {
-  const { failing = [], full = [], unclaimed } = trouble ?? {};
+  const { failing = [], full = [], unclaimed, quarantined = [] } = trouble ?? {};
   const disk = `A disk of worker ${worker} at ${address}`;
   const example = (path: string, detail: string) => [
     { path: Buffer.from(path).toString("latin1"), detail },
@@ -35,6 +35,15 @@ export function workerDiskProblems(
         count: blockFiles,
         message: `Worker ${worker} at ${address} keeps ${bytesText(bytes)} of unpersisted data that the masters do not know`,
         hint: `It is newer than a restored backup, or its writer vanished during fsync. Restore a newer backup, or save the data with weir workers export ${worker} DIR. Then run: weir workers discard ${worker}`,
+      }),
+    ),
+    ...quarantined.map(({ path, bytes }) =>
+      newProblem({
+        kind: "quarantinedData",
+        worker,
+        message: `Worker ${worker} at ${address} has quarantined ${bytesText(bytes)} of damaged data`,
+        hint: "Run weir fsck. Unless it finds lost files that you want to salvage, delete the quarantined files. Beyond 1 GiB, Weir deletes them after a week",
+        examples: example(path, "holds the quarantined files"),
       }),
     ),
     ...full.map((path) =>

@@ -334,6 +334,10 @@ export class WorkerRegistry {
     return this.#reports.get(worker)?.latest.natsProblem;
   }
 
+  auditFailure(worker: WorkerId): string | undefined {
+    return this.#reports.get(worker)?.latest.auditFailure;
+  }
+
   metricsUrl(worker: WorkerId): string | undefined {
     return this.#reports.get(worker)?.latest.metricsUrl;
   }

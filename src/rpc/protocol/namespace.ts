@@ -611,6 +611,8 @@ export const diskTrouble = struct({
   full: appended(list(text)),
   /** Dirty data that the masters do not know. It stays until an administrator discards it. */
   unclaimed: appended(unclaimedData),
+  /** Quarantine directories that hold data. */
+  quarantined: appended(list(struct({ path: text, bytes: unsigned() }))),
 });
 export type DiskTrouble = Infer<typeof diskTrouble>;
 

@@ -51,6 +51,8 @@ export const problemKinds = [
   "unclaimedData",
   "fullCache",
   "ufsRefusesWrites",
+  "quarantinedData",
+  "failingAudit",
 ] as const;
 
 /**
@@ -64,6 +66,7 @@ export function isWarning({ kind }: Problem): boolean {
     "wrongUfsClock",
     "slowRevalidation",
     "unfinalizedUpgrade",
+    "quarantinedData",
   ].includes(kind);
 }
 
@@ -116,6 +119,15 @@ export function unresponsiveMaster(master: string, address: string): Problem {
     hint:
       "Check its machine's load and network before you restart it. " +
       `If the machine is gone for good, run weir host remove ${master} if it had joined, or else: weir cluster replace ${master}`,
+  });
+}
+
+/** `server` names a master or worker, and `code` is the error of its last write. */
+export function failingAudit(server: string, code: string): Problem {
+  return newProblem({
+    kind: "failingAudit",
+    message: `The audit log of ${server} is losing records: its last write failed with ${code}`,
+    hint: "The server's log names the directory. Give it free space, or restore its owner and mode. The problem ends with the next record",
   });
 }
 

@@ -748,6 +748,8 @@ export const heartbeat = struct({
   tierWrittenBytes: appended(unsigned()),
   /** The sum of the quotas of the usable tiers, each limited by the space on its disks. */
   capacityBytes: appended(unsigned()),
+  /** The error code with which the audit log cannot be written. */
+  auditFailure: appended(text),
 });
 
 /** The fields that name a rate limit. */

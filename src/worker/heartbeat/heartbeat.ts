@@ -73,6 +73,7 @@ export interface HeartbeatOptions {
   readonly pins: Pick<Pins, "misplaced" | "after" | "take">;
   /** Returns why the worker cannot reach its NATS server. */
   readonly natsProblem?: () => string | undefined;
+  readonly audit?: { readonly failure: string | undefined };
   readonly blockSizeBytes: number;
   readonly logger: Logger;
   /** Called if the masters reject the worker or change its id. The worker must stop. */
@@ -355,6 +356,7 @@ export class WorkerHeartbeat {
             taskIds: this.#tasks.ids,
             retried: this.#tasks.retries.report(),
             natsProblem: this.#options.natsProblem?.(),
+            auditFailure: this.#options.audit?.failure,
             starvation: cpuStarvation(),
           },
           { deadlineMs: waitMs + responseTimeoutMs, signal },

@@ -217,7 +217,11 @@ export class BlockStore {
       const entry = { path, reason, blockFiles: this.dirtyCountIn(directory) };
       return [hangs ? { ...entry, hangs } : entry];
     });
-    if (damagedBlocks + failing.length + full.length + this.unclaimed.size === 0) return undefined;
+    const quarantined = directories
+      .filter(({ quarantine }) => quarantine.bytes > 0)
+      .map(({ quarantinePath: path, quarantine }) => ({ path, bytes: quarantine.bytes }));
+    const troubledCount = failing.length + full.length + quarantined.length;
+    if (damagedBlocks + troubledCount + this.unclaimed.size === 0) return undefined;
     let bytes = 0;
     for (const each of this.unclaimed.keys()) bytes += each.bytes;
     const unclaimed = { blockFiles: this.unclaimed.size, bytes };
@@ -227,6 +231,7 @@ export class BlockStore {
       failing,
       ...(full.length > 0 && { full }),
       ...(unclaimed.blockFiles > 0 && { unclaimed }),
+      ...(quarantined.length > 0 && { quarantined }),
     };
   }
 

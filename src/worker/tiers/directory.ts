@@ -31,6 +31,7 @@ import { batched } from "../storage/group-commit.ts";
 import { countWrites, openGuarded, type TierFile } from "../../lib/os/guarded-file.ts";
 import { MemoryFile } from "../../lib/os/memory-file.ts";
 import { syncPath, ignoring } from "../../lib/os/file-io.ts";
+import { Quarantine } from "./quarantine.ts";
 import { checkFormatOf } from "./stored-format.ts";
 import { type DirectoryLock, tryLockDirectory } from "../../lib/os/directory-lock.ts";
 
@@ -51,6 +52,7 @@ export class TierDirectory {
    * have been lost, and must be verified.
    */
   readonly bootId: number;
+  readonly quarantine = new Quarantine(this);
   readonly #blockFilesPath: string;
   readonly #lock: DirectoryLock | undefined;
   readonly #calls: DiskCalls;
@@ -249,7 +251,7 @@ export class TierDirectory {
     return join(this.path, "block-files");
   }
 
-  /** The quarantine directory, which holds unusable files until an operator deletes them. */
+  /** The quarantine directory, which holds unusable files for manual recovery. */
   get quarantinePath(): string {
     return join(this.path, "quarantine");
   }

@@ -73,13 +73,16 @@ export async function refreshFreeSpace(tiers: readonly Tier[]): Promise<void> {
   await Promise.all(tiers.flatMap(({ directories }) => directories.map((each) => each.look())));
 }
 
-/** Measures the free space of all tiers periodically, until `signal` aborts. */
+/** Measures the free space and the quarantine of all tiers periodically, until `signal` aborts. */
 export async function watchFreeSpace(
   { tiers, clock }: { readonly tiers: readonly Tier[]; readonly clock: Clock },
   signal: AbortSignal,
 ): Promise<void> {
   while (!signal.aborted) {
     await refreshFreeSpace(tiers);
+    const directories = tiers.flatMap((tier) => tier.directories);
+    // A failing disk is reported by other means.
+    await Promise.allSettled(directories.map(({ quarantine }) => quarantine.check(clock.wallMs())));
     await sleepOn(clock, pollIntervalMs, signal);
   }
 }

@@ -8,13 +8,15 @@ import { workerDiskProblems } from "../../../src/master/problems/worker-disks.ts
 import { isWarning } from "../../../src/rpc/protocol/problems.ts";
 
 describe("disk problems", () => {
-  it("include a master's journal write while it hangs", async () => {
+  it("include a master's journal write while it hangs, and its failing audit log", async () => {
     let ageMs = 11_000;
+    const audit = { failure: undefined as string | undefined };
     const checks = new MasterChecks({
       name: "master-1",
       config: loadConfig({ flags: { "master.dataDir": tmpdir() } }),
       raft: { members: () => [] },
       journal: { oldestWriteAgeMs: () => ageMs },
+      audit,
       credentials: undefined,
       clock,
     });
@@ -24,6 +26,8 @@ describe("disk problems", () => {
       (await checks.own()).filter((each) => !isWarning(each)),
       [],
     );
+    audit.failure = "ENOSPC";
+    assert.equal((await checks.own())[0]?.kind, "failingAudit");
     await checks.close();
   });
 

@@ -2,6 +2,7 @@
  * Runs a recorded job once: copies its inputs to local files, runs it, and stores its outputs as
  * dirty block files. The outputs stay invisible until the leader commits this attempt.
  */
+import { statfs } from "node:fs/promises";
 import { join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import { stageCode } from "../../lineage/code-tree.ts";
@@ -76,7 +77,10 @@ export async function runJob(
     const { taskId, lineage, epoch } = task;
     const { exitCode, durationMs } = ran;
     const answer = { kind: "jobDone", taskId, lineage, epoch, exitCode, durationMs } as const;
-    if (exitCode !== 0) return { ...answer, outputs: undefined };
+    if (exitCode !== 0) {
+      await noteFullDisk(root, options.log);
+      return { ...answer, outputs: undefined };
+    }
     const store = new OutputStore(options, epoch, signal);
     const collection = { ...attempt, store, leader, durationMs };
     const unrecordedCode = await unrecordedImports(root);
@@ -85,6 +89,15 @@ export async function runJob(
   } finally {
     await options.sweeper.remove(root, performance.now() - beganMs);
   }
+}
+
+/** Explains a failure in the job's log, because not every program reports a failed write. */
+async function noteFullDisk(root: string, log: OutputSink | undefined): Promise<void> {
+  const disk = await statfs(root).catch(() => undefined);
+  if (disk === undefined) return;
+  const hasInodes = disk.files === 0 || disk.ffree > 0;
+  if (hasInodes && disk.bavail * disk.bsize >= 1024 ** 2) return;
+  log?.write("stderr", Buffer.from("weir: the disk of the worker's scratch directory is full\n"));
 }
 
 /** Stores copies of an earlier run's outputs. No program runs, so nothing needs a sandbox. */

@@ -9,6 +9,8 @@
  *    too early.
  *    At an unmount and before the cluster stops, it is enough that nothing can read an unlinked file.
  * 2. A file's previous version stays while the file has changes that are not written back.
+ * 3. In a mount that was made read-only, only the directories of staging objects and of unlinked files
+ *    are swept.
  */
 import { sleepOn } from "../../lib/clock.ts";
 import { FailureLog } from "../../lib/retry/failure-log.ts";
@@ -32,6 +34,7 @@ import { allStagingRange, baseKey, garbageRange, inodeKey } from "../state/core/
 import {
   type Inode,
   inode as inodeSchema,
+  type Mount,
   staging,
   type WritebackOp,
 } from "../state/core/model.ts";
@@ -80,8 +83,8 @@ const mountEvents = new Set<StateEvent["kind"]>(["mounted", "mountUpdated", "unm
 export class LeftoverSweeper {
   readonly #options: LeftoverSweeperOptions;
   readonly #failures: FailureLog;
-  /** The writable mounts. The state no longer has a mount when its `unmounted` event arrives. */
-  #targets: MountTarget[] = [];
+  /** The mounts to sweep. The state no longer has a mount when its `unmounted` event arrives. */
+  readonly #targets = new Map<MountId, MountTarget>();
 
   constructor(options: LeftoverSweeperOptions) {
     this.#options = options;
@@ -95,7 +98,7 @@ export class LeftoverSweeper {
   /** Handles the events of an applied log entry. */
   applied(events: readonly StateEvent[]): void {
     for (const event of events) {
-      const gone = event.kind === "unmounted" && this.#targets.find(({ id }) => id === event.mount);
+      const gone = event.kind === "unmounted" && this.#targets.get(event.mount);
       if (gone) void this.#releaseUnlinked({ ...gone, id: unmountedId });
     }
     if (events.some(({ kind }) => mountEvents.has(kind))) this.#readTargets();
@@ -108,13 +111,15 @@ export class LeftoverSweeper {
       1,
     );
     if (garbage.length > 0)
-      await Promise.all(this.#targets.map((each) => this.#releaseUnlinked(each)));
+      await Promise.all([...this.#targets.values()].map((each) => this.#releaseUnlinked(each)));
   }
 
   #readTargets(): void {
-    this.#targets = mountsOf(this.#options.reader)
-      .filter(({ readOnly }) => !readOnly)
-      .map(mountTargetOf);
+    this.#targets.clear();
+    for (const mount of mountsOf(this.#options.reader)) {
+      const target = targetFor(mount, unlinkedDirectory);
+      if (target !== undefined) this.#targets.set(mount.id, target);
+    }
   }
 
   /** Deletes the unlinked files that no client or job needs, however young they are. Never rejects. */
@@ -251,9 +256,9 @@ export class LeftoverSweeper {
     const { reader, leaderTerm, leftoverAgeMs: ageMs } = this.#options;
     try {
       await sweepPages(async (page) => {
-        const mount = mountOf(reader, mountId);
-        if (mount?.readOnly !== false) return { candidates: [], after: undefined };
-        const task = { mount: mountTargetOf(mount), path, ageMs, ...page };
+        const mount = targetFor(mountOf(reader, mountId), path);
+        if (mount === undefined) return { candidates: [], after: undefined };
+        const task = { mount, path, ageMs, ...page };
         return await this.#run(task).finally(() => this.#pause());
       }, judge);
     } catch (thrown) {
@@ -274,6 +279,15 @@ export class LeftoverSweeper {
     await sleepOn(clock, stepPauseMs, leaderTerm.signal);
     leaderTerm.signal.throwIfAborted();
   }
+}
+
+/** Returns the UFS through which to sweep `path`, or undefined if nothing there may be deleted. */
+function targetFor(mount: Mount | undefined, path: string): MountTarget | undefined {
+  if (mount?.readOnly === false) return mountTargetOf(mount);
+  const isOwn = path === stagingDirectory || path === unlinkedDirectory;
+  if (mount?.wasWritable !== true || !isOwn) return undefined;
+  // With the mount's own id, a worker would reopen the mount as writable for all its users.
+  return { ...mountTargetOf(mount), id: unmountedId, readOnly: false };
 }
 
 /** Lists each page of a directory, and sends it again if `judge` finds unused files in it. */

@@ -159,6 +159,19 @@ describe("LeftoverSweeper", function () {
     assert.deepEqual(await sweep(), [...objects.slice(0, 2), ...unlinked.slice(0, 2)].sort());
   });
 
+  it("deletes its unlinked files from a mount that has become read-only", async () => {
+    const { machine, mounted } = world;
+    const paths = ["other", "cluster"].map((id) => unlinkedPath(999 as InodeId, id));
+    for (const path of paths) {
+      await put(mounted, "g", "x");
+      await mounted.delete("g", { of: "file", unlinked: { path, must: true } });
+    }
+    const mount = machine.inode(world.top).mountId;
+    const unchanged = { set: {}, unset: [], overlap: undefined, shared: undefined };
+    machine.done({ kind: "updateMount", mount, readOnly: true, ...unchanged });
+    assert.deepEqual(await sweep(), [paths[0]]);
+  });
+
   it("keeps the logs that an attempt refers to, or another cluster's", async () => {
     const { machine, mounted } = world;
     const outputs = [{ path: "/out", parent: world.top, name: "out" }];

@@ -149,7 +149,7 @@ class WorkerProcess {
       mounts: {
         use: () => world.mounted,
         wrongClockOf: () => undefined,
-        useOnce: () => Promise.reject(new Error("not used")),
+        useOnce: (_: unknown, use: (ufs: unknown) => unknown) => use(world.mounted),
       },
       readFile: (layout: FileLayout, _: AbortSignal, lost?: number) => bytesOf(world, layout, lost),
       holeBytesOf: async () => 0,

@@ -258,6 +258,7 @@ export function updateMount(context: Context, command: CommandOf<"updateMount">)
     ...spec,
     disks: disksWith({ ...spec, disks: kept }, command.disks),
     immutable,
+    ...(spec.readOnly && !mount.readOnly && { wasWritable: true }),
   });
   if (command.acceptDisks === true) forgetDirectoryId(context, mount.root);
   noteSyncOption(context, spec);

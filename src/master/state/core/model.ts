@@ -632,6 +632,8 @@ export const mount = struct({
   aheadOp: appended(unsigned()),
   /** The places of the latest uploads that left the queue with their file, for its successor. */
   leftPlaces: appended(list(struct({ parent: inodeId, name, place: unsigned<WritebackOpId>() }))),
+  /** The mount was once made read-only, so its UFS may have hidden files that no operation deletes. */
+  wasWritable: appended(boolean),
 });
 export type Mount = Infer<typeof mount>;
 

@@ -66,7 +66,12 @@ export class Compactor {
     });
     rewriteQueued(options, {
       operation: "Cannot look for files to compact",
-      list: (page) => inodesToCompact(options.reader, page),
+      list: (page) => {
+        // A file that is reaped leaves the queue without another turn.
+        for (const inode of this.#progress.keys())
+          if (inodeOf(options.reader, inode) === undefined) this.#progress.delete(inode);
+        return inodesToCompact(options.reader, page);
+      },
       rewrite: (inode) => this.#compactFile(inode, this.#progressOf(inode)),
     });
   }

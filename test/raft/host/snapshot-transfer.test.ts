@@ -78,6 +78,10 @@ class Transfers {
   /** Snapshots that are held. */
   held = 0;
   attempt = clean;
+  /** The time that passes before each attempt. */
+  stepMs = 60_000;
+  connections = 0;
+  #nowMs = 0;
   /** Why the receiver cannot install files. */
   refusal: ErrorCode | undefined;
   /** The formats of the attempted installs, in order. */
@@ -96,6 +100,7 @@ class Transfers {
 
   async run(attempt: Attempt): Promise<void> {
     this.attempt = attempt;
+    this.#nowMs += this.stepMs;
     if (attempt.isNewer) this.index += 10;
     if (attempt.restarts === "sender") {
       await this.#sender.stop();
@@ -159,7 +164,7 @@ class Transfers {
 
   get #clock(): Clock {
     return {
-      monotonicMs: () => 0,
+      monotonicMs: () => this.#nowMs,
       wallMs: () => 0,
       after: (_delayMs, callback) => {
         const fire = () => {
@@ -175,6 +180,7 @@ class Transfers {
   #makeSender(): SnapshotSender {
     const connect: Transport["connect"] = () => {
       const { fault } = this.attempt;
+      this.connections++;
       const [near, far] = wire(fault);
       this.#receiver.receive(new FramedSocket(far), "a");
       return Promise.resolve({
@@ -284,6 +290,19 @@ describe("a snapshot's transfer", function () {
       { numRuns: 150, endOnFailure: true },
     );
   });
+
+  it("backs off while the receiver cannot keep what it has received", () =>
+    withTempDir(async (directory) => {
+      const transfers = new Transfers(directory);
+      transfers.stepMs = 1000;
+      const fault = { kind: "cut", way: "there", afterBytes: 200 } as const;
+      for (let i = 0; i < 40; i++) await transfers.run({ ...clean, fault, restarts: "receiver" });
+      assert.equal(transfers.connections, 8);
+      transfers.stepMs = 60_000;
+      await transfers.run(clean);
+      assert.equal(transfers.appliedIndex, transfers.index);
+      await transfers.stop();
+    }));
 
   it("falls back to rows once when the receiver finds the files corrupt", () =>
     withTempDir(async (directory) => {

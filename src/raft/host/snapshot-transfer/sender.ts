@@ -12,12 +12,15 @@
  * 5. A follower whose next entries are in the overflow gets those instead of a snapshot.
  * 6. Snapshots are sent as raw database files if possible, and otherwise as verified key-value
  *    rows.
+ * 7. Transfers that keep starting over, as to a follower whose disk is too small, back off.
  */
 import { randomUUID } from "node:crypto";
 import { crc32 } from "../../../lib/codec/crc32.ts";
 import { type Clock, sleepOn } from "../../../lib/clock.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import type { Logger } from "../../../lib/logger.ts";
+import { policies } from "../../../lib/retry/policies.ts";
+import { backoffMs } from "../../../lib/retry/retry.ts";
 import { decode, encode } from "../../../lib/codec/schema.ts";
 import type { HeldSnapshot } from "../node-options.ts";
 import type { Transport } from "../network/transport.ts";
@@ -45,6 +48,8 @@ const burstMs = 50;
  */
 const pollMs = 5;
 const resendMs = 500;
+/** This many transfers in a row may start from the first chunk without a backoff. */
+const promptStarts = 3;
 
 export interface SnapshotSenderOptions {
   readonly take: () => Promise<HeldSnapshot>;
@@ -98,6 +103,8 @@ export class SnapshotSender {
    * Followers that failed to install raw database files, and must be sent key-value rows instead.
    */
   readonly #wantRows = new Set<NodeId>();
+  /** For each follower, the consecutive transfers that began with the first chunk, and when the last ended. */
+  readonly #starts = new Map<NodeId, { count: number; endedMs: number }>();
   readonly #stopping = new AbortController();
 
   constructor(options: SnapshotSenderOptions) {
@@ -191,7 +198,7 @@ export class SnapshotSender {
   async #sendTo(to: NodeId): Promise<void> {
     const { transport } = this.#options;
     const peer = transport.peerOf(to);
-    if (peer === undefined) return;
+    if (peer === undefined || this.#backsOff(to)) return;
     const { socket } = await transport.connect(peer, "snapshot");
     this.#sockets.add(socket);
     try {
@@ -199,16 +206,26 @@ export class SnapshotSender {
       try {
         await this.#stream(to, held, socket);
         this.#wantRows.delete(to);
+        this.#starts.delete(to);
         const advancedMs = this.#options.clock.monotonicMs();
         this.#catchingUp.set(to, { match: held.snapshot.meta.index, advancedMs });
         await this.#drop(to);
       } finally {
+        const starts = this.#starts.get(to);
+        if (starts !== undefined) starts.endedMs = this.#options.clock.monotonicMs();
         this.#expire(to, held);
       }
     } finally {
       this.#sockets.delete(socket);
       socket.close();
     }
+  }
+
+  #backsOff(to: NodeId): boolean {
+    const starts = this.#starts.get(to);
+    if (starts === undefined || starts.count < promptStarts) return false;
+    const pauseMs = backoffMs(policies.background, starts.count - promptStarts);
+    return this.#options.clock.monotonicMs() < starts.endedMs + pauseMs;
   }
 
   async #stream(to: NodeId, held: Held, socket: FramedSocket): Promise<void> {
@@ -220,6 +237,8 @@ export class SnapshotSender {
     const reply = await socket.next(stallTimeoutMs);
     const { chunks: skip, crc } = decode(snapshotResume, reply, "snapshotResume");
     this.#options.logger.info({ to, index, fromChunk: skip, isFiles }, "sending a snapshot");
+    const count = skip > 0 ? 0 : (this.#starts.get(to)?.count ?? 0) + 1;
+    this.#starts.set(to, { count, endedMs: 0 });
     let position = 0;
     let bytes = 0;
     let ownCrc = 0;

@@ -46,7 +46,7 @@ import { findUpload } from "./lost-uploads.ts";
 import { executeBatch } from "./small-batch.ts";
 import { type MountQueue, pathsOf, stuckAttempts } from "./mount-queue.ts";
 import { isRefusedByStore, type PendingWriteback } from "./pending-op.ts";
-import type { UfsSpace } from "./ufs-space.ts";
+import { givesWay, type UfsSpace } from "./ufs-space.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
@@ -74,6 +74,8 @@ const conditionalAttempts = 3;
 export interface MountProgress {
   readonly writeback: MountQueue;
   readonly space: UfsSpace;
+  /** False if the metastore may have operations that are not loaded yet. */
+  complete: boolean;
   isUfsUnreachable: boolean;
   /** Time of the last successful operation, or the start of the leader term. */
   endedMs: number;
@@ -172,6 +174,18 @@ export class WritebackAttempts {
     pending.cancel = cancel;
     pending.beganMs = this.#options.clock.monotonicMs();
     try {
+      const queue = this.#queues.get(op.mountId);
+      if (queue !== undefined && !isSuperseded(reader, op) && givesWay(reader, queue, pending)) {
+        const { error = "", attempts, errorCode: code } = pending;
+        await this.#commit(
+          [pending],
+          [
+            { kind: "ufsFailed", op: op.id, error, attempts, code },
+            { kind: "retryWriteback", op: op.id },
+          ],
+        );
+        return;
+      }
       const work = isSuperseded(reader, op)
         ? undefined
         : await workOf(this.#options, op, () => layoutOf(op));

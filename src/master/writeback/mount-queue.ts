@@ -326,6 +326,20 @@ export class MountQueue {
     }
   }
 
+  /** Returns whether a commit marker would lose sight of an upload that is queued again elsewhere. */
+  precedesMarker(upload: WritebackOp): boolean {
+    for (const { op } of this.#markers) {
+      const tree = treeOfMarker(targetPathOf(op), op.markerDepth!);
+      if (op.id === upload.id || op.id < placeOf(upload) || tree === "") continue;
+      const isInTree = (path?: string) => path?.startsWith(`${tree}/`) === true;
+      if (!isInTree(targetPathOf(upload))) continue;
+      // The marker has moved too, or its tree has lost the file.
+      if (this.#currentPathOf(op) !== targetPathOf(op) || !isInTree(this.#currentPathOf(upload)))
+        return true;
+    }
+    return false;
+  }
+
   /** Decides again about a waiting commit marker, which a later operation may have superseded. */
   recheck(id: WritebackOpId): void {
     if (this.#pending.get(id)?.phase === "blocked") this.#order.recheck(id);

@@ -24,7 +24,7 @@ import {
   WritebackAttempts,
 } from "./attempts.ts";
 import { ExpeditedOps } from "./expedited.ts";
-import { UfsSpace } from "./ufs-space.ts";
+import { givesWay, UfsSpace } from "./ufs-space.ts";
 import { untilSearched } from "./lost-uploads.ts";
 import { behindSinceMs } from "./status/backlog-age.ts";
 import { isStillRead } from "./task-builder.ts";
@@ -72,8 +72,6 @@ export interface WritebackProgress {
 }
 
 interface MountState extends MountProgress {
-  /** False if the metastore may have operations that are not loaded yet. */
-  complete: boolean;
   /**
    * Operations that were queued while a page of the queue was being loaded from the metastore.
    * Undefined when no page is loading.
@@ -602,6 +600,7 @@ export class WritebackQueue {
    * was freed. Returns when to check again.
    */
   #dropSuperseded(queue: MountState, now: number, decide: Decide): number {
+    const { reader } = this.#options;
     const { writeback, stuckCheckMs } = queue;
     if (!writeback.hasStuck) return Infinity;
     if (now < stuckCheckMs) return stuckCheckMs;
@@ -615,7 +614,7 @@ export class WritebackQueue {
       if (pending.phase === "failed") {
         if (writeback.offer(pending, "retry", decide) === "now")
           void this.#attempts.execute(pending);
-      } else if (isSuperseded(this.#options.reader, pending.op)) {
+      } else if (isSuperseded(reader, pending.op) || givesWay(reader, queue, pending)) {
         writeback.resetBackoff([pending]);
         this.#planRound();
       }

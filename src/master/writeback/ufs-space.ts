@@ -2,6 +2,13 @@
  * Tracks whether a mount's UFS is out of space. While it is, deleted files are not kept for the usual
  * grace period (gc/early-reclaim.ts), and freed space ends the backoff of the uploads that wait for it.
  */
+import { areSameRights } from "../../rpc/inode-rules/rights.ts";
+import type { PointReader } from "../metastore/types.ts";
+import { inodeOf, linksOf, rightsOf, writebackOpOf } from "../state/core/queries.ts";
+import { ufsPathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
+import { createsPrivateMarker } from "../state/writeback/markers.ts";
+import type { MountProgress } from "./attempts.ts";
+import type { PendingWriteback } from "./pending-op.ts";
 
 /** Twice the longest backoff, so that an upload which does not fit has failed again by then. */
 const forgetAfterMs = 120_000;
@@ -37,4 +44,31 @@ export class UfsSpace {
     this.#retriedAtMs = nowMs;
     return true;
   }
+}
+
+/**
+ * Returns whether an upload or mkdir that does not fit should be queued again under its new path. After
+ * `mv d e; rm e/old`, the delete that would make space follows the rename, which follows the upload to `d`.
+ */
+export function givesWay(
+  reader: PointReader,
+  { writeback, complete }: MountProgress,
+  pending: PendingWriteback,
+): boolean {
+  // A commit marker that relies on the upload may not be loaded yet.
+  if (pending.errorCode !== "NoSpace" || !complete) return false;
+  const op = writebackOpOf(reader, pending.op.id);
+  if (op === undefined || op.isConditional === true || op.precedesReplacement === true)
+    return false;
+  const { action } = op;
+  if (action.kind !== "persist" && action.kind !== "mkdir") return false;
+  const inode = inodeOf(reader, action.inode);
+  if (inode === undefined) return false;
+  const paths = linksOf(reader, inode.id).map((link) => ufsPathOfLink(reader, link));
+  const reads = action.kind === "persist" ? action.reads : undefined;
+  if (paths.includes(action.path) && (reads === undefined || reads === ufsPathOf(reader, inode)))
+    return false;
+  if (action.kind === "persist") return !writeback.precedesMarker(op);
+  // An upload that passes the mkdir creates the directory itself, with the rights that it has now.
+  return !createsPrivateMarker(reader, op) && areSameRights(action.rights, rightsOf(reader, inode));
 }

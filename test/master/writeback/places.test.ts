@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { markerDepthOf } from "../../../src/lib/commit-markers.ts";
-import { WeirError } from "../../../src/lib/errors.ts";
+import { type ErrorCode, WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { targetPathOf } from "../../../src/master/state/writeback/base-versions.ts";
 import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
@@ -16,6 +16,7 @@ class Files {
   readonly world = new World(seededRandom(1));
   /** The UFS refuses uploads to this path. */
   refused: string | undefined;
+  refusal: ErrorCode = "UfsRejected";
   /** From 900 bytes on, a file has too many extents for a batch. */
   size = 24;
   readonly #contents: string[] = [];
@@ -27,7 +28,7 @@ class Files {
     const write = world.ufs.write.bind(world.ufs);
     world.ufs.write = (path, ...rest) =>
       path === this.refused
-        ? Promise.reject(new WeirError("UfsRejected", "refused"))
+        ? Promise.reject(new WeirError(this.refusal, "refused"))
         : write(path, ...rest);
   }
 
@@ -175,6 +176,42 @@ describe("the order of write-back", () => {
       return run();
     };
     await files.untilStored("f", files.put("f")[0]);
+  });
+
+  for (const stuck of ["write", "mkdir"] as const) {
+    it(`lets a rename and a delete pass a ${stuck} that lacks space`, async () => {
+      files = new Files(false);
+      const { ufs } = files.world;
+      files.write("d/old");
+      await files.world.settle();
+      const call = ufs[stuck].bind(ufs) as (...args: unknown[]) => Promise<never>;
+      ufs[stuck] = (...args: unknown[]): Promise<never> =>
+        ufs.nodes.has("d/old") || ufs.nodes.has("e/old")
+          ? Promise.reject(new WeirError("NoSpace", "it is full"))
+          : call(...args);
+      const content = files.write("d/sub/new");
+      const untilMs = files.world.machine.clusterTimeMs + 60_000;
+      await files.world.runUntil(() => files.world.machine.clusterTimeMs > untilMs);
+      files.rename("d", "e");
+      files.unlink("e/old");
+      await files.world.settle();
+      assert.equal(files.stored("e/sub/new"), content);
+      const paths = [...ufs.nodes.keys()].filter((path) => /^[de]/.test(path));
+      assert.deepEqual(paths.sort(), ["e", "e/sub", "e/sub/new"]);
+      checkInvariants(files.world.machine.state);
+    }).timeout(60_000);
+  }
+
+  it("keeps an upload that lacks space before the marker that is renamed with it", async () => {
+    files = new Files(false);
+    const { machine } = files.world;
+    [files.refused, files.refusal] = ["d/data", "NoSpace"];
+    files.write("d/data");
+    files.write("d/_SUCCESS");
+    files.rename("d", "e");
+    const untilMs = machine.clusterTimeMs + 60_000;
+    await files.world.runUntil(() => machine.clusterTimeMs > untilMs);
+    assert.equal(files.reasonOf("d/_SUCCESS"), "markerAfterData");
   });
 
   it("recognizes commit markers", () => {

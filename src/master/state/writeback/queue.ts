@@ -321,8 +321,8 @@ export function ensureParents(context: Context, directory: InodeId): void {
   queueCreate(context, inode);
 }
 
-/** Queues the creation of a directory or symbolic link in the UFS. */
-export function queueCreate(context: Context, node: Inode): void {
+/** Queues the creation of a directory or symbolic link in the UFS, in place of `formerId` if given. */
+export function queueCreate(context: Context, node: Inode, formerId?: WritebackOpId): void {
   const link = primaryLinkOf(context.state, node.id);
   if (link === undefined || !isWritable(context, node.mountId)) return;
   const path = ufsPathOfLink(context.state, link);
@@ -345,7 +345,7 @@ export function queueCreate(context: Context, node: Inode): void {
       : { kind: "symlink", path, inode, target: node.target! };
   const isFirstCreation = !ufsMayHold(node) && node.baseRights === undefined && hasMarker !== false;
   const mergeable = isFirstCreation ? mergeableOn(context, mountId) : undefined;
-  const op = queue(context, { mountId, action, directories: [link.parent], mergeable });
+  const op = queue(context, { mountId, action, directories: [link.parent], mergeable, formerId });
   transition(context, node.id, { kind: "uploadQueued", op }, { hasMarker });
 }
 

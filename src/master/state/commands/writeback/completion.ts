@@ -226,7 +226,7 @@ function retry(context: Context, op: WritebackOp): void {
       break;
     case "mkdir":
     case "symlink":
-      if (isLatest) queueCreate(context, inode);
+      if (isLatest) queueCreate(context, inode, op.formerId ?? op.id);
       else if (isHardLinkWrite(op)) requeueHardLinks(context, inode, isAt(action.path));
       break;
     case "migrate":

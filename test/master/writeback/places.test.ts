@@ -214,6 +214,40 @@ describe("the order of write-back", () => {
     assert.equal(files.reasonOf("d/_SUCCESS"), "markerAfterData");
   });
 
+  for (const end of ["keeps changing", "is closed", "has a link renamed"]) {
+    it(`stores all links of an open file that ${end} after its upload was queued`, async () => {
+      files = new Files();
+      const { world } = files;
+      files.write("f");
+      const inode = files.inode("f")!;
+      world.machine.done({ kind: "link", inode, ...files.link("l") });
+      await world.settle();
+      let size = files.size;
+      const append = () => world.writeEnd(inode, { from: size, to: ++size, release: false });
+      const sizeAt = (path: string) => String(world.ufs.nodes.get(path)?.content).length;
+      append();
+      world.machine.done({ kind: "persist", inode });
+      append();
+      if (end === "keeps changing") {
+        world.execute = (_task, run) => {
+          append();
+          return run();
+        };
+      } else if (end === "is closed") {
+        await world.runUntil(() => {
+          const { version, persistedVersion } = world.machine.inode(inode);
+          return version === persistedVersion || world.machine.pending().length === 0;
+        });
+        assert.equal(sizeAt("f"), size);
+        world.close(inode);
+      } else files.rename("l", "m");
+      await world.settle();
+      for (const path of ["f", end === "has a link renamed" ? "m" : "l"])
+        assert.ok(sizeAt(path) >= files.size + 2, path);
+      checkInvariants(world.machine.state);
+    });
+  }
+
   it("recognizes commit markers", () => {
     const depths = {
       _SUCCESS: 1,

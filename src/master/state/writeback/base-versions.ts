@@ -174,7 +174,7 @@ export function ufsAttempt(
 export function advanceBase(
   context: Context,
   op: WritebackOp,
-  done: Pick<CommandOf<"ufsDone">, "fingerprint" | "stored" | "skipped" | "rights">,
+  done: Pick<CommandOf<"ufsDone">, "fingerprint" | "stored" | "skipped" | "rights" | "written">,
 ): void {
   const { action } = op;
   const { fingerprint, stored, skipped = false } = done;
@@ -190,7 +190,8 @@ export function advanceBase(
   const target = targetNameOf(op);
   const put = (now: Partial<BaseVersion>) => putBase(context, target, { ...now, observed });
   let { copyOf } = base;
-  if (action.kind === "persist") copyOf = action.primary ? undefined : action.version;
+  if (action.kind === "persist")
+    copyOf = action.primary ? undefined : (done.written ?? action).version;
   const inode = action.kind === "rename" || op.hides === true ? base.inode : action.inode;
   const { rights = base.rights } = done;
   // An observed object never had an inode, so Weir does not know its rights.

@@ -90,7 +90,10 @@ export function hideOldObject(context: Context, op: WritebackOp): void {
   if (base.uploads.length === 0 && (base.inode === undefined || (mode & 0o77) === 0)) return;
   const [file, owner] = [inodeOf(state, action.inode!), inodeOf(state, inode)];
   // After a revert, the old object is the file's content again. No upload would restore its rights.
-  if (failed === undefined && owner?.nlink && owner.persistedVersion === owner.version) return;
+  // The object of a further hard link does get one (`refreshCopies`).
+  const isCopy = action.kind === "persist" && !action.primary && action.version !== file?.version;
+  const isContent = owner?.nlink && owner.persistedVersion === owner.version;
+  if (failed === undefined && isContent && !(isCopy && owner.id === file?.id)) return;
   if (uploadOpOf(file) === id) transition(context, file!.id, { kind: "uploadEnded" });
   if (file !== undefined) restrictOldObject(context, file);
   // A sync must not take the new mode for an outside change.

@@ -1,9 +1,10 @@
 /** Decides whether a queued upload is still needed, and which file version it should write. */
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
-import { inodeOf, treeOpOf } from "../core/queries.ts";
+import { edgeOf, inodeOf, treeOpOf } from "../core/queries.ts";
 import { beforeOverwrite, previousToUpload } from "../extents/previous-content.ts";
 import { oldObjectIn, sourceOf, uploadOpOf } from "../core/file-states.ts";
+import { targetNameOf } from "./base-versions.ts";
 
 /** Returns the file of an upload, with its previous content if that is what the upload writes. */
 export function fileToUpload(reader: PointReader, op: WritebackOp): Inode | undefined {
@@ -13,17 +14,21 @@ export function fileToUpload(reader: PointReader, op: WritebackOp): Inode | unde
 
 /**
  * Returns whether a queued upload should write the file's current version instead of the version it
- * was queued for. Otherwise a continuously written file would never be persisted. Files with
- * several hard links are normally excluded, because all their UFS copies must match. So are commit
- * markers, because a later version may describe files that are queued behind this upload.
+ * was queued for. Otherwise a continuously written file would never be persisted. Commit
+ * markers are excluded, because a later version may describe files that are queued behind this upload.
+ * The objects of hard links may differ while the file is open. `refreshCopies` makes them match in the end.
  */
 export function takesLaterVersion(reader: PointReader, op: WritebackOp): boolean {
   const { action } = op;
-  if (action.kind !== "persist" || !action.primary) return false;
+  if (action.kind !== "persist") return false;
   const file = inodeOf(reader, action.inode);
   if (file === undefined || isHeldBack(file)) return false;
-  const isOpen = file.lease !== undefined && file.nlink === 1;
-  return (isOpen && op.markerDepth === undefined) || updatesReplacement(op, file);
+  const isOpen = file.lease !== undefined && file.nlink > 0 && op.markerDepth === undefined;
+  if (action.primary) return isOpen || updatesReplacement(op, file);
+  // A name that the file has lost must not show what was written afterwards.
+  const { parent, name } = targetNameOf(op);
+  const isLatest = (uploadOpOf(file) ?? 0) < op.id && op.failed === undefined;
+  return isOpen && isLatest && edgeOf(reader, parent, name)?.child === file.id;
 }
 
 /**

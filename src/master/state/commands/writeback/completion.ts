@@ -9,7 +9,7 @@
  * 3. Only an inode's most recently queued upload determines its `writeback` state.
  * 4. A file's persisted version never decreases.
  */
-import type { InodeId } from "../../../../lib/ids.ts";
+import type { InodeId, WritebackOpId } from "../../../../lib/ids.ts";
 import type { CommandOf } from "../../../../rpc/protocol/commands.ts";
 import { refusedNameCodes } from "../../../../rpc/protocol/conflicts.ts";
 import {
@@ -29,7 +29,8 @@ import { putOp, attributesEnded, dequeueOp } from "../../writeback/queue-rows.ts
 import { markPersisted, moveSource } from "../../content/content.ts";
 import { type Context, patchInternal, refuse, transition } from "../../context/context.ts";
 import { hasCtime, mayBeSameObject } from "../../mounts/fingerprints.ts";
-import type { Inode, Link, WritebackOp } from "../../core/model.ts";
+import { arrivalKey } from "../../core/keys.ts";
+import { type Inode, type Link, storedId, type WritebackOp } from "../../core/model.ts";
 import { continueRevert, keepRenameTargets, restoreFromUfs } from "../../content/old-objects.ts";
 import { inodeOf, linksOf, mountOf, ufsOwnerOf, writebackOpOf } from "../../core/queries.ts";
 import { ufsPathOf, ufsPathOfLink } from "../../mounts/ufs-paths.ts";
@@ -114,9 +115,31 @@ function finish(
   const isVoid = (done.fingerprint ?? done.stored) === undefined;
   if (isVoid) hideOldObject(context, op);
   else if (isEarly || isLate || op.hides === true) restoreRights(context, op);
+  if (isVoid) refreshCopies(context, op);
   // A rename has moved another file's object if the upload before it was superseded.
   const hasMovedOld = op.action.kind === "rename" && base.inode !== op.action.inode;
   if (node?.kind !== "directory" && (isVoid || hasMovedOld)) passOnPlace(context, op);
+}
+
+/**
+ * Call when an upload has stored nothing. The primary link's upload of an open file may have taken the
+ * last version, so that the close queues no uploads to replace the superseded ones of its other links.
+ */
+function refreshCopies(context: Context, { action }: WritebackOp): void {
+  if (action.kind !== "persist" || action.primary) return;
+  const { state } = context;
+  const file = inodeOf(state, action.inode);
+  if (file === undefined || file.version === action.version) return;
+  if (file.persistedVersion !== file.version) return;
+  for (const link of linksOf(state, file.id).slice(1)) {
+    const id = state.read(storedId, arrivalKey(link.parent, link.name)) as
+      | WritebackOpId
+      | undefined;
+    const queued = id && writebackOpOf(state, id)?.action;
+    const isQueued = queued?.kind === "persist" && queued.version === file.version;
+    const isStored = id === undefined && baseOf(state, link).copyOf === file.version;
+    if (!isQueued && !isStored) queueHardLink(context, file, link);
+  }
 }
 
 /** Records the unlinked object of a file that the operation does not name (`isAtOthersName`). */

@@ -127,6 +127,7 @@ const keyPrefixes = [
   "treeop/",
   "ufsmove/",
   "ufsop/",
+  "ufsplace/",
   "unlinkedUsage/",
   ...multipartTables,
   "user/",
@@ -199,6 +200,7 @@ export class StateCheck {
       tables.queueAgain(table, key, value);
     });
     tables.endQueues();
+    yield passOver(["ufsplace/"], (_, key, value) => tables.leftPlaces(key, value));
     yield passOver(["staging/"], (_, key, value) => tables.staging(key, value));
     yield passOver(["base/", "conflict/"], (table, key, value) => {
       tables.ufsName(table, key, value);

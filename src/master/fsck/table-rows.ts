@@ -226,6 +226,11 @@ export class TableRows {
     if (arrival !== undefined) known.add(facts.arrivalOf(op.id, arrival.directory, arrival.name));
   }
 
+  /** The names and operations in such a row need not exist any more. */
+  leftPlaces(key: string, value: Uint8Array): void {
+    recordOf(this.#context, model.leftPlaces, key, value);
+  }
+
   /**
    * Checks that an entry in the index of pending UFS moves refers to a queued write-back operation.
    */

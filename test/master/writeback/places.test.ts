@@ -6,6 +6,7 @@ import { markerDepthOf } from "../../../src/lib/commit-markers.ts";
 import { type ErrorCode, WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { targetPathOf } from "../../../src/master/state/writeback/base-versions.ts";
+import { placeOf } from "../../../src/master/state/writeback/places.ts";
 import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import { checkInvariants } from "../state/invariants.ts";
 import { createCommand } from "../state/machine-fixture.ts";
@@ -247,6 +248,23 @@ describe("the order of write-back", () => {
       checkInvariants(world.machine.state);
     });
   }
+
+  it("keeps the places of many files that are all removed and then written again", () => {
+    files = new Files();
+    const { machine } = files.world;
+    const paths = Array.from({ length: 200 }, (_, rank) => `d/rank-${rank}`);
+    const places = () => machine.pending().map(placeOf).sort();
+    for (const path of paths) files.write(path);
+    files.fill(20);
+    const before = places();
+    for (const path of paths) files.unlink(path);
+    for (const path of paths) files.write(path);
+    assert.deepEqual(places(), before);
+    checkInvariants(machine.state);
+    machine.settle();
+    files.write("f");
+    assert.deepEqual([...machine.state.entries("ufsplace/")], []);
+  }).timeout(60_000);
 
   it("recognizes commit markers", () => {
     const depths = {

@@ -94,6 +94,7 @@ import { pickRights, type Rights, withMode, withoutAcls } from "../../../rpc/ino
 import { protectBelow } from "../writeback/exposed-drafts.ts";
 import { requireKnownEffects } from "../cluster/cluster-version.ts";
 import { detachedPathOf } from "../core/file-states.ts";
+import { dropLeftPlaces } from "../writeback/places.ts";
 
 /** Completes a restore from a backup. The UFS may have changed since it was made. */
 export function markRestored(context: Context, command: CommandOf<"markRestored">): void {
@@ -374,6 +375,7 @@ export function unmount(context: Context, command: CommandOf<"unmount">): Result
     const kept = transition(context, mount.kept, { kind: "detached", path: undefined });
     addLink(context, kept, { parent: removedInodeId, name: String(kept.id) });
   }
+  dropLeftPlaces(context, mount.id);
   context.state.delete(mountKey(mount.id));
   const ids = context.state.read(mountIds, mountIdsKey)!;
   context.state.write(

@@ -545,6 +545,9 @@ export function writebackOpRange(mount: MountId, after?: WritebackOpId): KeyRang
 export const ufsMoveKey = keyByIds<MountId, WritebackOpId>("ufsmove/");
 export const ufsMoveRange = rangeById<MountId>("ufsmove/");
 
+/** Key of a row in a mount's hash table of places in the write-back queue (writeback/places.ts). */
+export const leftPlacesKey = keyByIds<MountId, number>("ufsplace/");
+
 export const treeOpKey = keyById<TreeOpId>("treeop/");
 export const treeOpOfKey = lastIdOf as (key: string) => TreeOpId;
 /** Key range of all tree operations (background jobs over a directory tree), oldest first. */

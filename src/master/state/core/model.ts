@@ -630,12 +630,15 @@ export const mount = struct({
   closedOp: appended(unsigned()),
   /** The latest operation whose place is far ahead of its id (writeback/places.ts). */
   aheadOp: appended(unsigned()),
-  /** The places of the latest uploads that left the queue with their file, for its successor. */
-  leftPlaces: appended(list(struct({ parent: inodeId, name, place: unsigned<WritebackOpId>() }))),
   /** The mount was once made read-only, so its UFS may have hidden files that no operation deletes. */
   wasWritable: appended(boolean),
+  /** Set if the mount may have `leftPlaces` rows. */
+  hasLeftPlaces: appended(boolean),
 });
 export type Mount = Infer<typeof mount>;
+
+/** `ufsplace/<mount>/<hash>`: places of uploads that left the queue with their file, for its successor. */
+export const leftPlaces = list(struct({ parent: inodeId, name, place: unsigned<WritebackOpId>() }));
 
 export const mountIds = list(mountId);
 

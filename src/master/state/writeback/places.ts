@@ -8,11 +8,12 @@
  * for it. Operations on overlapping paths still run in id order, so a newer version never passes a
  * rename or a change of rights. It takes them along instead (master/writeback/mount-queue.ts).
  */
-import type { WritebackOpId } from "../../../lib/ids.ts";
+import { crc32 } from "../../../lib/codec/crc32.ts";
+import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
 import { type Context, patchMount } from "../context/context.ts";
 import { uploadOpOf } from "../core/file-states.ts";
-import { arrivalKey, writebackOpKey } from "../core/keys.ts";
-import { type Link, storedId, type WritebackOp, writebackOp } from "../core/model.ts";
+import { arrivalKey, leftPlacesKey, writebackOpKey } from "../core/keys.ts";
+import { leftPlaces, type Link, storedId, type WritebackOp, writebackOp } from "../core/model.ts";
 import { edgeOf, inodeOf, mountOf, nextId, primaryLinkOf } from "../core/queries.ts";
 import { targetNameOf } from "./base-versions.ts";
 
@@ -21,7 +22,9 @@ export const nearIds = 256;
 
 /** A place so few ids ahead gains nothing. Most merged renames have one. */
 export const minGainIds = 16;
-const maxLeftPlaces = 16;
+/** Left places are in a hash table of fixed size, so that those which no file takes cannot pile up. */
+const leftPlaceRows = 256;
+const leftPlacesPerRow = 16;
 
 /** Returns an operation's place. A commit marker keeps none, because it must follow newer data too. */
 export function placeOf({ id, formerId = id, markerDepth }: WritebackOp): WritebackOpId {
@@ -47,9 +50,26 @@ export function leavePlace(
 ): void {
   // A failed upload may hold a commit marker, however recent it is.
   if (failed === undefined && nextId(context.state, "WritebackOp") - place <= minGainIds) return;
-  const { leftPlaces = [] } = mountOf(context.state, mountId)!;
-  const kept = [...leftPlaces, { parent, name, place }].slice(-maxLeftPlaces);
-  patchMount(context, mountId, { leftPlaces: kept });
+  const { state } = context;
+  const key = rowOf(mountId, { parent, name });
+  const kept = [...(state.read(leftPlaces, key) ?? []), { parent, name, place }];
+  state.write(leftPlaces, key, kept.slice(-leftPlacesPerRow));
+  if (mountOf(state, mountId)!.hasLeftPlaces !== true)
+    patchMount(context, mountId, { hasLeftPlaces: true });
+}
+
+function rowOf(mountId: MountId, { parent, name }: Link): string {
+  return leftPlacesKey(mountId, crc32(Buffer.from(`${parent}/${name}`)) % leftPlaceRows);
+}
+
+export function dropLeftPlaces(context: Context, mountId: MountId): void {
+  const { state } = context;
+  if (mountOf(state, mountId)!.hasLeftPlaces !== true) return;
+  for (let row = 0; row < leftPlaceRows; row++) {
+    const key = leftPlacesKey(mountId, row);
+    if (state.get(key) !== undefined) state.delete(key);
+  }
+  patchMount(context, mountId, { hasLeftPlaces: undefined });
 }
 
 /** Returns `formerId` for a new upload or rename to `link`, which uses up the place left there. */
@@ -58,12 +78,14 @@ export function takePlace(
   { mountId, formerId }: Pick<WritebackOp, "mountId" | "formerId">,
   link: Link,
 ): WritebackOpId | undefined {
-  const { leftPlaces, pendingOps } = mountOf(context.state, mountId)!;
-  if (leftPlaces === undefined) return formerId;
-  const left = leftPlaces.find(({ parent, name }) => parent === link.parent && name === link.name);
-  if (left === undefined && pendingOps > 0) return formerId;
-  const others = pendingOps > 0 ? leftPlaces.filter((each) => each !== left) : [];
-  patchMount(context, mountId, { leftPlaces: others.length > 0 ? others : undefined });
+  const { state } = context;
+  const { hasLeftPlaces, pendingOps } = mountOf(state, mountId)!;
+  if (hasLeftPlaces !== true) return formerId;
+  const key = rowOf(mountId, link);
+  const row = state.read(leftPlaces, key) ?? [];
+  const left = row.find(({ parent, name }) => parent === link.parent && name === link.name);
+  if (pendingOps === 0) dropLeftPlaces(context, mountId);
+  else if (left !== undefined) state.write(leftPlaces, key, row.toSpliced(row.indexOf(left), 1));
   return left !== undefined && left.place < (formerId ?? Infinity) ? left.place : formerId;
 }
 

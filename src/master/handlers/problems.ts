@@ -346,7 +346,7 @@ function findRefusingUfs({ reader, writeback }: ProblemSources): Problem[] {
     return newProblem({
       kind: "ufsRefusesWrites",
       mountId: mount.id,
-      message: `The UFS of ${mountLabel(reader, mount)} has refused all write-back for ${ageText(refusal.forMs)}: ${refusal.error}`,
+      message: `The UFS of ${mountLabel(reader, mount)} has refused all ${refusal.of} for ${ageText(refusal.forMs)}: ${refusal.error}`,
       hint: "Give it free space, restore the permission to write, or reduce its load. Write-back then resumes by itself",
     });
   });

@@ -79,6 +79,8 @@ export interface MountProgress {
   isUfsUnreachable: boolean;
   /** Time of the last successful operation, or the start of the leader term. */
   endedMs: number;
+  /** The same for uploads alone. */
+  uploadedMs: number;
   /** Files whose upload was cancelled by a newer change and that have not been persisted since. */
   readonly interrupted: Set<InodeId>;
 }
@@ -529,9 +531,15 @@ export class WritebackAttempts {
         if ((pending.pause?.untilMs ?? 0) < untilMs) pending.pause = { reason: "backoff", untilMs };
       throw thrown;
     });
+    const stored = new Set(
+      commands.map((each) => each.kind === "ufsDone" && each.fingerprint !== undefined && each.op),
+    );
     for (const { op } of ended) {
+      const queue = this.#queues.get(op.mountId);
+      if (queue !== undefined && op.action.kind === "persist" && stored.has(op.id))
+        queue.uploadedMs = clock.monotonicMs();
       if (reader.read(writebackOp, writebackOpKey(op.mountId, op.id)) !== undefined) continue;
-      this.#queues.get(op.mountId)?.writeback.delete(op.id);
+      queue?.writeback.delete(op.id);
     }
     this.#planRound();
   }

@@ -71,6 +71,12 @@ export interface WritebackProgress {
   readonly refusal: PendingWriteback["refusal"];
 }
 
+interface Refusal {
+  readonly error: string;
+  readonly of: "uploads" | "write-back";
+  readonly forMs: number;
+}
+
 interface MountState extends MountProgress {
   /**
    * Operations that were queued while a page of the queue was being loaded from the metastore.
@@ -236,13 +242,18 @@ export class WritebackQueue {
   }
 
   /** Returns the error with which a mount's UFS refuses operations, and for how long none has passed. */
-  refusalOf(mount: MountId): { readonly error: string; readonly forMs: number } | undefined {
-    const refused = this.#queues.get(mount)?.writeback.firstRefused();
-    if (refused === undefined) return undefined;
+  refusalOf(mount: MountId): Refusal | undefined {
+    const queue = this.#queues.get(mount);
+    const refused = queue?.writeback.firstRefused();
+    if (queue === undefined || refused === undefined) return undefined;
     // The mount may have been idle before the operation was queued.
     const sinceMs = behindSinceMs(this.#options.reader, refused.op) ?? 0;
     const ageMs = this.#options.clock.wallMs() - sinceMs;
-    return { error: refused.error!, forMs: Math.min(ageMs, this.quietMs(mount)) };
+    // A full disk still accepts deletes and renames.
+    const of = refused.op.action.kind === "persist" ? "uploads" : "write-back";
+    const passedMs = of === "uploads" ? queue.uploadedMs : queue.endedMs;
+    const forMs = Math.min(ageMs, Math.floor(this.#options.clock.monotonicMs() - passedMs));
+    return { error: refused.error!, of, forMs };
   }
 
   /** Returns whether a mount's backlog is caused by failing operations rather than a slow UFS. */
@@ -391,6 +402,7 @@ export class WritebackQueue {
           : undefined,
         stuckCheckMs: 0,
         endedMs: this.#options.clock.monotonicMs(),
+        uploadedMs: this.#options.clock.monotonicMs(),
         interrupted: new Set(),
       };
       this.#queues.set(mount, queue);

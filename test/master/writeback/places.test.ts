@@ -266,6 +266,28 @@ describe("the order of write-back", () => {
     assert.deepEqual([...machine.state.entries("ufsplace/")], []);
   }).timeout(60_000);
 
+  it("counts the time for which uploads are refused, although deletes pass", async () => {
+    files = new Files(false);
+    const { world } = files;
+    files.write("old");
+    await world.settle();
+    [files.refused, files.refusal] = ["new", "NoSpace"];
+    files.write("new");
+    const { mountId } = world.machine.pending()[0]!;
+    const untilMs = world.clock.monotonicMs() + 60_000;
+    await world.runUntil(() => world.clock.monotonicMs() > untilMs);
+    let rounds = 0;
+    const secondsAfter = async () => {
+      await world.runUntil(() => world.machine.pending().length === 1);
+      await world.runUntil(() => rounds++ % 4 === 3);
+      return world.leader.queue.refusalOf(mountId)!.forMs / 1000;
+    };
+    files.unlink("old");
+    assert.ok((await secondsAfter()) > 45);
+    files.write("small");
+    assert.ok((await secondsAfter()) < 15);
+  });
+
   it("recognizes commit markers", () => {
     const depths = {
       _SUCCESS: 1,

@@ -58,10 +58,10 @@ export function serveWriteback(server: MasterServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.writebackBacklog, async (_request, { signal }) => {
-    await confirmedLeader(parts, signal);
+    const { writeback } = await confirmedLeader(parts, signal);
     return {
       count: mountsOf(metastore).reduce((sum, { pendingOps }) => sum + pendingOps, 0),
-      oldestMs: await oldestChangeMs(metastore, parts.clock.wallMs()),
+      oldestMs: await oldestChangeMs(metastore, parts.clock.wallMs(), writeback),
     };
   });
 

@@ -117,7 +117,8 @@ function collectCluster(metrics: Metrics, parts: MasterParts): void {
     mountsOf(metastore).reduce((sum, { pendingOps }) => sum + pendingOps, 0),
   );
   collect("weir_cluster_writeback_oldest_age_seconds", async () => {
-    return ((await oldestChangeMs(metastore, parts.clock.wallMs())) ?? 0) / 1000;
+    const queue = parts.leading()?.writeback;
+    return ((await oldestChangeMs(metastore, parts.clock.wallMs(), queue)) ?? 0) / 1000;
   });
   collect("weir_raft_member_up", () =>
     Object.fromEntries(raft.members().map(({ name, isActive = false }) => [name, isActive])),

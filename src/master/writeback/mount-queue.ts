@@ -281,6 +281,12 @@ export class MountQueue {
     if (op.id - place > minGainIds) this.#promote(op.id, place, { runsAlone });
   }
 
+  farAhead(max: number): WritebackOp[] {
+    const far = [...this.#places].filter(([id, place]) => id - place > minGainIds);
+    const first = far.sort(([, a], [, b]) => a - b).slice(0, max);
+    return first.map(([id]) => this.#pending.get(id)!.op);
+  }
+
   /**
    * Lowers the rank of an operation and of its blockers. Those leave their batches: a busy file has a
    * chain of superseded uploads, and if each took the time of a batch, the chain would only grow.

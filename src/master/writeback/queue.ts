@@ -231,6 +231,11 @@ export class WritebackQueue {
     return this.#queues.get(mount)?.writeback.latestAt(path);
   }
 
+  /** Returns up to `max` operations that have inherited a place far ahead of their ids, earliest first. */
+  farAhead(mount: MountId, max: number): WritebackOp[] {
+    return this.#queues.get(mount)?.writeback.farAhead(max) ?? [];
+  }
+
   /** Returns whether the UFS keeps denying an operation below the directory `path`. */
   isDeniedBelow(mount: MountId, path: string): boolean {
     return this.#queues.get(mount)?.writeback.isDeniedBelow(path) === true;

@@ -7,6 +7,7 @@ import { type ErrorCode, WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { targetPathOf } from "../../../src/master/state/writeback/base-versions.ts";
 import { placeOf } from "../../../src/master/state/writeback/places.ts";
+import { oldestChangeMs } from "../../../src/master/writeback/status/backlog-age.ts";
 import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import { checkInvariants } from "../state/invariants.ts";
 import { createCommand } from "../state/machine-fixture.ts";
@@ -287,6 +288,22 @@ describe("the order of write-back", () => {
     files.write("small");
     assert.ok((await secondsAfter()) < 15);
   });
+
+  it("finds the oldest change at the end of a long queue [slow]", async () => {
+    files = new Files();
+    const { world } = files;
+    const { machine } = world;
+    files.write("f");
+    machine.wallSeconds += 3600;
+    const fromSeconds = machine.wallSeconds;
+    for (let i = 0; i < 300; i++) files.write(`${i}`);
+    files.write("f");
+    const { id, mountId } = machine.pending().at(-1)!;
+    await world.runUntil(() => world.leader.queue.progressOf(mountId, id) !== undefined);
+    assert.ok(machine.pending().length > 256);
+    const ageMs = await oldestChangeMs(machine.state, fromSeconds * 1000, world.leader.queue);
+    assert.ok(ageMs! >= 3_600_000);
+  }).timeout(60_000);
 
   it("recognizes commit markers", () => {
     const depths = {

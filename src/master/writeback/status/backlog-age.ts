@@ -3,6 +3,7 @@ import type { PointReader, StateReader } from "../../metastore/types.ts";
 import { pendingWritebackOpsPage } from "../../reads/listings.ts";
 import type { WritebackOp } from "../../state/core/model.ts";
 import { inodeOf, mountsOf } from "../../state/core/queries.ts";
+import type { WritebackQueue } from "../queue.ts";
 
 /** The oldest change is at the head of a queue, or has taken the place of an upload there. */
 const headLength = 256;
@@ -21,13 +22,15 @@ export function behindSinceMs(
 export async function oldestChangeMs(
   reader: StateReader,
   wallMs: number,
+  queue?: Pick<WritebackQueue, "farAhead">,
 ): Promise<number | undefined> {
   let oldestMs = Infinity;
   for (const { id, pendingOps } of mountsOf(reader)) {
     if (pendingOps === 0) continue;
     const head = await pendingWritebackOpsPage(reader, id, { after: undefined, limit: headLength });
+    const heirs = queue?.farAhead(id, headLength) ?? [];
     // A migration moves data that is in the UFS already.
-    for (const op of head.filter(({ action }) => action.kind !== "migrate"))
+    for (const op of [...head, ...heirs].filter(({ action }) => action.kind !== "migrate"))
       oldestMs = Math.min(oldestMs, behindSinceMs(reader, op) ?? Infinity);
   }
   return oldestMs === Infinity ? undefined : Math.max(0, Math.floor(wallMs - oldestMs));

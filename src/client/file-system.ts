@@ -265,11 +265,17 @@ export interface FileHandle {
   readInPlace(range: ReadRange, take: BytesTaker): boolean;
   /**
    * Buffers all of `data` for writing, copying it unless `loan` is given. Appends at the current
-   * end of the file if `offset` is undefined or the handle is in append mode.
+   * end of the file if `offset` is undefined or the handle is in append mode. `mayContinue` says
+   * that the next write may be the rest of this one, so other clients must wait for it (up to 1 s).
    * @throws WeirError `NoSpace`, `QuotaExceeded`; `LeaseConflict` if another client keeps the write
    *   lease until the timeout
    */
-  write(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void>;
+  write(
+    offset: number | undefined,
+    data: Uint8Array,
+    loan?: Loan,
+    mayContinue?: boolean,
+  ): Promise<void>;
   /** Sets the file size, padding with zeros. @throws WeirError as `write` */
   truncate(size: number): Promise<void>;
   /** Grows the file to at least `size`; never shrinks it. @throws WeirError as `write` */

@@ -295,7 +295,7 @@ export class MountView extends DerivedFiles {
       read: (offset, length) => handle.read(offset, length),
       readInto: (target, offset, gather) => handle.readInto(target, offset, gather),
       readInPlace: (range, take) => handle.readInPlace(range, take),
-      write: (offset, data, loan) => handle.write(offset, data, loan),
+      write: (...call) => handle.write(...call),
       truncate: (size) => handle.truncate(size),
       extend: (size) => handle.extend(size),
       localFile: () => handle.localFile(),

@@ -315,8 +315,14 @@ export class PosixOperations {
   }
 
   /** Appends if `offset` is undefined. */
-  write(handle: number, data: Uint8Array, offset: number | undefined, loan?: Loan): Promise<void> {
-    return this.#handle(handle).write(offset, data, loan);
+  write(
+    handle: number,
+    data: Uint8Array,
+    offset: number | undefined,
+    loan?: Loan,
+    mayContinue?: boolean,
+  ): Promise<void> {
+    return this.#handle(handle).write(offset, data, loan, mayContinue);
   }
 
   flush(handle: number, isLastClose?: () => Promise<boolean>): Promise<void> {

@@ -77,9 +77,14 @@ export class DeferredHandle implements FileHandle {
     return this.#ordinary?.readInPlace(range, take) === true;
   }
 
-  async write(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {
+  async write(
+    offset: number | undefined,
+    data: Uint8Array,
+    loan?: Loan,
+    mayContinue?: boolean,
+  ): Promise<void> {
     if (this.#file?.write(offset, data) === true) return;
-    await (await this.#committed("queue")).write(offset, data, loan);
+    await (await this.#committed("queue")).write(offset, data, loan, mayContinue);
   }
 
   async truncate(size: number): Promise<void> {

@@ -322,14 +322,20 @@ export class OpenFile implements FileHandle {
     this.#host.onRead(status);
   }
 
-  async write(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {
+  async write(
+    offset: number | undefined,
+    data: Uint8Array,
+    loan?: Loan,
+    mayContinue?: boolean,
+  ): Promise<void> {
     this.#check(this.#options.write, "written");
     this.#wrote = true;
     const writer = this.#writer();
     const { durable } = this.#options;
     if (durable) writer.syncEveryCommit({ spills: durable !== "diskOnly" });
     try {
-      await writer.write(this.#options.append === true ? undefined : offset, data, loan);
+      const at = this.#options.append === true ? undefined : offset;
+      await writer.write(at, data, loan, mayContinue);
       this.#host.onWritten?.(data.length);
     } catch (error) {
       // After a failed write the new content would be incomplete. Abort the whole overwrite, so

@@ -227,7 +227,13 @@ export class InodeWriter {
   /**
    * Buffers a write, waiting while the buffer is full. An undefined `offset` appends to the file.
    */
-  async write(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {
+  async write(
+    offset: number | undefined,
+    data: Uint8Array,
+    loan?: Loan,
+    mayContinue = false,
+  ): Promise<void> {
+    this.#lease.isMidWrite = mayContinue;
     this.draft.countWrite(data.length);
     if (this.#throttled === undefined && this.#fits(data.length))
       return this.#append(offset, data, loan);

@@ -34,6 +34,8 @@ const watchMs = 1000;
  */
 const turnMs = 100;
 const turnIdleMs = 5;
+/** How long a recalled writer waits for the rest of a write that may have been split. */
+const midWriteMs = 1000;
 
 export interface Lease {
   readonly session: SessionId;
@@ -63,6 +65,8 @@ interface LeaseOptions {
 }
 
 export class WriteLease {
+  /** The latest write may be only the first part of what the program wrote. */
+  isMidWrite = false;
   readonly #options: LeaseOptions;
   readonly #inode: InodeId;
   readonly #targets: WriteTargets;
@@ -166,8 +170,10 @@ export class WriteLease {
   endTurn(): void {
     if (this.#held === undefined) return;
     const { clock } = this.#targets;
-    const endMs = Math.min(this.#takenMs + turnMs, this.#lastUseMs + turnIdleMs);
-    const leftMs = endMs - clock.monotonicMs();
+    const endMs = this.isMidWrite
+      ? this.#lastUseMs + midWriteMs
+      : Math.min(this.#takenMs + turnMs, this.#lastUseMs + turnIdleMs);
+    const leftMs = Math.min(endMs - clock.monotonicMs(), turnIdleMs);
     this.unwatch();
     if (leftMs > 0) this.#stopWatching = clock.after(leftMs, () => this.endTurn());
     else this.#options.onIdle();

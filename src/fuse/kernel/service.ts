@@ -25,6 +25,7 @@ import { type Clock, sleep } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { rootAliasName } from "../../lib/os/mount-table.ts";
+import { pageBytes } from "./protocol/negotiation.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { MountView } from "../mount-view.ts";
 import type { PosixOperations } from "../operations.ts";
@@ -456,7 +457,11 @@ export class Service {
   async #write(node: InodeId, body: WriteBody): Promise<KernelResponse> {
     const { handle, offset, isAppended, data, killsSetId, loan } = body;
     await this.#privileges.beforeWrite(handle, killsSetId);
-    await this.#own.write(handle, data, isAppended ? undefined : offset, loan);
+    // A program appends "occasional\n" 8 bytes before the end of a page that is not cached. The kernel
+    // sends "occasion" and "al\n" as two requests, and another mount's lines must not come between.
+    const mayContinue =
+      isAppended && (offset % pageBytes) + data.length === pageBytes && data.length < pageBytes;
+    await this.#own.write(handle, data, isAppended ? undefined : offset, loan, mayContinue);
     // Sync an O_SYNC write here only if it used direct I/O. After a write through the page cache,
     // the kernel sends a separate FSYNC.
     if (body.isSynchronous && this.#direct.has(handle)) await this.#own.sync(handle);

@@ -581,6 +581,26 @@ describe("the writer of a file", () => {
     assert.deepEqual(file.failures, []);
   });
 
+  it("keeps a recalled lease for the rest of a split append, but not for ever", async () => {
+    const clock = new ManualClock();
+    writer = new InodeWriter({ ...file.targets, clock }, file.status);
+    const pass = async (ms: number) => {
+      for (let left = ms; left > 0; left -= 5) clock.advance(5);
+      await turns();
+    };
+    await writer.write(undefined, Buffer.from("occasion"), undefined, true);
+    writer.onRecalled();
+    await pass(500);
+    assert.equal(file.commits, 0);
+    await writer.write(undefined, Buffer.from("al\n"));
+    await pass(10);
+    assert.deepEqual([file.content().toString(), file.lease], ["occasional\n", undefined]);
+    await writer.write(undefined, Buffer.from("last"), undefined, true);
+    writer.onRecalled();
+    await pass(1010);
+    assert.equal(file.lease, undefined);
+  });
+
   it("renews its lease instead of releasing it if it misses a recall during a copy", async () => {
     const data = Buffer.alloc(bulkWriteBytes, "x");
     await writer.write(0, data);

@@ -42,7 +42,7 @@ const locks = initFlag.posixLocks | initFlag.flockLocks;
 /** Limit and congestion threshold for background requests such as read-ahead. */
 const maxBackground = 64;
 const congestion = 48;
-const pageBytes = 4096;
+export const pageBytes = 4096;
 
 /** Returns whether OPENDIR can discard a cached listing. Linux 6.9 to 6.12 may keep it regardless. */
 export function discardsListings({ minor }: InitResponse): boolean {

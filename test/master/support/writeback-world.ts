@@ -506,7 +506,12 @@ export class World {
 
   /** Reads the file through its current layout. */
   async read(inode: InodeId): Promise<string> {
-    return text(bytesOf(this, await this.leader.layouts.layoutOf(inode)));
+    const layout = await this.leader.layouts.layoutOf(inode);
+    // The locations of an object's blocks are only hints, and a worker without them reads the UFS.
+    const segments = layout.segments.map((each) =>
+      each.block?.writeId === layout.ufs?.writeId ? { ...each, locations: [] } : each,
+    );
+    return text(bytesOf(this, { ...layout, segments }));
   }
 
   #hasWorker(): boolean {

@@ -177,8 +177,12 @@ export class WritebackAttempts {
     pending.beganMs = this.#options.clock.monotonicMs();
     try {
       const queue = this.#queues.get(op.mountId);
-      if (queue !== undefined && !isSuperseded(reader, op) && givesWay(reader, queue, pending)) {
-        const { error = "", attempts, errorCode: code } = pending;
+      const isInTheWay =
+        queue !== undefined &&
+        (queue.writeback.markerGivesWay(op) || givesWay(reader, queue, pending));
+      if (isInTheWay && !isSuperseded(reader, op)) {
+        // A retry queues the operation again under its current path, and with its place.
+        const { error = "it must follow its data", attempts, errorCode: code } = pending;
         await this.#commit(
           [pending],
           [

@@ -12,13 +12,14 @@
  *    operation that could not run in a batch runs individually from then on.
  * 4. Uploads of the same file run in order, even if they use different paths.
  * 5. A commit marker also waits for the uploads and renames in its tree that have an earlier place,
- *    failed or not, unless these wait for the marker.
+ *    failed or not. If one of these waits for the marker, the marker is queued again behind it.
  * 6. An operation's blockers have its rank or a lower one, so they pass the backlog with it.
  */
 import { getHeapStatistics } from "node:v8";
 import type { WritebackOpId } from "../../lib/ids.ts";
 import { treeOfMarker } from "../../lib/commit-markers.ts";
 import { maxExamples } from "../../rpc/protocol/problems.ts";
+import { nameOf } from "../state/conflicts/conflicts.ts";
 import type { WritebackOp } from "../state/core/model.ts";
 import { remainingPathsOf } from "../state/core/queries.ts";
 import { targetPathOf } from "../state/writeback/base-versions.ts";
@@ -312,35 +313,64 @@ export class MountQueue {
   /** Yields the operations that hold up a commit marker. Failed ones come first. */
   *#predecessorsOf(marker: WritebackOp): Generator<WritebackOpId> {
     const tree = treeOfMarker(targetPathOf(marker), marker.markerDepth!);
-    const isInTree = (path?: string) => tree === "" || path?.startsWith(`${tree}/`) === true;
+    const place = placeOf(marker);
     // A failed upload lets the rename of its directory pass, which may have moved it into the tree.
     for (const { op } of this.#failed) {
-      if (!bringsData(op) || (this.#places.get(op.id) ?? op.id) >= marker.id) continue;
-      if (isInTree(targetPathOf(op)) || isInTree(this.#currentPathOf(op))) yield op.id;
+      if (!bringsData(op) || (this.#places.get(op.id) ?? op.id) >= place) continue;
+      if (isIn(tree, targetPathOf(op)) || isIn(tree, this.#currentPathOf(op))) yield op.id;
     }
-    for (const id of this.#order.below(tree, marker.id)) {
+    for (const id of this.#order.below(tree, place)) {
       if (bringsData(this.#pending.get(id)!.op)) yield id;
     }
-    for (const [id, place] of this.#places) {
-      if (id < marker.id || place > marker.id) continue;
-      if (!isInTree(targetPathOf(this.#pending.get(id)!.op))) continue;
-      // A job writes d/f and d/_SUCCESS, renames d, and rewrites f. The new upload follows the rename,
-      // which follows the marker. The marker therefore waits only for the next step toward such an
-      // upload, and not if that step is this marker or a later one.
-      const head = this.#order.headOf(id, Infinity)!;
-      if (head < marker.id || this.#pending.get(head)!.op.markerDepth === undefined) yield head;
+    // Markers wait only for those with earlier places, or for those that wait for nothing.
+    for (const head of this.#headsOfHeirs(marker)) {
+      if (head.markerDepth === undefined || placeOf(head) < place || this.markerGivesWay(head))
+        yield head.id;
     }
+  }
+
+  /** Yields the next step toward each operation in a marker's tree that has inherited an earlier place. */
+  *#headsOfHeirs(marker: WritebackOp): Generator<WritebackOp> {
+    if (this.#places.size === 0) return;
+    const [path, own] = [targetPathOf(marker), placeOf(marker)];
+    const tree = treeOfMarker(path, marker.markerDepth!);
+    const treeNow = treeOfMarker(this.#currentPathOf(marker) ?? path, marker.markerDepth!);
+    for (const [id, place] of this.#places) {
+      if (id < own || place >= own) continue;
+      const { op } = this.#pending.get(id)!;
+      const hasMovedAlong = treeNow !== tree && isIn(treeNow, this.#currentPathOf(op));
+      if (id !== marker.id && bringsData(op) && (hasMovedAlong || isIn(tree, targetPathOf(op))))
+        yield this.#pending.get(this.#order.headOf(id, Infinity)!)!.op;
+    }
+  }
+
+  /**
+   * Returns whether a commit marker must be queued again instead of being stored. A job writes d/f and
+   * d/_SUCCESS, renames d, and rewrites f. The new upload follows the rename, which follows the marker.
+   */
+  markerGivesWay(op: WritebackOp): boolean {
+    if (!this.#canGiveWay(op)) return false;
+    for (const head of this.#headsOfHeirs(op)) if (head.id === op.id) return true;
+    return false;
+  }
+
+  /** Later operations rely on a rename, and on the upload of a file that has another name by now. */
+  #canGiveWay(op: WritebackOp): boolean {
+    const { action, markerDepth, isConditional, failed } = op;
+    if (markerDepth === undefined || action.kind !== "persist" || !action.primary) return false;
+    if (isConditional === true || failed !== undefined) return false;
+    return nameOf(this.#currentPathOf(op) ?? "") === nameOf(action.path);
   }
 
   /** Returns whether a commit marker would lose sight of an upload that is queued again elsewhere. */
   precedesMarker(upload: WritebackOp): boolean {
     for (const { op } of this.#markers) {
       const tree = treeOfMarker(targetPathOf(op), op.markerDepth!);
-      if (op.id === upload.id || op.id < placeOf(upload) || tree === "") continue;
-      const isInTree = (path?: string) => path?.startsWith(`${tree}/`) === true;
-      if (!isInTree(targetPathOf(upload))) continue;
-      // The marker has moved too, or its tree has lost the file.
-      if (this.#currentPathOf(op) !== targetPathOf(op) || !isInTree(this.#currentPathOf(upload)))
+      if (op.id === upload.id || placeOf(op) < placeOf(upload)) continue;
+      if (!isIn(tree, targetPathOf(upload))) continue;
+      const hasMoved = this.#currentPathOf(op) !== targetPathOf(op);
+      const treeNow = treeOfMarker(this.#currentPathOf(op) ?? targetPathOf(op), op.markerDepth!);
+      if (!isIn(treeNow, this.#currentPathOf(upload)) || (hasMoved && !this.#canGiveWay(op)))
         return true;
     }
     return false;
@@ -395,6 +425,8 @@ export class MountQueue {
       // Since it became ready, a conflict has changed an earlier operation's paths to overlap its own.
       this.#moveTo(pending, "blocked");
       this.#order.checkFree(pending.op.id);
+    } else if (start.reason === "markerAfterData" && start.untilMs < Infinity) {
+      this.recheck(start.op);
     } else if (start.reason === "markerAfterData" || start.reason === "markerHeld") {
       this.#moveTo(pending, "blocked");
       this.#order.waitFor(pending.op.id, start.op);
@@ -581,6 +613,10 @@ function hasSpareHeap(): boolean {
 
 export function isFileDelete({ action }: WritebackOp): boolean {
   return action.kind === "delete" && action.of === "file";
+}
+
+function isIn(tree: string, path: string | undefined): boolean {
+  return tree === "" || path?.startsWith(`${tree}/`) === true;
 }
 
 /** Whether commit markers wait for an operation. A queued conditional write is not committed yet. */

@@ -547,6 +547,7 @@ export class WritebackQueue {
       moreChanges: pacer?.hold,
       blockerOf: (id) => writeback.blockerOf(id),
       predecessorOf: (marker) => {
+        if (writeback.markerGivesWay(marker)) return undefined;
         const found = writeback.predecessorOf(marker)?.op;
         // An upload behind the marker may have inherited a place before it.
         if (found !== undefined || this.#isLoaded(mount, marker.id + nearIds)) return found;
@@ -571,7 +572,8 @@ export class WritebackQueue {
 
   #runSmall(queue: MountState, batch: readonly PendingWriteback[], lane: BatchLane): void {
     // Alone, the operations fall under the low limit of concurrency for an unreachable UFS.
-    if (queue.isUfsUnreachable) {
+    // A marker can give way only alone.
+    if (queue.isUfsUnreachable || batch.some(({ op }) => queue.writeback.markerGivesWay(op))) {
       for (const pending of batch) queue.writeback.separate(pending);
       this.#planRound();
       return;

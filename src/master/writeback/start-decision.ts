@@ -6,6 +6,7 @@
  */
 import type { WritebackOpId } from "../../lib/ids.ts";
 import type { WritebackOp } from "../state/core/model.ts";
+import { placeOf } from "../state/writeback/places.ts";
 import type { Lane, Pause, PendingWriteback } from "./pending-op.ts";
 import type { Hold } from "./yield-window.ts";
 
@@ -90,7 +91,10 @@ export function decideStart(pending: PendingWriteback, lane: StartLane, facts: S
   if (data !== undefined && !facts.isSuperseded(op)) {
     if (data === "notLoaded") return { reason: data, untilMs: Infinity };
     const reason = data.failed === undefined ? "markerAfterData" : "markerHeld";
-    return { reason, op: data.id, untilMs: Infinity };
+    // A later marker is about to give way. If that becomes unnecessary, it waits for this one instead.
+    const isLater = data.markerDepth !== undefined && placeOf(data) > placeOf(op);
+    const isBrief = isLater && data.failed === undefined;
+    return { reason, op: data.id, untilMs: isBrief ? nowMs + recheckMs.upload : Infinity };
   }
   if (pause !== undefined && pause.untilMs > nowMs) return pause;
   if (fenced?.has(op.id) !== false) {

@@ -192,6 +192,7 @@ describe("the order of write-back", () => {
           ? Promise.reject(new WeirError("NoSpace", "it is full"))
           : call(...args);
       const content = files.write("d/sub/new");
+      files.write("d/_SUCCESS");
       const untilMs = files.world.machine.clusterTimeMs + 60_000;
       await files.world.runUntil(() => files.world.machine.clusterTimeMs > untilMs);
       files.rename("d", "e");
@@ -199,17 +200,17 @@ describe("the order of write-back", () => {
       await files.world.settle();
       assert.equal(files.stored("e/sub/new"), content);
       const paths = [...ufs.nodes.keys()].filter((path) => /^[de]/.test(path));
-      assert.deepEqual(paths.sort(), ["e", "e/sub", "e/sub/new"]);
+      assert.deepEqual(paths.sort(), ["e", "e/_SUCCESS", "e/sub", "e/sub/new"]);
       checkInvariants(files.world.machine.state);
     }).timeout(60_000);
   }
 
-  it("keeps an upload that lacks space before the marker that is renamed with it", async () => {
+  it("keeps an upload that lacks space before a marker that is renamed into place", async () => {
     files = new Files(false);
     const { machine } = files.world;
     [files.refused, files.refusal] = ["d/data", "NoSpace"];
     files.write("d/data");
-    files.write("d/_SUCCESS");
+    files.save("d/_SUCCESS");
     files.rename("d", "e");
     const untilMs = machine.clusterTimeMs + 60_000;
     await files.world.runUntil(() => machine.clusterTimeMs > untilMs);
@@ -358,14 +359,31 @@ describe("the order of write-back", () => {
     await files.world.runUntil(() => files.stored("t/_SUCCESS") === 0);
   });
 
-  it("does not hold a marker for an upload that waits for the marker", async () => {
-    files = new Files(false);
-    files.write("t/data");
-    files.write("t/_SUCCESS");
-    files.chmod("t", 0o700);
-    files.write("t/data");
-    await files.world.settle();
-  });
+  for (const [isBucket, change] of [
+    [false, "chmod"],
+    [false, "rename"],
+    [true, "rename"],
+  ] as const) {
+    it(`holds markers for a file rewritten after a ${change} of their directory in a ${isBucket ? "bucket" : "file system"}`, async () => {
+      files = new Files(isBucket);
+      const { world } = files;
+      const tree = change === "rename" ? "u" : "t";
+      const names = ["data", "_delta_log/0.json", "_delta_log/1.json", "_SUCCESS"];
+      const contents = names.map((name) => files.write(`t/${name}`));
+      if (change === "rename") files.rename("t", "u");
+      else files.chmod("t", 0o700);
+      contents[0] = files.write(`${tree}/data`);
+      files.refused = `${tree}/later`;
+      files.write(files.refused);
+      await world.runUntil(() => {
+        const stored = names.map((name) => files.stored(`t/${name}`) || files.stored(`u/${name}`));
+        const count = stored.filter(Boolean).length;
+        assert.deepEqual(stored.slice(0, count), contents.slice(0, count));
+        return count === names.length;
+      });
+      checkInvariants(world.machine.state);
+    });
+  }
 
   it("takes the predecessors of a conditional write past the backlog [slow]", async () => {
     files = new Files();
@@ -404,6 +422,7 @@ describe("commit markers in random histories", () => {
   const kinds = [
     ...(["write", "write", "save", "put", "replace", "chmod", "stage", "fill"] as const),
     ...(["marker", "marker", "marker", "run", "run", "refuse", "retry", "newLeader"] as const),
+    "chmodTree" as const,
   ];
   const steps = fc.array(fc.noBias(fc.tuple(fc.constantFrom(...kinds), fc.nat(2), fc.nat(11))), {
     maxLength: 30,
@@ -426,6 +445,8 @@ describe("commit markers in random histories", () => {
         return isOver(round++) || world.machine.pending().length === 0;
       });
     };
+    // A marker that is renamed into place cannot give way to the chmod of its directory.
+    const mayRename = !all.some(([kind]) => kind === "chmodTree");
     for (const [i, [kind, which, how]] of all.entries()) {
       const path = ["t/a", "t/b", "t/p/c"][which]!;
       if (kind === "write" || kind === "save") latest.set(path, files[kind](path));
@@ -442,7 +463,12 @@ describe("commit markers in random histories", () => {
       } else if (kind === "marker") {
         const path = ["t/_SUCCESS", `t/_delta_log/${i}.json`, "t/p/_SUCCESS"][which]!;
         const needs = [...latest].filter(([data]) => which < 2 || data.startsWith("t/p/"));
-        markers.push({ path, needs, content: how % 2 ? files.save(path) : files.write(path) });
+        const content = how % 2 && mayRename ? files.save(path) : files.write(path);
+        markers.push({ path, needs, content });
+      } else if (kind === "chmodTree") {
+        const tree = which === 2 ? "t/p" : "t";
+        files.link(`${tree}/f`);
+        files.chmod(tree, how % 2 ? 0o700 : 0o755);
       } else if (kind === "fill") files.fill(2 * how);
       else if (kind === "run") await run((round) => round >= 4 * how);
       else if (kind === "refuse") {

@@ -862,6 +862,8 @@ export const writebackOp = struct({
   forVersion: appended(unsigned()),
   /** Set if it brings a commit marker into place: the number of path components below its tree. */
   markerDepth: appended(unsigned()),
+  /** For a commit marker that was queued again unchanged, the id that it had first. */
+  markerPlace: appended(unsigned<WritebackOpId>()),
 });
 export type WritebackOp = Infer<typeof writebackOp>;
 

@@ -14,7 +14,7 @@ import { type Context, patchMount } from "../context/context.ts";
 import { uploadOpOf } from "../core/file-states.ts";
 import { arrivalKey, leftPlacesKey, writebackOpKey } from "../core/keys.ts";
 import { leftPlaces, type Link, storedId, type WritebackOp, writebackOp } from "../core/model.ts";
-import { edgeOf, inodeOf, mountOf, nextId, primaryLinkOf } from "../core/queries.ts";
+import { edgeOf, inodeOf, mountOf, nextId, persistOpOf, primaryLinkOf } from "../core/queries.ts";
 import { targetNameOf } from "./base-versions.ts";
 
 /** An operation is at most this many ids behind its place, unless `Mount.aheadOp` covers it. */
@@ -26,9 +26,24 @@ export const minGainIds = 16;
 const leftPlaceRows = 256;
 const leftPlacesPerRow = 16;
 
-/** Returns an operation's place. A commit marker keeps none, because it must follow newer data too. */
-export function placeOf({ id, formerId = id, markerDepth }: WritebackOp): WritebackOpId {
-  return markerDepth === undefined ? formerId : id;
+/** Returns an operation's place. A rewritten commit marker keeps none: it must follow newer data too. */
+export function placeOf(op: WritebackOp): WritebackOpId {
+  return (op.markerDepth === undefined ? op.formerId : op.markerPlace) ?? op.id;
+}
+
+/** Call after an upload is retried. If it is a commit marker, it must not wait for later uploads now. */
+export function keepMarkerPlace({ state }: Context, op: WritebackOp): void {
+  const { action } = op;
+  if (op.markerDepth === undefined || action.kind !== "persist") return;
+  const file = inodeOf(state, action.inode);
+  const heir = file?.version === action.version ? persistOpOf(state, file) : undefined;
+  if (heir?.markerDepth === undefined) return;
+  const [from, to] = [targetNameOf(op), targetNameOf(heir)];
+  if (from.parent !== to.parent || from.name !== to.name) return;
+  state.write(writebackOp, writebackOpKey(op.mountId, heir.id), {
+    ...heir,
+    markerPlace: placeOf(op),
+  });
 }
 
 /** Makes every leader load the queue up to an operation that may run far ahead of its id. */

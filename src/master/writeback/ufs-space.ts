@@ -7,7 +7,7 @@ import type { PointReader } from "../metastore/types.ts";
 import { inodeOf, linksOf, rightsOf, writebackOpOf } from "../state/core/queries.ts";
 import { ufsPathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import { createsPrivateMarker } from "../state/writeback/markers.ts";
-import type { MountProgress } from "./attempts.ts";
+import type { MountQueue } from "./mount-queue.ts";
 import type { PendingWriteback } from "./pending-op.ts";
 
 /** Twice the longest backoff, so that an upload which does not fit has failed again by then. */
@@ -52,7 +52,7 @@ export class UfsSpace {
  */
 export function givesWay(
   reader: PointReader,
-  { writeback, complete }: MountProgress,
+  { writeback, complete }: { readonly writeback: MountQueue; readonly complete: boolean },
   pending: PendingWriteback,
 ): boolean {
   // A commit marker that relies on the upload may not be loaded yet.

@@ -1,9 +1,9 @@
 /** Measures how far the UFS is behind. The times are replicated, so a new leader reports the same. */
+import type { MountId } from "../../../lib/ids.ts";
 import type { PointReader, StateReader } from "../../metastore/types.ts";
 import { pendingWritebackOpsPage } from "../../reads/listings.ts";
 import type { WritebackOp } from "../../state/core/model.ts";
 import { inodeOf, mountsOf } from "../../state/core/queries.ts";
-import type { WritebackQueue } from "../queue.ts";
 
 /** The oldest change is at the head of a queue, or has taken the place of an upload there. */
 const headLength = 256;
@@ -22,7 +22,7 @@ export function behindSinceMs(
 export async function oldestChangeMs(
   reader: StateReader,
   wallMs: number,
-  queue?: Pick<WritebackQueue, "farAhead">,
+  queue?: { farAhead(mount: MountId, max: number): WritebackOp[] },
 ): Promise<number | undefined> {
   let oldestMs = Infinity;
   for (const { id, pendingOps } of mountsOf(reader)) {

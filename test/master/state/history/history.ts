@@ -74,6 +74,8 @@ export class History {
       replaces = jobs.record(["model"], { replaces });
       this.machine.done({ ...jobs.stage(replaces, []), keeps });
     }
+    // Likewise for a running attempt, which can be committed.
+    jobs.stage(jobs.record(["running"]), []);
     const two = this.machine.worker("two");
     for (let i = 0; i < 3; i++) {
       // Likewise for a finished unnamed file, which can be published, and for multipart uploads.

@@ -40,7 +40,7 @@ describe("the weir command", () => {
         ["policy", "set", "/a", "--sync-interval", "60q"],
         /'60q' is invalid. expected always, never, or a duration/,
       ],
-      [["writeback", "retyr"], /unknown command 'retyr' \(Did you mean retry\?\)/],
+      [["writeback", "retyr"], /unknown command 'retyr', expected one of ls, retry, discard/],
       [["writeback", "retyr", "--all"], /unknown command 'retyr'/],
       [["writeback", "retry"], /expected ids from/],
       [["writeback", "--faild"], /Did you mean --failed/],

@@ -26,7 +26,7 @@ export function registerWriteback(program: Command, context: CliContext): void {
     ["--failed", "retry --all"],
   );
   const command: AddCommand = (name, ...rest) =>
-    withActingAs(commandsBelow(writeback, { isDefault: name === "ls" })(name, ...rest));
+    withActingAs(commandsBelow(writeback, { isDefault: name.startsWith("ls ") })(name, ...rest));
   // Reject a misspelled subcommand here. Commander would treat it as an extra argument of the
   // default subcommand, `ls`, and report a misleading error.
   writeback.hook("preSubcommand", (_, chosen) => {

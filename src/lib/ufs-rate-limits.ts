@@ -33,7 +33,7 @@ const syntax = {
     option: "maxBytesPerSecond",
     unit: size,
     min: 100_000,
-    expected: "a size of at least 100kB, with one of the units kB, MB, GB, KiB, MiB or GiB",
+    expected: "a size of at least 100kB, such as 200MB, in kB, MB, GB, KiB, MiB or GiB",
   },
   requests: {
     option: "maxRequestsPerSecond",

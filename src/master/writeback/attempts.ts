@@ -50,6 +50,7 @@ import { givesWay, type UfsSpace } from "./ufs-space.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
+import type { Lru } from "../../lib/collections/lru.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { backoffMs } from "../../lib/retry/retry.ts";
@@ -81,8 +82,11 @@ export interface MountProgress {
   endedMs: number;
   /** The same for uploads alone. */
   uploadedMs: number;
-  /** Files whose upload was cancelled by a newer change and that have not been persisted since. */
-  readonly interrupted: Set<InodeId>;
+  /**
+   * The files and paths whose upload was cancelled by a newer change, and that have not been persisted
+   * since. An upload that is queued before the given cluster time is not cancelled again.
+   */
+  readonly interrupted: Lru<InodeId | string, number>;
 }
 
 export interface AttemptOptions extends LeaderContext {
@@ -164,8 +168,11 @@ export class WritebackAttempts {
     await pacer?.untilCommit(id, clusterTimeMs() - queuedMs, batch.length);
   }
 
-  #forgetInterruption({ mountId, action }: WritebackOp): void {
-    if (action.kind === "persist") this.#queues.get(mountId)?.interrupted.delete(action.inode);
+  #forgetInterruption({ mountId, action }: WritebackOp, { isStored = true } = {}): void {
+    if (action.kind !== "persist") return;
+    const interrupted = this.#queues.get(mountId)?.interrupted;
+    interrupted?.delete(action.inode);
+    if (isStored) interrupted?.delete(action.path);
   }
 
   /** Runs one operation. Never rejects. */
@@ -197,7 +204,7 @@ export class WritebackAttempts {
         : await workOf(this.#options, op, () => layoutOf(op));
       const mount = mountOf(reader, op.mountId);
       if (work === undefined || mount === undefined) {
-        if (isFileDeleted(reader, op)) this.#forgetInterruption(op);
+        if (isFileDeleted(reader, op)) this.#forgetInterruption(op, { isStored: false });
         await this.#commit([pending], [done(op, {})]);
         return;
       }

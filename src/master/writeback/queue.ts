@@ -31,6 +31,7 @@ import { isStillRead } from "./task-builder.ts";
 import { isSmall, opsPerBatch } from "./small-batch.ts";
 import { pendingWritebackOpsPage } from "../reads/listings.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import { capabilitiesOf, writeCapabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { deletesPerTask, DeleteWindow } from "./delete-window.ts";
 import { type Decide, isFileDelete, MountQueue, type StuckOps } from "./mount-queue.ts";
@@ -58,6 +59,9 @@ const deleteDelayMs = 2000;
 const reloadDelayMs = 1000;
 /** For how long a conditional write waits for the operations before it. */
 const conditionalWaitMs = 30_000;
+/** A file that is written within this time of the removal of its path counts as its next save. */
+const savedAgainMs = 600_000;
+const maxInterrupted = 20_000;
 
 /** The current leader's progress on an operation. */
 export interface WritebackProgress {
@@ -362,23 +366,32 @@ export class WritebackQueue {
   }
 
   /**
-   * Cancels the running uploads that a new operation makes obsolete, with two exceptions. In both, a file
+   * Cancels the running uploads that a new operation makes obsolete, with three exceptions. In each, a file
    * changes faster than it can be uploaded, and would never reach the UFS.
    *
    * - A program rewrites the file in place. Once that has cancelled an upload, the next may finish.
+   * - A program removes the file or its directory, and writes a new one. The same then applies to the
+   *   path, but not for long, because a scratch file may have the name of an earlier one.
    * - A program saves by rename or by HTTP upload, so that each save is a new inode. An upload that
    *   stands for an earlier one is cancelled only by a delete, and not by the next save.
    */
-  #cancelSuperseded(queue: MountState, later: WritebackOp): void {
-    for (const { op, cancel } of queue.writeback.started) {
+  #cancelSuperseded({ writeback, interrupted }: MountState, later: WritebackOp): void {
+    const { reader, clusterTimeMs } = this.#options;
+    for (const { op, cancel } of writeback.started) {
       if (cancel === undefined || op.action.kind !== "persist") continue;
-      if (!touchesPath(later, op.action.path) || !isSuperseded(this.#options.reader, op)) continue;
-      if (isChangeOf(op.action.inode, later.action)) {
-        if (queue.interrupted.has(op.action.inode)) continue;
-        queue.interrupted.add(op.action.inode);
-      } else if (later.action.kind !== "delete") {
-        const now = this.#options.reader.read(writebackOp, writebackOpKey(op.mountId, op.id));
-        if (now?.formerId !== undefined) continue;
+      const { inode, path } = op.action;
+      if (!touchesPath(later, path) || !isSuperseded(reader, op)) continue;
+      if (isChangeOf(inode, later.action)) {
+        if (interrupted.has(inode)) continue;
+        interrupted.set(inode, Infinity);
+      } else {
+        if ((op.queuedMs ?? 0) < (interrupted.get(path) ?? 0)) continue;
+        const isDelete = later.action.kind === "delete";
+        const now = reader.read(writebackOp, writebackOpKey(op.mountId, op.id));
+        if (!isDelete && now?.formerId !== undefined) continue;
+        // A file that takes the name directly inherits the place instead.
+        if (isDelete || targetPathOf(later) !== path)
+          interrupted.set(path, clusterTimeMs() + savedAgainMs);
       }
       cancel.abort();
     }
@@ -408,7 +421,7 @@ export class WritebackQueue {
         stuckCheckMs: 0,
         endedMs: this.#options.clock.monotonicMs(),
         uploadedMs: this.#options.clock.monotonicMs(),
-        interrupted: new Set(),
+        interrupted: lru(maxInterrupted),
       };
       this.#queues.set(mount, queue);
     }

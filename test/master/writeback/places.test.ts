@@ -166,19 +166,72 @@ describe("the order of write-back", () => {
     }
   }
 
-  it("finishes an upload although a file is replaced during each one", async () => {
-    files = new Files();
+  const replacements: Record<string, () => number> = {
+    "by HTTP upload": () => files.put("ck/f")[0],
+    "after its removal": () => {
+      if (files.inode("ck/f") !== undefined) files.unlink("ck/f");
+      return files.write("ck/f");
+    },
+    "with its directory": () => {
+      const content = files.write("t/f");
+      if (files.inode("ck/f") !== undefined) files.unlink("ck/f");
+      files.world.machine.done({ kind: "rmdir", ...files.link("ck") });
+      files.rename("t", "ck");
+      return content;
+    },
+  };
+
+  /** Calls `change` during each upload. Returns a list that gets the kinds of their results. */
+  function duringUploads(change: () => void): string[] {
     const { world } = files;
-    let uploads = 0;
+    const results: string[] = [];
     world.execute = async (task, run) => {
       if (task.kind !== "writebackOp" || task.action.kind !== "persist") return run();
-      assert.ok(++uploads < 5, "each upload is cancelled");
-      files.put("f");
+      change();
       for (let i = 0; i < 12; i++) await world.steps.next();
-      return run();
+      const index = results.push("failed") - 1;
+      const result = await run();
+      results[index] = result.kind;
+      return result;
     };
-    await files.untilStored("f", files.put("f")[0]);
-  });
+    return results;
+  }
+
+  for (const [way, save] of Object.entries(replacements)) {
+    it(`finishes an upload although a file is replaced ${way} during each one`, async () => {
+      files = new Files();
+      files.size = 900;
+      const { world } = files;
+      let latest = save();
+      let left = 6;
+      duringUploads(() => {
+        if (left-- > 0) latest = save();
+      });
+      for (const round of [1, 2]) {
+        await files.untilStored("ck/f", files.stored("ck/f") + 1);
+        assert.ok(left >= 0, `each upload is cancelled in round ${round}`);
+      }
+      await world.settle();
+      assert.equal(files.stored("ck/f"), latest);
+      assert.deepEqual([...world.ufs.nodes.keys()].filter((path) => /^[ct]/.test(path)).sort(), [
+        "ck",
+        "ck/f",
+      ]);
+      checkInvariants(world.machine.state);
+    }).timeout(60_000);
+  }
+
+  it("cancels the upload of a scratch file, also if its name was used long before", async () => {
+    files = new Files();
+    files.size = 900;
+    const results = duringUploads(() => files.unlink("f"));
+    for (let i = 0; i < 2; i++) {
+      files.save("f");
+      await files.world.settle();
+      files.world.machine.clusterTimeMs += 3_600_000;
+    }
+    assert.deepEqual(results, ["failed", "failed"]);
+  }).timeout(60_000);
 
   for (const stuck of ["write", "mkdir"] as const) {
     it(`lets a rename and a delete pass a ${stuck} that lacks space`, async () => {

@@ -293,14 +293,19 @@ export class MountQueue {
    * chain of superseded uploads, and if each took the time of a batch, the chain would only grow.
    */
   #promote(first: WritebackOpId, rank: number, { runsAlone = false } = {}): void {
-    for (let id: WritebackOpId | undefined = first; id !== undefined; id = this.blockerOf(id)) {
+    const ids = [first];
+    for (const id of ids) {
       const pending = this.#pending.get(id)!;
       const { phase, op } = pending;
-      if (pending.rank <= rank || phase === "inFlight" || phase === "committing") return;
+      if (pending.rank <= rank || phase === "inFlight" || phase === "committing") continue;
       if (phase === "ready") this.#lanes[laneOf(pending)].delete(pending);
       pending.rank = rank;
-      if ((runsAlone || id !== first) && op.action.kind !== "mkdir") pending.isBatchable = false;
+      // The mkdir of a directory that stays is no part of such a chain.
+      const stays = op.action.kind === "mkdir" && this.#currentPathOf(op) === op.action.path;
+      if ((runsAlone || id !== first) && !stays) pending.isBatchable = false;
       if (phase === "ready") this.#lanes[laneOf(pending)].add(pending);
+      // In `rm -r ck; mv t ck`, the steps in `t` would otherwise start in a batch, behind all uploads.
+      ids.push(...this.#order.blockersOf(id));
     }
   }
 

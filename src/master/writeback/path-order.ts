@@ -116,6 +116,14 @@ export class PathOrder<Id extends number> {
     return entry && this.#entries.get(latestBlocker(entry))?.id;
   }
 
+  /** Like `blockerOf`, but returns the newest one for each of the operation's paths. */
+  blockersOf(id: Id): Id[] {
+    const entry = this.#entries.get(id);
+    if (entry === undefined) return [];
+    const ids = entry.nodes.map((node) => latestBlocker({ ...entry, nodes: [node] }));
+    return ids.filter((each) => this.#entries.has(each));
+  }
+
   /** Follows an operation's blockers to one that is free. Gives up after `maxSteps`. */
   headOf(id: Id, maxSteps = maxChainLength): Id | undefined {
     for (let steps = 0; this.#entries.has(id) && steps < maxSteps; steps++) {

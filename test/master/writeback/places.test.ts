@@ -1,5 +1,6 @@
 /** Checks when rewritten files and commit markers reach the UFS, relative to other changes. */
 import assert from "node:assert/strict";
+import { posix } from "node:path";
 import fc from "fast-check";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { markerDepthOf } from "../../../src/lib/commit-markers.ts";
@@ -64,6 +65,16 @@ class Files {
   save(path: string): number {
     const content = this.write(`${path}.tmp`);
     this.rename(`${path}.tmp`, path);
+    return content;
+  }
+
+  /** Writes a file in a new directory, which then replaces the file's own. That has no other entries. */
+  swap(path: string): number {
+    const directory = posix.dirname(path);
+    const content = this.write(`${directory}.tmp/${posix.basename(path)}`);
+    if (this.inode(path) !== undefined) this.unlink(path);
+    this.world.machine.done({ kind: "rmdir", ...this.link(directory) });
+    this.rename(`${directory}.tmp`, directory);
     return content;
   }
 
@@ -172,13 +183,7 @@ describe("the order of write-back", () => {
       if (files.inode("ck/f") !== undefined) files.unlink("ck/f");
       return files.write("ck/f");
     },
-    "with its directory": () => {
-      const content = files.write("t/f");
-      if (files.inode("ck/f") !== undefined) files.unlink("ck/f");
-      files.world.machine.done({ kind: "rmdir", ...files.link("ck") });
-      files.rename("t", "ck");
-      return content;
-    },
+    "with its directory": () => files.swap("ck/f"),
   };
 
   /** Calls `change` during each upload. Returns a list that gets the kinds of their results. */
@@ -220,6 +225,35 @@ describe("the order of write-back", () => {
       checkInvariants(world.machine.state);
     }).timeout(60_000);
   }
+
+  it("keeps up with a directory that is replaced again and again behind slow uploads [slow]", async () => {
+    files = new Files();
+    const { world } = files;
+    files.write("ck/f");
+    files.fill(1);
+    await world.settle();
+    let round = 0;
+    world.execute = async (task, run) => {
+      if (task.kind === "writebackOp" && task.action.kind === "persist") {
+        const isFiller = task.action.path.startsWith("filler/");
+        for (const end = round + 60; isFiller && round < end; ) await world.steps.next();
+      }
+      return run();
+    };
+    const stored = new Set<number>();
+    const opsOf = (prefix: string) =>
+      world.machine.pending().filter((op) => targetPathOf(op).startsWith(prefix)).length;
+    for (let save = 0; save < 10; save++) {
+      files.fill(100 - opsOf("filler/"));
+      files.swap("ck/f");
+      await world.runUntil(() => {
+        stored.add(files.stored("ck/f"));
+        return ++round % 100 === 0;
+      });
+    }
+    assert.ok(Math.max(...stored) > 3, `only ${[...stored].join()} were stored`);
+    assert.ok(opsOf("ck") < 20, "its operations pile up");
+  }).timeout(120_000);
 
   it("cancels the upload of a scratch file, also if its name was used long before", async () => {
     files = new Files();
@@ -475,7 +509,7 @@ describe("commit markers in random histories", () => {
   const kinds = [
     ...(["write", "write", "save", "put", "replace", "chmod", "stage", "fill"] as const),
     ...(["marker", "marker", "marker", "run", "run", "refuse", "retry", "newLeader"] as const),
-    "chmodTree" as const,
+    ...(["chmodTree", "swap", "swap"] as const),
   ];
   const steps = fc.array(fc.noBias(fc.tuple(fc.constantFrom(...kinds), fc.nat(2), fc.nat(11))), {
     maxLength: 30,
@@ -509,13 +543,17 @@ describe("commit markers in random histories", () => {
         for (const each of markers) each.needs = each.needs.filter(([data]) => data !== path);
         files.unlink(path);
         latest.set(path, files.write(path));
+      } else if (kind === "swap") {
+        const swapped = `${["t/d", "t/p/d", "d"][which]}/f`;
+        for (const each of markers) each.needs = each.needs.filter(([data]) => data !== swapped);
+        latest.set(swapped, files.swap(swapped));
       } else if (kind === "chmod" && latest.has(path)) files.chmod(path, how % 2 ? 0o600 : 0o644);
       else if (kind === "stage") {
         latest.set(`t/s${i}/f`, files.write(`${how % 2 ? "t/" : ""}_temporary/${i}/f`));
         files.rename(`${how % 2 ? "t/" : ""}_temporary/${i}`, `t/s${i}`);
       } else if (kind === "marker") {
         const path = ["t/_SUCCESS", `t/_delta_log/${i}.json`, "t/p/_SUCCESS"][which]!;
-        const needs = [...latest].filter(([data]) => which < 2 || data.startsWith("t/p/"));
+        const needs = [...latest].filter(([data]) => data.startsWith(which < 2 ? "t/" : "t/p/"));
         const content = how % 2 && mayRename ? files.save(path) : files.write(path);
         markers.push({ path, needs, content });
       } else if (kind === "chmodTree") {

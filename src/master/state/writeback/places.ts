@@ -107,7 +107,7 @@ export function takePlace(
 /** Call when a file's upload or rename has left the queue without bringing its content to its name. */
 export function passOnPlace(context: Context, op: WritebackOp): void {
   const { state } = context;
-  const { action, mountId, formerId = op.id } = op;
+  const { action, formerId = op.id } = op;
   if (action.kind !== "persist" && action.kind !== "rename") return;
   // A save by rename or by an HTTP upload is a new inode under the same name.
   const own = inodeOf(state, action.inode);
@@ -120,14 +120,42 @@ export function passOnPlace(context: Context, op: WritebackOp): void {
   const upload = uploadOpOf(file);
   // The next version is still being written.
   if (upload === undefined && file.lease !== undefined) leavePlace(context, op, link, formerId);
-  const arrival = state.read(storedId, arrivalKey(link.parent, link.name));
-  for (const id of [upload, arrival as WritebackOpId | undefined]) {
-    const heir = id && state.read(writebackOp, writebackOpKey(mountId, id));
-    if (heir === undefined || (heir.formerId ?? heir.id) <= formerId) continue;
-    const advanced = { ...heir, formerId };
-    state.write(writebackOp, writebackOpKey(mountId, heir.id), advanced);
-    noteAhead(context, advanced);
-    const isRepeated = op.formerId !== undefined;
-    context.notes.events.push({ kind: "placeInherited", mount: mountId, op: heir.id, isRepeated });
-  }
+  for (const id of [upload, arrivalAt(context, link)]) advance(context, op, id, formerId);
+}
+
+/**
+ * Call when the rename of a directory has ended. A program saves by `rm -r ck; mv t ck`. If it has done
+ * so again meanwhile, the next rename takes along the uploads in `t`, and all saves in between.
+ *
+ * It gets the id and not the place, because this rename may well have brought data. A place that never
+ * advanced would hold later commit markers for as long as the program runs.
+ */
+export function passOnDirectoryPlace(context: Context, op: WritebackOp): void {
+  const link = targetNameOf(op);
+  const own = op.action.inode && inodeOf(context.state, op.action.inode);
+  if (own !== undefined && own.nlink > 0) return;
+  if (edgeOf(context.state, link.parent, link.name)?.kind !== "directory") return;
+  advance(context, op, arrivalAt(context, link), op.id);
+}
+
+function arrivalAt({ state }: Context, { parent, name }: Link): WritebackOpId | undefined {
+  return state.read(storedId, arrivalKey(parent, name)) as WritebackOpId | undefined;
+}
+
+/** Gives the operation `id` a place that `op` has left, unless it has an earlier one. */
+function advance(
+  context: Context,
+  op: WritebackOp,
+  id: WritebackOpId | undefined,
+  formerId: WritebackOpId,
+): void {
+  const { state } = context;
+  const { mountId } = op;
+  const heir = id && state.read(writebackOp, writebackOpKey(mountId, id));
+  if (heir === undefined || (heir.formerId ?? heir.id) <= formerId) return;
+  const advanced = { ...heir, formerId };
+  state.write(writebackOp, writebackOpKey(mountId, heir.id), advanced);
+  noteAhead(context, advanced);
+  const isRepeated = op.formerId !== undefined;
+  context.notes.events.push({ kind: "placeInherited", mount: mountId, op: heir.id, isRepeated });
 }

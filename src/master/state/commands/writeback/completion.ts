@@ -23,7 +23,7 @@ import {
 import { afterSkipped } from "../../conflicts/conflicts.ts";
 import { settleAge } from "../../writeback/behind-since.ts";
 import { asExecuted } from "../../writeback/overtaking.ts";
-import { keepMarkerPlace, passOnPlace } from "../../writeback/places.ts";
+import { keepMarkerPlace, passOnDirectoryPlace, passOnPlace } from "../../writeback/places.ts";
 import { guardsObject, hideOldObject } from "../../writeback/private-objects.ts";
 import { putOp, attributesEnded, dequeueOp } from "../../writeback/queue-rows.ts";
 import { markPersisted, moveSource } from "../../content/content.ts";
@@ -118,7 +118,9 @@ function finish(
   if (isVoid) refreshCopies(context, op);
   // A rename has moved another file's object if the upload before it was superseded.
   const hasMovedOld = op.action.kind === "rename" && base.inode !== op.action.inode;
-  if (node?.kind !== "directory" && (isVoid || hasMovedOld)) passOnPlace(context, op);
+  if (op.action.kind === "rename" && op.action.of === "directory")
+    passOnDirectoryPlace(context, op);
+  else if (node?.kind !== "directory" && (isVoid || hasMovedOld)) passOnPlace(context, op);
 }
 
 /**

@@ -315,8 +315,11 @@ export class MountQueue {
     return id && this.#pending.get(id);
   }
 
-  /** Yields the operations that hold up a commit marker. Failed ones come first. */
-  *#predecessorsOf(marker: WritebackOp): Generator<WritebackOpId> {
+  /**
+   * Yields the operations that hold up a commit marker. Failed ones come first.
+   * `withCycles` includes later markers that may wait for this one.
+   */
+  *#predecessorsOf(marker: WritebackOp, { withCycles = false } = {}): Generator<WritebackOpId> {
     const tree = treeOfMarker(targetPathOf(marker), marker.markerDepth!);
     const place = placeOf(marker);
     // A failed upload lets the rename of its directory pass, which may have moved it into the tree.
@@ -327,11 +330,23 @@ export class MountQueue {
     for (const id of this.#order.below(tree, place)) {
       if (bringsData(this.#pending.get(id)!.op)) yield id;
     }
-    // Markers wait only for those with earlier places, or for those that wait for nothing.
+    // Markers wait only for those with earlier places, or for those that get their turn regardless.
     for (const head of this.#headsOfHeirs(marker)) {
-      if (head.markerDepth === undefined || placeOf(head) < place || this.markerGivesWay(head))
-        yield head.id;
+      if (withCycles || placeOf(head) < place || this.#advancesWithout(head, marker)) yield head.id;
     }
+  }
+
+  /** Returns whether `first`, or the next step toward it, can run while `marker` waits. */
+  #advancesWithout(first: WritebackOp, marker: WritebackOp): boolean {
+    const seen = new Set([marker.id]);
+    for (let op = first; op.markerDepth !== undefined && !this.markerGivesWay(op); ) {
+      if (seen.has(op.id)) return false;
+      seen.add(op.id);
+      const [id] = this.#predecessorsOf(op, { withCycles: true });
+      if (id === undefined) break;
+      op = this.#pending.get(this.#order.headOf(id, Infinity)!)!.op;
+    }
+    return true;
   }
 
   /** Yields the next step toward each operation in a marker's tree that has inherited an earlier place. */

@@ -91,7 +91,7 @@ export function decideStart(pending: PendingWriteback, lane: StartLane, facts: S
   if (data !== undefined && !facts.isSuperseded(op)) {
     if (data === "notLoaded") return { reason: data, untilMs: Infinity };
     const reason = data.failed === undefined ? "markerAfterData" : "markerHeld";
-    // A later marker is about to give way. If that becomes unnecessary, it waits for this one instead.
+    // A later marker is about to run or give way. That may change, and it then waits for this one instead.
     const isLater = data.markerDepth !== undefined && placeOf(data) > placeOf(op);
     const isBrief = isLater && data.failed === undefined;
     return { reason, op: data.id, untilMs: isBrief ? nowMs + recheckMs.upload : Infinity };

@@ -472,6 +472,22 @@ describe("the order of write-back", () => {
     });
   }
 
+  for (const tree of ["t", "t/p"]) {
+    it(`holds a marker for a file that waits for a chmod of ${tree} and a deeper marker`, async () => {
+      files = new Files(false);
+      files.link("t/p/q/f");
+      await files.world.settle();
+      files.write("t/p/data");
+      const marker = files.write("t/_SUCCESS");
+      files.write("t/p/q/_SUCCESS");
+      files.chmod(tree, 0o700);
+      const data = files.write("t/p/data");
+      await files.untilStored("t/_SUCCESS", marker);
+      assert.equal(files.stored("t/p/data"), data);
+      await files.world.settle();
+    });
+  }
+
   it("takes the predecessors of a conditional write past the backlog [slow]", async () => {
     files = new Files();
     files.size = 900;

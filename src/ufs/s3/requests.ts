@@ -91,7 +91,9 @@ export class ControlledHandler extends NodeHttpHandler {
     this.#shortReads = new NodeHttpHandler(settings());
   }
 
-  override async handle(...[request, given]: Parameters<NodeHttpHandler["handle"]>) {
+  override async handle(
+    ...[request, given]: Parameters<NodeHttpHandler["handle"]>
+  ): ReturnType<NodeHttpHandler["handle"]> {
     const { abortSignal, isShortRead = false } = controls.get(request) ?? {};
     const options = abortSignal === undefined ? given : { abortSignal };
     if (!isShortRead) return super.handle(request, options);

@@ -25,8 +25,8 @@ export const soakRuns: readonly SoakRun[] = [
         checker: "progress",
         shows: /live\/(in-place|renamed)/,
         file: "src/master/state/writeback/places.ts",
-        find: "return markerDepth === undefined ? formerId : id;",
-        replace: "return id;",
+        find: "return (op.markerDepth === undefined ? op.formerId : op.markerPlace) ?? op.id;",
+        replace: "return op.id;",
       },
       {
         name: "keeps a redirected log as a draft until it is closed",

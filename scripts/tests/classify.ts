@@ -48,7 +48,9 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
     "integration/security/visibility.",
     "integration/namespace/users.",
   ],
-  components: ["lib/proxy/clients.", "scripts/plan.", "scripts/mutants."],
+  // Any edit of a source can misplace a planted bug, so `npm test` checks them.
+  unit: ["scripts/mutants."],
+  components: ["lib/proxy/clients.", "scripts/plan."],
   "large-data-set": ["integration/reads/large-data-set.", "integration/cluster/idle-large-cache."],
   monitoring: ["integration/cluster/visible-faults.", "integration/monitoring/prometheus."],
   engines: ["integration/lineage/engine."],

@@ -61,6 +61,7 @@ export const suites: readonly Suite[] = [
   {
     name: "short-soak",
     summary: "progress, bounds and silence with a slow store, a small cache and full disks",
+    schedule: "required",
     needs: ["netns", "s3", "fuse"],
     commands: { tight: "npm run --silent soak -- --profile tight --time 45s --timeout 3min" },
   },

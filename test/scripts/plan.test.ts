@@ -33,8 +33,8 @@ describe("the plan of a CI run", function () {
     );
   });
 
-  it("always covers write-back, counts, the mount, access control and faults", () => {
-    const required = ["writeback", "counts", "mount", "access", "short-faults"];
+  it("always covers write-back, counts, the mount, access control, faults and progress", () => {
+    const required = ["writeback", "counts", "mount", "access", "short-faults", "short-soak"];
     const isRequired = ({ suite }: Group) => required.includes(suite.name);
     for (const run of runs) {
       assert.deepEqual(namesOf(run.filter(isRequired)), namesOf(groups.filter(isRequired)));

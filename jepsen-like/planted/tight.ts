@@ -123,8 +123,10 @@ export const soakRuns: readonly SoakRun[] = [
         checker: "retries",
         shows: /./,
         file: "src/master/writeback/attempts.ts",
-        find: 'pending.pause = { reason: "storeRefuses", untilMs: Infinity, next: pending.pause };',
-        replace: 'pending.pause = { reason: "backoff", untilMs: clock.monotonicMs() + 100 };',
+        find: "if (attempts >= stuckAttempts && isRefusedByStore(pending))",
+        replace: `if (isRefusedByStore(pending))
+          pending.pause = { reason: "backoff", untilMs: clock.monotonicMs() + 100 };
+        else if (false)`,
       },
       {
         name: "logs every repetition of an error",

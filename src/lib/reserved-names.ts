@@ -69,7 +69,20 @@ export function exchangePath(path: string, op: WritebackOpId): string {
   return `${path.slice(0, path.lastIndexOf("/") + 1)}${exchangePrefix}${op}`;
 }
 
-const exchanged = new RegExp(`(^|/)${exchangePrefix.replaceAll(".", "\\.")}[1-9][0-9]{0,15}$`);
+const heldSuffix = "-held";
+
+/** Returns the `exchangePath` at which a commit marker waits for its data. Uploads may write it. */
+export function heldPath(path: string, op: WritebackOpId): string {
+  return exchangePath(path, op) + heldSuffix;
+}
+
+export function isHeldPath(path: string): boolean {
+  return isExchangePath(path) && path.endsWith(heldSuffix);
+}
+
+const exchanged = new RegExp(
+  `(^|/)${exchangePrefix.replaceAll(".", "\\.")}[1-9][0-9]{0,15}(${heldSuffix})?$`,
+);
 
 /** Returns whether a path ends in a temporary name used while swapping two UFS objects. */
 export function isExchangePath(path: string): boolean {

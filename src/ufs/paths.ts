@@ -9,6 +9,7 @@ import { createHash } from "node:crypto";
 import { WeirError } from "../lib/errors.ts";
 import {
   isExchangePath,
+  isHeldPath,
   isLogPath,
   isStagingPath,
   isUnlinkedPath,
@@ -72,7 +73,7 @@ export function internalComponentsOf(path: string, operation: string): readonly 
  * @throws WeirError `InvalidArgument`
  */
 export function rejectExchangePath(path: string, operation: string): void {
-  if (!isExchangePath(path)) return;
+  if (!isExchangePath(path) || isHeldPath(path)) return;
   throw new WeirError(
     "InvalidArgument",
     `${operation}: the name is reserved for temporary use while Weir swaps two files`,

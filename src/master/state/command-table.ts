@@ -49,6 +49,7 @@ import { reapGarbage, reapRemoved } from "./commands/removal/reap.ts";
 import { closeSession, openSession, resumeSession, touchSessions } from "./commands/sessions.ts";
 import { cancelTreeOp, startDataJob, startTreeOp, stepTreeOp } from "./commands/tree-ops.ts";
 import { deleteTree } from "./commands/removal/trees.ts";
+import { deferMarker } from "./commands/writeback/defer-marker.ts";
 import * as writeback from "./commands/writeback/completion.ts";
 import { clearPathPolicy, setPathPolicy } from "./commands/policies.ts";
 import { expire, setTtlClock } from "./commands/ttl.ts";
@@ -372,6 +373,7 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
   }),
   ufsConflict: describe(ufsConflict, "leader", "noInodes", "noQuota", "noScan"),
   ufsFailed: describe(writeback.ufsFailed, "leader", "noInodes", "noQuota", "noScan"),
+  deferMarker: describe(deferMarker, "leader", "noInodes", "noQuota", "noScan"),
   filesRemoved: describe(writeback.filesRemoved, "leader", "noInodes", "noQuota", "noScan"),
 
   // Lineage

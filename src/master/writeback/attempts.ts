@@ -4,7 +4,7 @@
  */
 import { sleepOn } from "../../lib/clock.ts";
 import { hasCode, knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
-import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
+import type { InodeId, LineageId, MountId, WritebackOpId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { refusedNameCodes, type UfsObstacle } from "../../rpc/protocol/conflicts.ts";
 import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
@@ -16,7 +16,7 @@ import {
   type WritebackOpAction,
   writebackOp,
 } from "../state/core/model.ts";
-import { baseOf, targetNameOf } from "../state/writeback/base-versions.ts";
+import { baseOf, targetNameOf, targetPathOf } from "../state/writeback/base-versions.ts";
 import { isSuperseded, takesLaterVersion } from "../state/writeback/superseded.ts";
 import { createsPrivateMarker } from "../state/writeback/markers.ts";
 import {
@@ -27,7 +27,7 @@ import {
   writebackOpOf,
 } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
-import { conflictCommand } from "./conflicts.ts";
+import { conflictCommand, scanFor } from "./conflicts.ts";
 import {
   type WritebackWork,
   assertSealed,
@@ -184,10 +184,14 @@ export class WritebackAttempts {
     pending.beganMs = this.#options.clock.monotonicMs();
     try {
       const queue = this.#queues.get(op.mountId);
+      const dataPlace = queue?.writeback.placeBehindMarker(op);
       const isInTheWay =
-        queue !== undefined &&
-        (queue.writeback.markerGivesWay(op) || givesWay(reader, queue, pending));
+        queue !== undefined && (dataPlace !== undefined || givesWay(reader, queue, pending));
       if (isInTheWay && !isSuperseded(reader, op)) {
+        if (dataPlace !== undefined && !queue.writeback.isPlainMarker(op)) {
+          await this.#deferMarker(pending, dataPlace);
+          return;
+        }
         // A retry queues the operation again under its current path, and with its place.
         const { error = "it must follow its data", attempts, errorCode: code } = pending;
         await this.#commit(
@@ -268,6 +272,17 @@ export class WritebackAttempts {
     } finally {
       pending.cancel = undefined;
     }
+  }
+
+  async #deferMarker(pending: PendingWriteback, freeId: WritebackOpId): Promise<void> {
+    const { op } = pending;
+    const { reader, clock } = this.#options;
+    const scan = await scanFor(reader, op, targetPathOf(op), { from: op.id });
+    await this.#commit([pending], [{ kind: "deferMarker", op: op.id, ...scan, freeId }]);
+    // The record is still current only if the command was refused.
+    const untilMs = clock.monotonicMs() + policies.background.firstMs;
+    pending.pause = { reason: "backoff", untilMs };
+    this.#stop(pending);
   }
 
   /** Ends a conditional write that has not started, without any effect. Never rejects. */

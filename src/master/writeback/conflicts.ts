@@ -24,16 +24,32 @@ export async function conflictCommand(
   op: WritebackOp,
   obstacle: UfsObstacle,
 ): Promise<Command> {
+  return {
+    kind: "ufsConflict",
+    op: op.id,
+    obstacle,
+    ...(await scanFor(reader, op, obstacle.path)),
+  };
+}
+
+/** Searches the queue for the operations that involve a path of `op`. */
+export async function scanFor(
+  reader: StateReader,
+  op: WritebackOp,
+  path: string,
+  { from = 0 } = {},
+): Promise<{ affected: WritebackOpId[]; scannedUpTo: WritebackOpId }> {
   const scannedUpTo = (nextId(reader, "WritebackOp") - 1) as WritebackOpId;
-  const tracker = new NameTracker(obstacle.path);
+  const tracker = new NameTracker(path);
   const affected: WritebackOpId[] = [];
   for await (const each of pendingWritebackOps(reader, op.mountId)) {
     if (each.id > scannedUpTo) break;
+    if (each.id < from) continue;
     // Skip earlier failed operations: renames may have run since, making their paths outdated.
     if (each.id < op.id && each.failed !== undefined && !each.failed.keepsPlace) continue;
     if (tracker.step(each) !== undefined) affected.push(each.id);
   }
-  return { kind: "ufsConflict", op: op.id, obstacle, affected, scannedUpTo };
+  return { affected, scannedUpTo };
 }
 
 /**

@@ -68,6 +68,21 @@ export interface StuckOps {
 /** Asks `decideStart` about an operation, with the facts of the current round. */
 export type Decide = (pending: PendingWriteback, lane: StartLane) => Start;
 
+/** The facts that the queue takes from the replicated state. */
+interface Namespace {
+  /** Returns the path that an operation's file has after all queued renames. */
+  readonly currentPathOf: (op: WritebackOp) => string | undefined;
+  /** The same for the name that it writes, whichever file has that now. */
+  readonly currentTargetOf: (op: WritebackOp) => string | undefined;
+  readonly isDeferrable: (marker: WritebackOp) => boolean;
+}
+
+const unchanged: Namespace = {
+  currentPathOf: targetPathOf,
+  currentTargetOf: targetPathOf,
+  isDeferrable: () => false,
+};
+
 export class MountQueue {
   /** All loaded operations, in id order. */
   readonly #pending = new Map<WritebackOpId, PendingWriteback>();
@@ -109,12 +124,13 @@ export class MountQueue {
   /** The operations that have inherited a place, with that place. */
   readonly #places = new Map<WritebackOpId, WritebackOpId>();
   readonly #markers = new Set<PendingWriteback>();
-  readonly #currentPathOf: (op: WritebackOp) => string | undefined;
+  readonly #currentPathOf: Namespace["currentPathOf"];
+  readonly #namespace: Namespace;
   #lastId: WritebackOpId | undefined;
 
-  /** `currentPathOf` returns the path that an operation's file has after all queued renames. */
-  constructor(currentPathOf: (op: WritebackOp) => string | undefined = targetPathOf) {
-    this.#currentPathOf = currentPathOf;
+  constructor(namespace = unchanged) {
+    this.#namespace = namespace;
+    this.#currentPathOf = namespace.currentPathOf;
   }
 
   /** The highest operation id ever loaded. */
@@ -331,7 +347,7 @@ export class MountQueue {
       if (bringsData(this.#pending.get(id)!.op)) yield id;
     }
     // Markers wait only for those with earlier places, or for those that get their turn regardless.
-    for (const head of this.#headsOfHeirs(marker)) {
+    for (const { head } of this.#headsOfHeirs(marker)) {
       if (withCycles || placeOf(head) < place || this.#advancesWithout(head, marker)) yield head.id;
     }
   }
@@ -350,18 +366,24 @@ export class MountQueue {
   }
 
   /** Yields the next step toward each operation in a marker's tree that has inherited an earlier place. */
-  *#headsOfHeirs(marker: WritebackOp): Generator<WritebackOp> {
+  *#headsOfHeirs(marker: WritebackOp): Generator<{ head: WritebackOp; place: WritebackOpId }> {
     if (this.#places.size === 0) return;
-    const [path, own] = [targetPathOf(marker), placeOf(marker)];
-    const tree = treeOfMarker(path, marker.markerDepth!);
-    const treeNow = treeOfMarker(this.#currentPathOf(marker) ?? path, marker.markerDepth!);
+    const own = placeOf(marker);
+    const { tree, treeNow } = this.#treesOf(marker);
     for (const [id, place] of this.#places) {
       if (id < own || place >= own) continue;
       const { op } = this.#pending.get(id)!;
       const hasMovedAlong = treeNow !== tree && isIn(treeNow, this.#currentPathOf(op));
       if (id !== marker.id && bringsData(op) && (hasMovedAlong || isIn(tree, targetPathOf(op))))
-        yield this.#pending.get(this.#order.headOf(id, Infinity)!)!.op;
+        yield { head: this.#pending.get(this.#order.headOf(id, Infinity)!)!.op, place };
     }
+  }
+
+  /** Returns the path of a marker's tree at its turn, and after all queued renames. */
+  #treesOf(marker: WritebackOp): { tree: string; treeNow: string } {
+    const [path, depth] = [targetPathOf(marker), marker.markerDepth!];
+    const pathNow = this.#namespace.currentTargetOf(marker) ?? path;
+    return { tree: treeOfMarker(path, depth), treeNow: treeOfMarker(pathNow, depth) };
   }
 
   /**
@@ -369,13 +391,26 @@ export class MountQueue {
    * d/_SUCCESS, renames d, and rewrites f. The new upload follows the rename, which follows the marker.
    */
   markerGivesWay(op: WritebackOp): boolean {
-    if (!this.#canGiveWay(op)) return false;
-    for (const head of this.#headsOfHeirs(op)) if (head.id === op.id) return true;
-    return false;
+    return this.placeBehindMarker(op) !== undefined;
   }
 
-  /** Later operations rely on a rename, and on the upload of a file that has another name by now. */
-  #canGiveWay(op: WritebackOp): boolean {
+  /** If a commit marker gives way, returns the place of the data that waits for it. */
+  placeBehindMarker(op: WritebackOp): WritebackOpId | undefined {
+    if (op.markerDepth === undefined || this.#places.size === 0 || !this.#canGiveWay(op))
+      return undefined;
+    for (const { head, place } of this.#headsOfHeirs(op)) if (head.id === op.id) return place;
+    return undefined;
+  }
+
+  #canGiveWay(marker: WritebackOp): boolean {
+    return this.isPlainMarker(marker) || this.#namespace.isDeferrable(marker);
+  }
+
+  /**
+   * Returns whether a commit marker gives way by a retry, and needs no `deferMarker`. Later operations
+   * rely on a rename, and on the upload of a file that has another name by now.
+   */
+  isPlainMarker(op: WritebackOp): boolean {
     const { action, markerDepth, isConditional, failed } = op;
     if (markerDepth === undefined || action.kind !== "persist" || !action.primary) return false;
     if (isConditional === true || failed !== undefined) return false;
@@ -385,11 +420,10 @@ export class MountQueue {
   /** Returns whether a commit marker would lose sight of an upload that is queued again elsewhere. */
   precedesMarker(upload: WritebackOp): boolean {
     for (const { op } of this.#markers) {
-      const tree = treeOfMarker(targetPathOf(op), op.markerDepth!);
       if (op.id === upload.id || placeOf(op) < placeOf(upload)) continue;
+      const { tree, treeNow } = this.#treesOf(op);
       if (!isIn(tree, targetPathOf(upload))) continue;
-      const hasMoved = this.#currentPathOf(op) !== targetPathOf(op);
-      const treeNow = treeOfMarker(this.#currentPathOf(op) ?? targetPathOf(op), op.markerDepth!);
+      const hasMoved = this.#namespace.currentTargetOf(op) !== targetPathOf(op);
       if (!isIn(treeNow, this.#currentPathOf(upload)) || (hasMoved && !this.#canGiveWay(op)))
         return true;
     }

@@ -11,10 +11,11 @@ import type { InodeId, LineageId, MountId, TreeOpId, WritebackOpId } from "../..
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type WritebackOp, type WritebackOpAction, writebackOp } from "../state/core/model.ts";
 import type { StateEvent } from "../state/context/context.ts";
-import { targetPathOf } from "../state/writeback/base-versions.ts";
+import { isDeferrable } from "../state/commands/writeback/defer-marker.ts";
+import { targetNameOf, targetPathOf } from "../state/writeback/base-versions.ts";
 import { nearIds } from "../state/writeback/places.ts";
 import { conditionalWritesOf } from "../state/writeback/reserved-entries.ts";
-import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
+import { ufsPathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import { isSuperseded } from "../state/writeback/superseded.ts";
 import { fileRemovedBy, inodeOf, mountOf, mountsOf, touchesPath } from "../state/core/queries.ts";
 import {
@@ -401,9 +402,14 @@ export class WritebackQueue {
     let queue = this.#queues.get(mount);
     if (queue === undefined) {
       const { reader } = this.#options;
-      const writeback = new MountQueue(({ action }) => {
-        const file = action.inode && inodeOf(reader, action.inode);
-        return file && ufsPathOf(reader, file);
+      const writeback = new MountQueue({
+        currentPathOf: ({ action }) => {
+          const file = action.inode && inodeOf(reader, action.inode);
+          return file && ufsPathOf(reader, file);
+        },
+        currentTargetOf: (op) => ufsPathOfLink(reader, targetNameOf(op)),
+        isDeferrable: ({ id }) =>
+          isDeferrable(reader, reader.read(writebackOp, writebackOpKey(mount, id))),
       });
       const writes = conditionalWritesOf(reader).map(({ op }) => op);
       queue = {

@@ -320,13 +320,15 @@ export function laterVersion(
 /**
  * Returns the command, if any, to commit before an upload starts. It records the upload's size and
  * mtime, so that a retry recognizes an object left by this attempt as Weir's own and not a
- * conflict. Any other operation needs the command only to end merging.
+ * conflict. Any other operation needs the command only to end merging, or because it is a commit marker
+ * that must not be deferred from now on.
  */
 export function attemptOf(
-  { id: op, mergeable, revision }: WritebackOp,
+  { id: op, mergeable, revision, markerDepth }: WritebackOp,
   { action }: WritebackWork,
 ): Command[] {
-  if (action.kind !== "persist") return mergeable ? [{ kind: "ufsAttempt", op, revision }] : [];
+  if (action.kind !== "persist")
+    return (mergeable ?? markerDepth) ? [{ kind: "ufsAttempt", op, revision }] : [];
   if (action.isConditional === true) return [];
   const { size, version } = action.layout.status;
   const upload = { size, mtime: action.mtime, op, version, uid: action.rights.uid };

@@ -647,4 +647,16 @@ export const leaderCommands = {
   setHostRevision: { name: text, revision: unsigned() },
   /** Forgets a host, and revokes its keys. */
   removeHost: { name: text, atMs: unsigned() },
+
+  // Commit markers
+  /**
+   * Moves a commit marker behind the data that waits for it. `affected` and `scannedUpTo` are as in
+   * `ufsConflict`. `freeId` is the id of an earlier operation that has ended.
+   */
+  deferMarker: {
+    op: unsigned<WritebackOpId>(),
+    affected: list(unsigned<WritebackOpId>()),
+    scannedUpTo: unsigned<WritebackOpId>(),
+    freeId: unsigned<WritebackOpId>(),
+  },
 } as const;

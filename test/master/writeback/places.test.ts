@@ -295,13 +295,20 @@ describe("the order of write-back", () => {
   it("keeps an upload that lacks space before a marker that is renamed into place", async () => {
     files = new Files(false);
     const { machine } = files.world;
-    [files.refused, files.refusal] = ["d/data", "NoSpace"];
+    files.world.ufs.write = (
+      (write) =>
+      (path, ...rest) =>
+        path.endsWith("/data")
+          ? Promise.reject(new WeirError("NoSpace", "it is full"))
+          : write(path, ...rest)
+    )(files.world.ufs.write);
     files.write("d/data");
     files.save("d/_SUCCESS");
     files.rename("d", "e");
     const untilMs = machine.clusterTimeMs + 60_000;
     await files.world.runUntil(() => machine.clusterTimeMs > untilMs);
-    assert.equal(files.reasonOf("d/_SUCCESS"), "markerAfterData");
+    assert.equal(files.reasonOf("e/_SUCCESS"), "markerAfterData");
+    assert.equal(files.stored("d/_SUCCESS") + files.stored("e/_SUCCESS"), 0);
   });
 
   for (const end of ["keeps changing", "is closed", "has a link renamed"]) {
@@ -472,6 +479,82 @@ describe("the order of write-back", () => {
     });
   }
 
+  /** Each brings the marker into place, and returns its last content. */
+  const arrivals: Record<string, (path: string) => number> = {
+    "a rename": (path) => files.save(path),
+    "two renames and a chmod": (path) => {
+      files.save(path);
+      const content = files.save(path);
+      files.chmod(path, 0o640);
+      return content;
+    },
+    "a link": (path) => {
+      const content = files.write("source");
+      if (files.inode(path) !== undefined) files.unlink(path);
+      files.world.machine.done({
+        kind: "link",
+        inode: files.inode("source")!,
+        ...files.link(path),
+      });
+      return content;
+    },
+    "a conditional write": (path) => files.put(path, true)[0],
+  };
+  for (const [way, arrive] of Object.entries(arrivals)) {
+    for (const [store, change] of [
+      ["file system", "chmod"],
+      ["file system", "rename"],
+      ["bucket", "rename"],
+    ] as const) {
+      it(`holds a marker from ${way} for a file saved after a ${change} of its directory in a ${store}`, async () => {
+        files = new Files(store === "bucket");
+        const { world } = files;
+        const tree = change === "rename" ? "u" : "t";
+        const stored = (name: string) => files.stored(`t/${name}`) || files.stored(`u/${name}`);
+        const old = files.write(way === "a conditional write" ? "t/data" : "t/_SUCCESS");
+        await world.settle();
+        files.write("t/data");
+        const marker = arrive("t/_SUCCESS");
+        if (change === "rename") files.rename("t", "u");
+        else files.chmod("t", 0o700);
+        const data = files.save(`${tree}/data`);
+        await world.runUntil(() => {
+          if (stored("_SUCCESS") > old) assert.equal(stored("data"), data, "the marker is first");
+          return world.machine.pending().length === 0;
+        });
+        assert.equal(files.stored(`${tree}/_SUCCESS`), marker);
+        const paths = [...world.ufs.nodes.keys()].filter((path) => /^[tu]\//.test(path));
+        assert.deepEqual(paths.sort(), [`${tree}/_SUCCESS`, `${tree}/data`]);
+        assert.deepEqual([...world.machine.state.entries("conflict/")], []);
+        checkInvariants(world.machine.state);
+      });
+    }
+  }
+
+  it("hides the old marker from a directory's new readers while the new one is held", async () => {
+    files = new Files(false);
+    const { world } = files;
+    const old = files.write("t/_SUCCESS");
+    files.chmod("t", 0o700);
+    await world.settle();
+    files.write("t/data");
+    const marker = files.save("t/_SUCCESS");
+    files.chmod("t", 0o755);
+    files.write("t/data");
+    files.refused = "t/data";
+    await files.untilWaits("t/_SUCCESS", "markerHeld");
+    assert.equal(files.stored("t/_SUCCESS"), old);
+    assert.equal(world.ufs.nodes.get("t/_SUCCESS")!.stat.mode & 0o77, 0);
+    assert.equal(
+      await world.read(files.inode("t/_SUCCESS")!),
+      world.contentOf(files.inode("t/_SUCCESS")!),
+    );
+    files.refused = undefined;
+    await world.settleFailed();
+    assert.equal(files.stored("t/_SUCCESS"), marker);
+    checkInvariants(world.machine.state);
+  });
+
   for (const tree of ["t", "t/p"]) {
     it(`holds a marker for a file that waits for a chmod of ${tree} and a deeper marker`, async () => {
       files = new Files(false);
@@ -548,8 +631,6 @@ describe("commit markers in random histories", () => {
         return isOver(round++) || world.machine.pending().length === 0;
       });
     };
-    // A marker that is renamed into place cannot give way to the chmod of its directory.
-    const mayRename = !all.some(([kind]) => kind === "chmodTree");
     for (const [i, [kind, which, how]] of all.entries()) {
       const path = ["t/a", "t/b", "t/p/c"][which]!;
       if (kind === "write" || kind === "save") latest.set(path, files[kind](path));
@@ -570,7 +651,7 @@ describe("commit markers in random histories", () => {
       } else if (kind === "marker") {
         const path = ["t/_SUCCESS", `t/_delta_log/${i}.json`, "t/p/_SUCCESS"][which]!;
         const needs = [...latest].filter(([data]) => data.startsWith(which < 2 ? "t/" : "t/p/"));
-        const content = how % 2 && mayRename ? files.save(path) : files.write(path);
+        const content = how % 2 ? files.save(path) : files.write(path);
         markers.push({ path, needs, content });
       } else if (kind === "chmodTree") {
         const tree = which === 2 ? "t/p" : "t";

@@ -204,9 +204,33 @@ function salvage(context: Context, op: WritebackOp, command: CommandOf<"ufsConfl
 }
 
 /**
+ * Returns the queued operations that involve a path of `op`, each with that path at its time, and the
+ * path after all of them. The leader has already searched the queue up to id `scannedUpTo` and passes
+ * the matches in `affected`, so only newer operations are searched here.
+ */
+export function usesOfPath(
+  reader: PointReader,
+  op: WritebackOp,
+  scan: Pick<CommandOf<"ufsConflict">, "affected" | "scannedUpTo">,
+  firstPath: string,
+): { uses: { id: WritebackOpId; path: string }[]; lastPath: string | undefined } {
+  const ids = new Set([...scan.affected, op.id]);
+  for (let id = scan.scannedUpTo + 1; id < nextId(reader, "WritebackOp"); id++)
+    ids.add(id as WritebackOpId);
+  const tracker = new NameTracker(firstPath);
+  const uses = [...ids]
+    .sort((a, b) => a - b)
+    .flatMap((id) => {
+      const each = reader.read(writebackOp, writebackOpKey(op.mountId, id));
+      const path = each && tracker.step(each);
+      return path === undefined ? [] : [{ id, path }];
+    });
+  return { uses, lastPath: tracker.path };
+}
+
+/**
  * Renames `path` (the target of `op`, or an ancestor) to a name such as `NAME.conflict-N`, in the
- * namespace and in all queued operations. The leader has already searched the queue up to id
- * `scannedUpTo` and passes the matches in `affected`, so only newer operations are searched here.
+ * namespace and in all queued operations.
  */
 function divertName(
   context: Context,
@@ -217,18 +241,8 @@ function divertName(
 ): void {
   const { state } = context;
   const { mountId } = op;
-  const ids = new Set([...scan.affected, op.id]);
-  for (let id = scan.scannedUpTo + 1; id < nextId(state, "WritebackOp"); id++)
-    ids.add(id as WritebackOpId);
-  const tracker = new NameTracker(scan.path);
-  const uses = [...ids]
-    .sort((a, b) => a - b)
-    .flatMap((id) => {
-      const each = state.read(writebackOp, writebackOpKey(mountId, id));
-      const path = each && tracker.step(each);
-      return path === undefined ? [] : [{ id, path }];
-    });
-  const from = tracker.path === undefined ? undefined : linkAt(state, op, tracker.path);
+  const { uses, lastPath } = usesOfPath(state, op, scan, scan.path);
+  const from = lastPath === undefined ? undefined : linkAt(state, op, lastPath);
   const isRefused = scan.obstacle.reason === "refused";
   let serial: number = op.id;
   let name: string;
@@ -269,8 +283,6 @@ function substitute(
   op: WritebackOp,
   { path, name }: { path: string; name: string },
 ): void {
-  const instead = (each: string) =>
-    isWithin(each, path) ? siblingPath(path, name) + each.slice(path.length) : each;
   const { action } = op;
   let changed = op;
   const paths = {
@@ -283,15 +295,20 @@ function substitute(
     const named = { [role]: { ...op[role], name }, [`${role}Chain`]: undefined };
     changed = enterName(context, { ...changed, ...named }, role);
   }
-  if (action.kind === "rename") {
-    putOp(context, {
-      ...changed,
-      action: { ...action, from: instead(action.from), to: instead(action.to) },
-    });
-    return;
-  }
+  putOp(context, { ...changed, action: withName(action, { path, name }) });
+}
+
+/** Returns an action with `name` as the last component of `path`, wherever it uses that path. */
+export function withName(
+  action: WritebackOp["action"],
+  { path, name }: { path: string; name: string },
+): WritebackOp["action"] {
+  const instead = (each: string) =>
+    isWithin(each, path) ? siblingPath(path, name) + each.slice(path.length) : each;
+  if (action.kind === "rename")
+    return { ...action, from: instead(action.from), to: instead(action.to) };
   const reads = action.kind === "persist" ? { reads: action.reads && instead(action.reads) } : {};
-  putOp(context, { ...changed, action: { ...action, ...reads, path: instead(action.path) } });
+  return { ...action, ...reads, path: instead(action.path) };
 }
 
 /** Records a conflict for a delete or rename that was skipped after an external change. */

@@ -22,8 +22,8 @@ import {
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../context/context.ts";
-import { baseKey, conflictKey, tombstoneKey } from "../core/keys.ts";
-import { conflict, type Link, type WritebackOp } from "../core/model.ts";
+import { baseKey, conflictKey, tombstoneKey, writebackOpKey } from "../core/keys.ts";
+import { conflict, type Link, type WritebackOp, writebackOp } from "../core/model.ts";
 import { edgeOf, fileRemovedBy, writebackOpOf, inodeOf } from "../core/queries.ts";
 import type { Rights } from "../../../rpc/inode-rules/rights.ts";
 import { seal } from "./sealing.ts";
@@ -158,6 +158,12 @@ export function ufsAttempt(
   // revisions then differ, and the leader discards the task. The operation is sealed nonetheless:
   // otherwise a steady stream of chmods could outdate every attempt.
   seal(context, op);
+  // If the result of a rename is lost, only a retry with the same target can find it out. The marker's
+  // data is stored by now, so it becomes an ordinary operation, which is never deferred.
+  if (op.markerDepth !== undefined && op.action.kind !== "persist") {
+    const started = { ...writebackOpOf(context.state, id)!, markerDepth: undefined };
+    context.state.write(writebackOp, writebackOpKey(op.mountId, id), started);
+  }
   if (op.action.kind !== "persist" || op.revision !== revision) return;
   if (size === undefined || mtime === undefined) return;
   const link = targetNameOf(op);

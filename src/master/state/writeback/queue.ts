@@ -77,7 +77,10 @@ import { draftOf, oldObjectIn, revertOf, sourceOf, uploadOpOf } from "../core/fi
 
 interface Queued
   extends AccessChange,
-    Pick<WritebackOp, "mergeable" | "takesAttributes" | "formerPaths" | "formerId" | "forVersion"> {
+    Pick<
+      WritebackOp,
+      "mergeable" | "takesAttributes" | "formerPaths" | "formerId" | "forVersion" | "markerPlace"
+    > {
   readonly mountId: MountId;
   readonly action: WritebackOpAction;
   readonly directories: readonly InodeId[];
@@ -115,6 +118,7 @@ export function queue(context: Context, request: Queued): WritebackOpId {
     forVersion: request.forVersion,
     hides: request.hides,
     markerDepth: depthIfMarker(context, request),
+    markerPlace: request.markerPlace,
   };
   sealBefore(context, op);
   context.state.add(writebackOp, writebackOpKey(mountId, id), enterNames(context, op), true);

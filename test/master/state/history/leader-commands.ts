@@ -279,6 +279,12 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     const reason = present.once(3) ? "baseLost" : "occupied";
     return { kind: "ufsConflict", op, obstacle: { reason, path }, affected: [], scannedUpTo: op };
   },
+  deferMarker: (present) => {
+    const ops = present.records("ufsop/", model.writebackOp);
+    const marker = ops.find(({ markerDepth }) => markerDepth !== undefined);
+    const op = marker?.id ?? present.writebackEntry(false);
+    return { kind: "deferMarker", op, affected: [], scannedUpTo: op, freeId: op };
+  },
   ufsFailed: (present) => ({
     kind: "ufsFailed",
     op: present.writebackEntry(false),

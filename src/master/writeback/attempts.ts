@@ -42,6 +42,7 @@ import {
 } from "./task-builder.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { WritebackPacer } from "./pacer.ts";
+import type { EarlyDelete } from "./early-deletes.ts";
 import { findUpload } from "./lost-uploads.ts";
 import { executeBatch } from "./small-batch.ts";
 import { type MountQueue, pathsOf, stuckAttempts } from "./mount-queue.ts";
@@ -384,6 +385,29 @@ export class WritebackAttempts {
       for (const pending of files) {
         if (queue.writeback.isCurrent(pending)) this.#handleFailure(pending, error);
       }
+    }
+  }
+
+  /** Deletes objects ahead of their operations, which wait meanwhile. Never rejects. */
+  async executeEarly({ writeback }: MountProgress, batch: readonly EarlyDelete[]): Promise<void> {
+    const { reader, dispatcher, leaderTerm } = this.#options;
+    const { op } = batch[0]!.pending;
+    for (const { pending } of batch) {
+      writeback.untriedDeletes.delete(pending);
+      pending.pause = { reason: "openReaders", untilMs: Infinity };
+    }
+    const action = { kind: "deleteFiles", files: batch.map(({ file }) => file) } as const;
+    const mount = mountTargetOf(mountOf(reader, op.mountId)!);
+    const result = await dispatcher
+      .run({ kind: "writebackOp", op: op.id, mount, action }, { urgent: false }, leaderTerm.signal)
+      .catch(() => undefined);
+    if (result?.kind === "ufsDone") this.#noteSpace(op, action, result);
+    for (const { pending } of batch) {
+      if (!writeback.isCurrent(pending)) continue;
+      // The refusal of a single file is left to its operation, which reports it.
+      if (result?.kind !== "ufsDone") writeback.untriedDeletes.add(pending);
+      pending.pause = undefined;
+      writeback.wake(pending.op.id);
     }
   }
 

@@ -123,6 +123,8 @@ export class MountQueue {
   readonly #runningPaths = new RunningPaths();
   /** The operations that have inherited a place, with that place. */
   readonly #places = new Map<WritebackOpId, WritebackOpId>();
+  /** The file deletes that have not run ahead of their turn (early-deletes.ts). */
+  readonly untriedDeletes = new Set<PendingWriteback>();
   readonly #markers = new Set<PendingWriteback>();
   readonly #currentPathOf: Namespace["currentPathOf"];
   readonly #namespace: Namespace;
@@ -241,18 +243,17 @@ export class MountQueue {
    * retry, or that failed permanently and are no rename or deletion, are returned.
    */
   nextStuck(max: number): PendingWriteback[] {
-    const batch: PendingWriteback[] = [];
-    for (const pending of this.#stuck) if (batch.push(pending) === max) break;
-    for (const pending of batch) {
-      this.#stuck.delete(pending);
-      this.#stuck.add(pending);
-    }
-    return batch.filter(
+    return rotate(this.#stuck, max).filter(
       (pending) =>
         pending.phase === "paused" ||
         this.#failed.has(pending) ||
         (pending.phase === "failed" && pending.op.failed?.keepsPlace === true),
     );
+  }
+
+  /** Returns the blocked ones among `max` of the `untriedDeletes`. Successive calls rotate. */
+  nextBlockedDeletes(max: number): PendingWriteback[] {
+    return rotate(this.untriedDeletes, max).filter(({ phase }) => phase === "blocked");
   }
 
   /** Appends a new operation, or replaces a changed one without altering its position. */
@@ -283,6 +284,7 @@ export class MountQueue {
       this.#order.put(op.id, []);
       this.#failed.add(pending);
     }
+    if (isFileDelete(op) && op.isConditional !== true) this.untriedDeletes.add(pending);
     this.inheritPlace(op);
     if (op.markerDepth === undefined) return;
     this.#markers.add(pending);
@@ -645,6 +647,7 @@ export class MountQueue {
     this.#stuck.delete(pending);
     this.#attributeChanges.delete(pending);
     this.#markers.delete(pending);
+    this.untriedDeletes.delete(pending);
   }
 
   /** Removes an operation from the collections of the phase that it leaves. */
@@ -657,6 +660,17 @@ export class MountQueue {
     this.#failed.delete(pending);
     pending.isExpedited = false;
   }
+}
+
+/** Moves the first `max` elements of a set to its end, and returns them. */
+function rotate<T>(set: Set<T>, max: number): T[] {
+  const first: T[] = [];
+  for (const each of set) if (first.push(each) === max) break;
+  for (const each of first) {
+    set.delete(each);
+    set.add(each);
+  }
+  return first;
 }
 
 /** Returns whether there is memory to load more operations, which take about 1.2 kB each. */

@@ -24,6 +24,7 @@ import {
   producerOf,
   WritebackAttempts,
 } from "./attempts.ts";
+import { nextEarlyDeletes } from "./early-deletes.ts";
 import { ExpeditedOps } from "./expedited.ts";
 import { givesWay, UfsSpace } from "./ufs-space.ts";
 import { untilSearched } from "./lost-uploads.ts";
@@ -530,7 +531,7 @@ export class WritebackQueue {
         void this.#attempts.execute(pending);
       this.#startDeletes(queue, facts, decide);
       this.#startSmall(queue, facts, decide);
-      const stuckCheckMs = this.#dropSuperseded(queue, now, decide);
+      const stuckCheckMs = this.#dropSuperseded(queue, facts, decide);
       // While `rm -r` runs, each delete ends its pause at its own time, and then yields to the
       // program. A round for each of them would start nothing.
       const { busyProgram } = facts;
@@ -634,11 +635,12 @@ export class WritebackQueue {
   }
 
   /**
-   * Removes failing operations that later changes have made obsolete, and retries the others if space
-   * was freed. Returns when to check again.
+   * Removes failing operations that later changes have made obsolete, frees space for the others, and
+   * then retries them. Returns when to check again.
    */
-  #dropSuperseded(queue: MountState, now: number, decide: Decide): number {
+  #dropSuperseded(queue: MountState, facts: StartFacts, decide: Decide): number {
     const { reader } = this.#options;
+    const now = facts.nowMs;
     const { writeback, stuckCheckMs } = queue;
     if (!writeback.hasStuck) return Infinity;
     if (now < stuckCheckMs) return stuckCheckMs;
@@ -647,6 +649,12 @@ export class WritebackQueue {
       for (const { op, pause } of writeback.all())
         if ((pause?.next ?? pause)?.reason === "backoff") writeback.wake(op.id);
       this.#planRound();
+    }
+    if (queue.space.isFull && !queue.isUfsUnreachable && hasSlot("deletes", facts)) {
+      const queuedByMs = this.#options.clusterTimeMs() - deleteDelayMs;
+      const early = nextEarlyDeletes(this.#options, writeback, queuedByMs);
+      if (early.length > 0)
+        this.#countBatch(queue, "deletes", this.#attempts.executeEarly(queue, early));
     }
     for (const pending of writeback.nextStuck(stuckPerCheck)) {
       if (pending.phase === "failed") {

@@ -42,7 +42,7 @@ export interface WritebackWork {
 }
 
 /** The state needed to build a task. */
-interface TaskContext {
+export interface TaskContext {
   readonly reader: StateReader;
   /** Whether recorded jobs need the content of a deleted file. */
   readonly isNeeded: (inode: InodeId) => boolean;

@@ -292,6 +292,62 @@ describe("the order of write-back", () => {
     }).timeout(60_000);
   }
 
+  /** Each queues work that lacks space, and a change of `d` that cannot pass it. Returns d's path. */
+  const obstacles: Record<string, () => string> = {
+    "a chown": () => {
+      files.write("d/new");
+      const none = { mode: undefined, atime: undefined, mtime: undefined };
+      const inode = files.inode("d")!;
+      files.world.machine.done({ kind: "setAttributes", inode, uid: 7, gid: 7, ...none });
+      return "d";
+    },
+    "a rename that follows a save by rename": () => {
+      files.save("d/saved");
+      files.rename("d", "e");
+      return "e";
+    },
+    "a rename that follows a mkdir and a chmod": () => {
+      files.link("d/sub/f");
+      files.write("d/sub/f");
+      files.chmod("d/sub", 0o700);
+      files.rename("d", "e");
+      return "e";
+    },
+  };
+  for (const [obstacle, arrange] of Object.entries(obstacles)) {
+    it(`frees a full disk by a delete behind ${obstacle}, and spares the objects in use`, async () => {
+      files = new Files(false);
+      const { world } = files;
+      const { ufs, machine } = world;
+      for (const name of ["old", "open", "saved"]) files.write(`d/${name}`);
+      const moved = files.write("d/moved");
+      files.chmod("d", 0o750);
+      await world.settle();
+      for (const stuck of ["write", "mkdir"] as const) {
+        const call = ufs[stuck].bind(ufs) as (...args: unknown[]) => Promise<never>;
+        ufs[stuck] = (...args: unknown[]): Promise<never> =>
+          ufs.nodes.has("d/old") || ufs.nodes.has("e/old")
+            ? Promise.reject(new WeirError("NoSpace", "it is full"))
+            : call(...args);
+      }
+      const path = arrange();
+      const untilMs = machine.clusterTimeMs + 60_000;
+      await world.runUntil(() => machine.clusterTimeMs > untilMs);
+      const open = files.inode(`${path}/open`)!;
+      machine.done({ kind: "unlink", ...files.link(`${path}/open`), held: true }, world.session);
+      files.chmod(`${path}/old`, 0o600);
+      files.rename(`${path}/moved`, `${path}/kept`);
+      files.write(`${path}/moved`);
+      for (const name of ["moved", "old"]) files.unlink(`${path}/${name}`);
+      await world.settle();
+      assert.equal(files.stored(`${path}/kept`), moved);
+      assert.equal(files.stored(`${path}/old`) + files.stored(`${path}/open`), 0);
+      assert.equal(await world.read(open), world.contentOf(open));
+      assert.deepEqual([...machine.state.entries("conflict/")], []);
+      checkInvariants(machine.state);
+    }).timeout(60_000);
+  }
+
   it("keeps an upload that lacks space before a marker that is renamed into place", async () => {
     files = new Files(false);
     const { machine } = files.world;

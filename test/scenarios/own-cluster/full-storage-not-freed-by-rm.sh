@@ -24,6 +24,14 @@ expect "$sum" "$(md5sum <&3)" || exit 1
 exec 3<&-
 freed d 6
 
+# The delete waits behind a chown and a rename of its directory, which wait for the upload.
+mkdir mnt/d/dir; mv mnt/d/new mnt/d/dir/old; head -c 8M /dev/urandom | tee new >mnt/d/dir/kept
+within 30 cmp new "$disk/d/data/dir/kept" || exit 2
+head -c 7M /dev/urandom >new; cp new mnt/d/dir/tmp; mv mnt/d/dir/tmp mnt/d/dir/kept
+within 30 stuck || exit 2
+chown 7:7 mnt/d/dir; mv mnt/d/dir mnt/d/moved; rm mnt/d/moved/old
+within 40 cmp new "$disk/d/data/moved/kept" || { echo "the delete is still blocked"; exit 1; }
+
 # Another program fills the disk, so no write of Weir's fails.
 cat /dev/zero >"$disk/e/other" 2>/dev/null
 rm mnt/e/old1; mv mnt/e/old2 mnt/e/old3

@@ -36,7 +36,8 @@ export function nextEarlyDeletes(
     if (base?.object === undefined || unlinked?.must === true) return [];
     moves ??= Array.from(writeback.all(), (each) => each.op).filter((each) => each.moves);
     const earlier = moves.filter(({ id }) => id < op.id);
-    return [{ pending, file: { op: op.id, path: pathInUfs(path, earlier), base } }];
+    const file = { op: op.id, path: pathInUfs(path, earlier), base, unlinked: undefined };
+    return [{ pending, file }];
   });
 }
 

@@ -350,14 +350,12 @@ describe("the order of write-back", () => {
 
   it("keeps an upload that lacks space before a marker that is renamed into place", async () => {
     files = new Files(false);
-    const { machine } = files.world;
-    files.world.ufs.write = (
-      (write) =>
-      (path, ...rest) =>
-        path.endsWith("/data")
-          ? Promise.reject(new WeirError("NoSpace", "it is full"))
-          : write(path, ...rest)
-    )(files.world.ufs.write);
+    const { machine, ufs } = files.world;
+    const write = ufs.write.bind(ufs);
+    ufs.write = (path, ...rest) =>
+      path.endsWith("/data")
+        ? Promise.reject(new WeirError("NoSpace", "it is full"))
+        : write(path, ...rest);
     files.write("d/data");
     files.save("d/_SUCCESS");
     files.rename("d", "e");

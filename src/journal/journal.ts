@@ -87,6 +87,7 @@ async function recover(
   // recovered state durable before relying on it.
   await segments.adopt(opening);
   await files.syncDirectory();
+  segments.removeSegmentsThrough(state.baseIndex);
   if (active !== undefined) {
     logger.info(
       {

@@ -11,7 +11,10 @@ export interface Segment {
   readonly header: SegmentHeader;
   /** File offset of the next frame. */
   end: number;
-  /** Highest entry index in the segment, including superseded entries. 0 if there are none. */
+  /**
+   * Highest entry index in the segment, including superseded entries. 0 if there are none, or a
+   * reset has discarded them.
+   */
   maxIndex: number;
   /**
    * Whether the segment contains a `next` record, which states that the following segment file
@@ -68,6 +71,10 @@ export async function readOpening(files: ReadableFiles): Promise<Opening> {
           throw journalCorruptError(path, offset - header.startOffset, problem);
         }
         if (record.type === "entry") maxIndex = Math.max(maxIndex, record.entry.index);
+        // A reset starts a segment, and discards the entries of all earlier ones.
+        if (record.type === "reset") {
+          for (const each of active ? [...sealed, active.segment] : []) each.maxIndex = 0;
+        }
       }
     }
     frameCount += frames.length;

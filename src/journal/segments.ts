@@ -8,6 +8,8 @@
  *    Recovery can therefore detect a missing last segment.
  * 2. The active segment reserves one sector for that announcement.
  * 3. Sealed segments are deleted oldest first, each durably, so a crash leaves no gap.
+ * 4. A deletion that failed or was cut short by a crash is resumed without another compaction. A
+ *    full disk accepts no entries, so there might never be one.
  */
 import type { Logger } from "../lib/logger.ts";
 import type { JournalFiles, SegmentWriter } from "./files.ts";
@@ -24,6 +26,8 @@ import type { Opening, Segment } from "./opening.ts";
 import { nameOfSegment } from "./recovery.ts";
 import { fileFormatVersion } from "../lib/codec/format-version.ts";
 import type { Clock } from "../lib/clock.ts";
+import { policies } from "../lib/retry/policies.ts";
+import { Retry } from "../lib/retry/retry.ts";
 
 /**
  * The first segment is small, so that a new journal opens quickly. Each later segment is up to four
@@ -45,6 +49,7 @@ export class Segments {
   readonly #space: DiskSpace;
   readonly #newSalt: () => number;
   readonly #logger: Logger;
+  readonly #clock: Clock;
   /** Reusable frame buffer. This is safe because only one write is in flight at a time. */
   readonly #scratch = Buffer.allocUnsafeSlow(scratchBytes);
   readonly #sealed: Segment[] = [];
@@ -56,6 +61,10 @@ export class Segments {
   /** Preallocation failed and will not be retried until the segment is needed. */
   #hasFailed = false;
   #removal: Promise<void> | undefined;
+  /** The latest argument of `removeSegmentsThrough`. A reset lowers it. */
+  #removableIndex = 0;
+  readonly #removalRetry = new Retry(policies.background);
+  #cancelRemovalRetry: (() => void) | undefined;
 
   constructor(options: {
     files: JournalFiles;
@@ -64,6 +73,7 @@ export class Segments {
     space: DiskSpace;
     newSalt: () => number;
     logger: Logger;
+    clock: Clock;
   }) {
     this.#files = options.files;
     this.#segmentBytes = Math.ceil(options.segmentBytes / sectorBytes) * sectorBytes;
@@ -71,6 +81,7 @@ export class Segments {
     this.#space = options.space;
     this.#newSalt = options.newSalt;
     this.#logger = options.logger;
+    this.#clock = options.clock;
   }
 
   /**
@@ -242,15 +253,21 @@ export class Segments {
 
   /** Deletes sealed segments with no entry above `index`, oldest first, in the background. */
   removeSegmentsThrough(index: number): void {
+    this.#removableIndex = index;
     this.#removal = (this.#removal ?? Promise.resolve()).then(async () => {
+      this.#cancelRemovalRetry?.();
       while (this.#sealed.length > 0 && this.#sealed[0]!.maxIndex <= index) {
         try {
           await this.#files.remove(this.#sealed[0]!.name);
           await this.#files.syncDirectory();
         } catch (thrown) {
           this.#logger.warn({ error: String(thrown) }, "cannot remove a segment, will try again");
+          const pauseMs = this.#removalRetry.nextPauseMs();
+          const again = () => this.removeSegmentsThrough(this.#removableIndex);
+          this.#cancelRemovalRetry = this.#clock.after(pauseMs, again);
           return;
         }
+        this.#removalRetry.reset();
         this.#sealed.shift();
         // Refresh the free space so that appends blocked by a full disk resume promptly.
         this.#space.check().catch(() => undefined);
@@ -269,6 +286,7 @@ export class Segments {
   async close(): Promise<void> {
     await this.#preparing;
     await this.#removal;
+    this.#cancelRemovalRetry?.();
     await this.#next?.writer.close();
     await this.#active?.writer.close();
     this.#next = this.#active = undefined;

@@ -16,6 +16,7 @@ import { entriesOf, entryAt, identity } from "../contract/journal.ts";
 import { payloadAt } from "../support/journal-child.ts";
 import { eventually } from "../support/eventually.ts";
 import { JournalDirectory } from "../support/journal-directory.ts";
+import { ManualClock } from "../support/manual-clock.ts";
 import { RecordedFiles } from "../support/recorded-files.ts";
 
 const childPath = fileURLToPath(new URL("../support/journal-child.ts", import.meta.url));
@@ -77,6 +78,59 @@ describe("journal on files", () => {
     assert.deepEqual(again.state.members, identity.members);
     assert.equal(again.state.entries.length, 9);
     await again.close();
+  });
+
+  /** Returns a journal of many segments, on a disk that cannot remove them until `mend`. */
+  async function withStuckSegments(clock = new ManualClock()) {
+    let isBroken = true;
+    let refusals = 0;
+    const openFiles = async (path: string): Promise<JournalFiles> => {
+      const files = await openJournalFiles(path);
+      const remove = async (name: string) => {
+        if (!isBroken) return files.remove(name);
+        refusals++;
+        throw new Error("ENOSPC: no space left on device, unlink");
+      };
+      return { ...files, remove };
+    };
+    const journal = await directory.open({ segmentBytes: 8192, openFiles, clock });
+    await journal.initialize(identity);
+    for (const entry of entriesOf(1, 100)) await journal.append({ entries: [entry] });
+    assert.ok((await directory.segments()).length > 5);
+    const refused = () => eventually("a removal to fail", () => refusals > 0);
+    return { journal, refused, mend: () => (isBroken = false) };
+  }
+
+  for (const [how, index] of [
+    ["compact", 99],
+    ["reset", 5],
+  ] as const) {
+    it(`removes at its next start the segments that a crash after ${how} has left`, async () => {
+      const { journal } = await withStuckSegments();
+      await journal[how](index as Index, 1 as Term);
+      await journal.close();
+      await (await directory.open()).close();
+      assert.ok((await directory.segments()).length <= 2);
+      const again = await directory.open();
+      assert.deepEqual([again.state.baseIndex, again.state.entries], [index, []]);
+      await again.close();
+    });
+  }
+
+  it("retries a failed removal without waiting for another compaction", async () => {
+    const clock = new ManualClock();
+    const { journal, refused, mend } = await withStuckSegments(clock);
+    await journal.compact(99 as Index, 1 as Term);
+    await refused();
+    mend();
+    try {
+      await eventually("the old segments to go", async () => {
+        clock.advance(60_000);
+        return (await directory.segments()).length <= 2;
+      });
+    } finally {
+      await journal.close();
+    }
   });
 
   it("accepts an entry larger than a segment", async () => {

@@ -70,6 +70,8 @@ async function askLeader(
   }
 }
 
+const isFullDisk = ({ kind }: Problem) => kind === "fullDisk";
+
 /** Queries each master directly to find out why no leader has responded. */
 async function explainSilence(masters: MasterConnection, config: Config): Promise<Problem[]> {
   const reports = await Promise.all(
@@ -107,6 +109,13 @@ async function explainSilence(masters: MasterConnection, config: Config): Promis
       "Start the missing masters: weir host start on joined hosts, or else weir master. For a local cluster, run weir start";
     const noQuorum = newProblem({ kind: "noQuorum", message, hint });
     return downCount === reports.length ? [noQuorum] : [noQuorum, ...details];
+  }
+  const fullCount = reports.filter((each) => each.problems.some(isFullDisk)).length;
+  if (2 * (downCount + fullCount) >= reports.length) {
+    const message =
+      "No leader answers: a new one must write to a majority of the masters, and too many have a full disk";
+    const hint = "Free space on the disks below. Calls wait meanwhile, and then go on";
+    return [newProblem({ kind: "noQuorum", message, hint }), ...details];
   }
   const hint = "Check the load of the masters' machines and their network. Calls wait meanwhile";
   const opinions = reports.flatMap(({ knowsLeader }) => knowsLeader ?? []);

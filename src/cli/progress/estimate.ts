@@ -22,14 +22,22 @@ export interface Report extends Amounts {
 }
 
 const windowMs = 20_000;
+/** Work has stalled if it stands still for twice its longest recent pause, within these limits. */
+const stallMs = { min: 5000, max: 60_000 };
 
 /** Estimates the rate of progress and the remaining time, using a moving average. */
 export class Estimator {
   readonly #samples: { readonly atMs: number; readonly done: number }[] = [];
+  readonly #followsPlan: boolean;
+
+  /** With `followsPlan`, the caller's `leftMs` stays valid while `done` stands still. */
+  constructor({ followsPlan = false }: { readonly followsPlan?: boolean } = {}) {
+    this.#followsPlan = followsPlan;
+  }
 
   /**
    * Records the progress so far and returns it with the estimated rate and remaining time. Omits
-   * `total` if `done` has already exceeded it.
+   * `total` if `done` has already exceeded it, and both estimates while the work is stalled.
    */
   sample(atMs: number, amounts: Amounts): Amounts & Pick<Report, "perSecond"> {
     const { done } = amounts;
@@ -41,10 +49,18 @@ export class Estimator {
     while (samples.length > 2 && samples[1]!.atMs <= atMs - windowMs) samples.shift();
     const first = samples[0]!;
     const total = (amounts.total ?? 0) >= Math.max(done, 1) ? amounts.total : undefined;
+    if (this.#isStalled(atMs))
+      return { ...amounts, total, leftMs: this.#followsPlan ? amounts.leftMs : undefined };
     if (done <= first.done || atMs <= first.atMs) return { ...amounts, total };
     const perMs = (done - first.done) / (atMs - first.atMs);
     const leftMs = amounts.leftMs ?? (total && Math.round((total - done) / perMs));
     return { ...amounts, total, perSecond: perMs * 1000, leftMs };
+  }
+
+  #isStalled(atMs: number): boolean {
+    const times = this.#samples.map((each) => each.atMs);
+    const longestPauseMs = Math.max(0, ...times.slice(1).map((each, i) => each - times[i]!));
+    return atMs - times.at(-1)! > Math.min(Math.max(2 * longestPauseMs, stallMs.min), stallMs.max);
   }
 }
 

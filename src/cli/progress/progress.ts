@@ -17,6 +17,8 @@ export interface Task {
   readonly label: string;
   /** The unit in which work is counted: `bytes`, or another plural noun such as `jobs`. */
   readonly unit?: string;
+  /** Whether `leftMs` comes from the work's earlier runs, and not from its progress so far. */
+  readonly followsPlan?: boolean;
   /** Computes the total amount of work in the background. Retried while it returns undefined. */
   readonly total?: (signal: AbortSignal) => Promise<number | undefined>;
   /** Called about once a second to update the progress of work that runs in another process. */
@@ -68,7 +70,7 @@ export class Progress {
   readonly #task: Task;
   readonly #clock: Clock;
   readonly #startedMs: number;
-  readonly #estimator = new Estimator();
+  readonly #estimator: Estimator;
   readonly #closed = new AbortController();
   readonly #amounts: { -readonly [Key in keyof Amounts]: Amounts[Key] } = {};
   #loggedMs = 0;
@@ -81,6 +83,7 @@ export class Progress {
     this.#style = format.json === true ? "json" : canRedraw ? "terminal" : "lines";
     this.#stderr = stderr;
     this.#task = task;
+    this.#estimator = new Estimator(task);
     this.#clock = clock;
     this.#startedMs = clock.monotonicMs();
     this.#cancelTick = clock.after(quietMs, () => this.#tick());

@@ -78,6 +78,34 @@ describe("progress reports", () => {
     assert.deepEqual(written, []);
   });
 
+  it("show no rate and no ETA while nothing moves", () => {
+    const { written, clock, progress } = begin({});
+    progress.update({ done: 0, total: 1000, leftMs: 9000 });
+    const lineAfter = (seconds: number, done: number) => {
+      progress.update({ done });
+      clock.advance(1000 * seconds);
+      return written.at(-1);
+    };
+    assert.equal(lineAfter(20, 0), "Copying: 0 B of 1.00 kB (0%), 0:20 elapsed\n");
+    lineAfter(5, 100);
+    assert.match(lineAfter(5, 200)!, /B\/s, ETA/);
+    assert.equal(lineAfter(15, 200), "Copying: 200 B of 1.00 kB (20%), 0:45 elapsed\n");
+    assert.match(lineAfter(5, 300)!, /B\/s, ETA/);
+  });
+
+  it("keep the rate between the steps of work that advances rarely", () => {
+    const estimator = new Estimator();
+    for (const step of [0, 1, 2]) estimator.sample(30_000 * step, { done: step });
+    assert.ok(estimator.sample(89_000, { done: 2 }).perSecond);
+    assert.equal(estimator.sample(121_000, { done: 2 }).perSecond, undefined);
+  });
+
+  it("keep the ETA of a plan while a long job runs", () => {
+    const estimator = new Estimator({ followsPlan: true });
+    estimator.sample(0, { done: 0 });
+    assert.equal(estimator.sample(600_000, { done: 0, leftMs: 9000 }).leftMs, 9000);
+  });
+
   it("use the recent rate, and drop a total that was too low", () => {
     const estimator = new Estimator();
     estimator.sample(0, { done: 0 });

@@ -28,7 +28,7 @@ export function jobsTask(label: string, client: WeirClient, goal: string | Linea
     const leftMs = Math.round(changedMs + plannedMs - performance.now());
     progress.update({ leftMs: leftMs > 0 ? leftMs : undefined });
   };
-  return { label, unit: "jobs", poll };
+  return { label, unit: "jobs", followsPlan: true, poll };
 }
 
 /** Brings the selected jobs up to date, showing their output and counting the finished ones. */

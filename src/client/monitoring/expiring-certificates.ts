@@ -80,6 +80,9 @@ async function servedCertificate({ role, address }: Server, signal: AbortSignal)
     const secure = tls.connect({ socket, rejectUnauthorized: false }).on("error", () => undefined);
     await once(secure, "secureConnect", { signal });
     const certificate = secure.getPeerX509Certificate();
+    // The server has not received the end of the handshake yet. If the socket were destroyed now,
+    // NATS would log a failed handshake for each check, also of a dashboard that is left open.
+    await once(secure.end().resume(), "close", { signal }).catch(() => undefined);
     return certificate === undefined ? [] : [certificate];
   } finally {
     socket.destroy();

@@ -1,7 +1,10 @@
 /** Tests a cluster whose workers use all kinds of NATS server: their own, a sidecar, a shared one. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { readFileSync, writeFileSync } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
+import { createConnection } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { buffer } from "node:stream/consumers";
@@ -16,7 +19,6 @@ import { freePorts } from "../../support/free-ports.ts";
 import { ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 import { firstReadOf, openRawBlocks } from "../../support/raw-blocks.ts";
 import { weir } from "../support/weir-command.ts";
-import { writeFileSync } from "node:fs";
 
 /** The external server of each worker that has one. */
 const externalNames: Record<string, string | undefined> = {
@@ -95,6 +97,22 @@ describe("The NATS servers of workers", function () {
     } finally {
       await blocks.close();
     }
+  });
+
+  it("log nothing when the list of problems checks their certificates", async () => {
+    const path = join(cluster.directory, "shared.conf.log");
+    const failures = () => readFileSync(path, "utf8").match(/TLS handshake error/g)?.length ?? 0;
+    for (let i = 0; i < 5; i++) await client.problems();
+    // A failure of the test's own shows that the log is up to date.
+    const { url } = (await client.inodes.workers.live()).find(
+      ({ nats }) => nats?.name === "shared",
+    )!.nats!;
+    const socket = createConnection(Number(new URL(url).port), "127.0.0.1");
+    await once(socket, "data");
+    const own = `:${socket.localPort} `;
+    socket.destroy();
+    await eventually("its log line", () => readFileSync(path, "utf8").includes(own));
+    assert.equal(failures(), 1);
   });
 
   it("accept only the logins that were issued for them", async () => {

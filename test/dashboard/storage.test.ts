@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { Azurite } from "../support/servers/azurite.ts";
@@ -72,5 +73,32 @@ describe("The dashboard's mounts and write-back screens [needs: browser]", funct
     await ui.press("Dismiss", "table");
     await ui.see("main", "No conflicts");
     assert.deepEqual(await ui.client.writeback.conflicts(), []);
+  });
+
+  it("shows the age of the oldest change, and a store that keeps refusing [needs: root] [slow]", async () => {
+    const disk = local("small");
+    mkdirSync(disk);
+    execFileSync("mount", ["-t", "tmpfs", "-o", "size=1m", "weir-test", disk]);
+    try {
+      mkdirSync(join(disk, "data"));
+      await ui.client.mounts.add("/small", `file://${disk}/data`, {});
+      await ui.client.writeFile("/small/big", Buffer.alloc(2 ** 21, 1));
+      await ui.tab.visit("/");
+      await ui.see(".stat", /Unpersisted.*1 change queued, the oldest for \d+ s/);
+      const refusal = ui.page.locator("[aria-label=Problems] > *", {
+        hasText: /"\/small" has refused all uploads for .*no space left/,
+      });
+      await refusal.waitFor({ timeout: 180_000 });
+      assert.deepEqual(await inspect(ui.page, "overview-refusing-store"), []);
+      await refusal.getByRole("link", { name: "View the queue" }).click();
+      await ui.see("main", /1 operation · .* · oldest change \d.* ago/);
+      await ui.see("tr", /\/small\/big.*no space left.*Retrying/);
+      await ui.client.remove("/small/big");
+      await ui.tab.visit("/");
+      await ui.see(".stat", /Unpersisted.*0 changes queued$/);
+      await refusal.waitFor({ state: "detached" });
+    } finally {
+      execFileSync("umount", ["--lazy", disk]);
+    }
   });
 });

@@ -73,7 +73,7 @@ function Totals({ cluster, stats }: { cluster: Cluster; stats: ClusterStats | un
   const workers = cluster.workers.filter(({ state }) => state !== "gone");
   const workersUp = workers.filter(({ state }) => state !== "lost" && state !== "suspect");
   const { oldestUnpersistedMs: ageMs } = cluster;
-  const oldest = ageMs === undefined ? "" : `, oldest ${formatDuration(ageMs)}`;
+  const oldest = ageMs === undefined ? "" : `, the oldest for ${formatDuration(ageMs)}`;
   const count = (state: string) =>
     `${workers.filter((each) => each.state === state).length} ${state}`;
   return (

@@ -5,9 +5,13 @@ import { formatBytes } from "../../lib/format.ts";
 /** Shows how full a tier is. A full cache is normal, so the bar never turns into a warning. */
 export function TierUsage(tier: Tier) {
   const { medium, usedBytes, capacityBytes } = tier;
-  const parts = (["pinned", "dirty", "cached", "free"] as const).map(
-    (part) => `${formatBytes(tier[`${part}Bytes`])} ${part}`,
-  );
+  // Workers cannot tell deleted data in its grace period from dirty data.
+  const parts = Object.entries({
+    pinned: tier.pinnedBytes,
+    "dirty or deleted": tier.dirtyBytes,
+    cached: tier.cachedBytes,
+    free: tier.freeBytes,
+  }).map(([label, bytes]) => `${formatBytes(bytes)} ${label}`.replaceAll(" ", "\u00a0"));
   return (
     <div class="stack tight">
       <div class="row between small">

@@ -58,7 +58,7 @@ function Queue() {
   });
   const bytes = formatBytes(useHealth().cluster.data?.unpersistedBytes);
   const oldestMs = queue.data?.oldestMs;
-  const oldest = oldestMs === undefined ? "" : ` · oldest change ${formatDuration(oldestMs)}`;
+  const oldest = oldestMs === undefined ? "" : ` · oldest change ${formatDuration(oldestMs)} ago`;
   const actions = (
     <>
       {queue.data?.operations.some(({ state }) => state === "failed") && (

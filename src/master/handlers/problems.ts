@@ -365,8 +365,8 @@ function findStuckWriteback(sources: ProblemSources): Problem[] {
       count,
       message: `Write-back to ${mountLabel(reader, mount)} is stuck: ${failing}`,
       hint:
-        "Fix the cause that weir writeback ls shows. Retries follow within a minute; " +
-        'for operations in state "failed" run: weir writeback retry --all',
+        "Remove the cause that weir writeback ls shows. Retries follow within a minute; " +
+        'for "failed" operations run: weir writeback retry --all',
       examples,
     });
   });

@@ -177,7 +177,7 @@ function report(
       kind: "stuckWork",
       count,
       message: `${count} ${count === 1 ? `${one} is` : `${many} are`} retried without progress`,
-      hint: `Fix the cause of the last error; retries continue. ${where}`,
+      hint: `Remove the cause of the last error; retries continue. ${where}`,
       examples: stuck
         .slice(0, maxExamples)
         .map((each) => ({ path: each.path, detail: detailOf(each) })),

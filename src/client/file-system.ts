@@ -414,7 +414,15 @@ export interface Capacity {
   readonly usedBytes: number;
   /** For the whole cluster: the bytes in the workers' tiers. The parts do not overlap. */
   readonly cache?:
-    | { readonly pinnedBytes: number; readonly dirtyBytes: number; readonly cachedBytes: number }
+    | {
+        readonly pinnedBytes: number;
+        readonly dirtyBytes: number;
+        readonly cachedBytes: number;
+        /** Data that was deleted or overwritten before its write-back, in its grace period. */
+        readonly deletedBytes: number;
+        /** There was too much deleted data to count, and `dirtyBytes` includes the rest. */
+        readonly hasMoreDeleted: boolean;
+      }
     | undefined;
   /** Undefined if the number of inodes is unlimited. */
   readonly freeInodes?: number | undefined;

@@ -42,7 +42,9 @@ const tier = z.object({
   capacityBytes: totalBytes,
   usedBytes: totalBytes.describe("The sum of pinned, dirty and cached bytes"),
   pinnedBytes: totalBytes.describe("Persisted data that a pin or a minimum replica count protects"),
-  dirtyBytes: totalBytes.describe("Replicas of unpersisted data"),
+  dirtyBytes: totalBytes.describe(
+    "Replicas of unpersisted data, including deleted data in its grace period",
+  ),
   cachedBytes: totalBytes.describe("Data that can be evicted at any time"),
   freeBytes: totalBytes,
 });

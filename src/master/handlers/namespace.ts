@@ -39,6 +39,7 @@ import {
   mountOf,
   workersOf,
 } from "../state/core/queries.ts";
+import { garbageSize } from "../gc/garbage-size.ts";
 import type { PathToLoad } from "../ufs-sync/paths/load.ts";
 import { recordRootDisks } from "../ufs-sync/disk-workers.ts";
 import { type PathOptions, pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
@@ -536,7 +537,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
         : { capacityBytes: bytes.limit, usedBytes: bytes.used };
     return {
       ...space,
-      cache: inode === undefined ? cacheContents(parts) : undefined,
+      cache: inode === undefined ? await cacheContents(parts) : undefined,
       inodes: inodes?.used ?? inodeCount(metastore),
       freeInodes: inodes && Math.max(0, inodes.limit - inodes.used),
       freeQuotaBytes: bytes && Math.max(0, bytes.limit - bytes.used),
@@ -725,16 +726,22 @@ export function missing(code: Missing, operation: string, caller: Actor): WeirEr
   return new WeirError(code, `${operation}: ${reasons[code]}`);
 }
 
-function cacheContents({ metastore, registry }: MasterParts) {
+async function cacheContents({ metastore, registry }: MasterParts) {
   const sum = { pinnedBytes: 0, dirtyBytes: 0, cachedBytes: 0 };
-  for (const { id } of workersOf(metastore).filter(({ state }) => state === "live")) {
+  const live = workersOf(metastore).flatMap(({ id, state }) => (state === "live" ? id : []));
+  for (const id of live) {
     for (const [place, { pinnedBytes, dirtyBytes }] of registry.heldBytes(id).entries()) {
       sum.pinnedBytes += pinnedBytes;
       sum.dirtyBytes += dirtyBytes;
       sum.cachedBytes += Math.max(0, registry.usedBytes(id)[place]! - pinnedBytes - dirtyBytes);
     }
   }
-  return sum;
+  if (sum.dirtyBytes === 0) return { ...sum, deletedBytes: 0, hasMoreDeleted: false };
+  // A worker learns that data was deleted only once its grace period is over.
+  const garbage = await garbageSize(metastore, new Set(live));
+  const deletedBytes = Math.min(garbage.bytes, sum.dirtyBytes);
+  const dirtyBytes = sum.dirtyBytes - deletedBytes;
+  return { ...sum, dirtyBytes, deletedBytes, hasMoreDeleted: garbage.isPartial && dirtyBytes > 0 };
 }
 
 /**

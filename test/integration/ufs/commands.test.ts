@@ -5,6 +5,8 @@ import { mkdir, mkdtemp, readdir, rm, stat, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
+import { WeirClient } from "../../../src/client/client.ts";
+import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { weir, weirJson } from "../support/weir-command.ts";
@@ -97,6 +99,30 @@ describe("The UFS commands", function () {
     assert.deepEqual(await json("policy", "migration", "ls"), []);
     assert.deepEqual(await json("data-jobs", "ls"), []);
     assert.match(await ok("fs", "df"), /^tiers .*\n(.*\n)*not persisted/);
+  });
+
+  it("count deleted and overwritten data apart from dirty data", async () => {
+    const client = await WeirClient.connect({ config: cluster.config, logger, name: "test" });
+    const write = (path: string, bytes: number) =>
+      client.writeFile(path, Buffer.alloc(bytes, 1), { writeType: "MUST_CACHE" });
+    const shows = (dirty: number, deleted: number) =>
+      eventually(`${dirty} dirty and ${deleted} deleted bytes`, async () => {
+        const df = await json<Record<string, number>>("fs", "df");
+        assert.deepEqual([df["dirtyBytes"], df["deletedBytes"]], [dirty, deleted]);
+        return true;
+      });
+    try {
+      await write("/removed", 3_000_000);
+      await write("/edited", 2_000_000);
+      await shows(5_000_000, 0);
+      await client.inodes.truncate((await client.stat("/edited")).inode, 0);
+      await shows(3_000_000, 2_000_000);
+      await ok("fs", "rm", "/removed", "/edited");
+      await shows(0, 5_000_000);
+      assert.match(await ok("fs", "df"), /\ndirty +0 B\ndeleted +5\.00 MB\n/);
+    } finally {
+      await client.close();
+    }
   });
 
   it("retry or discard permanently failed write-back operations [needs: root]", async () => {

@@ -47,7 +47,7 @@ export function registerUsage(command: AddCommand, context: CliContext): void {
           );
         }),
     );
-  command("df", "Show pinned, dirty, cached and free space, and the size of the namespace", [
+  command("df", "Show what fills the cache, its free space, and the size of the namespace", [
     "df",
   ]).action((options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
@@ -118,8 +118,9 @@ function duTable(lines: readonly Line[], sizeText: (bytes: number) => string): s
 
 async function showSpace(client: WeirClient, output: Output): Promise<void> {
   const { inodes, capacityBytes, cache } = await client.inodes.statFs();
-  const { pinnedBytes = 0, dirtyBytes = 0, cachedBytes = 0 } = cache ?? {};
-  const usedBytes = pinnedBytes + dirtyBytes + cachedBytes;
+  const { pinnedBytes = 0, dirtyBytes = 0, deletedBytes = 0, cachedBytes = 0 } = cache ?? {};
+  const hasMoreDeleted = cache?.hasMoreDeleted === true;
+  const usedBytes = pinnedBytes + dirtyBytes + deletedBytes + cachedBytes;
   const freeBytes = Math.max(0, capacityBytes - usedBytes);
   const { usage, complete, kept } = await client.policies.usage("/");
   const value = {
@@ -127,6 +128,8 @@ async function showSpace(client: WeirClient, output: Output): Promise<void> {
     usedBytes,
     pinnedBytes,
     dirtyBytes,
+    deletedBytes,
+    hasMoreDeleted,
     cachedBytes,
     freeBytes,
     inodes,
@@ -135,7 +138,8 @@ async function showSpace(client: WeirClient, output: Output): Promise<void> {
     sheet([
       ["tiers", bytesText(capacityBytes)],
       ["pinned", bytesText(pinnedBytes)],
-      ["dirty", bytesText(dirtyBytes)],
+      ["dirty", `${hasMoreDeleted ? "at most " : ""}${bytesText(dirtyBytes)}`],
+      ["deleted", `${hasMoreDeleted ? "at least " : ""}${bytesText(deletedBytes)}`],
       ["cached", bytesText(cachedBytes)],
       ["free", bytesText(freeBytes)],
       ["inodes", countText(inodes)],

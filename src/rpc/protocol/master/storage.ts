@@ -305,7 +305,15 @@ export const storageMethods = {
       freeQuotaBytes: appended(unsigned()),
       /** Without `inode`: what the tiers of the live workers contain. The parts do not overlap. */
       cache: appended(
-        struct({ pinnedBytes: unsigned(), dirtyBytes: unsigned(), cachedBytes: unsigned() }),
+        struct({
+          pinnedBytes: unsigned(),
+          dirtyBytes: unsigned(),
+          cachedBytes: unsigned(),
+          /** Data that was deleted or overwritten before its write-back, in its grace period. */
+          deletedBytes: unsigned(),
+          /** There was too much deleted data to count, and `dirtyBytes` includes the rest. */
+          hasMoreDeleted: boolean,
+        }),
       ),
     }),
   ),

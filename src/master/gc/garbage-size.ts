@@ -1,0 +1,45 @@
+/** Measures the deleted and overwritten data that workers keep until its grace period ends. */
+import type { WorkerId } from "../../lib/ids.ts";
+import type { StateReader } from "../metastore/types.ts";
+import { blockFilesOf, garbageBefore } from "../reads/listings.ts";
+import { blockFileKey, inodeKey, parseGarbageKey, wholeInode } from "../state/core/keys.ts";
+import { blockFileOf, inodeOf } from "../state/core/queries.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
+
+/** Maximum number of items to examine, so that the request stays fast after a large removal. */
+const maxItems = 10_000;
+const pageSize = 500;
+
+/**
+ * Returns the size of the garbage's replicas on `workers`, which count them as dirty. If `isPartial`,
+ * there may be more.
+ */
+export async function garbageSize(
+  reader: StateReader,
+  workers: ReadonlySet<WorkerId>,
+): Promise<{ bytes: number; isPartial: boolean }> {
+  const keys = await garbageBefore(reader, Number.MAX_SAFE_INTEGER - 1, maxItems);
+  const items = keys.map((key) => parseGarbageKey(key)!);
+  // Overwritten data of a file that is then deleted is in the queue twice.
+  const sizes = new Map<string, number>();
+  for (const page of batchesOf(items, pageSize)) {
+    await reader.readAhead(
+      page.map(({ inode, writeId }) =>
+        writeId === wholeInode ? inodeKey(inode) : blockFileKey(inode, writeId),
+      ),
+    );
+    for (const { inode, writeId } of page) {
+      const file = writeId === wholeInode ? inodeOf(reader, inode) : undefined;
+      const hasBlockFiles = file?.kind === "file" && file.content.kind !== "object";
+      const blockFiles = hasBlockFiles
+        ? await blockFilesOf(reader, inode)
+        : [{ writeId, ...blockFileOf(reader, inode, writeId) }];
+      for (const { writeId, size = 0, holders = [] } of blockFiles) {
+        const replicas = holders.filter((id) => workers.has(id)).length;
+        sizes.set(blockFileKey(inode, writeId), size * replicas);
+      }
+    }
+  }
+  const bytes = [...sizes.values()].reduce((sum, each) => sum + each, 0);
+  return { bytes, isPartial: keys.length === maxItems };
+}

@@ -27,8 +27,8 @@ import {
 } from "../state/core/queries.ts";
 import { statusForOpen } from "../state/context/immutable.ts";
 import type { Locations } from "../workers/locations.ts";
-import type { CachedObject } from "./cache-lookup.ts";
-import type { CachePlan, Demand, MissingPiece, Shortfall, StoredObject } from "./cache-plan.ts";
+import type { CachedObject, CacheLookup } from "./cache-lookup.ts";
+import { allOf, type CachePlan, type Demand, type MissingPiece, type Shortfall, type StoredObject } from "./cache-plan.ts";
 import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
 import { type Part, wholeReplicas } from "./target-replicas.ts";
 import { diskNeed } from "./disk-replicas.ts";
@@ -75,6 +75,7 @@ export interface CopyTarget {
 export interface CopierOptions extends LeaderContext, RateLimited {
   readonly locations: Locations;
   readonly plan: () => CachePlan;
+  readonly lookup: Pick<CacheLookup, "find">;
   /** Returns the file's UFS object. */
   readonly objectOf: (inode: InodeId) => Promise<UfsObject | undefined>;
   readonly run: (task: NewTask, placement: Placement, signal: AbortSignal) => Promise<TaskResult>;
@@ -91,13 +92,6 @@ export interface ReplicaCopyOptions {
   readonly bytesPerSecond: number | undefined;
   /** Cancels the copy. */
   readonly signal: AbortSignal;
-}
-
-/** Data that a worker has no space for. The copy can advance once `nextBytes` fit. */
-export interface Lack {
-  readonly worker: WorkerId;
-  readonly bytes: number;
-  readonly nextBytes: number;
 }
 
 type NewCopyTask = Extract<NewTask, { kind: "copyBlockFile" }>;
@@ -131,12 +125,16 @@ interface Failure {
   /** All failures since the last success, whatever the progress. */
   readonly count: number;
   readonly untilMs: number;
+  /** No retry is planned, because the data is cached or waits for space. */
+  isResting?: boolean;
 }
 
 export class BlockFileCopier {
   readonly #options: CopierOptions;
   /** Copies in flight, by block file and worker. */
   readonly #inFlight = new Map<string, Map<WorkerId, Promise<void>>>();
+  /** The number of running calls of `load`, by block file. */
+  readonly #loading = new Map<string, number>();
   readonly #failures = new Map<string, Failure>();
   /** Workers whose copy timed out, with the time at which they become eligible again. */
   readonly #excludedUntil = new Map<WorkerId, number>();
@@ -165,8 +163,9 @@ export class BlockFileCopier {
     const nowMs = this.#options.clock.monotonicMs();
     return [...this.#failures]
       .filter(
-        ([name, { untilMs }]) =>
-          this.#inFlight.has(name) || nowMs < untilMs + policies.background.maxMs,
+        ([name, { untilMs, isResting }]) =>
+          isResting !== true &&
+          (this.#inFlight.has(name) || nowMs < untilMs + policies.background.maxMs),
       )
       .map(([, each]) => ({ ...each, forMs: nowMs - each.sinceMs, error: each.reason }));
   }
@@ -223,20 +222,37 @@ export class BlockFileCopier {
     };
   }
 
-  /** Like `copy`, for a UFS object. Leaves out the workers that have no space, and returns them. */
+  /**
+   * Like `copy`, for a UFS object. Returns the data that fits nowhere as `lacks`, and for each worker
+   * that was too full the least space with which it could have taken some, as `neededBytes`.
+   */
   async cache(object: StoredObject, cached: CachedObject, wanted: Minimum) {
-    const shortfall = await this.shortfallOf(object, cached, wanted);
-    const [targets, lacks] = [new Array<WorkerId>(), new Array<Lack>()];
-    for (const worker of new Set(shortfall.pieces.flatMap((piece) => piece.targets))) {
-      const pieces = shortfall.pieces.filter((piece) => piece.targets.includes(worker));
-      const { from, to } = pieces[0]!.stripes[0]!;
-      const bytes = pieces.reduce((sum, piece) => sum + piece.bytes, 0);
-      if (this.hasPinRoom(worker, to - from)) targets.push(worker);
-      else lacks.push({ worker, bytes, nextBytes: to - from });
-    }
+    const { plan, lookup } = this.#options;
+    const neededBytes = new Map<WorkerId, number>();
+    const admits = (worker: WorkerId, bytes: number) => {
+      if (this.hasPinRoom(worker, bytes)) return true;
+      neededBytes.set(worker, Math.min(bytes, neededBytes.get(worker) ?? Infinity));
+      return false;
+    };
+    const planFor = (found: CachedObject) =>
+      plan().missing(object, found, { ...this.#demandOf(found, wanted), admits });
+    let shortfall = await planFor(cached);
+    // A home may be full because of this very object, whose copy is running or has ended since the
+    // lookup. An overflow would then download and pin the object a second time.
+    const mustWait = shortfall.overflows && this.#isArriving(object);
+    if (shortfall.overflows && !mustWait)
+      shortfall = await planFor(await lookup.find(allOf(object)));
+    const targets = [...new Set(shortfall.pieces.flatMap((piece) => piece.targets))];
+    const hasTried = targets.length > 0;
+    const last = this.#failures.get(nameOf(object.inode, object.writeId));
+    if (last !== undefined) last.isResting = !hasTried;
     const failure =
-      targets.length === 0 ? undefined : await this.#cacheOn(targets, object, shortfall, wanted);
-    return { failure, lacks, isShort: shortfall.isShort, hasTried: targets.length > 0 };
+      hasTried && !mustWait ? await this.#cacheOn(targets, object, shortfall, wanted) : undefined;
+    return { failure, lacks: shortfall.lacks, neededBytes, isShort: shortfall.isShort, hasTried };
+  }
+
+  #isArriving({ inode, writeId }: StoredObject): boolean {
+    return this.isInFlight(inode, writeId) || this.#loading.has(nameOf(inode, writeId));
   }
 
   hasPinRoom(worker: WorkerId, bytes: number): boolean {
@@ -289,8 +305,14 @@ export class BlockFileCopier {
   /**
    * Returns the copies that a load needs, or undefined if it must wait for a silent worker. It does
    * so for an owner until that is suspect, and for any worker if too few others respond.
+   * Without `admits`, the workers' room for pins is the limit, and a running copy is awaited before
+   * its worker counts as full.
    */
-  async planLoad(object: StoredObject, cached: CachedObject, replicas: number) {
+  async planLoad(
+    object: StoredObject,
+    cached: CachedObject,
+    { replicas, admits }: Pick<Demand, "replicas" | "admits">,
+  ) {
     const { reader, plan } = this.#options;
     const responding = [...this.available()].filter((id) => !cached.unanswered.includes(id));
     const expected = workersOf(reader).filter(
@@ -299,7 +321,12 @@ export class BlockFileCopier {
     if (responding.length < Math.min(replicas, expected.length)) return undefined;
     const available = new Set(expected.flatMap(({ id, isSuspect }) => (isSuspect ? [] : id)));
     for (const id of responding) available.add(id);
-    const shortfall = await plan().missing(object, cached, { replicas, available });
+    const hasPinRoom = (id: WorkerId, bytes: number) =>
+      !responding.includes(id) || this.hasPinRoom(id, bytes);
+    const demand = { replicas, available, admits: admits ?? hasPinRoom };
+    const shortfall = await plan().missing(object, cached, demand);
+    const isTight = shortfall.overflows || shortfall.lacks.length > 0;
+    if (isTight && admits === undefined && this.#isArriving(object)) return undefined;
     const targets = shortfall.pieces.flatMap((piece) => piece.targets);
     if (!targets.every((id) => responding.includes(id))) return undefined;
     await this.#recordHolders(object, shortfall);
@@ -307,8 +334,16 @@ export class BlockFileCopier {
   }
 
   /** Caches stripes on a worker. @throws WeirError if the copy fails or is cancelled */
-  load(object: StoredObject, piece: Stripes, target: WorkerId, limits: ReplicaCopyOptions) {
-    return this.#cache(object, piece, { target, medium: undefined, ...limits });
+  async load(object: StoredObject, piece: Stripes, target: WorkerId, limits: ReplicaCopyOptions) {
+    const name = nameOf(object.inode, object.writeId);
+    this.#loading.set(name, (this.#loading.get(name) ?? 0) + 1);
+    try {
+      await this.#cache(object, piece, { target, medium: undefined, ...limits });
+    } finally {
+      const left = this.#loading.get(name)! - 1;
+      if (left === 0) this.#loading.delete(name);
+      else this.#loading.set(name, left);
+    }
   }
 
   /** Returns the workers that can take replicas. */

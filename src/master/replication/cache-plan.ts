@@ -2,6 +2,9 @@
  * Decides where the stripes of a UFS object are missing, and where they are surplus. A replica
  * counts towards a load, a pin or a minimum only in a *home*, where readers find it: on the first
  * workers in the stripe's rank, or on a last holder. With caches per zone, each zone counts alone.
+ *
+ * Hashing does not divide data evenly, so one home can be full while other workers have room. Its
+ * stripes then *overflow* to another worker, which is recorded as a last holder of the object.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { stripesIn } from "../../blocks/pages.ts";
@@ -19,6 +22,8 @@ const maxStripes = 16;
 const maxBytes = 64 * 1024 * 1024;
 /** Stripes examined per event loop iteration. */
 const stripesPerTurn = 256;
+/** An owner probes only this many last holders (worker/ufs-load/peers.ts). */
+const maxProbedHolders = 3;
 
 /** A file's UFS object. */
 export interface StoredObject {
@@ -46,8 +51,18 @@ export interface MissingPiece {
   readonly targets: readonly WorkerId[];
 }
 
+/** Data that neither its home nor another worker has space for. */
+export interface Lack {
+  readonly worker: WorkerId;
+  readonly bytes: number;
+}
+
 export interface Shortfall {
   readonly pieces: readonly MissingPiece[];
+  /** The missing replicas that are not among `pieces`, by home. */
+  readonly lacks: readonly Lack[];
+  /** Some of `pieces` go to another worker because their home is full. */
+  readonly overflows: boolean;
   /** There are too few workers for some replicas. */
   readonly isShort: boolean;
   /** The workers to record as the object's last holders before the copies start. */
@@ -62,6 +77,8 @@ export interface Demand {
   readonly presumed?: readonly WorkerId[];
   /** These come first in every rank. */
   readonly preferred?: ReadonlySet<WorkerId> | undefined;
+  /** Returns whether a worker has space for a stripe, which is then assigned to it. Default: true. */
+  readonly admits?: ((worker: WorkerId, bytes: number) => boolean) | undefined;
 }
 
 export function storedObjectOf(file: Inode): StoredObject | undefined {
@@ -130,13 +147,19 @@ export class CachePlan {
   }
 
   async missing(object: StoredObject, cached: CachedObject, demand: Demand): Promise<Shortfall> {
-    const { replicas, available, presumed = [], preferred } = demand;
+    const { replicas, available, presumed = [], preferred, admits = () => true } = demand;
     const isUsable = (worker: WorkerId) => available.has(worker) || presumed.includes(worker);
     const isWhole = this.#isKeptWhole(object);
     const pieces: MissingPiece[] = [];
     const open = new Map<string, MissingPiece>();
-    let isShort = false;
+    const lacks = new Map<WorkerId, Lack>();
+    /** The last holders that must stay recorded, because they have data or are about to get some. */
+    const named = new Set(
+      object.lastHolders.filter((id) => cached.workers.includes(id) || presumed.includes(id)),
+    );
+    let [isShort, overflows] = [false, false];
     for await (const stripe of this.stripesOf(object)) {
+      const bytes = stripe.to - stripe.from;
       const holders = cached.holdersOf(stripe);
       // A copy task turns a second copy into a replica without fetching anything.
       const firm = holders.filter((id) => !cached.isSecondCopy(id, stripe));
@@ -156,11 +179,38 @@ export class CachePlan {
         const needed = Math.max(0, replicas - having.filter(isHome).length);
         const free = homes.filter((id) => !having.includes(id));
         isShort ||= free.length < needed;
-        targets.push(...free.slice(0, needed));
+        const full: WorkerId[] = [];
+        let left = Math.min(needed, free.length);
+        for (const home of free) {
+          if (left === 0) break;
+          if (!admits(home, bytes)) full.push(home);
+          else {
+            targets.push(home);
+            if (isWhole) named.add(home);
+            left--;
+          }
+        }
+        if (left === 0) continue;
+        const others = this.#firstInRank(object, stripe, zone, { ...demand, replicas: Infinity })
+          .filter((id) => available.has(id) && !homes.includes(id))
+          .filter((id) => !(having.includes(id) && isHome(id)));
+        const isKnown = (id: WorkerId) => named.has(id) || object.lastHolders.includes(id);
+        for (const home of full.slice(0, left)) {
+          const other = firstOf(others, isKnown).find(
+            (id) =>
+              !targets.includes(id) &&
+              (named.has(id) || named.size < maxProbedHolders) &&
+              admits(id, bytes),
+          );
+          if (other !== undefined) {
+            targets.push(other);
+            named.add(other);
+            overflows = true;
+          } else lacks.set(home, { worker: home, bytes: (lacks.get(home)?.bytes ?? 0) + bytes });
+        }
       }
       if (targets.length === 0) continue;
       const key = `${holders.join()} ${targets.join()}`;
-      const bytes = stripe.to - stripe.from;
       let piece = open.get(key);
       if (!piece || piece.stripes.length === maxStripes || piece.bytes + bytes > maxBytes) {
         pieces.push((piece = { stripes: [], bytes: 0, holders, targets }));
@@ -169,10 +219,13 @@ export class CachePlan {
       piece.stripes.push(stripe);
       piece.bytes += bytes;
     }
-    const targets = new Set(isWhole ? pieces.flatMap((piece) => piece.targets) : []);
-    const isKnown = [...targets].every((id) => object.lastHolders.includes(id));
-    const newHolders = isKnown ? undefined : [...new Set([...targets, ...object.lastHolders])];
-    return { pieces, isShort, newHolders };
+    const isRecorded = [...named].every((id) => object.lastHolders.includes(id));
+    // Last holders without data give up their places, or readers might not ask the new ones.
+    const all = [...new Set([...named, ...object.lastHolders])];
+    const newHolders = isRecorded
+      ? undefined
+      : all.slice(0, Math.max(named.size, maxProbedHolders));
+    return { pieces, lacks: [...lacks.values()], overflows, isShort, newHolders };
   }
 
   /**

@@ -4,8 +4,8 @@
  * workers have, so a retry or a new leader copies only the remainder.
  */
 import type { Clock } from "../../lib/clock.ts";
-import { hasCode } from "../../lib/errors.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
 import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
@@ -45,7 +45,7 @@ export interface ReplicationRequest {
    * the concurrency limit is reached.
    */
   readonly tryAcquireSlot: () => (() => void) | undefined;
-  /** Limits the data that is loaded from the UFS. */
+  /** Limits the data that is loaded from the UFS. Without it, the workers' room for pins does. */
   readonly budget?: LoadBudget | undefined;
   readonly onProgress: CopyProgressCallback;
   readonly signal: AbortSignal;
@@ -61,6 +61,8 @@ export type CopyProgressCallback = (moved: {
 interface Piece {
   readonly bytes: number;
   readonly missing: number;
+  /** No worker has space for it. */
+  readonly isLacking?: boolean;
   /** Adds one replica. Later ones are copied from the first instead of from the UFS. */
   addReplica(): Promise<void>;
 }
@@ -103,7 +105,9 @@ export async function copyFile(
       signal.throwIfAborted();
       // The tier will still be too small, and the UFS will still refuse. Other errors, such as a
       // lost worker, may be transient.
-      const isFinal = hasCode(thrown, "NoSpace") || failureClassOf(thrown) === "refused";
+      // So may a refusal of pinned data: the worker's next heartbeat lets the plan avoid it.
+      const isFull = request.budget !== undefined || pieces.some((each) => each.isLacking);
+      const isFinal = hasCode(thrown, "NoSpace") ? isFull : failureClassOf(thrown) === "refused";
       if (retry.isLast || isFinal) throw thrown;
       await retry.pause();
       signal.throwIfAborted();
@@ -139,30 +143,35 @@ async function piecesOf(
   while (shortfall === undefined) {
     signal.throwIfAborted();
     const cached = await lookup.find(allOf(object));
-    shortfall = await copier.planLoad(object, cached, replicas);
-    if (shortfall === undefined) await retry.pause();
-    else {
-      await copier.join(object, cached, limits);
-      budget?.reset(inode);
-      for await (const stripe of options.plan().stripesOf(object)) {
-        for (const worker of cached.holdersOf(stripe))
-          if (!cached.isSecondCopy(worker, stripe))
-            budget?.count(inode, worker, stripe.to - stripe.from);
-      }
+    const shares = new Map<WorkerId, number>();
+    for await (const stripe of options.plan().stripesOf(object)) {
+      for (const worker of cached.holdersOf(stripe))
+        if (!cached.isSecondCopy(worker, stripe))
+          shares.set(worker, (shares.get(worker) ?? 0) + stripe.to - stripe.from);
     }
+    budget?.recount(inode, shares);
+    const admits = budget && ((id: WorkerId, bytes: number) => budget.claim(inode, id, bytes));
+    shortfall = await copier.planLoad(object, cached, { replicas, admits });
+    if (shortfall === undefined) await retry.pause();
+    else await copier.join(object, cached, limits);
   }
   for (const { stripes, bytes, targets, ...piece } of shortfall.pieces) {
     const [holders, left] = [[...piece.holders], [...targets]];
     const addReplica = async () => {
       const target = left.shift()!;
-      budget?.claim(inode, target, bytes);
       await copier.load(object, { stripes, bytes, holders: [...holders] }, target, limits);
       holders.push(target);
     };
     pieces.push({ bytes, missing: targets.length, addReplica });
   }
+  // The failures come last, so that the other copies start first.
+  for (const { worker, bytes } of shortfall.lacks) {
+    const limit = budget?.limitText(worker) ?? "pinned and dirty data fill the cache";
+    const message = `Cannot load inode ${inode}: worker ${worker} has no space for it; ${limit}`;
+    const addReplica = () => Promise.reject(new WeirError("NoSpace", message));
+    pieces.push({ bytes, missing: 1, isLacking: true, addReplica });
+  }
   if (shortfall.isShort) {
-    // This comes last, so that the other copies start first.
     const addReplica = () => Promise.reject(noTargetError(object));
     pieces.push({ bytes: 0, missing: 1, addReplica });
   }

@@ -36,12 +36,11 @@ import {
   workersOf,
 } from "../state/core/queries.ts";
 import { maxBulkFileBytes } from "../../rpc/protocol/bulk-reads.ts";
-import type { CachedObject, CacheLookup } from "./cache-lookup.ts";
-import { allOf, type CachedReplica, type StoredObject, storedObjectOf } from "./cache-plan.ts";
+import type { CachedObject } from "./cache-lookup.ts";
+import { allOf, type CachedReplica, type Lack, type StoredObject, storedObjectOf } from "./cache-plan.ts";
 import {
   BlockFileCopier,
   type CopierOptions,
-  type Lack,
   tooFewWorkers,
 } from "./block-file-copier.ts";
 import { changesHomes } from "./pin-changes.ts";
@@ -84,7 +83,6 @@ const maxChanged = 100_000;
 const awaitedConcurrency = 8;
 
 export interface ReplicatorOptions extends CopierOptions, ChangeCounter {
-  readonly lookup: Pick<CacheLookup, "find">;
   /** Asks workers to drop replicas. */
   readonly drop: (replicas: readonly CachedReplica[], signal: AbortSignal) => Promise<number>;
   /** Loads a directory's entries from the UFS. */
@@ -536,6 +534,8 @@ export class Replicator {
         const result = await this.copier.cache(object, cached, wanted);
         reason ??= result.failure ?? (result.isShort ? tooFewWorkers : undefined);
         lacks = result.lacks;
+        for (const [worker, bytes] of lacks.length > 0 ? result.neededBytes : [])
+          this.#neededBytes.set(worker, Math.min(bytes, this.#neededBytes.get(worker) ?? Infinity));
         const isJoined = !policies.has("pin") || this.copier.joinSoon(object, cached);
         isSettled &&= isJoined && !result.hasTried;
       }
@@ -553,8 +553,6 @@ export class Replicator {
   }
 
   #noteShort(file: UnderReplicatedFile): void {
-    for (const { worker, nextBytes } of file.waiting?.lacks ?? [])
-      this.#neededBytes.set(worker, Math.min(nextBytes, this.#neededBytes.get(worker) ?? Infinity));
     if (this.#short.size < maxShort || this.#short.has(file.inode))
       this.#short.set(file.inode, file);
     else this.#isListIncomplete = true;

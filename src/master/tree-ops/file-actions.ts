@@ -99,12 +99,8 @@ export class FileActions {
   async loadSmall(inodes: readonly InodeId[]): Promise<number> {
     const { what, bytesPerSecond } = this.#job;
     if (what !== "load" || bytesPerSecond !== undefined) return 0;
-    const admits = ({ id, size }: Inode, owner: WorkerId) => {
-      const budget = this.#budgetFor(id);
-      if (budget?.fits(owner, size) === false) return false;
-      budget?.count(id, owner, size);
-      return true;
-    };
+    const admits = ({ id, size }: Inode, owner: WorkerId) =>
+      this.#budgetFor(id)?.claim(id, owner, size) ?? true;
     const load = { caller: this.#caller, signal: this.#signal, admits };
     const files = await this.#options.bulkLoader.spread(inodes, load);
     return files.reduce((sum, { size }) => sum + size, 0);

@@ -649,6 +649,59 @@ describe("replication policies", () => {
     });
   }
 
+  it("place what a full owner cannot pin on a worker with room, and tell readers", async () => {
+    const all = workers("u", "v", "w");
+    const files = Array.from({ length: 20 }, (_, i) => evicted(`/a/${i}`, all[0]!));
+    const room = new Map<WorkerId, number>();
+    pinRoomOn = (worker) => room.get(worker) ?? 0;
+    set({ pin: {} });
+    const replicas = start(all);
+    await pass();
+    assert.deepEqual([replicas.underReplicated.length, tasks.length], [20, 0]);
+    room.set(all[2]!, 1000);
+    await pass();
+    assert.deepEqual([replicas.underReplicated, tasks.length], [[], 20]);
+    for (let i = 0; i < files.length; i++) {
+      const object = storedObjectOf(fixture.machine.at(`/a/${i}`))!;
+      const asked = [fixture.caches.plan().rank(object, 0)[0], ...object.lastHolders];
+      assert.deepEqual(holdersOf(object.inode), [all[2]]);
+      assert.ok(asked.includes(all[2]));
+    }
+    for (const worker of all) room.set(worker, 1000);
+    const looked = lookups;
+    await pass(40);
+    assert.deepEqual([tasks.length, lookups], [20, looked]);
+  });
+
+  it("resume a pin when a worker other than the owner gets room", async () => {
+    const all = workers("u", "v");
+    evicted("/a/x", all[0]!);
+    const [, other] = fixture.caches.plan().rank(storedObjectOf(fixture.machine.at("/a/x"))!, 0);
+    pinRoomOn = () => 0;
+    set({ pin: {} });
+    const replicas = start(all);
+    await pass();
+    pinRoomOn = (worker) => (worker === other ? 10 : 0);
+    await pass();
+    assert.deepEqual([replicas.underReplicated, tasks.length], [[], 1]);
+  });
+
+  it("do not report a copy as stuck once its file waits for space", async () => {
+    const all = workers("u");
+    evicted("/a/x", all[0]!);
+    answer = ({ taskId }) => ({ kind: "failed", taskId, code: "NoSpace", message: "it is full" });
+    set({ pin: {} });
+    const replicas = start(all);
+    const stuck = () =>
+      stuckCopies(fixture.machine.state, replicas.copier.failing(), replicas.underReplicated);
+    await pass(10);
+    assert.equal(stuck().length, 1);
+    pinRoomOn = () => 0;
+    await pass(2);
+    assert.deepEqual(stuck(), []);
+    assert.equal(findFullCache({ reader: fixture.machine.state, replicas }).length, 1);
+  });
+
   it("forget the files that waited for space once they leave the pin", async () => {
     const { machine } = fixture;
     const all = workers("u");

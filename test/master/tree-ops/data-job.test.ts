@@ -189,6 +189,22 @@ describe("data jobs", () => {
     assert.deepEqual([done, failed, copied.length, failures[0]!.code], [10, 30, 10, "NoSpace"]);
   });
 
+  it("load a tree that fits the cluster although one owner's share does not", async () => {
+    const paths = Array.from({ length: 41 }, (_, i) => `/t/a/${i}`);
+    stored(paths);
+    const own = paths.filter((path) => ownerOf(path) === workers[1]).slice(0, 10);
+    const { machine } = fixture;
+    for (const path of paths.filter((each) => !own.includes(each)))
+      machine.done({ kind: "unlink", parent: machine.at("/t/a").id, name: path.slice(5), held: false });
+    roomBytes = 55;
+    leaderTerm();
+    const { done, failed } = await end(start("/t", {}));
+    assert.deepEqual([done, failed, copied.length], [10, 0, 10]);
+    const moved = own.filter((path) => holdersOf(path)[0] === workers[0]);
+    assert.equal(moved.length, 5);
+    for (const path of moved) assert.ok(objectAt(path).lastHolders.includes(workers[0]!));
+  });
+
   it("count the space of a load's finished files under a new leader too", async () => {
     stored(Array.from({ length: 40 }, (_, i) => `/t/${i < 10 ? "a" : "b/c"}/${i}`));
     roomBytes = 105;

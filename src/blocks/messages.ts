@@ -120,6 +120,7 @@ export const header = union({
     credit: unsigned(),
     token: optional(blockToken),
     keep: appended(word("hint", "load")),
+    loadId: appended(text),
   },
   error: { code: text, message: text, redirectTo: appended(worker) },
   cancel: {},

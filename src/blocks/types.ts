@@ -75,6 +75,8 @@ export interface BatchRead {
   readonly token: BlockToken | undefined;
   /** Only fetches the ranges: for a read that follows soon, or as an explicit load. */
   readonly keep?: "hint" | "load" | undefined;
+  /** Names the load that the batch is part of. A worker refuses what would evict that load's data. */
+  readonly loadId?: string | undefined;
 }
 
 /**

@@ -21,6 +21,7 @@ import {
 import { hasCode, redirectOf, WeirError } from "../lib/errors.ts";
 import { bulkLoadConcurrency } from "../rpc/protocol/bulk-reads.ts";
 import type { HotStripes } from "./read/hot-stripes.ts";
+import { ListLoads } from "./read/list-loads.ts";
 import { SmallReads } from "./read/small-reads.ts";
 import type { BlockLoader } from "./ufs-load/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
@@ -39,6 +40,7 @@ export type FindStaged = (
 export class WorkerBlockService implements BlockService {
   readonly #blockStore: BlockStore;
   readonly #smallReads: SmallReads;
+  readonly #listLoads: ListLoads;
   readonly #loader: BlockLoader;
   readonly #writers: BlockFileWriters;
   readonly #findStaged: FindStaged | undefined;
@@ -56,6 +58,7 @@ export class WorkerBlockService implements BlockService {
     this.#findStaged = findStaged;
     this.#blockStore = blockStore;
     this.#smallReads = new SmallReads(blockStore);
+    this.#listLoads = new ListLoads(blockStore);
     this.#loader = loader;
     this.#writers = writers;
   }
@@ -71,11 +74,12 @@ export class WorkerBlockService implements BlockService {
     return bytes;
   }
 
-  readBatch({ reads, keep }: BatchRead, signal: AbortSignal): Promise<BatchContents> {
+  readBatch(batch: BatchRead, signal: AbortSignal): Promise<BatchContents> {
+    const { reads, keep } = batch;
     setMaxListeners(0, signal);
     const serve = (range: BatchRange) => {
       signal.throwIfAborted();
-      const served = keep ? this.#keep(range, keep, signal) : this.#readAll(range, signal);
+      const served = keep ? this.#keep(range, batch, signal) : this.#readAll(range, signal);
       return served.catch(redirectOf);
     };
     return pMap(reads, serve, { concurrency: bulkLoadConcurrency });
@@ -89,11 +93,13 @@ export class WorkerBlockService implements BlockService {
     return Buffer.concat(pieces);
   }
 
-  async #keep(range: BatchRange, keep: BatchRead["keep"], signal: AbortSignal) {
+  async #keep(range: BatchRange, { keep, loadId }: BatchRead, signal: AbortSignal) {
     const { ufs, holders, offset, length } = range;
     const { stripes, uses } = this.#blockStore;
     this.#requireValid(range);
     if (ufs === undefined) return undefined;
+    if (keep === "load" && loadId !== undefined && !this.#listLoads.claim(loadId, range))
+      return Uint8Array.of(0);
     // Otherwise the next files of the list could evict what is already cached of this one.
     const cached = stripes.find(range, offset, offset + length)?.blockFile;
     if (cached !== undefined) uses[keep === "load" ? "reloaded" : "hinted"](cached);

@@ -1,4 +1,5 @@
 /** Has the workers cache a stream of files, without sending their bytes to this client. */
+import { randomUUID } from "node:crypto";
 import pMap, { pMapIterable } from "p-map";
 import type { BatchRead } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -36,15 +37,17 @@ export async function* cacheFiles(
   })();
   const windows = windowsOf(resolveAll(paths, ranges, keep), keep);
   const [failed, declined] = [new WeakSet<BatchFile>(), new WeakSet<BatchFile>()];
+  const loadId = keep === "load" ? randomUUID() : undefined;
   const send = async ({ pieces, ended }: Window) => {
-    await paths.inodes.transfers.keep([...pieces.keys()], keep);
+    await paths.inodes.transfers.keep([...pieces.keys()], keep, loadId);
     for (const [{ content }, file] of pieces)
       if (content?.[0] !== 1) (content === undefined ? failed : declined).add(file);
     return ended;
   };
   const loadErrorOf = async (item: Item) => {
     if (declined.has(item.file)) {
-      const reason = "the tiers have no space for it";
+      const reason =
+        "its worker has no space for it beside pinned data, dirty data and the rest of the list";
       return new WeirError("NoSpace", `Cannot load ${quoted(item.path)}: ${reason}`);
     }
     if (item.file.layout !== undefined && !failed.has(item.file)) return undefined;

@@ -45,6 +45,7 @@ interface Route {
   readonly isRedirected?: boolean;
 }
 
+type Keeping = Pick<BatchRead, "keep" | "loadId">;
 type Redirect = (piece: Piece, relay: WorkerId) => void;
 
 interface Sources extends Pick<ClientTraffic, "readBytes" | "byMount"> {
@@ -121,11 +122,15 @@ export class Transfers {
   }
 
   /** Has the owners cache pieces that are in a UFS. */
-  async keep(pieces: readonly Piece[], keep: NonNullable<BatchRead["keep"]>): Promise<void> {
+  async keep(
+    pieces: readonly Piece[],
+    keep: NonNullable<BatchRead["keep"]>,
+    loadId?: string,
+  ): Promise<void> {
     const { owners } = this.#sources;
     await owners.ready();
     const routesOf = (piece: Piece) => owners.of(stripeOf(piece)).slice(0, 1).map(toOwner);
-    await this.#follow(new Map(pieces.map((piece) => [piece, routesOf(piece)])), keep);
+    await this.#follow(new Map(pieces.map((piece) => [piece, routesOf(piece)])), { keep, loadId });
   }
 
   /** Learns where co-located owners have kept pieces, so that reading those needs no request. */
@@ -165,7 +170,7 @@ export class Transfers {
   }
 
   /** Tries each piece's routes in turn. Pieces with the same route and token travel together. */
-  async #follow(routes: ReadonlyMap<Piece, Route[]>, keep?: BatchRead["keep"]): Promise<void> {
+  async #follow(routes: ReadonlyMap<Piece, Route[]>, keeping: Keeping = {}): Promise<void> {
     const redirect: Redirect = (piece, worker) =>
       routes.get(piece)!.unshift({ ...toOwner(worker), isRedirected: true });
     for (;;) {
@@ -187,7 +192,9 @@ export class Transfers {
       const requests = [...groups.values()].flatMap(({ route, pieces }) =>
         route.isLocal
           ? batchesOf(pieces, maxLocatedFiles).map((some) => this.#locate(route, some))
-          : splitBatch(pieces, keep).map((some) => this.#request(route, some, keep, redirect)),
+          : splitBatch(pieces, keeping.keep).map((some) =>
+              this.#request(route, some, keeping, redirect),
+            ),
       );
       await Promise.all(requests);
     }
@@ -218,7 +225,7 @@ export class Transfers {
   async #request(
     route: Route,
     pieces: readonly Piece[],
-    keep: BatchRead["keep"],
+    { keep, loadId }: Keeping,
     redirect: Redirect,
   ): Promise<void> {
     const { owners, replicas, readBytes } = this.#sources;
@@ -229,7 +236,7 @@ export class Transfers {
       reader: owners.reader,
       isRedirected,
     }));
-    const request = { reads, token: pieces[0]!.layout.tokens?.[0], keep };
+    const request = { reads, token: pieces[0]!.layout.tokens?.[0], keep, loadId };
     const read = replicas.begin(route.worker);
     try {
       const contents = await this.#blocks.readBatch?.(route.worker, request);

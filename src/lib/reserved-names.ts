@@ -131,6 +131,14 @@ export const renamesDirectory = `${temporaryPrefix}renames`;
 /** Directory in a bucket's root for the records of objects' previous fingerprints. */
 export const notesDirectory = `${temporaryPrefix}former`;
 
+/** Directory in an S3 bucket's root for the records of unfinished multipart uploads. */
+export const uploadsDirectory = `${temporaryPrefix}uploads`;
+
+/** Returns the cluster id in the name of a record in `uploadsDirectory`, if it has one. */
+export function uploaderOf(name: string): string | undefined {
+  return name.split(".")[2];
+}
+
 export const longestExchangeName = exchangePath("", Number.MAX_SAFE_INTEGER as WritebackOpId);
 
 /**

@@ -344,7 +344,8 @@ export interface WriteOptions extends Conditional {
   readonly size: number;
   /**
    * Identifies the source's bytes, so that a write can continue an interrupted one with the same id.
-   * Different bytes must never have the same id.
+   * Different bytes must never have the same id. Write-back's ids start with the cluster id and a dot,
+   * which tells whose unfinished upload it is.
    */
   readonly contentId?: string | undefined;
   readonly attributes?: UfsAttributes | undefined;
@@ -567,6 +568,7 @@ export interface UnderFileSystem {
   forgetReplaced(path: string, fingerprint: string): Promise<void>;
   /**
    * Deletes Weir's abandoned hidden files in a directory, which may be one of Weir's own or missing.
+   * In `uploadsDirectory`, records of any age are candidates, and `unused` aborts their uploads.
    * A read-only UFS lacks this method or does nothing.
    */
   sweep?(directory: string, options: SweepOptions): Promise<SweepPage>;

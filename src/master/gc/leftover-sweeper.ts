@@ -11,7 +11,10 @@
  * 2. A file's previous version stays while the file has changes that are not written back.
  * 3. In a mount that was made read-only, only the directories of staging objects and of unlinked files
  *    are swept.
+ * 4. Unfinished multipart uploads are aborted only in a bucket that its mount no longer writes to, and
+ *    never if their record names another cluster.
  */
+import { withTimeout } from "../../lib/abort.ts";
 import { sleepOn } from "../../lib/clock.ts";
 import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { decode } from "../../lib/codec/schema.ts";
@@ -23,6 +26,8 @@ import {
   renamesDirectory,
   stagingDirectory,
   unlinkedDirectory,
+  uploaderOf,
+  uploadsDirectory,
 } from "../../lib/reserved-names.ts";
 import { type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
 import type { StateEvent } from "../state/context/context.ts";
@@ -39,6 +44,7 @@ import {
   type WritebackOp,
 } from "../state/core/model.ts";
 import {
+  clusterOf,
   edgeOf,
   inodeOf,
   lineageOf,
@@ -63,6 +69,8 @@ const stepPauseMs = 250;
 const inodesPerPage = 500;
 /** A directory with more files that await write-back is left to the next pass. */
 const maxBusyFiles = 1000;
+/** The limit for aborting the unfinished uploads in one bucket. */
+const abortTimeoutMs = 60_000;
 
 export interface LeftoverSweeperOptions extends LeaderContext {
   readonly run: TaskDispatcher["run"];
@@ -85,6 +93,8 @@ export class LeftoverSweeper {
   readonly #failures: FailureLog;
   /** The mounts to sweep. The state no longer has a mount when its `unmounted` event arrives. */
   readonly #targets = new Map<MountId, MountTarget>();
+  /** The S3 buckets that mounts write to, by mount and URI. */
+  #buckets = new Map<string, MountTarget>();
 
   constructor(options: LeftoverSweeperOptions) {
     this.#options = options;
@@ -120,6 +130,35 @@ export class LeftoverSweeper {
       const target = targetFor(mount, unlinkedDirectory);
       if (target !== undefined) this.#targets.set(mount.id, target);
     }
+    const before = this.#buckets;
+    const writable = mountsOf(this.#options.reader).filter(({ readOnly }) => !readOnly);
+    this.#buckets = new Map(
+      writable.flatMap((mount) =>
+        bucketsOf(mount).map((each) => [`${mount.id} ${each.uri}`, each]),
+      ),
+    );
+    for (const [key, bucket] of before)
+      if (!this.#buckets.has(key)) void this.#abortUploads(bucket);
+  }
+
+  /** Aborts the uploads that were kept for a retry which will not come. Never rejects. */
+  async #abortUploads(mount: MountTarget): Promise<void> {
+    const { reader, leaderTerm, clock, logger } = this.#options;
+    const { clusterId } = clusterOf(reader)!;
+    const judge = (names: readonly string[]) => {
+      // The bucket may be mounted again by now, and the uploads in use.
+      if ([...this.#buckets.values()].some(({ uri }) => uri === mount.uri)) return keepAll;
+      // A server-side copy names no cluster. If it is another's, that one starts it again.
+      const unused = names.filter((name) => (uploaderOf(name) ?? clusterId) === clusterId);
+      return { unused, busy: [] };
+    };
+    const task = { mount, path: uploadsDirectory, ageMs: 0 };
+    const abort = (signal: AbortSignal) =>
+      sweepPages((page) => this.#run({ ...task, ...page }, signal), judge);
+    await withTimeout(abortTimeoutMs, leaderTerm.signal, abort, clock).catch((err: unknown) => {
+      const hint = "Any that remain are billed until a lifecycle rule or an S3 client aborts them";
+      logger.warn({ uri: mount.uri, err, hint }, "cannot abort unfinished multipart uploads");
+    });
   }
 
   /** Deletes the unlinked files that no client or job needs, however young they are. Never rejects. */
@@ -155,7 +194,10 @@ export class LeftoverSweeper {
 
   async pass(): Promise<void> {
     const { reader } = this.#options;
-    for (const { id } of mountsOf(reader)) {
+    for (const mount of mountsOf(reader)) {
+      const { id, readOnly, wasWritable } = mount;
+      if (readOnly && wasWritable === true)
+        for (const bucket of bucketsOf(mount)) await this.#abortUploads(bucket);
       await this.#sweep(id, stagingDirectory, (names) => this.#judgeStaging(names));
       await this.#sweep(id, unlinkedDirectory, (names) => this.#judgeUnlinked(names));
       await this.#sweep(id, renamesDirectory, () => keepAll);
@@ -267,9 +309,8 @@ export class LeftoverSweeper {
     }
   }
 
-  async #run(task: SweepTask): Promise<Page> {
-    const { run, leaderTerm } = this.#options;
-    const result = await run({ kind: "sweep", ...task }, { urgent: false }, leaderTerm.signal);
+  async #run(task: SweepTask, signal = this.#options.leaderTerm.signal): Promise<Page> {
+    const result = await this.#options.run({ kind: "sweep", ...task }, { urgent: false }, signal);
     if (result.kind !== "swept") throw failureOf(result, "Cannot sweep a directory");
     return result;
   }
@@ -288,6 +329,15 @@ function targetFor(mount: Mount | undefined, path: string): MountTarget | undefi
   if (mount?.wasWritable !== true || !isOwn) return undefined;
   // With the mount's own id, a worker would reopen the mount as writable for all its users.
   return { ...mountTargetOf(mount), id: unmountedId, readOnly: false };
+}
+
+/** Returns the S3 buckets that a mount writes to while it is writable, each as a UFS of its own. */
+function bucketsOf(mount: Mount): MountTarget[] {
+  const target = mountTargetOf(mount);
+  const { layers, writeLayer: _, ...plain } = target;
+  return (layers?.filter(({ readOnly }) => !readOnly) ?? [target])
+    .filter(({ uri }) => uri.startsWith("s3:"))
+    .map(({ uri, options }) => ({ ...plain, id: unmountedId, uri, options, readOnly: false }));
 }
 
 /** Lists each page of a directory, and sends it again if `judge` finds unused files in it. */

@@ -28,7 +28,14 @@ import {
 import { statusForOpen } from "../state/context/immutable.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { CachedObject, CacheLookup } from "./cache-lookup.ts";
-import { allOf, type CachePlan, type Demand, type MissingPiece, type Shortfall, type StoredObject } from "./cache-plan.ts";
+import {
+  allOf,
+  type CachePlan,
+  type Demand,
+  type MissingPiece,
+  type Shortfall,
+  type StoredObject,
+} from "./cache-plan.ts";
 import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
 import { type Part, wholeReplicas } from "./target-replicas.ts";
 import { diskNeed } from "./disk-replicas.ts";

@@ -37,12 +37,14 @@ import {
 } from "../state/core/queries.ts";
 import { maxBulkFileBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { CachedObject } from "./cache-lookup.ts";
-import { allOf, type CachedReplica, type Lack, type StoredObject, storedObjectOf } from "./cache-plan.ts";
 import {
-  BlockFileCopier,
-  type CopierOptions,
-  tooFewWorkers,
-} from "./block-file-copier.ts";
+  allOf,
+  type CachedReplica,
+  type Lack,
+  type StoredObject,
+  storedObjectOf,
+} from "./cache-plan.ts";
+import { BlockFileCopier, type CopierOptions, tooFewWorkers } from "./block-file-copier.ts";
 import { changesHomes } from "./pin-changes.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { policies as retryPolicies } from "../../lib/retry/policies.ts";

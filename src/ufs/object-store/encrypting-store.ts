@@ -63,6 +63,7 @@ class EncryptingStore extends ObjectStore {
   override deleteMany: ObjectStore["deleteMany"] = (...all) => this.#inner.deleteMany(...all);
   toError: ObjectStore["toError"] = (...all) => this.#inner.toError(...all);
   checkWritable = (operation: string) => this.#inner.checkWritable(operation);
+  override abortUpload: ObjectStore["abortUpload"] = (...all) => this.#inner.abortUpload(...all);
   override enforces: ObjectStore["enforces"] = (condition) => this.#inner.enforces(condition);
   override mayHaveDirectories = () => this.#inner.mayHaveDirectories();
   override describesDownloads = () => this.#inner.describesDownloads();

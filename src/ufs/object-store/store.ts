@@ -109,6 +109,9 @@ export abstract class ObjectStore {
   abstract checkWritable(operation: string): Promise<void>;
   abstract close(): void;
 
+  /** Aborts the multipart upload of a record in `uploadsDirectory`. Only S3 has such records. */
+  async abortUpload(_record: string, _operation: string): Promise<void> {}
+
   /**
    * Matches the file names that the object store would reject or alter although they are valid
    * UTF-8. Names are tested as latin1 strings, one character per byte.

@@ -4,6 +4,7 @@ import {
   notesDirectory,
   privateDirectories,
   renamesDirectory,
+  uploadsDirectory,
   temporaryPrefix,
 } from "../../lib/reserved-names.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
@@ -26,7 +27,8 @@ export async function sweepPrefix(
 ): Promise<SweepPage> {
   const keyOf = async (path: string) => (await locateKey(store, store.root, path, operation)).key;
   const isRecords = directory === notesDirectory || directory === renamesDirectory;
-  const isOwn = isRecords || privateDirectories.includes(directory);
+  const isOwn =
+    isRecords || directory === uploadsDirectory || privateDirectories.includes(directory);
   const base = below(isOwn ? joinPath(store.root, directory) : await keyOf(directory));
   const range = {
     // The delimiter skips Weir's own directories, and the trees of exchanges.
@@ -39,6 +41,12 @@ export async function sweepPrefix(
   // A cursor that is a common prefix would list that prefix again.
   const cursor = lastKey.endsWith("/") && !isOwn ? `${lastKey.slice(0, -1)}0` : lastKey;
   const after = token === undefined ? undefined : nameOf(cursor);
+  if (directory === uploadsDirectory) {
+    const unused = keys.filter(({ key }) => options.unused?.includes(nameOf(key)));
+    const abort = ({ key }: ListedObject) => store.abortUpload(key, operation);
+    await pMap(unused, abort, requestConcurrency);
+    return { candidates: keys.map(({ key }) => nameOf(key)), after };
+  }
   const remove = async (name: string) => {
     await options.pace?.();
     // An upload may have written the key again since it was listed.

@@ -146,6 +146,12 @@ export class Bucket extends ObjectStore {
     return this.#versioning.isOn(operation, () => this.head(key, operation));
   }
 
+  override async abortUpload(record: string, operation: string): Promise<void> {
+    await this.#uploads.abortRecorded(record).catch((thrown: unknown) => {
+      throw s3Error(thrown, operation);
+    });
+  }
+
   /** Periodically aborts Weir's abandoned multipart uploads, until `close`. */
   scheduleSweeps(): void {
     this.#uploads.scheduleSweeps();

@@ -1,7 +1,8 @@
 /**
  * Life cycle of multipart uploads. Each upload has a hidden record object, through which any worker
  * can resume it. S3 stores and bills the parts of an unfinished upload indefinitely, so workers also
- * abort uploads whose record has not been renewed for a day.
+ * abort uploads whose record has not been renewed for a day. The leader has the others aborted when
+ * their mount is removed or made read-only (master/gc/leftover-sweeper.ts).
  *
  * Invariants
  * 1. Only recorded uploads are resumed or aborted, so those of other programs are never touched.
@@ -11,7 +12,7 @@
 import { createHash, randomUUID } from "node:crypto";
 import type { CompletedPart, CompleteMultipartUploadCommand, S3Client } from "@aws-sdk/client-s3";
 import { hasCode } from "../../lib/errors.ts";
-import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { temporaryPrefix, uploadsDirectory } from "../../lib/reserved-names.ts";
 import { isRefusal } from "../../lib/ufs-failures.ts";
 import {
   httpStatusOf,
@@ -92,7 +93,7 @@ export class MultipartUploads {
   constructor(options: MultipartUploadsOptions, encryption: Encryption) {
     this.#encryption = encryption;
     this.#options = options;
-    this.#prefix = `${below(options.root)}${temporaryPrefix}uploads/`;
+    this.#prefix = `${below(options.root)}${uploadsDirectory}/`;
   }
 
   /**
@@ -138,7 +139,7 @@ export class MultipartUploads {
   async #create(
     target: Omit<Part, "UploadId">,
     prefix: string,
-    { properties, signal }: UploadOptions,
+    { properties, signal, contentId = "" }: UploadOptions,
   ): Promise<Recorded> {
     const { sdk, client } = this.#options;
     signal?.throwIfAborted();
@@ -149,7 +150,9 @@ export class MultipartUploads {
     );
     const usesKms = ServerSideEncryption?.startsWith("aws:kms") === true;
     // The name holds all that a retry needs, which saves it a request.
-    const record = `${prefix}${usesKms ? "kms" : "md5"}.${Buffer.from(UploadId!).toString("base64url")}`;
+    const id = Buffer.from(UploadId!).toString("base64url");
+    const cluster = /^[\w-]+(?=\.)/.exec(contentId) ?? [];
+    const record = prefix + [usesKms ? "kms" : "md5", id, ...cluster].join(".");
     const upload = { ...target, UploadId: UploadId! };
     return {
       upload,
@@ -300,14 +303,26 @@ export class MultipartUploads {
       const { Contents = [] } = await client.send(new sdk.ListObjectsV2Command(range));
       for (const { Key, LastModified } of Contents) {
         if (nowMs() - (LastModified?.getTime() ?? Infinity) < abandonedMs) continue;
-        const { Body } = await client.send(new sdk.GetObjectCommand({ Bucket, Key }));
-        const upload = uploadIn(await Body?.transformToString());
-        if (upload === undefined) await this.#forget(Key!);
-        else await this.#discard({ upload: { Bucket, ...upload }, record: Key! });
+        // One upload that cannot be aborted must not keep the others.
+        await this.abortRecorded(Key!).catch(() => undefined);
       }
     } catch {
       // Ignore the error. The next sweep will find the remaining abandoned uploads.
     }
+  }
+
+  /** Aborts the upload of the record with this key, and deletes the record. @throws SDK errors */
+  async abortRecorded(Key: string): Promise<void> {
+    const { sdk, client, bucket: Bucket } = this.#options;
+    try {
+      const { Body } = await client.send(new sdk.GetObjectCommand({ Bucket, Key }));
+      const upload = uploadIn(await Body?.transformToString());
+      if (upload !== undefined)
+        await client.send(new sdk.AbortMultipartUploadCommand({ Bucket, ...upload }));
+    } catch (thrown) {
+      if (!isNoSuchObject(thrown)) throw thrown;
+    }
+    await this.#forget(Key);
   }
 
   /** Aborts an upload and deletes its record. If the upload remains, a sweep needs the record. */

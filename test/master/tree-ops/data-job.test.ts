@@ -195,7 +195,12 @@ describe("data jobs", () => {
     const own = paths.filter((path) => ownerOf(path) === workers[1]).slice(0, 10);
     const { machine } = fixture;
     for (const path of paths.filter((each) => !own.includes(each)))
-      machine.done({ kind: "unlink", parent: machine.at("/t/a").id, name: path.slice(5), held: false });
+      machine.done({
+        kind: "unlink",
+        parent: machine.at("/t/a").id,
+        name: path.slice(5),
+        held: false,
+      });
     roomBytes = 55;
     leaderTerm();
     const { done, failed } = await end(start("/t", {}));

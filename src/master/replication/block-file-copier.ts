@@ -236,8 +236,9 @@ export class BlockFileCopier {
   async cache(object: StoredObject, cached: CachedObject, wanted: Minimum) {
     const { plan, lookup } = this.#options;
     const neededBytes = new Map<WorkerId, number>();
+    const hasPinRoom = this.pinRoom();
     const admits = (worker: WorkerId, bytes: number) => {
-      if (this.hasPinRoom(worker, bytes)) return true;
+      if (hasPinRoom(worker, bytes)) return true;
       neededBytes.set(worker, Math.min(bytes, neededBytes.get(worker) ?? Infinity));
       return false;
     };
@@ -262,9 +263,13 @@ export class BlockFileCopier {
     return this.isInFlight(inode, writeId) || this.#loading.has(nameOf(inode, writeId));
   }
 
-  hasPinRoom(worker: WorkerId, bytes: number): boolean {
-    const target = this.#options.targets().find(({ id }) => id === worker);
-    return target !== undefined && bytes <= (target.pinRoomBytes ?? Infinity);
+  /** Returns a test of whether a worker has room for pinned bytes, as of its first use. */
+  pinRoom(): (worker: WorkerId, bytes: number) => boolean {
+    let rooms: Map<WorkerId, number | undefined> | undefined;
+    return (worker, bytes) => {
+      rooms ??= new Map(this.#options.targets().map((each) => [each.id, each.pinRoomBytes]));
+      return rooms.has(worker) && bytes <= (rooms.get(worker) ?? Infinity);
+    };
   }
 
   /** Starts the copies to these workers. Returns why they must be tried again, if that is known. */
@@ -328,9 +333,10 @@ export class BlockFileCopier {
     if (responding.length < Math.min(replicas, expected.length)) return undefined;
     const available = new Set(expected.flatMap(({ id, isSuspect }) => (isSuspect ? [] : id)));
     for (const id of responding) available.add(id);
-    const hasPinRoom = (id: WorkerId, bytes: number) =>
-      !responding.includes(id) || this.hasPinRoom(id, bytes);
-    const demand = { replicas, available, admits: admits ?? hasPinRoom };
+    const hasPinRoom = this.pinRoom();
+    const mayPin = (id: WorkerId, bytes: number) =>
+      hasPinRoom(id, bytes) || !responding.includes(id);
+    const demand = { replicas, available, admits: admits ?? mayPin };
     const shortfall = await plan().missing(object, cached, demand);
     const isTight = shortfall.overflows || shortfall.lacks.length > 0;
     if (isTight && admits === undefined && this.#isArriving(object)) return undefined;

@@ -288,9 +288,10 @@ export class Replicator {
 
   #startsRound(): boolean {
     const available = [...this.copier.available()].join();
+    const hasPinRoom = this.copier.pinRoom();
     this.#isRoundDue ||=
       available !== this.#available ||
-      [...this.#neededBytes].some(([worker, bytes]) => this.copier.hasPinRoom(worker, bytes)) ||
+      [...this.#neededBytes].some(([worker, bytes]) => hasPinRoom(worker, bytes)) ||
       (this.#isListIncomplete && this.#short.size < maxShort / 2);
     this.#available = available;
     if (!this.#isRoundDue || !this.#options.isInformed()) return false;

@@ -79,6 +79,8 @@ const table = {
   hasConditionalPut: { file: no, s3: yes, gs: yes, az: yes, http: no, webhdfs: no, union: no },
   /** One request deletes many files or empty directories, and costs the same for any number. */
   deletesInBatches: { file: no, s3: yes, gs: yes, az: yes, http: no, webhdfs: no, union: no },
+  /** An interrupted upload stays in it, and is billed, until it is aborted (`uploadsDirectory`). */
+  keepsUploads: { file: no, s3: yes, gs: no, az: no, http: no, webhdfs: no, union: no },
   /** A deleted file always moves to a hidden path, where clients that have it open can read it. */
   retainsDeleted: { file: yes, s3: no, gs: no, az: no, http: no, webhdfs: no, union: no },
   /** Names, link targets, objects and single uploads have the limits of s3-limits.ts. */

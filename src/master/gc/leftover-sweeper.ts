@@ -29,6 +29,7 @@ import {
   uploaderOf,
   uploadsDirectory,
 } from "../../lib/reserved-names.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
 import type { StateEvent } from "../state/context/context.ts";
 import { isInodeUnused } from "../state/extents/block-files.ts";
@@ -334,9 +335,9 @@ function targetFor(mount: Mount | undefined, path: string): MountTarget | undefi
 /** Returns the S3 buckets that a mount writes to while it is writable, each as a UFS of its own. */
 function bucketsOf(mount: Mount): MountTarget[] {
   const target = mountTargetOf(mount);
-  const { layers, writeLayer: _, ...plain } = target;
-  return (layers?.filter(({ readOnly }) => !readOnly) ?? [target])
-    .filter(({ uri }) => uri.startsWith("s3:"))
+  const plain = { ...target, layers: undefined, writeLayer: undefined };
+  return (target.layers?.filter(({ readOnly }) => !readOnly) ?? [target])
+    .filter(({ uri }) => capabilitiesOf({ uri }).keepsUploads)
     .map(({ uri, options }) => ({ ...plain, id: unmountedId, uri, options, readOnly: false }));
 }
 

@@ -44,6 +44,12 @@ export class SortedIds<Id extends number> {
     return chunkIndex > 0 ? this.#chunks[chunkIndex - 1]!.at(-1) : undefined;
   }
 
+  /** Returns the least id above `limit`. */
+  after(limit: number): Id | undefined {
+    const { chunk, index } = this.#find(limit + 1);
+    return chunk[index];
+  }
+
   /** Yields the ids in ascending order. The set may change meanwhile. */
   *[Symbol.iterator](): Iterator<Id> {
     for (let id = this.#chunks[0]?.[0]; id !== undefined; ) {

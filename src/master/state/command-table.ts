@@ -6,6 +6,7 @@ import { maxLineageFiles } from "../../rpc/protocol/lineage/job-validation.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import type { Done } from "../../rpc/protocol/command-result.ts";
 import type { Command, CommandOf, ResultOf } from "../../rpc/protocol/commands.ts";
+import { handOverObject } from "./writeback/handover.ts";
 import { ufsAttempt } from "./writeback/base-versions.ts";
 import { dismissConflicts, ufsConflict } from "./conflicts/conflicts.ts";
 import * as content from "./commands/content/writes.ts";
@@ -374,6 +375,7 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
   ufsConflict: describe(ufsConflict, "leader", "noInodes", "noQuota", "noScan"),
   ufsFailed: describe(writeback.ufsFailed, "leader", "noInodes", "noQuota", "noScan"),
   deferMarker: describe(deferMarker, "leader", "noInodes", "noQuota", "noScan"),
+  handOverObject: describe(handOverObject, "leader", "noInodes", "noQuota", "noScan"),
   filesRemoved: describe(writeback.filesRemoved, "leader", "noInodes", "noQuota", "noScan"),
 
   // Lineage

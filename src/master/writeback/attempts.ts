@@ -33,6 +33,7 @@ import {
   assertSealed,
   attemptOf,
   done,
+  isStillRead,
   isUnchanged,
   knownDirectoriesOf,
   laterVersion,
@@ -44,6 +45,7 @@ import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { WritebackPacer } from "./pacer.ts";
 import type { EarlyDelete } from "./early-deletes.ts";
 import { findUpload } from "./lost-uploads.ts";
+import { handoverOf, maxSaveOps } from "./next-save.ts";
 import { executeBatch } from "./small-batch.ts";
 import { type MountQueue, pathsOf, stuckAttempts } from "./mount-queue.ts";
 import { isRefusedByStore, type PendingWriteback } from "./pending-op.ts";
@@ -204,6 +206,13 @@ export class WritebackAttempts {
         );
         return;
       }
+      const handover = queue && this.#handoverOf(queue, pending);
+      if (handover !== undefined) {
+        await this.#commit([pending], [handover]);
+        // If the command was refused, the delete looks ahead again.
+        this.#stop(pending);
+        return;
+      }
       const work = isSuperseded(reader, op)
         ? undefined
         : await workOf(this.#options, op, () => layoutOf(op));
@@ -254,7 +263,8 @@ export class WritebackAttempts {
         await this.#resolveConflict(pending, result.obstacle);
         return;
       }
-      this.#forgetInterruption(op);
+      // A file that was removed meanwhile shows that the next upload of its path must finish too.
+      this.#forgetInterruption(op, { isStored: !isFileDeleted(reader, op) });
       const command = done(op, { ...result, ...laterVersion(op, work) });
       const commit = () => this.#commit([pending], [command]);
       const [{ action }, { carryOvers }] = [work, this.#options];
@@ -284,6 +294,12 @@ export class WritebackAttempts {
     const untilMs = clock.monotonicMs() + policies.background.firstMs;
     pending.pause = { reason: "backoff", untilMs };
     this.#stop(pending);
+  }
+
+  /** An earlier attempt, or one for a file that is still read, may move the object to its unlinked path. */
+  #handoverOf(queue: MountProgress, { op, attempts }: PendingWriteback): Command | undefined {
+    const command = attempts > 0 ? undefined : handoverOf(this.#options.reader, queue, op);
+    return command && !isStillRead(this.#options, op) ? command : undefined;
   }
 
   /** Ends a conditional write that has not started, without any effect. Never rejects. */
@@ -342,6 +358,14 @@ export class WritebackAttempts {
 
   /** Deletes a batch of files with one task and records each operation's own result. */
   async executeDeletes(queue: MountProgress, files: readonly PendingWriteback[]): Promise<void> {
+    const handsOver = (pending: PendingWriteback) =>
+      files.length <= maxSaveOps && this.#handoverOf(queue, pending) !== undefined;
+    const kept = new Set(files.filter(handsOver));
+    const rest = files.filter((pending) => !kept.has(pending));
+    await Promise.all([...[...kept].map((each) => this.execute(each)), this.#delete(queue, rest)]);
+  }
+
+  async #delete(queue: MountProgress, files: readonly PendingWriteback[]): Promise<void> {
     const { reader, dispatcher, leaderTerm } = this.#options;
     const [first] = files;
     const mount = first && mountOf(reader, first.op.mountId);

@@ -180,6 +180,44 @@ export class MountQueue {
     return id && this.#pending.get(id)?.op;
   }
 
+  /** Returns the first loaded operation after `id` on this path or one of its ancestors. */
+  nextAt(path: string, id: WritebackOpId): WritebackOp | undefined {
+    const ids = this.#idsAbove(path).map((each) => each.after(id) ?? Infinity);
+    return this.#pending.get(Math.min(...ids) as WritebackOpId)?.op;
+  }
+
+  /** Returns the last loaded operation before `id` on this path or one of its ancestors. */
+  blockerAt(path: string, id: WritebackOpId): WritebackOp | undefined {
+    const ids = this.#idsAbove(path).map((each) => each.before(id) ?? 0);
+    return this.#pending.get(Math.max(...ids) as WritebackOpId)?.op;
+  }
+
+  #idsAbove(path: string) {
+    const names = path.split("/");
+    const above = names.map((_, depth) => names.slice(0, depth).join("/"));
+    return [path, ...above, ...above.map(sidePathOf)].flatMap((each) => this.#order.at(each) ?? []);
+  }
+
+  /** Yields the loaded operations below a directory that are older than `id`, newest first. */
+  *below(directory: string, id: WritebackOpId): Generator<WritebackOp> {
+    for (const each of this.#order.below(directory, id)) yield this.#pending.get(each)!.op;
+  }
+
+  countBelow(directory: string): number {
+    return this.#order.countBelow(directory);
+  }
+
+  /** Like `headOf`, but changes nothing, and stops at a commit marker. */
+  firstStepTo(op: WritebackOp): PendingWriteback | undefined {
+    const id = this.#order.headOf(op.id);
+    return id && this.#pending.get(id);
+  }
+
+  /** Gives `op` and its blockers the rank of `earlier`. */
+  follow(op: WritebackOp, earlier: WritebackOp): void {
+    this.#promote(op.id, this.#pending.get(earlier.id)!.rank, { runsAlone: true });
+  }
+
   /** Returns the loaded operations in id order. */
   all(): Iterable<PendingWriteback> {
     return this.#pending.values();
@@ -318,8 +356,11 @@ export class MountQueue {
       if (pending.rank <= rank || phase === "inFlight" || phase === "committing") continue;
       if (phase === "ready") this.#lanes[laneOf(pending)].delete(pending);
       pending.rank = rank;
-      // The mkdir of a directory that stays is no part of such a chain.
-      const stays = op.action.kind === "mkdir" && this.#currentPathOf(op) === op.action.path;
+      // The mkdir of a directory that stays is no part of such a chain, unless it follows an rmdir.
+      const stays =
+        op.action.kind === "mkdir" &&
+        this.#currentPathOf(op) === op.action.path &&
+        this.#order.at(op.action.path)?.before(id) === undefined;
       if ((runsAlone || id !== first) && !stays) pending.isBatchable = false;
       if (phase === "ready") this.#lanes[laneOf(pending)].add(pending);
       // In `rm -r ck; mv t ck`, the steps in `t` would otherwise start in a batch, behind all uploads.
@@ -490,6 +531,9 @@ export class MountQueue {
       pending.pause = start;
       this.#moveTo(pending, "paused");
       pending.isBatchable = false;
+    } else if (start.reason === "nextSave") {
+      pending.pause = start;
+      this.#moveTo(pending, "paused");
     }
     return start;
   }

@@ -110,6 +110,10 @@ export class PathOrder<Id extends number> {
     for (let at = ids?.before(id); at !== undefined; at = ids!.before(at)) yield at;
   }
 
+  countBelow(directory: string): number {
+    return this.#nodes.get(directory)?.below?.size ?? 0;
+  }
+
   /** Returns the newest operation that `id` must wait for. Unlike `checkFree`, changes nothing. */
   blockerOf(id: Id): Id | undefined {
     const entry = this.#entries.get(id);
@@ -137,6 +141,11 @@ export class PathOrder<Id extends number> {
   /** Returns the newest operation on exactly this path. */
   latestAt(path: string): Id | undefined {
     return this.#nodes.get(path)?.here?.before(Infinity);
+  }
+
+  /** Returns the operations on exactly this path. */
+  at(path: string): Pick<SortedIds<Id>, "before" | "after"> | undefined {
+    return this.#nodes.get(path)?.here;
   }
 
   /** Whether operations still await a recheck, so that `takeFree` should be called again. */

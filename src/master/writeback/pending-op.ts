@@ -41,7 +41,13 @@ const transitions: Readonly<Record<Phase, readonly Phase[]>> = {
 
 /** A delay of one operation. start-decision.ts explains the reasons. */
 export interface Pause {
-  readonly reason: "openReaders" | "backoff" | "storeRefuses" | "coalescing" | "jobInput";
+  readonly reason:
+    | "openReaders"
+    | "backoff"
+    | "storeRefuses"
+    | "coalescing"
+    | "jobInput"
+    | "nextSave";
   /** Monotonic time. */
   readonly untilMs: number;
   /** For `storeRefuses`, the pause that applies once it is the operation's turn. */

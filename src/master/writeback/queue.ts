@@ -28,6 +28,7 @@ import { nextEarlyDeletes } from "./early-deletes.ts";
 import { ExpeditedOps } from "./expedited.ts";
 import { givesWay, UfsSpace } from "./ufs-space.ts";
 import { untilSearched } from "./lost-uploads.ts";
+import { awaitsNextSave, isStaged } from "./next-save.ts";
 import { behindSinceMs } from "./status/backlog-age.ts";
 import { isStillRead } from "./task-builder.ts";
 import { isSmall, opsPerBatch } from "./small-batch.ts";
@@ -64,6 +65,8 @@ const conditionalWaitMs = 30_000;
 /** A file that is written within this time of the removal of its path counts as its next save. */
 const savedAgainMs = 600_000;
 const maxInterrupted = 20_000;
+/** How much further the queue is loaded each time that a delete misses the next save of its file. */
+const laterSaveIds = 2048;
 
 /** The current leader's progress on an operation. */
 export interface WritebackProgress {
@@ -368,7 +371,7 @@ export class WritebackQueue {
   }
 
   /**
-   * Cancels the running uploads that a new operation makes obsolete, with three exceptions. In each, a file
+   * Cancels the running uploads that a new operation makes obsolete, with four exceptions. In each, a file
    * changes faster than it can be uploaded, and would never reach the UFS.
    *
    * - A program rewrites the file in place. Once that has cancelled an upload, the next may finish.
@@ -376,6 +379,7 @@ export class WritebackQueue {
    *   path, but not for long, because a scratch file may have the name of an earlier one.
    * - A program saves by rename or by HTTP upload, so that each save is a new inode. An upload that
    *   stands for an earlier one is cancelled only by a delete, and not by the next save.
+   * - A program saves in a directory that it renames into place. That rename waits for the upload.
    */
   #cancelSuperseded({ writeback, interrupted }: MountState, later: WritebackOp): void {
     const { reader, clusterTimeMs } = this.#options;
@@ -387,6 +391,7 @@ export class WritebackQueue {
         if (interrupted.has(inode)) continue;
         interrupted.set(inode, Infinity);
       } else {
+        if (later.action.kind !== "delete" && isStaged(writeback, op)) continue;
         if ((op.queuedMs ?? 0) < (interrupted.get(path) ?? 0)) continue;
         const isDelete = later.action.kind === "delete";
         const now = reader.read(writebackOp, writebackOpKey(op.mountId, op.id));
@@ -579,6 +584,12 @@ export class WritebackQueue {
       isSuperseded: (op) => isSuperseded(reader, op),
       isCoalescing,
       replacesJobInput,
+      awaitsNextSave: (op) => {
+        const awaits = awaitsNextSave(reader, queue, op, this.#options.clusterTimeMs());
+        if (awaits !== "notLoaded") return awaits;
+        queue.wantedId = Math.max(queue.wantedId, (writeback.lastId ?? 0) + laterSaveIds);
+        return writeback.space > 0;
+      },
     };
   }
 

@@ -39,6 +39,7 @@ export const recheckMs = { fence: 50, deleteBatch: 100, upload: 500 };
  * - `noSlot`: its lane has reached its limit of concurrency.
  * - `coalescing`: its file keeps changing (coalescing.ts).
  * - `jobInput`: it replaces an object from which unpersisted outputs were made (persist-holds.ts).
+ * - `nextSave`: it deletes a file whose replacement is on its way (next-save.ts).
  */
 export type Wait =
   | Pause
@@ -74,6 +75,7 @@ export interface StartFacts {
   readonly isSuperseded: (op: WritebackOp) => boolean;
   readonly isCoalescing: (op: WritebackOp) => boolean;
   readonly replacesJobInput: (op: WritebackOp) => boolean;
+  readonly awaitsNextSave: (op: WritebackOp) => boolean;
 }
 
 /** Returns "now", or the first reason for which an operation that is not in flight must wait. */
@@ -116,6 +118,7 @@ export function decideStart(pending: PendingWriteback, lane: StartLane, facts: S
   const isCoalescing = facts.isCoalescing(op);
   if ((isCoalescing || facts.replacesJobInput(op)) && !facts.isSuperseded(op))
     return { reason: isCoalescing ? "coalescing" : "jobInput", untilMs: nowMs + recheckMs.upload };
+  if (facts.awaitsNextSave(op)) return { reason: "nextSave", untilMs: nowMs + recheckMs.upload };
   return "now";
 }
 

@@ -4,6 +4,7 @@ import { isDeepStrictEqual } from "node:util";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { BaseVersion, KnownDirectory } from "../../rpc/protocol/conflicts.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import type { ClientProperties } from "../../lib/object-properties.ts";
 import { isExchangePath, isUnlinkedPath, isKeptPath } from "../../lib/reserved-names.ts";
 import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
 import type { FileLayout, Timestamp } from "../../rpc/protocol/namespace.ts";
@@ -98,7 +99,7 @@ export async function workOf(
           mtime,
           base,
           salvage: action.salvage,
-          properties: unwrittenProperties(file),
+          properties: propertiesOver(base, unwrittenProperties(file)),
           isConditional: op.isConditional,
           retainAt: retainedInputOf(context, op) ?? unlinkedPredecessorOf(context, op)?.path,
           ...(action.primary && replicasOf(reader, file)),
@@ -127,6 +128,7 @@ export async function workOf(
       }
       const replaced = replaces === undefined ? undefined : inodeOf(reader, replaces);
       const fingerprint = sourceOf(inodeOf(reader, inode))?.fingerprint;
+      const targetBase = isExchangePath(to) ? undefined : baseOf(reader, targetNameOf(op));
       return anywhere({
         kind: "rename",
         from,
@@ -139,8 +141,8 @@ export async function workOf(
         maySubstitute: action.maySubstitute,
         remaining: action.remaining,
         ...(of === "directory" && { commitMarkers: nearestValue(reader, inode, "commitMarkers") }),
-        replacedProperties: action.replacedProperties,
-        targetBase: isExchangePath(to) ? undefined : baseOf(reader, targetNameOf(op)),
+        replacedProperties: propertiesOver(targetBase, action.replacedProperties),
+        targetBase,
       });
     }
     case "mkdir": {
@@ -197,6 +199,11 @@ export async function workOf(
       });
     }
   }
+}
+
+/** A new object inherits the headers and tags of the one that it replaces, but not of a deleted file's. */
+function propertiesOver(base: BaseVersion | undefined, own: ClientProperties | undefined) {
+  return base?.isDeleted === true ? { headers: own?.headers ?? {}, tags: own?.tags ?? {} } : own;
 }
 
 /** Returns the fields that make the attempts of a large upload alike, so that they can resume. */

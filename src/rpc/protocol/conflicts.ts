@@ -1,6 +1,7 @@
 /** Wire types for detecting and reporting conflicts with UFS changes made outside Weir. */
 import {
   appended,
+  boolean,
   type Infer,
   list,
   name,
@@ -67,6 +68,8 @@ export const baseVersion = struct({
   inode: appended(inodeId),
   /** The rights that Weir last saw or left on `object`. */
   rights: appended(rights),
+  /** The object's file was deleted, and the delete left it to a later operation on its path. */
+  isDeleted: appended(boolean),
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 

@@ -367,6 +367,14 @@ export const leaderCommands = {
       }),
     ),
   },
+  /**
+   * Drops the delete `op`, and leaves its object to the last of the operations that follow on its path
+   * and its ancestors. None of those may have changed since the leader saw this revision.
+   */
+  handOverObject: {
+    op: unsigned<WritebackOpId>(),
+    later: list(struct({ op: unsigned<WritebackOpId>(), revision: unsigned() })),
+  },
   /** Marks a write-back operation as failed because the UFS rejects it permanently. */
   ufsFailed: {
     op: unsigned<WritebackOpId>(),

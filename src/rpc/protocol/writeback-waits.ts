@@ -28,6 +28,7 @@ const waitReasons = [
   "moreChanges",
   "coalescing",
   "jobInput",
+  "nextSave",
   // Of a file without an operation.
   "open",
   "unfinishedOverwrite",

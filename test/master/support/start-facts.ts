@@ -17,6 +17,7 @@ export const idleMount: StartFacts = {
   isSuperseded: () => false,
   isCoalescing: () => false,
   replacesJobInput: () => false,
+  awaitsNextSave: () => false,
 };
 
 export function opOf(id: number, action: WritebackOpAction): WritebackOp {

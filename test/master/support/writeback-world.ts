@@ -345,6 +345,7 @@ export class World {
   /** Moves `top` to a new mount, which the masters know to be a bucket. */
   mountAsBucket(): void {
     const { machine } = this;
+    this.ufs.joinsDirectories = true;
     this.top = machine.done({
       kind: "mount",
       parent: rootInodeId,

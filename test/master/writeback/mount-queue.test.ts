@@ -46,6 +46,25 @@ describe("MountQueue", () => {
     assert.deepEqual(start(0, slots(2)), []);
   });
 
+  it("takes a mkdir that follows an rmdir out of its batch for an upload with an early place", () => {
+    const upload = (id: number, path: string) => ({
+      ...opOf(id, {
+        kind: "persist",
+        path,
+        inode: id as InodeId,
+        version: 1,
+        size: 1,
+        primary: true,
+      }),
+      formerId: 1 as WritebackOpId,
+    });
+    for (const op of [make(100, "new"), remove(101, "ck"), make(102, "ck")])
+      writeback.put(op, undefined, true);
+    for (const op of [upload(103, "new/w"), upload(104, "ck/w")]) writeback.put(op);
+    const isBatchable = (id: number) => writeback.get(id as WritebackOpId)!.isBatchable;
+    assert.deepEqual([100, 102].map(isBatchable), [true, false]);
+  });
+
   it("skips fenced operations and their dependents", () => {
     for (const op of [make(1, "a"), make(2, "a/b"), make(3, "c")]) writeback.put(op);
     assert.deepEqual(start(0, { fenced: new Set([1 as WritebackOpId]) }), [3]);

@@ -16,7 +16,7 @@ import { World } from "../support/writeback-world.ts";
 
 /** Makes changes by path, and remembers the order in which contents were written. */
 class Files {
-  readonly world = new World(seededRandom(1));
+  readonly world: World;
   /** The UFS refuses uploads to this path. */
   refused: string | undefined;
   refusal: ErrorCode = "UfsRejected";
@@ -25,9 +25,11 @@ class Files {
   readonly #contents: string[] = [];
   #fillers = 0;
 
-  constructor(isBucket = true) {
-    const { world } = this;
-    if (isBucket) world.mountAsBucket();
+  /** With "objects", the UFS is `world.bucket`, which has keys and directory markers. */
+  constructor(isBucket: boolean | "objects" = true) {
+    const world = new World(seededRandom(1), { isBucket: isBucket === "objects" });
+    this.world = world;
+    if (isBucket === true) world.mountAsBucket();
     const write = world.ufs.write.bind(world.ufs);
     world.ufs.write = (path, ...rest) =>
       path === this.refused
@@ -119,7 +121,9 @@ class Files {
 
   /** Returns the number of the content that the UFS has, or 0. */
   stored(path: string): number {
-    return this.#contents.indexOf(String(this.world.ufs.nodes.get(path)?.content)) + 1;
+    const { ufs, bucket } = this.world;
+    const found = ufs.nodes.get(path) ?? bucket.objects.get(path);
+    return this.#contents.indexOf(String(found?.content)) + 1;
   }
 
   /** Runs until the UFS has at least this content. */
@@ -655,6 +659,199 @@ describe("the order of write-back", () => {
     files.refused = undefined;
     await files.world.settleFailed();
     assert.deepEqual([files.stored("t/lock"), files.inode("t/lock")], [0, undefined]);
+  });
+});
+
+describe("a checkpoint that is removed before each save", () => {
+  let files: Files;
+  afterEach(() => files.world.end());
+
+  const removeTree = (paths: string[]) => {
+    for (const path of paths) if (files.inode(path) !== undefined) files.unlink(path);
+    for (const directory of new Set([
+      ...paths
+        .map((path) => posix.dirname(path))
+        .sort()
+        .reverse(),
+      "ck",
+    ]))
+      files.world.machine.done({ kind: "rmdir", ...files.link(directory) });
+  };
+  /** Each returns the contents of `paths`. The directory gets `mode`, if it is a new one. */
+  const ways = {
+    "by rm": (paths: string[]) => {
+      for (const path of paths) if (files.inode(path) !== undefined) files.unlink(path);
+      return paths.map((path) => files.write(path));
+    },
+    "by rm -r and mkdir": (paths: string[], mode?: number) => {
+      removeTree(paths);
+      const contents = paths.map((path) => files.write(path));
+      if (mode !== undefined) files.chmod("ck", mode);
+      return contents;
+    },
+    "by a directory swap": (paths: string[], mode?: number) => {
+      const contents = paths.map((path) => files.write(path.replace("ck", "t")));
+      if (mode !== undefined) files.chmod("t", mode);
+      removeTree(paths);
+      files.rename("t", "ck");
+      return contents;
+    },
+  };
+  const keys = () => [...files.world.bucket.objects.keys()].filter((key) => /^[ct]/.test(key));
+
+  async function start(paths: string[], mode?: number): Promise<void> {
+    files = new Files("objects");
+    files.size = 900;
+    for (const path of paths) files.write(path);
+    if (mode !== undefined) files.chmod("ck", mode);
+    files.fill(1);
+    await files.world.settle();
+  }
+
+  for (const [way, save] of Object.entries(ways)) {
+    for (const [load, paths] of [
+      ["slow uploads", ["ck/w"]],
+      ["slow uploads", ["ck/w", "ck/sub/x"]],
+      ["a backlog", ["ck/w"]],
+    ] as [string, string[]][]) {
+      it(`stays in the bucket and advances if ${paths.join(" and ")} is saved ${way} behind ${load} [slow]`, async () => {
+        await start(paths);
+        const { world } = files;
+        const [period, saves] = [100, 14];
+        let round = 0;
+        world.execute = async (task, run) => {
+          if (task.kind === "writebackOp" && task.action.kind === "persist") {
+            const isSlow = task.action.path.startsWith("filler/") === (load === "a backlog");
+            // Either way, a save is stored after about 2.5 periods. The workers have 16 slots.
+            const rounds = 2.5 * period * (load === "a backlog" ? 16 / 100 : 1);
+            for (const end = round + rounds; isSlow && round < end; ) await world.steps.next();
+          }
+          return run();
+        };
+        const opsOf = (prefix: RegExp) =>
+          world.machine.pending().filter((op) => prefix.test(targetPathOf(op))).length;
+        const seen: number[] = [];
+        let latest: number[] = [];
+        for (let i = 0; i < saves; i++) {
+          if (load === "a backlog") files.fill(100 - opsOf(/^filler/));
+          latest = save(paths);
+          await world.runUntil(() => {
+            seen.push(Math.min(...paths.map((path) => files.stored(path))));
+            return ++round % period === 0;
+          });
+        }
+        const missing = seen.filter((content) => content === 0).length;
+        // A swap has no checkpoint between its deletes and its rename.
+        const allowed = way === "by a directory swap" ? seen.length / 5 : 0;
+        assert.ok(missing <= allowed, `it is missing in ${missing} of ${seen.length} rounds`);
+        assert.ok(
+          new Set(seen.filter(Boolean)).size > 2,
+          `only ${[...new Set(seen)].join()} were stored`,
+        );
+        assert.ok(opsOf(/^[ct]/) < 30 * paths.length, "its operations pile up");
+        await world.runUntil(() => round++ > 0 && world.machine.pending().length === 0);
+        assert.deepEqual(
+          paths.map((path) => files.stored(path)),
+          latest,
+        );
+        const markers = paths.map((path) => `${posix.dirname(path)}/`);
+        assert.deepEqual(keys().sort(), [...markers, ...paths].sort());
+        checkInvariants(world.machine.state);
+      }).timeout(120_000);
+    }
+
+    it(`leaves another program's object alone if it is saved ${way}`, async () => {
+      await start(["ck/w"]);
+      const theirs = files.world.bucket.writeFromOutside("ck/w", "theirs");
+      save(["ck/w"]);
+      const [latest] = save(["ck/w"]);
+      await files.world.settle();
+      assert.equal(files.world.bucket.objects.get("ck/w"), theirs);
+      assert.ok(keys().some((key) => /conflict/.test(key) && files.stored(key) === latest));
+    });
+
+    it(`leaves nothing behind if it is saved ${way} and then removed for good`, async () => {
+      for (let rounds = 0; rounds < 60; rounds += 6) {
+        if (rounds > 0) files.world.end();
+        await start(["ck/w"]);
+        save(["ck/w"]);
+        save(["ck/w"]);
+        let left = rounds;
+        await files.world.runUntil(() => left-- === 0);
+        removeTree(["ck/w"]);
+        await files.world.settle();
+        assert.deepEqual(keys(), []);
+        checkInvariants(files.world.machine.state);
+      }
+    }).timeout(60_000);
+
+    it(`does not stay in a directory that opens when it is saved ${way}`, async () => {
+      await start(["ck/w"], 0o700);
+      const { world } = files;
+      const { Metadata: closed } = world.bucket.objects.get("ck/")!.head;
+      if (way === "by rm") {
+        files.unlink("ck/w");
+        files.chmod("ck", 0o755);
+      }
+      save(["ck/w"], 0o755);
+      const [latest] = save(["ck/w"], 0o755);
+      await world.runUntil(() => {
+        if (files.stored("ck/w") === 1)
+          assert.deepEqual(world.bucket.objects.get("ck/")!.head.Metadata, closed);
+        return world.machine.pending().length === 0;
+      });
+      assert.deepEqual([keys().sort(), files.stored("ck/w")], [["ck/", "ck/w"], latest]);
+    });
+  }
+
+  for (const isClosed of [true, false]) {
+    it(`waits for a new file that ${isClosed ? "takes a while to write" : "stays open, but not for long"}`, async () => {
+      await start(["ck/w"]);
+      const { world } = files;
+      const { machine } = world;
+      files.unlink("ck/w");
+      const { parent, name } = files.link("ck/w");
+      const create = createCommand(parent, name, { lease: true, draft: true });
+      const { inode } = machine.done(create, world.session).status!;
+      const removedMs = machine.clusterTimeMs;
+      await world.runUntil(() => machine.clusterTimeMs > removedMs + 15_000);
+      assert.deepEqual([files.stored("ck/w"), files.reasonOf("ck/w")], [1, "nextSave"]);
+      if (isClosed) {
+        world.writeEnd(inode, { from: 0, to: 24, release: true });
+        machine.done({ kind: "persist", inode }, world.session);
+      }
+      await world.settle();
+      assert.equal(world.bucket.requests.includes("DELETE ck/w"), !isClosed);
+      assert.equal(world.bucket.objects.has("ck/w"), isClosed);
+    });
+  }
+
+  it("passes no headers on to the new file", async () => {
+    await start(["ck/w"]);
+    const { bucket } = files.world;
+    Object.assign(bucket.objects.get("ck/w")!.head, { ContentType: "text/old" });
+    ways["by rm"](["ck/w"]);
+    await files.world.settle();
+    assert.ok(!bucket.requests.includes("DELETE ck/w"));
+    assert.notEqual(bucket.objects.get("ck/w")!.head.ContentType, "text/old");
+  });
+
+  it("loses its commit marker before its data is overwritten", async () => {
+    const paths = ["ck/w", "ck/_SUCCESS"];
+    await start(paths);
+    const [data, marker] = ways["by rm -r and mkdir"](paths);
+    await files.untilStored("ck/w", data!);
+    assert.equal(files.stored("ck/_SUCCESS"), 0);
+    await files.untilStored("ck/_SUCCESS", marker!);
+  });
+
+  it("is deleted although the upload of the next save keeps failing", async () => {
+    files = new Files();
+    files.write("ck/w");
+    await files.world.settle();
+    [files.refused, files.refusal] = ["t/w", "PermissionDenied"];
+    ways["by a directory swap"](["ck/w"]);
+    await files.world.runUntil(() => files.stored("ck/w") === 0);
   });
 });
 

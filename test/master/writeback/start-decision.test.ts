@@ -90,6 +90,7 @@ const claims: readonly (readonly [claim: string, given: Case, expected: string])
 
   ["delays a changing file", { isCoalescing: yes }, "coalescing until 1500"],
   ["keeps a job's input", { replacesJobInput: yes }, "jobInput until 1500"],
+  ["keeps the last save", { awaitsNextSave: yes }, "nextSave until 1500"],
   ["does not delay a superseded upload", { isCoalescing: yes, isSuperseded: yes }, "now"],
   [
     "holds no input for an upload that waits anyway",

@@ -43,6 +43,8 @@ export class MemoryUfs implements UnderFileSystem {
   readonly readOnly = false;
   /** Files and directories by path. */
   readonly nodes = new Map<string, MemoryNode>();
+  /** A directory that is renamed onto another joins it, as in a bucket. */
+  joinsDirectories = false;
   beforeStep: () => Promise<void> = () => Promise.resolve();
   inFlight: () => Promise<void> = () => Promise.resolve();
   afterStep: () => Promise<void> = () => Promise.resolve();
@@ -179,7 +181,8 @@ export class MemoryUfs implements UnderFileSystem {
       }
       this.#makeParents(to);
       this.#keep(to, how.unlinked);
-      if (!this.#below(to).every(isHidden)) throw this.#error("NotEmpty", "rename", from);
+      const joins = this.joinsDirectories && how.of !== "file";
+      if (!joins && !this.#below(to).every(isHidden)) throw this.#error("NotEmpty", "rename", from);
       for (const each of [from, ...this.#below(from)]) {
         this.#move(each, to + each.slice(from.length));
       }

@@ -638,7 +638,7 @@ export const mount = struct({
 export type Mount = Infer<typeof mount>;
 
 /** `ufsplace/<mount>/<hash>`: places of uploads that left the queue with their file, for its successor. */
-export const leftPlaces = list(struct({ parent: inodeId, name, place: unsigned<WritebackOpId>() }));
+export const leftPlaces = list(struct({ path: name, place: unsigned<WritebackOpId>() }));
 
 export const mountIds = list(mountId);
 
@@ -708,6 +708,8 @@ export const writebackOpAction = union({
     keepsMarker: appended(boolean),
     /** For a directory: what tells it from another one that has taken its path. */
     directory: appended(knownDirectory),
+    /** For a directory with a marker: its last rights (master/writeback/next-save.ts). */
+    rights: appended(rights),
   },
   rename: {
     from: name,

@@ -1,9 +1,16 @@
 /** Translates a position in the namespace to a path in the UFS of its mount. */
-import type { InodeId } from "../../../lib/ids.ts";
+import type { InodeId, MountId } from "../../../lib/ids.ts";
 import { unlinkedPath } from "../../../lib/reserved-names.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Inode, type Link, removedInodeId } from "../core/model.ts";
-import { inodeOf, isReachable, mountOf, primaryLinkOf, ufsOwnerOf } from "../core/queries.ts";
+import {
+  edgeOf,
+  inodeOf,
+  isReachable,
+  mountOf,
+  primaryLinkOf,
+  ufsOwnerOf,
+} from "../core/queries.ts";
 import { detachedPathOf } from "../core/file-states.ts";
 
 /** Returns a link's path relative to its mount root, or undefined if removed or unmounted. */
@@ -25,6 +32,22 @@ export function ufsPathOfLink(reader: PointReader, link: Link): string | undefin
   }
   if (!isReachable(reader, at)) return undefined;
   return parts.reverse().join("/");
+}
+
+/** The inverse of `ufsPathOfLink`. The entry need not exist, but its directory must. */
+export function linkAtUfsPath(
+  reader: PointReader,
+  mountId: MountId,
+  path: string,
+): Link | undefined {
+  const names = path.split("/");
+  let parent = mountOf(reader, mountId)?.root;
+  for (const name of names.slice(0, -1)) {
+    const edge = parent && edgeOf(reader, parent, name);
+    const isOwn = edge?.kind === "directory" && inodeOf(reader, edge.child)!.mountId === mountId;
+    parent = isOwn ? edge.child : undefined;
+  }
+  return parent && { parent, name: names.at(-1)! };
 }
 
 /**

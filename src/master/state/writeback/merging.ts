@@ -91,7 +91,7 @@ function willBeVacant({ state }: Context, link: Link): boolean {
  * Reverts, jobs and the trash rely on the very operations that they have queued. A reverting file, for
  * example, continues when its upload ends. If that were withdrawn instead, it would wait forever.
  */
-function isOrdinary(file: Inode): boolean {
+export function isOrdinary(file: Inode): boolean {
   const { unfinished, lineage, trash } = file;
   const special =
     unfinished ?? oldObjectIn(file) ?? lineage?.producer ?? trash?.retained ?? trash?.spare;

@@ -15,7 +15,8 @@ import { uploadOpOf } from "../core/file-states.ts";
 import { arrivalKey, leftPlacesKey, writebackOpKey } from "../core/keys.ts";
 import { leftPlaces, type Link, storedId, type WritebackOp, writebackOp } from "../core/model.ts";
 import { edgeOf, inodeOf, mountOf, nextId, persistOpOf, primaryLinkOf } from "../core/queries.ts";
-import { targetNameOf } from "./base-versions.ts";
+import { linkAtUfsPath, ufsPathOfLink } from "../mounts/ufs-paths.ts";
+import { targetNameOf, targetPathOf } from "./base-versions.ts";
 
 /** An operation is at most this many ids behind its place, unless `Mount.aheadOp` covers it. */
 export const nearIds = 256;
@@ -55,26 +56,29 @@ export function noteAhead(context: Context, op: WritebackOp): void {
 
 /**
  * Call when an upload leaves the queue because its file loses the name `link`. A program may be saving
- * the file by `rm f` and a new `f`, whose upload does not exist yet.
+ * the file by `rm f` and a new `f`, whose upload does not exist yet. The place is kept under the path,
+ * because the directory may be a new one too.
  */
 export function leavePlace(
   context: Context,
   { mountId, failed }: Pick<WritebackOp, "mountId" | "failed">,
-  { parent, name }: Link,
+  link: Link,
   place: WritebackOpId,
 ): void {
   // A failed upload may hold a commit marker, however recent it is.
   if (failed === undefined && nextId(context.state, "WritebackOp") - place <= minGainIds) return;
   const { state } = context;
-  const key = rowOf(mountId, { parent, name });
-  const kept = [...(state.read(leftPlaces, key) ?? []), { parent, name, place }];
+  const path = ufsPathOfLink(state, link);
+  if (path === undefined) return;
+  const key = rowOf(mountId, path);
+  const kept = [...(state.read(leftPlaces, key) ?? []), { path, place }];
   state.write(leftPlaces, key, kept.slice(-leftPlacesPerRow));
   if (mountOf(state, mountId)!.hasLeftPlaces !== true)
     patchMount(context, mountId, { hasLeftPlaces: true });
 }
 
-function rowOf(mountId: MountId, { parent, name }: Link): string {
-  return leftPlacesKey(mountId, crc32(Buffer.from(`${parent}/${name}`)) % leftPlaceRows);
+function rowOf(mountId: MountId, path: string): string {
+  return leftPlacesKey(mountId, crc32(Buffer.from(path)) % leftPlaceRows);
 }
 
 export function dropLeftPlaces(context: Context, mountId: MountId): void {
@@ -87,18 +91,18 @@ export function dropLeftPlaces(context: Context, mountId: MountId): void {
   patchMount(context, mountId, { hasLeftPlaces: undefined });
 }
 
-/** Returns `formerId` for a new upload or rename to `link`, which uses up the place left there. */
+/** Returns `formerId` for a new upload or rename to `path`, which uses up the place left there. */
 export function takePlace(
   context: Context,
   { mountId, formerId }: Pick<WritebackOp, "mountId" | "formerId">,
-  link: Link,
+  path: string,
 ): WritebackOpId | undefined {
   const { state } = context;
   const { hasLeftPlaces, pendingOps } = mountOf(state, mountId)!;
   if (hasLeftPlaces !== true) return formerId;
-  const key = rowOf(mountId, link);
+  const key = rowOf(mountId, path);
   const row = state.read(leftPlaces, key) ?? [];
-  const left = row.find(({ parent, name }) => parent === link.parent && name === link.name);
+  const left = row.find((each) => each.path === path);
   if (pendingOps === 0) dropLeftPlaces(context, mountId);
   else if (left !== undefined) state.write(leftPlaces, key, row.toSpliced(row.indexOf(left), 1));
   return left !== undefined && left.place < (formerId ?? Infinity) ? left.place : formerId;
@@ -113,7 +117,7 @@ export function passOnPlace(context: Context, op: WritebackOp): void {
   const own = inodeOf(state, action.inode);
   const isKept = own !== undefined && own.nlink > 0 && own.trash?.retained === undefined;
   const isPrimary = action.kind === "rename" || action.primary;
-  const link = isKept && isPrimary ? primaryLinkOf(state, own.id) : targetNameOf(op);
+  const link = isKept && isPrimary ? primaryLinkOf(state, own.id) : nameLeftBy(context, op);
   const edge = link && edgeOf(state, link.parent, link.name);
   if (link === undefined || edge?.kind !== "file") return;
   const file = inodeOf(state, edge.child)!;
@@ -121,6 +125,13 @@ export function passOnPlace(context: Context, op: WritebackOp): void {
   // The next version is still being written.
   if (upload === undefined && file.lease !== undefined) leavePlace(context, op, link, formerId);
   for (const id of [upload, arrivalAt(context, link)]) advance(context, op, id, formerId);
+}
+
+/** Returns the entry that `op` was to write. After `rm -r ck; mkdir ck`, it is in another directory. */
+function nameLeftBy({ state }: Context, op: WritebackOp): Link | undefined {
+  const link = targetNameOf(op);
+  if (inodeOf(state, link.parent)?.nlink) return link;
+  return linkAtUfsPath(state, op.mountId, targetPathOf(op));
 }
 
 /**

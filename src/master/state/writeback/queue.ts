@@ -178,6 +178,7 @@ export function queueDelete(
       of,
       inode,
       ...(child.hasMarker === false && { keepsMarker: true }),
+      ...(child.hasMarker === true && { rights: rightsOf(context.state, child) }),
       ...knownDirectoryOf(context.state, child, path),
     },
     directories: [link.parent],
@@ -236,7 +237,7 @@ export function queueRename(
   const replaced = sourceOf(replaces) && replaces!.id;
   const op = queue(context, {
     mountId: inode.mountId,
-    formerId: inode.kind === "file" ? takePlace(context, inode, to) : undefined,
+    formerId: inode.kind === "file" ? takePlace(context, inode, target) : undefined,
     action: {
       kind: "rename",
       from: source,
@@ -419,7 +420,7 @@ function persistLink(
     mountId: node.mountId,
     mergeable,
     takesAttributes: (primary && earlier !== undefined && mergeable === undefined) || undefined,
-    formerId: takePlace(context, { mountId: node.mountId, formerId }, link),
+    formerId: takePlace(context, { mountId: node.mountId, formerId }, path),
     formerPaths: paths?.filter((each) => each !== path && each !== reads),
     action: { kind: "persist", path, inode, version, size, primary, reads, replaces, rights },
     directories: [link.parent],

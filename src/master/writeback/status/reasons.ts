@@ -45,6 +45,7 @@ const texts: Readonly<Record<WaitReason, string>> = {
   moreChanges: "waits briefly for further changes",
   coalescing: "waits for the file to stop changing",
   jobInput: "waits until the job outputs that were made from its old content are persisted",
+  nextSave: "is a delete, and waits for the upload of the files that replace it",
   open: "is open for writing; it is queued at the last close, and periodically until then",
   unfinishedOverwrite: "is being overwritten; the UFS keeps the old content until fsync or close",
   reverting: "is being reverted to its version in the UFS",

@@ -96,6 +96,13 @@ export class History {
       this.machine.done({ kind: "unlink", parent: inode, name, held: false });
     }
     this.machine.done({ kind: "clearPathPolicy", inode, keys: [] });
+    // Likewise for a stored file that is removed and created again.
+    this.machine.create("/bin/saved");
+    const stored = { fingerprint: "print", size: 0, mtime: { sec: 1, nsec: 0 } };
+    const op = this.machine.pending().at(-1)!.id;
+    this.machine.done({ kind: "ufsDone", op, fingerprint: "print", error: undefined, stored });
+    this.machine.done({ kind: "unlink", parent: inode, name: "saved", held: false });
+    this.machine.create("/bin/saved");
     for (const [i, entry] of this.machine.entries.entries()) {
       applyTo(this.#clean, i + 1, entry);
     }

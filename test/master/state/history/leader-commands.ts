@@ -1,4 +1,6 @@
 /** Generates random leader commands for the current state. */
+import { touchesPath } from "../../../../src/master/state/core/queries.ts";
+import { canInherit } from "../../../../src/master/state/writeback/handover.ts";
 import type { InodeId, TreeOpId, WriteId } from "../../../../src/lib/ids.ts";
 import { decode } from "../../../../src/lib/codec/schema.ts";
 import { decodeExtent } from "../../../../src/master/state/extents/extent-rows.ts";
@@ -254,6 +256,16 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
       kind: "filesRemoved",
       files: ops.map((op) => ({ op, movedToUnlinkedPath: present.once(3) })),
     };
+  },
+  handOverObject: (present) => {
+    const pending = present.machine.pending();
+    const pairs = pending.flatMap((op) => {
+      const heir = pending.find((each) => each.id > op.id && touchesPath(each, targetPathOf(op)));
+      return heir && canInherit(present.machine.state, op, heir) ? [[op, heir] as const] : [];
+    });
+    const [pair] = pairs;
+    const later = pair ? [{ op: pair[1].id, revision: pair[1].revision ?? 0 }] : [];
+    return { kind: "handOverObject", op: pair?.[0].id ?? present.writebackEntry(false), later };
   },
   recordDisks: (present) => {
     const mounts = present.records("mount/", model.mount);

@@ -67,6 +67,7 @@ const checkOfProblem: Record<Problem["kind"], CheckName> = {
   lostFiles: "data",
   stuckWriteback: "data",
   ufsRefusesWrites: "data",
+  slowedWriters: "data",
   stuckWork: "data",
   conflicts: "data",
   deadMount: "mounts",

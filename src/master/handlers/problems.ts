@@ -38,7 +38,7 @@ import {
 } from "../problems/stuck-work.ts";
 import type { LeaderServices } from "../runtime/leader-services.ts";
 import { confirmedLeader, type MasterParts, type MasterServer, readBarrier } from "./context.ts";
-import type { WritebackQueue } from "../writeback/queue.ts";
+import { backpressureHint, type WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import type { StagingObjects } from "../writeback/staging-objects.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
@@ -83,6 +83,7 @@ const finders: readonly Finder[] = [
   findDeniedUfs,
   findUnreachableUfs,
   findRefusingUfs,
+  findSlowedWriters,
   findStuckWriteback,
   findStuckWork,
   findFullCache,
@@ -348,6 +349,18 @@ function findRefusingUfs({ reader, writeback }: ProblemSources): Problem[] {
       mountId: mount.id,
       message: `The UFS of ${mountLabel(reader, mount)} has refused all ${refusal.of} for ${ageText(refusal.forMs)}: ${refusal.error}`,
       hint: "Give it free space, restore the permission to write, or reduce its load. Write-back then resumes by itself",
+    });
+  });
+}
+
+function findSlowedWriters({ reader, writeback }: ProblemSources): Problem[] {
+  return mountsOf(reader).flatMap((mount) => {
+    if (!writeback.slowsWriters(mount.id)) return [];
+    return newProblem({
+      kind: "slowedWriters",
+      mountId: mount.id,
+      message: `Writers to ${mountLabel(reader, mount)} are slowed, because its ${mount.pendingOps} queued operations do not fit in the leader's memory`,
+      hint: backpressureHint,
     });
   });
 }

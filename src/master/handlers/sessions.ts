@@ -138,7 +138,7 @@ export function serveSessions(server: MasterServer, parts: MasterParts): void {
     const outcome = isReady
       ? proposer.enqueue(request, call)
       : mutateWhenReady(parts, request, call);
-    return outcome.then(({ position, results, rows, isReplay }) => {
+    const respond = ({ position, results, rows, isReplay }: Outcome) => {
       call.charge(costOfRows(rows));
       // A repeated request may carry other commands, whose inodes nothing has checked.
       const checked = isReplay ? [] : request.commands;
@@ -156,6 +156,11 @@ export function serveSessions(server: MasterServer, parts: MasterParts): void {
         leases: grantsOfRequest(parts, request, position, results),
         writeTokens: writeTokensOf(parts, results, request, call.principal),
       };
+    };
+    return outcome.then((applied) => {
+      const { writeback } = parts.leading() ?? {};
+      const hold = writeback?.holdResponse(applied.position, request.commands.length);
+      return hold === undefined ? respond(applied) : hold.then(() => respond(applied));
     });
   });
 }

@@ -128,9 +128,11 @@ export class MountQueue {
   readonly #markers = new Set<PendingWriteback>();
   readonly #currentPathOf: Namespace["currentPathOf"];
   readonly #namespace: Namespace;
+  readonly #hasSpareMemory: typeof hasSpareHeap;
   #lastId: WritebackOpId | undefined;
 
-  constructor(namespace = unchanged) {
+  constructor(namespace = unchanged, hasSpareMemory = hasSpareHeap) {
+    this.#hasSpareMemory = hasSpareMemory;
     this.#namespace = namespace;
     this.#currentPathOf = namespace.currentPathOf;
   }
@@ -157,7 +159,7 @@ export class MountQueue {
 
   /** Number of operations that may be loaded from the metastore next. Zero if memory is low. */
   get space(): number {
-    return this.#pending.size < alwaysHeld || hasSpareHeap() ? lookAhead : 0;
+    return this.#hasSpareMemory(this.#pending.size) ? lookAhead : 0;
   }
 
   /** True if enough runnable operations are loaded, or memory is low. */
@@ -718,7 +720,8 @@ function rotate<T>(set: Set<T>, max: number): T[] {
 }
 
 /** Returns whether there is memory to load more operations, which take about 1.2 kB each. */
-function hasSpareHeap(): boolean {
+function hasSpareHeap(loadedOps: number): boolean {
+  if (loadedOps < alwaysHeld) return true;
   const { used_heap_size: usedBytes, heap_size_limit: limitBytes } = getHeapStatistics();
   return usedBytes < 0.75 * limitBytes;
 }

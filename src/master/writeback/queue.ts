@@ -7,7 +7,14 @@
  * whether for this leader or an earlier one.
  */
 import { assert } from "../../lib/assert.ts";
-import type { InodeId, LineageId, MountId, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
+import type {
+  InodeId,
+  LineageId,
+  MountId,
+  Position,
+  TreeOpId,
+  WritebackOpId,
+} from "../../lib/ids.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type WritebackOp, type WritebackOpAction, writebackOp } from "../state/core/model.ts";
 import type { StateEvent } from "../state/context/context.ts";
@@ -24,6 +31,7 @@ import {
   producerOf,
   WritebackAttempts,
 } from "./attempts.ts";
+import { Backpressure } from "./backpressure.ts";
 import { nextEarlyDeletes } from "./early-deletes.ts";
 import { ExpeditedOps } from "./expedited.ts";
 import { givesWay, UfsSpace } from "./ufs-space.ts";
@@ -67,6 +75,12 @@ const savedAgainMs = 600_000;
 const maxInterrupted = 20_000;
 /** How much further the queue is loaded each time that a delete misses the next save of its file. */
 const laterSaveIds = 2048;
+/** A UFS that has finished no operation for this long is stuck, and clients do not wait for it. */
+const stalledMs = 10_000;
+/** Backpressure comes and goes at the limit, so it is reported for this long, and logged this often. */
+const slowedReportMs = 60_000;
+export const backpressureHint =
+  "Write less or raise the mount's rate limits, or give the masters a larger heap with NODE_OPTIONS=--max-old-space-size=MIB";
 
 /** The current leader's progress on an operation. */
 export interface WritebackProgress {
@@ -101,6 +115,9 @@ interface MountState extends MountProgress {
   readonly deletes: DeleteWindow | undefined;
   /** When to check next whether later changes have made any failing operations obsolete. */
   stuckCheckMs: number;
+  /** When a response was last held by backpressure, and when that was last logged. */
+  slowedMs: number;
+  slowedLoggedMs: number;
 }
 
 export interface WritebackQueueOptions
@@ -108,11 +125,15 @@ export interface WritebackQueueOptions
     Pick<StartFacts, "isCoalescing" | "replacesJobInput"> {
   /** Returns the operations still running for earlier leaders, or undefined if not known yet. */
   readonly endingElsewhere: () => ReadonlySet<WritebackOpId> | undefined;
+  /** Returns whether a mount may load more operations. Default: by the use of the heap. */
+  readonly hasSpareMemory?: (loadedOps: number) => boolean;
 }
 
 export class WritebackQueue {
   readonly #options: WritebackQueueOptions;
   readonly #queues = new Map<MountId, MountState>();
+  /** Only for the mounts whose queues do not fit in memory while their UFS makes progress. */
+  readonly #backpressure = new Map<MountId, Backpressure>();
   readonly #attempts: WritebackAttempts;
   /**
    * Whether a scheduling round is pending. It starts as true, so that no round is scheduled during
@@ -127,7 +148,10 @@ export class WritebackQueue {
     this.#options = options;
     this.#attempts = new WritebackAttempts(options, this.#queues, () => this.#planRound());
     for (const mount of mountsOf(options.reader)) this.#queueOf(mount.id);
-    options.leaderTerm.signal.addEventListener("abort", () => this.#cancelTimer?.());
+    options.leaderTerm.signal.addEventListener("abort", () => {
+      this.#cancelTimer?.();
+      for (const mount of this.#backpressure.keys()) this.#endBackpressure(mount);
+    });
     this.#cancelTimer = options.clock.after(startupDelayMs, () => {
       this.#roundPlanned = false;
       this.#planRound();
@@ -139,6 +163,7 @@ export class WritebackQueue {
     for (const event of events) {
       if (event.kind === "writebackOpQueued") {
         this.#queued(event.mount, event.op);
+        this.#backpressure.get(event.mount)?.queued(event.position);
       } else if (event.kind === "writebackOpChanged") {
         this.#changed(event.mount, event.op);
       } else if (event.kind === "placeInherited") {
@@ -149,6 +174,7 @@ export class WritebackQueue {
         this.#queues.get(event.mount)?.deadlines.delete(event.op);
         this.#queues.get(event.mount)?.writeback.delete(event.op);
         this.#queues.get(event.mount)?.expedited.delete(event.op);
+        this.#backpressure.get(event.mount)?.ended();
         this.#planRound();
       } else if (event.kind === "persistRequested") {
         this.#options.pacer?.hurry();
@@ -167,6 +193,7 @@ export class WritebackQueue {
         for (const { cancel } of this.#queues.get(event.mount)?.writeback.started ?? [])
           cancel?.abort();
         this.#queues.delete(event.mount);
+        this.#endBackpressure(event.mount);
         this.#options.pacer?.unmounted(event.mount);
       } else if (event.kind === "treeOpCancelled") {
         this.#cancelMigrations(event.treeOp);
@@ -180,6 +207,49 @@ export class WritebackQueue {
         if (op.action.kind === "migrate" && op.action.treeOp === treeOp) cancel?.abort();
       }
     }
+  }
+
+  /**
+   * Returns a wait if the response to an applied request must be held (backpressure.ts). It never rejects.
+   * @param first the position of the request's first command
+   */
+  holdResponse(first: Position, commandCount: number): Promise<unknown> | undefined {
+    if (this.#backpressure.size === 0) return undefined;
+    const now = this.#options.clock.monotonicMs();
+    const holds = [...this.#backpressure].flatMap(([mount, backpressure]) => {
+      const queue = this.#queueOf(mount);
+      const hold = isProgressing(queue, now) ? backpressure.hold(first, commandCount) : undefined;
+      if (hold === undefined) return [];
+      queue.slowedMs = now;
+      if (now - queue.slowedLoggedMs < slowedReportMs) return hold;
+      queue.slowedLoggedMs = now;
+      const { pendingOps } = mountOf(this.#options.reader, mount) ?? {};
+      this.#options.logger.warn(
+        { mount, pendingOps, hint: backpressureHint },
+        "slowing writers, because the write-back queue does not fit in memory",
+      );
+      return hold;
+    });
+    return holds.length === 0 ? undefined : Promise.all(holds);
+  }
+
+  /** Returns whether backpressure has recently slowed a mount's clients. */
+  slowsWriters(mount: MountId): boolean {
+    const slowedMs = this.#queues.get(mount)?.slowedMs ?? -Infinity;
+    return this.#options.clock.monotonicMs() - slowedMs < slowedReportMs;
+  }
+
+  /** Backpressure begins when memory stops the loading, and lasts until all that is needed is loaded. */
+  #updateBackpressure(mount: MountId, queue: MountState, looksAhead: boolean, now: number): void {
+    const isOn = this.#backpressure.has(mount);
+    const isLimited = !queue.complete && ((isOn && looksAhead) || queue.writeback.space <= 0);
+    if (!isLimited || !isProgressing(queue, now)) this.#endBackpressure(mount);
+    else if (!isOn) this.#backpressure.set(mount, new Backpressure(this.#options.clock));
+  }
+
+  #endBackpressure(mount: MountId): void {
+    this.#backpressure.get(mount)?.releaseAll();
+    this.#backpressure.delete(mount);
   }
 
   /** Schedules the operations that were postponed during a burst of client activity. */
@@ -408,15 +478,18 @@ export class WritebackQueue {
     let queue = this.#queues.get(mount);
     if (queue === undefined) {
       const { reader } = this.#options;
-      const writeback = new MountQueue({
-        currentPathOf: ({ action }) => {
-          const file = action.inode && inodeOf(reader, action.inode);
-          return file && ufsPathOf(reader, file);
+      const writeback = new MountQueue(
+        {
+          currentPathOf: ({ action }) => {
+            const file = action.inode && inodeOf(reader, action.inode);
+            return file && ufsPathOf(reader, file);
+          },
+          currentTargetOf: (op) => ufsPathOfLink(reader, targetNameOf(op)),
+          isDeferrable: ({ id }) =>
+            isDeferrable(reader, reader.read(writebackOp, writebackOpKey(mount, id))),
         },
-        currentTargetOf: (op) => ufsPathOfLink(reader, targetNameOf(op)),
-        isDeferrable: ({ id }) =>
-          isDeferrable(reader, reader.read(writebackOp, writebackOpKey(mount, id))),
-      });
+        this.#options.hasSpareMemory,
+      );
       const writes = conditionalWritesOf(reader).map(({ op }) => op);
       queue = {
         writeback,
@@ -431,6 +504,8 @@ export class WritebackQueue {
           ? new DeleteWindow()
           : undefined,
         stuckCheckMs: 0,
+        slowedMs: -Infinity,
+        slowedLoggedMs: -Infinity,
         endedMs: this.#options.clock.monotonicMs(),
         uploadedMs: this.#options.clock.monotonicMs(),
         interrupted: lru(maxInterrupted),
@@ -551,6 +626,7 @@ export class WritebackQueue {
       // The deletes that would make space may be far behind the uploads that wait for it.
       const looksAhead =
         expedited.hasUnloaded || waitsForSpace(queue) || !this.#isLoaded(mount, queue.wantedId);
+      this.#updateBackpressure(mount, queue, looksAhead, now);
       if (!queue.complete && (writeback.isLow || (looksAhead && writeback.space > 0)))
         void this.#refill(mount, queue);
     }
@@ -705,6 +781,11 @@ export class WritebackQueue {
     }
     this.#planRound();
   }
+}
+
+/** A full UFS does not count, because the deletes that free it must not be slowed. */
+function isProgressing(queue: MountState, now: number): boolean {
+  return !queue.isUfsUnreachable && !waitsForSpace(queue) && now - queue.endedMs < stalledMs;
 }
 
 function waitsForSpace({ space, writeback }: MountState): boolean {

@@ -53,6 +53,7 @@ export const problemKinds = [
   "ufsRefusesWrites",
   "quarantinedData",
   "failingAudit",
+  "slowedWriters",
 ] as const;
 
 /**
@@ -67,6 +68,7 @@ export function isWarning({ kind }: Problem): boolean {
     "slowRevalidation",
     "unfinalizedUpgrade",
     "quarantinedData",
+    "slowedWriters",
   ].includes(kind);
 }
 

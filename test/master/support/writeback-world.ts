@@ -114,6 +114,7 @@ class Leader {
       isCoalescing: () => false,
       replacesJobInput: () => false,
       isNeeded: () => true,
+      hasSpareMemory: (loadedOps) => loadedOps < world.maxLoadedOps,
       endingElsewhere: () =>
         fencedOps({
           reader: machine.state,
@@ -286,6 +287,8 @@ export class World {
   readonly workers: WorkerProcess[] = [];
   leader: Leader;
   formerLeader: Leader;
+  /** The leader's memory is used up once it has loaded this many operations of a mount. */
+  maxLoadedOps = Infinity;
   /** Disables random faults. */
   isCalm = false;
   /** Runs a worker's task. A test may repeat it, or change its result. */

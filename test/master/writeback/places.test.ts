@@ -5,9 +5,10 @@ import fc from "fast-check";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { markerDepthOf } from "../../../src/lib/commit-markers.ts";
 import { type ErrorCode, WeirError } from "../../../src/lib/errors.ts";
-import type { InodeId } from "../../../src/lib/ids.ts";
+import { type InodeId, positionOf, rootInodeId } from "../../../src/lib/ids.ts";
 import { targetPathOf } from "../../../src/master/state/writeback/base-versions.ts";
 import { placeOf } from "../../../src/master/state/writeback/places.ts";
+import { maxHoldMs } from "../../../src/master/writeback/backpressure.ts";
 import { oldestChangeMs } from "../../../src/master/writeback/status/backlog-age.ts";
 import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import { checkInvariants } from "../state/invariants.ts";
@@ -853,6 +854,96 @@ describe("a checkpoint that is removed before each save", () => {
     ways["by a directory swap"](["ck/w"]);
     await files.world.runUntil(() => files.stored("ck/w") === 0);
   });
+});
+
+describe("a write-back queue that does not fit in memory", () => {
+  let files: Files;
+  afterEach(() => files.world.end());
+
+  /** Queues 500 uploads and then a file that keeps an early place. The leader can load 256. */
+  async function overload(): Promise<void> {
+    files = new Files();
+    files.size = 900;
+    files.world.maxLoadedOps = 1;
+    files.write("d/f");
+    files.fill(1);
+    await files.world.settle();
+    files.world.maxLoadedOps = 100;
+    files.write("d/f");
+    files.fill(500);
+    files.write("d/f");
+    const stored = files.world.ufs.nodes.size;
+    await files.world.runUntil(() => files.world.ufs.nodes.size > stored + 10);
+  }
+
+  /** Makes changes, and returns the wait for their responses as if they were one request. */
+  function request(change: () => void): Promise<unknown> | undefined {
+    const { machine, leader } = files.world;
+    const first = positionOf(machine.index + 1, 0);
+    change();
+    return leader.queue.holdResponse(first, positionOf(machine.index + 1, 0) - first);
+  }
+
+  const slowsWriters = () =>
+    files.world.leader.queue.slowsWriters(files.world.machine.inode(files.world.top).mountId);
+
+  it("slows writers until a file that is saved again and again is stored [slow]", async () => {
+    await overload();
+    const { world } = files;
+    const before = files.stored("d/f");
+    let [idle, added] = [8, 0];
+    await world.runUntil(() => {
+      for (let left = idle; left > 0; left--) {
+        const hold = request(() => (++added % 8 === 0 ? files.write("d/f") : files.fill(1)));
+        if (hold === undefined) continue;
+        idle--;
+        void hold.then(() => idle++);
+      }
+      assert.ok(added < 1500, "the file starves");
+      return files.stored("d/f") > before;
+    });
+    assert.ok(slowsWriters());
+    await world.settle();
+    assert.equal(
+      request(() => files.fill(1)),
+      undefined,
+    );
+    world.pass(60_000);
+    assert.ok(!slowsWriters());
+  }).timeout(60_000);
+
+  it("holds only requests that add to it, for a limited time, and not beyond the term", async () => {
+    await overload();
+    const { world } = files;
+    assert.equal(
+      request(() => world.machine.openSession(2 ** 40)),
+      undefined,
+    );
+    assert.equal(
+      request(() => world.write(rootInodeId, "in another mount")),
+      undefined,
+    );
+    for (const end of [() => world.pass(maxHoldMs), () => world.newLeader()]) {
+      const hold = request(() => files.fill(1));
+      assert.ok(hold !== undefined);
+      end();
+      await hold;
+    }
+  }).timeout(60_000);
+
+  for (const code of ["Unavailable", "NoSpace", "PermissionDenied"] as const) {
+    it(`slows nobody while the UFS fails with ${code}`, async () => {
+      await overload();
+      const { world } = files;
+      world.ufs.write = () => Promise.reject(new WeirError(code, "refused"));
+      const untilMs = world.clock.monotonicMs() + 30_000;
+      await world.runUntil(() => world.clock.monotonicMs() > untilMs);
+      assert.equal(
+        request(() => files.fill(1)),
+        undefined,
+      );
+    }).timeout(60_000);
+  }
 });
 
 describe("commit markers in random histories", () => {

@@ -13,6 +13,7 @@
  * 3. A commit marker stays only in that case, because it would otherwise vouch for half of the next save.
  * 4. A delete never waits for an operation that fails, or that waits for the delete.
  */
+import { posix } from "node:path";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { areSameRights, changesRights } from "../../rpc/inode-rules/rights.ts";
 import type { PointReader } from "../metastore/types.ts";
@@ -138,6 +139,24 @@ function endsWithout(reader: PointReader, head: PendingWriteback, waiter: Writeb
 export function isStaged(writeback: MountQueue, upload: WritebackOp): boolean {
   const [next] = changesAfter(writeback, upload, targetPathOf(upload));
   return next?.action.kind === "rename" && next.action.of === "directory";
+}
+
+/**
+ * Returns whether `op` deletes an upload's file after `mv tmp-7 ck-7`. False if the upload's own path has
+ * been used again, as `t/w` is, because some save in `t` must finish.
+ */
+export function deletesRenamed(
+  writeback: MountQueue,
+  op: WritebackOp,
+  upload: WritebackOp,
+): boolean {
+  if (!deletesFile(op)) return false;
+  const [deleted, path] = [targetPathOf(op), targetPathOf(upload)];
+  if (posix.basename(deleted) !== posix.basename(path)) return false;
+  const [next, reuse] = changesAfter(writeback, upload, path);
+  if (next?.action.kind !== "rename" || reuse !== undefined) return false;
+  const { from, to } = next.action;
+  return path.startsWith(`${from}/`) && deleted === to + path.slice(from.length);
 }
 
 /** Yields the operations on `path` and its ancestors that follow `op`, except those that only set times. */

@@ -36,7 +36,7 @@ import { nextEarlyDeletes } from "./early-deletes.ts";
 import { ExpeditedOps } from "./expedited.ts";
 import { givesWay, UfsSpace } from "./ufs-space.ts";
 import { untilSearched } from "./lost-uploads.ts";
-import { awaitsNextSave, isStaged } from "./next-save.ts";
+import { awaitsNextSave, deletesRenamed, isStaged } from "./next-save.ts";
 import { behindSinceMs } from "./status/backlog-age.ts";
 import { isStillRead } from "./task-builder.ts";
 import { isSmall, opsPerBatch } from "./small-batch.ts";
@@ -456,7 +456,8 @@ export class WritebackQueue {
     for (const { op, cancel } of writeback.started) {
       if (cancel === undefined || op.action.kind !== "persist") continue;
       const { inode, path } = op.action;
-      if (!touchesPath(later, path) || !isSuperseded(reader, op)) continue;
+      const isAffected = touchesPath(later, path) || deletesRenamed(writeback, later, op);
+      if (!isAffected || !isSuperseded(reader, op)) continue;
       if (isChangeOf(inode, later.action)) {
         if (interrupted.has(inode)) continue;
         interrupted.set(inode, Infinity);

@@ -272,6 +272,25 @@ describe("the order of write-back", () => {
     assert.deepEqual(results, ["failed", "failed"]);
   }).timeout(60_000);
 
+  it("cancels the upload of a checkpoint that is removed after its directory was renamed", async () => {
+    files = new Files();
+    files.size = 900;
+    let step = 0;
+    const results = duringUploads(() => {
+      files.rename(`tmp-${step}`, `ck-${step}`);
+      files.unlink(`ck-${step}/w`);
+    });
+    for (; step < 2; step++) {
+      files.write(`tmp-${step}/w`);
+      await files.world.settle();
+    }
+    assert.deepEqual(results, ["failed", "failed"]);
+    assert.deepEqual(
+      [...files.world.ufs.nodes.keys()].filter((path) => /^(ck|tmp)-/.test(path)).sort(),
+      ["ck-0", "ck-1"],
+    );
+  }).timeout(60_000);
+
   for (const stuck of ["write", "mkdir"] as const) {
     it(`lets a rename and a delete pass a ${stuck} that lacks space`, async () => {
       files = new Files(false);

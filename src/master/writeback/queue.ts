@@ -75,8 +75,11 @@ const savedAgainMs = 600_000;
 const maxInterrupted = 20_000;
 /** How much further the queue is loaded each time that a delete misses the next save of its file. */
 const laterSaveIds = 2048;
-/** A UFS that has finished no operation for this long is stuck, and clients do not wait for it. */
-const stalledMs = 10_000;
+/**
+ * A UFS that has finished no operation for this long is stuck, and clients do not wait for it. One
+ * without failures gets longer, because batches behind a rate limit may end minutes apart.
+ */
+const stalledMs = { failing: 10_000, slow: 300_000 };
 /** Backpressure comes and goes at the limit, so it is reported for this long, and logged this often. */
 const slowedReportMs = 60_000;
 export const backpressureHint =
@@ -786,7 +789,8 @@ export class WritebackQueue {
 
 /** A full UFS does not count, because the deletes that free it must not be slowed. */
 function isProgressing(queue: MountState, now: number): boolean {
-  return !queue.isUfsUnreachable && !waitsForSpace(queue) && now - queue.endedMs < stalledMs;
+  if (queue.isUfsUnreachable || waitsForSpace(queue)) return false;
+  return now - queue.endedMs < stalledMs[queue.writeback.hasStuck ? "failing" : "slow"];
 }
 
 function waitsForSpace({ space, writeback }: MountState): boolean {

@@ -950,6 +950,15 @@ describe("a write-back queue that does not fit in memory", () => {
     }
   }).timeout(60_000);
 
+  it("slows writers although the operations of a slow UFS end a minute apart", async () => {
+    await overload();
+    const { world } = files;
+    world.execute = () => new Promise(() => undefined);
+    const untilMs = world.clock.monotonicMs() + 60_000;
+    await world.runUntil(() => world.clock.monotonicMs() > untilMs);
+    assert.ok(request(() => files.fill(1)) !== undefined);
+  }).timeout(60_000);
+
   for (const code of ["Unavailable", "NoSpace", "PermissionDenied"] as const) {
     it(`slows nobody while the UFS fails with ${code}`, async () => {
       await overload();

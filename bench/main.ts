@@ -76,7 +76,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 loader: mount-prefetch, batch, batch-prefetch (with --files, default: 2000)
                 everyday: mount, large, cold, scale (with --files, default: 300000)
                 workday: copy, import, import-again, stat, walk, git-commit, git-status,
-                  walk-aged, remove, rsync, pip-install
+                  walk-aged, remove, rsync, pip-install, chunks, append, sqlite
                 scale-out: speedup, shared, masters
                 fuse: native, kernel, passthrough
                 reads: sample, immutable, start, epoch, flat, headers, ranges, scan, duckdb,
@@ -86,7 +86,8 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
   --systems LIST reads: local, remote (Weir without short-circuit I/O), plain, rclone (default: all)
                 dlio: local, remote, rclone, disk (default: all)
                 loader, and safetensors of throughput: local, remote (default: both)
-                workday: weir, deferred (Weir with defer_commits), seaweedfs, rclone (default: all)
+                workday: weir, deferred (Weir with defer_commits), rootless (Weir started and
+                  mounted by user), seaweedfs, rclone (default: all)
   --users LIST  workday: root, user (default: both)
   --small       workday: use a few dozen files in place of pandas, to try the benchmark itself
   --runs N      reads, loader, workday, throughput: report the median of N runs (default: 3)

@@ -1,15 +1,21 @@
-/** The file systems that `workday` compares. Every user of the machine can reach their mounts. */
-import { spawnSync } from "node:child_process";
-import { mkdir, writeFile } from "node:fs/promises";
+/** The file systems that `workday` compares. Every user can reach their mounts, except that of `rootless`. */
+import { execFile, execFileSync, spawnSync } from "node:child_process";
+import { chown, mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { promisify } from "node:util";
 import { mountedAt } from "../../src/fuse/mount-point.ts";
 import { eventually } from "../../test/support/eventually.ts";
 import { freePorts } from "../../test/support/free-ports.ts";
-import { ControlledProcess } from "../../test/support/local-cluster.ts";
+import { ControlledProcess, programOf } from "../../test/support/local-cluster.ts";
 import { seaweedFs, type System, Weir } from "../everyday/systems.ts";
 import { tool } from "../reads/systems.ts";
 
-export type Mounted = Omit<System, "remount">;
+export interface Mounted extends Omit<System, "remount"> {
+  /** The path of the mount namespace that has the mount, if it is not this process's. */
+  readonly namespace?: string;
+  /** Runs a program as the only user who can enter the mount, and returns its output. */
+  asOwner?(...words: string[]): Promise<string>;
+}
 
 interface Place {
   /** An empty directory for the system's state. */
@@ -25,6 +31,7 @@ const settleTimeoutMs = 1_800_000;
 export const systems: Readonly<Record<string, (place: Place) => Mounted>> = {
   weir: (place) => weir(place, {}),
   deferred: (place) => weir(place, { WEIR_FUSE_DEFER_COMMITS: "true" }),
+  rootless,
   seaweedfs: ({ home }) => seaweedFs(home),
   rclone,
 };
@@ -36,17 +43,75 @@ function weir({ home, bucket }: Place, environment: Record<string, string>): Mou
     mountPoint: join(cluster.mountPoint, "s3"),
     async start() {
       await cluster.start();
-      const flags: string[] = [];
-      for (const [name, value] of Object.entries(bucket.options)) {
-        await writeFile(join(home, name), value, { mode: 0o600 });
-        flags.push("--option", `${name}=@file:${join(home, name)}`);
-      }
-      await cluster.command("fs", "mount", "/s3", bucket.uri, ...flags);
+      await cluster.command(...(await mountArguments({ home, bucket, uid: 0 })));
     },
     async settle() {
       await eventually("write-back", isWrittenBack, settleTimeoutMs, 2000);
     },
     destroy: () => cluster.destroy(),
+  };
+}
+
+/** Writes the bucket's options to files that only `uid` can read, and returns the command to mount it. */
+async function mountArguments({ home, bucket, uid }: Place): Promise<string[]> {
+  const words = ["fs", "mount", "/s3", bucket.uri];
+  for (const [name, value] of Object.entries(bucket.options)) {
+    await writeFile(join(home, name), value, { mode: 0o600 });
+    await chown(join(home, name), uid, uid);
+    words.push("--option", `${name}=@file:${join(home, name)}`);
+  }
+  return words;
+}
+
+/**
+ * `weir start` as an ordinary user. The host's `/dev/fuse` and the repository may be closed to that
+ * user, so a private mount namespace provides both.
+ */
+function rootless(place: Place): Mounted {
+  const { home, uid } = place;
+  const script = `cd "$0"; mkdir dev weir; mount --bind "$1" weir
+    mount -t tmpfs none dev; mknod -m 666 dev/fuse c 10 229; mount --bind dev/fuse /dev/fuse
+    echo READY {}; exec sleep infinity`;
+  const holder = new ControlledProcess({
+    name: "namespace",
+    command: "unshare",
+    args: ["--mount", "sh", "-ec", script, home, join(import.meta.dirname, "../..")],
+    logPath: join(home, "namespace.log"),
+    environment: {},
+  });
+  const namespace = () => `/proc/${holder.pid}/ns/mnt`;
+  const entering = (words: readonly string[]) => [
+    ...[`--mount=${namespace()}`, "setpriv", `--reuid=${uid}`, `--regid=${uid}`, "--clear-groups"],
+    ...["env", `--chdir=${home}`, "--unset=WEIR_CONFIG", `HOME=${home}`, ...words],
+  ];
+  const asOwner = async (...words: string[]) =>
+    (await promisify(execFile)("nsenter", entering(words))).stdout;
+  const cli = [process.execPath, ...programOf("cli", join(home, "weir"))];
+  const isWrittenBack = async () => (await asOwner(...cli, "writeback", "ls", "--json")) === "[]\n";
+  return {
+    mountPoint: join(home, "mnt/s3"),
+    get namespace() {
+      return namespace();
+    },
+    asOwner,
+    async start() {
+      await chown(home, uid, uid);
+      holder.start();
+      await holder.ready();
+      await asOwner(...cli, "start", "--detach", "--ports", "auto");
+      await asOwner(...cli, ...(await mountArguments(place)));
+    },
+    async settle() {
+      await eventually("write-back", isWrittenBack, settleTimeoutMs, 2000);
+    },
+    destroy() {
+      try {
+        execFileSync("nsenter", entering([...cli, "stop"]));
+        execFileSync("nsenter", entering([...cli, "destroy", "--yes"]));
+      } finally {
+        holder.signal("SIGKILL");
+      }
+    },
   };
 }
 

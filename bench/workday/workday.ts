@@ -20,7 +20,14 @@ import { type Mounted, systems } from "./systems.ts";
 const latencyMs = 30;
 /** A little more than Weir's default sync interval. */
 const agingMs = 65_000;
-const uids: Readonly<Record<string, number>> = { root: 0, user: 4242 };
+/** `user` is daemon, because `fusermount3` needs a user with a name. */
+const uids: Readonly<Record<string, number>> = { root: 0, user: 1 };
+/** How the figures of each of Weir's systems are named and described. */
+const variants = {
+  weir: { suffix: "", setup: "defaults" },
+  deferred: { suffix: "-deferred", setup: "defer_commits" },
+  rootless: { suffix: "-rootless", setup: "defaults, without root" },
+};
 const peers = {
   seaweedfs: { suffix: "", name: "SeaweedFS, one replica, no bucket" },
   rclone: { suffix: "-rclone", name: "rclone mount, full cache" },
@@ -39,6 +46,9 @@ const cases: Readonly<Record<string, { needs: readonly string[]; writes?: true }
   remove: { needs: ["copy"], writes: true },
   rsync: { needs: [], writes: true },
   "pip-install": { needs: [], writes: true },
+  chunks: { needs: [], writes: true },
+  append: { needs: [], writes: true },
+  sqlite: { needs: [], writes: true },
 };
 
 /** `cpuSeconds` is that of the whole machine. */
@@ -62,7 +72,9 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
   const users = chosen(options.users, Object.keys(uids));
   const names = chosen(options.systems, Object.keys(systems));
   if (names.every((name) => name in peers))
-    throw new Error("expected weir or deferred in --systems");
+    throw new Error("expected weir, deferred or rootless in --systems");
+  if (options.systems.includes("rootless") && !users.includes("user"))
+    throw new Error("expected user in --users, because root cannot enter the mount of rootless");
   const prefix = execFileSync("sh", [join(import.meta.dirname, "install.sh")], {
     stdio: ["ignore", "pipe", "inherit"],
     encoding: "utf8",
@@ -83,6 +95,7 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
       const plan = { ...options, only, user, prefix, tools };
       const results = new Map<string, Medians>();
       for (const name of names) {
+        if (name === "rootless" && user === "root") continue;
         const home = join(directory, `${name}-${user}`);
         await mkdir(home);
         const bucket = (await store.createBucket()).target(`http://127.0.0.1:${far.address}`);
@@ -105,12 +118,14 @@ async function measure(label: string, system: Mounted, plan: Plan): Promise<Medi
   const needed = only.flatMap((name) => [name, ...cases[name]!.needs]);
   for (let round = 1; round <= runs; round++) {
     const directory = join(system.mountPoint, `run-${round}`);
-    await mkdir(directory);
-    await chown(directory, uids[user]!, uids[user]!);
+    if (system.asOwner === undefined) {
+      await mkdir(directory);
+      await chown(directory, uids[user]!, uids[user]!);
+    } else await system.asOwner("mkdir", directory);
     for (const [name, { writes }] of Object.entries(cases)) {
       if (!needed.includes(name)) continue;
       if (name === "walk-aged") await sleep(agingMs);
-      const sample = await runCase(name, directory, plan);
+      const sample = await runCase(name, directory, plan, system.namespace);
       // A whole run takes many minutes, so show each case as it ends.
       process.stderr.write(`${label} ${user} ${round} ${name} ${JSON.stringify(sample)}\n`);
       samples.set(name, [...(samples.get(name) ?? []), sample]);
@@ -122,27 +137,33 @@ async function measure(label: string, system: Mounted, plan: Plan): Promise<Medi
 }
 
 /** The repository may be closed to other users, so they get the tools through a private bind mount. */
-async function runCase(name: string, directory: string, plan: Plan): Promise<Sample> {
+async function runCase(
+  name: string,
+  directory: string,
+  plan: Plan,
+  namespace = "/proc/self/ns/mnt",
+): Promise<Sample> {
   const { prefix, tools, user, small } = plan;
   const workload = await readFile(join(import.meta.dirname, "workload.py"));
   const words = [
+    ...[`--mount=${namespace}`, "unshare"],
     ...["--mount", "sh", "-ec", 'mount --bind "$0" "$1"; shift; exec "$@"', prefix, tools],
     ...["setpriv", `--reuid=${uids[user]}`, `--regid=${uids[user]}`, "--clear-groups"],
     ...[`${tools}/bin/python`, "-", name, directory, small ? "small" : "full"],
   ];
   const env = { PATH: `${tools}/bin:${process.env["PATH"]}`, HOME: "/nonexistent" };
-  const running = promisify(execFile)("unshare", words, { cwd: "/", env, timeout: 3_600_000 });
+  const running = promisify(execFile)("nsenter", words, { cwd: "/", env, timeout: 3_600_000 });
   running.child.stdin!.end(workload);
   return JSON.parse((await running).stdout) as Sample;
 }
 
-/** Returns figures named `CASE[-deferred][-user][-rclone]`. */
+/** Returns figures named `CASE[-deferred|-rootless][-user][-rclone]`. */
 function figuresOf(results: ReadonlyMap<string, Medians>, { user, runs, small }: Plan): Figure[] {
-  return ["weir", "deferred"].flatMap((system) =>
+  return Object.entries(variants).flatMap(([system, variant]) =>
     [...(results.get(system) ?? [])].flatMap(([name, { seconds, cpuSeconds }]) => {
-      const title = `${name}${system === "weir" ? "" : "-deferred"}${user === "root" ? "" : "-user"}`;
+      const title = `${name}${variant.suffix}${user === "root" ? "" : "-user"}`;
       const setup = [
-        `weir start, ${system === "weir" ? "defaults" : "defer_commits"}`,
+        `weir start, ${variant.setup}`,
         `MinIO ${latencyMs} ms away`,
         `${small ? "small tree" : "pandas"} as ${user}`,
         `median of ${runs}`,

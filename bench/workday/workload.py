@@ -2,9 +2,10 @@
 
   workload.py CASE DIR full|small
 
-Run it with the Python of install.sh. All cases but rsync and pip-install work on the tree that `copy` leaves.
+Run it with the Python of install.sh. The cases from import to remove work on the tree that `copy` leaves.
 """
-import json, os, subprocess, sys, sysconfig, time
+import json, os, sqlite3, subprocess, sys, sysconfig, time, uuid
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 # The package that is copied, its part for git and rsync, and the wheel that pip installs.
@@ -15,6 +16,7 @@ source = Path(sysconfig.get_path("purelib")) / package
 packages = root / "team/project/env/lib/python3/site-packages"
 repository = packages / package / part
 source_names = len(list(source.rglob("*")))
+shrink = 10 if sys.argv[3] == "small" else 1
 
 
 def machine_seconds():
@@ -61,6 +63,38 @@ def pip_install():
           "--find-links", f"{sys.prefix}/wheels", "--prefix", root / "installed", wheel)
 
 
+def chunks():
+    """Makes the calls of zarr's LocalStore, for an array with 100 chunks in each row."""
+    data = os.urandom(256 * 1024)
+
+    def store(index):
+        path = root / f"array/c/{index // 100}/{index % 100}"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        partial = path.with_suffix(f".{uuid.uuid4().hex}.partial")
+        partial.write_bytes(data)
+        partial.replace(path)
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(store, range(1000 // shrink)))
+    run("sync", root)
+
+
+def append():
+    for step in range(500 // shrink):
+        with open(root / "train.log", "a") as log:
+            log.write(f"step {step} loss {1 / (step + 1):.6f}\n")
+    run("sync", root)
+
+
+def transactions():
+    database = sqlite3.connect(root / "runs.db", isolation_level=None)
+    database.execute("create table steps (step integer primary key, loss real)")
+    for step in range(100 // shrink):
+        database.execute("insert into steps values (?, ?)", (step, 1 / (step + 1)))
+    database.close()
+    run("sync", root)
+
+
 CASES = {
     "copy": lambda: write("cp", "-a", source, packages),
     "import": import_package,
@@ -73,6 +107,9 @@ CASES = {
     "remove": lambda: write("rm", "-rf", root / "team"),
     "rsync": lambda: write("rsync", "-a", source / part, root / "synced"),
     "pip-install": pip_install,
+    "chunks": chunks,
+    "append": append,
+    "sqlite": transactions,
 }
 
 if case == "copy":

@@ -261,7 +261,7 @@ done
 if [ "$failed" = no ] && lacks_fuse_binding; then
   echo "Compiling fuse-native …"
   sh scripts/build-fuse-native.sh "$fuse_binding" ||
-    complain "Warning: without fuse-native, only root can mount Weir"
+    complain "Warning: without fuse-native, mounts cannot fall back to libfuse"
 fi
 
 # --- the FUSE device ---

@@ -57,7 +57,7 @@ export function mountStrikes(mounts: readonly ClientMount[]) {
     },
     "restart-fuse": async (random) => {
       const { supervisor, mountPoint } = one(mounts, random);
-      const restarting = requestRestart(mountAt(mountPoint)!.device);
+      const restarting = requestRestart(mountAt(mountPoint)!);
       const heal = async () => {
         const outcome = await restarting;
         if ("error" in outcome) throw new Error(outcome.error);

@@ -108,7 +108,10 @@ export class ControlFiles extends DerivedFiles {
     if (inode === inodes.accesslog) {
       // Under `all_squash`, the kernel does not check the file's mode.
       if (this.#caller !== "superuser" && ![0, statusOf(inode).uid].includes(this.#caller.uid)) {
-        throw new WeirError("PermissionDenied", "Cannot read the access log: only root may");
+        throw new WeirError(
+          "PermissionDenied",
+          "Cannot read the access log: only root and the mount's owner may",
+        );
       }
       const log = activity.openLog();
       return readOnlyHandle(

@@ -11,4 +11,4 @@ const supervisor = new Supervisor({
   exit: (status) => process.exit(status),
 });
 onStopSignal(() => supervisor.stop());
-supervisor.start();
+void supervisor.start();

@@ -14,6 +14,7 @@ import type { Logger } from "../lib/logger.ts";
 import type { Metrics } from "../metrics/registry.ts";
 import type { PathSource } from "./access-log/tracer.ts";
 import { Activity } from "./activity.ts";
+import { needsFusermount } from "./kernel/fusermount.ts";
 import { emptyBacklog } from "./kernel/handover.ts";
 import {
   type KernelConnection,
@@ -55,8 +56,8 @@ export interface StartOptions extends Supervision {
   /** The credentials of the client that the mount uses. */
   readonly credentials?: Pick<Credentials, "user"> | undefined;
   /**
-   * libfuse cannot mount over a mount left by a killed process. If this is set, fail in that case
-   * instead of unmounting the old mount.
+   * Neither libfuse nor an ordinary user can mount over a mount left by a killed process. If this is
+   * set, fail in that case instead of unmounting the old mount.
    */
   readonly keepsDeadMount?: boolean | undefined;
   readonly metrics?: Metrics | undefined;
@@ -100,7 +101,9 @@ export async function startFuse(
   const { mountPoint, readOnly } = config.fuse;
   await checkMachine();
   const shown = await viewOf(fileSystem, config, processCaller(), start.state, start.credentials);
-  if (options.inherited === undefined) await prepareMountPoint(mountPoint, logger, "cover");
+  if (options.inherited === undefined) {
+    await prepareMountPoint(mountPoint, logger, needsFusermount() ? uncovering(start) : "cover");
+  }
   const root = shown instanceof MountView ? shown.root : rootInodeId;
   const { metrics, pathOf } = start;
   const activity = new Activity(systemClock, metrics, pathOf && { root, pathOf });
@@ -202,6 +205,12 @@ async function mount(
 ): Promise<{ transport: Transport; operations: PosixOperations; connection?: KernelConnection }> {
   const { operationsBy, activity, onLost, logger, start, squashed } = parts;
   const { transport: configured, ...options } = config.fuse;
+  if (options.passthrough === "always" && needsFusermount()) {
+    throw new WeirError(
+      "NotPermitted",
+      "Cannot mount with passthrough=always: it requires root. Hint: use -o passthrough=auto",
+    );
+  }
   let reason = configured === "native" ? "selected by fuse.transport" : kernelUnavailableReason();
   if (reason === undefined) {
     try {
@@ -231,17 +240,30 @@ async function mount(
   if (options.allSquash) {
     throw new WeirError(
       "NotSupported",
-      `Cannot mount with all_squash through libfuse (${reason}). Hint: mount as root with transport=kernel`,
+      `Cannot mount with all_squash through libfuse (${reason}). Hint: use transport=kernel, as root or with user_allow_other in /etc/fuse.conf`,
     );
   }
   await checkFusermount();
-  const ifDead = start.keepsDeadMount === true ? "refuse" : "remove";
-  await prepareMountPoint(options.mountPoint, logger, ifDead);
+  await prepareMountPoint(options.mountPoint, logger, uncovering(start));
   // The binding does not identify callers, so all calls run as this process's user.
   const operations = operationsBy("native");
-  await mountNative(operations.as(processCaller()), options, { activity, logger });
+  await mountNative(operations.as(processCaller()), options, { activity, logger }).catch(
+    (cause: unknown) => {
+      if (configured === "native") throw cause;
+      // libfuse gives no reason, and the first failure often has the same one.
+      const { code, message } = toWeirError(cause, "Cannot mount");
+      throw new WeirError(code, `${message}. The kernel transport failed too: ${reason}`, {
+        cause,
+      });
+    },
+  );
   logger.info({ transport: "native", reason }, "mounted through libfuse");
   return { transport: "native", operations };
+}
+
+/** Returns what to do with a dead mount that cannot be covered. */
+function uncovering({ keepsDeadMount }: StartOptions): "refuse" | "remove" {
+  return keepsDeadMount === true ? "refuse" : "remove";
 }
 
 /** Raises the kernel's read-ahead for the mount. Does nothing unless run as root. */

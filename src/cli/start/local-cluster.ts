@@ -249,9 +249,6 @@ async function prepare(from: {
     { master: config.masters.map(({ name }) => name), worker: workerNames, mount: ["fuse"] },
     options.ports,
   );
-  // Without root, libfuse is a choice and not a problem: the cluster has only this mount.
-  const needsLibfuse = config.fuse.transport === "auto" && process.geteuid?.() !== 0;
-  const transport: Record<string, string> = needsLibfuse ? { WEIR_FUSE_TRANSPORT: "native" } : {};
   const child = (
     part: "master" | "worker" | "fuse" | "gateway",
     name: string,
@@ -293,7 +290,7 @@ async function prepare(from: {
     ),
     gateway: options.gateway === true ? child("gateway", "gateway", [], {}) : undefined,
     mount: options.fuse
-      ? child("fuse", "fuse", ["--mount", layout.mountPoint, "--keep-dead-mount"], transport, () =>
+      ? child("fuse", "fuse", ["--mount", layout.mountPoint, "--keep-dead-mount"], {}, () =>
           prepareMountPoint(layout),
         )
       : undefined,

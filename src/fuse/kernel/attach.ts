@@ -1,10 +1,11 @@
 /**
- * Attaches a FUSE connection to its mount point with mount(8).
+ * Attaches a FUSE connection to its mount point with mount(8), or without root with fusermount3(1).
  *
  * Linux creates a connection's root inode before FUSE_INIT enables ACLs, and so marks it
  * ACL_DONT_CACHE (`fuse_init_inode`). Every path of a user who does not own the root would cost a
  * GETXATTR. A mount for several users therefore starts in a private directory. After FUSE_INIT, a
- * second node of the root directory, the root alias, is bind-mounted at the mount point.
+ * second node of the root directory, the root alias, is bind-mounted at the mount point. Only root can
+ * do that.
  */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -19,10 +20,15 @@ import { isWeirMount, mountTable, rootAliasName } from "../../lib/os/mount-table
 import { unmount } from "../../lib/os/unmount.ts";
 import { mountedAt } from "../mount-point.ts";
 import type { Device } from "./device.ts";
+import { needsFusermount, receiveDevice } from "./fusermount.ts";
 
 const mountTimeoutMs = 10_000;
 
-type AttachOptions = Omit<Config["fuse"], "transport"> & { readonly logger: Logger };
+type AttachOptions = Omit<Config["fuse"], "transport"> & {
+  readonly logger: Logger;
+  /** See `Supervision.descriptor`. */
+  readonly descriptor: number | undefined;
+};
 
 export interface Attachment {
   /** `major:minor` in the kernel's mount table. */
@@ -38,7 +44,7 @@ export interface Attachment {
 export async function attach(device: Device, options: AttachOptions): Promise<Attachment> {
   const { mountPoint, allowOther, allSquash, logger } = options;
   try {
-    if (allowOther && !allSquash) return await attachAlias(device, options);
+    if (allowOther && !allSquash && !needsFusermount()) return await attachAlias(device, options);
   } catch (error) {
     const { message: reason } = toWeirError(error, "Cannot use a temporary directory");
     logger.warn({ reason }, "the kernel may ask for the root's ACL on every path");
@@ -93,11 +99,6 @@ async function removeStaging(staging: string, logger: Logger): Promise<void> {
 async function mountDevice(device: Device, options: AttachOptions): Promise<string | undefined> {
   const { mountPoint, allowOther, allSquash, readOnly, noExec, source } = options;
   const settings = [
-    // /dev/fuse is passed to mount(8) as descriptor 3.
-    "fd=3",
-    "rootmode=40000",
-    "user_id=0",
-    "group_id=0",
     // With `all_squash`, turn off the kernel's permission checks. They would use the caller's own
     // uid, but every call runs as the token's user.
     ...(allSquash ? [] : ["default_permissions"]),
@@ -109,13 +110,31 @@ async function mountDevice(device: Device, options: AttachOptions): Promise<stri
     ...(readOnly ? ["ro"] : []),
     ...(noExec ? ["noexec"] : []),
   ];
-  await runMount(["-t", "fuse", "-o", settings.join(), source], mountPoint, [device.descriptor]);
+  // Each program gets its descriptor as number 3.
+  if (needsFusermount()) {
+    const all = [...settings, `fsname=${source.replace(/[\\,]/g, "\\$&")}`];
+    await receiveDevice({ device: device.descriptor, supervisor: options.descriptor }, (socket) =>
+      runProgram(["fusermount3", "-o", all.join(), "--"], mountPoint, [socket]),
+    );
+  } else {
+    const all = ["fd=3", "rootmode=40000", "user_id=0", "group_id=0", ...settings];
+    await runMount(["-t", "fuse", "-o", all.join(), source], mountPoint, [device.descriptor]);
+  }
   return (await mountedAt(mountPoint))?.device;
 }
 
-async function runMount(args: string[], mountPoint: string, passed: number[] = []): Promise<void> {
+function runMount(args: string[], mountPoint: string, passed: number[] = []): Promise<void> {
   // Without -c, mount(8) examines the mount point, which fails if a dead mount is there.
-  const child = spawn("mount", ["-ic", ...args, mountPoint], {
+  return runProgram(["mount", "-ic", ...args], mountPoint, passed);
+}
+
+async function runProgram(
+  [program, ...args]: [string, ...string[]],
+  mountPoint: string,
+  passed: number[],
+): Promise<void> {
+  const child = spawn(program, [...args, mountPoint], {
+    env: { ...process.env, _FUSE_COMMFD: "3" },
     stdio: ["ignore", "ignore", "pipe", ...passed],
     timeout: mountTimeoutMs,
     killSignal: "SIGKILL",
@@ -129,7 +148,7 @@ async function runMount(args: string[], mountPoint: string, passed: number[] = [
   try {
     [status] = (await once(child, "close")) as unknown[];
   } catch (cause) {
-    throw toWeirError(cause, `${operation} with mount(8)`);
+    throw toWeirError(cause, `${operation} with ${program}`);
   }
   if (status !== 0) throw new WeirError("Unavailable", `${operation}: ${stderr.trim()}`);
 }

@@ -43,7 +43,7 @@ export interface DeviceListener {
 }
 
 export class Device {
-  /** The open descriptor of /dev/fuse. mount(8) inherits it and passes it to the kernel. */
+  /** The open descriptor of /dev/fuse. mount(8) inherits it; see also fusermount.ts. */
   readonly descriptor: number;
   /** Whether other threads send large replies. */
   usesThreads = false;

@@ -1,4 +1,4 @@
-/** The kernel transport: passes /dev/fuse to mount(8) and serves the FUSE protocol directly. */
+/** The kernel transport: mounts /dev/fuse and serves the FUSE protocol directly. */
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -11,6 +11,7 @@ import { backingCallsOf } from "./backing-calls.ts";
 import { Buffers } from "./buffers.ts";
 import { type CLibrary, loadCLibrary } from "../../lib/os/libc.ts";
 import { Device, streamBinding } from "./device.ts";
+import { isDeviceSocket, needsFusermount } from "./fusermount.ts";
 import type { Backlog } from "./handover.ts";
 import { PageDropper } from "./caching/page-dropper.ts";
 import { KernelServer, type KernelServerOptions } from "./server.ts";
@@ -26,7 +27,10 @@ const saveEveryMs = 500;
 
 /** State that a serving process receives from its supervisor. */
 export interface Supervision {
-  /** The inherited descriptor of /dev/fuse. If undefined, this process opens the device itself. */
+  /**
+   * The inherited descriptor of /dev/fuse, or of the socket that stands in for it (fusermount.ts).
+   * If undefined, this process opens the device itself.
+   */
   readonly descriptor: number | undefined;
   readonly state: SavedState;
   readonly backlog: Backlog;
@@ -65,7 +69,6 @@ export interface KernelMountOptions extends Supervision, Omit<Config["fuse"], "t
 /** Returns the reason why this transport is unavailable, or undefined if it is usable. */
 export function kernelUnavailableReason(): string | undefined {
   if (process.platform !== "linux") return "it requires Linux";
-  if (process.geteuid?.() !== 0) return "it requires root";
   try {
     streamBinding();
     return undefined;
@@ -90,7 +93,8 @@ export async function mountKernel(
   const library = await cLibrary(logger);
   const { dataThreads = defaultDataThreads(), shortCircuit } = options.client;
   const splicer = library && shortCircuit ? new Splicer(library, logger) : undefined;
-  const device = new Device(buffers, splicer, options.descriptor);
+  const { descriptor } = options;
+  const device = new Device(buffers, splicer, isDeviceSocket(descriptor) ? undefined : descriptor);
   device.usesThreads = dataThreads > 0;
   let attachment: Attachment | undefined;
   try {
@@ -108,7 +112,9 @@ export async function mountKernel(
   const lifetimes = { nameMs, attributesMs: kernelCacheMs };
   const { device: deviceNumber, hasRootAlias } = inherited ?? attachment!;
   const dropper = new PageDropper(deviceNumber);
-  const calls = options.passthrough === "off" ? undefined : library && backingCallsOf(library);
+  // The kernel accepts backing files only from root.
+  const mayPass = options.passthrough !== "off" && !needsFusermount();
+  const calls = mayPass ? library && backingCallsOf(library) : undefined;
   const includesMutable = options.passthrough === "always";
   const passing = calls && { calls, includesMutable, device: device.descriptor, logger };
   const onPassed = () => {

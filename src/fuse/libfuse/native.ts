@@ -72,7 +72,7 @@ function loadFuse(): FuseClass {
 function loadProblem(cause: unknown): string {
   const { code } = cause as { code?: unknown };
   if (process.arch !== "x64" && code !== "ERR_DLOPEN_FAILED") {
-    return `the package fuse-native has no binary for ${process.arch}; mount as root with the kernel transport, or compile it in a clone of Weir: npm ci --ignore-scripts && sh scripts/setup.sh`;
+    return `the package fuse-native has no binary for ${process.arch}; use the kernel transport, or compile it in a clone of Weir: npm ci --ignore-scripts && sh scripts/setup.sh`;
   }
   return code === "MODULE_NOT_FOUND"
     ? "the package fuse-native is not installed; run `npm install` again and check its output for the cause"

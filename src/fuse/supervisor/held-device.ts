@@ -4,6 +4,8 @@
  */
 import { closeSync, constants, openSync, readSync, writeSync } from "node:fs";
 import { errnoOf } from "../../lib/errors.ts";
+import { DescriptorPassing } from "../../lib/os/descriptor-passing.ts";
+import { loadCLibrary } from "../../lib/os/libc.ts";
 import { maxBytes } from "../kernel/device.ts";
 import { type Backlog, possiblyUnanswered } from "../kernel/handover.ts";
 import { emptyReply, seal } from "../kernel/protocol/replies.ts";
@@ -18,6 +20,29 @@ const notifyResend = 7;
  */
 const notConnected = -107;
 const maxRefusalsPerTurn = 1000;
+
+/** A socket over which an ordinary user's supervisor gets the device; see kernel/fusermount.ts. */
+export interface DeviceSocket {
+  /** The serving process's end. */
+  readonly descriptor: number;
+  /** Returns the device if it has been sent, and closes the socket. Call it once. */
+  receive(): HeldDevice | undefined;
+}
+
+/** Returns undefined without koffi, in which case the serving process falls back to libfuse. */
+export async function openDeviceSocket(): Promise<DeviceSocket | undefined> {
+  const library = await loadCLibrary().catch(() => undefined);
+  if (library === undefined) return undefined;
+  const passing = new DescriptorPassing(library);
+  const [own, descriptor] = passing.socketPair();
+  const receive = () => {
+    const device = passing.receive(own);
+    closeSync(own);
+    closeSync(descriptor);
+    return device === undefined ? undefined : new HeldDevice(device);
+  };
+  return { descriptor, receive };
+}
 
 export class HeldDevice {
   readonly descriptor: number;

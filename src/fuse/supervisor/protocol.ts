@@ -12,7 +12,7 @@ export const servedHandoverVersions: readonly number[] = [handoverVersion];
 
 /**
  * File descriptors that the supervisor passes to the FUSE server process: the channel for saving
- * its state, and /dev/fuse.
+ * its state, and /dev/fuse or the socket that stands in for it (kernel/fusermount.ts).
  */
 export const inheritedDescriptor = { state: 4, device: 5 } as const;
 
@@ -28,7 +28,7 @@ export interface Serving {
 export interface Inheritance {
   /** The supervisor's `handoverVersion`. */
   readonly version: number;
-  /** False if the supervisor could not open /dev/fuse. */
+  /** False if the supervisor has neither /dev/fuse nor a socket to receive it from. */
   readonly hasDevice: boolean;
   readonly entries: SavedEntries;
   readonly backlog: Backlog;

@@ -17,10 +17,11 @@ import { listenForRestarts, type RestartOutcome } from "../../lib/os/mount-contr
 import { isWeirMount, mountTable } from "../../lib/os/mount-table.ts";
 import { nodeArguments } from "../../lib/package.ts";
 import { reportReady } from "../../lib/os/process.ts";
+import { needsFusermount } from "../kernel/fusermount.ts";
 import { emptyBacklog } from "../kernel/handover.ts";
 import { removeDeadMounts } from "../mount-point.ts";
 import { collectInto, SavedState } from "../saved-state.ts";
-import { HeldDevice } from "./held-device.ts";
+import { type DeviceSocket, HeldDevice, openDeviceSocket } from "./held-device.ts";
 import {
   handoverVersion,
   inheritedDescriptor,
@@ -68,7 +69,9 @@ interface Server {
 export class Supervisor {
   readonly #options: SupervisorOptions;
   readonly #entries = new Map<string, string>();
-  #device = HeldDevice.open();
+  #device: HeldDevice | undefined;
+  /** Without root, this stands in for `#device` until the first process has mounted. */
+  #socket: DeviceSocket | undefined;
   #backlog = emptyBacklog();
   /** Set once the first process has mounted. */
   #mount: Serving | undefined;
@@ -85,7 +88,9 @@ export class Supervisor {
     this.#options = options;
   }
 
-  start(): void {
+  async start(): Promise<void> {
+    if (needsFusermount()) this.#socket = await openDeviceSocket();
+    else this.#device = HeldDevice.open();
     this.#startSuccessor();
   }
 
@@ -106,8 +111,9 @@ export class Supervisor {
 
   #startSuccessor(): void {
     if (this.#successor !== undefined || this.#isStopping) return;
+    const device = (this.#device ?? this.#socket)?.descriptor;
     const child = spawn(process.execPath, [...nodeArguments("fuse/serve"), ...this.#options.args], {
-      stdio: ["ignore", "inherit", "inherit", "ipc", "pipe", this.#device?.descriptor ?? "ignore"],
+      stdio: ["ignore", "inherit", "inherit", "ipc", "pipe", device ?? "ignore"],
       // These threads read local disks, and copy large replies to the kernel.
       env: { UV_THREADPOOL_SIZE: "16", ...process.env },
     });
@@ -167,7 +173,7 @@ export class Supervisor {
     this.#stopRefusing();
     [this.#active, this.#successor] = [server, undefined];
     server.phase = "restoring";
-    const hasDevice = this.#device !== undefined;
+    const hasDevice = (this.#device ?? this.#socket) !== undefined;
     const inheritance = { hasDevice, entries: [...this.#entries], backlog: this.#backlog };
     send(server, { kind: "serve", version: handoverVersion, ...inheritance });
   }
@@ -175,6 +181,8 @@ export class Supervisor {
   async #onMounted(mount: Serving): Promise<void> {
     this.#mount = mount;
     const { mountPoint, transport, device, pid, metricsUrl } = mount;
+    this.#device ??= this.#socket?.receive();
+    this.#socket = undefined;
     if (transport === "native") this.#closeDevice();
     else if (device !== undefined) {
       await listenForRestarts(device, () => this.#restart()).catch((error: unknown) => {

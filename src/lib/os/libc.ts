@@ -10,6 +10,8 @@ export interface CLibrary {
   declare(declaration: string): (...args: unknown[]) => number;
   /** Like `declare`, but the function runs on one of libuv's threads, and cannot be variadic. */
   declareAsync(declaration: string): (...args: unknown[]) => Promise<number>;
+  /** Returns the address of an array's memory, for use in a C structure. */
+  addressOf(array: ArrayBufferView): bigint;
   /** Returns the errno of the last call. */
   errno(): number;
 }
@@ -23,6 +25,7 @@ export async function loadCLibrary(): Promise<CLibrary> {
       declare: (declaration) => library.func(declaration),
       declareAsync: (declaration) =>
         promisify(library.func(declaration).async) as ReturnType<CLibrary["declareAsync"]>,
+      addressOf: (array) => koffi.address(array),
       errno: () => koffi.errno(),
     };
   } catch (cause) {

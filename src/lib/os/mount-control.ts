@@ -1,13 +1,22 @@
 /**
  * The socket by which `weir fuse restart` reaches a mount's supervisor. Connecting requests the
- * restart, and the outcome comes back as JSON. Only root can enter the socket's directory.
+ * restart, and the outcome comes back as JSON. Only the mount's owner and root can enter the
+ * socket's directory.
  */
 import { once } from "node:events";
-import { chmodSync, mkdirSync, rmSync } from "node:fs";
+import { rmSync } from "node:fs";
 import { connect, createServer, type Server } from "node:net";
 import { text } from "node:stream/consumers";
+import type { Mounted } from "./mount-table.ts";
+import { makePrivateDirectory } from "./private-files.ts";
 
-const directory = "/run/weir/control";
+/**
+ * Returns the directory of a user's sockets. It ignores the environment, which differs between a
+ * batch job and a login. A home directory would not do either, because several machines share it.
+ */
+function directoryOf(uid = 0): string {
+  return uid === 0 ? "/run/weir/control" : `/tmp/weir-control-${uid}`;
+}
 
 /** The pid of the new process that serves the mount, or the reason why the restart failed. */
 export type RestartOutcome = { readonly pid: number } | { readonly error: string };
@@ -20,8 +29,8 @@ export async function listenForRestarts(
   device: string,
   restart: () => Promise<RestartOutcome>,
 ): Promise<Server> {
-  mkdirSync(directory, { recursive: true, mode: 0o700 });
-  chmodSync(directory, 0o700);
+  const directory = directoryOf(process.getuid?.());
+  makePrivateDirectory(directory);
   // Remove any existing socket. It was left by an earlier mount whose device number the kernel has
   // reused.
   rmSync(`${directory}/${device}`, { force: true });
@@ -33,12 +42,14 @@ export async function listenForRestarts(
   return server;
 }
 
-/** Restarts the serving process of the mount on `device` and waits for the outcome. */
-export async function requestRestart(device: string): Promise<RestartOutcome> {
+/** Restarts the serving process of a mount and waits for the outcome. */
+export async function requestRestart({ device, user }: Mounted): Promise<RestartOutcome> {
+  const directory = directoryOf(user);
   try {
     return JSON.parse(await text(connect(`${directory}/${device}`))) as RestartOutcome;
   } catch (error) {
-    if ((error as NodeJS.ErrnoException).code === "EACCES") return { error: "run it as root" };
+    if ((error as NodeJS.ErrnoException).code === "EACCES")
+      return { error: "run it as root or as the mount's owner" };
     return {
       error:
         "the mount's supervisor process does not answer; for a mount in a container, run weir fuse restart in that container",

@@ -269,14 +269,15 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     }
   });
 
-  it("falls back to libfuse and fusermount for non-root users, and logs why [needs: root]", async () => {
+  it("falls back to libfuse for a user without fusermount3, and logs why [needs: root]", async () => {
     const home = join(directory, "nobody");
     // /dev/fuse is usually world-accessible. To avoid changing the host where it is not, the user
     // gets a private device in a mount namespace. The read capability gives access to the source
     // code.
     const script = `
       mkdir ${home}; mount -t tmpfs none ${home}; mknod -m 666 ${home}/fuse c 10 229; mount --bind ${home}/fuse /dev/fuse
-      exec setpriv --reuid ${nobody} --regid ${nobody} --clear-groups --inh-caps +dac_read_search --ambient-caps +dac_read_search "$@"`;
+      ln -s "$(command -v fusermount)" ${home}/
+      exec setpriv --reuid ${nobody} --regid ${nobody} --clear-groups --inh-caps +dac_read_search --ambient-caps +dac_read_search env PATH=${home} "$@"`;
     const program = [process.execPath, ...programOf("fuse"), "--config", cluster.configPath];
     const own = new ControlledProcess({
       name: "unprivileged",
@@ -289,7 +290,10 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     own.start();
     try {
       await own.ready(60_000);
-      assert.match(await own.log(), /"transport":"native","reason":"it requires root"/);
+      assert.match(
+        await own.log(),
+        /"transport":"native","reason":"Cannot mount .* with fusermount3/,
+      );
       const there = `nsenter --target ${String(own.pid)} --mount --setuid ${nobody} --setgid ${nobody}`;
       const said = await sh(
         `${there} sh -euc 'cd ${home}/mnt; echo mine > for-all/f; cat for-all/f; ! touch roots'`,

@@ -202,8 +202,8 @@ describe("a monitored cluster [needs: prometheus] [needs: fuse]", function () {
   });
 
   it("keeps a mount's port when its process is replaced [needs: root]", async () => {
-    const { device } = (await mountedAt(join(directory, "mnt")))!;
-    assert("pid" in (await requestRestart(device)));
+    const mounted = (await mountedAt(join(directory, "mnt")))!;
+    assert("pid" in (await requestRestart(mounted)));
     await untilReadiness("fuse", /^ok/);
   });
 

@@ -119,12 +119,10 @@ describe("a cluster's metadata layer [needs: fuse]", function () {
     ].join("\n");
     assert.equal(await fs("acl", "/acl"), head + access + defaults);
     assert.match(await fs("ls", "/"), /drwxrwxr-x\+ .* acl\n/);
-    // A default ACL overrides the umask. With libfuse, the kernel has already applied the umask to
-    // the mode.
+    // A default ACL overrides the umask.
     await sh("umask 002; echo x > acl/file; mkdir acl/below; umask 077; echo x > acl/private");
     assert.match(await fs("acl", "/acl/file"), /group:2000:rw-\t#effective:r--\nmask::r--\n/);
-    const left = process.getuid?.() === 0 ? /mask::r--\nother::r--\n/ : /mask::---\nother::---\n/;
-    assert.match(await fs("acl", "/acl/private"), left);
+    assert.match(await fs("acl", "/acl/private"), /mask::r--\nother::r--\n/);
     assert.match(await fs("acl", "/acl/below"), /default:group:2000:rw-/);
     await sh("chmod 620 acl/file");
     assert.match(await fs("acl", "/acl/file"), /mask::-w-\nother::---\n/);

@@ -130,8 +130,8 @@ export function mountsText(mounts: readonly FuseMountStatus[]): string {
 async function restartMount(directory: string): Promise<number> {
   const operation = `Cannot restart the mount at "${directory}"`;
   const mount = (await listFuseMounts()).findLast((each) => each.directory === directory);
-  const device = mountAt(directory)?.device;
-  if (mount === undefined || device === undefined) {
+  const mounted = mountAt(directory);
+  if (mount === undefined || mounted === undefined) {
     throw new WeirError(
       "NotFound",
       `${operation}: there is none; \`weir fuse ls\` shows all mounts`,
@@ -145,7 +145,7 @@ async function restartMount(directory: string): Promise<number> {
     const hint = `run \`weir fuse unmount ${shellWord(directory)}\` and mount again`;
     throw new WeirError("NotSupported", `${operation}: ${reason}; ${hint}`);
   }
-  const outcome = await requestRestart(device);
+  const outcome = await requestRestart(mounted);
   if ("error" in outcome) throw new WeirError("Unavailable", `${operation}: ${outcome.error}`);
   return outcome.pid;
 }

@@ -1,9 +1,6 @@
-/**
- * Scripts that configure, stop or damage their cluster, and so cannot share one. Those named `s3-*`
- * are tagged [needs: s3].
- */
+/** Scripts without a bucket that configure, stop or damage their cluster, and so cannot share one. */
 import { addScripts } from "./scripts.ts";
 
 describe("ordinary use of a new cluster [needs: root] [needs: fuse] [needs: programs]", function () {
-  addScripts(this, { folder: "own-cluster", sharesCluster: false });
+  addScripts(this, { folder: "own-cluster", usesS3: false });
 });

@@ -15,10 +15,13 @@ const repository = join(import.meta.dirname, "../..");
 const library = join(import.meta.dirname, "lib.sh");
 const scriptTimeoutMs = 240_000;
 
-/** Adds a test to `suite` for each script in `folder`, which is relative to this file. */
+/**
+ * Adds a test to `suite` for each script in `folder` that is named `s3-*`, or for each other one.
+ * A whole folder in one test file would keep a core busy for half of a CI run.
+ */
 export function addScripts(
   suite: Mocha.Suite,
-  { folder, sharesCluster }: { folder: string; sharesCluster: boolean },
+  { folder, usesS3 }: { folder: "own-cluster" | "shared-cluster"; usesS3: boolean },
 ): void {
   suite.timeout(scriptTimeoutMs + 120_000);
   const environment = { ...process.env };
@@ -30,7 +33,7 @@ export function addScripts(
     bin = mkdtempSync(join(tmpdir(), "weir-bin-"));
     symlinkSync(join(repository, "dist/programs/cli/main.js"), join(bin, "weir"));
     environment["PATH"] = `${bin}:${environment["PATH"] ?? ""}`;
-    if (!sharesCluster) return;
+    if (folder === "own-cluster") return;
     // The shell stops the cluster when its input closes, even if this process is killed.
     const owner = spawn("bash", ["-c", '. "$0"; start >&2; printf %s "$work"; cat', library], {
       env: environment,
@@ -53,11 +56,11 @@ export function addScripts(
   });
 
   for (const name of readdirSync(join(import.meta.dirname, folder)).sort()) {
+    if (name.startsWith("s3-") !== usesS3) continue;
     const script = join(import.meta.dirname, folder, name);
     const claim = readFileSync(script, "utf8").split("\n")[1]!.slice(2);
-    const needsS3 = name.startsWith("s3-");
-    it(`${name}: ${claim}${needsS3 ? " [needs: s3]" : ""}`, async () => {
-      await runScript(script, { ...environment, ...(needsS3 ? await s3Environment() : {}) });
+    it(`${name}: ${claim}${usesS3 ? " [needs: s3]" : ""}`, async () => {
+      await runScript(script, { ...environment, ...(usesS3 ? await s3Environment() : {}) });
     });
   }
 }

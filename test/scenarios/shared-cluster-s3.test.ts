@@ -1,0 +1,6 @@
+/** Scripts with a bucket that run in turn on one cluster. */
+import { addScripts } from "./scripts.ts";
+
+describe("ordinary use with a bucket [needs: root] [needs: fuse] [needs: programs]", function () {
+  addScripts(this, { folder: "shared-cluster", usesS3: true });
+});

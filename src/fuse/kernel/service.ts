@@ -510,7 +510,8 @@ export class Service {
     if (inode !== undefined) {
       const { generationOf } = this.#lifetimes;
       const status = this.#shown(header, await this.#own.files.getStatus(inode));
-      return { reply: entryReply(status, { ...uncached, generationOf }) };
+      const shown = this.#dropper.disguise(pid, status) ?? status;
+      return { reply: entryReply(shown, { ...uncached, generationOf }) };
     }
     if (this.#isAboveAlias(header)) {
       if (name !== rootAliasName) return { ...done, errno: errnoOf.NotFound };
@@ -856,7 +857,9 @@ export class Service {
 
   #attributes(header: Header, status: FileStatus): KernelResponse {
     this.#directories.note(status);
-    return { reply: attrReply(this.#shown(header, status), this.#lifetimes) };
+    const shown = this.#shown(header, status);
+    const disguised = this.#dropper.disguise(header.pid, shown);
+    return { reply: attrReply(disguised ?? shown, disguised ? uncached : this.#lifetimes) };
   }
 
   #entry(header: Header, status: FileStatus, lifetimes = this.#lifetimes): KernelResponse {

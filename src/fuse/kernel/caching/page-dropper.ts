@@ -7,9 +7,12 @@
  */
 import { type ChildProcess, spawn } from "node:child_process";
 import { join } from "node:path";
+import { processCaller } from "../../../client/caller.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import { mountTable } from "../../../lib/os/mount-table.ts";
+import { mayAccess, permission } from "../../../rpc/inode-rules/access.ts";
+import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 
 const prefix = ".weir-pages-";
 const script = 'while read -r path; do if true <"$path"; then echo 1; else echo 0; fi; done';
@@ -39,6 +42,22 @@ export class PageDropper {
    */
   isShell(pid: number): boolean {
     return pid === this.#shell?.pid;
+  }
+
+  /**
+   * Returns attributes with which the kernel lets the shell open a file, or undefined if `pid` needs
+   * no such help. The kernel must not cache them.
+   *
+   * Without root, the shell has only the rights of the mount's owner. A program can hold a file that
+   * this user may not read, and must still be able to lock it. So the shell is told that it owns the
+   * file, which grants nothing to any other user.
+   */
+  disguise(pid: number, status: FileStatus): FileStatus | undefined {
+    if (!this.isShell(pid) || status.kind !== "file") return undefined;
+    const self = processCaller();
+    const mayRead = status.hasAcl !== true && mayAccess(self, status, permission.read);
+    if (self.uid === 0 || mayRead) return undefined;
+    return { ...status, uid: self.uid, mode: status.mode | 0o400 };
   }
 
   /** @throws WeirError `Unavailable` if the shell cannot open the file */

@@ -209,8 +209,8 @@ security:
 fuse:
   # Empty directory to mount on. It is created if missing.
   mountPoint: /mnt/weir
-  # `kernel` uses /dev/fuse directly and requires root on Linux. `native` uses libfuse 2. `auto`
-  # tries them in that order.
+  # `kernel` uses /dev/fuse directly, and requires root or fusermount3. `native` uses libfuse 2.
+  # `auto` tries them in that order.
   transport: auto
   # Lets users other than the one who mounted access the mount.
   allowOther: false

@@ -20,7 +20,7 @@ export const capabilitiesXattr = "security.capability";
 export const maxXattrNameBytes = 255;
 export const maxXattrValueBytes = 65_536;
 /** Per-inode limits: the number of attributes, and the total size of names and values. */
-export const maxXattrs = 128;
+export const maxXattrs = 1024;
 export const maxXattrBytes = 262_144;
 
 /**

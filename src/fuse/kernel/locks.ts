@@ -2,11 +2,16 @@
  * Serves the kernel's lock requests. flock(2) and F_OFD_… locks belong to an open file, other
  * fcntl(2) locks to a process. An owner is an opaque 8-byte value.
  *
- * Invariant: a lock is released when its owner closes any descriptor of the file, and at the latest
- * with the handle that acquired it. For F_OFD_… locks, and for handles closed without FLUSH,
- * RELEASE is the only notification.
+ * Invariants
+ * 1. A lock is released when its owner closes any descriptor of the file, and at the latest with
+ *    the handle that acquired it. For flock(2) and F_OFD_… locks, and for handles closed without
+ *    FLUSH, RELEASE is the only notification.
+ * 2. A lock request waits for the locks that an earlier RELEASE is still giving up. close(2) does
+ *    not wait for RELEASE, so a program could otherwise be refused because of a file that it has
+ *    closed. Worse, the owner is derived from the address of the open file, which the kernel reuses:
+ *    the late unlock could remove a lock that was taken through the next open.
  */
-import { addToSet } from "../../lib/collections/groups.ts";
+import { addToSet, deleteFromSet } from "../../lib/collections/groups.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { endless, type LockRange, type RequestedLock } from "../../rpc/inode-rules/locks.ts";
@@ -25,6 +30,8 @@ export class KernelLocks {
   readonly #owners = new Map<InodeId, Map<number, Set<string>>>();
   /** Owners that have closed the file and whose locks are still being released. */
   readonly #closing = new Set<{ node: InodeId; owner: string; handles: number[] }>();
+  /** The RELEASE requests in flight for handles that may hold locks. */
+  readonly #releases = new Map<InodeId, Set<Promise<void>>>();
   /**
    * A saved copy of the lock owners, so that their locks can still be released after the FUSE
    * process restarts.
@@ -54,6 +61,7 @@ export class KernelLocks {
 
   /** Handles F_GETLK: reports a lock that would conflict with the requested one, if any. */
   async test(node: InodeId, body: LockBody): Promise<KernelResponse> {
+    await Promise.allSettled(this.#releases.get(node) ?? []);
     return { reply: lockReply(await this.#operations.files.testLock(node, lockRequestOf(body))) };
   }
 
@@ -67,6 +75,8 @@ export class KernelLocks {
       await this.#operations.files.unlock(node, request);
       return { reply: emptyReply };
     }
+    const releases = this.#releases.get(node);
+    if (releases !== undefined) await Promise.allSettled(releases);
     if (request.family === "fcntl") this.#enter(node, body);
     const { waits } = body;
     const follow = (status: FileStatus) => this.#onLocked(body.handle, status);
@@ -99,8 +109,22 @@ export class KernelLocks {
     }
   }
 
-  /** Releases a closed handle's locks. `flockOwner` is set if it held a flock(2) lock. */
-  async released(node: InodeId, handle: number, flockOwner: string | undefined): Promise<void> {
+  /**
+   * Releases a handle's locks once `closing`, which commits its writes, has ended. Must be called
+   * as soon as RELEASE arrives. `flockOwner` is set if the handle held a flock(2) lock.
+   */
+  release(
+    node: InodeId,
+    { handle, flockOwner }: { readonly handle: number; readonly flockOwner: string | undefined },
+    closing: Promise<void>,
+  ): Promise<void> {
+    const release = closing.finally(() => this.#unlockAll(node, handle, flockOwner));
+    if (flockOwner === undefined && this.#owners.get(node)?.has(handle) !== true) return release;
+    addToSet(this.#releases, node, release);
+    return release.finally(() => deleteFromSet(this.#releases, node, release));
+  }
+
+  async #unlockAll(node: InodeId, handle: number, flockOwner: string | undefined): Promise<void> {
     const owners = this.#owners.get(node)?.get(handle) ?? [];
     for (const owner of [...owners]) await this.closed(node, owner);
     if (flockOwner !== undefined)

@@ -274,8 +274,10 @@ export class Service {
     if (namingKinds.has(body.kind)) this.#cachedNames.noteCaller(pid);
     switch (body.kind) {
       case "read":
+        this.#pages.used(node, body.handle);
         return this.#read(node, body);
       case "write": {
+        this.#pages.used(node, body.handle);
         const range = { file: node, from: body.offset, to: body.offset + body.data.length };
         return this.#order.write(range, () => this.#write(node, body));
       }
@@ -296,7 +298,10 @@ export class Service {
         this.#privileges.closed(body.handle);
         this.#direct.delete(body.handle);
         this.#synchronous.delete(body.handle);
-        return this.#replyToCommit(node, this.#release(node, body));
+        return this.#replyToCommit(
+          node,
+          this.#locks.release(node, body, this.#own.release(body.handle)),
+        );
       case "getlk":
         return this.#locks.test(node, body);
       case "setlk":
@@ -396,6 +401,7 @@ export class Service {
    * or if a write to the range is in flight.
    */
   readInPlace(node: InodeId, { handle, offset, size }: ReadBody, take: BytesTaker): boolean {
+    this.#pages.used(node, handle);
     const isInTurn = !this.#order.isWritten({ file: node, from: offset, to: offset + size });
     return isInTurn && this.#own.readInPlace(handle, { offset, length: size }, take);
   }
@@ -405,14 +411,6 @@ export class Service {
       await this.#own.flush(handle, () => isLastClose(pid, node));
     } finally {
       await this.#locks.closed(node, owner);
-    }
-  }
-
-  async #release(node: InodeId, { handle, flockOwner }: BodyOf<"release">): Promise<void> {
-    try {
-      await this.#own.release(handle);
-    } finally {
-      await this.#locks.released(node, handle, flockOwner);
     }
   }
 
@@ -462,6 +460,9 @@ export class Service {
     const mayContinue =
       isAppended && (offset % pageBytes) + data.length === pageBytes && data.length < pageBytes;
     await this.#own.write(handle, data, isAppended ? undefined : offset, loan, mayContinue);
+    // The kernel drops the pages of an O_DIRECT write before it sends the write, and for asynchronous
+    // I/O may not do so again. A reader can have cached the old bytes in between.
+    if (body.isDirect) this.#pages.forget(node);
     // Sync an O_SYNC write here only if it used direct I/O. After a write through the page cache,
     // the kernel sends a separate FSYNC.
     if (body.isSynchronous && this.#direct.has(handle)) await this.#own.sync(handle);
@@ -715,7 +716,7 @@ export class Service {
 
   /** Closes a handle that the kernel never received. */
   #abandon(handle: number): void {
-    this.#pages.close(handle);
+    this.#pages.close(handle, { isUndelivered: true });
     this.#direct.delete(handle);
     this.#synchronous.delete(handle);
     this.#passthrough?.closed(handle);

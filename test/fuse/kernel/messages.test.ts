@@ -57,6 +57,7 @@ const requests: readonly (readonly [string, Body])[] = [
       data: Buffer.from("hello\n"),
       killsSetId: false,
       isSynchronous: false,
+      isDirect: false,
     },
   ],
   [

@@ -216,6 +216,38 @@ describe("The FUSE request server", () => {
     assert.deepEqual([await keeps(), await keeps()], [false, true]);
   });
 
+  /** Opens a file, and returns the handle as a request's body and whether the pages are kept. */
+  const openCached = async (served: ServedFiles, inode: InodeId, flags = 0) => {
+    await served.ask(opcode.open, inode, Buffer.from([flags, 0, 0, 0, 0, 0, 0, 0]));
+    const body = Buffer.concat([served.content.subarray(0, 8)], 40);
+    return { body, keeps: (served.content.readUInt32LE(8) & openFlag.keepCache) !== 0 };
+  };
+
+  it("lets no open keep outdated pages while an earlier open may not have dropped them", async () => {
+    const served = new ServedFiles();
+    const inode = await served.make("file");
+    await served.files.truncate(inode, 10);
+    const [first, second] = [await openCached(served, inode), await openCached(served, inode)];
+    assert.deepEqual([first.keeps, second.keeps], [false, false]);
+    await served.ask(opcode.read, inode, second.body);
+    assert.ok((await openCached(served, inode)).keeps);
+  });
+
+  it("drops the pages that were read during an O_DIRECT write at the next open", async () => {
+    const served = new ServedFiles();
+    served.files.isOwn = () => true;
+    const inode = await served.make("file");
+    const { body } = await openCached(served, inode, constants.O_RDWR);
+    const keepsAfterWrite = async (flags: number) => {
+      body.writeUInt32LE(1, 16);
+      body.writeUInt32LE(flags, 32);
+      await served.ask(opcode.write, inode, Buffer.concat([body, Buffer.from("x")]));
+      return (await openCached(served, inode)).keeps;
+    };
+    assert.equal(await keepsAfterWrite(0), true);
+    assert.equal(await keepsAfterWrite(constants.O_DIRECT), false);
+  });
+
   /** Simulates programs that open, lock and close a file. */
   const programsOn = (served: ServedFiles, inode: InodeId) => {
     let handle = 0;
@@ -233,6 +265,12 @@ describe("The FUSE request server", () => {
         body.writeUInt32LE(handle, 0);
         body.writeUInt32LE(owner, 16);
         return served.ask(opcode.flush, inode, body);
+      },
+      /** Sends RELEASE, for which close(2) does not wait. */
+      release: () => {
+        const body = Buffer.alloc(24);
+        body.writeUInt32LE(handle, 0);
+        served.send(opcode.release, inode, body);
       },
       /** Returns whether an open lets the kernel skip FLUSH on close. */
       noFlush: async () => {
@@ -257,6 +295,18 @@ describe("The FUSE request server", () => {
     await close(2);
     await close(2);
     assert.deepEqual([served.files.unlocks, await noFlush()], [2, true]);
+  });
+
+  it("grants a lock right after the last close of the open file that held it", async () => {
+    const served = new ServedFiles();
+    const inode = await served.make("file");
+    const [holder, next] = [programsOn(served, inode), programsOn(served, inode)];
+    await holder.noFlush();
+    await next.noFlush();
+    await holder.lockBy(1);
+    served.operations.release = () => new Promise((resolve) => setImmediate(resolve));
+    holder.release();
+    assert.equal((await next.lockBy(2)).errno, 0);
   });
 
   it("releases a lock on close, even if another thread closed the file during the lock wait", async () => {

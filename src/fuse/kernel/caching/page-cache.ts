@@ -11,6 +11,9 @@
  * 4. Dropping pages can race with a write (read-order.ts), so two kinds of open skip it: an open of
  *    a different version while another handle writes through the cache, and the first open of a
  *    file that was written only with direct I/O.
+ * 5. Opens keep the pages only once an earlier drop is known to have happened. The kernel drops them
+ *    in the opening thread, after our reply. Thread A may be told to drop them and not run for a
+ *    while. If thread B's open kept them meanwhile, B would read the old version.
  */
 import { addToSet, deleteFromSet } from "../../../lib/collections/groups.ts";
 import { lru } from "../../../lib/collections/lru.ts";
@@ -48,6 +51,8 @@ export class PageCache {
    * cache invalidation, which could race with an append.
    */
   readonly #pageless = lru<InodeId, true>(maxFiles);
+  /** For open files whose pages may not have been dropped yet, the handles that were told to. */
+  readonly #droppers = new Map<InodeId, Set<number>>();
   readonly #files = new Map<number, OpenFile>();
   /** The open handles of each inode. */
   readonly #open = new Map<InodeId, Set<number>>();
@@ -104,7 +109,14 @@ export class PageCache {
     if (isDivergent) return openFlag.directIo | (isWritten ? openFlag.keepCache : 0);
     const keepsPages = isPageless || this.has(status);
     this.#cached.set(inode, version);
-    return keepsPages ? openFlag.keepCache : 0;
+    if (!keepsPages && size > 0) this.#droppers.set(inode, new Set());
+    const droppers = this.#droppers.get(inode)?.add(handle);
+    return keepsPages && droppers === undefined ? openFlag.keepCache : 0;
+  }
+
+  /** Records a request on a handle, which shows that the kernel has completed its open. */
+  used(inode: InodeId, handle: number): void {
+    if (this.#droppers.get(inode)?.has(handle) === true) this.#droppers.delete(inode);
   }
 
   /** Registers a handle that was opened before this process took over the mount. */
@@ -136,11 +148,14 @@ export class PageCache {
 
   /**
    * Unregisters a handle. Returns true if its writes bypassed the page cache and other handles are
-   * still open, since their memory mappings may now be stale.
+   * still open, since their memory mappings may now be stale. `isUndelivered` means that the kernel
+   * never got the reply to the open, and so has dropped nothing.
    */
-  close(handle: number): boolean {
+  close(handle: number, { isUndelivered = false } = {}): boolean {
     const file = this.#files.get(handle);
     if (file === undefined) return false;
+    if (isUndelivered) this.forget(file.inode);
+    this.used(file.inode, handle);
     this.#files.delete(handle);
     deleteFromSet(this.#open, file.inode, handle);
     const wroteDirectly = file.writes === "filling" || file.writes === "divergent";

@@ -2,6 +2,7 @@
  * Decodes FUSE requests. Pure. Names are latin1 strings, one character per byte. The data of a
  * write is a view of the message; everything else is copied.
  */
+import { constants } from "node:fs";
 import type { Loan } from "../../../client/file-system.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { InodeId } from "../../../lib/ids.ts";
@@ -76,6 +77,8 @@ export interface WriteBody {
   readonly isAppended: boolean;
   /** The data must be durable before the call returns. */
   readonly isSynchronous: boolean;
+  /** The program asked to bypass the page cache, with O_DIRECT. */
+  readonly isDirect: boolean;
   readonly data: Buffer;
   readonly killsSetId: boolean;
   /** Lets the writer retain the message buffer instead of copying `data`. */
@@ -241,6 +244,7 @@ function bodyOf(message: Buffer): Body {
         // Pages dirtied through mmap are written at their own offset, even with O_APPEND.
         isAppended: (u32(input.write.flags) & appends) !== 0 && !isOfPages,
         isSynchronous: (u32(input.write.flags) & syncsData) !== 0,
+        isDirect: (u32(input.write.flags) & constants.O_DIRECT) !== 0,
         data: message.subarray(start, start + size),
         killsSetId: (writeFlags & writeKillsSetId) !== 0,
       };

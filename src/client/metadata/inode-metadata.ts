@@ -17,6 +17,8 @@
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
+import { accessAclName } from "../../rpc/inode-rules/acl.ts";
+import { capabilitiesXattr } from "../../rpc/inode-rules/xattr.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -324,9 +326,12 @@ export abstract class InodeMetadata {
   }
 
   async getXattr(inode: InodeId, name: string): Promise<Uint8Array> {
-    const { hasXattrs } = await this.getStatus(inode);
-    // Avoid an RPC: the kernel asks before every write, and most files have no xattrs.
-    if (hasXattrs !== true) {
+    const { hasXattrs, hasAcl, hasCapabilities } = await this.getStatus(inode);
+    // Avoid an RPC: the kernel asks for capabilities before writes, and for the ACL after lookups.
+    // Few files have either, even among those with other attributes.
+    const mayExist =
+      name === accessAclName ? hasAcl : name === capabilitiesXattr ? hasCapabilities : hasXattrs;
+    if (mayExist !== true) {
       const text = `Cannot read attribute "${name}" of inode ${inode}: it has no such attribute`;
       throw new WeirError("NoData", text);
     }

@@ -322,6 +322,8 @@ export const fileStatus = struct({
    * changed `ufsEtag` since. Set like that, but not for a version that was written through Weir.
    */
   firstEtag: appended(text),
+  /** The inode has the attribute `security.capability`, which the kernel asks for before writes. */
+  hasCapabilities: appended(boolean),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 

@@ -5,8 +5,10 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
+import { WeirClient } from "../../../src/client/client.ts";
 import { connect, type Weir } from "../../../src/client/sdk.ts";
 import { mountedAt } from "../../../src/fuse/mount-point.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
 import { unmount } from "../../../src/lib/os/unmount.ts";
 import { isLater } from "../../../src/rpc/inode-rules/relatime.ts";
 import { aclOfMode } from "../../../src/rpc/inode-rules/acl.ts";
@@ -102,6 +104,28 @@ describe("a cluster's metadata layer [needs: fuse]", function () {
     assert.deepEqual(await sdk.getAcls("/sdk"), { access, defaults: access });
     await sdk.setAcls("/sdk", { access: [], defaults: [] });
     assert.deepEqual(await sdk.getAcls("/sdk"), { access: aclOfMode(0o770), defaults: undefined });
+  });
+
+  it("asks no master for an ACL or capabilities that a file with other attributes lacks", async () => {
+    const { config } = cluster;
+    const client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
+    try {
+      await sdk.mkdir("/labelled");
+      await sdk.setXattr("/labelled", "user.a", "text");
+      const { masters } = client;
+      const call = masters.call.bind(masters);
+      let requests = 0;
+      masters.call = (method, ...rest) => {
+        if (method.name === "getXattr") requests++;
+        return call(method, ...rest);
+      };
+      for (const name of ["security.capability", "system.posix_acl_access"])
+        await assert.rejects(client.getXattr("/labelled", name), { code: "NoData" });
+      await client.getXattr("/labelled", "user.a");
+      assert.equal(requests, 1);
+    } finally {
+      await client.close();
+    }
   });
 
   it("shows and changes ACLs, which new children inherit", async () => {

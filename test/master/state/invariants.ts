@@ -445,6 +445,7 @@ function checkXattrs(state: InspectableState, inodes: readonly model.Inode[]): v
     );
     assert.ok(own.length <= maxXattrs && bytes <= maxXattrBytes, "too many extended attributes");
     const names = own.map(([key]) => nameOfXattr(key));
+    assert.equal(inode.hasCapabilities === true, names.includes("security.capability"));
     const bits =
       (names.includes(accessAclName) ? model.accessAclBit : 0) |
       (names.includes(defaultAclName) ? model.defaultAclBit : 0);

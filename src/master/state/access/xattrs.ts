@@ -18,7 +18,12 @@ import {
   inheritedAcl,
 } from "../../../rpc/inode-rules/acl.ts";
 import type { FileKind } from "../../../rpc/protocol/namespace.ts";
-import { maxXattrBytes, maxXattrs, xattrBytesOf } from "../../../rpc/inode-rules/xattr.ts";
+import {
+  capabilitiesXattr,
+  maxXattrBytes,
+  maxXattrs,
+  xattrBytesOf,
+} from "../../../rpc/inode-rules/xattr.ts";
 import { type Context, patchInode, Refusal, refuse } from "../context/context.ts";
 import { nameOfXattr, xattrKey, xattrRange } from "../core/keys.ts";
 import { accessAclBit, defaultAclBit, type Inode, xattrValue } from "../core/model.ts";
@@ -26,7 +31,7 @@ import { aclOf, defaultAclOf, inodeOf, xattrOf } from "../core/queries.ts";
 import { patchPrevious } from "../extents/previous-content.ts";
 
 /** The inode fields that summarize its extended attributes. */
-export type XattrFields = Pick<Inode, "xattrCount" | "xattrBytes" | "acl">;
+export type XattrFields = Pick<Inode, "xattrCount" | "xattrBytes" | "acl" | "hasCapabilities">;
 
 /**
  * Sets an attribute, or removes it if `value` is undefined. Returns updated inode fields, which the
@@ -68,7 +73,13 @@ export function putXattr(
     context.state.write(xattrValue, key, Uint8Array.from(value));
   } else if (before !== undefined) context.state.delete(key);
   const acl = value === undefined ? (inode.acl ?? 0) & ~bit : (inode.acl ?? 0) | bit;
-  return { xattrCount: noZero(count), xattrBytes: noZero(bytes), acl: noZero(acl) };
+  const hasCapabilities = name === capabilitiesXattr ? value && true : inode.hasCapabilities;
+  return {
+    xattrCount: noZero(count),
+    xattrBytes: noZero(bytes),
+    acl: noZero(acl),
+    hasCapabilities,
+  };
 }
 
 function aclBitOf(name: string): number {
@@ -118,8 +129,8 @@ export function putNewRights(
   rights: NewRights,
   before?: XattrFields,
 ): XattrFields {
-  const { xattrCount, xattrBytes, acl } = before ?? {};
-  let fields: XattrFields = { xattrCount, xattrBytes, acl };
+  const { xattrCount, xattrBytes, acl, hasCapabilities } = before ?? {};
+  let fields: XattrFields = { xattrCount, xattrBytes, acl, hasCapabilities };
   const { access, defaults } = rights;
   if (access !== undefined) {
     fields = putXattr(context, { id, ...fields }, accessAclName, encodeAcl(access));

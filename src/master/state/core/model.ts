@@ -268,7 +268,7 @@ export const inode = struct({
   height: appended(unsigned()),
   /**
    * Bytes in holes, not counting holes inside the file's UFS object (`source.holes`). May be an
-   * underestimate after a large truncation.
+   * underestimate after a large truncation, and leaves out what fallocate(2) added.
    */
   holes: appended(unsigned()),
   /** When a directory last changed parent, or a directory or symlink was loaded from the UFS. */
@@ -401,6 +401,8 @@ export const inode = struct({
       turnSinceMs: optional(unsigned()),
     }),
   ),
+  /** Whether one of the extended attributes is `security.capability`. */
+  hasCapabilities: appended(boolean),
 });
 export type Inode = Infer<typeof inode>;
 

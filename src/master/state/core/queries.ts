@@ -193,6 +193,7 @@ export function statusOf(inode: Inode): FileStatus {
     rdev: inode.rdev,
     hasAcl: ((inode.acl ?? 0) & accessAclBit) === 0 ? undefined : true,
     hasXattrs: inode.xattrCount === undefined ? undefined : true,
+    hasCapabilities: inode.hasCapabilities,
     holes: holesOf(inode),
     placement: inode.placement,
     parent: inode.kind === "directory" ? inode.link?.parent : undefined,

@@ -171,6 +171,22 @@ describe("extended attributes", () => {
     assert.equal(read(link, accessAclName), "NotSupported");
   });
 
+  it("of one inode can be a thousand, beside a value of the largest size", () => {
+    const machine = Machine.make();
+    const { inode } = machine.create("/f");
+    for (let i = 0; i < 1000; i++) machine.done(set(inode, `user.attribute_${i}`, `value_${i}`));
+    machine.done(set(inode, "user.long", Buffer.alloc(65_536)));
+  });
+
+  it("show in the status whether they include capabilities", () => {
+    const machine = Machine.make();
+    const { inode } = machine.create("/f");
+    const name = "security.capability";
+    const commands = [set(inode, name, "1"), set(inode, "user.a", "1"), remove(inode, name)];
+    const shown = commands.map((command) => machine.done(command).status!.hasCapabilities);
+    assert.deepEqual(shown, [true, true, undefined]);
+  });
+
   it("of one inode are bounded in number and bytes", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f");

@@ -119,7 +119,7 @@ function reapInode(context: Context, inode: Inode): { rows: number; isGone: bool
     if (inode.lineage?.readers === undefined) deleteInode(context, inode.id);
     else hollowOut(context, inode);
   }
-  return { rows: inode.extentCount + 3 * blockFiles.length, isGone };
+  return { rows: inode.extentCount + 3 * blockFiles.length + (inode.xattrCount ?? 0), isGone };
 }
 
 /**
@@ -139,6 +139,7 @@ function hollowOut(context: Context, { id }: Inode): void {
       xattrCount: undefined,
       xattrBytes: undefined,
       acl: undefined,
+      hasCapabilities: undefined,
     },
   );
 }

@@ -278,7 +278,10 @@ export interface FileHandle {
   ): Promise<void>;
   /** Sets the file size, padding with zeros. @throws WeirError as `write` */
   truncate(size: number): Promise<void>;
-  /** Grows the file to at least `size`; never shrinks it. @throws WeirError as `write` */
+  /**
+   * Grows the file to at least `size`; never shrinks it. The new bytes do not count as `holes`.
+   * @throws WeirError as `write`
+   */
   extend(size: number): Promise<void>;
   /**
    * Returns a file on this machine that holds the whole content, for direct reading. Returns

@@ -40,7 +40,8 @@ const typeBits: Readonly<Record<FileKind, number>> = {
 /** File types that mknod(2) can create. */
 const nodeKinds = ["file", "fifo", "socket", "charDevice", "blockDevice"] as const;
 const typeMask = 0o170000;
-const diskBlockBytes = 4096;
+/** The unit in which programs see space and holes. */
+export const diskBlockBytes = 4096;
 /** Symlink targets shorter than this occupy no blocks, as on ext4. */
 const inlineTargetBytes = 60;
 /** Estimated size of one directory entry, used to compute a directory's `st_blocks`. */

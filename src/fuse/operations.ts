@@ -25,8 +25,8 @@ import type { InodeId } from "../lib/ids.ts";
 import { policies } from "../lib/retry/policies.ts";
 import { Retry } from "../lib/retry/retry.ts";
 import { permission } from "../rpc/inode-rules/access.ts";
-import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
-import { deviceOf, nodeKindOf, type BlockCapacity } from "./attributes.ts";
+import type { Caller, FileStatus, Timestamp } from "../rpc/protocol/namespace.ts";
+import { deviceOf, diskBlockBytes, nodeKindOf, type BlockCapacity } from "./attributes.ts";
 import type { PathPlace } from "../client/path-names.ts";
 import { timestampAt } from "../rpc/inode-rules/relatime.ts";
 
@@ -54,6 +54,8 @@ const emptiesRange = 2 | 16;
 /** Maximum bytes copied by one copy_file_range(2) call, and the chunk size used for copying. */
 const copyBytes = 16 * 1024 * 1024;
 const copyStepBytes = 1024 * 1024;
+/** The range of times on either side of 1970, about 31 million years: 15 digits in a bucket. */
+const maxSeconds = 10 ** 15 - 1;
 /** The id -1, which tells chown(2) to keep the current value. */
 const unchangedId = 0xffff_ffff;
 
@@ -355,9 +357,22 @@ export class PosixOperations {
     return this.#handle(handle).truncate(size);
   }
 
-  /** Implements SEEK_DATA and SEEK_HOLE. Returns undefined if there is no match. */
-  seek(handle: number, offset: number, whence: "data" | "hole"): Promise<number | undefined> {
-    return this.#handle(handle).seek(offset, whence);
+  /**
+   * Implements SEEK_DATA and SEEK_HOLE. Returns undefined if there is no match. As on a disk, only
+   * whole blocks are holes, so that programs which copy the data get aligned ranges.
+   */
+  async seek(handle: number, offset: number, whence: "data" | "hole"): Promise<number | undefined> {
+    const open = this.#handle(handle);
+    const startOf = (at: number) => at - (at % diskBlockBytes);
+    const found = await open.seek(offset, whence);
+    if (found === undefined) return undefined;
+    if (whence === "data") return Math.max(offset, startOf(found));
+    for (let hole: number | undefined = found; hole !== undefined && hole < open.size; ) {
+      const end: number = startOf(hole) + diskBlockBytes;
+      if (((await open.seek(startOf(hole), "data")) ?? end) >= end) return hole;
+      hole = await open.seek(end, "hole");
+    }
+    return open.size;
   }
 
   /** Implements fallocate(2) by extending the file or punching holes. Reserves no space. */
@@ -484,7 +499,8 @@ export class PosixOperations {
 
   async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
     this.#refuseReadOnly("change attributes");
-    return this.#fileSystem.setAttributes(inode, changes);
+    const [atime, mtime] = [clamped(changes.atime), clamped(changes.mtime)];
+    return this.#fileSystem.setAttributes(inode, { ...changes, atime, mtime });
   }
 
   chmod(inode: InodeId, mode: number): Promise<FileStatus> {
@@ -562,6 +578,12 @@ export class PosixOperations {
     if (!this.#readOnly) return;
     throw new WeirError("ReadOnly", `Cannot ${operation}: the mount is read-only`);
   }
+}
+
+/** Returns the nearest time that can be stored. utimensat(2) asks for that, not for an error. */
+function clamped(time: Timestamp | undefined): Timestamp | undefined {
+  if (time === undefined || Math.abs(time.sec) <= maxSeconds) return time;
+  return { sec: Math.sign(time.sec) * maxSeconds, nsec: 0 };
 }
 
 /** Writers and O_DIRECT readers may bypass the page cache. */

@@ -57,7 +57,10 @@ export interface TruncateOptions {
   readonly opened?: FileStatus;
 }
 
-type TruncateFlags = Pick<Extract<ClientCommand, { kind: "truncate" }>, "draft" | "movedIndex">;
+type TruncateFlags = Pick<
+  Extract<ClientCommand, { kind: "truncate" }>,
+  "draft" | "movedIndex" | "allocates"
+>;
 
 interface WriterOptions {
   readonly writeReplicas?: number | undefined;
@@ -412,7 +415,7 @@ export class InodeWriter {
       // Take the write lease before checking the size. Otherwise another client could append in
       // between, and the truncation would cut off its data.
       if (this.#lease.held === undefined) await this.#lease.take();
-      return this.#size < size ? this.#sendTruncate(size) : undefined;
+      return this.#size < size ? this.#sendTruncate(size, { allocates: true }) : undefined;
     });
   }
 

@@ -301,6 +301,8 @@ export const clientCommands = {
      * if a rollback has since taken the name from the inode.
      */
     movedIndex: appended(unsigned()),
+    /** For fallocate(2): the added range counts as used space, not as a hole. Nothing is stored. */
+    allocates: appended(boolean),
   }),
   /**
    * Punches a hole at [from, to), keeping the size. `Busy` means partly done: resend to continue.

@@ -202,6 +202,37 @@ describe("programs on two mounts of a cluster [needs: fuse] [needs: root]", func
       assert.deepEqual(stdout.trim().split("\n"), kib);
     });
 
+    const python = async (script: string, name: string) =>
+      (await run("python3", ["-c", `import os, sys\n${script}`, at("two", name)])).stdout.trim();
+
+    it("find holes only where a whole block has no data", async () => {
+      const script = `
+f = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
+for offset in 10, 5000, 20000, 30000: os.pwrite(f, b"x", offset)
+print(*(os.lseek(f, at, os.SEEK_DATA) for at in (0, 5, 8192, 20480)))
+print(*(os.lseek(f, at, os.SEEK_HOLE) for at in (0, 9000, 16384, 28672)))`;
+      assert.equal(await python(script, "blocks"), "0 5 16384 28672\n8192 9000 20480 30001");
+    });
+
+    it("see the space of fallocate as used, before and after they write to it", async () => {
+      const script = `
+f = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
+os.posix_fallocate(f, 0, 1 << 20)
+before = os.fstat(f).st_blocks
+os.pwrite(f, bytes(8192), 4096)
+os.close(f)
+print(before, os.stat(sys.argv[1]).st_blocks)`;
+      assert.equal(await python(script, "allocated"), "2048 2048");
+    });
+
+    it("get the nearest time for one that is out of range", async () => {
+      const script = `
+open(sys.argv[1], "w").close()
+os.utime(sys.argv[1], (-2 ** 60, 2 ** 60))
+print(*os.stat(sys.argv[1])[7:9])`;
+      assert.equal(await python(script, "times"), "-999999999999999 999999999999999");
+    });
+
     it("acquire the locks that were held on the killed mount", async () => {
       assert.equal((await waiting).stdout, "mine\n");
     });

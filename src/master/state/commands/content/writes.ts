@@ -254,6 +254,8 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Stat
     size,
     keepsExtents: (previous?.extentCount ?? 0) > 0,
   });
+  if (command.allocates === true && size > inode.size)
+    patchInode(context, inode.id, { holes: inode.holes });
   if (restarts && revertOf(inode)) transition(context, inode.id, { kind: "revertEnded" });
   if (isDraft) beginDraft(context, inode.id, previous ?? previousOf(inode));
   if (previous !== undefined) noteOverwrite(context, inode.id);

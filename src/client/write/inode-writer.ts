@@ -13,6 +13,7 @@
 import { assert } from "../../lib/assert.ts";
 import { hasCode, toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import { maxObjectBytes } from "../../lib/s3-limits.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import { isMemoryOnly, prefersDisk } from "../../rpc/protocol/durability.ts";
 import type { FileStatus, Timestamp } from "../../rpc/protocol/namespace.ts";
@@ -236,6 +237,10 @@ export class InodeWriter {
     loan?: Loan,
     mayContinue = false,
   ): Promise<void> {
+    // A bucket cannot store so large a file. Let the masters decide now: a refusal of the commit
+    // would reach a later call, and take the other buffered writes with it.
+    const end = (offset ?? 0) + data.length;
+    if (end > maxObjectBytes && this.#size <= maxObjectBytes) await this.extend(end, {});
     this.#lease.isMidWrite = mayContinue;
     this.draft.countWrite(data.length);
     if (this.#throttled === undefined && this.#fits(data.length))
@@ -408,14 +413,14 @@ export class InodeWriter {
   }
 
   /** Commits earlier writes and grows the file to at least `size` bytes. Never shrinks it. */
-  async extend(size: number): Promise<void> {
+  async extend(size: number, flags: TruncateFlags = { allocates: true }): Promise<void> {
     this.#throwFailure();
     if (this.#lease.held !== undefined && !this.#ending && size <= this.#size) return;
     await this.#change(async () => {
       // Take the write lease before checking the size. Otherwise another client could append in
       // between, and the truncation would cut off its data.
       if (this.#lease.held === undefined) await this.#lease.take();
-      return this.#size < size ? this.#sendTruncate(size, { allocates: true }) : undefined;
+      return this.#size < size ? this.#sendTruncate(size, flags) : undefined;
     });
   }
 

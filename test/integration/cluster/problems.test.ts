@@ -181,6 +181,7 @@ function describeBucket(): void {
     await client.symlink("t".repeat(1600), "/s3/link");
     const file = await client.open("/s3/f", "r+");
     await assert.rejects(file.truncate(6 * 2 ** 40), { code: "FileTooLarge" });
+    await assert.rejects(file.write(6 * 2 ** 40, Buffer.from("x")), { code: "FileTooLarge" });
     await file.close();
     await drained();
   });

@@ -61,7 +61,8 @@ export class KernelLocks {
 
   /** Handles F_GETLK: reports a lock that would conflict with the requested one, if any. */
   async test(node: InodeId, body: LockBody): Promise<KernelResponse> {
-    await Promise.allSettled(this.#releases.get(node) ?? []);
+    const releases = this.#releases.get(node);
+    if (releases !== undefined) await Promise.allSettled(releases);
     return { reply: lockReply(await this.#operations.files.testLock(node, lockRequestOf(body))) };
   }
 

@@ -101,6 +101,7 @@ export class BlockConnection {
   #login: NatsLogin | undefined;
   #streams = 0;
   #hasConnected = false;
+  #wasGreeted = false;
   /** The connection, once it is ready for use. */
   #nats: NatsConnection | undefined;
   /** The latest connection. It is set before `#nats`, so that subscriptions can attach early. */
@@ -131,6 +132,11 @@ export class BlockConnection {
 
   get connected(): boolean {
     return this.#nats !== undefined;
+  }
+
+  /** Whether the network reaches the server, but one side is too busy to finish a handshake in time. */
+  get isSlow(): boolean {
+    return this.#wasGreeted && this.#timeouts > 0;
   }
 
   /** Whether so much waits for the socket that block data must not use `sendSoon`. */
@@ -408,6 +414,7 @@ export class BlockConnection {
       ...natsOptions(server, security?.credentials, this.#login),
       name,
       timeout,
+      onGreeting: () => (this.#wasGreeted = true),
     });
   }
 

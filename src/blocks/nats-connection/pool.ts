@@ -58,7 +58,7 @@ export class ConnectionPool {
   readonly #entries = new Map<string, Entry>();
   /** The logins of closed connections, by the server's name. */
   readonly #resumptions = new Map<string, Resumption>();
-  /** The names of the servers that have accepted a connection. */
+  /** The names of the servers that have accepted a connection, or were only too slow to. */
   readonly #reached = new Set<string>();
   /** Since when each other server has failed although the list shows its worker as running. */
   readonly #failingSinceMs = new Map<WorkerId, number>();
@@ -169,8 +169,11 @@ export class ConnectionPool {
     const key = keyOf(server);
     const connection = this.#entries.get(key)?.connection ?? this.#open(server);
     this.#entries.set(key, { server, connection, wasUsed: true });
-    await connection.ready(waitMs, signal);
-    this.#reached.add(server.name);
+    await connection.ready(waitMs, signal).finally(() => {
+      // A large job starts, and its first handshakes time out on the busy machines. Taking that for
+      // a closed port would fail its writes, although they only need to wait.
+      if (connection.connected || connection.isSlow) this.#reached.add(server.name);
+    });
     return connection;
   }
 

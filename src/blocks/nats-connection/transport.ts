@@ -29,6 +29,8 @@ export interface WatchedTls extends TlsOptions {
 export interface BulkOptions extends ConnectionOptions {
   /** Connects to this WebSocket listener without TLS, if its process still holds it. */
   readonly loopback?: LoopbackListener | undefined;
+  /** Called when the server's INFO greeting arrives, before the handshake. */
+  readonly onGreeting?: () => void;
 }
 
 /** Like the NATS library's `connect`, using this transport. */
@@ -145,6 +147,7 @@ class BulkTransport extends NodeTransport {
    */
   override async peekInfo(): Promise<ServerInfo> {
     const info = await super.peekInfo();
+    (this.options as BulkOptions).onGreeting?.();
     // Some versions describe the public port here.
     if (this.#loopback !== undefined) return { ...info, tls_required: false };
     if (!this.options.tls) return info;

@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { type AddressInfo, createServer } from "node:net";
 import { randomBytes } from "node:crypto";
 import { buffer } from "node:stream/consumers";
 import { createBlockClient } from "../../../src/blocks/client.ts";
@@ -149,6 +151,23 @@ describe("connections to workers with a NATS server each", () => {
     await assert.rejects(pool!.connect(w1, deadlineMs), isSilence);
     Object.assign(list, { isUp: true, isFresh: false });
     await assert.rejects(pool!.connect(w1, deadlineMs), isSilence);
+  });
+
+  it("report an outage if a server greets, but is too slow for the handshake", async function () {
+    this.timeout(60_000);
+    const slow = createServer((socket) => {
+      socket.on("error", () => undefined).resume();
+      socket.write('INFO {"version":"2.10.0","max_payload":1048576,"proto":1}\r\n');
+    });
+    await once(slow.listen(0, "127.0.0.1"), "listening");
+    const url = `nats://127.0.0.1:${(slow.address() as AddressInfo).port}`;
+    const get = () => ({ nats: { url, name: "slow" } });
+    const workers = { get, refresh: async () => undefined, isUp: () => true };
+    try {
+      await assert.rejects(open({ workers, noticeMs: 0 }).connect(w1, deadlineMs), isSilence);
+    } finally {
+      slow.close();
+    }
   });
 
   it("follow a worker to a new address", async () => {

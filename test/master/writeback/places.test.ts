@@ -109,6 +109,12 @@ class Files {
     this.world.machine.done({ kind: "setAttributes", inode: this.inode(path)!, mode, ...none });
   }
 
+  touch(path: string, sec: number): void {
+    const none = { mode: undefined, uid: undefined, gid: undefined, atime: undefined };
+    const mtime = { sec, nsec: 0 };
+    this.world.machine.done({ kind: "setAttributes", inode: this.inode(path)!, mtime, ...none });
+  }
+
   /** Queues uploads in another tree. They have too many extents for a batch. */
   fill(count: number): void {
     const { machine, session } = this.world;
@@ -371,6 +377,24 @@ describe("the order of write-back", () => {
       checkInvariants(machine.state);
     }).timeout(60_000);
   }
+
+  it("holds the new mtime of an old marker for the data of a job that runs again", async () => {
+    files = new Files();
+    const { world } = files;
+    files.write("d/data");
+    files.write("d/_SUCCESS");
+    await world.settle();
+    files.refused = "d/data";
+    files.refusal = "NoSpace";
+    const content = files.write("d/data");
+    files.touch("d/_SUCCESS", 5000);
+    const untilMs = world.machine.clusterTimeMs + 20_000;
+    await world.runUntil(() => world.machine.clusterTimeMs > untilMs);
+    assert.equal(files.reasonOf("d/_SUCCESS"), "markerAfterData");
+    files.refused = undefined;
+    await world.settle();
+    assert.equal(files.stored("d/data"), content);
+  });
 
   it("keeps an upload that lacks space before a marker that is renamed into place", async () => {
     files = new Files(false);
@@ -978,7 +1002,7 @@ describe("commit markers in random histories", () => {
   const kinds = [
     ...(["write", "write", "save", "put", "replace", "chmod", "stage", "fill"] as const),
     ...(["marker", "marker", "marker", "run", "run", "refuse", "retry", "newLeader"] as const),
-    ...(["chmodTree", "swap", "swap"] as const),
+    ...(["touchMarkers", "chmodTree", "swap", "swap"] as const),
   ];
   const steps = fc.array(fc.noBias(fc.tuple(fc.constantFrom(...kinds), fc.nat(2), fc.nat(11))), {
     maxLength: 30,
@@ -1023,6 +1047,8 @@ describe("commit markers in random histories", () => {
         const needs = [...latest].filter(([data]) => data.startsWith(which < 2 ? "t/" : "t/p/"));
         const content = how % 2 ? files.save(path) : files.write(path);
         markers.push({ path, needs, content });
+      } else if (kind === "touchMarkers") {
+        for (const each of markers) files.touch(each.path, 1000 + i);
       } else if (kind === "chmodTree") {
         const tree = which === 2 ? "t/p" : "t";
         files.link(`${tree}/f`);

@@ -137,7 +137,15 @@ export function queue(context: Context, request: Queued): WritebackOpId {
 /** Returns `WritebackOp.markerDepth` for a new operation. */
 function depthIfMarker(context: Context, { action, directories, isConditional }: Queued) {
   const isFileMove = action.kind === "rename" && action.of === "file";
-  if (action.kind !== "persist" && action.kind !== "symlink" && !isFileMove) return undefined;
+  // A job runs again, and `touch _SUCCESS` finds the old marker. In a bucket, the new mtime makes a new
+  // object, which announces the run. A change of rights is not held, because it may revoke access.
+  const isTouch =
+    action.kind === "setAttributes" &&
+    action.mtime !== undefined &&
+    !changesRights(action.rights) &&
+    inodeOf(context.state, action.inode)?.kind === "file";
+  const isNew = action.kind === "persist" || action.kind === "symlink" || isFileMove;
+  if (!isNew && !isTouch) return undefined;
   const patterns =
     (context.usage.tree.commitMarkers ?? 0) > 0
       ? nearestValue(context.state, directories.at(-1)!, "commitMarkers")

@@ -36,6 +36,8 @@ export function isDeferrable(reader: PointReader, op: WritebackOp | undefined): 
     return false;
   if (ufsPathOfLink(reader, targetNameOf(op)) === undefined) return false;
   const { action } = op;
+  // A new mtime has no content that could wait under a hidden name.
+  if (action.kind === "setAttributes") return false;
   if (action.kind !== "persist" || !action.primary || op.isConditional === true) return true;
   // Readers would look for the file's old object under the hidden name.
   const file = inodeOf(reader, action.inode);

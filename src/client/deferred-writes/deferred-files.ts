@@ -11,6 +11,7 @@ import { isDeepStrictEqual } from "node:util";
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { RequestedLock } from "../../rpc/inode-rules/locks.ts";
+import { laterOf } from "../../rpc/inode-rules/relatime.ts";
 import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { ReservedInode } from "../commit/operations.ts";
 import type {
@@ -117,7 +118,9 @@ export class DeferredFiles extends OverlaidFiles {
       );
       if (file !== undefined) return new DeferredHandle(pending, file.status.inode, file);
     }
-    const handle = await this.#direct([parent], () => client.create(parent, name, options));
+    const handle = await this.#directAt([{ parent, name }], () =>
+      client.create(parent, name, options),
+    );
     return pending.queue.isOrdered
       ? new DeferredHandle(pending, handle.status.inode, handle)
       : handle;
@@ -148,7 +151,9 @@ export class DeferredFiles extends OverlaidFiles {
     const queued = mayQueue
       ? await this.#createDeferred({ parent, name }, { kind: "directory", ...options }, enqueue)
       : undefined;
-    return queued ?? this.#direct([parent], () => this.client.mkdir(parent, name, options));
+    return (
+      queued ?? this.#directAt([{ parent, name }], () => this.client.mkdir(parent, name, options))
+    );
   }
 
   override async unlink(parent: InodeId, name: string): Promise<void> {
@@ -157,7 +162,7 @@ export class DeferredFiles extends OverlaidFiles {
     await this.#queuePlanner?.prepareRemoval(parent);
     guard();
     if (this.#enqueue(this.#queuePlanner?.remove("unlink", { parent, name }))) return;
-    await this.#direct([parent], () => this.client.unlink(parent, name), guard);
+    await this.#directAt([{ parent, name }], () => this.client.unlink(parent, name), guard);
   }
 
   override async rmdir(parent: InodeId, name: string): Promise<void> {
@@ -192,16 +197,12 @@ export class DeferredFiles extends OverlaidFiles {
       undefinedOn("NotFound", "NameTooLong"),
     );
     const movesTree = moved?.kind === "directory" || options.exchange === true;
-    await this.#direct(movesTree ? "all" : [source.parent, target.parent], async () => {
-      guard();
-      // After moving a directory, release the exclusive leases. They were granted for the old
-      // paths, and the moved subdirectories may now inherit different policies.
-      try {
-        await this.client.rename(source, target, options);
-      } finally {
-        if (movesTree) this.client.leases?.table.releaseIdle(0, "exclusive");
-      }
-    });
+    const rename = () => this.client.rename(source, target, options);
+    if (!movesTree) return this.#directAt([source, target], rename, guard);
+    // After moving a directory, release the exclusive leases. They were granted for the old paths,
+    // and the moved subdirectories may now inherit different policies.
+    const release = () => this.client.leases?.table.releaseIdle(0, "exclusive");
+    await this.#direct("all", () => rename().finally(release), guard);
   }
 
   override async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
@@ -223,7 +224,7 @@ export class DeferredFiles extends OverlaidFiles {
   }
 
   override makeNode(parent: InodeId, name: string, options: NodeOptions): Promise<FileStatus> {
-    return this.#direct([parent], () => this.client.makeNode(parent, name, options));
+    return this.#directAt([{ parent, name }], () => this.client.makeNode(parent, name, options));
   }
 
   override async link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {
@@ -315,6 +316,45 @@ export class DeferredFiles extends OverlaidFiles {
       await this.pending.barrier(scope);
       guard?.();
       return change();
+    });
+  }
+
+  /**
+   * Like `#direct`, for a change of directory entries. Without `fuse.deferCommits`, the other new
+   * files of those directories stay buffered. Several threads each write a temporary file and rename
+   * it, as zarr does. If each rename committed the other threads' open files, most files would be
+   * written twice as slowly, as drafts.
+   */
+  #directAt<T>(places: readonly PathPlace[], change: () => Promise<T>, guard?: () => void) {
+    const { pending } = this;
+    const parents = places.map(({ parent }) => parent);
+    if (pending.queue.isOrdered) return this.#direct(parents, change, guard);
+    return pending.excluding(parents, async () => {
+      // A parent can be a new file too. The masters must know it to answer `NotDirectory`.
+      const named = places.flatMap((place) => [place.parent, pending.overlay.child(place)]);
+      await pending.barrier([...pending.files.keys()].filter((file) => named.includes(file)));
+      guard?.();
+      const result = await change();
+      await Promise.all([...new Set(parents)].map((parent) => this.#rebase(parent)));
+      return result;
+    });
+  }
+
+  /** Predicts a directory's status again, after a change that bypassed the overlay. */
+  async #rebase(directory: InodeId): Promise<void> {
+    const { overlay } = this.pending;
+    if (!overlay.has(directory)) return;
+    const leases = this.client.leases!;
+    const [committed, predicted] = [leases.status(directory), overlay.status(directory)!];
+    // A file stays in the overlay for a moment after its creation, which `committed` then includes.
+    const children = overlay.createdIn(directory).map(({ name }) => leases.child(directory, name));
+    if (committed === undefined || children.includes(undefined))
+      return this.pending.settle(directory);
+    overlay.update({
+      ...committed,
+      size: committed.size + children.filter((child) => child === "absent").length,
+      mtime: laterOf(committed.mtime, predicted.mtime),
+      ctime: laterOf(committed.ctime, predicted.ctime),
     });
   }
 

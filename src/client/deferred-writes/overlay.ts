@@ -40,6 +40,11 @@ export class Overlay {
     return this.#created.get(inode);
   }
 
+  /** Returns the entries of a directory's new inodes. */
+  createdIn(directory: InodeId): PathPlace[] {
+    return [...this.#created.values()].filter(({ parent }) => parent === directory);
+  }
+
   add({ statuses, names, created }: Effects): void {
     for (const status of statuses) this.#statuses.add(status.inode, status);
     for (const place of names) this.#names.add(keyOf(place), place.child);

@@ -132,6 +132,23 @@ describe("deferred changes", function () {
     });
   }
 
+  it("leave other new files buffered while an entry of their directory changes", async () => {
+    const { client, files, create, put, directory } = await mount({});
+    const { top, path } = await directory();
+    await put(top, "tmp", "first");
+    await put(top, "old", "replaced");
+    const open = await create(top, "open", "second");
+    await files.rename({ parent: top, name: "tmp" }, { parent: top, name: "old" });
+    await files.mkdir(top, "d", owner);
+    await files.unlink(top, "old");
+    await assert.rejects(client.stat(`${path}/open`), { code: "NotFound" });
+    const shown = await files.getStatus(top);
+    await open.close();
+    const { size, nlink, mtime } = await other.stat(path);
+    assert.deepEqual([shown.size, shown.nlink, shown.mtime], [size, nlink, mtime]);
+    assert.equal(await read(`${path}/open`), "second");
+  });
+
   it("queue the link and unlink of a new file, and its rename once it is persisted", async () => {
     const { client, files, put, directory, lease } = await mount({ deferCommits: true });
     const { top, path } = await directory();

@@ -26,7 +26,8 @@ import {
   workersOf,
   writebackOpOf,
 } from "../state/core/queries.ts";
-import type { StateReader } from "../metastore/types.ts";
+import type { PointReader, StateReader } from "../metastore/types.ts";
+import { uploadOpOf } from "../state/core/file-states.ts";
 import { conflictCommand, scanFor } from "./conflicts.ts";
 import {
   type WritebackWork,
@@ -219,6 +220,9 @@ export class WritebackAttempts {
       const mount = mountOf(reader, op.mountId);
       if (work === undefined || mount === undefined) {
         if (isFileDeleted(reader, op)) this.#forgetInterruption(op, { isStored: false });
+        // A logger opens, appends and closes for each line, and each close supersedes an upload.
+        // Dropping that at once would cost a log entry per line, so it joins the logger's next one.
+        if (isQueuedAgain(reader, op)) await this.#untilCommit([pending]);
         await this.#commit([pending], [done(op, {})]);
         return;
       }
@@ -617,6 +621,12 @@ export class WritebackAttempts {
     }
     this.#planRound();
   }
+}
+
+/** Returns whether a later upload of an upload's file is queued. */
+function isQueuedAgain(reader: PointReader, { id, action }: WritebackOp): boolean {
+  const file = action.kind === "persist" ? inodeOf(reader, action.inode) : undefined;
+  return file !== undefined && (uploadOpOf(file) ?? 0) > id;
 }
 
 type UfsDone = Extract<TaskResult, { kind: "ufsDone" }>;

@@ -109,6 +109,15 @@ describe("small files written through a mount [needs: fuse] [needs: root]", func
     });
   }
 
+  it("cost two log entries for each time that a log is opened, appended to and closed", async () => {
+    const count = 200;
+    const before = await settledIndex();
+    await sh(`for i in $(seq ${count}); do echo $i >> defaults/log; done`);
+    const entries = (await settledIndex()) - before;
+    await sh(`seq ${count} | cmp - root/log`);
+    assert.ok(entries <= 2.5 * count, `${entries} entries`);
+  });
+
   it("lose only the newest files in a crash, which the next fsync reports", async () => {
     const count = 150;
     const pids = mounts.get("defer_commits")!.servers.map(({ pid }) => pid);

@@ -76,7 +76,8 @@ export interface LocalClusterOptions {
   readonly onEvent: (line: string) => void;
 }
 
-const readyTimeoutMs = 30_000;
+/** Long enough for a crowded shared machine. A process that keeps exiting is reported sooner. */
+const readyTimeoutMs = 120_000;
 /**
  * Free disk space required to restart an existing cluster. It is lower than for a new cluster, so
  * that users can still reach their data when the disk is nearly full.

@@ -15,7 +15,8 @@ import { withRetries } from "../../lib/retry/retry.ts";
 import { segmentsAmong } from "../../journal/recovery.ts";
 import { safeList } from "./leftovers.ts";
 
-const joinMs = 25_000;
+/** A little less than the wait for the processes, whose error would say less. */
+const joinMs = 115_000;
 
 /**
  * If `weir start` generated the configuration file at `path`, returns its cluster's directories.

@@ -371,7 +371,7 @@ function findStuckWriteback(sources: ProblemSources): Problem[] {
   return mountsOf(reader).flatMap((mount) => {
     const { count, examples } = stuckWriteback(mount, reports, sources);
     if (count === 0) return [];
-    const failing = `${count} of ${mount.pendingOps} queued operations failed`;
+    const failing = `${count} of ${mount.pendingOps} queued operations keep failing or have failed`;
     return newProblem({
       kind: "stuckWriteback",
       mountId: mount.id,

@@ -145,7 +145,7 @@ export function addReferences(
     // file. Only readers of earlier versions can then delay its deletion.
     const until = references > 0 ? undefined : inodeOf(context.state, inode)!.version + 1;
     context.state.write(blockFile, blockFileKey(inode, writeId), { ...before, references, until });
-    retireBlockFile(context, inode, writeId);
+    if (references === 0) retireBlockFile(context, inode, writeId);
   }
 }
 

@@ -152,7 +152,9 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       const { holders = [] } = blockFileOf(metastore, inode, writeId) ?? {};
       assert(!holders.includes(beat.worker), "a holder is told to release its replica");
     }
-    const clean = leaderTerm && isRead ? beat.changed.filter(({ dirty }) => dirty !== true) : [];
+    const reported = leaderTerm && isRead ? beat.changed : [];
+    const clean = reported.filter(({ dirty }) => dirty !== true);
+    const dirty = reported.filter((each) => each.dirty === true);
     return {
       term: leadership.status?.term ?? 0,
       leader: leadership.leaderTerm !== undefined,
@@ -161,7 +163,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       resync,
       register,
       released: evictable,
-      abandoned: abandonedAmong(metastore, evictable),
+      abandoned: abandonedAmong(metastore, [...evictable, ...dirty]),
       untracked: [...evictable, ...clean]
         .filter((each) => isInUfs(metastore, each))
         .map(({ inode, writeId }) => ({ inode, writeId })),

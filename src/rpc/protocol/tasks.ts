@@ -784,8 +784,8 @@ export const heartbeatReply = struct({
   /** Released replicas that need no more reports, because their data is in the UFS. */
   untracked: appended(list(blockFileId)),
   /**
-   * Released replicas whose writer has vanished after committing `size` bytes. The worker keeps a longer
-   * one if it was synced (master/state/cluster/abandoned-writes.ts).
+   * Dirty or released replicas whose writer has vanished after committing `size` bytes. The worker keeps a
+   * longer one if it was synced (master/state/cluster/abandoned-writes.ts).
    */
   abandoned: appended(list(struct({ inode: inodeId, writeId, size: unsigned() }))),
   /** Replicas that the master misses. The worker must report those that it has, even clean ones. */

@@ -426,6 +426,8 @@ export class WorkerHeartbeat {
     const { released = [], untracked = [] } = reply;
     const inUfs = new Set(untracked.map(blockFileName));
     const committed = new Map(reply.abandoned?.map((each) => [blockFileName(each), each.size]));
+    // A release may be long in coming, or never come. The operator must hear of the data before that.
+    for (const each of reply.abandoned ?? []) blockStore.noteAbandoned(each, each.size);
     for (const id of released) {
       const name = blockFileName(id);
       blockStore

@@ -77,6 +77,8 @@ export class BlockStore {
    * use for it, or they would order its deletion again and again.
    */
   readonly unclaimed = new Map<BlockFile, "reported" | "silent">();
+  /** Block files that stay for their committed bytes, after an operator has discarded the rest. */
+  readonly #discarded = new WeakSet<BlockFile>();
   /** While it is set, new block files wait for it. It never rejects. See `ClusterBinding`. */
   beforeCreate: Promise<unknown> | undefined;
   /** The highest write id in each directory at startup. Known before the scan completes. */
@@ -586,8 +588,20 @@ export class BlockStore {
 
   /** Deletes the unclaimed block files. Those that the masters may still need become ordinary ones. */
   discardUnclaimed(): void {
-    for (const [blockFile, state] of this.unclaimed) if (state === "silent") this.drop(blockFile);
+    for (const [blockFile, state] of this.unclaimed) {
+      if (state === "silent") this.drop(blockFile);
+      else this.#discarded.add(blockFile);
+    }
     this.unclaimed.clear();
+  }
+
+  /** Makes a dirty block file unclaimed if it was synced and is longer than its vanished writer committed. */
+  noteAbandoned(id: BlockFileId, committedSize: number): void {
+    const blockFile = this.peek(id);
+    if (blockFile?.dirty !== true || blockFile.writers > 0) return;
+    const hasSyncedTail = blockFile.syncedRevision > 0 && blockFile.prefixLength > committedSize;
+    if (hasSyncedTail && !this.unclaimed.has(blockFile) && !this.#discarded.has(blockFile))
+      this.unclaimed.set(blockFile, "reported");
   }
 
   /** Stops reporting a block file, unless it is dirty. */
@@ -613,14 +627,13 @@ export class BlockStore {
   }
 
   /**
-   * Marks a block file as clean, which allows its eviction. It stays tracked unless `isInUfs`. If it was
-   * synced and has more bytes than its vanished writer committed (`abandonedAt`), it becomes unclaimed.
+   * Marks a block file as clean, which allows its eviction. It stays tracked unless `isInUfs`.
+   * `abandonedAt` is as for `noteAbandoned`, which misses a block file that the startup scan has not reached.
    */
   async release(id: BlockFileId, { isInUfs = false, abandonedAt = Infinity } = {}): Promise<void> {
     const blockFile = await this.lookUp(id);
     if (blockFile?.dirty !== true || blockFile.writers > 0) return;
-    const hasSyncedTail = blockFile.syncedRevision > 0 && blockFile.prefixLength > abandonedAt;
-    if (hasSyncedTail && !this.unclaimed.has(blockFile)) this.unclaimed.set(blockFile, "reported");
+    this.noteAbandoned(id, abandonedAt);
     if (this.keepIfUnclaimed(blockFile)) return;
     if (isInUfs) this.changes.noteRemoval(blockFile.row!);
     else this.#setSpare(blockFile, true);

@@ -319,20 +319,22 @@ describe("a rollback that no worker can notice [needs: fuse]", function () {
     mount = cluster.process("fuse", "fuse", []);
     mount.start();
     await mount.ready(60_000);
-    const log = await open(at("mnt/log"), "a");
-    await log.write("first,");
-    await log.sync();
+    const logs = [await open(at("mnt/log"), "a"), await open(at("mnt/stored"), "a")];
+    const append = (text: string) =>
+      Promise.all(logs.map((log) => log.write(text).then(() => log.sync())));
+    await append("first,");
+    // This file's block file ends as garbage, which the masters release only after ten minutes.
+    await weirJson(cluster.configPath, "fs", "persist", "--wait", "/stored");
     master.pause();
     await cp(at("master-1"), at("copy"), { recursive: true });
     const records = ["mem", "ssd"].map((tier) => at("worker-1", tier, "cluster"));
     const oldRecord = await readFile(records[0]!);
     master.resume();
-    await log.write("second");
-    await log.sync();
+    await append("second");
     mount.pause();
     await Promise.all([master.kill(), worker.kill()]);
     await mount.kill();
-    await log.close().catch(() => undefined);
+    await Promise.allSettled(logs.map((log) => log.close()));
 
     for (const path of records) await writeFile(path, oldRecord);
     await rm(at("master-1"), { recursive: true });
@@ -340,7 +342,7 @@ describe("a rollback that no worker can notice [needs: fuse]", function () {
     for (const each of [master, worker]) each.start();
     for (const each of [master, worker]) await each.ready(60_000);
     const isReported = async () =>
-      /keeps 12 B of unpersisted data/.test((await weir(cluster.configPath, "status")).stdout);
+      /keeps 24 B of unpersisted data/.test((await weir(cluster.configPath, "status")).stdout);
     await eventually("the report", isReported, 60_000);
     for (const each of [master, worker]) await each.kill();
     for (const each of [master, worker]) each.start();
@@ -349,6 +351,10 @@ describe("a rollback that no worker can notice [needs: fuse]", function () {
     await weirJson(cluster.configPath, "workers", "export", "1", at("rescued"));
     const names = await readdir(at("rescued"));
     const texts = await Promise.all(names.map((name) => readFile(at("rescued", name), "utf8")));
-    assert.deepEqual(texts, ["first,second"]);
+    assert.deepEqual(texts, ["first,second", "first,second"]);
+    await weirJson(cluster.configPath, "workers", "discard", "1");
+    const isOver = async () => !/keeps /.test((await weir(cluster.configPath, "status")).stdout);
+    await eventually("the report to end", isOver, 60_000);
+    assert.equal((await weir(cluster.configPath, "fs", "cat", "/stored")).stdout, "first,");
   });
 });

@@ -10,16 +10,24 @@
  *    not wait for RELEASE, so a program could otherwise be refused because of a file that it has
  *    closed. Worse, the owner is derived from the address of the open file, which the kernel reuses:
  *    the late unlock could remove a lock that was taken through the next open.
+ * 3. Another mount's RELEASE cannot be awaited like that. HDF5 locks each file with flock(2), never
+ *    waits, and unlocks by closing. If one host closes a file and then tells another to open it, the
+ *    lock may still be held. So a refusal because of another mount's flock(2) lock is delayed.
  */
 import { addToSet, deleteFromSet } from "../../lib/collections/groups.ts";
-import { WeirError } from "../../lib/errors.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { pollUntil } from "../../lib/retry/retry.ts";
 import { endless, type LockRange, type RequestedLock } from "../../rpc/inode-rules/locks.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
 import { SavedState, type SavedTable } from "../saved-state.ts";
 import { emptyReply, lockReply, type KernelResponse } from "./protocol/replies.ts";
 import type { LockBody } from "./protocol/requests.ts";
+
+/** The time that another mount gets to release the lock of a closed file, which takes two commits. */
+const releaseGraceMs = 250;
 
 export class KernelLocks {
   readonly #operations: PosixOperations;
@@ -81,12 +89,29 @@ export class KernelLocks {
     if (request.family === "fcntl") this.#enter(node, body);
     const { waits } = body;
     const follow = (status: FileStatus) => this.#onLocked(body.handle, status);
-    await this.#operations.files.lock(node, request, { waits, signal, follow });
+    const lock = () => this.#operations.files.lock(node, request, { waits, signal, follow });
+    await lock().catch(async (error: unknown) => {
+      const mayBeClosed = request.family === "flock" && hasCode(error, "Locked");
+      if (!mayBeClosed || !(await this.#becomesFree(node, request))) throw error;
+      await lock();
+    });
     // Record the lock owner again. While this request waited, another thread may have closed the
     // file, which removes that record.
     if (request.family === "fcntl") this.#enter(node, body);
     const giveBack = () => this.#operations.files.unlock(node, request).catch(() => undefined);
     return { reply: emptyReply, onLost: () => void giveBack() };
+  }
+
+  /** Waits briefly for other mounts to release the locks that block a request (invariant 3). */
+  async #becomesFree(node: InodeId, request: RequestedLock): Promise<boolean> {
+    let isFree = false;
+    await pollUntil(policies.poll, { timeoutMs: releaseGraceMs }, async () => {
+      const obstacle = await this.#operations.files.testLock(node, request);
+      isFree = obstacle === undefined;
+      // Only this mount's locks show their process.
+      return obstacle?.process !== 0;
+    });
+    return isFree;
   }
 
   /** Releases an owner's byte-range locks when it closes a descriptor of the file. */

@@ -209,7 +209,7 @@ security:
 fuse:
   # Empty directory to mount on. It is created if missing.
   mountPoint: /mnt/weir
-  # `kernel` uses /dev/fuse directly, and requires root or fusermount3. `native` uses libfuse 2.
+  # `kernel` uses /dev/fuse directly, and requires root or fusermount. `native` uses libfuse 2.
   # `auto` tries them in that order.
   transport: auto
   # Lets users other than the one who mounted access the mount.

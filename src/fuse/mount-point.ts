@@ -36,10 +36,14 @@ export async function checkMachine(): Promise<void> {
   }
 }
 
-/** Checks that libfuse can mount. @throws WeirError `NotSupported`, with a hint */
-export async function checkFusermount(): Promise<void> {
-  for (const tool of ["fusermount", "fusermount3"]) {
-    if ((await runMountTool(tool, ["--version"])) !== undefined) return;
+/**
+ * Returns the name of the setuid program that mounts for ordinary users. Both versions take the
+ * same arguments, and older distributions have only version 2.
+ * @throws WeirError `NotSupported`, with a hint
+ */
+export async function findFusermount(): Promise<string> {
+  for (const tool of ["fusermount3", "fusermount"]) {
+    if ((await runMountTool(tool, ["--version"])) !== undefined) return tool;
   }
   throw new WeirError(
     "NotSupported",

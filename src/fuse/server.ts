@@ -23,7 +23,7 @@ import {
   kernelUnavailableReason,
 } from "./kernel/mount.ts";
 import {
-  checkFusermount,
+  findFusermount,
   checkMachine,
   mountedAt,
   prepareMountPoint,
@@ -243,7 +243,7 @@ async function mount(
       `Cannot mount with all_squash through libfuse (${reason}). Hint: use transport=kernel, as root or with user_allow_other in /etc/fuse.conf`,
     );
   }
-  await checkFusermount();
+  await findFusermount();
   await prepareMountPoint(options.mountPoint, logger, uncovering(start));
   // The binding does not identify callers, so all calls run as this process's user.
   const operations = operationsBy("native");

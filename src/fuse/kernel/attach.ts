@@ -18,7 +18,7 @@ import type { Logger } from "../../lib/logger.ts";
 import { isDeadMount } from "../../lib/os/dead-mount.ts";
 import { isWeirMount, mountTable, rootAliasName } from "../../lib/os/mount-table.ts";
 import { unmount } from "../../lib/os/unmount.ts";
-import { mountedAt } from "../mount-point.ts";
+import { findFusermount, mountedAt } from "../mount-point.ts";
 import type { Device } from "./device.ts";
 import { needsFusermount, receiveDevice } from "./fusermount.ts";
 
@@ -113,8 +113,9 @@ async function mountDevice(device: Device, options: AttachOptions): Promise<stri
   // Each program gets its descriptor as number 3.
   if (needsFusermount()) {
     const all = [...settings, `fsname=${source.replace(/[\\,]/g, "\\$&")}`];
+    const program = await findFusermount();
     await receiveDevice({ device: device.descriptor, supervisor: options.descriptor }, (socket) =>
-      runProgram(["fusermount3", "-o", all.join(), "--"], mountPoint, [socket]),
+      runProgram([program, "-o", all.join(), "--"], mountPoint, [socket]),
     );
   } else {
     const all = ["fd=3", "rootmode=40000", "user_id=0", "group_id=0", ...settings];

@@ -1,5 +1,5 @@
 /**
- * Mounts without root, through the setuid program fusermount3(1).
+ * Mounts without root, through the setuid program fusermount3(1) or its predecessor.
  *
  * That program accepts no descriptor. It opens /dev/fuse itself, mounts it, and sends it over the
  * socket that `_FUSE_COMMFD` names. The supervisor therefore cannot open the device in advance. It
@@ -35,7 +35,7 @@ export async function receiveDevice(
     await run(other);
     const from = passing.receive(own);
     if (from === undefined)
-      throw new WeirError("Unavailable", "Cannot mount: fusermount3 sent no descriptor");
+      throw new WeirError("Unavailable", "Cannot mount: fusermount sent no descriptor");
     passing.move({ from, to: device });
     if (isDeviceSocket(supervisor)) passing.send(supervisor, device);
   } finally {

@@ -555,7 +555,7 @@ export const configSchema = z
         /** Empty directory to mount on. It is created if missing. */
         mountPoint: z.string().startsWith("/").default("/mnt/weir"),
         /**
-         * `kernel` uses /dev/fuse directly, and requires root or fusermount3. `native` uses
+         * `kernel` uses /dev/fuse directly, and requires root or fusermount. `native` uses
          * libfuse 2. `auto` tries them in that order.
          */
         transport: z.enum(["auto", "kernel", "native"]).default("auto"),

@@ -141,7 +141,7 @@ export function degradedMounts(mounts: Problem["examples"]): Problem {
     count: mounts.length,
     examples: mounts.slice(0, maxExamples),
     message: `${subject} fallen back to libfuse, whose locks do not exclude other mounts and which cannot recover from a crash`,
-    hint: "The mount's log gives the reason, such as a missing fusermount3. To accept these limits, mount with -o transport=native",
+    hint: "The mount's log gives the reason. To accept these limits, mount with -o transport=native",
   });
 }
 

@@ -19,6 +19,7 @@ export const workloads: Readonly<Record<string, Workload>> = {
   append: onMasters(mastersWorkloads.append),
   sessions: onMasters(mastersWorkloads.sessions),
   locks: onMasters(mastersWorkloads.locks),
+  "mount-locks": onMasters(mastersWorkloads["mount-locks"]),
   mounts: onMasters(mastersWorkloads.mounts),
   lineage: onMasters(mastersWorkloads.lineage),
   pipeline: onMasters(mastersWorkloads.pipeline),

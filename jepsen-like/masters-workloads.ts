@@ -5,6 +5,7 @@ import { creates } from "./workloads/creates.ts";
 import { descriptors } from "./workloads/descriptors.ts";
 import { lineage } from "./workloads/lineage.ts";
 import { locks } from "./workloads/locks.ts";
+import { mountLocks } from "./workloads/mount-locks.ts";
 import { mounts } from "./workloads/mounts.ts";
 import { names } from "./workloads/names.ts";
 import { pipeline } from "./workloads/pipeline.ts";
@@ -21,6 +22,7 @@ export const mastersWorkloads = {
   append,
   sessions,
   locks,
+  "mount-locks": mountLocks,
   mounts,
   lineage,
   pipeline,

@@ -169,7 +169,7 @@ export function needing(means: Means, kinds: readonly string[]): string[] {
 
 /** Returns a fault's requirement, named as in `WEIR_TEST_WITHOUT`. */
 export function needOf(kind: FaultKind): Need | undefined {
-  if (mountFaults.includes(kind)) return "root";
+  if (mountFaults.includes(kind)) return "fuse";
   const means = rows[kind]![2];
   return means && (means === "bucket" ? "s3" : "netns");
 }

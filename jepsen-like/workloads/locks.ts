@@ -51,6 +51,9 @@ export const locks: MastersWorkload<LocksInput, LocksOutput> = {
   seconds: 8,
   setup: { settings: { master: { sessionTimeoutMs } } },
   isWrite: () => true,
+  prepare: async (options) => {
+    await eventually("the files to lock", () => inodesOf(options));
+  },
   run: async (options) => {
     const inodes = await eventually("the files to lock", () => inodesOf(options));
     for (let i = 0; options.isRunning(); ) {
@@ -101,7 +104,7 @@ interface Stay {
 async function holdOnce(options: Options, holder: Holder, stay: Stay): Promise<boolean> {
   const { random } = options;
   const { hold, inodes, isLeft, isSilent } = stay;
-  const wanted = choose(options, isSilent);
+  const wanted = chooseLock(options, isSilent);
   const inode = inodes.get(wanted.file)!;
   const result = await lock(options, holder, {
     input: { kind: "lock", hold, ...wanted },
@@ -137,7 +140,8 @@ async function holdOnce(options: Options, holder: Holder, stay: Stay): Promise<b
   return (await act({ kind: "unlock", hold }, range)).kind === "ok";
 }
 
-function choose({ random }: Options, isSilent: boolean): WantedLock {
+/** Returns a random lock on one of the files in `/locks`. */
+export function chooseLock({ random }: Options, isSilent: boolean): WantedLock {
   const file = files[random.below(files.length)]!;
   const isExclusive = isSilent || random.below(3) > 0;
   if (random.below(2) === 0) return { file, family: "flock", isExclusive, ...whole };
@@ -204,7 +208,7 @@ async function inodesOf(options: Options): Promise<ReadonlyMap<string, InodeId> 
       parent,
       name,
       fileKind: "file",
-      mode: 0o644,
+      mode: 0o666,
       uid: 0,
       gid: 0,
       target: undefined,

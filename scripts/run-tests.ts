@@ -165,11 +165,13 @@ async function runJob({ name, suite, groups }: Job, environment?: NodeJS.Process
     lastMs = performance.now();
   };
   const files = groups.map(({ file }) => file);
-  const selection = { files, suite: suite.name, without: off };
+  const without = suite.repeatsWithoutRoot ? [...off, "root" as const] : off;
+  const selection = { files, suite: groups[0]!.origin, without };
+  const { launcher = [] } = suite;
   const command = suite.commands?.[files[0]!];
   let tally = await (command === undefined
-    ? runMocha({ selection, launcher: suite.launcher, budgetMs, environment, onResult, print })
-    : runCommand({ name, command: ["sh", "-c", `exec ${command}`], budgetMs, print }));
+    ? runMocha({ selection, launcher, budgetMs, environment, onResult, print })
+    : runCommand({ name, command: [...launcher, "sh", "-c", `exec ${command}`], budgetMs, print }));
   onResult(groups.at(-1)!);
 
   const expected = groups.reduce((sum, { count }) => sum + count, 0);

@@ -13,6 +13,8 @@ export interface Group {
   readonly suite: Suite;
   /** A path relative to the repository, or the title of a command. */
   readonly file: string;
+  /** The suite to which classify.ts assigns the tests. It differs from `suite` if that repeats them. */
+  readonly origin: string;
   /** The number of tests to run, and what they need. */
   readonly count: number;
   readonly needs: readonly Need[];
@@ -32,23 +34,24 @@ export async function groupsOf(
   without: readonly Need[],
 ): Promise<Group[]> {
   const durations = readDurations();
-  const listed = await listTests(testFilesOf(suites.map(({ name }) => name)));
+  const origins = suites.flatMap(({ name, repeatsWithoutRoot }) => repeatsWithoutRoot ?? name);
+  const listed = await listTests(testFilesOf(origins));
   const classified = listed.map((test) => ({ ...test, suite: suiteOf(test) }));
   return suites.flatMap((suite) => {
     const tests = suite.commands
-      ? Object.keys(suite.commands).map((title) => ({ file: title, title }))
-      : classified.filter((test) => test.suite === suite.name);
+      ? Object.keys(suite.commands).map((title) => ({ file: title, title, suite: suite.name }))
+      : classified.filter((test) => isIn(suite, test));
     assert.ok(tests.length > 0, `The suite ${suite.name} has no tests`);
     return [...new Set(tests.map(({ file }) => file))].map((file) => {
       const name = `${suite.name}: ${file}`;
-      const needsByTest = tests
-        .filter((test) => test.file === file)
-        .map(({ title }) => [...(suite.needs ?? []), ...needsOf(title)]);
+      const own = tests.filter((test) => test.file === file);
+      const needsByTest = own.map(({ title }) => [...(suite.needs ?? []), ...needsOf(title)]);
       const met = needsByTest.filter((needs) => !needs.some((need) => without.includes(need)));
       return {
         name,
         suite,
         file,
+        origin: own[0]!.suite,
         count: met.length,
         needs: [...new Set(met.flat())],
         excludedCount: needsByTest.length - met.length,
@@ -56,4 +59,11 @@ export async function groupsOf(
       };
     });
   });
+}
+
+function isIn(suite: Suite, test: { readonly suite: string; readonly title: string }): boolean {
+  if (suite.repeatsWithoutRoot === undefined) return test.suite === suite.name;
+  const needs = needsOf(test.title);
+  const suitsUser = needs.includes("fuse") && !needs.includes("root");
+  return suitsUser && suite.repeatsWithoutRoot.includes(test.suite);
 }

@@ -14,6 +14,8 @@ export interface Suite {
   readonly schedule?: "default" | "required" | "alternating" | "rotating";
   /** Shell commands to run instead of test files, by title. Each counts as one test. */
   readonly commands?: Readonly<Record<string, string>>;
+  /** Instead of tests of its own, it has those of these suites that need FUSE but not root. */
+  readonly repeatsWithoutRoot?: readonly string[];
   /** What the whole suite needs. Tests and commands state further needs in their titles. */
   readonly needs?: readonly Need[];
   /** Run several files in each process, because starting one takes longer than a file's tests. */
@@ -24,11 +26,12 @@ export interface Suite {
   readonly runsAlone?: boolean;
   /** For a suite that runs alone: a command that sets up for all files; see `withEnvironment`. */
   readonly wrapper?: readonly string[];
-  /** The command prefix with which mocha runs each file. */
+  /** The prefix with which each command, or mocha for each file, is run. */
   readonly launcher?: readonly string[];
 }
 
 const faultRun = (workload: string) => `sh scripts/jepsen.sh --operations 0 --workload ${workload}`;
+const asUser = ["sh", "scripts/as-user.sh"];
 
 export const suites: readonly Suite[] = [
   {
@@ -71,6 +74,29 @@ export const suites: readonly Suite[] = [
     schedule: "alternating",
   },
   { name: "mount", summary: "FUSE mounts, with both transports", schedule: "required" },
+  {
+    name: "user-start",
+    summary: "npm start and its tour as an ordinary user",
+    schedule: "required",
+    needs: ["fuse"],
+    launcher: asUser,
+    commands: { tour: "sh scripts/tests/start-copy.sh" },
+  },
+  {
+    name: "user-mount",
+    summary: "the suites mount and programs as an ordinary user",
+    schedule: "rotating",
+    launcher: asUser,
+    repeatsWithoutRoot: ["mount", "programs"],
+  },
+  {
+    name: "user-faults",
+    summary: "locks and open files on an ordinary user's mounts under faults",
+    schedule: "rotating",
+    needs: ["fuse"],
+    launcher: asUser,
+    commands: { "mount-locks": faultRun("mount-locks"), descriptors: faultRun("descriptors") },
+  },
   { name: "access", summary: "permissions, users and tokens", schedule: "required" },
   {
     name: "components",

@@ -13,17 +13,14 @@ import { mountedAt } from "../../src/fuse/mount-point.ts";
 import { unmount } from "../../src/lib/os/unmount.ts";
 import { isDeadMount } from "../../src/lib/os/dead-mount.ts";
 import { eventually } from "../support/eventually.ts";
+import { isRoot } from "../support/users.ts";
 
 const run = promisify(execFile);
 const sh = (script: string, cwd: string) =>
   run("sh", ["-euc", script], { cwd, timeout: 60_000, maxBuffer: 1 << 26 });
 
-const transports = [
-  { transport: "native", needs: "[needs: fuse]" },
-  // Only root can mount with this transport.
-  { transport: "kernel", needs: "[needs: fuse] [needs: root]" },
-] as const;
-type Transport = (typeof transports)[number]["transport"];
+const transports = ["native", "kernel"] as const;
+type Transport = (typeof transports)[number];
 
 /** Starts a mount in a child process, so that this process can access it without deadlock. */
 async function startMount(
@@ -53,8 +50,8 @@ async function end(child: ChildProcess, signal: NodeJS.Signals): Promise<number 
   return code;
 }
 
-for (const { transport, needs } of transports) {
-  describe(`a mount with the ${transport} transport ${needs}`, function () {
+for (const transport of transports) {
+  describe(`a mount with the ${transport} transport [needs: fuse]`, function () {
     this.timeout(60_000);
     let scratch: string;
     let mnt: string;
@@ -157,7 +154,7 @@ for (const { transport, needs } of transports) {
       ]);
     });
 
-    it("supports FIFOs, sockets and devices", async () => {
+    it("supports FIFOs, sockets and devices [needs: root]", async () => {
       const script = `
       mkdir nodes; cd nodes; mkfifo p; mknod c c 240 70000; mknod b b 7 3; stat -c '%F %t %T' p c b
       perl -MIO::Socket::UNIX -e 'IO::Socket::UNIX->new(Local => "s", Listen => 1) or die'; stat -c %F s`;
@@ -223,13 +220,16 @@ for (const { transport, needs } of transports) {
       assert.equal(mount!["transport"], transport);
       assert.ok(Number(mount!["writtenBytes"]) >= 6);
       assert.ok(operations.some(({ operation, count }) => operation === "write" && count !== 0));
-      await assert.rejects(sh("rm -r .weir", mnt), /Read-only file system/);
+      await assert.rejects(
+        sh("rm -r .weir", mnt),
+        isRoot ? /Read-only file system/ : /Permission denied/,
+      );
       if (transport === "native") return;
       const script = `
         head -n 1 .weir/accesslog > ../line &
         until [ -s ../line ]; do cat missing 2> /dev/null || true; done; wait; cat ../line`;
       const line = JSON.parse((await sh(script, mnt)).stdout) as Record<string, unknown>;
-      assert.equal(line["uid"], 0);
+      assert.equal(line["uid"], process.getuid!());
     });
 
     it("shows the space of the file system to df", async () => {
@@ -239,8 +239,8 @@ for (const { transport, needs } of transports) {
   });
 }
 
-for (const { transport, needs } of transports) {
-  describe(`mount lifecycle: the ${transport} transport ${needs}`, function () {
+for (const transport of transports) {
+  describe(`mount lifecycle: the ${transport} transport [needs: fuse]`, function () {
     this.timeout(60_000);
     let scratch: string;
     let mnt: string;
@@ -330,7 +330,7 @@ for (const { transport, needs } of transports) {
   });
 }
 
-describe("programs on a mount with the kernel transport [needs: fuse] [needs: root]", function () {
+describe("programs on a mount with the kernel transport [needs: fuse]", function () {
   this.timeout(60_000);
   let scratch: string;
   let mnt: string;
@@ -340,7 +340,7 @@ describe("programs on a mount with the kernel transport [needs: fuse] [needs: ro
     scratch = await mkdtemp(join(tmpdir(), "weir-fuse-"));
     mnt = join(scratch, "mnt");
     // Disable kernel caching so that other users' writes are visible immediately.
-    const settings = { WEIR_FUSE_ALLOW_OTHER: "true", WEIR_FUSE_KERNEL_CACHE_MS: "0" };
+    const settings = { WEIR_FUSE_ALLOW_OTHER: String(isRoot), WEIR_FUSE_KERNEL_CACHE_MS: "0" };
     server = await startMount(mnt, "kernel", { stderr: "ignore", settings });
   });
 
@@ -375,7 +375,7 @@ describe("programs on a mount with the kernel transport [needs: fuse] [needs: ro
     });
   }
 
-  it("can use a shared mount that has no temporary directory", async () => {
+  it("can use a shared mount that has no temporary directory [needs: root]", async () => {
     await end(server, "SIGKILL");
     await unmount(mnt, { lazy: true });
     const settings = { WEIR_FUSE_ALLOW_OTHER: "true", TMPDIR: "/dev/null", TSX_DISABLE_CACHE: "1" };
@@ -384,7 +384,7 @@ describe("programs on a mount with the kernel transport [needs: fuse] [needs: ro
     assert.equal((await run("findmnt", ["-no", "FSROOT", mnt])).stdout, "/\n");
   });
 
-  it("cannot delete files through a temporary mount, and find none left by a crash", async () => {
+  it("cannot delete files through a temporary mount, and find none left by a crash [needs: root]", async () => {
     /** Mounts again. Runs `script` right after the bind, with the temporary mount in $staging. */
     async function remount(script: string): Promise<void> {
       await end(server, "SIGKILL");
@@ -404,7 +404,7 @@ staging=$(dirname "$3"); cd ${scratch}; ${script}`;
     assert.equal(await mountedAt(await readFile(join(scratch, "left"), "utf8")), undefined);
   });
 
-  it("get an error when the connection is aborted, and no dead mount remains", async () => {
+  it("get an error when the connection is aborted, and no dead mount remains [needs: root]", async () => {
     const { ended } = await waiting("stuck-1");
     const user = spawn("sleep", ["60"], { cwd: mnt });
     try {
@@ -495,7 +495,7 @@ staging=$(dirname "$3"); cd ${scratch}; ${script}`;
     assert.equal((await sh("flock -n lock echo mine", mnt)).stdout, "mine\n");
   });
 
-  it("own the files they create, can use any name, and can set each timestamp separately", async () => {
+  it("own the files they create, can use any name, and can set each timestamp separately [needs: root]", async () => {
     const script = String.raw`
       setpriv --reuid 15001 --regid 15002 --groups 15003 sh -c 'umask 027; echo x > f; mkdir d; ln -s f l'
       stat -c '%n %a %u %g' f d l

@@ -42,6 +42,15 @@ describe("the plan of a CI run", function () {
     }
   });
 
+  it("runs npm start as an ordinary user every time, and the mount's tests in some share", () => {
+    for (const run of runs) assert.ok(namesOf(run).includes("user-start: tour"));
+    const repeated = runs.flat().filter(({ suite }) => suite.name === "user-mount");
+    for (const name of ["fallback", "fuse", "posix", "programs"]) {
+      assert.ok(repeated.some(({ file }) => file === `test/integration/fuse/${name}.test.ts`));
+    }
+    assert.ok(repeated.every(({ needs }) => !needs.includes("root")));
+  });
+
   it("puts every rotating file in exactly one share", () => {
     const rotates = ({ suite }: Group) => suite.schedule === "rotating";
     assert.deepEqual(namesOf(runs.flat().filter(rotates)), namesOf(groups.filter(rotates)));

@@ -24,3 +24,6 @@ export async function configOfUser(
     await admin.close();
   }
 }
+
+/** False in the suite `user-mount`, where a mount can have neither `allow_other` nor passthrough. */
+export const isRoot = process.getuid?.() === 0;

@@ -20,7 +20,7 @@ import { type ControlledProcess, LocalCluster } from "../../support/local-cluste
 
 const mebibyte = 1024 * 1024;
 
-describe("a mount co-located with a memory tier [needs: fuse] [needs: root]", function () {
+describe("a mount co-located with a memory tier [needs: fuse]", function () {
   this.timeout(60_000);
   let directory: string;
   let cluster: LocalCluster;

@@ -16,9 +16,10 @@ import { mountAt } from "../../../src/lib/os/mount-table.ts";
 import { eventually } from "../../support/eventually.ts";
 import { hasPassthrough } from "../../support/kernel-release.ts";
 import { type ControlledProcess, LocalCluster, programOf } from "../../support/local-cluster.ts";
+import { isRoot } from "../../support/users.ts";
 import { weirIn } from "../support/weir-command.ts";
 
-describe("a supervised mount [needs: fuse] [needs: root]", function () {
+describe("a supervised mount [needs: fuse]", function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -37,7 +38,7 @@ describe("a supervised mount [needs: fuse] [needs: root]", function () {
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-supervised-"));
     const transports = {
-      one: "kernel,allow_other",
+      one: isRoot ? "kernel,allow_other" : "kernel",
       two: "kernel",
       threads: "kernel",
       native: "native",
@@ -102,7 +103,7 @@ describe("a supervised mount [needs: fuse] [needs: root]", function () {
     await rm(at("one/sets/single"));
   });
 
-  it("passes through loaded files of a read-only UFS mount, also across a crash", async () => {
+  it("passes through loaded files of a read-only UFS mount, also across a crash [needs: root]", async () => {
     await mkdir(at("ufs"));
     await writeFile(at("ufs/big"), Buffer.alloc(3_000_000, "p"));
     await client.mounts.add("/ro", `file://${at("ufs")}`, { readOnly: true });
@@ -145,7 +146,7 @@ describe("a supervised mount [needs: fuse] [needs: root]", function () {
     await eventually("the mount to recover", () => readFile(at("one/served")), 60_000);
   });
 
-  it("never exposes the local directory when the supervisor is killed and started again", async () => {
+  it("never exposes the local directory when the supervisor is killed and started again [needs: root]", async () => {
     const mount = mounts.get("two")!;
     const { device } = mountAt(at("two"))!;
     mount.signal("SIGKILL");

@@ -30,6 +30,7 @@ import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../support/eventually.ts";
 import { hasPassthrough } from "../../support/kernel-release.ts";
 import { ControlledProcess, LocalCluster, programOf } from "../../support/local-cluster.ts";
+import { isRoot } from "../../support/users.ts";
 import { holdNatsDown } from "../../support/worker-nats.ts";
 import { weirIn } from "../support/weir-command.ts";
 
@@ -116,14 +117,14 @@ describe("a mount of a cluster [needs: fuse]", function () {
     assert.equal(await sh(script, join(mnt, "posix")), await sh(script, join(directory, "local")));
   });
 
-  it("returns the attributes of a removed directory that is still open [needs: root]", async () => {
+  it("returns the attributes of a removed directory that is still open", async () => {
     const script = `
       mkdir gone; exec 3<gone; chmod 750 gone; rmdir gone
       stat -L --cached=never -c '%F %a %h' /proc/self/fd/3`;
     assert.equal(await sh(script, mnt), "directory 750 0\n");
   });
 
-  it("does not revert changes that a program makes while listing a directory [needs: root]", async () => {
+  it("does not revert changes that a program makes while listing a directory", async () => {
     // Read a few entries at a time, as Go and musl do.
     const script = `
 import ctypes, os
@@ -139,7 +140,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     assert.equal((await run("python3", ["-c", script], { cwd: mnt })).stdout, "False 7\n");
   });
 
-  it("commits a synchronous write before it returns, for new and existing files [needs: root]", async () => {
+  it("commits a synchronous write before it returns, for new and existing files", async () => {
     let written = "";
     for (const text of ["first", "second"]) {
       const file = await open(join(mnt, "journal"), "as");
@@ -201,11 +202,8 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     await sh("while [ -e mnt/meet ]; do sleep 0.1; done");
   });
 
-  for (const [transport, needs] of [
-    ["kernel", " [needs: root]"],
-    ["native", ""],
-  ] as const) {
-    it(`provides close-to-open consistency between mounts, ${transport}${needs}`, async () => {
+  for (const transport of ["kernel", "native"]) {
+    it(`provides close-to-open consistency between mounts, ${transport}`, async () => {
       const mounts = ["one", "two"].map((name) => {
         const by = { WEIR_FUSE_TRANSPORT: transport };
         return cluster.process(name, "fuse", ["--mount", join(directory, name)], by);
@@ -269,7 +267,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     }
   });
 
-  it("falls back to libfuse for a user without fusermount3, and logs why [needs: root]", async () => {
+  it("uses the kernel transport for a user who has fusermount but no fusermount3 [needs: root]", async () => {
     const home = join(directory, "nobody");
     // /dev/fuse is usually world-accessible. To avoid changing the host where it is not, the user
     // gets a private device in a mount namespace. The read capability gives access to the source
@@ -290,10 +288,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     own.start();
     try {
       await own.ready(60_000);
-      assert.match(
-        await own.log(),
-        /"transport":"native","reason":"Cannot mount .* with fusermount3/,
-      );
+      assert.match(await own.log(), /mounted through the kernel transport/);
       const there = `nsenter --target ${String(own.pid)} --mount --setuid ${nobody} --setgid ${nobody}`;
       const said = await sh(
         `${there} sh -euc 'cd ${home}/mnt; echo mine > for-all/f; cat for-all/f; ! touch roots'`,
@@ -391,7 +386,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     assert.equal(await readFile(join(mnt, "after"), "utf8"), "new");
   });
 
-  it("releases its old locks as soon as it restarts after a kill [needs: root]", async () => {
+  it("releases its old locks as soon as it restarts after a kill", async () => {
     const script =
       "import fcntl, sys; f = open('locked', 'w'); fcntl.lockf(f, fcntl.LOCK_EX | fcntl.LOCK_NB); print('has it', flush=True); sys.stdin.read()";
     const owner = spawn("python3", ["-c", script], {
@@ -439,10 +434,11 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
       const config = ["--config", cluster.configPath];
       const mounting = ["fuse", "mount", at, ...config, "--log", log];
       await assert.rejects(weir(...mounting, "-o", "subdir=/none"), /Cannot mount the .*"\/none"/);
-      const options = "subdir=/shown,uid=1234";
+      const uid = isRoot ? 1234 : process.getuid!();
+      const options = `subdir=/shown,uid=${uid}`;
       const { stdout } = await weir(...mounting, "-o", options, "--json");
       const { supervisorPid } = JSON.parse(stdout) as { supervisorPid: number };
-      assert.equal(await sh("stat -c '%n %u' *; cat file", at), "file 1234\n1\n");
+      assert.equal(await sh("stat -c '%n %u' *; cat file", at), `file ${uid}\n1\n`);
       const listed = async () => {
         const { stdout: text } = await weirIn({}, ["fuse", "ls", "--json"]);
         return (JSON.parse(text) as Listed[]).find((each) => each.directory === at);

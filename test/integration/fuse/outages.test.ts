@@ -49,7 +49,7 @@ interface Program {
   readonly outcome: Promise<string>;
 }
 
-describe("a mount during an outage [needs: fuse] [needs: root] [slow]", function () {
+describe("a mount during an outage [needs: fuse] [slow]", function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;

@@ -11,6 +11,7 @@ import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { unmount } from "../../../src/lib/os/unmount.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+import { isRoot } from "../../support/users.ts";
 import { posixCases, readOnlyCases } from "./posix-cases.ts";
 
 const run = promisify(execFile);
@@ -79,7 +80,7 @@ os.chmod(one, 0o2755)
 log.close()
 append(one, b"fifth")
 assert content(two) == b"First second third fourth fifth", content(two)
-assert os.stat(one).st_mode & 0o7777 == 0o2755
+assert os.stat(one).st_mode & 0o7777 == (0o2755 if os.getuid() == 0 else 0o755)
 with open(two, "wb") as file:
     file.write(b"begun anew")
 until(lambda: os.pread(reader, 100, 0) == b"begun anew")`;
@@ -87,11 +88,12 @@ until(lambda: os.pread(reader, 100, 0) == b"begun anew")`;
 /** Runs the calls and returns one result line for each. */
 async function outcomesOf(cases: string, cwd: string): Promise<string[]> {
   const helper = run("perl", [join(import.meta.dirname, "posix.pl")], { cwd });
-  helper.child.stdin!.end(cases);
+  // Without root, the calls of all users are made by this one.
+  helper.child.stdin!.end(isRoot ? cases : cases.replaceAll(/^@\S+ /gm, ""));
   return (await helper).stdout.trim().split("\n");
 }
 
-describe("programs on two mounts of a cluster [needs: fuse] [needs: root]", function () {
+describe("programs on two mounts of a cluster [needs: fuse]", function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -108,7 +110,7 @@ describe("programs on two mounts of a cluster [needs: fuse] [needs: root]", func
       startTimeoutMs: 60_000,
       overrides: { master: { sessionTimeoutMs: 3000 }, client: { writeType: "MUST_CACHE" } },
       beside: (of) => {
-        const by = { WEIR_FUSE_TRANSPORT: "kernel", WEIR_FUSE_ALLOW_OTHER: "true" };
+        const by = { WEIR_FUSE_TRANSPORT: "kernel", WEIR_FUSE_ALLOW_OTHER: String(isRoot) };
         const mount = (name: string) =>
           of.process(name, "fuse", ["--mount", join(directory, name)], by);
         return (mounts = ["one", "two"].map(mount));
@@ -134,6 +136,36 @@ describe("programs on two mounts of a cluster [needs: fuse] [needs: root]", func
       for (const path of paths) assert.equal(await readFile(path, "utf8"), "00000010");
     };
     await Promise.all([count("flock"), count("fcntl")]);
+  });
+
+  it("get a flock without waiting once its holder has closed the file, as HDF5 expects", async () => {
+    const script = `
+import fcntl, os, signal, sys, threading
+one, two, server = sys.argv[1:]
+open(one, "w").close()
+holder, other = os.open(one, os.O_RDONLY), os.open(two, os.O_RDWR)
+def is_granted():
+    try: fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError: return False
+    fcntl.flock(other, fcntl.LOCK_UN)
+    return True
+fcntl.flock(holder, fcntl.LOCK_SH)
+assert not is_granted()
+# The holder's mount learns of the close only after the request has been refused once. A starved
+# machine can take longer than a mount waits, so one success is enough.
+for _ in range(20):
+    os.kill(int(server), signal.SIGSTOP)
+    os.close(holder)
+    resume = threading.Timer(0.1, os.kill, (int(server), signal.SIGCONT))
+    resume.start()
+    was_granted = is_granted()
+    resume.join()
+    if was_granted: sys.exit()
+    holder = os.open(one, os.O_RDONLY)
+    fcntl.flock(holder, fcntl.LOCK_SH)
+sys.exit("the lock was always refused")`;
+    const server = String(mounts[0]!.servers[0]!.pid);
+    await run("python3", ["-c", script, at("one", "closed"), at("two", "closed"), server]);
   });
 
   it("see all data that others append to their open files", async () => {

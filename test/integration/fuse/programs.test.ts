@@ -15,7 +15,7 @@ const onKernelAlone = ["git", "fio", "lanes", "calls"];
 const longer: Readonly<Record<string, number>> =
   process.env.CI === "true" ? { calls: 120, appends: 30 } : {};
 
-describe("a mount behaves like a local disk [needs: fuse] [needs: root] [needs: programs]", function () {
+describe("a mount behaves like a local disk [needs: fuse] [needs: programs]", function () {
   this.timeout(180_000 + 1000 * (longer.calls ?? 0));
   let directory: string;
   let cluster: LocalCluster;

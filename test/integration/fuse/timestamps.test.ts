@@ -36,7 +36,7 @@ const scripts = {
   "utimes-after-read": "echo x >f; sync f; dd if=f of=/dev/null iflag=direct; touch -d @5 f; see f",
 };
 
-describe("timestamps seen through a mount [needs: fuse] [needs: root]", function () {
+describe("timestamps seen through a mount [needs: fuse]", function () {
   this.timeout(180_000);
   const options = ["defaults", "defer_commits"];
   const mounts: ControlledProcess[] = [];

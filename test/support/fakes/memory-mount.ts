@@ -4,6 +4,7 @@
  * it exit with status 3, and SIGHUP makes it throw.
  */
 import { loadConfig } from "../../../src/lib/config/config.ts";
+import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { startFuse } from "../../../src/fuse/server.ts";
 import { MemoryFileSystem } from "./memory-file-system.ts";
@@ -23,6 +24,7 @@ try {
   });
   const fileSystem = new StickyFileSystem();
   fileSystem.localDirectory = process.argv[3];
+  await fileSystem.setAttributes(rootInodeId, { uid: process.getuid!(), gid: process.getgid!() });
   const mount = await startFuse(config, fileSystem, silentLogger);
   const end = () => void mount.stop().then(() => process.exit(0));
   process.on("SIGTERM", end);

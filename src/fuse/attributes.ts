@@ -44,27 +44,41 @@ const typeMask = 0o170000;
 export const diskBlockBytes = 4096;
 /** Symlink targets shorter than this occupy no blocks, as on ext4. */
 const inlineTargetBytes = 60;
-/** Estimated size of one directory entry, used to compute a directory's `st_blocks`. */
-const directoryEntryBytes = 24;
 /** Preferred I/O size (`st_blksize`): the largest request of libfuse 2. */
 export const preferredBytes = 128 * 1024;
 
 export function attributesOf(status: FileStatus): Attributes {
-  const { inode, uid, gid, size, nlink } = status;
+  const { inode, uid, gid } = status;
   return {
     ino: inode,
     mode: modeOf(status),
-    nlink: Math.max(nlink, 1),
+    nlink: Math.max(linkCountOf(status), 1),
     uid,
     gid,
     rdev: deviceNumber(status),
-    size,
+    size: sizeOf(status),
     blocks: blocksOf(status),
     blksize: preferredBytes,
     atime: milliseconds(status.atime),
     mtime: milliseconds(status.mtime),
     ctime: milliseconds(status.ctime),
   };
+}
+
+/**
+ * Returns `st_size`. That of a directory is constant. Its number of entries would grow at its first
+ * listing, and tar would report that it has changed while it was being read.
+ */
+export function sizeOf({ kind, size }: Pick<FileStatus, "kind" | "size">): number {
+  return kind === "directory" ? diskBlockBytes : size;
+}
+
+/**
+ * Returns `st_nlink`. Only a listing shows the subdirectories of a directory from a UFS, so it has the
+ * count 1, before and after. As on btrfs, that tells find(1) and others that the number is unknown.
+ */
+export function linkCountOf({ nlink, isDiscovered }: FileStatus): number {
+  return isDiscovered === true ? Math.min(nlink, 1) : nlink;
 }
 
 /** Returns `st_blocks`, in units of 512 bytes, as ext4 with blocks of 4 KiB would report it. */
@@ -74,8 +88,7 @@ export function blocksOf({
   holes = 0,
 }: Pick<FileStatus, "kind" | "size" | "holes">): number {
   if (kind === "symlink" && size < inlineTargetBytes) return 0;
-  // Weir reports a directory's size as its number of entries, so convert that to estimated bytes.
-  const bytes = kind === "directory" ? (size + 1) * directoryEntryBytes : Math.max(0, size - holes);
+  const bytes = Math.max(0, sizeOf({ kind, size }) - holes);
   return Math.ceil(bytes / diskBlockBytes) * (diskBlockBytes / 512);
 }
 

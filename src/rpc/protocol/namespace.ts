@@ -324,6 +324,11 @@ export const fileStatus = struct({
   firstEtag: appended(text),
   /** The inode has the attribute `security.capability`, which the kernel asks for before writes. */
   hasCapabilities: appended(boolean),
+  /**
+   * The directory was found in a UFS, and not created through Weir. Its `size` and `nlink` count only
+   * the entries that have been loaded.
+   */
+  isDiscovered: appended(boolean),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 

@@ -7,6 +7,8 @@ import type { InodeId } from "../../../lib/ids.ts";
 import type { FileStatus, Timestamp } from "../../../rpc/protocol/namespace.ts";
 import {
   blocksOf,
+  linkCountOf,
+  sizeOf,
   deviceNumber,
   modeOf,
   preferredBytes,
@@ -288,13 +290,13 @@ function writeOpen(reply: Buffer, at: number, handle: number, flags: number): vo
 
 function writeAttributes(reply: Buffer, at: number, status: FileStatus): void {
   writeU64(reply, at + attributes.inode, status.inode);
-  writeU64(reply, at + attributes.size, status.size);
+  writeU64(reply, at + attributes.size, sizeOf(status));
   writeU64(reply, at + attributes.blocks, blocksOf(status));
   writeTime(reply, at + attributes.atime, at + attributes.atimeNs, status.atime);
   writeTime(reply, at + attributes.mtime, at + attributes.mtimeNs, status.mtime);
   writeTime(reply, at + attributes.ctime, at + attributes.ctimeNs, status.ctime);
   reply.writeUInt32LE(modeOf(status), at + attributes.mode);
-  reply.writeUInt32LE(status.nlink, at + attributes.nlink);
+  reply.writeUInt32LE(linkCountOf(status), at + attributes.nlink);
   reply.writeUInt32LE(status.uid, at + attributes.uid);
   reply.writeUInt32LE(status.gid, at + attributes.gid);
   reply.writeUInt32LE(deviceNumber(status), at + attributes.rdev);

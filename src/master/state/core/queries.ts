@@ -207,6 +207,7 @@ export function statusOf(inode: Inode): FileStatus {
     dataSet: undefined,
     appendBase: inode.appends?.until === inode.version ? inode.appends.base : undefined,
     movedIndex: inode.movedIndex,
+    isDiscovered: (inode.kind === "directory" && inode.createdAtMs === undefined) || undefined,
   };
 }
 

@@ -7,7 +7,7 @@ import { withTimeout } from "../../lib/abort.ts";
 import type { Request } from "../../rpc/protocol/commands.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { namesBelow } from "../reads/listings.ts";
-import { isStricterThan } from "../state/access/prefix-rights.ts";
+import { isStricterThan, specialBits } from "../state/access/prefix-rights.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, mountOf } from "../state/core/queries.ts";
 import { storesRightsInMarkers } from "../state/mounts/object-stores.ts";
@@ -40,7 +40,8 @@ export function inheritedChanges(
       return [{ after: { ...before, mode: before.mode | 0o055 }, mayOpen: true }];
     const { mode, uid, gid } = patchRights(before, change);
     const isGiven = uid !== before.uid || gid !== before.gid;
-    if (!isGiven && ((mode ^ before.mode) & 0o755) === 0) return [];
+    const losesSpecialBits = (before.mode & ~mode & specialBits) !== 0;
+    if (!isGiven && !losesSpecialBits && ((mode ^ before.mode) & 0o755) === 0) return [];
     const mayOpen = isGiven || (mode & ~before.mode & 0o755) !== 0;
     return [{ after: { ...before, mode, uid, gid }, mayOpen }];
   });

@@ -28,7 +28,7 @@ export async function setObjectAttributes(
   operation: string,
 ): Promise<string | undefined> {
   const { key, head } = seen;
-  const changes = toMetadata(attributes);
+  const changes = toMetadata(attributes, key.endsWith("/") ? "directory" : "file");
   if (isDeepStrictEqual({ ...head.Metadata, ...changes }, head.Metadata)) {
     await confirmCopy(store, seen, control, operation);
     return objectFingerprint(head);

@@ -100,7 +100,8 @@ export async function writeClientProperties(
   const head = await store.head(key, operation);
   if (head === undefined) return undefined;
   const given = withChange({}, change);
-  const Metadata = { ...given.Metadata, ...toMetadata(fromMetadata(head.Metadata ?? {})) };
+  const attributes = fromMetadata(head.Metadata ?? {}, "directory");
+  const Metadata = { ...given.Metadata, ...toMetadata(attributes, "directory") };
   const marker = { size: 0, properties: { ...given, Metadata }, expected: objectFingerprint(head) };
   await store.put(key, Readable.from([]), { ...control, ...marker }, operation);
   return undefined;

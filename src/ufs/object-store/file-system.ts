@@ -464,7 +464,10 @@ export class ObjectFileSystem implements UnderFileSystem {
     const isNew = control.expected === null && attributes?.hasMarker !== false;
     if (isNew && (await this.#store.enforces("ifNoneMatch"))) {
       await this.#store.requireListable?.(key, operation);
-      const marker = { size: 0, properties: { Metadata: toMetadata(attributes ?? {}) } };
+      const marker = {
+        size: 0,
+        properties: { Metadata: toMetadata(attributes ?? {}, "directory") },
+      };
       await this.#store.put(below(key), Readable.from([]), { ...control, ...marker }, operation);
       return;
     }
@@ -487,7 +490,12 @@ export class ObjectFileSystem implements UnderFileSystem {
     if (control.expected === null && head !== undefined) throw conflictError(operation);
     requirePermit(control, operation);
     if (head === undefined)
-      await this.#store.putEmpty(key, toMetadata(attributes), operation, control.onWritten);
+      await this.#store.putEmpty(
+        key,
+        toMetadata(attributes, "directory"),
+        operation,
+        control.onWritten,
+      );
     else await setObjectAttributes(this.#store, { key, head }, attributes, control, operation);
   }
 

@@ -11,7 +11,7 @@ import { notesDirectory } from "../../lib/reserved-names.ts";
 import { encodeTarget, maxKeyBytes, maxTargetBytes } from "../../lib/s3-limits.ts";
 import { latin1Of, percentDecoded, replacedName } from "../paths.ts";
 import { plainModeOf } from "../permissions.ts";
-import type { StoredTime, UfsAttributes, UfsTimestamp } from "../types.ts";
+import type { StoredTime, UfsAttributes, UfsStat, UfsTimestamp } from "../types.ts";
 
 export const defaultFileMode = 0o644;
 export const mtimeName = "weir-mtime";
@@ -77,11 +77,22 @@ export function possiblyHidden(page: ListedParts, after: string): string[] {
   return hidden;
 }
 
-/** Encodes attributes as object metadata. */
-export function toMetadata(attributes: UfsAttributes): Record<string, string> {
+/**
+ * Returns the part of a mode that is stored. Anyone with write access can forge metadata, so a file
+ * has no set-id bits. On a directory, setgid only selects the group of new entries.
+ */
+export function storableMode(mode: number, kind: UfsStat["kind"]): number {
+  return mode & (kind === "directory" ? 0o3777 : 0o1777);
+}
+
+/** Encodes attributes as the metadata of a file's object or a directory's marker. */
+export function toMetadata(
+  attributes: UfsAttributes,
+  kind: UfsStat["kind"] = "file",
+): Record<string, string> {
   const metadata: Record<string, string> = {};
   const mode = plainModeOf(attributes);
-  if (mode !== undefined) metadata["weir-mode"] = (mode & 0o1777).toString(8);
+  if (mode !== undefined) metadata["weir-mode"] = storableMode(mode, kind).toString(8);
   if (attributes.uid !== undefined) metadata["weir-uid"] = String(attributes.uid);
   if (attributes.gid !== undefined) metadata["weir-gid"] = String(attributes.gid);
   const { mtime } = attributes;
@@ -90,11 +101,13 @@ export function toMetadata(attributes: UfsAttributes): Record<string, string> {
 }
 
 /** Decodes attributes from object metadata, ignoring invalid values. */
-export function fromMetadata(metadata: Readonly<Record<string, string>>): UfsAttributes {
+export function fromMetadata(
+  metadata: Readonly<Record<string, string>>,
+  kind: UfsStat["kind"] = "file",
+): UfsAttributes {
   const mode = /^[0-7]{1,7}$/.exec(metadata["weir-mode"] ?? "");
   return {
-    // Keep only the permission and sticky bits: anyone with write access can forge this metadata.
-    mode: mode === null ? undefined : Number.parseInt(mode[0], 8) & 0o1777,
+    mode: mode === null ? undefined : storableMode(Number.parseInt(mode[0], 8), kind),
     uid: idOf(metadata["weir-uid"]),
     gid: idOf(metadata["weir-gid"]),
     ...decodeTime(metadata[mtimeName] ?? ""),

@@ -147,7 +147,7 @@ async function statDirectory(
   const marker =
     (mayHaveMarker ? await store.describe(below(key), operation) : undefined) ??
     (await store.substituteMarker?.(below(key), operation));
-  const attributes = fromMetadata(marker?.Metadata ?? {});
+  const attributes = fromMetadata(marker?.Metadata ?? {}, "directory");
   return {
     ...defaultDirectory,
     mode: attributes.mode ?? defaultDirectory.mode,

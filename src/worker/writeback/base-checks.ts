@@ -24,6 +24,7 @@ import type {
   UnderFileSystem,
   Expected,
 } from "../../ufs/types.ts";
+import { storableMode } from "../../ufs/object-store/keys.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { prefixesOf } from "../../ufs/union/layers.ts";
 import { isSameUfsVersion } from "../../ufs/union/whiteouts.ts";
@@ -255,9 +256,13 @@ export class BaseChecks {
    * Returns the rights that the UFS stored when it was given `wanted`. If the entry no longer has
    * `fingerprint`, returns `wanted`, so that the next sync notices the outside change.
    */
-  async storedRights(path: string, wanted: Rights, fingerprint?: string): Promise<Rights> {
+  async storedRights(
+    { path, kind }: Pick<Seen, "path" | "kind">,
+    wanted: Rights,
+    fingerprint?: string,
+  ): Promise<Rights> {
     if (capabilitiesOf(this.#ufs).ownership === "metadata")
-      return withoutAcls({ ...wanted, mode: wanted.mode & 0o1777 });
+      return withoutAcls({ ...wanted, mode: storableMode(wanted.mode, kind) });
     const seen = await (fingerprint === undefined
       ? this.statTarget(path)
       : this.statInSameLayer(path, fingerprint));

@@ -108,7 +108,7 @@ async function createNewFiles(
     if (fingerprint === undefined) continue;
     let rights = pickRights(attributes);
     if (!storable.some((each) => areSameRights(each, attributes))) {
-      rights = await checks.storedRights(path, attributes, fingerprint);
+      rights = await checks.storedRights({ path, kind: "file" }, attributes, fingerprint);
       if (areSameRights(rights, attributes)) storable.push(rights);
     }
     const stored = { fingerprint, size: bytes.length, mtime: attributes.mtime };

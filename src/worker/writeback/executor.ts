@@ -182,7 +182,8 @@ export class WritebackExecutor {
         const { written, onWritten } = storeTime();
         const control = { ...attempt, onWritten, ...(actsFirst && { expected: null }) };
         await ufs.mkdir(path, { ...wanted, mtime, hasMarker }, control);
-        return { rights: await this.#checks.storedRights(path, wanted), ...markerTime(written) };
+        const stored = await this.#checks.storedRights({ path, kind: "directory" }, wanted);
+        return { rights: stored, ...markerTime(written) };
       }
       case "symlink": {
         const { path, target, base, attributes } = action;
@@ -196,7 +197,11 @@ export class WritebackExecutor {
         await ufs.symlink(path, target, { ...attempt, expected, attributes });
         return {
           rights:
-            attributes && (await this.#checks.storedRights(path, { ...attributes, mode: 0o777 })),
+            attributes &&
+            (await this.#checks.storedRights(
+              { path, kind: "symlink" },
+              { ...attributes, mode: 0o777 },
+            )),
         };
       }
       case "migrate": {
@@ -407,7 +412,7 @@ export class WritebackExecutor {
       };
       const uploaded = await uploadOnce({ ufs, checks }, action, expected, write);
       const { fingerprint } = uploaded;
-      const rights = await checks.storedRights(path, wanted, fingerprint);
+      const rights = await checks.storedRights({ path, kind: "file" }, wanted, fingerprint);
       return { fingerprint, stored: { ...uploaded, size, mtime }, rights };
     } catch (thrown) {
       if (readError === undefined || signal.aborted) throw thrown;
@@ -615,7 +620,7 @@ export class WritebackExecutor {
     }
     if (hasMarker !== true) return {};
     const wanted = afterChange(seen ?? defaultDirectory, rights);
-    return { rights: await this.#checks.storedRights(path, wanted) };
+    return { rights: await this.#checks.storedRights({ path, kind: "directory" }, wanted) };
   }
 
   /**
@@ -678,7 +683,7 @@ export class WritebackExecutor {
       return { fingerprint, stored, ...(hasBaseRights && { rights, ...marker }) };
     }
     const rights = await this.#checks.storedRights(
-      path,
+      { path, kind: seen.kind },
       afterChange(seen, patch),
       stored && fingerprint,
     );

@@ -13,6 +13,9 @@ import { type NewRights, putNewRights, rightsOfNew } from "./xattrs.ts";
  * would also share those of its subdirectories that Weir had not loaded yet.
  */
 const foundUmask = 0o022;
+const setGroupId = 0o2000;
+/** Setgid and sticky. */
+export const specialBits = 0o3000;
 
 /** Returns the mode and ACLs of a prefix: its parent's, unless the parent has a default ACL. */
 export function rightsOfPrefix(context: Context, parent: Inode, umask: number): NewRights {
@@ -47,9 +50,14 @@ export function inheritRights(context: Context, parent: Inode, found: Inode): In
   };
 }
 
-/** Returns whether anybody could gain rights if the directory inherited those of `parent`. */
+/**
+ * Returns whether anybody could gain rights if the directory inherited those of `parent`, or it would
+ * lose its setgid or sticky bit.
+ */
 export function isStricterThan({ mode, uid, gid, acl }: Inode, parent: Inode): boolean {
   if (acl !== undefined && parent.acl === undefined) return true;
+  if ((mode & ~parent.mode & specialBits) !== 0) return true;
+  if ((mode & setGroupId) !== 0 && gid !== parent.gid) return true;
   const inherited = parent.mode & 0o777 & ~foundUmask;
   if (ownerOfPrefix(parent, uid) !== uid || (inherited & ~mode) !== 0) return true;
   // With another group, a user can move from either class to the other.

@@ -66,6 +66,8 @@ export interface UfsStat extends Rights {
   readonly isWriteTime?: true;
   /** Nobody has set the stored mtime. It is the time of writing of the object that was copied. */
   readonly isCopiedTime?: true | undefined;
+  /** The UFS shows no time for the entry, so `mtime` is 0. */
+  readonly lacksMtime?: true | undefined;
   /** The UFS refused to show the object's metadata, so its kind, rights and mtime are guesses. */
   readonly lacksMetadata?: true;
   /** Like `lacksMetadata`, if the mount takes rights from the metadata. */
@@ -84,6 +86,7 @@ export const defaultDirectory: UfsStat = {
   uid: 0,
   gid: 0,
   mtime: { sec: 0, nsec: 0 },
+  lacksMtime: true,
   fingerprint: "directory",
   target: undefined,
   hasDefaultRights: true,

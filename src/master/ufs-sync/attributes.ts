@@ -258,10 +258,12 @@ export class Attributes {
 
 /**
  * Picks the UFS entry to take attributes from. While an S3 directory is being renamed it exists at
- * both paths. Prefer the entry that has an mtime, because that path currently has the directory
- * marker object, which stores the attributes.
+ * both paths. Prefer the one that currently has the directory marker, which stores the attributes.
  */
 function bestEntry({ kind }: Inode, entries: readonly UfsEntry[]): UfsEntry | undefined {
   const alike = entries.filter((entry) => entry.kind === kind);
-  return alike.find(({ mtime }) => mtime.sec !== 0) ?? alike[0];
+  return (
+    alike.find((entry) => entry.markerSec !== undefined || entry.hasDefaultRights !== true) ??
+    alike[0]
+  );
 }

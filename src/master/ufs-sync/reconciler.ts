@@ -292,7 +292,7 @@ export class Reconciler {
   ): Promise<void> {
     const { reader, freshness } = this.#options;
     const inodes = seen.map(({ inode, entry }) => {
-      const { mtime } = entry ?? inode;
+      const { mtime } = entry === undefined || entry.lacksMtime === true ? inode : entry;
       const rights = pickRights({ ...(entry ?? inode), directoryId: undefined });
       const now = inodeOf(reader, inode.id) ?? inode;
       // Another request may have loaded different rights meanwhile. The state machine then ignores

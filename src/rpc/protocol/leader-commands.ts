@@ -61,6 +61,8 @@ export const ufsEntry = struct({
   isWriteTime: appended(boolean),
   isCopiedTime: appended(boolean),
   markerSec: appended(unsigned()),
+  /** The UFS shows no time for the entry, so `mtime` is 0. */
+  lacksMtime: appended(boolean),
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 

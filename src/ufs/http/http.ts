@@ -231,6 +231,7 @@ class HttpFiles {
       size,
       mode: 0o444,
       mtime: { sec: Number.isNaN(modified) ? 0 : Math.floor(modified / 1000), nsec: 0 },
+      lacksMtime: Number.isNaN(modified) || undefined,
       fingerprint: fingerprintOf(response.headers, size),
     };
   }

@@ -9,11 +9,15 @@ import { below, compareKeys, fromMetadata, timestampOf } from "./keys.ts";
 import { asListed } from "./listing.ts";
 import type { KeyLocation } from "./locations.ts";
 import { readNote, withNotedMtime } from "./previous-fingerprints.ts";
-import { fileEntry, type ListedObject, statOf } from "./responses.ts";
+import { fileEntry, type ListedObject, type ListedPage, statOf } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
 
-/** Leaves room for siblings such as `a-1` and `a.txt`, which sort between `a` and `a/`. */
-const keysPerLookup = 8;
+/**
+ * Leaves room for siblings such as `a-1` and `a.txt`, which sort between `a` and `a/`, and for all
+ * objects of a small directory, which tell its time. A full page would make `ls -l` list every
+ * subdirectory.
+ */
+const keysPerLookup = 64;
 
 /** Implements `UnderFileSystem.stat`. */
 export async function statKey(
@@ -96,13 +100,11 @@ async function lookUp(
     if (object !== undefined && object.size > 0) return object;
     return (await statPrefix(store, key, operation)) ?? object;
   }
-  const { keys, token, lastKey } = await store.list(
-    { prefix: key, limit: keysPerLookup },
-    operation,
-  );
+  const page = await store.list({ prefix: key, limit: keysPerLookup }, operation);
+  const { keys, token, lastKey } = page;
   const isPastPrefix = token === undefined || compareKeys(lastKey, below(key)) >= 0;
   const directory = isPastPrefix
-    ? await directoryIn(store, key, keys, operation)
+    ? await directoryIn(store, key, page, operation)
     : await statPrefix(store, key, operation);
   const object = keys.find((each) => each.key === key);
   if (directory !== undefined || object === undefined) return directory;
@@ -116,24 +118,41 @@ async function statPrefix(
   key: string,
   operation: string,
 ): Promise<UfsStat | undefined> {
-  const { keys } = await store.list({ prefix: below(key), limit: 1 }, operation);
-  return directoryIn(store, key, keys, operation);
+  const limit = store.asOf === undefined ? keysPerLookup : 1;
+  const page = await store.list({ prefix: below(key), limit }, operation);
+  return directoryIn(store, key, page, operation);
 }
 
 /**
- * Returns the attributes of the directory `key`, or undefined if there is none. `listed` must include
+ * Returns the attributes of the directory `key`, or undefined if there is none. The page must include
  * the first object below `key`, if one exists.
  */
 async function directoryIn(
   store: ObjectStore,
   key: string,
-  listed: readonly ListedObject[],
+  { keys, token, lastKey }: ListedPage,
   operation: string,
 ): Promise<UfsStat | undefined> {
-  const inside = listed.filter((each) => each.key.startsWith(below(key)));
+  const inside = keys.filter((each) => each.key.startsWith(below(key)));
   if (inside.length === 0) return undefined;
   const mayHaveMarker = inside.some((each) => each.key === below(key));
-  return statDirectory(store, key, mayHaveMarker, operation);
+  const stat = await statDirectory(store, key, mayHaveMarker, operation);
+  const isComplete = token === undefined || !lastKey.startsWith(below(key));
+  return datedBy(stat, isComplete ? inside.reduce(newerOf).modified : store.asOf);
+}
+
+export function newerOf(a: ListedObject, b: ListedObject): ListedObject {
+  return (b.modified?.getTime() ?? 0) > (a.modified?.getTime() ?? 0) ? b : a;
+}
+
+/**
+ * Dates a directory that stores no time. No object below it may be newer than `modified`. The newest
+ * of only some would not do: the first keys of `logs/` are years old, and a clean-up by age would
+ * delete today's with them.
+ */
+export function datedBy(directory: UfsStat, modified: Date | undefined): UfsStat {
+  const { lacksMtime, ...rest } = directory;
+  return lacksMtime && modified ? { ...rest, mtime: timestampOf(modified) } : directory;
 }
 
 async function statDirectory(
@@ -155,6 +174,7 @@ async function statDirectory(
     gid: attributes.gid ?? owner.gid,
     hasDefaultRights: (attributes.mode ?? attributes.uid ?? attributes.gid) === undefined,
     mtime: attributes.mtime ?? timestampOf(marker?.LastModified),
+    lacksMtime: (attributes.mtime ?? marker?.LastModified) === undefined || undefined,
     hasMarker: marker !== undefined && !marker.ContentLength,
     ...(marker?.LastModified && { markerSec: Math.max(0, timestampOf(marker.LastModified).sec) }),
     ...(marker?.lacksMetadata && { lacksMetadata: true, hasGuessedRights: true }),

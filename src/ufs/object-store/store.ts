@@ -161,6 +161,9 @@ export abstract class ObjectStore {
     return this.head(key, operation);
   }
 
+  /** In a view of the past: its time. Each listed key can then take a scan of many versions. */
+  readonly asOf: Date | undefined = undefined;
+
   /** Returns a substitute for the missing marker at `key`, if default rights would be unsafe. */
   substituteMarker?(key: string, operation: string): Promise<Head | undefined>;
 

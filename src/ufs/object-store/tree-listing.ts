@@ -10,7 +10,7 @@ import { below } from "./keys.ts";
 import { asListed, entriesOf, isSameMarker, type Parts } from "./listing.ts";
 import { nameOf } from "./names.ts";
 import type { ListedObject } from "./responses.ts";
-import { statKey } from "./stat.ts";
+import { datedBy, newerOf, statKey } from "./stat.ts";
 import { type ObjectStore, pageLimit } from "./store.ts";
 
 /** Limits the result, because one page of deep keys can imply very many directories. */
@@ -20,6 +20,8 @@ interface Prefix extends Parts {
   readonly key: string;
   /** The object at the prefix itself, which holds the directory's rights even if it has content. */
   marker?: ListedObject;
+  /** The newest object at any depth. */
+  newest: ListedObject;
 }
 
 /** Implements `UnderFileSystem.listTree` for the directory `top`. */
@@ -45,7 +47,7 @@ export async function listTreeBelow(
   const describe = async ({ path, markerSec }: WantedDirectory) => {
     const prefix = prefixes.get(path);
     if (prefix === undefined) return [];
-    const { key, marker, objects } = prefix;
+    const { key, marker, objects, newest } = prefix;
     const parts = [...new Set([...objects.keys(), ...prefix.directories])];
     const entries: UfsListEntry[] = [];
     for (const { entry, object } of entriesOf(parts, prefix, store)) {
@@ -60,7 +62,9 @@ export async function listTreeBelow(
       : await statKey(store, { key, isObject: false }, marker ? "marked" : "unmarked", operation);
     onProgress?.();
     const hasMarker = key === store.root ? undefined : marker?.size === 0;
-    return [{ path, entries, hasMarker, self: stat && { ...stat, name: "" } }];
+    return [
+      { path, entries, hasMarker, self: stat && { ...datedBy(stat, newest.modified), name: "" } },
+    ];
   };
   if (directories === undefined && prefixes.size > maxUnnamedDirectories) return undefined;
   const wanted = directories ?? Array.from(prefixes.keys(), (path) => ({ path }));
@@ -80,7 +84,9 @@ function addObject(
       key,
       objects: new Map(),
       directories: new Set(),
+      newest: object,
     };
+    prefix.newest = newerOf(prefix.newest, object);
     prefixes.set(path, prefix);
     if (part.startsWith(temporaryPrefix)) return;
     if (depth < parts.length - 1) {

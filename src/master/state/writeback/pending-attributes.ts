@@ -11,10 +11,11 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import { isSameTime, type Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { laterOf } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInode } from "../context/context.ts";
-import type { InodePatch } from "../core/model.ts";
+import type { Inode, InodePatch } from "../core/model.ts";
 import { inodeOf } from "../core/queries.ts";
 import { inheritRights } from "../access/prefix-rights.ts";
 import { noteMarker } from "./markers.ts";
@@ -35,7 +36,6 @@ export function loadAttributes(context: Context, { inodes }: CommandOf<"loadAttr
     const inode = inodeOf(context.state, id);
     if (inode?.attributesPending !== true) continue;
     if (inode.kind === "file" && inode.version !== (version ?? inode.version)) continue;
-    const ctime = inode.kind === "directory" ? laterOf(inode.ctime, mtime) : inode.ctime;
     const rights = pickRights(found);
     if (rights.hasGuessedRights === true && inode.link !== undefined)
       context.notes.events.push({ kind: "ufsLoaded", directory: inode.link.parent });
@@ -45,11 +45,16 @@ export function loadAttributes(context: Context, { inodes }: CommandOf<"loadAttr
     patchInode(context, id, {
       listedTime: isRetimed ? { listed: inode.mtime, mtime, version: inode.version } : undefined,
       mtime,
-      ctime,
+      ...(inode.kind === "directory" && otherTimesOf(inode, mtime)),
       attributesPending: undefined,
     });
     settlePrefix(context, id, hasMarker);
   }
+}
+
+/** Replaces a directory's placeholder times. If it has been changed since, its ctime is real. */
+function otherTimesOf({ atime, ctime }: Inode, mtime: Timestamp): InodePatch {
+  return { atime: mtime, ctime: isSameTime(atime, ctime) ? mtime : laterOf(ctime, mtime) };
 }
 
 /**

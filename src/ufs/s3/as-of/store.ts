@@ -77,6 +77,7 @@ class AsOfStore extends ObjectStore {
   readonly properties;
   readonly toError;
   readonly hasBatchDelete = false;
+  override readonly asOf: Date;
   readonly #view: View;
   readonly #control: ScanControl;
 
@@ -84,6 +85,7 @@ class AsOfStore extends ObjectStore {
     super();
     this.#view = view;
     this.#control = control;
+    this.asOf = new Date(view.asOfMs);
     this.root = view.bucket.root;
     this.options = view.bucket.options;
     this.properties = view.bucket.properties;

@@ -12,6 +12,7 @@ import { writeCapabilitiesOf } from "../../../../lib/ufs-capabilities.ts";
 import { pickVersion } from "../../../../rpc/inode-rules/object-versions.ts";
 import type { CommandOf, ResultOf } from "../../../../rpc/protocol/commands.ts";
 import { idsPerLookupRange, type UfsEntry } from "../../../../rpc/protocol/leader-commands.ts";
+import type { Timestamp } from "../../../../rpc/protocol/namespace.ts";
 import {
   adoptBase,
   baseOf,
@@ -254,6 +255,14 @@ export function isSameKind(inode: Inode, entry: UfsEntry): boolean {
   return inode.kind === entry.kind && (inode.kind !== "symlink" || inode.target === entry.target);
 }
 
+/**
+ * Returns an entry's mtime. One that has none is dated by its discovery, which is never too early, so
+ * that a clean-up by age spares it.
+ */
+function mtimeOf({ wallTime }: Context, entry: Pick<UfsEntry, "mtime" | "lacksMtime">): Timestamp {
+  return entry.lacksMtime === true ? wallTime : entry.mtime;
+}
+
 /** Creates the inode for a newly discovered UFS entry. */
 function addEntry(
   context: Context,
@@ -261,7 +270,8 @@ function addEntry(
   entry: UfsEntry,
   id?: InodeId,
 ): void {
-  const { kind, mode, uid, gid, target, mtime, size, fingerprint } = entry;
+  const { kind, mode, uid, gid, target, size, fingerprint } = entry;
+  const mtime = mtimeOf(context, entry);
   if (kind === "symlink" && (target === undefined || target.length > maxTargetBytes)) return;
   if (kind === "directory") requireDepthToLoad(context, { parent: directory.id, name: entry.name });
   const isFile = kind === "file";
@@ -340,7 +350,7 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
     return;
   }
   assert(inode.extentCount === 0, "a UFS listing replaces unpersisted data");
-  adoptContent(context, inode, entry);
+  adoptContent(context, inode, { ...entry, mtime: mtimeOf(context, entry) });
   const now = inodeOf(context.state, inode.id)!;
   for (const each of linksOf(context.state, inode.id).slice(1)) queueHardLink(context, now, each);
 }

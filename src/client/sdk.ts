@@ -480,6 +480,7 @@ export class Weir {
 
   /**
    * Reconfigures a mount while it is in use. Settings omitted from `changes` are unchanged.
+   * Resolves once the known files have a new default owner or mode.
    * @throws WeirError `NotFound` if `path` is not a mount point; `NotPermitted`
    */
   updateMount(path: string, changes: MountChanges): Promise<void> {

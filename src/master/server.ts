@@ -28,6 +28,7 @@ import { ChangeFeed } from "./reads/change-feed.ts";
 import { authorize } from "./auth/gate.ts";
 import { isOutdated, unlessRevoked, verifyToken } from "./auth/tokens.ts";
 import { serveUsers } from "./handlers/users.ts";
+import { optionsWithOwner } from "./handlers/default-owner.ts";
 import { Logins } from "./auth/oidc/logins.ts";
 import { serveLogins } from "./auth/oidc/serve.ts";
 import { serveSessionHolds } from "./sessions/holds.ts";
@@ -550,13 +551,14 @@ async function handOver(node: RaftNode, machine: MachineHost): Promise<void> {
 
 /** Builds the bootstrap command, which sets the cluster's identity and root mount. */
 function bootstrapCommand(config: Config, secret: ClusterSecret | undefined): Command {
+  const { rootUri, rootOptions, defaultOwner } = config.master;
   const command = {
     kind: "bootstrap" as const,
     clusterId: randomUUID(),
     clusterName: config.clusterName,
     blockSizeBytes: config.worker.blockSizeBytes,
-    rootUri: config.master.rootUri,
-    rootOptions: config.master.rootOptions,
+    rootUri,
+    rootOptions: optionsWithOwner({ uri: rootUri, options: rootOptions }, defaultOwner),
     hiddenKey: randomBytes(32).toString("hex"),
     uid: process.getuid?.() ?? 0,
     gid: process.getgid?.() ?? 0,

@@ -1,5 +1,6 @@
 /** Opens a UFS by its URI. */
 import { asOfOption } from "../lib/as-of.ts";
+import { defaultRightsOptions } from "../lib/default-rights.ts";
 import { interval, parseIntervalMs } from "../lib/units.ts";
 import { timeoutSignal } from "../lib/clock.ts";
 import { openAzure } from "./azure/azure.ts";
@@ -21,7 +22,21 @@ import { mountRefusal } from "./errors.ts";
 import type { HostBoundary } from "./local/boundary.ts";
 import { rateLimitOptions, validateRateLimits } from "../lib/ufs-rate-limits.ts";
 
-const objectStoreOptions = ["attributes", "uid", "gid", encryptHiddenOption, holesOption] as const;
+const objectStoreOptions = [
+  "attributes",
+  ...defaultRightsOptions,
+  encryptHiddenOption,
+  holesOption,
+] as const;
+const webOptions = [
+  "user",
+  "password",
+  "token",
+  "index",
+  "confined",
+  "caFile",
+  ...defaultRightsOptions,
+] as const;
 
 /** Valid mount options for each scheme. Any other option is rejected. */
 export const knownOptions = {
@@ -50,8 +65,8 @@ export const knownOptions = {
     ...objectStoreOptions,
   ],
   gs: ["serviceAccountKey", "anonymous", "endpoint", "caFile", ...objectStoreOptions],
-  http: ["user", "password", "token", "index", "confined", "caFile"],
-  https: ["user", "password", "token", "index", "confined", "caFile"],
+  http: webOptions,
+  https: webOptions,
   webhdfs: ["user", "delegation", holesOption],
   swebhdfs: ["user", "delegation", "caFile", holesOption],
 } as const;

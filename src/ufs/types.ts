@@ -340,7 +340,7 @@ export interface ReadOptions {
   readonly onAttributes?: ((attributes: ReadAttributes) => void) | undefined;
 }
 
-export type ReadAttributes = Rights & Pick<UfsStat, "mtime">;
+export type ReadAttributes = Rights & Pick<UfsStat, "mtime" | "hasDefaultRights">;
 
 export interface WriteOptions extends Conditional {
   /** Exact length of the source, in bytes. */

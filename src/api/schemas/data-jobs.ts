@@ -35,8 +35,10 @@ export const jobProgress = z.object({
 /** `GET /data-jobs/{id}`, and the result of `POST /data-jobs/{id}/cancel` */
 export const dataJob = jobProgress.extend({
   kind: z
-    .enum([...kinds, "migrate", "change", "remove"])
-    .describe("`migrate` runs a migration policy; `change` is a recursive chmod or chown"),
+    .enum([...kinds, "migrate", "change", "remove", "defaults"])
+    .describe(
+      "`migrate` runs a migration policy; `change` is a recursive chmod or chown; `defaults` applies a mount's default owner and modes",
+    ),
   path: shownPath.optional().describe("Absent if it was deleted"),
   ...settings,
   dryRun: z.boolean(),

@@ -3,6 +3,7 @@ import { dirname, join } from "node:path";
 import { stringify } from "yaml";
 import { type Config, loadConfig, type TierConfig } from "../../lib/config/config.ts";
 import { fileUri, type Layout } from "../../lib/config/local-layout.ts";
+import { idOf } from "../../lib/default-rights.ts";
 import type { ClusterPorts } from "./ports.ts";
 import type { Settings, TierSetting } from "./settings.ts";
 
@@ -83,6 +84,7 @@ export function localConfigText(
     })),
     master: {
       rootUri: fileUri(layout.root),
+      defaultOwner: startingUser(),
       // This process restarts a worker at once, so one that stays away has been stopped.
       workerRestartMs: 5000,
       // Use small journal segments, because three masters share this disk.
@@ -111,6 +113,15 @@ export function localConfigText(
     fuse: { ...settings.fuse, mountPoint: layout.mountPoint },
   };
   return `# Overwritten by each "weir start". Put your settings in weir.yaml beside .weir.\n${stringify(values)}`;
+}
+
+/** Returns `UID:GID` of the user who runs this process, or has run sudo for it, unless that is root. */
+export function startingUser(
+  ids = { uid: process.getuid?.() ?? 0, gid: process.getgid?.() ?? 0 },
+  { SUDO_UID, SUDO_GID }: NodeJS.ProcessEnv = process.env,
+): string | undefined {
+  const { uid, gid } = ids.uid === 0 ? { uid: idOf(SUDO_UID) ?? 0, gid: idOf(SUDO_GID) ?? 0 } : ids;
+  return uid === 0 ? undefined : `${uid}:${gid}`;
 }
 
 function gatewaySettings(

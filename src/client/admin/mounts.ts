@@ -13,6 +13,8 @@ import {
   type UnionOptions,
 } from "./mount-options.ts";
 import type { Paths } from "../paths.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { redactUri } from "../../lib/redact-uri.ts";
 
 /** Maximum number of write-back operations discarded by one command. */
@@ -82,11 +84,27 @@ export class Mounts {
     );
   }
 
-  /** Reconfigures a mount while it is in use. Omitted settings are unchanged. */
-  async update(path: string, changes: MountChanges): Promise<void> {
+  /**
+   * Reconfigures a mount while it is in use. Omitted settings are unchanged. Waits until the known
+   * files have a new default owner or mode, and reports how many entries have been visited.
+   */
+  async update(
+    path: string,
+    changes: MountChanges,
+    onProgress?: (visited: number) => void,
+  ): Promise<void> {
     const operation = `Cannot update the mount at "${path}"`;
     const mount = await this.#at(path, operation);
-    await this.#paths.execute({ kind: "updateMount", mount, ...changeFields(changes) }, operation);
+    const command = { kind: "updateMount", mount, ...changeFields(changes) } as const;
+    const { treeOp } = await this.#paths.execute(command, operation);
+    if (treeOp === undefined) return;
+    for (const retry = new Retry(policies.poll); ; ) {
+      const { treeOps } = await this.#paths.read(masterApi.treeOps, {});
+      const found = treeOps.find(({ id }) => id === treeOp);
+      if (found?.state !== "running") return;
+      onProgress?.(found.scanned);
+      await retry.pause();
+    }
   }
 
   /**

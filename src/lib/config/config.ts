@@ -186,6 +186,14 @@ export const configSchema = z
           )
           .default({}),
         /**
+         * `UID:GID` for objects without an owner, in new mounts that lack the options `uid` and `gid`.
+         * Default: root. `weir start` sets it to the user who runs it, also through sudo.
+         */
+        defaultOwner: z
+          .string()
+          .regex(/^\d{1,10}:\d{1,10}$/, 'expected numeric ids, as in "1000:1000"')
+          .optional(),
+        /**
          * Attempts of a job that is killed, or that fails during a recovery. A program that fails in
          * its first run is not retried, unless the job sets `attempts`.
          */

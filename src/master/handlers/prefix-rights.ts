@@ -67,7 +67,7 @@ export async function preservePrefixRights(
 async function preserveBelow(parts: MasterParts, after: Inode, signal: AbortSignal): Promise<void> {
   const { metastore, proposer } = parts;
   const { observer } = await parts.leader(signal);
-  // Prefixes at the top level inherit nothing when they are loaded. They get mode 0755.
+  // Prefixes at the top level inherit nothing when they are loaded. They get the mount's defaults.
   const inherits = !after.mountPoint;
   if (inherits) await observer.load(after.id, signal);
   for (let last: string | undefined; ; ) {
@@ -77,7 +77,8 @@ async function preserveBelow(parts: MasterParts, after: Inode, signal: AbortSign
     const inodes = directories.filter((id) => {
       const child = inodeOf(metastore, id);
       if (child?.hasMarker !== false) return false;
-      return isStricterThan(child, after) && (inherits || (child.mode & 0o055) !== 0o055);
+      const staysAsItIs = child.defaultRights !== undefined || (child.mode & 0o055) === 0o055;
+      return isStricterThan(metastore, child, after) && (inherits || !staysAsItIs);
     });
     if (inodes.length > 0) await proposer.propose([{ kind: "markPrefixes", inodes }], signal);
     if (page.length < pageLength) return;

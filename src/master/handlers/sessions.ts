@@ -30,6 +30,7 @@ import { isFresh, type MasterParts, type MasterServer, readBarrier } from "./con
 import { costOfRows } from "../runtime/fair-calls.ts";
 import type { Outcome } from "../runtime/proposer.ts";
 import { inheritedChanges, preservePrefixRights } from "./prefix-rights.ts";
+import { withDefaultOwner } from "./default-owner.ts";
 import {
   checkDescendantKeys,
   lengthenedDirectories,
@@ -359,7 +360,10 @@ async function checkAgainstUfs(
   signal: AbortSignal,
 ): Promise<Request> {
   const { caller } = request;
-  const commands = [...request.commands];
+  const { defaultOwner } = parts.config.master;
+  const commands = request.commands.map((each) =>
+    withDefaultOwner(parts.metastore, each, defaultOwner),
+  );
   for (const [place, command] of commands.entries()) {
     const ufs = caller === "superuser" ? ufsToCheck(parts.metastore, command) : undefined;
     const moved = lengthenedDirectories(parts.metastore, command, caller);

@@ -189,7 +189,7 @@ export class TreeOps {
     let left = namesPerTurn;
     for (const { directory, after } of directories) {
       if (left <= 0) break;
-      if (treeOp.state === "running" && isUfsBehind(this.#options, directory)) {
+      if (usesUfs(treeOp) && isUfsBehind(this.#options, directory)) {
         if (steps.length > 0) break;
         this.#suspend(id, queuePauseMs);
         return true;
@@ -230,7 +230,7 @@ export class TreeOps {
   #needsLoad(id: TreeOpId, directory: InodeId): boolean {
     const { reader } = this.#options;
     const [inode, operation] = [inodeOf(reader, directory), treeOpOf(reader, id)];
-    if (inode === undefined || operation?.state !== "running") return false;
+    if (inode === undefined || operation === undefined || !usesUfs(operation)) return false;
     if (!inode.loaded) return true;
     return operation.work.kind === "migrate" && unlistedMoveOf(reader, inode) !== undefined;
   }
@@ -272,7 +272,7 @@ export class TreeOps {
     const page = await namesBelow(reader, directory, limit + 1, after);
     try {
       await this.#options.loadAttributes(
-        page.map(({ child }) => child),
+        usesUfs(operation) ? page.map(({ child }) => child) : [],
         this.#options.leaderTerm.signal,
       );
     } catch (thrown) {
@@ -311,6 +311,11 @@ export class TreeOps {
     });
     return last === -1 ? names : names.slice(0, last + 1);
   }
+}
+
+/** A change of a mount's defaults concerns only the known entries, and must end during an outage too. */
+function usesUfs({ state, work }: TreeOp): boolean {
+  return state === "running" && work.kind !== "defaults";
 }
 
 /** Returns the operation's entry filter. A migration selects directories and matching files. */

@@ -35,6 +35,7 @@ import { isInAsOfMount } from "../state/core/as-of.ts";
 import { isInDataSet } from "../state/core/data-sets.ts";
 import { hasPendingAttributes } from "../state/writeback/pending-attributes.ts";
 import { showsOtherRights } from "../state/writeback/ufs-rights.ts";
+import { layerOf } from "../state/mounts/fingerprints.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import { unlistedMoveOf } from "../state/tree-ops/migrations.ts";
 import { isUnpersisted } from "../state/core/usage.ts";
@@ -304,7 +305,9 @@ export class Reconciler {
         freshness.noteRights(inode.id, run.startedAtMs, entry);
       }
       const { version } = sourceOf(now)?.fingerprint === entry?.fingerprint ? now : inode;
-      return { inode: inode.id, version, rights, mtime, hasMarker: entry?.hasMarker };
+      const { hasMarker, hasDefaultRights } = entry ?? {};
+      const layer = (entry?.kind === "directory" && layerOf(entry.fingerprint)) || undefined;
+      return { inode: inode.id, version, rights, mtime, hasMarker, hasDefaultRights, layer };
     });
     const facts = seen.flatMap((each) => each.facts);
     await this.#commit(run, { kind: "loadAttributes", inodes }, facts, signal);

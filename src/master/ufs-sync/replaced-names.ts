@@ -198,8 +198,8 @@ async function mayOverwrite(scope: Scope, listed: UfsEntry): Promise<boolean> {
   const query = (limited: AbortSignal) => fetchName(scope, name, limited);
   const entry = attributesPending === true ? (await askUfs(scope, query))?.get(name) : listed;
   if (entry?.fingerprint !== fingerprint) return false;
-  if (entry.hasDefaultRights === true) return true;
-  return mayAccess(scope.caller, entry, permission.read | permission.write, undefined);
+  const write = entry.hasDefaultRights === true ? 0 : permission.write;
+  return mayAccess(scope.caller, entry, permission.read | write, undefined);
 }
 
 /** Returns whether the caller is known to lack search permission on the way to the names. */

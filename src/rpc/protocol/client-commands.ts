@@ -453,7 +453,7 @@ export const clientCommands = {
     force: appended(list(unsigned<WritebackOpId>())),
   }),
   /** Updates a mount's settings, also for queued write-back. `unset` removes options. */
-  updateMount: returning(["status"], {
+  updateMount: returning(["status", "treeOp?"], {
     mount: unsigned<MountId>(),
     set: textMap,
     unset: list(text),

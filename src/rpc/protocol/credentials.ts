@@ -11,6 +11,7 @@ import { queueOption } from "../../lib/s3-limits.ts";
 import { type MountLayer, syncIntervalOption } from "./namespace.ts";
 import { encryptHiddenOption } from "../../lib/reserved-names.ts";
 import { redactUri } from "../../lib/redact-uri.ts";
+import { defaultRightsOptions } from "../../lib/default-rights.ts";
 import { rateLimitOptions } from "../../lib/ufs-rate-limits.ts";
 
 type Options = Readonly<Record<string, string>>;
@@ -39,8 +40,7 @@ const shownOptions: ReadonlySet<string> = new Set([
   queueOption,
   asOfOption,
   "attributes",
-  "uid",
-  "gid",
+  ...defaultRightsOptions,
   encryptHiddenOption,
   syncIntervalOption,
   ...rateLimitOptions,

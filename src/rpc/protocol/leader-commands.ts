@@ -293,6 +293,9 @@ export const leaderCommands = {
         hasMarker: appended(boolean),
         /** The file's version that the attributes belong to. Any other version ignores them. */
         version: appended(unsigned()),
+        hasDefaultRights: appended(boolean),
+        /** For a directory of a union: the layer that it was found in. */
+        layer: appended(text),
       }),
     ),
   },

@@ -159,6 +159,8 @@ export const treeWork = union({
   },
   /** Recursively removes the entry `name` of `parent`. */
   remove: { parent: inodeId, name },
+  /** Gives a mount's changed default owner and modes to the known entries that store none. */
+  defaults: {},
 });
 export type TreeWork = Infer<typeof treeWork>;
 
@@ -283,6 +285,11 @@ export const fileStatus = struct({
   placement: appended(unsigned()),
   /** The parent of a directory; absent for the root and for other kinds. */
   parent: appended(inodeId),
+  /**
+   * The directory was found in a UFS, and not created through Weir. Its `size` and `nlink` count only
+   * the entries that have been loaded.
+   */
+  isDiscovered: appended(boolean),
   /** The content cannot be changed through Weir. Set for an open, and in a data set. */
   isImmutable: appended(boolean),
   /** Only in listings with `namesOnly`: mode, owner and mtime are placeholders until a stat. */
@@ -324,11 +331,6 @@ export const fileStatus = struct({
   firstEtag: appended(text),
   /** The inode has the attribute `security.capability`, which the kernel asks for before writes. */
   hasCapabilities: appended(boolean),
-  /**
-   * The directory was found in a UFS, and not created through Weir. Its `size` and `nlink` count only
-   * the entries that have been loaded.
-   */
-  isDiscovered: appended(boolean),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 

@@ -44,7 +44,7 @@ import { bucketVersion, pinnedObject } from "./lineage/bucket-versions.ts";
 
 const loadedObject = struct({
   /** The object's file attributes, if the UFS returned them along with its content. */
-  attributes: optional(struct({ rights, mtime: timestamp })),
+  attributes: optional(struct({ rights, mtime: timestamp, hasDefaultRights: appended(boolean) })),
 });
 
 /** Bytes [from, to) of a block file. */

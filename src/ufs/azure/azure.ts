@@ -8,7 +8,7 @@ import { loadCaCertificates } from "../http/ca-certificates.ts";
 import type { StoreClock } from "../object-store/clock.ts";
 import { type HiddenKey, withEncryption } from "../object-store/encrypting-store.ts";
 import { ObjectFileSystem } from "../object-store/file-system.ts";
-import { defaultOwnerOf, flagReader } from "../object-store/options.ts";
+import { flagReader, readDefaults } from "../object-store/options.ts";
 import { maxSockets } from "../http/bulk-agents.ts";
 import type { UnderFileSystem, Warn } from "../types.ts";
 import { Container } from "./container.ts";
@@ -29,7 +29,7 @@ export async function openAzure(
   const refuse = mountRefusal(uri);
   const flag = flagReader(options, refuse);
   const [anonymous, attributes] = [flag("anonymous", false), flag("attributes", true)];
-  const owner = defaultOwnerOf(options, refuse);
+  const defaults = readDefaults(options, refuse);
   const error = addressError(options) ?? credentialsError(options);
   if (error !== undefined) throw refuse(error);
   const { account = "", accountKey, sasToken } = options;
@@ -58,7 +58,7 @@ export async function openAzure(
   // this worker may still write to the UFS.
   const pipeline = { agent, proxyOptions, retryOptions: { maxTries: 1 } };
   const client = new sdk.ContainerClient(url.href, credential, pipeline);
-  const blobs = new Container({ client, agent, root: prefix, warn }, { attributes, owner });
+  const blobs = new Container({ client, agent, root: prefix, warn }, { attributes, defaults });
   const store = withEncryption(blobs, hiddenKey, options, refuse);
   return new ObjectFileSystem(uri, store, maxHoleBytes(options, refuse));
 }

@@ -7,7 +7,7 @@ import { HttpClient } from "../http/client.ts";
 import type { StoreClock } from "../object-store/clock.ts";
 import { type HiddenKey, withEncryption } from "../object-store/encrypting-store.ts";
 import { ObjectFileSystem } from "../object-store/file-system.ts";
-import { defaultOwnerOf, flagReader } from "../object-store/options.ts";
+import { flagReader, readDefaults } from "../object-store/options.ts";
 import type { UnderFileSystem, Warn } from "../types.ts";
 import { JsonApi } from "./api.ts";
 import { GcsBucket } from "./bucket.ts";
@@ -25,7 +25,7 @@ export async function openGcs(
   const uri = prefix === "" ? `gs://${bucket}` : `gs://${bucket}/${prefix}`;
   const refuse = mountRefusal(uri);
   const attributes = flagReader(options, refuse)("attributes", true);
-  const owner = defaultOwnerOf(options, refuse);
+  const defaults = readDefaults(options, refuse);
   const { endpoint = "https://storage.googleapis.com" } = options;
   if (!/^https?:\/\/[^/\\?#@]+\/?$/.test(endpoint) || !URL.canParse(endpoint)) {
     throw refuse('the endpoint is not a URL without a path, such as "http://127.0.0.1:4443"');
@@ -36,7 +36,7 @@ export async function openGcs(
   const http = await HttpClient.create(ca, undefined, maxSockets);
   http.onRequest = onRequest;
   const api = new JsonApi({ http, origin, bucket, authorize, storeClock });
-  const objects = new GcsBucket(api, prefix, { attributes, owner, updatesInPlace: true }, warn);
+  const objects = new GcsBucket(api, prefix, { attributes, defaults, updatesInPlace: true }, warn);
   const store = withEncryption(objects, hiddenKey, options, refuse);
   return new ObjectFileSystem(uri, store, maxHoleBytes(options, refuse));
 }

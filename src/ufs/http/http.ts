@@ -21,7 +21,8 @@ import {
 import { isUriWithin } from "../../lib/ufs-uri.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
-import { flagReader } from "../object-store/options.ts";
+import { type DefaultRights, rightsByDefault, webDefaults } from "../../lib/default-rights.ts";
+import { flagReader, readDefaults } from "../object-store/options.ts";
 import {
   discard,
   type HttpRequest,
@@ -49,8 +50,6 @@ const maxListingBytes = 64 * 1024 ** 2;
 /** How long the index file and the most recent directory listing are cached. */
 const listingMs = 60_000;
 
-const directory: UfsStat = { ...defaultDirectory, mode: 0o555 };
-
 /** Opens the UFS without contacting it. @throws WeirError `InvalidArgument` for bad options */
 export async function openHttp(
   uri: string,
@@ -67,13 +66,14 @@ export async function openHttp(
     throw refuse("both user and token are set, expected only one");
   }
   const isConfined = flagReader(options, refuse)("confined", false);
+  const defaults = readDefaults(options, refuse, webDefaults);
   const basic = `Basic ${Buffer.from(`${user ?? ""}:${password ?? ""}`).toString("base64")}`;
   const authorization = token === undefined ? basic : `Bearer ${token}`;
   const credentials =
     (user ?? token) === undefined ? undefined : { origin: url.origin, authorization };
   const client = await HttpClient.create(await loadCaCertificates(caFile, refuse), credentials);
   client.onRequest = onRequest;
-  const files = new HttpFiles(uri, url, client, { index, isConfined });
+  const files = new HttpFiles(uri, url, client, { index, isConfined, defaults });
   return readOnlyView(files, "HTTP mounts are read-only");
 }
 
@@ -86,6 +86,8 @@ class HttpFiles {
   readonly #index: string | undefined;
   /** Whether redirects and the index file must be below the root. */
   readonly #isConfined: boolean;
+  readonly #directory: UfsStat;
+  readonly #fileMode: number;
   #listed: { readonly path: string; readonly names: Names; readonly atMs: number } | undefined;
   #indexed: { readonly directories: ReadonlyMap<string, Names>; readonly atMs: number } | undefined;
 
@@ -93,13 +95,19 @@ class HttpFiles {
     uri: string,
     root: URL,
     client: HttpClient,
-    { index, isConfined }: { index: string | undefined; isConfined: boolean },
+    {
+      index,
+      isConfined,
+      defaults,
+    }: { index: string | undefined; isConfined: boolean; defaults: DefaultRights },
   ) {
     this.uri = uri;
     this.#root = root;
     this.#client = client;
     this.#index = index;
     this.#isConfined = isConfined;
+    this.#directory = { ...defaultDirectory, ...rightsByDefault(defaults, "directory") };
+    this.#fileMode = defaults.fileMode;
   }
 
   async list(path: string, options: ListOptions): Promise<UfsPage> {
@@ -120,7 +128,8 @@ class HttpFiles {
         refuseIfAborted(signal, operation);
         const below = joinPath(path, name);
         if (names.get(name) !== true) await options.pace?.();
-        const stat = names.get(name) === true ? directory : await this.#head(below, operation);
+        const stat =
+          names.get(name) === true ? this.#directory : await this.#head(below, operation);
         onProgress?.();
         return stat && { name, ...stat };
       },
@@ -134,10 +143,10 @@ class HttpFiles {
   async stat(path: string): Promise<UfsStat | undefined> {
     const operation = cannot(this, "stat", path);
     internalComponentsOf(path, operation);
-    if (path === "") return directory;
+    if (path === "") return this.#directory;
     if (this.#index === undefined) return this.#head(path, operation);
     const directories = await this.#directories(operation);
-    return directories.has(path) ? directory : this.#head(path, operation);
+    return directories.has(path) ? this.#directory : this.#head(path, operation);
   }
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
@@ -220,16 +229,16 @@ class HttpFiles {
       response.body.destroy();
     }
     const target = redirectOf(response, url);
-    if (target !== undefined && isDirectory(target)) return directory;
+    if (target !== undefined && isDirectory(target)) return this.#directory;
     if (response.status === 404 || response.status === 410) return undefined;
     // Status 416 (range not satisfiable) for byte 0 means that the file is empty.
     const size = response.status === 416 ? 0 : sizeIn(response, operation);
     const modified = Date.parse(response.headers["last-modified"] ?? "");
     return {
-      ...directory,
+      ...this.#directory,
       kind: "file",
       size,
-      mode: 0o444,
+      mode: this.#fileMode,
       mtime: { sec: Number.isNaN(modified) ? 0 : Math.floor(modified / 1000), nsec: 0 },
       lacksMtime: Number.isNaN(modified) || undefined,
       fingerprint: fingerprintOf(response.headers, size),

@@ -6,6 +6,7 @@
  * target in the metadata `weir-symlink`. Attributes are in `weir-mode`, `weir-uid`, `weir-gid` and
  * `weir-mtime`. Listings omit metadata, so their entries are marked `attributesPending`.
  */
+import { idOf } from "../../lib/default-rights.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { notesDirectory } from "../../lib/reserved-names.ts";
 import { encodeTarget, maxKeyBytes, maxTargetBytes } from "../../lib/s3-limits.ts";
@@ -13,7 +14,6 @@ import { latin1Of, percentDecoded, replacedName } from "../paths.ts";
 import { plainModeOf } from "../permissions.ts";
 import type { StoredTime, UfsAttributes, UfsStat, UfsTimestamp } from "../types.ts";
 
-export const defaultFileMode = 0o644;
 export const mtimeName = "weir-mtime";
 
 /**
@@ -125,11 +125,6 @@ function decodeTime(text: string): StoredTime | undefined {
   if (sec === undefined) return undefined;
   const mtime = { sec: Number(sec), nsec: Number(nsec ?? 0) };
   return nsec === undefined ? { mtime, isCopiedTime: true } : { mtime };
-}
-
-/** Parses a uid or gid. Returns undefined if it is missing or invalid. */
-export function idOf(text: string | undefined): number | undefined {
-  return /^\d{1,10}$/.test(text ?? "") && Number(text) < 2 ** 32 - 1 ? Number(text) : undefined;
 }
 
 /** Encodes a link's target as metadata (printable ASCII). @throws WeirError `NameTooLong` */

@@ -5,6 +5,7 @@
  */
 import pMap from "p-map";
 import { pagesOf } from "../../lib/collections/pages.ts";
+import { rightsByDefault } from "../../lib/default-rights.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { isRecordedSecond } from "../../lib/s3-limits.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
@@ -168,7 +169,11 @@ export function entriesOf(
     const shown: { entry: UfsListEntry; object: ListedObject | undefined }[] = [];
     if (isDirectory)
       shown.push({
-        entry: { name: nameOf(text, unsafe), ...defaultDirectory, ...options.owner },
+        entry: {
+          name: nameOf(text, unsafe),
+          ...defaultDirectory,
+          ...rightsByDefault(options.defaults, "directory"),
+        },
         object: undefined,
       });
     if (object !== undefined) {

@@ -1,6 +1,11 @@
 /** Mount options that all object stores share. */
+import {
+  bucketDefaults,
+  type DefaultRights,
+  givenDefaults,
+  validateDefaultRights,
+} from "../../lib/default-rights.ts";
 import type { WeirError } from "../../lib/errors.ts";
-import { idOf } from "./keys.ts";
 import type { ObjectProperties } from "./properties.ts";
 import type { AttributeOptions } from "./responses.ts";
 
@@ -12,20 +17,17 @@ export interface StoreOptions extends AttributeOptions {
 }
 
 /**
- * Parses the options `uid` and `gid`, which default to root. `refuse` creates the error for an
+ * Parses the options `uid`, `gid`, `fileMode` and `directoryMode`. `refuse` creates the error for an
  * invalid value.
  */
-export function defaultOwnerOf(
+export function readDefaults(
   options: Readonly<Record<string, string>>,
   refuse: (reason: string) => WeirError,
-): StoreOptions["owner"] {
-  const read = (name: string) => {
-    const text = options[name] ?? "0";
-    const id = idOf(text);
-    if (id === undefined) throw refuse(`${name} is "${text}", expected a numeric id`);
-    return id;
-  };
-  return { uid: read("uid"), gid: read("gid") };
+  fallback = bucketDefaults,
+): DefaultRights {
+  const reason = validateDefaultRights(options);
+  if (reason !== undefined) throw refuse(reason);
+  return { ...fallback, ...givenDefaults(options) };
 }
 
 /**

@@ -1,8 +1,9 @@
 /** Converts the responses of an object store to UFS types and fingerprints. */
+import type { DefaultRights } from "../../lib/default-rights.ts";
 import { pinFingerprint } from "../../lib/pinned-fingerprints.ts";
 import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
 import type { TimeTest, UfsListEntry, UfsStat, UfsTimestamp } from "../types.ts";
-import { defaultFileMode, fromMetadata, targetOf, timestampOf, toMetadata } from "./keys.ts";
+import { fromMetadata, targetOf, timestampOf, toMetadata } from "./keys.ts";
 
 /** The description of an object. Other stores translate theirs to S3's field names. */
 export type Head = Omit<HeadObjectCommandOutput, "$metadata"> &
@@ -13,8 +14,8 @@ export type Head = Omit<HeadObjectCommandOutput, "$metadata"> &
 export interface AttributeOptions {
   /** If false, objects have default modes and owners, and changes to them are not persisted. */
   readonly attributes: boolean;
-  /** The default owner, for objects and directories whose metadata names none. */
-  readonly owner: { readonly uid: number; readonly gid: number };
+  /** The owner and modes of objects and directories whose metadata names none. */
+  readonly defaults: DefaultRights;
 }
 
 export interface ListedObject {
@@ -170,16 +171,16 @@ export function withMtime(head: Head, metadata = head.Metadata): Record<string, 
 }
 
 /** Converts a HEAD response. If `attributes` is false, ignores the stored mode and owner. */
-export function statOf(head: Head, { attributes, owner }: AttributeOptions): UfsStat {
+export function statOf(head: Head, { attributes, defaults }: AttributeOptions): UfsStat {
   const metadata = head.Metadata ?? {};
   const target = targetOf(metadata);
   const { mode, uid, gid } = fromMetadata(attributes ? metadata : {});
   return {
     kind: target === undefined ? "file" : "symlink",
     size: target === undefined ? (head.ContentLength ?? 0) : target.length,
-    mode: target === undefined ? (mode ?? defaultFileMode) : 0o777,
-    uid: uid ?? owner.uid,
-    gid: gid ?? owner.gid,
+    mode: target === undefined ? (mode ?? defaults.fileMode) : 0o777,
+    uid: uid ?? defaults.uid,
+    gid: gid ?? defaults.gid,
     ...timesOf(head),
     fingerprint: objectFingerprint(head),
     target,

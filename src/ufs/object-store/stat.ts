@@ -2,6 +2,7 @@
  * Finds out whether a key is a file, a directory or neither, with few requests. If it is both an
  * object and a prefix, the directory takes precedence.
  */
+import { rightsByDefault } from "../../lib/default-rights.ts";
 import { failureClassOf, ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
 import { defaultDirectory, type StartRequest, type StatHint, type UfsStat } from "../types.ts";
 import { clientPropertiesIn } from "./client-properties.ts";
@@ -12,12 +13,13 @@ import { readNote, withNotedMtime } from "./previous-fingerprints.ts";
 import { fileEntry, type ListedObject, type ListedPage, statOf } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
 
+/** Leaves room for siblings such as `a-1` and `a.txt`, which sort between `a` and `a/`. */
+const keysPerLookup = 8;
 /**
- * Leaves room for siblings such as `a-1` and `a.txt`, which sort between `a` and `a/`, and for all
- * objects of a small directory, which tell its time. A full page would make `ls -l` list every
- * subdirectory.
+ * The first look at a name has room for all objects of a small directory, which tell its time. A full
+ * page would make `ls -l` list every subdirectory.
  */
-const keysPerLookup = 64;
+const keysPerFirstLookup = 32;
 
 /** Implements `UnderFileSystem.stat`. */
 export async function statKey(
@@ -100,7 +102,8 @@ async function lookUp(
     if (object !== undefined && object.size > 0) return object;
     return (await statPrefix(store, key, operation)) ?? object;
   }
-  const page = await store.list({ prefix: key, limit: keysPerLookup }, operation);
+  const limit = hint === "known" ? keysPerLookup : keysPerFirstLookup;
+  const page = await store.list({ prefix: key, limit }, operation);
   const { keys, token, lastKey } = page;
   const isPastPrefix = token === undefined || compareKeys(lastKey, below(key)) >= 0;
   const directory = isPastPrefix
@@ -118,7 +121,7 @@ async function statPrefix(
   key: string,
   operation: string,
 ): Promise<UfsStat | undefined> {
-  const limit = store.asOf === undefined ? keysPerLookup : 1;
+  const limit = store.asOf === undefined ? keysPerFirstLookup : 1;
   const page = await store.list({ prefix: below(key), limit }, operation);
   return directoryIn(store, key, page, operation);
 }
@@ -161,17 +164,17 @@ async function statDirectory(
   mayHaveMarker: boolean,
   operation: string,
 ): Promise<UfsStat> {
-  const { owner } = store.options;
-  if (key === "" || !store.options.attributes) return { ...defaultDirectory, ...owner };
+  const defaults = rightsByDefault(store.options.defaults, "directory");
+  if (key === "" || !store.options.attributes) return { ...defaultDirectory, ...defaults };
   const marker =
     (mayHaveMarker ? await store.describe(below(key), operation) : undefined) ??
     (await store.substituteMarker?.(below(key), operation));
   const attributes = fromMetadata(marker?.Metadata ?? {}, "directory");
   return {
     ...defaultDirectory,
-    mode: attributes.mode ?? defaultDirectory.mode,
-    uid: attributes.uid ?? owner.uid,
-    gid: attributes.gid ?? owner.gid,
+    mode: attributes.mode ?? defaults.mode,
+    uid: attributes.uid ?? defaults.uid,
+    gid: attributes.gid ?? defaults.gid,
     hasDefaultRights: (attributes.mode ?? attributes.uid ?? attributes.gid) === undefined,
     mtime: attributes.mtime ?? timestampOf(marker?.LastModified),
     lacksMtime: (attributes.mtime ?? marker?.LastModified) === undefined || undefined,

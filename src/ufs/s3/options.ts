@@ -2,7 +2,7 @@
 import type { StorageClass } from "@aws-sdk/client-s3";
 import { mountRefusal } from "../errors.ts";
 import { queueOption } from "../../lib/s3-limits.ts";
-import { defaultOwnerOf, flagReader, type StoreOptions } from "../object-store/options.ts";
+import { flagReader, readDefaults, type StoreOptions } from "../object-store/options.ts";
 import { type Role, roleError, roleOf } from "./role-options.ts";
 import { type ServerKind, serverKinds } from "./server-kind.ts";
 
@@ -52,7 +52,7 @@ export function bucketOptionsOf(
     server,
     attributes: flag("attributes", true),
     sseKmsKeyId,
-    owner: defaultOwnerOf(options, refuse),
+    defaults: readDefaults(options, refuse),
     sse: encryptions.find((each) => each === sse),
     storageClass: storageClass as StorageClass | undefined,
   };

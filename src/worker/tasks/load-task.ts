@@ -24,7 +24,11 @@ type LoadOptions = Pick<CopyOptions, "blockStore" | "loader">;
 
 /** The state that a batch shares with the promotion of one of its objects. */
 interface Load {
-  attributes?: { readonly rights: Rights; readonly mtime: UfsTimestamp };
+  attributes?: {
+    readonly rights: Rights;
+    readonly mtime: UfsTimestamp;
+    readonly hasDefaultRights?: true;
+  };
   onAttributes?: () => void;
   /** A promotion has sent the request, and the batch has yet to report the object as loaded. */
   isUnreported?: boolean;
@@ -72,8 +76,12 @@ export class ObjectLoads {
     const key = blockFileName(blockFile);
     const load = this.#recent.get(key) ?? {};
     this.#recent.set(key, load, { noUpdateTTL: true });
-    const onAttributes = ({ mode, uid, gid, mtime }: ReadAttributes) => {
-      load.attributes = { rights: { mode, uid, gid }, mtime };
+    const onAttributes = ({ mode, uid, gid, mtime, hasDefaultRights }: ReadAttributes) => {
+      load.attributes = {
+        rights: { mode, uid, gid },
+        mtime,
+        ...(hasDefaultRights && { hasDefaultRights }),
+      };
       load.isUnreported = isPromotion;
       load.onAttributes?.();
     };

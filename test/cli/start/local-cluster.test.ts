@@ -11,6 +11,7 @@ import { LocalCluster } from "../../../src/cli/start/local-cluster.ts";
 import {
   localConfig,
   localConfigText,
+  startingUser,
   masterEnvironment,
   sizesFor,
   type Sizes,
@@ -324,4 +325,16 @@ describe("the root UFS of a local cluster", () => {
         assert.deepEqual(readdirSync(home), ["weir.yaml"]);
       }));
   }
+});
+
+describe("the user who starts a local cluster", () => {
+  it("is the caller of sudo only in a process of root", () => {
+    const [root, sudo] = [
+      { uid: 0, gid: 0 },
+      { SUDO_UID: "1000", SUDO_GID: "100" },
+    ];
+    assert.equal(startingUser(root, {}), undefined);
+    assert.equal(startingUser(root, sudo), "1000:100");
+    assert.equal(startingUser({ uid: 7, gid: 8 }, sudo), "7:8");
+  });
 });

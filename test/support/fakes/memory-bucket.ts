@@ -3,6 +3,7 @@
  * seconds, and a condition can name only an ETag. Hooks delay requests and lose responses.
  */
 import { createHash } from "node:crypto";
+import { bucketDefaults } from "../../../src/lib/default-rights.ts";
 import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { toWeirError, WeirError } from "../../../src/lib/errors.ts";
@@ -30,7 +31,7 @@ type Method = "HEAD" | "GET" | "LIST" | "PUT" | "COPY" | "DELETE";
 
 export class MemoryBucket extends ObjectStore {
   readonly root = "";
-  readonly options = { attributes: true, owner: { uid: 0, gid: 0 } };
+  readonly options = { attributes: true, defaults: bucketDefaults };
   readonly hasBatchDelete = true;
   readonly properties: PropertyRequests = {
     of: async ({ head: { ContentType, Metadata } }) => ({ ContentType, Metadata }),

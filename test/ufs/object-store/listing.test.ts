@@ -1,5 +1,6 @@
 /** Tests the cost of a listing page for a prefix too large for a real test server. */
 import assert from "node:assert/strict";
+import { bucketDefaults } from "../../../src/lib/default-rights.ts";
 import type { ObjectStore } from "../../../src/ufs/object-store/store.ts";
 import { listBelow } from "../../../src/ufs/object-store/listing.ts";
 
@@ -8,7 +9,7 @@ const nameAt = (place: number) => `f${String(place).padStart(8, "0")}`;
 
 /** Generates keys on demand and counts them. */
 class HugeBucket implements Pick<ObjectStore, "list" | "hasPrefix"> {
-  readonly options = { attributes: true, owner: { uid: 0, gid: 0 } };
+  readonly options = { attributes: true, defaults: bucketDefaults };
   readonly unsafeNames = () => undefined;
   keysGiven = 0;
   requests = 0;

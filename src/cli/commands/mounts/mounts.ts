@@ -8,6 +8,7 @@ import { WeirError } from "../../../lib/errors.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
 import { withPaths } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
+import { defaultOwnerLines } from "./default-owner.ts";
 import { registerSavings } from "./savings.ts";
 import { printResult, countOf, table } from "../../format/output.ts";
 import { parsePath } from "../../paths.ts";
@@ -124,15 +125,19 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         } else {
           await client.mounts.add(parsePath(path), uri, { ...rights, options: given });
         }
-        const mount = output.json && mountOf(await client.mounts.get(parsePath(path)));
+        const mount = mountOf(await client.mounts.get(parsePath(path)));
+        const owners = await defaultOwnerLines(mount);
         const time = asOf === undefined ? "" : ` as of ${asOf.toISOString()}`;
-        printResult(output, mount, () => `Mounted ${source}${time} at ${path}`);
+        printResult(output, mount, () =>
+          [`Mounted ${source}${time} at ${path}`, ...owners].join("\n"),
+        );
       });
     });
   withUfsOptions(
     command("update-mount <path>", "Change a mount while it is in use", [
       "update-mount /photos --option accessKey=@env:ACCESS_KEY --option secretKey=@env:SECRET_KEY",
       "update-mount /photos --unset sessionToken",
+      "update-mount /photos --option uid=1000 --option gid=1000 --option fileMode=0664",
       "update-mount /photos --option maxBytesPerSecond=200MB --option maxRequestsPerSecond=1k",
       "update-mount /data --read-only",
       "update-mount /data --read-write --shared",
@@ -186,7 +191,7 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
             "nothing to change, expected an option such as --read-only",
           );
         }
-        await client.mounts.update(at, {
+        const changes = {
           readOnly,
           immutable,
           shared,
@@ -194,7 +199,10 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
           ...(acceptDisks && { acceptDisks }),
           ...(options.overlap === true ? { overlap: true } : {}),
           ...(mount?.layers === undefined ? { set, unset } : ownOf(set, unset)),
-        });
+        };
+        await withProgress(context, options, { label: "Updating", unit: "entries" }, (progress) =>
+          client.mounts.update(at, changes, (done) => progress.update({ done })),
+        );
         const updated = output.json && mountOf(await client.mounts.get(at));
         printResult(output, updated, () => `Updated the mount at ${path}`);
       }),

@@ -23,6 +23,7 @@ export function workText({ work }: TreeOpInfo): string {
     return pattern === undefined ? job : `${job}: ${showPath(pattern)}`;
   }
   if (work.kind === "remove") return "remove";
+  if (work.kind === "defaults") return "default owner and modes";
   const { mode, uid, gid } = work.change;
   return joinParts([
     mode && "mode",
@@ -59,7 +60,8 @@ function doneTexts(progress: Progress & Partial<LiveProgress>): readonly string[
   const { work, scanned, matched, matchedBytes, done, movedBytes = 0, totalBytes } = progress;
   // For recursive attribute changes and removals, the number of scanned entries does not reflect
   // progress, so omit it.
-  if (work?.kind === "change" || work?.kind === "remove") return [`${countText(done)} done`];
+  if (work?.kind === "change" || work?.kind === "remove" || work?.kind === "defaults")
+    return [`${countText(done)} done`];
   const scannedText = `${countOf(scanned, "entry", "entries")} scanned`;
   if (work?.kind === "data") {
     const all = totalBytes === undefined ? "" : ` of ${bytesText(totalBytes)}`;

@@ -168,6 +168,7 @@ function report(operation: TreeOpInfo, progress: Progress): void {
   const { work, done, failed, scanned, matchedBytes, movedBytes, totalBytes, leftMs } = operation;
   const detail = joinParts([countOf(done, "file"), failed > 0 && `${countText(failed)} failed`]);
   if (work.kind === "change") progress.update({ done: done + failed });
+  else if (work.kind === "defaults") progress.update({ done: scanned });
   else if (work.kind === "data")
     progress.update({ done: matchedBytes, total: totalBytes, leftMs, detail });
   else if (work.kind === "migrate")

@@ -3,19 +3,34 @@
  * in its marker, so a prefix without one takes them from its parent.
  */
 import { chmodAcl } from "../../../rpc/inode-rules/acl.ts";
+import type { Rights } from "../../../rpc/inode-rules/rights.ts";
+import type { PointReader } from "../../metastore/types.ts";
 import type { Context } from "../context/context.ts";
 import type { Inode, InodePatch } from "../core/model.ts";
-import { aclOf, defaultAclOf } from "../core/queries.ts";
+import { aclOf, defaultAclOf, mountOf } from "../core/queries.ts";
+import { defaultsIn } from "../mounts/default-rights.ts";
 import { type NewRights, putNewRights, rightsOfNew } from "./xattrs.ts";
 
-/**
- * A prefix that is found in a bucket is writable only by its owner. Otherwise sharing a directory
- * would also share those of its subdirectories that Weir had not loaded yet.
- */
-const foundUmask = 0o022;
 const setGroupId = 0o2000;
 /** Setgid and sticky. */
 export const specialBits = 0o3000;
+
+/**
+ * A prefix that is found in a bucket is writable only by its owner, unless the mount's `directoryMode`
+ * grants more. Otherwise sharing a directory would also share those of its subdirectories that Weir
+ * had not loaded yet.
+ */
+function foundUmask(reader: PointReader, { mountId, defaultRights }: Inode): number {
+  const mount = mountOf(reader, mountId);
+  const defaults = defaultsIn(mount, defaultRights?.layer ?? mount?.writeLayer);
+  return 0o022 & ~(defaults?.directoryMode ?? 0);
+}
+
+/** Returns the rights, apart from ACLs, of a prefix that is found with the default owner `uid`. */
+export function inheritedRights(reader: PointReader, parent: Inode, uid: number): Rights {
+  const mode = parent.mode & ~foundUmask(reader, parent);
+  return { mode, uid: ownerOfPrefix(parent, uid), gid: parent.gid };
+}
 
 /** Returns the mode and ACLs of a prefix: its parent's, unless the parent has a default ACL. */
 export function rightsOfPrefix(context: Context, parent: Inode, umask: number): NewRights {
@@ -41,7 +56,7 @@ export function ownerOfPrefix(parent: Inode, uid: number): number {
  * rights. `found` has the mount's default owner.
  */
 export function inheritRights(context: Context, parent: Inode, found: Inode): InodePatch {
-  const rights = rightsOfPrefix(context, parent, foundUmask);
+  const rights = rightsOfPrefix(context, parent, foundUmask(context.state, parent));
   return {
     ...putNewRights(context, found.id, rights),
     mode: rights.mode,
@@ -54,11 +69,15 @@ export function inheritRights(context: Context, parent: Inode, found: Inode): In
  * Returns whether anybody could gain rights if the directory inherited those of `parent`, or it would
  * lose its setgid or sticky bit.
  */
-export function isStricterThan({ mode, uid, gid, acl }: Inode, parent: Inode): boolean {
+export function isStricterThan(
+  reader: PointReader,
+  { mode, uid, gid, acl }: Inode,
+  parent: Inode,
+): boolean {
   if (acl !== undefined && parent.acl === undefined) return true;
   if ((mode & ~parent.mode & specialBits) !== 0) return true;
   if ((mode & setGroupId) !== 0 && gid !== parent.gid) return true;
-  const inherited = parent.mode & 0o777 & ~foundUmask;
+  const inherited = parent.mode & 0o777 & ~foundUmask(reader, parent);
   if (ownerOfPrefix(parent, uid) !== uid || (inherited & ~mode) !== 0) return true;
   // With another group, a user can move from either class to the other.
   return gid !== parent.gid && (((inherited >> 3) | inherited) & ~((mode >> 3) & mode) & 0o7) !== 0;

@@ -14,7 +14,7 @@ import {
   rootMountId,
   type WritebackOpId,
 } from "../../../lib/ids.ts";
-import type { CommandOf, ResultOf, StatusResult } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import {
   allocateId,
   type Context,
@@ -83,6 +83,8 @@ import {
   ufsSpecOfCommand,
 } from "../mounts/layers.ts";
 import { validateSameTime } from "../core/as-of.ts";
+import { noteDefaultRights } from "../mounts/default-rights.ts";
+import { applyDefaults, topLayerOf, withRootOptions } from "../tree-ops/mount-defaults.ts";
 import { disksWith } from "../mounts/disks.ts";
 import { privateMode } from "../mounts/private-mounts.ts";
 import { moveToRemoved } from "./removal/trees.ts";
@@ -90,7 +92,13 @@ import { forgetOp } from "./writeback/completion.ts";
 import { updateAclForMode } from "../access/xattrs.ts";
 import { noteSyncOption, expireUfsMetadata } from "../mounts/sync-interval.ts";
 import { forgetDirectoryId, adoptRights, setBaseRights } from "../writeback/ufs-rights.ts";
-import { pickRights, type Rights, withMode, withoutAcls } from "../../../rpc/inode-rules/rights.ts";
+import {
+  areSameRights,
+  pickRights,
+  type Rights,
+  withMode,
+  withoutAcls,
+} from "../../../rpc/inode-rules/rights.ts";
 import { protectBelow } from "../writeback/exposed-drafts.ts";
 import { requireKnownEffects } from "../cluster/cluster-version.ts";
 import { detachedPathOf } from "../core/file-states.ts";
@@ -118,23 +126,29 @@ export function bootstrap(context: Context, command: CommandOf<"bootstrap">): vo
   const identity = { clusterId, clusterName, blockSizeBytes, hiddenKey };
   context.state.write(cluster, clusterKey, { version, ...identity });
   context.usage.setTree({});
-  const directory = { kind: "directory", mode: 0o755, uid, gid, mountId: rootMountId } as const;
+  const spec = { uri: command.rootUri, readOnly: false, options: command.rootOptions };
+  const rights = withRootOptions({ mode: 0o755, uid, gid }, spec);
+  const directory = { kind: "directory", ...rights, mountId: rootMountId } as const;
   // No worker can ask the UFS yet. The root takes its real rights with the first listing.
   const baseRights = { rights: pickRights(directory), index: 0 };
-  createInode(context, directory, { id: rootInodeId, mountPoint: true, loaded: false, baseRights });
-  createInode(context, { ...directory, mode: 0 }, { id: removedInodeId });
+  const root = createInode(context, directory, {
+    id: rootInodeId,
+    mountPoint: true,
+    loaded: false,
+    baseRights,
+  });
+  createInode(context, { ...directory, mode: 0, uid, gid }, { id: removedInodeId });
   context.state.write(storedId, counterKey("Inode"), removedInodeId + 1);
   context.state.write(storedId, counterKey("Mount"), rootMountId + 1);
   putMount(context, {
     id: rootMountId,
-    uri: command.rootUri,
-    readOnly: false,
-    options: command.rootOptions,
+    ...spec,
     root: rootInodeId,
     pendingOps: 0,
     hardLinks: 0,
     covered: undefined,
   });
+  noteDefaultRights(context, root, undefined);
 }
 
 /** Adds a mount to the table. */
@@ -166,7 +180,10 @@ export function mount(context: Context, command: CommandOf<"mount">): ResultOf<"
   }
   if (command.overlap !== true) requireNoOverlap(context, spec);
   const id = allocateId(context, "Mount") as MountId;
-  const above = defaultRootRights(context, parent, covered && inodeOf(context.state, covered));
+  const inherited = defaultRootRights(context, parent, covered && inodeOf(context.state, covered));
+  // Rights that somebody has given to the covered directory take precedence over the options.
+  const takesOptions = areSameRights(inherited, defaultRootRights(context, parent, undefined));
+  const above = takesOptions ? withRootOptions(inherited, spec) : inherited;
   // Old versions carry old permissions, which may have been revoked since.
   const isPrivate = !(command.shared ?? !isAsOf(spec));
   const { uid, gid } = isPrivate ? (command.owner ?? superuser) : above;
@@ -199,7 +216,7 @@ export function mount(context: Context, command: CommandOf<"mount">): ResultOf<"
     const rights = pickRights({ ...command.rootRights, hasGuessedRights: undefined });
     adoptRights(context, root.id, rights);
     setBaseRights(context, root, { link: name, rights, index: context.index });
-  }
+  } else if (takesOptions && !isPrivate) noteDefaultRights(context, root, topLayerOf(spec));
   return { ...statusResult(context, root.id), mount: id };
 }
 
@@ -238,8 +255,14 @@ function requireNoOverlap(context: Context, spec: UfsSpec, itself?: MountId): vo
   }
 }
 
-/** Changes a mount's settings and returns the status of its root. Superuser only. */
-export function updateMount(context: Context, command: CommandOf<"updateMount">): StatusResult {
+/**
+ * Changes a mount's settings. Superuser only. Returns the status of its root, and the operation that
+ * applies changed default rights.
+ */
+export function updateMount(
+  context: Context,
+  command: CommandOf<"updateMount">,
+): ResultOf<"updateMount"> {
   const mount = mountOf(context.state, command.mount);
   if (mount === undefined) refuse("NotFound", `no mount ${command.mount} exists`);
   if (command.layers !== undefined && mount.layers === undefined) {
@@ -264,8 +287,9 @@ export function updateMount(context: Context, command: CommandOf<"updateMount">)
   if (command.acceptDisks === true) forgetDirectoryId(context, mount.root);
   noteSyncOption(context, spec);
   if (command.shared !== undefined) share(context, mount, command.shared);
+  const treeOp = applyDefaults(context, mount);
   context.notes.events.push({ kind: "mountUpdated", mount: mount.id });
-  return statusResult(context, mount.root);
+  return { ...statusResult(context, mount.root), ...(treeOp !== undefined && { treeOp }) };
 }
 
 /** Maximum number of write leases that one command scans. */

@@ -1,7 +1,7 @@
 /**
- * Commands for tree operations: recursive attribute changes, migration policy runs, data jobs and
- * removals (removal.ts). The leader proposes bounded steps. Progress is replicated, so a new leader
- * can continue.
+ * Commands for tree operations: recursive attribute changes, migration policy runs, data jobs,
+ * removals (removal.ts) and changes of a mount's defaults (mount-defaults.ts). The leader proposes
+ * bounded steps. Progress is replicated, so a new leader can continue.
  *
  * Invariants
  * 1. A step applies only if its `after` field equals the position saved for its directory, so
@@ -29,6 +29,7 @@ import { treeDirectoryKey } from "../core/keys.ts";
 import { migrateFile } from "../tree-ops/migrations.ts";
 import { type Inode, type TreeOp, treeDirectory } from "../core/model.ts";
 import { setAttributes, statusResult } from "./namespace/entries.ts";
+import { followDefaults } from "../tree-ops/mount-defaults.ts";
 import { maxReplicas } from "./policies.ts";
 import { edgeOf, inodeOf, acceptsNewReplicas, may, treeOpOf, workersOf } from "../core/queries.ts";
 import { beginTreeOp, isCutShort, stopTreeOp, TreeProgress } from "../tree-ops/progress.ts";
@@ -98,6 +99,8 @@ export function cancelTreeOp(context: Context, command: CommandOf<"cancelTreeOp"
   if (caller !== "superuser" && caller.uid !== uidOf(treeOp.caller)) {
     refuse("NotPermitted", `data job ${id} was started by another user`);
   }
+  if (treeOp.work.kind === "defaults" && treeOp.state === "running")
+    refuse("NotPermitted", "it applies a mount's options; change them back with update-mount");
   stopTreeOp(context, id);
 }
 
@@ -184,6 +187,12 @@ function applyStep(
       if (child.kind !== "directory") continue;
       if (mayEnter(asCaller, child)) progress.open(child.id);
       else progress.fail(child.id, "PermissionDenied", "the caller may not list it");
+      continue;
+    }
+    if (work.kind === "defaults") {
+      if (child.mountId !== found.mountId) continue;
+      if (followDefaults(context, child)) progress.done++;
+      if (child.childCount > 0) progress.open(child.id);
       continue;
     }
     if (work.kind === "migrate") {

@@ -385,6 +385,7 @@ export function patchInternal(
       | "extentCount"
       | "properties"
       | "baseRights"
+      | "defaultRights"
       | "plainVersion"
       | "syncedAtMs"
       | "compaction"

@@ -213,6 +213,11 @@ export const inode = struct({
   holds: unsigned(),
   /** Parent and name, if the inode has exactly one link. */
   link: optional(struct({ parent: inodeId, name })),
+  /**
+   * Set while the inode has the default rights of its mount, or of `layer` in a union, because its UFS
+   * entry stores none (mounts/default-rights.ts). Applies while the inode keeps `version`.
+   */
+  defaultRights: appended(struct({ version: unsigned(), layer: appended(text) })),
   /** Device number: major · 2^32 + minor. */
   rdev: appended(unsigned()),
   /** Number of extended attributes. Absent means 0. */
@@ -636,6 +641,8 @@ export const mount = struct({
   wasWritable: appended(boolean),
   /** Set if the mount may have `leftPlaces` rows. */
   hasLeftPlaces: appended(boolean),
+  /** The latest operation that gives changed default rights to known entries. It may have ended. */
+  defaultsOp: appended(unsigned<TreeOpId>()),
 });
 export type Mount = Infer<typeof mount>;
 

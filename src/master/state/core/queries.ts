@@ -197,6 +197,7 @@ export function statusOf(inode: Inode): FileStatus {
     holes: holesOf(inode),
     placement: inode.placement,
     parent: inode.kind === "directory" ? inode.link?.parent : undefined,
+    isDiscovered: (inode.kind === "directory" && inode.createdAtMs === undefined) || undefined,
     isImmutable: undefined,
     attributesPending: inode.attributesPending,
     listedMtime: listedMtimeOf(inode),
@@ -207,7 +208,6 @@ export function statusOf(inode: Inode): FileStatus {
     dataSet: undefined,
     appendBase: inode.appends?.until === inode.version ? inode.appends.base : undefined,
     movedIndex: inode.movedIndex,
-    isDiscovered: (inode.kind === "directory" && inode.createdAtMs === undefined) || undefined,
   };
 }
 

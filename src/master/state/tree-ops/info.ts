@@ -18,7 +18,7 @@ type Estimate = Pick<TreeOpInfo, "leftMs" | "totalBytes">;
 /** Extrapolates the remaining time from the progress so far. */
 function estimateOf(reader: PointReader, treeOp: TreeOp): Estimate {
   const { work, state, startedAt } = treeOp;
-  if (work.kind === "change" || state !== "running") return {};
+  if (work.kind === "change" || work.kind === "defaults" || state !== "running") return {};
   const { part, totalBytes } = (work.kind === "data" ? partOfJob : partOfMigration)(reader, treeOp);
   if (part === 0) return { totalBytes };
   const tookMs = Math.max(0, clockOf(reader).wallTime.sec - startedAt.sec) * 1000;

@@ -26,7 +26,8 @@ export function setMarker(context: Context, { id, mountId }: Inode, hasMarker: b
 /** Returns whether only a marker can preserve the rights of a directory in `parent`. */
 export function needsMarker({ state }: Context, directory: Inode, parent: Inode): boolean {
   return (
-    storesRightsInMarkers(mountOf(state, directory.mountId)) && isStricterThan(directory, parent)
+    storesRightsInMarkers(mountOf(state, directory.mountId)) &&
+    isStricterThan(state, directory, parent)
   );
 }
 

@@ -16,7 +16,10 @@ import { laterOf } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInode } from "../context/context.ts";
 import type { Inode, InodePatch } from "../core/model.ts";
-import { inodeOf } from "../core/queries.ts";
+import { sourceOf } from "../core/file-states.ts";
+import { inodeOf, mountOf } from "../core/queries.ts";
+import { currentDefaults, noteDefaultRights } from "../mounts/default-rights.ts";
+import { layerOf } from "../mounts/fingerprints.ts";
 import { inheritRights } from "../access/prefix-rights.ts";
 import { noteMarker } from "./markers.ts";
 import { adoptRights, setBaseRights } from "./ufs-rights.ts";
@@ -32,14 +35,19 @@ export function hasPendingAttributes(reader: PointReader, inode: InodeId): boole
 }
 
 export function loadAttributes(context: Context, { inodes }: CommandOf<"loadAttributes">): void {
-  for (const { inode: id, mtime, hasMarker, version, rights: found } of inodes) {
+  for (const { inode: id, mtime, hasMarker, version, hasDefaultRights, ...found } of inodes) {
     const inode = inodeOf(context.state, id);
     if (inode?.attributesPending !== true) continue;
     if (inode.kind === "file" && inode.version !== (version ?? inode.version)) continue;
-    const rights = pickRights(found);
+    const { kind, mountId } = inode;
+    const layer = found.layer ?? layerOf(sourceOf(inode)?.fingerprint ?? "");
+    let rights = pickRights(found.rights);
+    if (hasDefaultRights)
+      rights = currentDefaults(mountOf(context.state, mountId), { kind, layer }, rights);
     if (rights.hasGuessedRights === true && inode.link !== undefined)
       context.notes.events.push({ kind: "ufsLoaded", directory: inode.link.parent });
     adoptRights(context, id, rights);
+    if (hasDefaultRights) noteDefaultRights(context, inode, layer);
     setBaseRights(context, inode, { link: inode.link, rights, index: 0 });
     const isRetimed = inode.kind === "file" && inode.mtime.sec !== mtime.sec;
     patchInode(context, id, {

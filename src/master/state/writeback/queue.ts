@@ -47,7 +47,7 @@ import {
   withdrawUploads,
 } from "./merging.ts";
 import { type AccessChange, accessChangeOf, noteAccessChange, noteMove } from "./overtaking.ts";
-import { changesRights, type Rights } from "../../../rpc/inode-rules/rights.ts";
+import { changesRights, patchRights, type Rights } from "../../../rpc/inode-rules/rights.ts";
 import { type AttributeChange, dropFailed } from "./private-objects.ts";
 import { enterNames } from "./pending-names.ts";
 import {
@@ -63,6 +63,7 @@ import {
 import { unlinkedPathOf, ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import type { ClientProperties } from "../../../lib/object-properties.ts";
 import { anyLayer, writeCapabilitiesOf } from "../../../lib/ufs-capabilities.ts";
+import { defaultsOf, noteOwnRights } from "../mounts/default-rights.ts";
 import { storesRightsInMarkers, wouldTakePrefix } from "../mounts/object-stores.ts";
 import type { KnownDirectory } from "../../../rpc/protocol/conflicts.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -492,12 +493,17 @@ export function persistFile(context: Context, inode: Inode): void {
 export function queueAttributes(
   context: Context,
   inode: Inode,
-  { rights: given = {}, ...attributes }: Partial<Omit<AttributeChange, "kind" | "path" | "inode">>,
+  { rights: patch = {}, ...attributes }: Partial<Omit<AttributeChange, "kind" | "path" | "inode">>,
   before?: Rights,
 ): void {
   const isPlain = (attributes.hasMarker ?? attributes.properties) === undefined;
+  const hasRights = changesRights(patch);
+  const endsDefaults =
+    hasRights && attributes.hasMarker !== false && defaultsOf(context.state, inode) !== undefined;
+  if (endsDefaults) noteOwnRights(context, inode);
+  // An entry that stores no rights yet gets all of them (mounts/default-rights.ts).
+  const given = endsDefaults && inode.kind !== "symlink" ? patchRights(inode, patch) : patch;
   if (isPlain) ensureMarker(context, inode, before);
-  const hasRights = changesRights(given);
   const isStored = ufsMayHold(inode) || (hasRights && isRootWithUfsRights(context, inode));
   if (!isStored || !isWritable(context, inode.mountId)) return;
   const [first, ...others] = linksOf(context.state, inode.id);

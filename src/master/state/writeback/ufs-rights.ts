@@ -45,6 +45,7 @@ import { inodeOf, mountOf, nextId, rightsOf } from "../core/queries.ts";
 import { baseOf, patchBase, sourceNameOf } from "./base-versions.ts";
 import { type AttributeChange, limitedToVersion } from "./private-objects.ts";
 import { queueAttributes, queueCreate } from "./queue.ts";
+import { noteOwnRights } from "../mounts/default-rights.ts";
 import { hasCtime, mayBeSameObject } from "../mounts/fingerprints.ts";
 import { privateRights } from "../mounts/private-mounts.ts";
 import {
@@ -94,6 +95,7 @@ export function asSuccessorOf(
 export function adoptRights(context: Context, id: InodeId, stored: Rights): void {
   const inode = inodeOf(context.state, id)!;
   cancelQueuedRights(context, inode);
+  noteOwnRights(context, inode);
   let rights = stored;
   if (isPrivateRoot(context.state, inode)) {
     patchMount(context, inode.mountId, { sharedMode: stored.mode });
@@ -231,6 +233,7 @@ export function mergeOutsideRights(context: Context, inode: Inode, seen: Sightin
   const [ours, theirs] = [rightsOf(state, inode), seen.rights];
   const base = baseRightsOf(state, inode, seen.link) ?? ours;
   if (areSameRights(base, theirs)) {
+    noteOwnRights(context, inode);
     setBaseRights(context, inode, seen);
     return true;
   }

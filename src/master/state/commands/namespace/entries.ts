@@ -102,6 +102,7 @@ import { hasReservedEntries } from "../../writeback/reserved-entries.ts";
 import { acceptObserved, markObserved } from "../../writeback/observed-objects.ts";
 import { patchPrevious } from "../../extents/previous-content.ts";
 import { noteEdit, protectBelow, protectMoved } from "../../writeback/exposed-drafts.ts";
+import { visitBeforeMove } from "../../tree-ops/mount-defaults.ts";
 import { beginPart, requirePlainUnnamed } from "../../multipart/parts.ts";
 import { moveToTrash } from "../../trash/deletion.ts";
 import {
@@ -399,6 +400,9 @@ export function dropDirectory(context: Context, child: Inode, name: Link): void 
 
 /** Implements rename(2). Returns the moved inode's status. */
 export function rename(context: Context, command: CommandOf<"rename">): ResultOf<"rename"> {
+  visitBeforeMove(context, { parent: command.sourceParent, name: command.sourceName });
+  if (command.exchange === true)
+    visitBeforeMove(context, { parent: command.targetParent, name: command.targetName });
   const sourceParent = requireWritableDirectory(context, command.sourceParent);
   const targetParent = requireWritableDirectory(context, command.targetParent);
   const exchanges = command.exchange === true;

@@ -22,6 +22,8 @@ import type { Inode, Link } from "../../core/model.ts";
 import { edgeOf, inodeOf } from "../../core/queries.ts";
 import { addInode, requireWritableDirectory, rmdir, unlink } from "./entries.ts";
 import { requireEdge, requireValidName } from "../../namespace/links.ts";
+import { defaultsOf, noteDefaultRights } from "../../mounts/default-rights.ts";
+import { areSameRights } from "../../../../rpc/inode-rules/rights.ts";
 import { needsMarker, setMarker } from "../../writeback/markers.ts";
 import { queueCreate } from "../../writeback/queue.ts";
 import { setProperties } from "../../writeback/properties.ts";
@@ -94,6 +96,9 @@ function makePrefix(
     isImplicit: isMarker ? undefined : true,
     hasMarker: isMarker || needsMarker(context, created, parent),
   });
+  // A prefix that has only inherited the mount's defaults stores no rights either.
+  if (!directory.hasMarker && defaultsOf(context.state, parent) && areSameRights(directory, parent))
+    noteDefaultRights(context, directory, parent.defaultRights!.layer);
   if (directory.writeType !== "MUST_CACHE") queueCreate(context, directory);
   return directory.id;
 }

@@ -30,7 +30,8 @@ import {
   requireDirectory,
   transition,
 } from "../../context/context.ts";
-import { mayBeSameObject, isSameHostFile } from "../../mounts/fingerprints.ts";
+import { currentDefaults, noteDefaultRights } from "../../mounts/default-rights.ts";
+import { mayBeSameObject, isSameHostFile, layerOf } from "../../mounts/fingerprints.ts";
 import { currentLinkObjects, hasDiverged, failedLinkWrite } from "../../writeback/hard-links.ts";
 import { arrivalKey, counterKey, tombstoneKey } from "../../core/keys.ts";
 import {
@@ -266,10 +267,14 @@ function mtimeOf({ wallTime }: Context, entry: Pick<UfsEntry, "mtime" | "lacksMt
 /** Creates the inode for a newly discovered UFS entry. */
 function addEntry(
   context: Context,
-  { directory, listedAtIndex }: ListedDirectory,
-  entry: UfsEntry,
+  { directory, mount, listedAtIndex }: ListedDirectory,
+  seen: UfsEntry,
   id?: InodeId,
 ): void {
+  const layer = layerOf(seen.fingerprint);
+  const entry = seen.hasDefaultRights
+    ? currentDefaults(mount, { kind: seen.kind, layer }, seen)
+    : seen;
   const { kind, mode, uid, gid, target, size, fingerprint } = entry;
   const mtime = mtimeOf(context, entry);
   if (kind === "symlink" && (target === undefined || target.length > maxTargetBytes)) return;
@@ -308,6 +313,7 @@ function addEntry(
   if (rights !== undefined) adoptRights(context, created.id, rights);
   if (rights !== undefined && !isFile)
     setBaseRights(context, created, { link, rights, index: listedAtIndex });
+  if (entry.hasDefaultRights) noteDefaultRights(context, created, layer);
   settlePrefix(context, created.id, entry.hasMarker);
   // Adding the entry updated the directory's timestamps. Undo that during the first load, because
   // discovering an existing entry is not a modification.
@@ -352,6 +358,8 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   assert(inode.extentCount === 0, "a UFS listing replaces unpersisted data");
   adoptContent(context, inode, { ...entry, mtime: mtimeOf(context, entry) });
   const now = inodeOf(context.state, inode.id)!;
+  if (entry.hasDefaultRights && inode.defaultRights?.version === inode.version)
+    noteDefaultRights(context, now, layerOf(fingerprint));
   for (const each of linksOf(context.state, inode.id).slice(1)) queueHardLink(context, now, each);
 }
 

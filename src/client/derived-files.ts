@@ -68,6 +68,10 @@ export abstract class DerivedFiles implements FileSystem {
     return this.outward(await this.below.getStatus(this.inward(inode)));
   }
 
+  async isWithin(inode: InodeId, directory: InodeId, options?: LookupOptions): Promise<boolean> {
+    return this.below.isWithin(this.inward(inode), this.inward(directory), options);
+  }
+
   async *list(directory: InodeId, after?: string): AsyncGenerator<DirectoryEntry> {
     for await (const { name, status, isDated } of this.below.list(this.inward(directory), after)) {
       yield { name, status: this.outward(status), isDated };

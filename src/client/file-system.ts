@@ -332,6 +332,11 @@ export interface FileSystem {
   walk(names: readonly string[]): Promise<FileStatus>;
   getStatus(inode: InodeId): Promise<FileStatus>;
   /**
+   * Returns whether an inode is `directory`, or has a name below it. Unless `fresh` is set, the
+   * result may be true for a moment after another client has moved a directory.
+   */
+  isWithin(inode: InodeId, directory: InodeId, options?: LookupOptions): Promise<boolean>;
+  /**
    * Yields a directory's entries in byte order, without `.` and `..`, starting after `after`. An
    * entry with `attributesPending` always has `isDated` set.
    */

@@ -91,6 +91,14 @@ export class ControlFiles extends DerivedFiles {
     return isControlFile(inode) ? statusOf(inode) : this.below.getStatus(inode);
   }
 
+  override async isWithin(
+    inode: InodeId,
+    directory: InodeId,
+    options?: LookupOptions,
+  ): Promise<boolean> {
+    return !isControlFile(inode) && super.isWithin(inode, directory, options);
+  }
+
   override list(directory: InodeId, after?: string): AsyncGenerator<DirectoryEntry> {
     return directory === directoryInode ? this.#own(after) : super.list(directory, after);
   }

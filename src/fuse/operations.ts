@@ -75,6 +75,7 @@ type DirectCalls = Pick<
   | "walk"
   | "lookup"
   | "getStatus"
+  | "isWithin"
   | "list"
   | "getXattr"
   | "listXattrs"

@@ -138,6 +138,7 @@ async function main(): Promise<void> {
   const mounted = await startFuse(config, files, logger, {
     state,
     backlog,
+    clusterId,
     credentials: client.masters.credentials,
     keepsDeadMount: values["keep-dead-mount"],
     metrics: monitor.metrics,

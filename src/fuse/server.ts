@@ -60,6 +60,7 @@ export interface StartOptions extends Supervision {
    * set, fail in that case instead of unmounting the old mount.
    */
   readonly keepsDeadMount?: boolean | undefined;
+  readonly clusterId?: string | undefined;
   readonly metrics?: Metrics | undefined;
   readonly pathOf?: PathSource["pathOf"];
 }

@@ -67,6 +67,19 @@ export abstract class OverlaidFiles extends DerivedFiles {
     return this.pending.overlay.status(inode) ?? super.getStatus(inode);
   }
 
+  override async isWithin(
+    inode: InodeId,
+    directory: InodeId,
+    options?: LookupOptions,
+  ): Promise<boolean> {
+    const { overlay } = this.pending;
+    // The masters do not know a queued inode yet, but they know the directory that will have it.
+    const origin = overlay.originOf(inode);
+    if (overlay.status(inode)?.nlink === 0) return false;
+    if (origin === undefined) return super.isWithin(inode, directory, options);
+    return inode === directory || this.isWithin(origin.parent, directory, options);
+  }
+
   override async *list(directory: InodeId, after?: string): AsyncGenerator<DirectoryEntry> {
     await this.pending.settle(directory);
     for await (const entry of super.list(directory, after)) {

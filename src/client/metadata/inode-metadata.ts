@@ -245,6 +245,19 @@ export abstract class InodeMetadata {
     return this.leases?.shouldRefresh(inode) === true ? undefined : this.cache.status(inode);
   }
 
+  /** See `FileSystem.isWithin`. The cache knows the parents of directories, but not of files. */
+  async isWithin(inode: InodeId, directory: InodeId, options?: LookupOptions): Promise<boolean> {
+    // Statuses of different ages can form a cycle.
+    const seen = new Set<InodeId>();
+    let at = options?.fresh === true ? undefined : inode;
+    for (; at !== undefined && !seen.has(at); at = this.cache.status(at)?.parent) {
+      if (at === directory) return true;
+      seen.add(at);
+    }
+    const request = { inode, directory, consistency: "linearizable" } as const;
+    return (await this.read(masterApi.isWithin, request)).isWithin;
+  }
+
   /** Evicts an inode that the masters reported missing, so its names are looked up again. */
   forget(inode: InodeId): void {
     this.cache.forgetStatus(inode);

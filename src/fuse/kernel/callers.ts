@@ -49,6 +49,13 @@ export function processOf(thread: number): string | undefined {
   return name && `${Buffer.from(name, "latin1").toString().trimEnd()}[${pid}]`;
 }
 
+/** Returns whether a thread belongs to the kernel. False if it is not visible. */
+export function isKernelThread(thread: number): boolean {
+  // Unlike the field `Kthread`, this works before Linux 6.4. The parent of them all has the id 2.
+  const status = procFileOf(thread, "status");
+  return fieldOf(status, "PPid") === "2" && fieldOf(status, "VmSize") === undefined;
+}
+
 /** Returns a thread's supplementary groups (proc(5)), or none if the thread is not visible. */
 function groupsOf(pid: number): number[] {
   const line = fieldOf(procFileOf(pid, "status"), "Groups") ?? "";

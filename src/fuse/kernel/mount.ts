@@ -1,4 +1,5 @@
 /** The kernel transport: mounts /dev/fuse and serves the FUSE protocol directly. */
+import { createHash } from "node:crypto";
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -40,6 +41,7 @@ export interface Supervision {
 interface SavedConnection {
   readonly device: string | undefined;
   readonly hasRootAlias: boolean;
+  readonly clusterTag: number;
   readonly areLocksShared: boolean;
   readonly allowsDirect: boolean;
   readonly cachesListings: boolean;
@@ -58,6 +60,8 @@ export interface KernelConnection {
 
 export interface KernelMountOptions extends Supervision, Omit<Config["fuse"], "transport"> {
   readonly squashed?: ServiceOptions["squashed"];
+  /** Tells this cluster's file handles from those of another, which has the same inode ids. */
+  readonly clusterId?: string | undefined;
   readonly client: Pick<Config["client"], "dataThreads" | "shortCircuit">;
   readonly activity: Activity;
   readonly clock: Clock;
@@ -109,7 +113,8 @@ export async function mountKernel(
   // cached under a lease, which another client's change of those rights recalls.
   const nameMs = options.rootSquash || options.allSquash ? 0 : kernelCacheMs;
   const leasedNameMs = options.rootSquash ? 0 : kernelCacheMs;
-  const lifetimes = { nameMs, attributesMs: kernelCacheMs };
+  const clusterTag = inherited?.clusterTag ?? tagOf(options.clusterId ?? "");
+  const lifetimes = { nameMs, attributesMs: kernelCacheMs, clusterTag };
   const { device: deviceNumber, hasRootAlias } = inherited ?? attachment!;
   const dropper = new PageDropper(deviceNumber);
   // The kernel accepts backing files only from root.
@@ -122,7 +127,8 @@ export async function mountKernel(
   };
   const parts = { operations, buffers, clock, lifetimes, dropper, passing, onPassed, state };
   const { squashed } = options;
-  const service = new Service({ ...parts, squashed, device, leasedNameMs, hasRootAlias });
+  const view = { squashed, hasRootAlias, isSubdirectory: options.subdirectory !== "/" };
+  const service = new Service({ ...parts, ...view, device, leasedNameMs });
   let onReady: KernelServerOptions["onReady"] = () => undefined;
   let isGone = false;
   let onGone = () => {
@@ -154,6 +160,7 @@ export async function mountKernel(
       saved.set({
         device: deviceNumber,
         hasRootAlias,
+        clusterTag,
         areLocksShared,
         allowsDirect,
         cachesListings,
@@ -188,6 +195,10 @@ export async function mountKernel(
       device.close();
     },
   };
+}
+
+function tagOf(clusterId: string): number {
+  return createHash("sha256").update(clusterId).digest().readUInt32LE();
 }
 
 async function cLibrary(logger: Logger): Promise<CLibrary | undefined> {

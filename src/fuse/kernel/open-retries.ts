@@ -12,6 +12,7 @@ import { hasCode } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { unknownThread } from "./caching/cached-names.ts";
+import { isKernelThread } from "./callers.ts";
 
 /**
  * How long to expect the kernel's retry of an open. The retry never comes if the kernel itself
@@ -70,7 +71,11 @@ export class OpenRetries {
     isOutdated: (value: number) => boolean,
   ): (value: number) => boolean {
     if (this.isRetry(thread, inode)) return () => false;
-    if (thread !== unknownThread) return this.isReopen(thread, inode) ? () => false : isOutdated;
+    if (thread !== unknownThread) {
+      if (this.isReopen(thread, inode)) return () => false;
+      // The kernel's NFS server opens by file handle, and would pass ESTALE on to its client.
+      return (value) => isOutdated(value) && !isKernelThread(thread);
+    }
     const exemptUpTo = this.#refusedUpTo.get(`${inode}/${counter}`) ?? 0;
     return (value) => {
       const isRefused = value > exemptUpTo && isOutdated(value);

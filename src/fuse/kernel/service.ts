@@ -39,6 +39,7 @@ import { CachedListings } from "./caching/cached-listings.ts";
 import { CachedNames } from "./caching/cached-names.ts";
 import { Callers } from "./callers.ts";
 import { type Device, maxBytes } from "./device.ts";
+import { KeptNodes, lookUpHandle } from "./file-handles.ts";
 import { isLastClose } from "./last-close.ts";
 import { KernelLocks } from "./locks.ts";
 import { rootAliasGeneration } from "./nodes.ts";
@@ -128,6 +129,8 @@ export interface ServiceOptions {
   readonly leasedNameMs?: number;
   /** Whether programs see the root directory through a second node; see attach.ts. */
   readonly hasRootAlias?: boolean;
+  /** Whether the mount shows only a part of the namespace. */
+  readonly isSubdirectory?: boolean;
   readonly dropper: PageDropper;
   /** Called for each passthrough open. */
   readonly onPassed: () => void;
@@ -154,6 +157,7 @@ export class Service {
   readonly #cachedNames: CachedNames;
   readonly #cachedListings: CachedListings;
   readonly #acls: CachedAcls;
+  readonly #keptNodes: KeptNodes | undefined;
   readonly #order = new ReadOrder();
   /**
    * Files whose cached pages are being invalidated. The value is true if another invalidation was
@@ -185,6 +189,8 @@ export class Service {
     this.#directories = new OpenDirectories(operations, state, this.#cachedListings);
     this.#own = operations;
     this.#leasedNameMs = options.leasedNameMs ?? lifetimes.nameMs;
+    if (options.isSubdirectory === true)
+      this.#keptNodes = new KeptNodes(operations.files, this.#leasedNameMs, clock);
     this.#squashed = options.squashed;
     const isOpen = (handle: number) => operations.stateOf(handle) !== undefined;
     this.#owners = options.squashed && new ShownOwners(isOpen, clock);
@@ -272,6 +278,7 @@ export class Service {
   async #serve(header: Header, body: Served, signal?: AbortSignal): Promise<KernelResponse> {
     const { node, pid } = header;
     if (namingKinds.has(body.kind)) this.#cachedNames.noteCaller(pid);
+    if (this.#mayHaveLeft(node, body)) await this.#keptNodes!.check(node);
     switch (body.kind) {
       case "read":
         this.#pages.used(node, body.handle);
@@ -341,6 +348,7 @@ export class Service {
         return this.#entry(header, await this.#asCaller(header).symlink(place, body.target));
       }
       case "link": {
+        if (this.#mayHaveLeft(body.inode, body)) await this.#keptNodes!.check(body.inode);
         const place = { parent: node, name: body.name };
         return this.#entry(header, await this.#asCaller(header).link(body.inode, place));
       }
@@ -355,6 +363,7 @@ export class Service {
         await this.#asCaller(header).rmdir({ parent: node, name: body.name });
         return done;
       case "rename": {
+        if (this.#mayHaveLeft(body.newParent, body)) await this.#keptNodes!.check(body.newParent);
         const from = { parent: node, name: body.name };
         const to = { parent: body.newParent, name: body.newName };
         await this.#asCaller(header).rename(from, to, body.flags);
@@ -505,20 +514,40 @@ export class Service {
     return node === rootInodeId && generation !== this.#rootGeneration;
   }
 
+  /** Returns whether a node may be outside the mounted directory. An open file stays usable there. */
+  #mayHaveLeft(node: InodeId, body: Served): boolean {
+    if (this.#keptNodes?.needsCheck(node) !== true || body.kind === "copyFileRange") return false;
+    if (body.kind === "lookup" && isDots(body.name)) return false;
+    return !("handle" in body && body.handle !== undefined) && !this.#isOpen(node);
+  }
+
+  #isOpen(file: InodeId): boolean {
+    return this.#pages.isOpen(file) || this.#passthrough?.isOpen(file) === true;
+  }
+
+  async #lookUpHandle(header: Header, name: "." | ".."): Promise<KernelResponse> {
+    const status = await lookUpHandle(this.#own.files, header.node, name);
+    // The kernel accepts only the node id that the handle has, whichever is current.
+    const generationOf = (inode: InodeId) =>
+      name === "." ? header.generation : inode === rootInodeId ? this.#rootGeneration : 0;
+    return this.#entry(header, status, { ...this.#lifetimes, generationOf, nameMsOf: () => 0 });
+  }
+
   async #lookup(header: Header, name: string): Promise<KernelResponse> {
     const { node, pid } = header;
     const inode = this.#dropper.inodeAt(pid, name);
     if (inode !== undefined) {
-      const { generationOf } = this.#lifetimes;
+      const { generationOf, clusterTag } = this.#lifetimes;
       const status = this.#shown(header, await this.#own.files.getStatus(inode));
       const shown = this.#dropper.disguise(pid, status) ?? status;
-      return { reply: entryReply(shown, { ...uncached, generationOf }) };
+      return { reply: entryReply(shown, { ...uncached, generationOf, clusterTag }) };
     }
     if (this.#isAboveAlias(header)) {
       if (name !== rootAliasName) return { ...done, errno: errnoOf.NotFound };
       const lifetimes = { ...uncached, generationOf: () => this.#rootGeneration };
       return this.#entry(header, await this.#own.files.getStatus(node), lifetimes);
     }
+    if (isDots(name)) return this.#lookUpHandle(header, name);
     const place = { parent: node, name };
     const nameMs = this.#owners?.areMixed === true ? 0 : this.#leasedNameMs;
     // A retried open is accepted without checking its name, because a second ESTALE would reach the
@@ -535,6 +564,7 @@ export class Service {
       if (!isRetry) return this.#entry(header, status);
       this.#passthrough?.retireBackedNode(status.inode);
       this.#cachedNames.grant(status);
+      this.#keptNodes?.found(status.inode);
       // The thread's next open of this file now counts as the retry, and skips the checks. But the
       // retry may never arrive: the kernel can deny it by itself, after this lookup. If the name
       // were cached, another client could then move the file, and a later open by the same thread
@@ -624,7 +654,7 @@ export class Service {
     const { node, pid } = header;
     // If the file is already open on this mount, allow the open even if the file is unlinked, as
     // when a program opens /proc/PID/fd/N.
-    const isOpen = this.#pages.isOpen(node) || this.#passthrough?.isOpen(node) === true;
+    const isOpen = this.#isOpen(node);
     // If the kernel is retrying this open after ESTALE, it has just looked the name up again. Allow
     // the open even if the file has been unlinked since.
     const wasNamed = this.#openRetries.isRetry(pid, node);
@@ -662,6 +692,7 @@ export class Service {
     // The file may already exist and be open with passthrough. The kernel does not allow a writer
     // on the same node, so give the inode a new node id in that case.
     this.#passthrough?.retireBackedNode(this.#own.opened(handle).inode);
+    this.#keptNodes?.found(this.#own.opened(handle).inode);
     const opened = { handle, flags: this.#openFlags(handle, body.flags) };
     this.#save(header, handle, body.flags);
     return {
@@ -837,6 +868,7 @@ export class Service {
       const isOmitted = entry.isDated === true || needsNameLease(entry.status);
       const attributes = isOmitted ? undefined : this.#shown(header, entry.status);
       if (!reply.add(entry.name, entry.status, position + 1, attributes)) break;
+      this.#keptNodes?.found(entry.status.inode);
       position++;
     }
     this.#directories.listed(handle, Math.max(0, offset - 2), position - 2);
@@ -865,6 +897,7 @@ export class Service {
 
   #entry(header: Header, status: FileStatus, lifetimes = this.#lifetimes): KernelResponse {
     this.#directories.note(status);
+    this.#keptNodes?.found(status.inode);
     return { reply: entryReply(this.#shown(header, status), lifetimes) };
   }
 
@@ -875,6 +908,11 @@ export class Service {
   #asCaller(header: Header): PosixOperations {
     return this.#callers.operationsOf(header);
   }
+}
+
+/** The kernel resolves these names in a path by itself, and looks them up only for file handles. */
+function isDots(name: string): name is "." | ".." {
+  return name === "." || name === "..";
 }
 
 /** Builds an xattr reply for a buffer of `size` bytes. A size of 0 asks for the length. */

@@ -42,6 +42,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   lookup: readers,
   resolveFiles: readers,
   getStatus: readers,
+  isWithin: readers,
   getXattr: readers,
   listXattrs: readers,
   testLock: readers,

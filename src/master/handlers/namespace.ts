@@ -26,6 +26,7 @@ import {
   inodeCount,
   inodeOf,
   isReachable,
+  isWithin,
   lookup,
   may,
   mountInfoOf,
@@ -212,6 +213,12 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       return revalidate(parts, link.parent, link.name, call.signal).then(read);
     });
   });
+
+  server.handle(masterApi.isWithin, ({ inode, directory, consistency, holder }, call) =>
+    withBarriers(parts, { consistency, holder, target: inode }, call, () => ({
+      isWithin: isWithin(metastore, inode, directory),
+    })),
+  );
 
   server.handle(masterApi.getXattr, ({ inode, name, consistency, caller, holder }, call) => {
     checkLength(name);

@@ -26,6 +26,7 @@ const namespaceReads = new Set<string>([
   "lookup",
   "resolve",
   "getStatus",
+  "isWithin",
   "getXattr",
   "listXattrs",
   "testLock",

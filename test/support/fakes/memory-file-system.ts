@@ -74,6 +74,14 @@ export class MemoryFileSystem implements FileSystem {
     return this.#get(inode).status;
   }
 
+  async isWithin(inode: InodeId, directory: InodeId): Promise<boolean> {
+    if (inode === directory) return true;
+    if (this.#get(directory).status.kind !== "directory") return false;
+    for (const child of this.#directory(directory).values())
+      if (await this.isWithin(inode, child)) return true;
+    return false;
+  }
+
   async *list(directory: InodeId, after = ""): AsyncGenerator<DirectoryEntry> {
     for (const [name, inode] of [...this.#directory(directory)].sort(([a], [b]) =>
       a < b ? -1 : 1,

@@ -7,6 +7,8 @@ import type { Body } from "./requests.ts";
 const features =
   initFlag.asyncRead |
   initFlag.atomicTruncate |
+  // Make the kernel look up "." and ".." for the file handles of nodes that it has forgotten.
+  initFlag.exportSupport |
   initFlag.bigWrites |
   // Stop the kernel from applying the umask, which must be ignored in a directory with a default
   // ACL.
@@ -29,7 +31,6 @@ const features =
  * These features are deliberately left off:
  * - FUSE_WRITEBACK_CACHE would hide other clients' appends.
  * - FUSE_AUTO_INVAL_DATA would drop cached pages after this mount's own writes.
- * - FUSE_EXPORT_SUPPORT would require us to support lookups of "..".
  * - FUSE_READDIRPLUS_AUTO would cost one LOOKUP per entry if a program lists a large directory
  *   before it stats the entries.
  */

@@ -3,7 +3,7 @@
  * data can be read directly into place.
  */
 import { endless, type FileLock } from "../../../rpc/inode-rules/locks.ts";
-import type { InodeId } from "../../../lib/ids.ts";
+import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
 import type { FileStatus, Timestamp } from "../../../rpc/protocol/namespace.ts";
 import {
   blocksOf,
@@ -50,6 +50,8 @@ export interface Lifetimes {
   readonly nameMsOf?: ((status: FileStatus) => number) | undefined;
   /** Returns the generation number that goes into the inode's FUSE node id. Default: 0. */
   readonly generationOf?: ((inode: InodeId) => number) | undefined;
+  /** 32 bits that the kernel puts in file handles, and that must match when it decodes one. */
+  readonly clusterTag?: number | undefined;
 }
 
 /** Maximum name length in bytes. */
@@ -276,6 +278,8 @@ function writeEntry(reply: Buffer, at: number, status: FileStatus, lifetimes: Li
   const { entry } = output;
   const { inode } = status;
   writeNode(reply, at + entry.node, { inode, generation: lifetimes.generationOf?.(inode) ?? 0 });
+  // The kernel makes the root's inode by itself, with a tag of 0.
+  if (inode !== rootInodeId) reply.writeUInt32LE(lifetimes.clusterTag ?? 0, at + entry.tag);
   const nameMs = lifetimes.nameMsOf?.(status) ?? lifetimes.nameMs;
   writeLifetime(reply, at + entry.entryValid, at + entry.entryValidNs, nameMs);
   const attributesMs = attributesMsOf(status, lifetimes);

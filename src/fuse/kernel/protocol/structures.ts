@@ -149,6 +149,8 @@ export const attributes = {
 export const output = {
   entry: {
     node: 0,
+    /** The inode's generation, as the kernel calls it. It is not that of nodes.ts. */
+    tag: 8,
     entryValid: 16,
     attrValid: 24,
     entryValidNs: 32,
@@ -200,6 +202,7 @@ export const initFlag = {
   /** Makes the kernel forward fcntl(2) locks. flock(2) locks have their own flag, `flockLocks`. */
   posixLocks: 1 << 1,
   atomicTruncate: 1 << 3,
+  exportSupport: 1 << 4,
   bigWrites: 1 << 5,
   dontMask: 1 << 6,
   flockLocks: 1 << 10,

@@ -385,6 +385,15 @@ export function isInSubtree(reader: PointReader, directory: InodeId, root: Inode
   return false;
 }
 
+/** Returns whether the inode is `root`, or has a link below it that clients can see. */
+export function isWithin(reader: PointReader, id: InodeId, root: InodeId): boolean {
+  if (id === root) return true;
+  const isShown = ({ parent }: Link) =>
+    isInSubtree(reader, parent, root) && !isRetained(reader, parent);
+  const found = inodeOf(reader, id);
+  return found !== undefined && !isDeleted(found) && linksOf(reader, id).some(isShown);
+}
+
 /** Whether `directory` can be reached from the root. */
 export function isReachable(reader: PointReader, directory: InodeId): boolean {
   let top = directory;

@@ -141,6 +141,12 @@ export const namespaceMethods = {
     }),
     struct({ appliedIndex, status: fileStatus }),
   ),
+  /** Returns whether an inode is `directory`, or has a name below it. False if it was removed. */
+  isWithin: method(
+    "isWithin",
+    struct({ inode, directory: inode, consistency, caller: optionalCaller, holder }),
+    struct({ isWithin: boolean }),
+  ),
   /** Reads an extended attribute. `NoData` if it is missing or hidden from the caller. */
   getXattr: method(
     "getXattr",

@@ -40,6 +40,8 @@ const flagBits = {
   readOnly: 0,
   writeOnly: 1,
   readWrite: 2,
+  /** __FMODE_EXEC. Only execve(2) sets it; open(2) cannot. */
+  executes: 0o40,
   exclusive: 0o200,
   truncate: 0o1000,
   append: 0o2000,
@@ -95,6 +97,8 @@ export class PosixOperations {
   /** The user on whose behalf operations run. Undefined means this process's own identity. */
   readonly caller: Caller | undefined;
   readonly #fileSystem: FileSystem;
+  /** The file system with the mount's own credentials. */
+  readonly #mounted: FileSystem;
   readonly #readOnly: boolean;
   readonly #owner: { readonly uid: number; readonly gid: number };
   readonly #open: OpenHandles;
@@ -102,10 +106,11 @@ export class PosixOperations {
   /** Pass `open` to share another instance's handle table. */
   constructor(
     fileSystem: FileSystem,
-    options: { readOnly: boolean; owner: { uid: number; gid: number }; caller?: Caller },
+    options: { readOnly: boolean; owner: { uid: number; gid: number }; caller?: Caller; mounted?: FileSystem },
     open: OpenHandles = { handles: new Map(), lost: new Set(), closing: new Set(), next: 1 },
   ) {
     this.#fileSystem = fileSystem;
+    this.#mounted = options.mounted ?? fileSystem;
     this.#readOnly = options.readOnly;
     const { uid, gid } = options.owner;
     this.#owner = { uid, gid };
@@ -115,7 +120,7 @@ export class PosixOperations {
 
   /** Returns the same mount's operations with another caller's credentials. */
   as(caller: Caller): PosixOperations {
-    const options = { readOnly: this.#readOnly, owner: caller, caller };
+    const options = { readOnly: this.#readOnly, owner: caller, caller, mounted: this.#mounted };
     return new PosixOperations(this.#fileSystem.as(caller), options, this.#open);
   }
 
@@ -137,23 +142,30 @@ export class PosixOperations {
     const write = access !== flagBits.readOnly;
     const truncate = (flags & flagBits.truncate) !== 0;
     if (write || truncate) this.#refuseReadOnly("open a file for writing");
-    return this.#enter(
-      await this.#fileSystem.open(inode, {
-        // Always allow reads on the handle. The kernel itself rejects reads on write-only
-        // descriptors.
-        read: true,
-        followsTruncation: true,
-        sharesPageCache: sharesPageCache(flags),
-        write,
-        append: (flags & flagBits.append) !== 0,
-        truncate,
-        named,
-        missedMove,
-        access:
-          (access === flagBits.writeOnly ? 0 : permission.read) |
-          (write || truncate ? permission.write : 0),
-      }),
-    );
+    const options = {
+      // Always allow reads on the handle. The kernel itself rejects reads on write-only descriptors.
+      read: true,
+      followsTruncation: true,
+      sharesPageCache: sharesPageCache(flags),
+      write,
+      append: (flags & flagBits.append) !== 0,
+      truncate,
+      named,
+      missedMove,
+      access:
+        (access === flagBits.writeOnly ? 0 : permission.read) |
+        (write || truncate ? permission.write : 0),
+    };
+    try {
+      return this.#enter(await this.#fileSystem.open(inode, options));
+    } catch (error) {
+      if (!isExecution(flags) || !hasCode(error, "PermissionDenied")) throw error;
+    }
+    // A program may be executable but not readable. The masters give its bytes to no such user, who
+    // could keep them. So they check the caller's right to execute, and the mount reads as itself.
+    const executing = { ...options, access: permission.execute };
+    await (await this.#fileSystem.open(inode, executing)).close();
+    return this.#enter(await this.#mounted.open(inode, executing));
   }
 
   /**
@@ -174,9 +186,10 @@ export class PosixOperations {
       resumed,
       sharesPageCache: sharesPageCache(flags),
     };
+    const files = isExecution(flags) ? this.#mounted : this.#fileSystem;
     this.#open.next = Math.max(this.#open.next, handle + 1);
     try {
-      this.#open.handles.set(handle, await this.#fileSystem.open(inode, options));
+      this.#open.handles.set(handle, await files.open(inode, options));
       return true;
     } catch (error) {
       if (hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader", "Busy")) throw error;
@@ -585,6 +598,10 @@ export class PosixOperations {
 function clamped(time: Timestamp | undefined): Timestamp | undefined {
   if (time === undefined || Math.abs(time.sec) <= maxSeconds) return time;
   return { sec: Math.sign(time.sec) * maxSeconds, nsec: 0 };
+}
+
+function isExecution(flags: number): boolean {
+  return (flags & flagBits.executes) !== 0;
 }
 
 /** Writers and O_DIRECT readers may bypass the page cache. */

@@ -56,6 +56,15 @@ export function isKernelThread(thread: number): boolean {
   return fieldOf(status, "PPid") === "2" && fieldOf(status, "VmSize") === undefined;
 }
 
+/** Returns whether `fs.protected_hardlinks` is on. True if this process may not read it. */
+export function protectsHardLinks(): boolean {
+  try {
+    return readFileSync("/proc/sys/fs/protected_hardlinks", "latin1").trim() !== "0";
+  } catch {
+    return true;
+  }
+}
+
 /** Returns a thread's supplementary groups (proc(5)), or none if the thread is not visible. */
 function groupsOf(pid: number): number[] {
   const line = fieldOf(procFileOf(pid, "status"), "Groups") ?? "";

@@ -20,6 +20,7 @@
 import { needsNameLease } from "../../client/directory-leases/path-leases.ts";
 import { maxPromiseMs, promiseSlackMs } from "../../client/directory-leases/table.ts";
 import type { AttributeChanges, BytesTaker, OpenOptions } from "../../client/file-system.ts";
+import type { PathPlace } from "../../client/path-names.ts";
 import { Gather } from "../../client/read/gather.ts";
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
@@ -37,7 +38,7 @@ import { CachedAcls } from "./caching/cached-acls.ts";
 import { CachedAttributes } from "./caching/cached-attributes.ts";
 import { CachedListings } from "./caching/cached-listings.ts";
 import { CachedNames } from "./caching/cached-names.ts";
-import { Callers } from "./callers.ts";
+import { Callers, protectsHardLinks } from "./callers.ts";
 import { type Device, maxBytes } from "./device.ts";
 import { KeptNodes, lookUpHandle } from "./file-handles.ts";
 import { isLastClose } from "./last-close.ts";
@@ -350,7 +351,7 @@ export class Service {
       case "link": {
         if (this.#mayHaveLeft(body.inode, body)) await this.#keptNodes!.check(body.inode);
         const place = { parent: node, name: body.name };
-        return this.#entry(header, await this.#asCaller(header).link(body.inode, place));
+        return this.#entry(header, await this.#link(header, body.inode, place));
       }
       case "readlink": {
         const target = this.#own.readlink(await this.#own.files.getStatus(node));
@@ -683,6 +684,17 @@ export class Service {
       .catch(undefinedOn("NotFound"));
     if (status !== undefined) return status;
     throw new WeirError("Stale", `Cannot truncate inode ${node}: it was removed or moved`);
+  }
+
+  /** Implements link(2). As on NFS, the host's setting decides whether others' files can be linked. */
+  async #link(header: Header, inode: InodeId, place: PathPlace): Promise<FileStatus> {
+    const by = this.#asCaller(header);
+    try {
+      return await by.link(inode, place);
+    } catch (error) {
+      if (!hasCode(error, "NotPermitted") || protectsHardLinks()) throw error;
+      return this.#own.as({ ...by.caller!, linksAnyFile: true }).link(inode, place);
+    }
   }
 
   async #create(header: Header, body: CreateBody): Promise<KernelResponse> {

@@ -73,6 +73,8 @@ export const caller = struct({
    * may ask for this, because an owner can chmod.
    */
   writesOwnFiles: appended(boolean),
+  /** Set by a trusted mount whose host has turned `fs.protected_hardlinks` off. */
+  linksAnyFile: appended(boolean),
 });
 export type Caller = Infer<typeof caller>;
 

@@ -148,7 +148,8 @@ export function checkedCreateMode(
 /** Requires permission to hard-link the inode, following Linux's `fs.protected_hardlinks`. */
 export function requireLinkable(context: Context, inode: Inode): void {
   requireMutable(context, inode);
-  if (isOwner(context.caller, inode)) return;
+  const { caller } = context;
+  if (caller === "superuser" || caller.linksAnyFile === true || isOwner(caller, inode)) return;
   const isPlain = inode.kind === "file" && inode.mode === withoutSetId(inode);
   if (isPlain && may(context.state, context.caller, inode, permission.read | permission.write))
     return;

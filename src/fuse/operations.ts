@@ -106,7 +106,12 @@ export class PosixOperations {
   /** Pass `open` to share another instance's handle table. */
   constructor(
     fileSystem: FileSystem,
-    options: { readOnly: boolean; owner: { uid: number; gid: number }; caller?: Caller; mounted?: FileSystem },
+    options: {
+      readOnly: boolean;
+      owner: { uid: number; gid: number };
+      caller?: Caller;
+      mounted?: FileSystem;
+    },
     open: OpenHandles = { handles: new Map(), lost: new Set(), closing: new Set(), next: 1 },
   ) {
     this.#fileSystem = fileSystem;

@@ -2,7 +2,7 @@
  * The serving process of a mount, started by its supervisor (main.ts).
  * Arguments: `--config weir.yaml [--mount DIR] [-o OPTIONS [--sloppy]]`.
  * `--masters HOST:PORT,…` can replace `--config`. `--log FILE` names the file that standard output
- * goes to, if this process must rotate it.
+ * goes to, if this process must rotate it. The supervisor adds `--remount JSON` after a remount.
  */
 import { randomUUID } from "node:crypto";
 import { resolve } from "node:path";
@@ -12,22 +12,16 @@ import { DeferredFiles } from "../client/deferred-writes/deferred-files.ts";
 import type { SessionTicket } from "../client/session/session.ts";
 import { registerProcess } from "../diagnostics/registration.ts";
 import { systemClock } from "../lib/clock.ts";
-import type { Config } from "../lib/config/config.ts";
 import { exitCodeOf, toWeirError, WeirError } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
 import { RotatedLog } from "../lib/logs/rotation.ts";
 import { settingsOfMasters, settingsOfOptions } from "../lib/config/mount-options.ts";
 import { cpuUse } from "../lib/os/cpu-starvation.ts";
 import { announceMount } from "../lib/os/mount-presence.ts";
-import {
-  printErrorLine,
-  configOfProcess,
-  die,
-  endOnBugs,
-  stopOnSignals,
-} from "../lib/os/process.ts";
+import { printErrorLine, die, endOnBugs, stopOnSignals } from "../lib/os/process.ts";
 import { serveMonitor } from "../metrics/server.ts";
 import { intactDrafts } from "./kernel/saved-handles.ts";
+import { configOfMount, optionsInForce } from "./options.ts";
 import { whyUnusable } from "./readiness.ts";
 import { SavedState } from "./saved-state.ts";
 import { type RunningMount, startFuse } from "./server.ts";
@@ -51,6 +45,7 @@ async function main(): Promise<void> {
       masters: { type: "string" },
       mount: { type: "string" },
       options: { type: "string", short: "o" },
+      remount: { type: "string" },
       sloppy: { type: "boolean" },
       "keep-dead-mount": { type: "boolean" },
       source: { type: "string" },
@@ -59,13 +54,14 @@ async function main(): Promise<void> {
   tuneHeapGrowth();
   retainCompiledCode();
   const mount = values.mount === undefined ? undefined : resolve(values.mount);
-  const config = await configOfProcess(values.config, {
+  const flags = {
     ...(values.masters === undefined ? {} : settingsOfMasters(values.masters)),
     "fuse.mountPoint": mount,
     "security.insecure": values.insecure,
     "fuse.source": values.source,
     ...settingsOfOptions(values.options ?? "", values.sloppy),
-  });
+  };
+  const { config, remounted } = await configOfMount(values.config, flags, values.remount);
   if (values.log !== undefined) await new RotatedLog(values.log, config.logs).start().check();
   const logger = createLogger("fuse", config.logLevel);
   const monitor = await serveMonitor({ role: "mount", config, logger });
@@ -127,10 +123,12 @@ async function main(): Promise<void> {
     logger.info({ session: former.session }, "ending the session of a mount that was killed");
     await client.endSession(former);
   }
+  const { deferCommits, sync, dirSync } = optionsInForce(config, { state, remounted });
   const files = DeferredFiles.over(client.inodes, {
     clock: systemClock,
     logger,
-    deferCommits: (state.value<Config["fuse"]>("options").inherited ?? config.fuse).deferCommits,
+    deferCommits,
+    isSynchronous: sync || dirSync,
     operationTimeoutMs: config.client.operationTimeoutMs,
     outages: client.masters.outages,
     unsynced: state.value<boolean>("unsynced"),
@@ -138,6 +136,7 @@ async function main(): Promise<void> {
   const mounted = await startFuse(config, files, logger, {
     state,
     backlog,
+    remounted,
     clusterId,
     credentials: client.masters.credentials,
     keepsDeadMount: values["keep-dead-mount"],

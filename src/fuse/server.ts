@@ -9,6 +9,7 @@ import { processCaller } from "../client/caller.ts";
 import type { FileSystem } from "../client/file-system.ts";
 import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
+import { kernelFlagsOf, settingOf } from "../lib/config/mount-options.ts";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { Metrics } from "../metrics/registry.ts";
@@ -35,6 +36,7 @@ import { MountView, viewOf } from "./mount-view.ts";
 import { descriptorsOfDevice } from "../lib/os/mount-tool.ts";
 import { mountNative } from "./libfuse/native.ts";
 import { PosixOperations } from "./operations.ts";
+import { optionsInForce, type Remounted } from "./options.ts";
 import { ControlFiles } from "./control-files.ts";
 import { SavedState } from "./saved-state.ts";
 import { type InodeId, rootInodeId } from "../lib/ids.ts";
@@ -60,6 +62,7 @@ export interface StartOptions extends Supervision {
    * set, fail in that case instead of unmounting the old mount.
    */
   readonly keepsDeadMount?: boolean | undefined;
+  readonly remounted?: Remounted | undefined;
   readonly clusterId?: string | undefined;
   readonly metrics?: Metrics | undefined;
   readonly pathOf?: PathSource["pathOf"];
@@ -95,10 +98,8 @@ export async function startFuse(
   logger: Logger,
   start: StartOptions = { descriptor: undefined, state: new SavedState(), backlog: emptyBacklog() },
 ): Promise<RunningMount> {
-  // A restarted serving process uses the options saved at mount time, even if the configuration
-  // file has changed since.
   const options = start.state.value<Config["fuse"]>("options");
-  const config = { ...configured, fuse: { ...configured.fuse, ...options.inherited } };
+  const config = { ...configured, fuse: optionsInForce(configured, start) };
   const { mountPoint, readOnly } = config.fuse;
   await checkMachine();
   const shown = await viewOf(fileSystem, config, processCaller(), start.state, start.credentials);
@@ -134,7 +135,7 @@ export async function startFuse(
   const mounting = { operationsBy, activity, onLost, logger, start, squashed };
   const { transport, operations, connection } = await mount(config, mounting);
   start.metrics?.collect("weir_fuse_open_files", () => operations.openHandles);
-  options.set({ ...config.fuse, transport });
+  if (options.inherited === undefined) options.set({ ...config.fuse, transport });
   const device = (connection ?? (await mountedAt(mountPoint)))?.device;
   if (device !== undefined) await widenReadAhead(device, readAheadKiB[transport], logger);
 
@@ -205,7 +206,12 @@ async function mount(
   },
 ): Promise<{ transport: Transport; operations: PosixOperations; connection?: KernelConnection }> {
   const { operationsBy, activity, onLost, logger, start, squashed } = parts;
-  const { transport: configured, ...options } = config.fuse;
+  const { transport: configured, ...settings } = config.fuse;
+  // Older versions of fusermount refuse `nodiratime`, which the kernel only shows.
+  const flags = kernelFlagsOf((key) => settingOf(config, key)).filter(
+    (flag) => flag !== "nodiratime" || (configured !== "native" && !needsFusermount()),
+  );
+  const options = { ...settings, flags };
   if (options.passthrough === "always" && needsFusermount()) {
     throw new WeirError(
       "NotPermitted",

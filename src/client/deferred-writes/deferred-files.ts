@@ -54,6 +54,7 @@ export class DeferredFiles extends OverlaidFiles {
   get #planner(): Planner | undefined {
     const { identity, leases, isWriteThrough } = this.client;
     if (identity === "unknown" || leases === undefined || isWriteThrough) return undefined;
+    if (this.pending.isSynchronous) return undefined;
     if (this.#lastPlanner?.caller !== identity)
       this.#lastPlanner = new Planner(this.client, this.pending, identity);
     return this.#lastPlanner;

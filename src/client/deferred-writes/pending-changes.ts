@@ -24,6 +24,8 @@ export interface DeferralOptions extends RetryLimits {
    * (`fuse.deferCommits`).
    */
   readonly deferCommits: boolean;
+  /** Whether nothing may be deferred, not even the creation of a file (`fuse.dirSync`). */
+  readonly isSynchronous?: boolean;
   /**
    * A flag that survives a restart of the mount process. It is set while there are queued changes
    * or unreported errors. `inherited` is the value that the previous process left.
@@ -38,6 +40,7 @@ export class PendingChanges {
   readonly overlay = new Overlay();
   readonly queue: CommitQueue;
   readonly clock: Clock;
+  readonly isSynchronous: boolean;
   /**
    * `files` holds all new files that are not committed yet. `buffering` is the subset that is still
    * collecting writes in memory and has not entered the commit queue.
@@ -68,6 +71,7 @@ export class PendingChanges {
     const { clock, deferCommits, unsynced } = options;
     this.#options = options;
     this.clock = clock;
+    this.isSynchronous = options.isSynchronous === true;
     this.queue = new CommitQueue({
       ...options,
       overlay: this.overlay,

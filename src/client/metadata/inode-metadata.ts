@@ -360,8 +360,8 @@ export abstract class InodeMetadata {
   }
 
   wasRead(status: FileStatus): void {
-    const { atime } = this.options.config.client;
-    if (atime !== "relatime") return;
+    const { atime, directoryAtime } = this.options.config.client;
+    if (atime !== "relatime" || (status.kind === "directory" && !directoryAtime)) return;
     // A handle's status dates from its open, so prefer the cached one.
     this.atimes.read(this.cache.status(status.inode) ?? status);
   }

@@ -25,6 +25,7 @@ import { needsFusermount, receiveDevice } from "./fusermount.ts";
 const mountTimeoutMs = 10_000;
 
 type AttachOptions = Omit<Config["fuse"], "transport"> & {
+  readonly flags: readonly string[];
   readonly logger: Logger;
   /** See `Supervision.descriptor`. */
   readonly descriptor: number | undefined;
@@ -97,7 +98,7 @@ async function removeStaging(staging: string, logger: Logger): Promise<void> {
 
 /** Returns the device number of the new mount. */
 async function mountDevice(device: Device, options: AttachOptions): Promise<string | undefined> {
-  const { mountPoint, allowOther, allSquash, readOnly, noExec, source } = options;
+  const { mountPoint, allowOther, allSquash, flags, source } = options;
   const settings = [
     // With `all_squash`, turn off the kernel's permission checks. They would use the caller's own
     // uid, but every call runs as the token's user.
@@ -107,8 +108,7 @@ async function mountDevice(device: Device, options: AttachOptions): Promise<stri
     "nosuid",
     "nodev",
     ...(allowOther || allSquash ? ["allow_other"] : []),
-    ...(readOnly ? ["ro"] : []),
-    ...(noExec ? ["noexec"] : []),
+    ...flags,
   ];
   // Each program gets its descriptor as number 3.
   if (needsFusermount()) {

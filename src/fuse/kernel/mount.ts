@@ -10,6 +10,7 @@ import type { SavedState } from "../saved-state.ts";
 import { attach, type Attachment } from "./attach.ts";
 import { backingCallsOf } from "./backing-calls.ts";
 import { Buffers } from "./buffers.ts";
+import { isKernelThread } from "./callers.ts";
 import { type CLibrary, loadCLibrary } from "../../lib/os/libc.ts";
 import { Device, streamBinding } from "./device.ts";
 import { isDeviceSocket, needsFusermount } from "./fusermount.ts";
@@ -59,6 +60,8 @@ export interface KernelConnection {
 }
 
 export interface KernelMountOptions extends Supervision, Omit<Config["fuse"], "transport"> {
+  /** See `kernelFlagsOf`. */
+  readonly flags: readonly string[];
   readonly squashed?: ServiceOptions["squashed"];
   /** Tells this cluster's file handles from those of another, which has the same inode ids. */
   readonly clusterId?: string | undefined;
@@ -128,7 +131,7 @@ export async function mountKernel(
   const parts = { operations, buffers, clock, lifetimes, dropper, passing, onPassed, state };
   const { squashed } = options;
   const view = { squashed, hasRootAlias, isSubdirectory: options.subdirectory !== "/" };
-  const service = new Service({ ...parts, ...view, device, leasedNameMs });
+  const service = new Service({ ...parts, ...view, device, leasedNameMs, isKernelThread });
   let onReady: KernelServerOptions["onReady"] = () => undefined;
   let isGone = false;
   let onGone = () => {

@@ -12,7 +12,6 @@ import { hasCode } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { unknownThread } from "./caching/cached-names.ts";
-import { isKernelThread } from "./callers.ts";
 
 /**
  * How long to expect the kernel's retry of an open. The retry never comes if the kernel itself
@@ -33,6 +32,7 @@ interface Try {
 
 export class OpenRetries {
   readonly #clock: Clock;
+  readonly #isKernelThread: (thread: number) => boolean;
   /** The expected retries by thread id, oldest first. */
   readonly #tries = new Map<number, Try>();
   /**
@@ -43,8 +43,9 @@ export class OpenRetries {
    */
   readonly #refusedUpTo = lru<string, number>(maxRefusals);
 
-  constructor(clock: Clock) {
+  constructor(clock: Clock, isKernelThread: (thread: number) => boolean = () => false) {
     this.#clock = clock;
+    this.#isKernelThread = isKernelThread;
   }
 
   /** Awaits an open or truncation, and expects its retry if it fails with ESTALE. */
@@ -74,7 +75,7 @@ export class OpenRetries {
     if (thread !== unknownThread) {
       if (this.isReopen(thread, inode)) return () => false;
       // The kernel's NFS server opens by file handle, and would pass ESTALE on to its client.
-      return (value) => isOutdated(value) && !isKernelThread(thread);
+      return (value) => isOutdated(value) && !this.#isKernelThread(thread);
     }
     const exemptUpTo = this.#refusedUpTo.get(`${inode}/${counter}`) ?? 0;
     return (value) => {

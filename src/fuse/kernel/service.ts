@@ -132,6 +132,7 @@ export interface ServiceOptions {
   readonly hasRootAlias?: boolean;
   /** Whether the mount shows only a part of the namespace. */
   readonly isSubdirectory?: boolean;
+  readonly isKernelThread?: (thread: number) => boolean;
   readonly dropper: PageDropper;
   /** Called for each passthrough open. */
   readonly onPassed: () => void;
@@ -198,7 +199,7 @@ export class Service {
     this.#onPassed = onPassed;
     this.#buffers = buffers;
     this.#clock = clock;
-    this.#openRetries = new OpenRetries(clock);
+    this.#openRetries = new OpenRetries(clock, options.isKernelThread);
     this.#privileges = new Privileges(operations);
     this.#callers = new Callers(operations, clock);
     this.#pages = new PageCache((inode, from, to) => operations.files.isOwn(inode, from, to));

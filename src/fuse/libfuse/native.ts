@@ -58,7 +58,7 @@ type FuseClass = new (
   options: Readonly<Record<string, unknown>>,
 ) => Fuse;
 
-type NativeMountOptions = Omit<Config["fuse"], "transport">;
+type NativeMountOptions = Omit<Config["fuse"], "transport"> & { readonly flags: readonly string[] };
 
 /** @throws WeirError `NotSupported`, with a hint, if the binding or libfuse is missing */
 function loadFuse(): FuseClass {
@@ -128,7 +128,7 @@ export async function mountNative(
   });
 }
 
-function libfuseOptions({ kernelCacheMs, readOnly, noExec }: NativeMountOptions): string[] {
+function libfuseOptions({ kernelCacheMs, flags }: NativeMountOptions): string[] {
   return [
     // Without `big_writes`, the kernel splits every write into 4 KiB requests.
     "big_writes",
@@ -146,8 +146,7 @@ function libfuseOptions({ kernelCacheMs, readOnly, noExec }: NativeMountOptions)
     "negative_timeout=0",
     "nosuid",
     "nodev",
-    ...(readOnly ? ["ro"] : []),
-    ...(noExec ? ["noexec"] : []),
+    ...flags,
   ];
 }
 

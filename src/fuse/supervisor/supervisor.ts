@@ -11,6 +11,7 @@
  */
 import { type ChildProcess, spawn } from "node:child_process";
 import type { Readable } from "node:stream";
+import type { Remount, Settings } from "../../lib/config/mount-options.ts";
 import { exitCodeOf } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { listenForRestarts, type RestartOutcome } from "../../lib/os/mount-control.ts";
@@ -62,6 +63,7 @@ export interface SupervisorOptions {
 
 interface Server {
   readonly process: ChildProcess;
+  readonly remounted: Settings;
   phase: "starting" | "prepared" | "restoring" | "serving" | "handedOver";
   failure?: string;
 }
@@ -73,6 +75,8 @@ export class Supervisor {
   /** Without root, this stands in for `#device` until the first process has mounted. */
   #socket: DeviceSocket | undefined;
   #backlog = emptyBacklog();
+  /** The settings that remounts have changed. They count once a process has served with them. */
+  #remounted: Settings = {};
   /** Set once the first process has mounted. */
   #mount: Serving | undefined;
   /** The child process that currently serves the mount, the only one allowed to read /dev/fuse. */
@@ -102,22 +106,30 @@ export class Supervisor {
     else this.#active.process.kill(stopSignal());
   }
 
-  #restart(): Promise<RestartOutcome> {
+  async #restart(remount: Remount | undefined): Promise<RestartOutcome> {
+    if (this.#isStopping) return { error: "the mount is stopping" };
+    // A plain restart can share a process that is already starting, but new settings cannot.
+    if (remount !== undefined && (this.#successor ?? this.#active)?.phase !== "serving")
+      return { error: "the mount's process is being replaced; try again later" };
     return new Promise((resolve) => {
       this.#restartWaiters.push(resolve);
-      if (this.#active?.phase !== "restoring") this.#startSuccessor();
+      if (this.#active?.phase !== "restoring") this.#startSuccessor(remount);
     });
   }
 
-  #startSuccessor(): void {
+  #startSuccessor({ changed, fixed }: Remount = { changed: {}, fixed: {} }): void {
     if (this.#successor !== undefined || this.#isStopping) return;
     const device = (this.#device ?? this.#socket)?.descriptor;
-    const child = spawn(process.execPath, [...nodeArguments("fuse/serve"), ...this.#options.args], {
+    const remounted = { ...this.#remounted, ...changed };
+    const isRemounted = Object.keys({ ...remounted, ...fixed }).length > 0;
+    const remount = isRemounted ? ["--remount", JSON.stringify({ changed: remounted, fixed })] : [];
+    const args = [...nodeArguments("fuse/serve"), ...this.#options.args, ...remount];
+    const child = spawn(process.execPath, args, {
       stdio: ["ignore", "inherit", "inherit", "ipc", "pipe", device ?? "ignore"],
       // These threads read local disks, and copy large replies to the kernel.
       env: { UV_THREADPOOL_SIZE: "16", ...process.env },
     });
-    const server: Server = { process: child, phase: "starting" };
+    const server: Server = { process: child, remounted, phase: "starting" };
     this.#successor = server;
     const state = child.stdio[inheritedDescriptor.state] as Readable;
     state.setEncoding("utf8").on("data", collectInto(this.#entries));
@@ -139,6 +151,7 @@ export class Supervisor {
         break;
       case "serving":
         server.phase = "serving";
+        this.#remounted = server.remounted;
         this.#retry.reset();
         this.#backlog = emptyBacklog();
         if (this.#mount === undefined) void this.#onMounted(message.serving);
@@ -185,9 +198,11 @@ export class Supervisor {
     this.#socket = undefined;
     if (transport === "native") this.#closeDevice();
     else if (device !== undefined) {
-      await listenForRestarts(device, () => this.#restart()).catch((error: unknown) => {
-        this.#options.logger.warn({ error: String(error) }, "`weir fuse restart` is unavailable");
-      });
+      await listenForRestarts(device, (remount) => this.#restart(remount)).catch(
+        (error: unknown) => {
+          this.#options.logger.warn({ error: String(error) }, "`weir fuse restart` is unavailable");
+        },
+      );
     }
     reportReady({ mountPoint, transport, pid, supervisorPid: process.pid, metricsUrl });
   }

@@ -465,6 +465,8 @@ export const configSchema = z
         reads: z.enum(["leader", "any"]).default("any"),
         /** Whether reads update access times, as with the mount(8) options of these names. */
         atime: z.enum(["relatime", "noatime"]).default("relatime"),
+        /** Whether listings update the access times of directories too. */
+        directoryAtime: z.boolean().default(true),
         /**
          * Maximum number of names, and of inodes, in the client's metadata cache. A FUSE mount also
          * caches listings of leased directories, with up to four times this many entries.
@@ -612,6 +614,12 @@ export const configSchema = z
         leases: z.boolean().default(true),
         /** Forbids executing programs from the mount. */
         noExec: z.boolean().default(false),
+        /** Forbids following symbolic links in paths. They can still be read. */
+        noSymfollow: z.boolean().default(false),
+        /** Syncs every write, as with `O_SYNC`. Implies `dirSync`. */
+        sync: z.boolean().default(false),
+        /** Commits every change of a directory before it returns, even with `deferCommits`. */
+        dirSync: z.boolean().default(false),
         /** @internal Source name shown by df(1) and mount(8). */
         source: z.string().min(1).default("weir"),
       })

@@ -1,8 +1,9 @@
 /** Translates mount(8) options (`-o ro,uid=1000`) to configuration values, unvalidated. Pure. */
 import { WeirError } from "../errors.ts";
+import type { Config } from "./config.ts";
 
 /** Configuration values by dotted key, such as `fuse.readOnly`. */
-type Settings = Readonly<Record<string, unknown>>;
+export type Settings = Readonly<Record<string, unknown>>;
 
 const flags: Readonly<Record<string, Settings>> = {
   ro: { "fuse.readOnly": true },
@@ -14,6 +15,16 @@ const flags: Readonly<Record<string, Settings>> = {
   noleases: { "fuse.leases": false },
   noexec: { "fuse.noExec": true },
   exec: { "fuse.noExec": false },
+  sync: { "fuse.sync": true },
+  async: { "fuse.sync": false },
+  dirsync: { "fuse.dirSync": true },
+  nosymfollow: { "fuse.noSymfollow": true },
+  symfollow: { "fuse.noSymfollow": false },
+  noatime: { "client.atime": "noatime" },
+  relatime: { "client.atime": "relatime" },
+  atime: { "client.atime": "relatime" },
+  nodiratime: { "client.directoryAtime": false },
+  diratime: { "client.directoryAtime": true },
   insecure: { "security.insecure": true },
 };
 
@@ -40,10 +51,55 @@ const values: Readonly<Record<string, (text: string) => Settings>> = {
  * or appear in /etc/fstab only for mount(8) or systemd.
  */
 const ignored = new Set([
-  ...["defaults", "nosuid", "nodev", "async", "auto", "noauto", "nofail", "_netdev"],
-  ...["user", "users", "nouser", "owner", "group", "noatime", "relatime"],
+  ...["defaults", "nosuid", "nodev", "auto", "noauto", "nofail", "_netdev", "remount"],
+  ...["user", "users", "nouser", "owner", "group", "silent", "loud", "nomand", "noiversion"],
+  ...["nostrictatime", "norelatime", "lazytime", "nolazytime"],
+  ...["acl", "user_xattr", "default_permissions"],
 ]);
-const ignoredPrefix = /^(x-|comment=|user=)/;
+/** For a remount, mount(8) copies the last three from the mount table. */
+const ignoredPrefix = /^(x-|X-|comment=|user=|user_id=|group_id=|max_read=)/;
+
+/** Standard options that cannot take effect, and why. */
+const refused: Readonly<Record<string, string>> = {
+  suid: "root on any other mount could plant a setuid program for this machine",
+  dev: "root on any other mount could plant a device node for this machine",
+  strictatime: "the mount does not see reads from the kernel's cache; use relatime",
+};
+
+/** The flags that the kernel enforces or shows, other than its defaults. */
+const kernelFlags = ["ro", "noexec", "sync", "dirsync", "nosymfollow", "noatime", "nodiratime"];
+
+/** Returns the flags for mount(2). `valueOf` returns the setting with a dotted key. */
+export function kernelFlagsOf(valueOf: (key: string) => unknown): string[] {
+  const isSet = ([key, value]: [string, unknown]) => valueOf(key) === value;
+  return kernelFlags.filter((name) => Object.entries(flags[name]!).every(isSet));
+}
+
+/** Returns the configuration value with a dotted key of one or two parts. */
+export function settingOf(config: Config, key: string): unknown {
+  return key.split(".").reduce<unknown>((at, name) => (at as Settings)[name], config);
+}
+
+/** The settings of `mount -o remount`. */
+export interface Remount {
+  readonly changed: Settings;
+  /** Those that are fixed at mount time. They may be repeated, as mount(8) does from /etc/fstab. */
+  readonly fixed: Settings;
+}
+
+export function isRemount(options: string): boolean {
+  return optionsIn(options).includes("remount");
+}
+
+export function remountOf(settings: Settings): Remount {
+  const keys = new Set(kernelFlags.flatMap((name) => Object.keys(flags[name]!)));
+  const mayChange = (key: string) => keys.has(key) || key.startsWith("client.");
+  const entries = Object.entries(settings);
+  return {
+    changed: Object.fromEntries(entries.filter(([key]) => mayChange(key))),
+    fixed: Object.fromEntries(entries.filter(([key]) => !mayChange(key))),
+  };
+}
 
 /**
  * Parses comma-separated mount options. Later options win, and values with commas need double
@@ -52,7 +108,7 @@ const ignoredPrefix = /^(x-|comment=|user=)/;
  */
 export function settingsOfOptions(text: string, isSloppy = false): Settings {
   const settings: Record<string, unknown> = {};
-  for (const option of text.match(/(?:"[^"]*"|[^,"])+/g) ?? []) {
+  for (const option of optionsIn(text)) {
     const [, name, value] = /^([^=]*)(?:=([^]*))?$/.exec(option.replaceAll('"', ""))!;
     if (name === "token") {
       const reason = "all users would see it; use token_file=FILE";
@@ -62,13 +118,15 @@ export function settingsOfOptions(text: string, isSloppy = false): Settings {
     if (known !== undefined) Object.assign(settings, known);
     else if (!isSloppy && !ignored.has(option) && !ignoredPrefix.test(option)) {
       const supported = [...Object.keys(flags), ...Object.keys(values).map((each) => `${each}=…`)];
-      throw new WeirError(
-        "InvalidArgument",
-        `Cannot mount with the option "${option}": expected one of ${supported.join(", ")}`,
-      );
+      const reason = ownOf(refused, option) ?? `expected one of ${supported.join(", ")}`;
+      throw new WeirError("InvalidArgument", `Cannot mount with the option "${option}": ${reason}`);
     }
   }
   return settings;
+}
+
+function optionsIn(text: string): string[] {
+  return text.match(/(?:"[^"]*"|[^,"])+/g) ?? [];
 }
 
 function ownOf<T>(table: Readonly<Record<string, T>>, name: string): T | undefined {

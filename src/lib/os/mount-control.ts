@@ -1,12 +1,13 @@
 /**
- * The socket by which `weir fuse restart` reaches a mount's supervisor. Connecting requests the
- * restart, and the outcome comes back as JSON. Only the mount's owner and root can enter the
- * socket's directory.
+ * The socket by which `weir fuse restart` reaches a mount's supervisor. The client sends
+ * any `Remount` and ends its side, and the outcome comes back. Both are JSON. Only the mount's owner and
+ * root can enter the socket's directory.
  */
 import { once } from "node:events";
 import { rmSync } from "node:fs";
 import { connect, createServer, type Server } from "node:net";
 import { text } from "node:stream/consumers";
+import type { Remount } from "../config/mount-options.ts";
 import type { Mounted } from "./mount-table.ts";
 import { makePrivateDirectory } from "./private-files.ts";
 
@@ -27,26 +28,38 @@ export type RestartOutcome = { readonly pid: number } | { readonly error: string
  */
 export async function listenForRestarts(
   device: string,
-  restart: () => Promise<RestartOutcome>,
+  restart: (remount: Remount | undefined) => Promise<RestartOutcome>,
 ): Promise<Server> {
   const directory = directoryOf(process.getuid?.());
   makePrivateDirectory(directory);
   // Remove any existing socket. It was left by an earlier mount whose device number the kernel has
   // reused.
   rmSync(`${directory}/${device}`, { force: true });
-  const server = createServer((socket) => {
+  const server = createServer({ allowHalfOpen: true }, (socket) => {
+    let request = "";
+    const answer = async () =>
+      restart(request === "" ? undefined : (JSON.parse(request) as Remount));
     socket.on("error", () => undefined);
-    void restart().then((outcome) => socket.end(JSON.stringify(outcome)));
+    socket.setEncoding("utf8").on("data", (part: string) => (request += part));
+    socket.on("end", () => {
+      void answer()
+        .catch((error: unknown) => ({ error: String(error) }))
+        .then((outcome) => socket.end(JSON.stringify(outcome)));
+    });
   });
   await once(server.listen(`${directory}/${device}`), "listening");
   return server;
 }
 
 /** Restarts the serving process of a mount and waits for the outcome. */
-export async function requestRestart({ device, user }: Mounted): Promise<RestartOutcome> {
+export async function requestRestart(
+  { device, user }: Mounted,
+  remount?: Remount,
+): Promise<RestartOutcome> {
   const directory = directoryOf(user);
   try {
-    return JSON.parse(await text(connect(`${directory}/${device}`))) as RestartOutcome;
+    const socket = connect(`${directory}/${device}`).end(JSON.stringify(remount) ?? "");
+    return JSON.parse(await text(socket)) as RestartOutcome;
   } catch (error) {
     if ((error as NodeJS.ErrnoException).code === "EACCES")
       return { error: "run it as root or as the mount's owner" };

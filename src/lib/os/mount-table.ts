@@ -17,6 +17,8 @@ export interface Mounted {
   readonly root?: string;
   /** Uid of the mounting user, which FUSE mounts report. */
   readonly user?: number;
+  /** The options of the file system, and then those of this mount of it, separated by commas. */
+  readonly options?: string;
 }
 
 /** Returns all mounts. Later entries cover earlier ones at the same path. */
@@ -67,6 +69,7 @@ export function parseMountInfo(table: string): Mounted[] {
         device: fields[2] ?? "",
         type: fields[type] ?? "",
         source: decodeField(fields[type + 1] ?? ""),
+        options: `${fields[type + 2] ?? ""},${fields[5] ?? ""}`,
         ...(root === "/" ? {} : { root }),
         ...(user === undefined ? {} : { user: Number(user) }),
       };

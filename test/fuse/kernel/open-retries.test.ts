@@ -27,6 +27,11 @@ describe("An open with outdated metadata", () => {
     });
   }
 
+  it("passes for the kernel's NFS server, which does not retry", () => {
+    retries = new OpenRetries(new ManualClock(), (thread) => thread === 100);
+    assert.deepEqual([arrive(100)(9), arrive(101)(9)], [false, true]);
+  });
+
   describe("from another PID namespace", () => {
     it("is refused again only after a further change", () => {
       assert.deepEqual(

@@ -1,6 +1,11 @@
 import assert from "node:assert/strict";
 import { loadConfig } from "../../../src/lib/config/config.ts";
-import { settingsOfMasters, settingsOfOptions } from "../../../src/lib/config/mount-options.ts";
+import {
+  kernelFlagsOf,
+  settingOf,
+  settingsOfMasters,
+  settingsOfOptions,
+} from "../../../src/lib/config/mount-options.ts";
 
 const configOf = (options: string) => loadConfig({ flags: settingsOfOptions(options) });
 
@@ -50,8 +55,21 @@ describe("mount options", () => {
     assert.deepEqual(settingsOfOptions(others), {});
   });
 
+  it("are refused with a reason if they are standard but cannot take effect", () => {
+    assert.throws(() => settingsOfOptions("suid"), /"suid": root on any other mount/);
+    assert.throws(() => settingsOfOptions("strictatime"), /use relatime/);
+  });
+
+  it("give the kernel its flags", () => {
+    const flagsOf = (options: string) => kernelFlagsOf((key) => settingOf(configOf(options), key));
+    const all = ["ro", "noexec", "sync", "dirsync", "nosymfollow", "noatime", "nodiratime"];
+    assert.deepEqual(flagsOf(all.join()), all);
+    assert.deepEqual(flagsOf(`${all.join()},rw,exec,async,symfollow,atime,diratime`), ["dirsync"]);
+    assert.deepEqual(flagsOf(""), []);
+  });
+
   it("are rejected with a list of valid ones if unknown, except in sloppy mode", () => {
-    for (const wrong of ["sync", "ro=1", "uid", "constructor", "subdirs=/a"]) {
+    for (const wrong of ["syncs", "ro=1", "uid", "constructor", "subdirs=/a"]) {
       assert.throws(
         () => settingsOfOptions(`rw,${wrong}`),
         new RegExp(

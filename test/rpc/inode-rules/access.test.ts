@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import {
+  callerOfUser,
   chmodMode,
   type AccessAttributes,
   isDeniedBySticky,
@@ -229,5 +230,11 @@ describe("ownership", () => {
     assert.equal(withoutSetId(file(0o6745)), 0o2745);
     assert.equal(withoutSetId({ ...file(0o6755), kind: "directory" }), 0o6755);
     assert.equal(withoutSetId(file(0o1755)), 0o1755);
+  });
+});
+
+describe("a token's user", () => {
+  it("cannot claim the right to link any file", () => {
+    assert.deepEqual(callerOfUser(owner, { ...owner, linksAnyFile: true }), owner);
   });
 });

@@ -2,7 +2,7 @@
 import { resolve } from "node:path";
 import type { Command } from "commander";
 import { WeirError } from "../../../lib/errors.ts";
-import { settingsOfOptions } from "../../../lib/config/mount-options.ts";
+import { isRemount, settingsOfOptions } from "../../../lib/config/mount-options.ts";
 import {
   type CliContext,
   type CommonOptions,
@@ -15,12 +15,11 @@ import { findConfig, readConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
 import { type FuseMountStatus, listFuseMounts } from "../../fuse-mounts/list.ts";
 import { unmountAndWait } from "../../fuse-mounts/unmount.ts";
-import { shellWord } from "../../../lib/shell-word.ts";
+import { remount, restartMount } from "../../fuse-mounts/restart.ts";
 import { printResult, table } from "../../format/output.ts";
 import { registerMountHelper } from "./mount-helper.ts";
 import { registerProfile } from "./profile.ts";
-import { requestRestart } from "../../../lib/os/mount-control.ts";
-import { mountAt, pathInTable } from "../../../lib/os/mount-table.ts";
+import { pathInTable } from "../../../lib/os/mount-table.ts";
 
 interface MountFlags extends CommonOptions {
   readonly options?: string;
@@ -35,10 +34,16 @@ export function registerFuse(program: Command, context: CliContext): void {
     "ls",
   ]);
   const command = commandsBelow(fuse);
+  const mountPointOf = (dir: string | undefined, { config }: CommonOptions) =>
+    pathInTable(
+      context.cwd,
+      dir ?? readConfig(context, findConfig(context, config)).fuse.mountPoint,
+    );
   command("mount [dir]", "Mount the namespace, and serve the mount in the background", [
     "mount /mnt/weir",
     "mount /mnt/data -o ro,subdir=/data,allow_other",
     "mount /mnt/scratch -o defer_commits,write_type=MUST_CACHE",
+    "mount /mnt/weir -o remount,ro",
     "mount /mnt/weir --foreground",
   ])
     .option(
@@ -49,6 +54,12 @@ export function registerFuse(program: Command, context: CliContext): void {
     .option("--log <file>", "Log file (default: in /var/log/weir or ~/.local/state/weir)")
     .option("--foreground", "Stay in the foreground until SIGTERM, for service managers")
     .action(async (dir: string | undefined, options: MountFlags) => {
+      if (isRemount(options.options ?? "")) {
+        const directory = await mountPointOf(dir, options);
+        await remount(directory, options.options!);
+        printResult(outputOf(context, options), { directory }, () => `Remounted ${directory}`);
+        return;
+      }
       const config = findConfig(context, options.config);
       // Reject invalid options before starting a process.
       settingsOfOptions(options.options ?? "");
@@ -96,8 +107,7 @@ export function registerFuse(program: Command, context: CliContext): void {
     "Restart a mount's process on the installed version, without failing any file operation",
     ["restart", "restart /mnt/weir"],
   ).action(async (dir: string | undefined, options: CommonOptions) => {
-    const path = dir ?? readConfig(context, findConfig(context, options.config)).fuse.mountPoint;
-    const directory = await pathInTable(context.cwd, path);
+    const directory = await mountPointOf(dir, options);
     const pid = await restartMount(directory);
     const text = `Restarted the mount at ${directory} (process ${pid})`;
     printResult(outputOf(context, options), { directory, pid }, () => text);
@@ -121,31 +131,4 @@ export function mountsText(mounts: readonly FuseMountStatus[]): string {
     hint === undefined ? [] : [`${directory} is ${state}. To clean up: ${hint}\n`],
   );
   return table(["DIRECTORY", "CLUSTER", "TRANSPORT", "PROCESS", "STATE"], rows) + hints.join("");
-}
-
-/**
- * Asks a mount's supervisor to replace the serving process. Returns the new pid once it serves.
- * @throws WeirError `NotFound`; `NotSupported` for a dead or libfuse mount; `Unavailable`
- */
-async function restartMount(directory: string): Promise<number> {
-  const operation = `Cannot restart the mount at "${directory}"`;
-  const mount = (await listFuseMounts()).findLast((each) => each.directory === directory);
-  const mounted = mountAt(directory);
-  if (mount === undefined || mounted === undefined) {
-    throw new WeirError(
-      "NotFound",
-      `${operation}: there is none; \`weir fuse ls\` shows all mounts`,
-    );
-  }
-  if (mount.state === "dead" || mount.transport === "native") {
-    const reason =
-      mount.state === "dead"
-        ? "it is dead"
-        : "it uses libfuse (the native transport), which does not support restarts";
-    const hint = `run \`weir fuse unmount ${shellWord(directory)}\` and mount again`;
-    throw new WeirError("NotSupported", `${operation}: ${reason}; ${hint}`);
-  }
-  const outcome = await requestRestart(mounted);
-  if ("error" in outcome) throw new WeirError("Unavailable", `${operation}: ${outcome.error}`);
-  return outcome.pid;
 }

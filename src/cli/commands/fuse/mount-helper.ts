@@ -3,13 +3,18 @@
  * `install-helper` writes and that calls `weir fuse helper`.
  */
 import { chmodSync, existsSync, renameSync, writeFileSync } from "node:fs";
-import { isAbsolute, resolve } from "node:path";
+import { basename, dirname, isAbsolute, join, resolve } from "node:path";
 import type { Command } from "commander";
 import { toWeirError } from "../../../lib/errors.ts";
-import { settingsOfMasters, settingsOfOptions } from "../../../lib/config/mount-options.ts";
+import {
+  isRemount,
+  settingsOfMasters,
+  settingsOfOptions,
+} from "../../../lib/config/mount-options.ts";
 import { type CliContext, type CommonOptions, commandsBelow, outputOf } from "../../context.ts";
 import { findConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
+import { remount } from "../../fuse-mounts/restart.ts";
 import { shellWord } from "../../../lib/shell-word.ts";
 import { printResult } from "../../format/output.ts";
 import { isDeadMount } from "../../../lib/os/dead-mount.ts";
@@ -38,6 +43,8 @@ export function registerMountHelper(fuse: Command, context: CliContext): void {
   ).action((file: string | undefined, options: CommonOptions) => {
     const path = resolve(context.cwd, file ?? "/sbin/mount.weir");
     installHelper(path);
+    // For a remount, mount(8) takes the type from the mount table.
+    if (basename(path) === "mount.weir") installHelper(join(dirname(path), "mount.fuse.weir"));
     printResult(
       outputOf(context, options),
       { path },
@@ -60,6 +67,11 @@ export function registerMountHelper(fuse: Command, context: CliContext): void {
     .action(async (spec: string, dir: string, options: HelperFlags) => {
       const sloppy = options.sloppy === true;
       const directory = resolve(context.cwd, dir);
+      if (isRemount(options.options ?? "")) {
+        if (options.fake !== true)
+          await remount(await pathInTable(directory), options.options!, sloppy);
+        return;
+      }
       const from = sourceOf(context, spec, options.config);
       settingsOfOptions(options.options ?? "", sloppy);
       if (options.fake === true) return;

@@ -259,6 +259,7 @@ describe("directory entries", () => {
     users.done(bob, linkTo("/open"));
     for (const path of ["/shown", "/setuid", "/setgid", "/fifo"]) {
       users.refused(bob, "NotPermitted", linkTo(path));
+      users.done({ ...bob, linksAnyFile: true }, linkTo(path));
     }
     users.dir("/closed", ann, 0o755);
     const closed = users.machine.at("/closed").id;

@@ -9,10 +9,11 @@ import { logOfMount } from "../../../src/cli/fuse-mounts/background.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { mountAt } from "../../../src/lib/os/mount-table.ts";
+import { identify, isAlive } from "../../../src/lib/os/process-identity.ts";
+import { unmount } from "../../../src/lib/os/unmount.ts";
 import { eventually } from "../../support/eventually.ts";
-import { LocalCluster } from "../../support/local-cluster.ts";
+import { LocalCluster, programOf } from "../../support/local-cluster.ts";
 import { configOfUser } from "../../support/users.ts";
-import { weir, weirIn, weirJson } from "../support/weir-command.ts";
 
 const run = promisify(execFile);
 
@@ -22,21 +23,19 @@ describe("a mount, like a disk, [needs: fuse] [needs: root]", function () {
   let mnt: string;
   let cluster: LocalCluster;
   let admin: WeirClient;
+  const processes: Parameters<typeof isAlive>[0][] = [];
 
   const sh = async (script: string, uid = 0) =>
     (await run("sh", ["-euc", script], { cwd: home, uid, gid: uid })).stdout.trim();
+  const weir = (...args: string[]) =>
+    run(process.execPath, [...programOf("cli"), "fuse", ...args, "--config", cluster.configPath]);
   const write = (path: string, text: string) => admin.writeFile(path, Buffer.from(text));
-
-  async function unmount(): Promise<void> {
-    if (mountAt(mnt) !== undefined) await weirIn({}, ["fuse", "unmount", mnt]);
-  }
 
   /** Replaces the mount with a new one, for which the kernel knows no inodes. */
   async function mount(options: string): Promise<void> {
-    await unmount();
-    const args = ["fuse", "mount", mnt, "-o", options, "--config", cluster.configPath];
-    const { status, stderr } = await weirIn({ environment: process.env }, args);
-    assert.equal(status, 0, stderr);
+    if (mountAt(mnt) !== undefined) await unmount(mnt, { lazy: true });
+    const { stdout } = await weir("mount", mnt, "-o", options, "--json");
+    processes.push(identify((JSON.parse(stdout) as { supervisorPid: number }).supervisorPid)!);
   }
 
   before(async () => {
@@ -48,7 +47,9 @@ describe("a mount, like a disk, [needs: fuse] [needs: root]", function () {
     admin = await WeirClient.connect({ config: cluster.config, logger, name: "test" });
   });
   after(async () => {
-    await unmount();
+    if (mountAt(mnt) !== undefined) await unmount(mnt, { lazy: true });
+    const haveEnded = async () => !processes.some(isAlive);
+    await eventually("the mounts' processes to end", haveEnded, 120_000);
     await admin?.close();
     await cluster?.close();
     await fs.rm(logOfMount(mnt, process.env), { force: true });
@@ -147,8 +148,7 @@ describe("a mount, like a disk, [needs: fuse] [needs: root]", function () {
 
   describe("takes standard options", () => {
     const flags = () => sh("findmnt -no VFS-OPTIONS mnt");
-    const remount = (options: string) =>
-      weir(cluster.configPath, "fuse", "mount", mnt, "-o", options);
+    const remount = (options: string) => weir("mount", mnt, "-o", options);
     /** Returns which of a new file and a new directory get a new access time from a read. */
     const accessed = (name: string) =>
       sh(`mkdir mnt/${name}; cd mnt/${name}; echo > f; mkdir d; touch -a -d @1000 f d
@@ -164,7 +164,7 @@ describe("a mount, like a disk, [needs: fuse] [needs: root]", function () {
       const kept = await fs.open(join(mnt, "kept"));
       try {
         assert.equal(await flags(), "ro,nosuid,nodev,noatime,nosymfollow");
-        assert.equal((await remount("remount,rw")).stderr, "");
+        await remount("remount,rw");
         assert.equal(await flags(), "rw,nosuid,nodev,noatime,nosymfollow");
         assert.equal(await kept.readFile("utf8"), "kept");
       } finally {
@@ -175,25 +175,25 @@ describe("a mount, like a disk, [needs: fuse] [needs: root]", function () {
     });
 
     it("and keeps the changes when its process restarts", async () => {
-      assert.equal((await remount("remount,relatime,nodiratime,symfollow")).stderr, "");
-      await weirJson(cluster.configPath, "fuse", "restart", mnt);
+      await remount("remount,relatime,nodiratime,symfollow");
+      await weir("restart", mnt);
       assert.equal(await accessed("nodiratime"), "f");
       assert.equal(await sh("cat mnt/link"), "kept");
     });
 
     it("but changes nothing if a remount fails", async () => {
       const before = await flags();
-      assert.match((await remount("remount,ro,subdir=/")).stderr, /change "fuse.subdirectory"/);
+      await assert.rejects(remount("remount,ro,subdir=/"), /change "fuse.subdirectory"/);
       const writer = await fs.open(join(mnt, "kept"), "a");
-      const { stderr } = await remount("remount,ro").finally(() => writer.close());
-      assert.match(stderr, /busy.* close the files/);
+      const readOnly = remount("remount,ro").finally(() => writer.close());
+      await assert.rejects(readOnly, /busy.* close the files/);
       assert.equal(await flags(), before);
       await sh("echo more >> mnt/kept");
     });
 
     it("from mount(8), whose remount repeats those of the mount table", async () => {
       await fs.mkdir(join(home, "sbin"));
-      await weirJson(cluster.configPath, "fuse", "install-helper", join(home, "sbin/mount.weir"));
+      await weir("install-helper", join(home, "sbin/mount.weir"));
       // A private namespace keeps the helper out of this machine's /sbin.
       const script = `mount --bind sbin /sbin; mount -o remount,ro,sync mnt
         touch mnt/refused 2>&1 || mount -o remount,rw mnt; findmnt -no FS-OPTIONS mnt`;

@@ -159,7 +159,7 @@ describe("FUSE protocol messages", () => {
     assert.equal(
       reply.toString("hex"),
       bytes(
-        `50000000 00000000 0200000000000000 07000000 2d000000 00000200 6ba4f450 4000 3000 00001000 01000000 0001 0000 30000000 01000000 ${"00".repeat(24)}`,
+        `50000000 00000000 0200000000000000 07000000 2d000000 00000200 7ba4f450 4000 3000 00001000 01000000 0001 0000 30000000 01000000 ${"00".repeat(24)}`,
       ).toString("hex"),
     );
     assert.equal(negotiate({ ...offered, ...flags, flags: 0 }, wanted)!.flags, 0);

@@ -39,9 +39,10 @@ describe("the kernel's mount table", () => {
     const table =
       "36 35 0:52 / /mnt/with\\040space rw,nosuid shared:1 master:2 - fuse.weir weir rw,user_id=0\n" +
       "37 35 8:1 / / rw - ext4 /dev/sda1 rw\n";
+    const fuse = { type: "fuse.weir", source: "weir", options: "rw,user_id=0,rw,nosuid", user: 0 };
     assert.deepEqual(parseMountInfo(table), [
-      { mountPoint: "/mnt/with space", device: "0:52", type: "fuse.weir", source: "weir", user: 0 },
-      { mountPoint: "/", device: "8:1", type: "ext4", source: "/dev/sda1" },
+      { mountPoint: "/mnt/with space", device: "0:52", ...fuse },
+      { mountPoint: "/", device: "8:1", type: "ext4", source: "/dev/sda1", options: "rw,rw" },
     ]);
   });
 

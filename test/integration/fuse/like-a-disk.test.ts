@@ -42,7 +42,7 @@ describe("a mount, like a disk, [needs: fuse] [needs: root]", function () {
     home = await fs.mkdtemp(join(tmpdir(), "weir-disk-"));
     mnt = join(home, "mnt");
     await fs.chmod(home, 0o755);
-    const options = { directory: home, masters: 1, workers: 1, startTimeoutMs: 60_000 };
+    const options = { directory: home, masters: 1, workers: 1, startTimeoutMs: 60_000 } as const;
     cluster = await LocalCluster.start(options);
     admin = await WeirClient.connect({ config: cluster.config, logger, name: "test" });
   });

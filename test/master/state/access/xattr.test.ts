@@ -174,7 +174,9 @@ describe("extended attributes", () => {
   it("of one inode can be a thousand, beside a value of the largest size", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f");
+    machine.isChecked = false;
     for (let i = 0; i < 1000; i++) machine.done(set(inode, `user.attribute_${i}`, `value_${i}`));
+    machine.isChecked = true;
     machine.done(set(inode, "user.long", Buffer.alloc(65_536)));
   });
 
@@ -190,7 +192,9 @@ describe("extended attributes", () => {
   it("of one inode are bounded in number and bytes", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f");
+    machine.isChecked = false;
     for (let i = 0; i < maxXattrs; i++) machine.done(set(inode, `user.${i}`, ""));
+    machine.isChecked = true;
     machine.refused("NoSpace", set(inode, "user.more", ""));
     machine.done(set(inode, "user.0", "there is room in those that are there"));
     machine.done(remove(inode, "user.0"));

@@ -87,8 +87,8 @@ async function setKernelFlags(
   ];
   // With a source, mount(8) adds no options from /etc/fstab or the mount table.
   await promisify(execFile)("mount", ["-ic", "-o", all.join(), "weir", mountPoint]).catch(
-    (cause: Error & { stderr?: string }) => {
-      const reason = cause.stderr?.split("\n")[0] || cause.message;
+    (cause: unknown) => {
+      const reason = (cause as { stderr?: string }).stderr?.split("\n")[0] || String(cause);
       const hint = flags.includes("ro") ? " Hint: close the files that are open for writing" : "";
       throw new WeirError("Unavailable", `${operation}: ${reason}${hint}`, { cause });
     },

@@ -69,7 +69,10 @@ export class KeptNodes {
 
   /** @throws WeirError `Stale` if the node has been moved out of the mounted directory */
   async check(node: InodeId): Promise<void> {
-    if (await this.#files.isWithin(node, rootInodeId)) return this.found(node);
+    if (await this.#files.isWithin(node, rootInodeId)) {
+      this.found(node);
+      return;
+    }
     // A removed directory can still be a working directory, and has its own errors.
     const status = await this.#files.getStatus(node).catch(undefinedOn("NotFound"));
     if (status === undefined || status.nlink === 0) return;

@@ -41,6 +41,7 @@ interface Seen {
   commitIndex: number;
   lastIndex: number;
   isLeader: boolean;
+  configuration: Configuration;
 }
 
 export class Invariants {
@@ -65,7 +66,7 @@ export class Invariants {
 
   /** Checks a node. Call after each of its event loop iterations. */
   checkNode(core: RaftCore): void {
-    const { id, term, role, commitIndex, lastIndex } = core;
+    const { id, term, role, commitIndex, lastIndex, configuration } = core;
     const seen = this.#seen.get(id);
     const isSame = seen?.core === core;
     require(commitIndex <= lastIndex, () =>
@@ -78,15 +79,18 @@ export class Invariants {
       require(term >= seen.term, () => `the term of ${id} falls from ${seen.term} to ${term}`);
       require(commitIndex >= seen.commitIndex, () =>
         `the commit index of ${id} falls from ${seen.commitIndex} to ${commitIndex}`);
-      if (commitIndex > seen.commitIndex) this.#checkCommitted(core, seen.commitIndex);
+      if (commitIndex > seen.commitIndex) {
+        this.#checkCommitted(core, seen.commitIndex, seen.configuration);
+      }
+      seen.configuration = configuration;
       seen.term = term;
       seen.commitIndex = commitIndex;
       seen.lastIndex = lastIndex;
       seen.isLeader = role === "leader";
     } else {
-      this.#checkCommitted(core, core.baseIndex);
+      this.#checkCommitted(core, core.baseIndex, configuration);
       const isLeader = role === "leader";
-      this.#seen.set(id, { core, term, commitIndex, lastIndex, isLeader });
+      this.#seen.set(id, { core, term, commitIndex, lastIndex, isLeader, configuration });
     }
   }
 
@@ -160,7 +164,8 @@ export class Invariants {
       `a quorum does not hold the committed entry ${index} of term ${term}`);
   }
 
-  #checkCommitted(core: RaftCore, above: number): void {
+  /** `previous` is the node's configuration at its last check. */
+  #checkCommitted(core: RaftCore, above: number, previous: Configuration): void {
     const { id, commitIndex } = core;
     // Entries before the base are unknown after a snapshot.
     for (let index = Math.max(above + 1, core.baseIndex); index <= commitIndex; index++) {
@@ -177,7 +182,12 @@ export class Invariants {
     }
     if (commitIndex !== this.lastCommitted || core.role !== "leader") return;
     const term = core.termAt(commitIndex)!;
-    require(hasQuorum(core.configuration, (each) => this.#holds(each, commitIndex, term)), () =>
+    // Within one iteration, a leader can commit an entry and then append a configuration. The
+    // previous configuration decided that commit, and the new voters need not hold the entry yet.
+    const deciding = [core.configuration];
+    if (core.configurationIndex > commitIndex) deciding.push(previous);
+    const holds = (each: NodeId) => this.#holds(each, commitIndex, term);
+    require(deciding.some((configuration) => hasQuorum(configuration, holds)), () =>
       `${id} commits ${commitIndex} of term ${term}, which is not on the disks of a quorum`);
   }
 

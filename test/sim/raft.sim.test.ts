@@ -9,7 +9,7 @@ import { describeTotals } from "./swarm/totals.ts";
 const run = promisify(execFile);
 /** Doubling this does not improve coverage per second. */
 const steps = 2500;
-/** Each run prints its fresh seeds. Replay with `npm run sim -- --seed N --seeds K`. */
+/** Each run prints its seeds. Replay with `npm run sim -- --seed N --seeds K`. */
 const seeds = 3000;
 /** The minimum on a busy machine. */
 const fewestSeeds = 350;
@@ -66,7 +66,7 @@ describe("raft simulation", function () {
   this.timeout(600_000);
 
   it("keeps every invariant and makes progress over a swarm of seeds", async () => {
-    const first = Math.floor(Math.random() * 1e9);
+    const first = Number(process.env["WEIR_PROPERTY_SEED"] ?? Math.floor(Math.random() * 1e9));
     const { totals, situations, seconds } = await runSwarm({
       first,
       seeds,
@@ -92,6 +92,10 @@ describe("raft simulation", function () {
 
   it("stays consistent if an old upload is reported after a newer one", async () => {
     await simulateRaft({ seed: 995_799_280, steps: 2500 });
+  });
+
+  it("accepts a commit that a new configuration follows in the same iteration", async () => {
+    await simulateRaft({ seed: 797_805_319, steps: 2500 });
   });
 
   it("replays a seed exactly in another process", async () => {

@@ -9,7 +9,8 @@ import type { WriteOptions } from "./types.ts";
 
 /** Name of the mount option that sets the limit. */
 export const holesOption = "maxHoleBytes";
-const defaultBytes = 1024 ** 3;
+/** Ordinary programs leave gigabytes of holes, as in a numpy memory map that is only partly filled. */
+const defaultBytes = 64 * 1024 ** 3;
 
 /** Returns the mount's limit. @throws the error created by `refuse` if the option is invalid */
 export function maxHoleBytes(

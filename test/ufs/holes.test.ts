@@ -22,7 +22,7 @@ describe("holes written to a UFS without sparse files", () => {
   });
 
   it("are limited by an option in bytes", () => {
-    assert.equal(maxHoleBytes({}, refuse), gibibyte);
+    assert.equal(maxHoleBytes({}, refuse), 64 * gibibyte);
     assert.equal(maxHoleBytes({ maxHoleBytes: "0" }, refuse), 0);
     assert.equal(maxHoleBytes({ maxHoleBytes: "2GiB" }, refuse), 2 * gibibyte);
     assert.throws(() => maxHoleBytes({ maxHoleBytes: "1 giga" }, refuse), /expected a size/);

@@ -22,6 +22,8 @@ import { nodeArguments } from "../../lib/package.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { pollUntil } from "../../lib/retry/retry.ts";
 import { durationText } from "../../lib/units.ts";
+import { readSettingsFile, type Values } from "../host/settings.ts";
+import { startingUser } from "../start/local-config.ts";
 import { inheritedEnvironment } from "../start/settings.ts";
 import { ensureOwner } from "../start/sign-in.ts";
 import { type Cli, type JobHost, startJobHost } from "./host.ts";
@@ -77,7 +79,8 @@ export async function runJob(given: Cli, command: string[], options: JobOptions)
   let nodes: Nodes | undefined;
   let isPersisted = true;
   try {
-    master = await startJobHost(cli, createArguments(layout.master.home, options), cancelled);
+    const args = createArguments(layout.master.home, options, context.cwd);
+    master = await startJobHost(cli, args, cancelled);
     const config = readConfig(context, layout.master.config);
     client = await context.connect(config);
     const clientConfig = await issueClientConfig(cli, client, directory);
@@ -130,12 +133,18 @@ export async function runJob(given: Cli, command: string[], options: JobOptions)
   }
 }
 
-function createArguments(home: string, { root, rootOption, settings, host }: JobOptions): string[] {
+function createArguments(home: string, options: JobOptions, cwd: string): string[] {
+  const { root, rootOption, settings, host } = options;
+  const given = settings === undefined ? {} : readSettingsFile(resolve(cwd, settings));
+  // Otherwise a bucket would belong to root, and the job's mounts could not write to it.
+  const hasOwner = (given["master"] as Values | undefined)?.["defaultOwner"] !== undefined;
+  const owner = hasOwner ? undefined : startingUser();
   return [
     ...["cluster", "create", "--dir", home, "--name", "master", "--root", root],
     ...Object.entries(rootOption ?? {}).flatMap((pair) => ["--root-option", pair.join("=")]),
     ...(settings === undefined ? [] : ["--settings", settings]),
     ...(host === undefined ? [] : ["--host", host]),
+    ...(owner === undefined ? [] : ["--set", `master.defaultOwner=${owner}`]),
   ];
 }
 

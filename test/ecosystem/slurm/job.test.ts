@@ -124,6 +124,15 @@ describe(`A cluster for the length of a Slurm job ${tags}`, function () {
     await assertNothingLeft();
   });
 
+  it("gives objects without an owner to the job's user", async () => {
+    const job = await submitShell(`
+      python3 -m http.server 8123 & trap "kill $!" EXIT
+      until weir fs mount /web http://$(hostname):8123; do sleep 1; done
+      echo owner $(stat -c %u $WEIR_MOUNT/web/program)`);
+    assert.equal(await job.ended(), "COMPLETED 0", job.log());
+    assert.match(job.log(), new RegExp(`^owner ${ann}$`, "m"));
+  });
+
   it("keeps serving through Slurm's signals, so that a cancelled job can save its state", async () => {
     const job = await submitShell(`
       cat >task <<'TASK'

@@ -9,6 +9,7 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { type FileHandle, open } from "node:fs/promises";
 import { join } from "node:path";
+import { minCommands } from "../../src/client/locks/delegations.ts";
 import { sleep } from "../../src/lib/clock.ts";
 import { toWeirError, WeirError } from "../../src/lib/errors.ts";
 import { endless } from "../../src/rpc/inode-rules/locks.ts";
@@ -31,13 +32,16 @@ type Options = ClientOptions<LocksInput, LocksOutput>;
 
 /**
  * Locks descriptor 3, which Node cannot do. The lock belongs to the open file (38 is F_OFD_SETLKW),
- * so it outlasts this program. Exits with 1 if the lock is not granted within 2 s.
+ * so it outlasts this program. Exits with 1 if the lock is not granted within 2 s. It first takes and
+ * releases the lock `$repeats` times, so that the mount may get the file's delegation.
  */
 const locker = String.raw`
   use strict; use Fcntl qw(:DEFAULT :flock);
-  my ($family, $exclusive, $waits, $from, $length) = @ARGV;
+  my ($family, $exclusive, $waits, $from, $length, $repeats) = @ARGV;
   open(my $f, "+<&=", 3) or die; $SIG{ALRM} = sub {}; alarm 2;
   my $range = pack("s s x4 q q i x4", $exclusive ? F_WRLCK : F_RDLCK, 0, $from, $length, 0);
+  my $free = pack("s s x4 q q i x4", F_UNLCK, 0, $from, $length, 0);
+  while ($family eq "fcntl" && $repeats-- && fcntl($f, 37, $range)) { fcntl($f, 37, $free) or exit 1 }
   exit !($family eq "flock" ? flock($f, ($exclusive ? LOCK_EX : LOCK_SH) | ($waits ? 0 : LOCK_NB))
                             : fcntl($f, $waits ? 38 : 37, $range));`;
 
@@ -69,6 +73,7 @@ async function holdOnce(options: Options, file: FileHandle, lock: WantedLock & {
   const { random } = options;
   const { hold, family, isExclusive, from, to } = lock;
   const numbers = [Number(isExclusive), random.below(2), from, to === endless ? 0 : to - from];
+  numbers.push(random.below(2) * minCommands);
   const result = await perform(options, { kind: "lock", ...lock }, () =>
     orRefused(["Locked"], async () => {
       const args = ["-e", locker, family, ...numbers.map(String)];

@@ -181,6 +181,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     session,
     cache,
     leaseHolder,
+    spareLeases: leaseHolder !== undefined,
     blocks,
     clock,
     logger,

@@ -25,6 +25,8 @@ export interface InodeClientOptions {
   readonly cache: MetadataCache;
   /** Absent if the client takes no directory leases. */
   readonly leaseHolder?: LeaseHolder | undefined;
+  /** See write/spare-leases.ts. Others briefly see a closed file as open, so only mounts set it. */
+  readonly spareLeases?: boolean | undefined;
   readonly blocks: BlockClient;
   readonly clock: Clock;
   readonly logger: Logger;

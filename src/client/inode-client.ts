@@ -15,6 +15,7 @@ import type {
   ReadBytes,
   LockOptions,
 } from "./file-system.ts";
+import type { LockDelegations, SavedLocks } from "./locks/delegations.ts";
 import type { FileLocks } from "./locks/file-locks.ts";
 import { InodeCommands } from "./metadata/inode-commands.ts";
 import type { LocalState } from "./metadata/inode-metadata.ts";
@@ -35,6 +36,7 @@ interface Dependencies extends LocalState {
   readonly transfers: Transfers;
   readonly traffic: ClientTraffic;
   readonly versions: Pick<OwnVersions, "include">;
+  readonly delegations: Pick<LockDelegations, "saveIn">;
   /** Builds the components that send their own requests through `inodes`. */
   connect(inodes: InodeClient): { opens: OpenFiles; commits: Commits; locks: FileLocks };
   /** Returns a client with other options that shares this one's open files and caches. */
@@ -147,6 +149,14 @@ export class InodeClient extends InodeCommands implements FileSystem {
 
   testLock(inode: InodeId, lock: RequestedLock): Promise<FileLock | undefined> {
     return this.#locks.test(inode, lock);
+  }
+
+  /**
+   * Saves the locks that the masters do not know yet, for a process that resumes this session. Call it
+   * after `resumeSession`, and before any file is opened.
+   */
+  saveLocksIn(saved: SavedLocks): Promise<void> {
+    return this.#dependencies.delegations.saveIn(saved);
   }
 
   isOwn(inode: InodeId, from: number, to: number): boolean {

@@ -17,6 +17,7 @@ import { OwnVersions } from "./files/own-versions.ts";
 import { SharedFiles } from "./files/shared-files.ts";
 import type { InodeClientOptions } from "./inode-client-options.ts";
 import { InodeClient } from "./inode-client.ts";
+import { LockDelegations } from "./locks/delegations.ts";
 import { FileLocks } from "./locks/file-locks.ts";
 import { LockOwners } from "./locks/lock-owners.ts";
 import { Atimes } from "./metadata/atimes.ts";
@@ -33,6 +34,7 @@ import { ClientTraffic } from "./traffic.ts";
 import { attemptTimeoutMs, Workers } from "./workers.ts";
 import { WriteBudget } from "./write/budget.ts";
 import { WriterCleanup } from "./write/cleanup.ts";
+import { SpareLeases } from "./write/spare-leases.ts";
 
 /** Returns a client that acts as `options.caller`. It sends no request until it is used. */
 export function createInodeClient(options: InodeClientOptions): InodeClient {
@@ -46,6 +48,7 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
   const files = new SharedFiles();
   const versions = new OwnVersions();
   const cleanup = new WriterCleanup();
+  const spares = options.spareLeases ? new SpareLeases({ clock, session, cleanup }) : undefined;
   const budget = new WriteBudget(workers, options.buffers?.writes);
   const candidates = () => candidatesOf({ workers, owners, local });
   const reservations = new Reservations({ session, masters, clock, operationTimeoutMs });
@@ -60,6 +63,7 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
   });
   const lockOwners = new LockOwners();
   const waits = new Waits(options);
+  const delegations = new LockDelegations({ session, clock, owners: lockOwners, waits });
   session.whenExpired((id) => {
     waits.wakeAll();
     for (const inode of lockOwners.ended(id)) {
@@ -76,19 +80,22 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
   function clientFor(user: InodeClientOptions): InodeClient {
     const connect = (inodes: InodeClient) => {
       const writers = { inodes, workers, candidates, sharing, files, versions, budget, cleanup };
-      const writes = makeWriteTargets(user, { ...writers, waits });
+      const writes = makeWriteTargets(user, { ...writers, waits, spares });
       const host = makeFileHost(user, { inodes, reads, writes, traffic });
       const opens = new OpenFiles(user, { inodes, files, host });
       const newFiles = { reservations, smallWrites, candidates, budget };
       const commits = new Commits(user, { ...newFiles, inodes, files, opens, versions, traffic });
-      return { opens, commits, locks: new FileLocks(user, { inodes, files, lockOwners, waits }) };
+      const locks = new FileLocks(user, { inodes, files, lockOwners, delegations, waits });
+      return { opens, commits, locks };
     };
     const close = async (opens: OpenFiles) => {
       prefetcher?.close();
       reads.pages.close();
       await opens.close();
+      delegations.close();
       // The data is committed, and the rest is not worth waiting out an outage for.
       user.masters.endOutageWaits();
+      await spares?.close();
       // Send buffered access times only if a session is open. They are not worth opening one for.
       if (user.session.current !== undefined) await atimes.flush();
       atimes.close();
@@ -98,7 +105,7 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
       workers.close();
     };
     const exposed = { workers, prefetcher, transfers, traffic };
-    const state = { files, atimes, layouts, versions, waits };
+    const state = { files, atimes, layouts, versions, waits, delegations };
     return new InodeClient(user, { ...exposed, ...state, connect, close, clientFor });
   }
 

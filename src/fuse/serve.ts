@@ -123,6 +123,7 @@ async function main(): Promise<void> {
     logger.info({ session: former.session }, "ending the session of a mount that was killed");
     await client.endSession(former);
   }
+  await client.inodes.saveLocksIn(state.table("delegatedLocks"));
   const { deferCommits, sync, dirSync } = optionsInForce(config, { state, remounted });
   const files = DeferredFiles.over(client.inodes, {
     clock: systemClock,

@@ -34,6 +34,7 @@ const harmless: ReadonlySet<ClientCommand["kind"]> = new Set([
   ...(["acquireDirectories", "releaseDirectories", "reserveInodes", "releaseInodes"] as const),
   ...(["touchAtimes", "retain", "release", "persist", "lowerHeight", "emptyTrash"] as const),
   ...(["lock", "unlock", "endLockWait", "endLeaseWait"] as const),
+  ...(["delegateLocks", "recallLocks", "returnLocks"] as const),
   ...(["startUpload", "putPart", "joinParts", "abortUpload"] as const),
 ]);
 

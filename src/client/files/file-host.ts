@@ -28,7 +28,7 @@ interface HostDependencies {
   readonly traffic: ClientTraffic;
 }
 
-interface WriterDependencies extends Pick<WriteTargets, "budget" | "cleanup" | "waits"> {
+interface WriterDependencies extends Pick<WriteTargets, "budget" | "cleanup" | "waits" | "spares"> {
   readonly inodes: InodeCommands;
   readonly workers: Workers;
   readonly candidates: () => Promise<Candidate[]>;
@@ -74,8 +74,7 @@ export function makeFileHost(
     writes,
     defaultWriteType: options.config.client.writeType,
     fetchStatus: (inode) => inodes.fetchStatus(inode),
-    leasedOrFetchedStatus: async (inode) =>
-      inodes.leases?.status(inode) ?? inodes.fetchStatus(inode),
+    leasedOrFetchedStatus: (inode) => inodes.leasedOrFetchedStatus(inode),
     // Fetch the file's layout with the client's own credentials. That needs read permission, which
     // the user who calls fsync may lack.
     syncDirtyData: (inode, { isUnnamed }) =>
@@ -102,6 +101,7 @@ export function makeWriteTargets(
     budget,
     cleanup,
     waits,
+    spares,
   }: WriterDependencies,
 ): WriteTargets {
   const { session, blocks, clock, logger, config, cache, masters } = options;
@@ -118,6 +118,7 @@ export function makeWriteTargets(
     operationTimeoutMs,
     outages,
     waits,
+    spares,
     cleanup,
     blockFiles: new BlockFileOpener({ blocks, sharing, clock, logger }),
     budget,

@@ -39,10 +39,7 @@ export interface FileHost {
   readonly defaultWriteType: WriteType;
   /** Fetches the status from the masters, bypassing the cache. */
   fetchStatus(inode: InodeId): Promise<FileStatus>;
-  /**
-   * Like `fetchStatus`, but uses the cached status if a directory lease guarantees that the content
-   * is unchanged. Its `persistence` field may then be outdated.
-   */
+  /** See `InodeMetadata.leasedOrFetchedStatus`. */
   leasedOrFetchedStatus(inode: InodeId): Promise<FileStatus>;
   truncate(inode: InodeId, size: number, holder: object, opened: FileStatus): Promise<FileStatus>;
   /** Waits until the UFS has this version or a later one. See `untilPersisted`. */
@@ -539,7 +536,7 @@ export class OpenFile implements FileHandle {
     this.#throwFailure();
     const { writer } = this.#file;
     if (writer === undefined) return;
-    await writer.flush(options);
+    await writer.flush({ ...options, mayReopen: !isWriteThrough(this.#writeType) });
     this.#throwFailure();
     if (options.release && writer.draft.kind === undefined) await this.#untilPersisted();
   }

@@ -97,6 +97,8 @@ export class OpenFiles {
     this.#cache.watchOpened(status, this.#cache.mark().index);
     if (unnamed === true) file.unlinked = true;
     const session = this.#session.current;
+    // A create that has found an existing file is answered with that file's spare lease, if it has one.
+    if (writeId !== undefined) this.#host.writes.spares?.claim(status.inode, session);
     const usable = writeId !== undefined && !this.#host.writes.cleanup.isSpent(writeId);
     if (usable && session !== undefined && file.writer === undefined) {
       const lease = { session, writeId, token };

@@ -1,6 +1,7 @@
 /**
  * Cluster-wide file locks, stored by the masters under this client's session. A new lock owner sees
- * all writes made before the lock was released, even through handles that are already open.
+ * all writes made before the lock was released, even through handles that are already open. While
+ * this client has a file's delegation (delegations.ts), it grants that file's locks itself.
  *
  * Invariants
  * 1. This client commits its writes to a file before releasing a lock on it.
@@ -8,6 +9,7 @@
  * 3. A failed release is retried while the session lives; until then its owner gets no new lock.
  * 4. Locks are lost with their session. Handles open at that time fail from then on.
  */
+import { waitAtMost } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, Position } from "../../lib/ids.ts";
 import { policies } from "../../lib/retry/policies.ts";
@@ -15,6 +17,7 @@ import { pollUntil, Retry } from "../../lib/retry/retry.ts";
 import {
   endless,
   type FileLock,
+  firstConflictingLock,
   gapsIn,
   isWhole,
   type LockRange,
@@ -27,15 +30,20 @@ import type { InodeMetadata } from "../metadata/inode-metadata.ts";
 import type { ResponseFreshness } from "../metadata/cache.ts";
 import type { InodeClientOptions } from "../inode-client-options.ts";
 import type { SharedFiles } from "../files/shared-files.ts";
+import type { LockDelegations } from "./delegations.ts";
 import type { LockOwners } from "./lock-owners.ts";
 import { pollWithoutFeedMs, type Waits } from "../session/waits.ts";
 import type { LockOptions } from "../file-system.ts";
 import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
 
+/** A request that waits for a delegation repeats its recall after this many attempts. */
+const recallEvery = 8;
+
 interface Dependencies {
-  readonly inodes: Pick<InodeMetadata, "read">;
+  readonly inodes: Pick<InodeMetadata, "read" | "leasedOrFetchedStatus">;
   readonly files: Pick<SharedFiles, "get">;
   readonly lockOwners: LockOwners;
+  readonly delegations: LockDelegations;
   readonly waits: Waits;
 }
 
@@ -44,9 +52,12 @@ export class FileLocks {
   readonly #metadata: Dependencies["inodes"];
   readonly #files: Dependencies["files"];
   readonly #owners: LockOwners;
+  readonly #delegations: LockDelegations;
   readonly #waits: Waits;
 
-  constructor(options: InodeClientOptions, { inodes, files, lockOwners, waits }: Dependencies) {
+  constructor(options: InodeClientOptions, parts: Dependencies) {
+    const { inodes, files, lockOwners, delegations, waits } = parts;
+    this.#delegations = delegations;
     this.#options = options;
     this.#metadata = inodes;
     this.#files = files;
@@ -68,14 +79,26 @@ export class FileLocks {
     // Commit pending writes first. This request may downgrade our exclusive lock to a shared one,
     // which lets other clients read the file.
     if (!requested.isExclusive) await this.#publish(inode);
-    for (;;) {
+    for (let recalls: Retry | undefined; ; ) {
       const id = await session.ensure();
       const lock = { session: id, ...requested };
-      const status = await this.#request(inode, lock, { waits, signal });
+      this.#delegations.request(inode, session);
+      const isLocal = this.#delegations.stateOf(inode) !== undefined;
+      const end = isLocal ? undefined : this.#delegations.begin(inode);
+      const asking = isLocal
+        ? this.#statusIfDelegated(inode)
+        : this.#request(inode, lock, { waits, signal }).catch(async (error: unknown) => {
+            if (!hasCode(error, "Busy") || error.outcome === "unknown") throw error;
+            await this.#recall(inode, (recalls ??= this.#recallRetry(waits)), signal);
+          });
+      const status = await asking.finally(end);
       // If the session expired during the request, the lock was released with it, so try again.
       if (status === undefined || session.current !== id) continue;
+      if (isLocal && !this.#delegations.grants(inode, lock)) continue;
       const before = this.#owners.heldIn(inode, lock);
       this.#owners.hold(inode, lock);
+      this.#delegations.changed(inode);
+      this.#delegations.hasLockedExclusively ||= lock.isExclusive;
       try {
         await follow?.(status);
         return status;
@@ -122,8 +145,16 @@ export class FileLocks {
     // that the same owner acquires while the request is in flight.
     if (isWhole(range)) this.#owners.remove(inode, range);
     else this.#owners.drop(inode, range);
+    const delegation = this.#delegations.stateOf(inode);
+    if (delegation === "held") return this.#delegations.changed(inode);
+    if (delegation !== undefined) {
+      // A return that is in flight still lists the lock, and could overtake an unlock command.
+      this.#rollBack(inode, { session: id, ...range });
+      return this.#awaitRollback(inode, range);
+    }
     const { family, owner, from, to } = range;
     const command = { kind: "unlock", inode, family, owner, from, to } as const;
+    const end = this.#delegations.begin(inode);
     try {
       await session.execute(command, `Cannot unlock inode ${inode}`, { session: id });
     } catch (error) {
@@ -132,18 +163,63 @@ export class FileLocks {
       if (hasCode(error, "TooManyLocks")) for (const each of before) this.#owners.hold(inode, each);
       else this.#rollBack(inode, { session: id, ...range });
       throw error;
+    } finally {
+      end();
     }
   }
 
   /** Returns a conflicting lock, if any. Its `process` is 0 if another client holds it. */
   async test(inode: InodeId, requested: RequestedLock): Promise<FileLock | undefined> {
-    const session = await this.#options.session.ensure();
-    const lock = { session, ...requested };
-    const request = { inode, lock, wait: undefined };
-    const { obstacle } = await this.#metadata.read(masterApi.testLock, request);
-    return obstacle === undefined || obstacle.session === session
-      ? obstacle
-      : { ...obstacle, process: 0 };
+    for (let recalls: Retry | undefined; ; ) {
+      const session = await this.#options.session.ensure();
+      const lock = { session, ...requested };
+      const delegated = this.#delegations.locksOn(inode);
+      if (delegated !== undefined) return firstConflictingLock(lock, delegated);
+      const request = { inode, lock, wait: undefined };
+      const { obstacle, isDelegated } = await this.#metadata.read(masterApi.testLock, request);
+      if (!isDelegated) {
+        const isOwn = obstacle === undefined || obstacle.session === session;
+        return isOwn ? obstacle : { ...obstacle, process: 0 };
+      }
+      await this.#recall(inode, (recalls ??= this.#recallRetry(false)));
+    }
+  }
+
+  /**
+   * Waits until the file's delegation is held or has ended, and returns the file's status if it is
+   * held. The status covers writers that take no lock.
+   */
+  async #statusIfDelegated(inode: InodeId): Promise<FileStatus | undefined> {
+    const isSettled = () => (this.#delegations.stateOf(inode) ?? "held") === "held";
+    // Polling alone would add its pause to each change of the delegation.
+    if (!isSettled())
+      await waitAtMost(pollWithoutFeedMs, this.#delegations.settled(inode), this.#options.clock);
+    await this.#waitUntil(isSettled, `${locking(inode)}: the masters have not answered in time`);
+    if (this.#delegations.stateOf(inode) !== "held") return undefined;
+    return this.#followed(await this.#metadata.leasedOrFetchedStatus(inode));
+  }
+
+  /**
+   * Asks the holder of the file's delegation to return it, and pauses. Even a non-blocking request waits
+   * for that, because the holder may have no lock at all.
+   */
+  async #recall(inode: InodeId, retry: Retry, signal?: AbortSignal): Promise<void> {
+    // The first recall may miss a later delegation, but a dead holder must not fill the log.
+    if (retry.failures % recallEvery === 0)
+      await this.#options.session.execute({ kind: "recallLocks", inode }, locking(inode));
+    if (!(await retry.again()))
+      throw new WeirError("Busy", `${locking(inode)}: another client has not reported its locks`);
+    if (signal?.aborted === true) throw interruption(inode);
+  }
+
+  #recallRetry(waits: boolean): Retry {
+    const { clock, config, masters } = this.#options;
+    const timeoutMs = waits ? undefined : config.client.operationTimeoutMs;
+    return new Retry(policies.busy, {
+      clock,
+      timeoutMs,
+      extension: new OutageWait(masters.outages),
+    });
   }
 
   /** Requests a lock, waiting if needed. Returns undefined if the request must be repeated. */
@@ -248,7 +324,7 @@ export class FileLocks {
         throw error;
       }
     }
-    throw new WeirError("Cancelled", `${locking(inode)}: the wait for it was interrupted`);
+    throw interruption(inode);
   }
 
   #seen(status: FileStatus, at: ResponseFreshness): FileStatus {
@@ -276,7 +352,10 @@ export class FileLocks {
    */
   #rollBack(inode: InodeId, range: OwnRange, wait?: Position): void {
     const { session, clock } = this.#options;
-    this.#owners.queueRollback(inode, range, async () => {
+    const end = this.#delegations.begin(inode);
+    this.#delegations.changed(inode);
+    const rollBack = async () => {
+      await this.#delegations.end(inode);
       const retry = new Retry(policies.slow, { clock });
       while (session.current === range.session) {
         const held = this.#owners.heldIn(inode, range);
@@ -295,23 +374,32 @@ export class FileLocks {
         }
         await retry.pause();
       }
-    });
+    };
+    this.#owners.queueRollback(inode, range, () => rollBack().finally(end));
   }
 
   /**
    * Waits until the owner's failed requests have been undone (see `#rollBack`). A rollback that ran
    * later could release a newly acquired lock.
    */
-  async #awaitRollback(inode: InodeId, owner: Pick<LockRange, "family" | "owner">): Promise<void> {
+  #awaitRollback(inode: InodeId, owner: Pick<LockRange, "family" | "owner">): Promise<void> {
+    const text = `${locking(inode)}: an earlier lock of the same owner is still being released`;
+    return this.#waitUntil(() => !this.#owners.isRollingBack(inode, owner), text);
+  }
+
+  /** @throws WeirError `DeadlineExceeded` with `text` */
+  async #waitUntil(isDone: () => boolean, text: string): Promise<void> {
     const { clock, config, masters } = this.#options;
-    const isReleased = () => !this.#owners.isRollingBack(inode, owner);
-    if (isReleased()) return;
+    if (isDone()) return;
     const extension = new OutageWait(masters.outages);
     const limits = { clock, timeoutMs: config.client.operationTimeoutMs, extension };
-    if (await pollUntil(policies.localPoll, limits, isReleased)) return;
-    const text = `${locking(inode)}: an earlier lock of the same owner is still being released`;
+    if (await pollUntil(policies.localPoll, limits, isDone)) return;
     throw new WeirError("DeadlineExceeded", text);
   }
+}
+
+function interruption(inode: InodeId): WeirError {
+  return new WeirError("Cancelled", `${locking(inode)}: the wait for it was interrupted`);
 }
 
 function locking(inode: InodeId): string {

@@ -44,6 +44,11 @@ export class LockOwners {
     return partsWithin(range, this.#locksOf(inode, range, range.session).held);
   }
 
+  /** Returns the locks of all owners on a file. */
+  heldOn(inode: InodeId): FileLock[] {
+    return [...(this.#owners.get(inode)?.values() ?? [])].flatMap(({ held }) => held);
+  }
+
   /** Records a lock, replacing the owner's previous locks in its range. */
   hold(inode: InodeId, lock: FileLock): void {
     const { session } = lock;

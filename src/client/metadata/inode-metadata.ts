@@ -263,6 +263,14 @@ export abstract class InodeMetadata {
     this.cache.forgetStatus(inode);
   }
 
+  /**
+   * Like `fetchStatus`, but uses the cached status if a directory lease guarantees that the content
+   * is unchanged. Its `persistence` field may then be outdated.
+   */
+  async leasedOrFetchedStatus(inode: InodeId): Promise<FileStatus> {
+    return this.leases?.status(inode) ?? this.fetchStatus(inode);
+  }
+
   /** Fetches the status from the masters. The caller must have the permission bits `access`. */
   async fetchStatus(inode: InodeId, access?: number): Promise<FileStatus> {
     const { requestedAtMs } = this.cache.mark();

@@ -23,6 +23,7 @@ import { BlockFileUpload } from "./block-file-upload.ts";
 import { Draft, type DraftOutcome, revertTruncation } from "./draft.ts";
 import type { Loan } from "../file-system.ts";
 import { overlaid, PendingExtents } from "./pending-extents.ts";
+import type { Executed } from "../session/session.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
 import { type Changed, type Lease, WriteLease } from "./lease.ts";
 import { WriteLog } from "./log.ts";
@@ -44,6 +45,8 @@ export interface FlushOptions {
   readonly release: boolean;
   readonly sync: boolean;
   readonly endDraft?: DraftOutcome | undefined;
+  /** The program may open the file again at once, so a spare lease can pay off. */
+  readonly mayReopen?: boolean;
 }
 
 export interface TruncateOptions {
@@ -450,6 +453,8 @@ export class InodeWriter {
     await this.#enqueue(async () => {
       this.#throwFailure();
       const wasHeld = this.#lease.held !== undefined;
+      // The command would outdate the status of a spare lease.
+      await this.#targets.spares?.release(this.#inode);
       const changed = await retryWhileBusy(this.#targets, () => {
         this.#targets.cleanup.requireNoRollback(this.#inode);
         return send();
@@ -655,8 +660,9 @@ export class InodeWriter {
     });
   }
 
-  async #commit(options: { release: boolean; sync: boolean }): Promise<void> {
+  async #commit(options: FlushOptions): Promise<void> {
     if (this.#lease.held === undefined) return;
+    const { session } = this.#lease.held;
     const nothing = this.#pending.count === 0;
     if (nothing && !options.release) {
       if (options.sync) await this.#upload.sync();
@@ -676,21 +682,23 @@ export class InodeWriter {
       const { release } = options;
       const sync = options.sync || this.#staysDurable(options);
       const spills = sync && this.#spills && !this.#syncsLater;
-      const { status, ...at } = nothing
-        ? await this.#sendCommit({ size, mtime, release, extents: [], holders: [] })
+      const endsDraft = options.endDraft === "complete" && this.draft.kind !== undefined;
+      const leasesAgain = release && options.mayReopen === true && this.#lease.isRepeated;
+      const common = { size, mtime, release, ...(endsDraft && { endsDraft }) };
+      const { status, writeId, token, ...at } = nothing
+        ? await this.#sendCommit({ ...common, extents: [], holders: [] })
         : await this.#upload.publish(
             batch.pieces,
             { to: target, sync, spills, isLast: release },
             (extents, holders, sealOnly) =>
               this.#sendCommit({
-                size,
-                mtime,
+                ...common,
                 seenAt,
-                release,
                 extents,
                 holders,
                 wanted: this.#writeReplicas,
                 ...(sealOnly && { sealOnly }),
+                ...(leasesAgain && { leasesAgain }),
               }),
           );
       this.#committing = undefined;
@@ -707,6 +715,8 @@ export class InodeWriter {
       this.#targets.onCommitted(fresh, at, version);
       this.#noteSynced(fresh.version, version, { sync, nothing });
       if (release) {
+        const next = writeId && { session, writeId, token, status: fresh };
+        this.#targets.spares?.ended(this.#inode, next);
         this.#lease.ended();
         this.#upload.end();
       } else this.#upload.sealIfLong(fresh.size);
@@ -735,7 +745,7 @@ export class InodeWriter {
 
   async #sendCommit(
     changes: Omit<Commit, "kind" | "inode" | "writeId" | "baseVersion">,
-  ): Promise<Changed> {
+  ): Promise<Executed<Commit>> {
     const { session, writeId } = this.#lease.held!;
     const command: Commit = {
       kind: "commit",

@@ -67,6 +67,8 @@ interface LeaseOptions {
 export class WriteLease {
   /** The latest write may be only the first part of what the program wrote. */
   isMidWrite = false;
+  /** Whether this lease was needed right after the previous one had ended. */
+  isRepeated = false;
   readonly #options: LeaseOptions;
   readonly #inode: InodeId;
   readonly #targets: WriteTargets;
@@ -105,17 +107,16 @@ export class WriteLease {
    * the caller wants to append.
    */
   async take({ append = false } = {}): Promise<void> {
-    const { session, cleanup } = this.#targets;
+    const { session, cleanup, spares } = this.#targets;
+    this.isRepeated = spares?.isWorthwhile(this.#inode) === true;
     await retryWhileBusy(this.#targets, async () => {
       cleanup.requireNoRollback(this.#inode);
       const id = this.#options.requiredSession() ?? (await session.ensure());
       const operation = `Cannot write inode ${this.#inode}`;
-      const options = { session: id };
-      let taken: Leased = await session.execute(
-        { kind: "lease", inode: this.#inode, append },
-        operation,
-        options,
-      );
+      const command = { kind: "lease", inode: this.#inode, append } as const;
+      const spare = spares?.claim(this.#inode, id);
+      if (spare === undefined) await spares?.release(this.#inode);
+      let taken: Leased = spare ?? (await session.execute(command, operation, { session: id }));
       if (cleanup.isSpent(taken.writeId)) {
         taken = await this.#exchange({ session: id, writeId: taken.writeId }, operation);
       }
@@ -189,6 +190,7 @@ export class WriteLease {
   /** Records that a commit released the lease. */
   ended(): void {
     this.#held = undefined;
+    this.isRepeated = false;
     this.#writtenBytes = 0;
     this.#missesRecallsSinceMs = undefined;
     this.unwatch();

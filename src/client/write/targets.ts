@@ -9,6 +9,7 @@ import type { BlockFileOpener } from "./block-file-opener.ts";
 import type { ResponseFreshness } from "../metadata/cache.ts";
 import type { Session } from "../session/session.ts";
 import type { WriteBudget } from "./budget.ts";
+import type { SpareLeases } from "./spare-leases.ts";
 import type { WriterCleanup } from "./cleanup.ts";
 import type { Lru } from "../../lib/collections/lru.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
@@ -22,6 +23,8 @@ export interface WriteTargets extends RetryLimits {
   readonly cleanup: WriterCleanup;
   /** The last fully synced version of recent files, used to skip repeated fsyncs. */
   readonly synced: Lru<InodeId, number>;
+  /** Absent if the client takes none. */
+  readonly spares?: SpareLeases | undefined;
   readonly defaultWriteReplicas: number;
   /** Whether a write fails if there are too few replicas. */
   readonly strictWriteReplicas: boolean;

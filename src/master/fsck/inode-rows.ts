@@ -12,6 +12,7 @@ import {
 } from "../../lib/ids.ts";
 import { hiddenOutputPrefix } from "../../lib/reserved-names.ts";
 import { totalsOf } from "../state/core/output-rows.ts";
+import { lockersOf } from "../state/content/locks.ts";
 import { depthOfName } from "../state/context/depths.ts";
 import { decodeExtent } from "../state/extents/extent-rows.ts";
 import {
@@ -555,12 +556,9 @@ export class InodeRows {
         : "has a recalled lease or a waiter but no recall row";
       this.#report("leases", subject, is, "both or none");
     }
-    const { held = [], waiting = [] } = this.#locks ?? {};
-    const lockers = [...held, ...waiting.map(({ lock }) => lock)];
-    for (const session of new Set(lockers.map((each) => each.session))) {
-      relation.add(facts.locker(session, inode.id), -1);
-    }
-    for (const { lock } of waiting) {
+    const locks = this.#locks ?? { held: [], waiting: [] };
+    for (const session of lockersOf(locks)) relation.add(facts.locker(session, inode.id), -1);
+    for (const { lock } of locks.waiting) {
       relation.add(facts.lockWait(lock.session, inode.id), -1);
     }
     const draft = draftOf(inode);

@@ -238,13 +238,14 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
   server.handle(masterApi.testLock, ({ inode, lock, wait }, call) =>
     withReadBarrier(parts, "linearizable", call, () => {
       const node = existingInode(metastore, inode);
-      const { held, waiting } = locksOf(metastore, inode);
+      const { held, waiting, delegation } = locksOf(metastore, inode);
       return {
         appliedIndex: appliedIndex(),
         status: statusOf(node),
         obstacle: firstConflictingLock(lock, held),
         isHeld: isHeld(lock, held),
         isWaiting: waiting.some(({ position }) => position === wait),
+        isDelegated: delegation !== undefined,
       };
     }),
   );

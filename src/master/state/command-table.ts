@@ -21,7 +21,15 @@ import { endDraft } from "./content/drafts.ts";
 import { forgetAbandonedWrites } from "./cluster/abandoned-writes.ts";
 import { endLeaseWait } from "./content/lease-queue.ts";
 import { fenceLease } from "./content/leases.ts";
-import { endLockWait, lock, passLockWaiters, unlock } from "./content/locks.ts";
+import {
+  delegateLocks,
+  endLockWait,
+  lock,
+  passLockWaiters,
+  recallLocks,
+  returnLocks,
+  unlock,
+} from "./content/locks.ts";
 import { dropInputs, expandInputs } from "./lineage/input-commands.ts";
 import { recordHashes } from "./lineage/input-hashes.ts";
 import { deleteDataPolicy, runDataPolicy, setDataPolicy } from "./tree-ops/data-policies.ts";
@@ -157,6 +165,8 @@ const lockRoles = ({ isExclusive }: CommandOf<"lock">) => (isExclusive ? writers
 const cleanup = { skips: ["budget"] } as const;
 /** Gives up a lock or an open file, even if the caller has since lost access to it. */
 const releasing = { skips: ["budget", "visibility", "leases", "reservations"] } as const;
+/** A conditional write that has reserved the file does not hold up its locks. */
+const locking = { skips: ["reservations"] } as const;
 const usesContent = { content: inodeField };
 const createsName = { revalidates: (check: UfsChecks, link: Entry) => check.name(link) };
 const changesXattr = {
@@ -268,9 +278,12 @@ const clientTable: Table<ClientCommand["kind"]> = {
   release: describe(content.release, readers, inode, "noQuota", "noScan", releasing),
   persist: describe(content.persist, writers, inode, "noQuota", "noScan"),
   revert: describe(content.revert, admins, inode, "noQuota", scan.revert),
-  lock: describe(lock, lockRoles, inode, "noQuota", "noScan", { skips: ["reservations"] }),
+  lock: describe(lock, lockRoles, inode, "noQuota", "noScan", locking),
   unlock: describe(unlock, readers, inode, "noQuota", "noScan", releasing),
   endLockWait: describe(endLockWait, readers, inode, "noQuota", "noScan", releasing),
+  delegateLocks: describe(delegateLocks, writers, inode, "noQuota", "noScan", locking),
+  recallLocks: describe(recallLocks, readers, inode, "noQuota", "noScan", locking),
+  returnLocks: describe(returnLocks, readers, inode, "noQuota", "noScan", releasing),
 
   // Multipart uploads. They are charged to quotas by their handlers.
   startUpload: describe(startUpload, writers, uploadDirectories, "noQuota", "noScan"),

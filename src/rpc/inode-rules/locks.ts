@@ -12,6 +12,9 @@ import { sessionId } from "../protocol/ids.ts";
 /** End offset of a range that extends to the end of the file, however far it grows. */
 export const endless = Number.MAX_SAFE_INTEGER;
 
+/** A lock delegation ends before it has more locks than this. */
+export const maxReturnedLocks = 128;
+
 /** The byte range [from, to) and its owner: the client's id for a process or an open file. */
 export const lockRange = {
   family: word("flock", "fcntl"),

@@ -21,7 +21,7 @@ import {
 import { localDisks } from "./disks.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
 import { leaseMode, leaseRelease } from "./directory-leases.ts";
-import { lockRange, requestedLock } from "../inode-rules/locks.ts";
+import { fileLock, lockRange, requestedLock } from "../inode-rules/locks.ts";
 import { multipartCommands, uploadCompletion } from "./multipart.ts";
 import {
   dataJob,
@@ -320,7 +320,7 @@ export const clientCommands = {
    * ranges that they overlap. `holders` are the workers that must keep the new data, which is in
    * the block file (inode, writeId), until this version is persisted.
    */
-  commit: returning(["status"], {
+  commit: returning(["status", "writeId?"], {
     inode,
     writeId,
     baseVersion: unsigned(),
@@ -342,6 +342,10 @@ export const clientCommands = {
      * The block file can then spill to the UFS before a second commit makes it part of the file.
      */
     sealOnly: appended(boolean),
+    /** Also completes the session's draft, as `endDraft` would. */
+    endsDraft: appended(boolean),
+    /** With `release`, acquires the next lease unless somebody waits for it, and returns its id. */
+    leasesAgain: appended(boolean),
   }),
   releaseLease: returning(["status"], {
     inode,
@@ -387,6 +391,15 @@ export const clientCommands = {
    * was already granted is not released.
    */
   endLockWait: returning(["hasEnded"], { inode, wait: unsigned<Position>() }),
+  /**
+   * Lets this session grant the file's locks itself, and makes `lock` fail with `Busy` meanwhile. Fails
+   * with `Busy` if another session holds a lock, or anybody waits. A recall ends the `wait`.
+   */
+  delegateLocks: returning(["wait"], { inode }),
+  /** Asks the holder of the file's lock delegation, if any, to return it. */
+  recallLocks: { inode },
+  /** Ends this session's lock delegation, if it has one. `locks` then replace the file's locks. */
+  returnLocks: returning(["isRecalled"], { inode, locks: list(fileLock) }),
   /**
    * Leaves the queue for a file's write lease, which a command that fails with `LeaseConflict`
    * joins. The leader sends it for a waiter that does not use its turn.

@@ -32,6 +32,7 @@ const resultFields = struct({
   hasMore: appended(boolean),
   hasEnded: appended(boolean),
   isLower: appended(boolean),
+  isRecalled: appended(boolean),
 });
 type Fields = Infer<typeof resultFields>;
 

@@ -218,6 +218,19 @@ def crash():
     assert read(f"{ufs}/torn") == b"old"
 
 
+def crash_with_delegation():
+    """The mount grants the locks of a busy file itself, so the masters know neither of these states."""
+    with open("busy", "w") as file:
+        for is_held in (True, False):
+            for _ in range(40):
+                fcntl.lockf(file, fcntl.LOCK_UN)
+                fcntl.lockf(file, fcntl.LOCK_EX)
+            if not is_held:
+                fcntl.lockf(file, fcntl.LOCK_UN)
+            kill()
+            assert is_locked("busy", fcntl.lockf) == is_held
+
+
 def crash_in_flight():
     write("file", b"content")
     os.mkdir("parent")

@@ -125,6 +125,9 @@ describe("a supervised mount [needs: fuse]", function () {
   it("answers calls that were in flight at a crash, and repeats no mkdir", () =>
     scenario("crash_in_flight"));
 
+  it("keeps the locks that it has granted itself through a crash", () =>
+    scenario("crash_with_delegation"));
+
   it("fails no call and loses nothing in a restart under load", () => scenario("restart"));
 
   it("continues large reads and writes on data threads after a restart", () =>

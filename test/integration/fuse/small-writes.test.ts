@@ -109,7 +109,7 @@ describe("small files written through a mount [needs: fuse] [needs: root]", func
     });
   }
 
-  it("cost two log entries for each time that a log is opened, appended to and closed", async () => {
+  it("cost at most two log entries for each time that a log is opened, appended to and closed", async () => {
     const count = 200;
     const before = await settledIndex();
     await sh(`for i in $(seq ${count}); do echo $i >> defaults/log; done`);

@@ -466,8 +466,13 @@ function checkLocks(state: InspectableState, inodes: ReadonlySet<InodeId>): void
   const [lockers, waits] = [new Set<string>(), [] as string[]];
   for (const [key, value] of state.entries("lock/")) {
     const inode = inodeAtEnd(key);
-    const { held, waiting } = decode(model.locks, value, key);
-    assert.ok(inodes.has(inode) && held.length > 0, "locks of nobody");
+    const { held, waiting, delegation } = decode(model.locks, value, key);
+    assert.ok(inodes.has(inode) && (held.length > 0 || delegation), "locks of nobody");
+    if (delegation !== undefined) {
+      const isAlone = held.every(({ session }) => session === delegation.session);
+      assert.ok(isAlone && waiting.length === 0, "a delegation of a contended file");
+      lockers.add(lockerKey(delegation.session, inode));
+    }
     for (const lock of held) {
       assert.equal(firstConflictingLock(lock, held), undefined, "two have what only one may");
       assert.ok(isHeld(lock, held));

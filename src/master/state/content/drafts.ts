@@ -27,7 +27,7 @@ import { removeDraft } from "../extents/previous-content.ts";
 import { plainXattrNames } from "../access/xattrs.ts";
 import { draftOf, type PreviousContent, revertOf } from "../core/file-states.ts";
 
-type EndDraft = CommandOf<"endDraft">;
+type EndDraft = Omit<CommandOf<"endDraft">, "kind">;
 
 /** Describes the content of a file that is about to be emptied, unless that is unfinished too. */
 export function contentToKeep(context: Context, file: Inode): PreviousContent | undefined {

@@ -10,13 +10,17 @@
  * holder has blocked a waiter for `passAfter`, others may pass that waiter until the holder is gone.
  * The time doubles whenever that happens, so readers that are merely slow cannot starve it either.
  *
+ * A session that is alone in locking a file may get its *delegation*, and then grants the locks itself
+ * (client/locks/delegations.ts).
+ *
  * Invariants
- * 1. `locker/<session>/<inode>` exists exactly while the session holds or awaits a lock there, so
- *    that a session's locks can be found and released when it ends.
+ * 1. `locker/<session>/<inode>` exists exactly while the session holds or awaits a lock there, or has
+ *    the delegation, so that a session's locks can be found and released when it ends.
  * 2. Every waiter is blocked by a held lock, an earlier waiter or the `maxHeld` limit. The command
  *    that unblocks waiters also grants their locks, in arrival order.
  * 3. A session's `waits` lists all its waits, for deadlock detection and for the leader's timer.
  * 4. A waiter's `blocker` names an owner who holds a conflicting lock.
+ * 5. A file with a delegation has no waiters, and no locks of other sessions.
  */
 import { backoffMs } from "../../../lib/retry/retry.ts";
 import { addToGroup, addToSet, groupBy } from "../../../lib/collections/groups.ts";
@@ -29,6 +33,7 @@ import {
   conflictsWithLock,
   isSameOwner,
   isWhole,
+  maxReturnedLocks,
   firstConflictingLock,
   partsWithin,
   withLock,
@@ -73,8 +78,10 @@ export function lock(context: Context, command: CommandOf<"lock">): ResultOf<"lo
   const { inode, family, owner, from, to, isExclusive, process } = command;
   const own = { session: context.session, family, owner, from, to, isExclusive, process };
   const node = requireInode(context, inode);
-  requireLockable(context, node, own);
-  const { held: before, waiting } = locksOf(context.state, inode);
+  requireLockable(context, node);
+  requireValidLock(own);
+  const { held: before, waiting, delegation } = locksOf(context.state, inode);
+  if (delegation !== undefined) refuse("Busy", `session ${delegation.session} has its delegation`);
   // flock(2) releases the existing lock before converting it, even if the conversion fails.
   const held = family === "flock" ? withoutRange(own, before) : before;
   const obstacle = firstConflictingLock(own, held);
@@ -153,15 +160,14 @@ function fitsLimit(after: readonly FileLock[], before: readonly FileLock[]): boo
   return after.length <= Math.max(maxHeld, before.length);
 }
 
-function requireLockable(
-  context: Context,
-  inode: Inode,
-  { owner, from, to }: Pick<FileLock, "owner" | "from" | "to">,
-): void {
-  requireFile(inode);
-  if (context.session === 0) refuse("InvalidArgument", "a lock needs a session");
+function requireValidLock({ owner, from, to }: FileLock): void {
   requireAtMost(owner.length, longestOwner, "bytes of lock owner id");
   if (from >= to) refuse("InvalidArgument", `the range from ${from} to ${to} is empty`);
+}
+
+function requireLockable(context: Context, inode: Inode): void {
+  requireFile(inode);
+  if (context.session === 0) refuse("InvalidArgument", "a lock needs a session");
   const { caller, state } = context;
   const mayOpen =
     caller === "superuser" ||
@@ -266,9 +272,53 @@ export function endLockWait(
   return { hasEnded: false };
 }
 
-/** Removes all of a session's locks and waits on an inode. */
+/** Gives a file's delegation to the session. Its `wait` ends when the delegation is recalled. */
+export function delegateLocks(
+  context: Context,
+  { inode }: CommandOf<"delegateLocks">,
+): ResultOf<"delegateLocks"> {
+  const { session, position, state } = context;
+  requireLockable(context, requireInode(context, inode));
+  const before = locksOf(state, inode);
+  if (before.waiting.length > 0 || [...lockersOf(before)].some((each) => each !== session))
+    refuse("Busy", "its locks are contended");
+  put(context, inode, { ...before, delegation: { session, position, isRecalled: false } });
+  return { wait: position };
+}
+
+export function recallLocks(context: Context, { inode }: CommandOf<"recallLocks">): void {
+  const before = locksOf(context.state, inode);
+  const { delegation } = before;
+  if (delegation === undefined) return;
+  put(context, inode, { ...before, delegation: { ...delegation, isRecalled: true } });
+  context.notes.changes.endedWait(delegation.position, delegation.session);
+}
+
+/** Ends the session's delegation, and stores the locks that it has granted and not released. */
+export function returnLocks(
+  context: Context,
+  { inode, locks: given }: CommandOf<"returnLocks">,
+): ResultOf<"returnLocks"> {
+  const { session, state } = context;
+  const { delegation } = locksOf(state, inode);
+  if (delegation?.session !== session) return { isRecalled: false };
+  requireAtMost(given.length, maxReturnedLocks, "locks");
+  let held: FileLock[] = [];
+  for (const each of given) {
+    const own = { ...each, session };
+    requireValidLock(own);
+    if (firstConflictingLock(own, held) !== undefined)
+      refuse("InvalidArgument", "the returned locks conflict with each other");
+    held = withLock(own, held);
+  }
+  put(context, inode, { held, waiting: [] });
+  return { isRecalled: delegation.isRecalled };
+}
+
+/** Removes all of a session's locks and waits on an inode, and its delegation. */
 export function endLocksOf(context: Context, session: SessionId, inode: InodeId): void {
-  const { held, waiting } = locksOf(context.state, inode);
+  const { held, waiting, delegation } = locksOf(context.state, inode);
+  if (delegation?.session === session) return put(context, inode, none);
   const after = {
     held: held.filter((each) => each.session !== session),
     waiting: waiting.filter((each) => each.lock.session !== session),
@@ -329,7 +379,8 @@ function settle(
     if (isThorough && free.length === end) break;
     [from, isThorough] = [end, free.length === end];
   }
-  put(context, inode, { held: held.all, waiting });
+  const { delegation } = locksOf(context.state, inode);
+  put(context, inode, { held: held.all, waiting, delegation });
 }
 
 /** Returns whether `own` conflicts with any of the released locks in `freed.slice(from)`. */
@@ -399,16 +450,18 @@ function nameOfOwner({ session, family, owner }: FileLock): string {
 function put(context: Context, inode: InodeId, after: Locks): void {
   const { state } = context;
   const before = locksOf(state, inode);
-  const [had, has] = [sessionsIn(before), sessionsIn(after)];
+  const [had, has] = [lockersOf(before), lockersOf(after)];
   for (const session of had) if (!has.has(session)) state.delete(lockerKey(session, inode));
   for (const session of has) if (!had.has(session)) state.put(lockerKey(session, inode), presence);
   noteWaits(context, inode, before, after);
-  if (after.held.length + after.waiting.length > 0) state.write(locks, lockKey(inode), after);
+  if (has.size > 0) state.write(locks, lockKey(inode), after);
   else if (before !== none) state.delete(lockKey(inode));
 }
 
-function sessionsIn({ held, waiting }: Locks): ReadonlySet<SessionId> {
-  return new Set([...held, ...waiting.map((each) => each.lock)].map(({ session }) => session));
+/** Returns the sessions that have a `locker/` row for the file. */
+export function lockersOf({ held, waiting, delegation }: Locks): ReadonlySet<SessionId> {
+  const all = [...held, ...waiting.map((each) => each.lock), ...(delegation ? [delegation] : [])];
+  return new Set(all.map(({ session }) => session));
 }
 
 /** Updates each session's list of blocked lock requests. */

@@ -510,7 +510,7 @@ export type Readings = Infer<typeof readings>;
 
 /**
  * `lock/<inode>`: the held locks, and the waiting requests in log order. The row is deleted when
- * both lists are empty.
+ * both lists are empty and there is no delegation.
  */
 export const locks = struct({
   held: list(fileLock),
@@ -526,6 +526,10 @@ export const locks = struct({
       /** How often `isPassed` was set. */
       passCount: appended(unsigned()),
     }),
+  ),
+  /** The session that grants the file's locks itself. `held` is then outdated, and nobody waits. */
+  delegation: appended(
+    struct({ session: sessionId, position: unsigned<Position>(), isRecalled: boolean }),
   ),
 });
 export type Locks = Infer<typeof locks>;

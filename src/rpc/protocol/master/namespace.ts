@@ -172,6 +172,8 @@ export const namespaceMethods = {
       obstacle: optional(fileLock),
       isHeld: boolean,
       isWaiting: boolean,
+      /** A session has the file's lock delegation, so `obstacle` and `isHeld` may be outdated. */
+      isDelegated: boolean,
     }),
   ),
   /** Returns a session's held locks and queued lock requests on a file. */

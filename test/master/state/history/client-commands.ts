@@ -390,6 +390,8 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       baseVersion: present.once(20) ? 0 : inode.version,
       release: present.once(2),
       sealOnly: present.once(10),
+      endsDraft: present.once(4),
+      leasesAgain: present.once(4),
       wanted: present.perhaps(1 + present.below(3)),
       seenAt: present.perhaps({ sec: inode.ctime.sec + present.below(20) - 5, nsec: 1 }),
       ...(inode.multipart?.kind !== "part" || present.once(5)
@@ -441,6 +443,13 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     from: present.once(2) ? 0 : present.below(20),
     to: present.once(2) ? endless : 30,
   }),
+  delegateLocks: (present) => ({ kind: "delegateLocks", inode: present.locked() }),
+  recallLocks: (present) => ({ kind: "recallLocks", inode: present.locked() }),
+  returnLocks: (present) => {
+    const inode = present.locked();
+    const { held } = locksOf(present.machine.state, inode);
+    return { kind: "returnLocks", inode, locks: held.filter(() => !present.once(3)) };
+  },
   acquireDirectories: (present) => ({
     kind: "acquireDirectories",
     inodes: [present.directory(), present.directory()],

@@ -30,9 +30,11 @@ import {
 import {
   beginDraft,
   contentToKeep,
+  endDraft,
   noteCommit,
   requireOverwritable,
 } from "../../content/drafts.ts";
+import { isMarkedImmutable } from "../../context/immutable.ts";
 import { replaceLimit } from "../../extents/extent-rows.ts";
 import { bytesOf, validationErrorOf, reachOf } from "../../extents/extents.ts";
 import { holeIn, punchRange, requirePunchable } from "../../content/holes.ts";
@@ -101,7 +103,10 @@ function requireLease(
  * unchanged. A commit that replaces too many extents is partly applied and returns `Busy`;
  * resending it continues the work.
  */
-export function commit(context: Context, command: CommandOf<"commit">): StatusResult | Failure {
+export function commit(
+  context: Context,
+  command: CommandOf<"commit">,
+): ResultOf<"commit"> | Failure {
   const inode = requireLease(context, command);
   requireWritableMount(context, inode);
   requireUnfrozen(context, inode);
@@ -147,11 +152,21 @@ export function commit(context: Context, command: CommandOf<"commit">): StatusRe
   if (command.mtime !== undefined) patchInode(context, inode.id, { mtime: command.mtime });
   if (inode.unfinished !== undefined) noteCommit(context, inode, command.release);
   if (command.release) endLease(context, inode.id);
+  if (command.endsDraft === true)
+    endDraft(context, { inode: inode.id, version: command.baseVersion, outcome: "complete" });
   // Most commits have just queued an upload, which will replace the outdated object.
   const file = inodeOf(context.state, inode.id)!;
-  if ((uploadOpOf(file) ?? 0) > (uploadOpOf(inode) ?? 0)) return { status: statusOf(file) };
-  noteEdit(context, inode.id);
-  return statusResult(context, inode.id);
+  if ((uploadOpOf(file) ?? 0) <= (uploadOpOf(inode) ?? 0)) noteEdit(context, inode.id);
+  return command.leasesAgain === true && mayLeaseAgain(context, file)
+    ? leaseResult(context, inode.id, grantLease(context, inode.id))
+    : statusResult(context, inode.id);
+}
+
+/** Returns whether `grantLease` cannot refuse, which would undo the commit, or pass a waiter. */
+function mayLeaseAgain({ state }: Context, file: Inode): boolean {
+  const { lease, leaseQueue, multipart, unfinished, trash, isRolledBack } = file;
+  const obstacle = lease ?? leaseQueue ?? multipart ?? unfinished ?? trash ?? isRolledBack;
+  return obstacle === undefined && file.nlink > 0 && !isMarkedImmutable(state, file);
 }
 
 /**

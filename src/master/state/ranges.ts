@@ -80,7 +80,7 @@ export const scan = {
     for (const { inode } of files) plan.extents(inode, rangesOfAll);
   },
   ufsDone: (plan: RangePlan, done: CommandOf<"ufsDone">) => {
-    const inode = done.fingerprint === undefined ? undefined : uploadedBy(done, plan.reader);
+    const inode = uploadedBy(done, plan.reader);
     if (inode !== undefined) plan.extents(inode, rangesOfAll);
   },
   updateMount: (plan: RangePlan, { readOnly }: CommandOf<"updateMount">) => {
@@ -93,9 +93,9 @@ export const scan = {
   reapGarbage: (plan: RangePlan, { keys }: CommandOf<"reapGarbage">) => plan.reap(keys),
 };
 
-/** Returns the file that a write-back operation uploads, if it is an upload. */
-export function uploadedBy({ op }: CommandOf<"ufsDone">, reader: PointReader): InodeId | undefined {
-  const action = writebackOpOf(reader, op)?.action;
+/** Returns the file that a write-back operation has uploaded, unless it stored nothing. */
+export function uploadedBy(done: CommandOf<"ufsDone">, reader: PointReader): InodeId | undefined {
+  const action = done.fingerprint === undefined ? undefined : writebackOpOf(reader, done.op)?.action;
   return action?.kind === "persist" ? action.inode : undefined;
 }
 

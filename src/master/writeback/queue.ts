@@ -392,6 +392,7 @@ export class WritebackQueue {
     const op = reader.read(writebackOp, writebackOpKey(mount, id));
     pacer?.queued(mount, {
       id,
+      inode: op?.action.inode,
       isMergeable: op?.mergeable !== undefined,
       size: op?.action.kind === "persist" ? (inodeOf(reader, op.action.inode)?.size ?? 0) : 0,
       pendingOps: mountOf(reader, mount)?.pendingOps ?? 0,

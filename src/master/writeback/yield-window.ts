@@ -10,7 +10,7 @@
  * 2. The next one opens only after a pause in which write-back has caught up. Yielding gains nothing
  *    under a steady load, and a file that keeps changing would never be uploaded.
  */
-import type { WritebackOpId } from "../../lib/ids.ts";
+import type { InodeId, WritebackOpId } from "../../lib/ids.ts";
 
 const windowMs = 30_000;
 /** Below `fullQueue`, at which a recursive delete pauses, so that delays never stall one. */
@@ -28,6 +28,7 @@ const pauseMs = 600;
 
 export interface QueuedChange {
   readonly id: WritebackOpId;
+  readonly inode: InodeId | undefined;
   /** Bytes to upload. */
   readonly size: number;
   /** The length of the mount's queue. */
@@ -46,8 +47,10 @@ export class YieldWindow {
   /** The window's operations that have not been released, in id order, and their total size. */
   #ids: WritebackOpId[] = [];
   #bytes = 0;
+  /** The part of `#bytes` for each file. Its upload is queued again when it is renamed into place. */
+  readonly #sizes = new Map<InodeId, number>();
 
-  queued(nowMs: number, { id, size, pendingOps }: QueuedChange): void {
+  queued(nowMs: number, { id, inode, size, pendingOps }: QueuedChange): void {
     const wasBusy = nowMs < this.#busyUntilMs;
     const levelMs = Math.max(this.#busyUntilMs, nowMs - busyOps * trickleGapMs) + trickleGapMs;
     this.#busyUntilMs = Math.min(levelMs, nowMs + pauseMs);
@@ -57,7 +60,10 @@ export class YieldWindow {
     }
     if (nowMs >= this.#closesMs) return;
     this.#ids.push(id);
-    this.#bytes += size;
+    if (inode !== undefined && size > 0) {
+      this.#bytes += size - (this.#sizes.get(inode) ?? 0);
+      this.#sizes.set(inode, size);
+    }
     // A large upload should start at once. It may be behind any earlier operation, such as the mkdir of
     // its directory, so none of these may yield either.
     if (size > maxFileBytes) this.release(nowMs);
@@ -75,6 +81,7 @@ export class YieldWindow {
     const ids = this.#ids;
     this.#ids = [];
     this.#bytes = 0;
+    this.#sizes.clear();
     return nowMs < this.#closesMs ? ids : [];
   }
 }

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { MountId, WritebackOpId } from "../../../src/lib/ids.ts";
+import type { InodeId, MountId, WritebackOpId } from "../../../src/lib/ids.ts";
 import { WritebackPacer } from "../../../src/master/writeback/pacer.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
 
@@ -10,10 +10,11 @@ function afterOps(count: number, { gapMs = 0, mayDelay = true, isMergeable = fal
   const pacer = new WritebackPacer({ clock, mayDelay: () => mayDelay, onRelease: () => undefined });
   let lastId = 0;
   /** Queues more operations, and returns the first one that yields. */
-  const queue = (more: number, { size = 0, pendingOps = 1 } = {}) => {
+  const queue = (more: number, { size = 0, pendingOps = 1, opsPerFile = 1 } = {}) => {
     for (let i = 0; i < more; i++) {
       clock.advance(gapMs);
-      pacer.queued(mount, { id: ++lastId as WritebackOpId, isMergeable, size, pendingOps });
+      const inode = Math.floor(lastId / opsPerFile) as InodeId;
+      pacer.queued(mount, { id: ++lastId as WritebackOpId, inode, isMergeable, size, pendingOps });
     }
     return pacer.yieldOf(mount)?.from;
   };
@@ -108,6 +109,10 @@ describe("write-back beside a busy program", () => {
     assert.equal(afterOps(20).queue(1, { pendingOps: 4096 }), undefined);
     assert.equal(afterOps(20).queue(255, { size: 1024 ** 2 }), 17);
     assert.equal(afterOps(20).queue(260, { size: 1024 ** 2 }), undefined);
+  });
+
+  it("counts the bytes of a file once if a rename queues its upload again", () => {
+    assert.equal(afterOps(20).queue(500, { size: 1024 ** 2, opsPerFile: 2 }), 17);
   });
 
   it("proceeds up to a large upload or an awaited operation", () => {

@@ -106,8 +106,7 @@ export class SmallWrites {
     this.#queues.set(worker, queue);
     try {
       while (queue.length > 0) {
-        if (queue.length === 1 && queue[0]!.isLocal && (await this.#putLocally(worker, queue)))
-          continue;
+        if (queue[0]!.isLocal && (await this.#putLocally(worker, queue))) continue;
         const token = await reservations.token(queue[0]!.blockFile.writeId);
         const files = leadingMessage(queue);
         await blocks.putWhole!(worker, { files, token });
@@ -124,12 +123,13 @@ export class SmallWrites {
   }
 
   /**
-   * Sends a lone file over a co-located worker's control connection, which saves the program that
-   * waits for it two passes through NATS. Returns false if the file is still queued.
+   * Sends a file that would be alone in its message over a co-located worker's control connection,
+   * which saves two passes through NATS. Returns false if the file is still queued.
    */
   async #putLocally(worker: WorkerId, queue: Queued[]): Promise<boolean> {
     const shared = await this.#options.sharing.prove(worker);
-    if (shared === undefined || shared.isInContainer || queue.length > 1) return false;
+    if (shared === undefined || shared.isInContainer) return false;
+    if (leadingMessage(queue).length > 1) return false;
     const { blockFile, bytes } = queue[0]!;
     const request = { blockFile, content: bytes, crc: crc32(bytes), sync: false, isComplete: true };
     const limits = { deadlineMs: putTimeoutMs };

@@ -156,10 +156,11 @@ export function commit(
     endDraft(context, { inode: inode.id, version: command.baseVersion, outcome: "complete" });
   // Most commits have just queued an upload, which will replace the outdated object.
   const file = inodeOf(context.state, inode.id)!;
-  if ((uploadOpOf(file) ?? 0) <= (uploadOpOf(inode) ?? 0)) noteEdit(context, inode.id);
-  return command.leasesAgain === true && mayLeaseAgain(context, file)
-    ? leaseResult(context, inode.id, grantLease(context, inode.id))
-    : statusResult(context, inode.id);
+  const isQueued = (uploadOpOf(file) ?? 0) > (uploadOpOf(inode) ?? 0);
+  if (!isQueued) noteEdit(context, inode.id);
+  if (command.leasesAgain === true && mayLeaseAgain(context, file))
+    return leaseResult(context, inode.id, grantLease(context, inode.id));
+  return isQueued ? { status: statusOf(file) } : statusResult(context, inode.id);
 }
 
 /** Returns whether `grantLease` cannot refuse, which would undo the commit, or pass a waiter. */

@@ -123,6 +123,20 @@ describe("a client that keeps using one file", () => {
     assert.equal(stored().held[0]!.owner, "q");
   });
 
+  it("gets no delegation while it has a lock on record that a racing unlock has released", async () => {
+    const raced = { ...exclusive, owner: "q", to: 1 };
+    const locking = busy.files.lock(inode, raced);
+    master.onApplied = () => {
+      master.onApplied = () => undefined;
+      void busy.files.unlock(inode, raced);
+    };
+    await locking;
+    await until("the unlock", () => stored().held.length === 0);
+    await lockOften();
+    assert.deepEqual([countOf("delegateLocks"), stored().delegation], [1, undefined]);
+    await other.files.lock(inode, exclusive);
+  });
+
   it("does not report a lock that is released during the return", async () => {
     await lockOften();
     await busy.files.lock(inode, exclusive);

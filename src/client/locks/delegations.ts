@@ -11,7 +11,8 @@
  *
  * Invariants
  * 1. A delegation is requested only while no lock command for the file is in flight, and none is sent
- *    until it has ended. So `LockOwners` has exactly the locks that the session holds on the file.
+ *    until it has ended. The masters grant it only if `LockOwners` agrees with them, which from then
+ *    on has exactly the locks that the session holds on the file.
  * 2. From before the request until the return, those locks are saved for a successor process.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -175,9 +176,9 @@ export class LockDelegations {
   }
 
   async #acquire(inode: InodeId, delegation: Delegation, caller: Session): Promise<void> {
-    const { clock, waits } = this.#parts;
+    const { clock, waits, owners } = this.#parts;
     const { session, endMs } = delegation;
-    const command = { kind: "delegateLocks", inode } as const;
+    const command = { kind: "delegateLocks", inode, locks: owners.heldOn(inode) } as const;
     const operation = `Cannot get the lock delegation of inode ${inode}`;
     try {
       // A request that timed out could still be applied after the return that is meant to undo it.

@@ -36,7 +36,7 @@ import { pollWithoutFeedMs, type Waits } from "../session/waits.ts";
 import type { LockOptions } from "../file-system.ts";
 import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
 
-/** A request that waits for a delegation repeats its recall after this many attempts. */
+/** A request sends a recall with this many attempts, and from then on with one in this many. */
 const recallEvery = 8;
 
 interface Dependencies {
@@ -86,7 +86,7 @@ export class FileLocks {
       const isLocal = this.#delegations.stateOf(inode) !== undefined;
       const end = isLocal ? undefined : this.#delegations.begin(inode);
       const asking = isLocal
-        ? this.#statusIfDelegated(inode)
+        ? this.#statusIfDelegated(inode, follow)
         : this.#request(inode, lock, { waits, signal }).catch(async (error: unknown) => {
             if (!hasCode(error, "Busy") || error.outcome === "unknown") throw error;
             await this.#recall(inode, (recalls ??= this.#recallRetry(waits)), signal);
@@ -99,6 +99,7 @@ export class FileLocks {
       this.#owners.hold(inode, lock);
       this.#delegations.changed(inode);
       this.#delegations.hasLockedExclusively ||= lock.isExclusive;
+      if (isLocal) return status;
       try {
         await follow?.(status);
         return status;
@@ -187,16 +188,22 @@ export class FileLocks {
 
   /**
    * Waits until the file's delegation is held or has ended, and returns the file's status if it is
-   * held. The status covers writers that take no lock.
+   * held. The status covers writers that take no lock. `follow` runs before the grant here, because
+   * undoing a downgrade could collide with a lock that was granted meanwhile.
    */
-  async #statusIfDelegated(inode: InodeId): Promise<FileStatus | undefined> {
+  async #statusIfDelegated(
+    inode: InodeId,
+    follow: LockOptions["follow"],
+  ): Promise<FileStatus | undefined> {
     const isSettled = () => (this.#delegations.stateOf(inode) ?? "held") === "held";
     // Polling alone would add its pause to each change of the delegation.
     if (!isSettled())
       await waitAtMost(pollWithoutFeedMs, this.#delegations.settled(inode), this.#options.clock);
     await this.#waitUntil(isSettled, `${locking(inode)}: the masters have not answered in time`);
     if (this.#delegations.stateOf(inode) !== "held") return undefined;
-    return this.#followed(await this.#metadata.leasedOrFetchedStatus(inode));
+    const status = this.#followed(await this.#metadata.leasedOrFetchedStatus(inode));
+    await follow?.(status);
+    return status;
   }
 
   /**
@@ -204,17 +211,19 @@ export class FileLocks {
    * for that, because the holder may have no lock at all.
    */
   async #recall(inode: InodeId, retry: Retry, signal?: AbortSignal): Promise<void> {
-    // The first recall may miss a later delegation, but a dead holder must not fill the log.
-    if (retry.failures % recallEvery === 0)
+    // A recall may fall between two delegations, so it is repeated. But a dead holder must not fill the log.
+    if (retry.failures < recallEvery || retry.failures % recallEvery === 0)
       await this.#options.session.execute({ kind: "recallLocks", inode }, locking(inode));
     if (!(await retry.again()))
-      throw new WeirError("Busy", `${locking(inode)}: another client has not reported its locks`);
+      throw new WeirError("Locked", `${locking(inode)}: another client has not reported its locks`);
     if (signal?.aborted === true) throw interruption(inode);
   }
 
   #recallRetry(waits: boolean): Retry {
     const { clock, config, masters } = this.#options;
-    const timeoutMs = waits ? undefined : config.client.operationTimeoutMs;
+    // The limit outlasts the session of a holder that has died.
+    const limitMs = config.client.operationTimeoutMs + config.master.sessionTimeoutMs;
+    const timeoutMs = waits ? undefined : limitMs;
     return new Retry(policies.busy, {
       clock,
       timeoutMs,

@@ -95,7 +95,8 @@ export const scan = {
 
 /** Returns the file that a write-back operation has uploaded, unless it stored nothing. */
 export function uploadedBy(done: CommandOf<"ufsDone">, reader: PointReader): InodeId | undefined {
-  const action = done.fingerprint === undefined ? undefined : writebackOpOf(reader, done.op)?.action;
+  const action =
+    done.fingerprint === undefined ? undefined : writebackOpOf(reader, done.op)?.action;
   return action?.kind === "persist" ? action.inode : undefined;
 }
 

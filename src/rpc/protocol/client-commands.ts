@@ -393,9 +393,10 @@ export const clientCommands = {
   endLockWait: returning(["hasEnded"], { inode, wait: unsigned<Position>() }),
   /**
    * Lets this session grant the file's locks itself, and makes `lock` fail with `Busy` meanwhile. Fails
-   * with `Busy` if another session holds a lock, or anybody waits. A recall ends the `wait`.
+   * with `Busy` if anybody waits, or unless the file's locks are this session's and equal `locks`. A
+   * recall ends the `wait`.
    */
-  delegateLocks: returning(["wait"], { inode }),
+  delegateLocks: returning(["wait"], { inode, locks: list(fileLock) }),
   /** Asks the holder of the file's lock delegation, if any, to return it. */
   recallLocks: { inode },
   /** Ends this session's lock delegation, if it has one. `locks` then replace the file's locks. */

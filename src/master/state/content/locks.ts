@@ -31,6 +31,7 @@ import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import {
   type FileLock,
   conflictsWithLock,
+  isHeld,
   isSameOwner,
   isWhole,
   maxReturnedLocks,
@@ -275,13 +276,21 @@ export function endLockWait(
 /** Gives a file's delegation to the session. Its `wait` ends when the delegation is recalled. */
 export function delegateLocks(
   context: Context,
-  { inode }: CommandOf<"delegateLocks">,
+  { inode, locks: known }: CommandOf<"delegateLocks">,
 ): ResultOf<"delegateLocks"> {
   const { session, position, state } = context;
   requireLockable(context, requireInode(context, inode));
   const before = locksOf(state, inode);
   if (before.waiting.length > 0 || [...lockersOf(before)].some((each) => each !== session))
     refuse("Busy", "its locks are contended");
+  // One thread locks while another closes the file. The masters apply the lock and then the unlock,
+  // but the client records them in the other order. Its return would bring that lock back.
+  const isExact =
+    known.length <= maxReturnedLocks &&
+    known.length === before.held.length &&
+    known.every((each) => isHeld(each, before.held)) &&
+    before.held.every((each) => isHeld(each, known));
+  if (!isExact) refuse("Busy", "the client has other locks on record");
   put(context, inode, { ...before, delegation: { session, position, isRecalled: false } });
   return { wait: position };
 }
@@ -302,14 +311,12 @@ export function returnLocks(
   const { session, state } = context;
   const { delegation } = locksOf(state, inode);
   if (delegation?.session !== session) return { isRecalled: false };
-  requireAtMost(given.length, maxReturnedLocks, "locks");
+  // A refusal would leave the file delegated for good, so locks that cannot be stored are dropped.
   let held: FileLock[] = [];
-  for (const each of given) {
+  for (const each of given.slice(0, maxReturnedLocks)) {
     const own = { ...each, session };
-    requireValidLock(own);
-    if (firstConflictingLock(own, held) !== undefined)
-      refuse("InvalidArgument", "the returned locks conflict with each other");
-    held = withLock(own, held);
+    const isValid = own.owner.length <= longestOwner && own.from < own.to;
+    if (isValid && firstConflictingLock(own, held) === undefined) held = withLock(own, held);
   }
   put(context, inode, { held, waiting: [] });
   return { isRecalled: delegation.isRecalled };

@@ -443,7 +443,11 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     from: present.once(2) ? 0 : present.below(20),
     to: present.once(2) ? endless : 30,
   }),
-  delegateLocks: (present) => ({ kind: "delegateLocks", inode: present.locked() }),
+  delegateLocks: (present) => {
+    const inode = present.locked();
+    const { held } = locksOf(present.machine.state, inode);
+    return { kind: "delegateLocks", inode, locks: present.once(5) ? [] : held };
+  },
   recallLocks: (present) => ({ kind: "recallLocks", inode: present.locked() }),
   returnLocks: (present) => {
     const inode = present.locked();

@@ -405,13 +405,19 @@ describe("deferred changes", function () {
   });
 
   it("stay queued through an outage that is longer than the operation timeout", async () => {
-    const { files, put, directory } = await mount({ deferCommits: true, operationTimeoutMs: 3000 });
+    const operationTimeoutMs = 3000;
+    const { files, put, directory, tick } = await mount({ deferCommits: true, operationTimeoutMs });
     const { top, path } = await directory();
     await put(top, "f", "kept");
     await cluster.masters[0]!.kill();
-    for (let i = 0; i < 3; i++)
-      await assert.rejects(files.syncDirectory(top), { code: "DeadlineExceeded" });
-    cluster.masters[0]!.start();
+    const ticking = setInterval(tick, operationTimeoutMs);
+    try {
+      for (let i = 0; i < 3; i++)
+        await assert.rejects(files.syncDirectory(top), { code: "DeadlineExceeded" });
+    } finally {
+      clearInterval(ticking);
+      cluster.masters[0]!.start();
+    }
     await eventually("the commit", () => files.commitAll().then(() => true), 60_000);
     await files.close();
     assert.equal(await read(`${path}/f`), "kept");

@@ -147,7 +147,10 @@ export class FileLocks {
     if (isWhole(range)) this.#owners.remove(inode, range);
     else this.#owners.drop(inode, range);
     const delegation = this.#delegations.stateOf(inode);
-    if (delegation === "held") return this.#delegations.changed(inode);
+    if (delegation === "held") {
+      this.#delegations.changed(inode);
+      return;
+    }
     if (delegation !== undefined) {
       // A return that is in flight still lists the lock, and could overtake an unlock command.
       this.#rollBack(inode, { session: id, ...range });

@@ -9,15 +9,18 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import type { InodeId, SessionId } from "../../lib/ids.ts";
+import type { InodeId, SessionId, WriteId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { BlockToken } from "../../security/block-tokens.ts";
 import type { Session } from "../session/session.ts";
 import type { WriterCleanup } from "./cleanup.ts";
-import type { Lease } from "./lease.ts";
 
 export const spareMs = 20;
 
-export interface SpareLease extends Lease {
+export interface SpareLease {
+  readonly session: SessionId;
+  readonly writeId: WriteId;
+  readonly token?: BlockToken | undefined;
   /** The file at the start of the lease. */
   readonly status: FileStatus;
 }
@@ -85,7 +88,7 @@ export class SpareLeases {
     return spare?.lease;
   }
 
-  #release(inode: InodeId, { session: id, writeId }: Lease): void {
+  #release(inode: InodeId, { session: id, writeId }: SpareLease): void {
     const { session, cleanup } = this.#parts;
     if (id !== session.current) return;
     const release = session.mutate([{ kind: "releaseLease", inode, writeId }], { session: id });

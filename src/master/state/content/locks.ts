@@ -325,7 +325,10 @@ export function returnLocks(
 /** Removes all of a session's locks and waits on an inode, and its delegation. */
 export function endLocksOf(context: Context, session: SessionId, inode: InodeId): void {
   const { held, waiting, delegation } = locksOf(context.state, inode);
-  if (delegation?.session === session) return put(context, inode, none);
+  if (delegation?.session === session) {
+    put(context, inode, none);
+    return;
+  }
   const after = {
     held: held.filter((each) => each.session !== session),
     waiting: waiting.filter((each) => each.lock.session !== session),

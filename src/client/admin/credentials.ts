@@ -149,9 +149,11 @@ export async function retireOldSecrets(
   await admin.masters.call(masterApi.rotateSecret, { to, step: "retire" }, limits);
   const warnings = await settle(({ accepted, nats }) => {
     if (accepted.length > 1) return "accepts the old secret until it hears from the leader";
+    if (nats?.secrets.some((each) => each !== to) === true)
+      return `uses the NATS server "${nats.name}", which still accepts the old secret`;
     return (
-      nats?.secrets.some((each) => each !== to) === true &&
-      `uses the NATS server "${nats.name}", which still accepts the old secret`
+      nats?.isComplete === false &&
+      `uses the NATS server "${nats.name}", which did not answer and may still accept the old secret`
     );
   }, false);
   return { secret: to, wasRotated: all.length > 1, warnings };

@@ -54,7 +54,13 @@ export type DiskSpace = Infer<typeof diskSpace>;
 const target = { process: appended(text), caller: appended(caller) };
 
 /** The certificate of a worker's NATS server, and the secrets whose logins it has just accepted. */
-const natsCredentials = struct({ name: text, certificateId: optional(text), secrets: list(text) });
+const natsCredentials = struct({
+  name: text,
+  certificateId: optional(text),
+  secrets: list(text),
+  /** False if a login failed without being refused, as by a timeout. Its secret may be accepted. */
+  isComplete: boolean,
+});
 export type NatsCredentials = Infer<typeof natsCredentials>;
 
 /** Only admins may call these methods. None of them needs a leader. */

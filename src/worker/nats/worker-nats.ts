@@ -1,4 +1,5 @@
 /** A worker's side of NATS: its server, its connection to it, and those to other workers. */
+import { errors } from "nats";
 import {
   natsOptions,
   type NatsSecurity,
@@ -126,8 +127,10 @@ async function probe(
     await (await connectInBulk({ ...options, tls })).close();
     secrets.push(secretFingerprint(secret));
   };
-  await Promise.allSettled(keyring.known.map(tryLogin));
-  return { name: server.name, certificateId, secrets };
+  const isComplete = (await Promise.allSettled(keyring.known.map(tryLogin))).every(
+    (each) => each.status === "fulfilled" || each.reason instanceof errors.AuthorizationError,
+  );
+  return { name: server.name, certificateId, secrets, isComplete };
 }
 
 function startChild(options: Options, responds: () => boolean): Promise<ChildServer> {

@@ -55,7 +55,7 @@ describe("a worker's loopback connection to its NATS server", function () {
     const account = new NatsAccount(keyring.current, of);
     const user = await account.clientLogin("ann", Date.now() + 600_000);
     const own = connection.resumption!.login;
-    return { connection, advertised, credentials, account, user, own, logIn };
+    return { nats, connection, advertised, credentials, account, user, own, logIn };
   }
 
   /** Poses as a server. Resolves `received` with its bytes when the first connection has ended. */
@@ -97,6 +97,14 @@ describe("a worker's loopback connection to its NATS server", function () {
       const { data } = await client.request(`weir.weir.w.1.put.${stream}`, sent, options);
       assert.ok(sent.equals(decodeMessage(data).payload));
     }
+  });
+
+  it("does not take a server that is down for one that refuses a secret", async () => {
+    const { nats } = await start();
+    assert.equal((await nats.probe())!.isComplete, true);
+    await opened.pop()!.close();
+    const { secrets, isComplete } = (await nats.probe())!;
+    assert.deepEqual([secrets, isComplete], [[], false]);
   });
 
   it("admits no other login, and leaves the public port to TLS", async () => {

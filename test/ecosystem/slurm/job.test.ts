@@ -127,7 +127,7 @@ describe(`A cluster for the length of a Slurm job ${tags}`, function () {
   it("gives objects without an owner to the job's user", async () => {
     const job = await submitShell(`
       python3 -m http.server 8123 & trap "kill $!" EXIT
-      until weir fs mount /web http://$(hostname):8123; do sleep 1; done
+      for _ in $(seq 30); do weir fs mount --read-only /web http://$(hostname):8123 && break; sleep 1; done
       echo owner $(stat -c %u $WEIR_MOUNT/web/program)`);
     assert.equal(await job.ended(), "COMPLETED 0", job.log());
     assert.match(job.log(), new RegExp(`^owner ${ann}$`, "m"));

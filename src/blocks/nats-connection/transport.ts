@@ -7,6 +7,7 @@ import { once } from "node:events";
 import { createConnection, type Socket } from "node:net";
 import {
   type ConnectionOptions,
+  errors,
   type NatsConnection,
   NatsConnectionImpl,
   type ServerInfo,
@@ -31,6 +32,11 @@ export interface BulkOptions extends ConnectionOptions {
   readonly loopback?: LoopbackListener | undefined;
   /** Called when the server's INFO greeting arrives, before the handshake. */
   readonly onGreeting?: () => void;
+}
+
+/** Returns whether an error of `connectInBulk` means that the server has refused the login. */
+export function isLoginRefused(error: unknown): boolean {
+  return error instanceof errors.AuthorizationError;
 }
 
 /** Like the NATS library's `connect`, using this transport. */

@@ -1,5 +1,4 @@
 /** A worker's side of NATS: its server, its connection to it, and those to other workers. */
-import { errors } from "nats";
 import {
   natsOptions,
   type NatsSecurity,
@@ -24,7 +23,7 @@ import { ChildServer } from "./child-server.ts";
 import { connectOwn, type OwnConnection } from "./own-connection.ts";
 import type { Keyring } from "../../security/keyring.ts";
 import { peerId } from "../../security/tls/certificates.ts";
-import { connectInBulk } from "../../blocks/nats-connection/transport.ts";
+import { connectInBulk, isLoginRefused } from "../../blocks/nats-connection/transport.ts";
 import type { NatsCredentials } from "../../rpc/protocol/process-api.ts";
 import type { TLSSocket } from "node:tls";
 
@@ -128,7 +127,7 @@ async function probe(
     secrets.push(secretFingerprint(secret));
   };
   const isComplete = (await Promise.allSettled(keyring.known.map(tryLogin))).every(
-    (each) => each.status === "fulfilled" || each.reason instanceof errors.AuthorizationError,
+    (each) => each.status === "fulfilled" || isLoginRefused(each.reason),
   );
   return { name: server.name, certificateId, secrets, isComplete };
 }

@@ -59,7 +59,8 @@ describe("an open file", () => {
     file.writer = { draft, busy: true, isSynced: true, flush } as unknown as InodeWriter;
     await handle.sync();
     await handle.close();
-    assert.deepEqual(flushes, [{ release: false, sync: true, endDraft: "complete" }]);
+    const expected = { release: false, sync: true, endDraft: "complete", mayReopen: true };
+    assert.deepEqual(flushes, [expected]);
   });
 
   it("syncs data from a writer that has finished, once per version", async () => {

@@ -11,6 +11,7 @@ import { loadConfig } from "../../../src/lib/config/config.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { rootInodeId, type SessionId, type WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
+import { insecurePrincipal } from "../../../src/security/principal.ts";
 import { formatVersion } from "../../../src/lib/codec/format-version.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
 import { RecallTimers } from "../../../src/master/directory-leases/recall-timers.ts";
@@ -127,7 +128,8 @@ class Master {
   /** Handles a worker's RPC on the given connection. */
   async call(method: { readonly name: string }, connection: number, request: unknown) {
     const { signal } = this.#controller;
-    const call = { signal, connection: { id: connection, onClose: () => {} } };
+    const principal = insecurePrincipal;
+    const call = { signal, principal, connection: { id: connection, onClose: () => {} } };
     return await this.#handlers.get(method.name)!(request, call);
   }
 

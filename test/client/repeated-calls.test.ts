@@ -93,6 +93,16 @@ describe("a client that keeps using one file", () => {
     assert.deepEqual(stored().held, [{ ...exclusive, session: busy.session.current }]);
   });
 
+  it("asks for the next delegation at once if the last one was well used", async () => {
+    for (let i = 0; i < 3; i++) {
+      await lockOften(2 * minCommands);
+      clock.advance(1000);
+      await until("the return", () => countOf("returnLocks") > i && !stored().delegation);
+      await clock.until(busy.files.testLock(inode, exclusive));
+    }
+    assert.equal(countOf("lock") + countOf("unlock"), minCommands);
+  });
+
   it("lets another client have a lock that it does not hold, and then stays with the masters", async () => {
     await lockOften();
     await other.files.lock(inode, exclusive);

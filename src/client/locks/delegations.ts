@@ -7,7 +7,8 @@
  *   (none) --> acquiring --> held --> returning --> (none)
  *
  * A delegation is returned after a second, so a missed recall delays others by no more than that. It is
- * also returned at the first conflict between local owners, so that only the masters queue requests.
+ * also returned at the first conflict between local owners, so that only the masters queue requests. If
+ * it was well used and not recalled, the next lock requests another.
  *
  * Invariants
  * 1. A delegation is requested only while no lock command for the file is in flight, and none is sent
@@ -58,6 +59,8 @@ interface Delegation {
   /** Monotonic time from which no lock is granted, even if the timer is late. */
   readonly endMs: number;
   stops: (() => void)[];
+  /** The number of lock commands that it has saved. */
+  changeCount: number;
 }
 
 interface Dependencies {
@@ -125,7 +128,14 @@ export class LockDelegations {
     this.#demand.delete(inode);
     const endMs = nowMs + delegationMs;
     const settled = Promise.resolve();
-    const delegation: Delegation = { session, state: "acquiring", settled, endMs, stops: [] };
+    const delegation: Delegation = {
+      session,
+      state: "acquiring",
+      settled,
+      endMs,
+      stops: [],
+      changeCount: 0,
+    };
     this.#delegations.set(inode, delegation);
     this.changed(inode);
     delegation.settled = this.#acquire(inode, delegation, caller);
@@ -156,6 +166,7 @@ export class LockDelegations {
   changed(inode: InodeId): void {
     const delegation = this.#delegations.get(inode);
     if (delegation === undefined) return;
+    delegation.changeCount++;
     const locks = this.#parts.owners.heldOn(inode);
     this.#saved?.set(inode, { session: delegation.session, locks });
     if (locks.length >= maxLocks) this.#return(inode);
@@ -203,6 +214,11 @@ export class LockDelegations {
   async #finish(inode: InodeId, delegation: Delegation): Promise<void> {
     delegation.state = "returning";
     for (const stop of delegation.stops) stop();
+    // A back-off is either in `#demand` already, or replaces this when the masters report a recall.
+    if (!this.#demand.has(inode)) {
+      const sinceMs = this.#parts.clock.monotonicMs();
+      this.#demand.set(inode, { sinceMs, count: delegation.changeCount });
+    }
     const locks = this.#parts.owners.heldOn(inode);
     await this.#send(inode, { session: delegation.session, locks });
     this.#forget(inode);

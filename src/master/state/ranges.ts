@@ -18,7 +18,12 @@ import { maxOutputBatch } from "../../rpc/protocol/lineage/job-outputs.ts";
 import type { PointReader, ScanRange } from "../metastore/types.ts";
 import { clearingStep } from "./extents/truncation.ts";
 import { rangesOfCompaction } from "./extents/compaction.ts";
-import { type ContentChange, isClearedAtOnce, rangesOfChange } from "./extents/extent-rows.ts";
+import {
+  type ContentChange,
+  isClearedAtOnce,
+  rangesOfChange,
+  replacedByKey,
+} from "./extents/extent-rows.ts";
 import { validationErrorOf } from "./extents/extents.ts";
 import { holeIn, rangesOfHole } from "./content/holes.ts";
 import {
@@ -46,10 +51,16 @@ import { closeStepLimit } from "./commands/sessions.ts";
 
 /** The ranges that each scanning command needs. */
 export const scan = {
-  commit: (plan: RangePlan, { inode, extents, writeId, size }: CommandOf<"commit">) => {
+  commit: (plan: RangePlan, command: CommandOf<"commit">) => {
+    const { inode, extents, writeId, size, baseVersion } = command;
     const expected = { writeId, size, blockSizeBytes: plan.blockSizeBytes };
     if (validationErrorOf(extents, expected) !== undefined) return;
-    plan.change(inode, { added: extents, size });
+    const change = { added: extents, size };
+    plan.extents(inode, (file) => {
+      // With another version, the commit can apply only after something else has changed the extents.
+      const isKnown = file.version === baseVersion && replacedByKey(plan.reader, file, change);
+      return isKnown ? [] : rangesOfChange(file, change, plan.blockSizeBytes);
+    });
   },
   truncate: (plan: RangePlan, { inode, size, draft }: CommandOf<"truncate">) => {
     if (draft === true) plan.ranges.push(xattrRange(inode));

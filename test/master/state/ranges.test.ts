@@ -64,6 +64,34 @@ describe("prefetching for an entry", () => {
     assert.equal(rangesFor(commitCommand({ ...file, size: 250, extents })).length, 0);
   });
 
+  for (const [change, from, to, scans] of [
+    ["an append", 250, 260, false],
+    ["an overwrite of whole extents", 100, 250, false],
+    ["an overwrite of an extent's start", 100, 110, false],
+    ["an overwrite inside an extent", 110, 120, true],
+  ] as const) {
+    it(`${scans ? "scans" : "does not scan"} for ${change} from a new block file`, () => {
+      const { inode } = machine.write("/a", 250, { holders: [worker], session });
+      const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
+      const extents = extentsOver(writeId, 0, to - from).map((each) => ({
+        ...each,
+        fileOffset: each.fileOffset + from,
+      }));
+      const { version: baseVersion } = machine.inode(inode);
+      const size = Math.max(250, to);
+      const commit = commitCommand({
+        inode,
+        writeId,
+        baseVersion,
+        extents,
+        size,
+        holders: [worker],
+      });
+      assert.equal(rangesFor(commit).length > 0, scans);
+      machine.done(commit, session);
+    });
+  }
+
   it("loads all of a closing session's rows if earlier commands may remove some", () => {
     machine.isChecked = false;
     const options = { family: "fcntl", owner: "p", from: 0, to: endless } as const;

@@ -26,6 +26,7 @@ import {
   decodeExtent,
   ExtentRows,
   isClearedAtOnce,
+  replacedByKey,
   replacedRanges,
   replaceLimit,
 } from "../extents/extent-rows.ts";
@@ -86,6 +87,8 @@ interface Affected {
 function affectedExtents(context: Context, inode: Inode, change: ContentChange): Affected {
   const { state, blockSizeBytes } = context;
   if (inode.extentCount === 0) return { extents: [], isTailLong: false };
+  const known = replacedByKey(state, inode, change);
+  if (known !== undefined) return { extents: known, isTailLong: false };
   const byOffset = new Map<number, Extent>();
   const inOrder = () => [...byOffset.values()].sort((a, b) => a.fileOffset - b.fileOffset);
   let left = replaceLimit;

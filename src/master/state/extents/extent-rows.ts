@@ -13,7 +13,7 @@ import type { Extent } from "../../../rpc/protocol/namespace.ts";
 import type { KeyRange, KeyValue, PointReader, ScanRange } from "../../metastore/types.ts";
 import { addReferences } from "./block-files.ts";
 import type { Context } from "../context/context.ts";
-import { type ByteRange, coveredBy } from "./extents.ts";
+import { type ByteRange, coveredBy, endOf } from "./extents.ts";
 import { type ExtentOwner, extentKey, extentRange, offsetOfExtent } from "../core/keys.ts";
 import { type Inode, storedExtent } from "../core/model.ts";
 import { blockFileInodeOf } from "../core/queries.ts";
@@ -23,6 +23,9 @@ export const clearStepLimit = 250;
 
 /** Maximum number of stored extents that one command overwrites. */
 export const replaceLimit = 1000;
+
+/** Maximum number of rows that `replacedByKey` reads. One that is not cached blocks the event loop. */
+const keyReadLimit = 8;
 
 /** A change to file content: the new extents in offset order, and the new size. */
 export interface ContentChange {
@@ -80,6 +83,34 @@ export function replacedRanges(
   blockSizeBytes: number,
 ): readonly ScanRange[] {
   return coveredBy(added).map((range) => overlapping(inode, range, blockSizeBytes));
+}
+
+/**
+ * Finds the extents that a small write replaces without a scan, which would wait for LevelDB after the
+ * entry is committed. That succeeds for an append, and for a database that overwrites its pages, because
+ * each written range then starts at a stored extent or at the end of the file. Otherwise returns
+ * undefined.
+ */
+export function replacedByKey(
+  reader: PointReader,
+  inode: Inode,
+  { added, size }: ContentChange,
+): Extent[] | undefined {
+  // Any later write to a block file may continue the extent before it, whose key is unknown.
+  const isFirst = added.some(({ blockIndex, offset }) => blockIndex === 0 && offset === 0);
+  if (!isFirst || size < inode.size || inode.cleared?.tailFrom !== undefined) return undefined;
+  const found: Extent[] = [];
+  for (const { from, to } of coveredBy(added)) {
+    const last = found.at(-1);
+    for (let at = Math.max(from, last ? endOf(last) : 0); at < Math.min(to, inode.size); ) {
+      const key = extentKey(inode, at);
+      const value = found.length < keyReadLimit ? reader.get(key) : undefined;
+      if (value === undefined) return undefined;
+      found.push(decodeExtent([key, value]));
+      at = endOf(found.at(-1)!);
+    }
+  }
+  return found;
 }
 
 /** Returns the key ranges to scan for the extents that a truncation shortens or removes. */

@@ -36,7 +36,7 @@ import {
 } from "./pending-op.ts";
 import { ReadyLane } from "./ready-lane.ts";
 import { RunningPaths } from "./running-paths.ts";
-import { type Start, type StartLane, stopsLane } from "./start-decision.ts";
+import { type Start, type StartLane, isHold, stopsLane } from "./start-decision.ts";
 
 const lookAhead = 256;
 const checksPerCount = 8;
@@ -504,8 +504,13 @@ export class MountQueue {
     this.#takeFree();
     this.#endPauses(now);
     const started: PendingWriteback[] = [];
+    // A hold covers all mergeable operations from some id on. A round follows every log entry, and must
+    // not decide again on each of the files that a busy program has just written.
+    let heldFrom = Infinity;
     for (const pending of this.#lanes[lane]) {
+      if (pending.op.id >= heldFrom && pending.op.mergeable !== undefined) continue;
       const start = this.offer(pending, lane, decide);
+      if (start !== "now" && isHold(start)) heldFrom = Math.min(heldFrom, pending.op.id);
       const isAhead = pending.rank < pending.op.id;
       if (start === "now" ? started.push(pending) === max : stopsLane(start, lane, isAhead)) break;
     }

@@ -138,12 +138,18 @@ export function hasSlot(lane: StartLane, facts: StartFacts): boolean {
   return inFlight("single") < max && (lane === "single" || inFlight("retry") < max / 2);
 }
 
+/** Returns whether an operation waits only in order to save work. */
+export function isHold({ reason }: Wait): boolean {
+  return reason === "busyProgram" || reason === "moreChanges";
+}
+
 /**
  * Returns whether the later operations of the lane must wait too, so that none need be asked. They may
  * have lower ids if this one `isAhead` of its own.
  */
-export function stopsLane({ reason }: Wait, lane: Lane, isAhead = false): boolean {
+export function stopsLane(wait: Wait, lane: Lane, isAhead = false): boolean {
+  const { reason } = wait;
   // A hold covers all ids from some id on, but in the `single` lane only the mergeable operations.
-  if (reason === "busyProgram" || reason === "moreChanges") return lane !== "single" && !isAhead;
+  if (isHold(wait)) return lane !== "single" && !isAhead;
   return reason === "unreportedWorkers" || reason === "deleteBatch" || reason === "noSlot";
 }

@@ -19,6 +19,7 @@ import type {
   LookupOptions,
 } from "./file-system.ts";
 import type { InodeId } from "../lib/ids.ts";
+import type { ClientProperties } from "../lib/object-properties.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
 import type { Actor, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { PathPlace } from "./path-names.ts";
@@ -121,6 +122,10 @@ export abstract class DerivedFiles implements FileSystem {
 
   async listXattrs(inode: InodeId): Promise<readonly string[]> {
     return this.below.listXattrs(this.inward(inode));
+  }
+
+  async propertiesOf(inode: InodeId): Promise<ClientProperties | undefined> {
+    return this.below.propertiesOf(this.inward(inode));
   }
 
   async update(inode: InodeId, change: InodeUpdate): Promise<FileStatus> {

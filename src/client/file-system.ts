@@ -361,6 +361,11 @@ export interface FileSystem {
   /** Names of all extended attributes, in byte order. */
   listXattrs(inode: InodeId): Promise<readonly string[]>;
   /**
+   * Returns the S3 headers and tags of a file that the caller may read, if necessary from its bucket.
+   * Returns undefined if the file moves meanwhile.
+   */
+  propertiesOf(inode: InodeId): Promise<ClientProperties | undefined>;
+  /**
    * Sets or removes an extended attribute, or replaces S3 properties, and returns the new status.
    * @throws WeirError `AlreadyExists` if an attribute to "create" exists; `NoData` if one to
    *   "replace" or remove does not; `NotSupported` for an unsupported namespace; `InvalidArgument`

@@ -27,6 +27,7 @@ import { Retry } from "../lib/retry/retry.ts";
 import { permission } from "../rpc/inode-rules/access.ts";
 import type { Caller, FileStatus, Timestamp } from "../rpc/protocol/namespace.ts";
 import { deviceOf, diskBlockBytes, nodeKindOf, type BlockCapacity } from "./attributes.ts";
+import { BackupSaves } from "./backup-saves.ts";
 import type { PathPlace } from "../client/path-names.ts";
 import { timestampAt } from "../rpc/inode-rules/relatime.ts";
 
@@ -68,6 +69,7 @@ interface OpenHandles {
   readonly lost: Set<number>;
   /** Releases that are still committing. A killed process does not wait for its own. */
   readonly closing: Set<Promise<void>>;
+  readonly saves: BackupSaves;
   next: number;
 }
 
@@ -112,7 +114,13 @@ export class PosixOperations {
       caller?: Caller;
       mounted?: FileSystem;
     },
-    open: OpenHandles = { handles: new Map(), lost: new Set(), closing: new Set(), next: 1 },
+    open: OpenHandles = {
+      handles: new Map(),
+      lost: new Set(),
+      closing: new Set(),
+      saves: new BackupSaves(),
+      next: 1,
+    },
   ) {
     this.#fileSystem = fileSystem;
     this.#mounted = options.mounted ?? fileSystem;
@@ -251,6 +259,11 @@ export class PosixOperations {
       keepsContent: true,
       followsTruncation: true,
     });
+    return this.#created({ parent, name }, handle);
+  }
+
+  async #created(place: PathPlace, handle: FileHandle): Promise<number> {
+    await this.#open.saves.replaced(this.#fileSystem, place);
     return this.#enter(handle);
   }
 
@@ -274,7 +287,8 @@ export class PosixOperations {
     };
     for (let retry: Retry | undefined; ; ) {
       try {
-        return this.#enter(await this.#fileSystem.create(parent, name, options));
+        const handle = await this.#fileSystem.create(parent, name, options);
+        return await this.#created({ parent, name }, handle);
       } catch (error) {
         const mayOpen = (flags & flagBits.exclusive) === 0 && hasCode(error, "AlreadyExists");
         retry ??= new Retry(policies.race);
@@ -514,6 +528,8 @@ export class PosixOperations {
       noReplace: (flags & renameFlags.noReplace) !== 0,
       exchange: (flags & renameFlags.exchange) !== 0,
     });
+    this.#open.saves.renamed(source, target);
+    await this.#open.saves.replaced(this.#fileSystem, target);
   }
 
   async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {

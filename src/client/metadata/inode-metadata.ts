@@ -23,6 +23,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { TokenUser } from "../../security/tls/credentials.ts";
+import type { ClientProperties } from "../../lib/object-properties.ts";
 import { callerToMasters, hasChangingGroups } from "../caller.ts";
 import type { Capacity, DirectoryEntry, KeptListing, LookupOptions } from "../file-system.ts";
 import { DirectoryLeases } from "../directory-leases/directory-leases.ts";
@@ -365,6 +366,17 @@ export abstract class InodeMetadata {
     if (hasXattrs !== true) return [];
     const request = { inode, consistency: "linearizable" } as const;
     return (await this.read(masterApi.listXattrs, request)).names;
+  }
+
+  async propertiesOf(inode: InodeId): Promise<ClientProperties | undefined> {
+    const { path } = await this.read(masterApi.pathOf, { inode });
+    const wanted = { follow: false, forReading: true, withProperties: true };
+    const found = await this.read(masterApi.resolve, {
+      path,
+      consistency: "linearizable",
+      ...wanted,
+    });
+    return found.status.inode === inode ? found.properties : undefined;
   }
 
   wasRead(status: FileStatus): void {

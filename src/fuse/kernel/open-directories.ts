@@ -1,7 +1,9 @@
 /**
  * Open directory handles. The masters forget a removed directory at once, but fstat(2) must still
- * work on it, so the last attributes of each open directory are retained.
+ * work on it, so the last attributes of each open directory are retained. So are those of the directories
+ * that this mount has removed last, since one may be a program's working directory.
  */
+import { lru } from "../../lib/collections/lru.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -33,6 +35,7 @@ export class OpenDirectories {
     { opened: Opened; stream: DirectoryStream; saved: SavedDirectory }
   >();
   readonly #byInode = new Map<InodeId, Opened>();
+  readonly #removed = lru<InodeId, FileStatus>(1024);
   readonly #saved: SavedTable<SavedDirectory>;
   readonly #listings: CachedListings;
   #nextHandle = 1;
@@ -107,9 +110,14 @@ export class OpenDirectories {
     if (opened !== undefined) opened.status = status;
   }
 
-  /** Returns the last recorded attributes, or undefined if the directory is not open. */
+  /** Records the last attributes of a directory that this mount has removed. */
+  removed(status: FileStatus): void {
+    this.#removed.set(status.inode, status);
+  }
+
+  /** Returns the last recorded attributes of a directory that is open or was just removed. */
   lastOf(inode: InodeId): FileStatus | undefined {
-    return this.#byInode.get(inode)?.status;
+    return this.#byInode.get(inode)?.status ?? this.#removed.get(inode);
   }
 
   close(handle: number, { isUndelivered = false } = {}): void {

@@ -362,8 +362,7 @@ export class Service {
         await this.#asCaller(header).unlink({ parent: node, name: body.name });
         return done;
       case "rmdir":
-        await this.#asCaller(header).rmdir({ parent: node, name: body.name });
-        return done;
+        return this.#removeDirectory(header, body.name);
       case "rename": {
         if (this.#mayHaveLeft(body.newParent, body)) await this.#keptNodes!.check(body.newParent);
         const from = { parent: node, name: body.name };
@@ -838,6 +837,15 @@ export class Service {
   async #checkAccess(header: Header, requested: number): Promise<void> {
     const { node } = header;
     if (!isControlFile(node)) await this.#squashed?.checkAccess(header, node, requested);
+  }
+
+  async #removeDirectory(header: Header, name: string): Promise<KernelResponse> {
+    const by = this.#asCaller(header);
+    // The kernel has just resolved the name, so this is normally cached. The removal reports any error.
+    const status = await by.files.lookup(header.node, name).catch(() => undefined);
+    await by.rmdir({ parent: header.node, name });
+    if (status !== undefined) this.#directories.removed(status);
+    return done;
   }
 
   async #openDirectory(header: Header): Promise<KernelResponse> {

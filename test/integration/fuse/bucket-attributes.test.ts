@@ -175,11 +175,19 @@ describe("attributes of objects in a bucket [needs: fuse] [needs: s3] [needs: ro
     await drain(at);
   });
 
-  it("keeps headers and tags through append, overwrite and sed -i", async () => {
+  it("keeps headers and tags through append, overwrite and the saves of editors", async () => {
     const object = { Bucket, Key: "page" };
     await s3.putObject({ ...object, Body: "a\n", ContentType: "text/x-own", Tagging: "k=v" });
     const at = await mount();
-    for (const script of ["echo b >>page", "echo c >page", "sed -i s/c/d/ page"]) {
+    for (const script of [
+      "echo b >>page",
+      "echo c >page",
+      "sed -i s/c/d/ page",
+      // Vim, saving twice; Emacs with numbered backups.
+      "for i in 1 2; do mv page page~; echo e >page; sync page; rm page~; done",
+      "mv page page.~1~; echo f >page",
+      "sed -i.bak s/f/g/ page",
+    ]) {
       await sh(at, script);
       await drain(at);
       assert.equal((await s3.headObject(object)).ContentType, "text/x-own", script);
@@ -189,6 +197,9 @@ describe("attributes of objects in a bucket [needs: fuse] [needs: s3] [needs: ro
         script,
       );
     }
+    await sh(at, "mv page page.gz; echo h >page");
+    await drain(at);
+    assert.notEqual((await s3.headObject(object)).ContentType, "text/x-own");
   });
 
   it("keeps the headers of a union's lower layer through sed -i", async () => {

@@ -165,6 +165,10 @@ export class MemoryFileSystem implements FileSystem {
     return [...this.#get(inode).xattrs.keys()].sort();
   }
 
+  async propertiesOf(): Promise<undefined> {
+    return undefined;
+  }
+
   async update(inode: InodeId, change: InodeUpdate): Promise<FileStatus> {
     if (change.kind === "setXattr") return this.#setXattr(inode, change);
     if (change.kind === "removeXattr") return this.#removeXattr(inode, change.name);

@@ -21,12 +21,12 @@ import {
   requireWritable,
 } from "../context/context.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
-import { inodeOf, nextId, statusOf, writebackOpOf } from "../core/queries.ts";
+import { inodeOf, nextId, persistOpOf, statusOf, writebackOpOf } from "../core/queries.ts";
 import { bucketHolding, propertyLimitsOf } from "../mounts/buckets.ts";
 import { queueAttributes } from "./queue.ts";
-import { dequeueOp } from "./queue-rows.ts";
+import { dequeueOp, ufsMayHold } from "./queue-rows.ts";
 import type { BaseVersion } from "../../../rpc/protocol/conflicts.ts";
-import { isPersisted } from "../core/file-states.ts";
+import { draftOf, isPersisted } from "../core/file-states.ts";
 
 /** Returns the change that the inode's object still needs, if any. */
 export function unwrittenProperties(inode: Inode | undefined): ClientProperties | undefined {
@@ -42,14 +42,23 @@ export function setProperties(context: Context, command: CommandOf<"setPropertie
   requireWritable(context, inode);
   const refusal = xattrRefusal(state, caller, inode, { name: "user.s3", isWrite: true });
   if (refusal !== undefined) refuse(refusal.code, refusal.detail);
-  if (inode.kind === "file" && command.properties.headers !== undefined) {
+  const setsHeaders = inode.kind === "file" && command.properties.headers !== undefined;
+  if (setsHeaders && !awaitsFirstUpload(context, inode)) {
     refuse("InvalidArgument", "the headers of a file change only when it is replaced");
   }
   if (isPersisted(inode) && bucketHolding(state, inode)?.readOnly === true) {
     refuse("ReadOnly", "the object is in a read-only layer; copy it onto itself first");
   }
-  queueProperties(context, putProperties(context, inode, command.properties));
+  const changed = putProperties(context, inode, command.properties);
+  if (!setsHeaders) queueProperties(context, changed);
   return { status: statusOf(patchInode(context, inode.id, { ctime: context.wallTime })) };
+}
+
+/** Returns whether a file is new and no upload of it can have started, so that one will carry a change. */
+function awaitsFirstUpload({ state }: Context, file: Inode): boolean {
+  const upload = persistOpOf(state, file);
+  if (upload !== undefined) return upload.mergeable !== undefined;
+  return draftOf(file)?.kind === "new" && !ufsMayHold(file);
 }
 
 /** Validates a change and records it in the inode. Queues nothing. */

@@ -119,7 +119,7 @@ async function startWorker(root: string) {
     ({ id, size, flag, seed }) => {
       const content = Buffer.alloc(size, 4);
       const crc = bufferChecksumOf(content);
-      const request = { blockFile: id, content, crc, sync: flag, isComplete: seed % 2 === 0 };
+      const request = { blockFile: id, content, crc, sync: flag, toDisk: seed % 2 === 0 };
       return call(workerApi.writeBlockFile, request);
     },
     ({ id }) => call(workerApi.leaseBlockFile, { blockFile: id }),

@@ -10,7 +10,7 @@
  *    it, so it may reject a command merely for depending on an earlier one in the batch.
  * 4. A file that cannot be committed in one step falls back to a normal create, write and close.
  */
-import { toWeirError, type WeirError } from "../../lib/errors.ts";
+import { hasCode, toWeirError, type WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
@@ -34,6 +34,8 @@ const maxBatchCommands = 256;
 /** Limit on the extended attribute bytes in a batch. All other parts of a command are small. */
 const maxBatchXattrBytes = 256 * 1024;
 
+type HandleOptions = Pick<CreateOptions, "append" | "followsTruncation" | "writeReplicas">;
+
 export interface OrderedOutcome {
   /** The resulting file status of each committed operation, in order; undefined for `rmdir`. */
   readonly statuses: readonly (FileStatus | undefined)[];
@@ -53,7 +55,7 @@ interface CommitParts {
   readonly inodes: Pick<InodeCommands, "read" | "cacheResult">;
   readonly opens: Pick<OpenFiles, "openCreated" | "createFailed">;
   readonly files: Pick<SharedFiles, "get">;
-  readonly versions: Pick<OwnVersions, "record">;
+  readonly versions: Pick<OwnVersions, "record" | "synced">;
   readonly traffic: ClientTraffic;
 }
 
@@ -130,22 +132,11 @@ export class Commits {
    * Creates the file on the masters, marked as still being written, and returns an open handle.
    * `file.data` has been written to that handle, but not yet flushed.
    */
-  async commitOpen(
-    file: NewFile,
-    options: Pick<CreateOptions, "append" | "followsTruncation" | "writeReplicas"> = {},
-  ): Promise<FileHandle> {
-    const { inodes, opens, files } = this.#parts;
+  async commitOpen(file: NewFile, options: HandleOptions = {}): Promise<FileHandle> {
+    const { opens, files } = this.#parts;
     const { reserved, data, times } = file;
-    const command = { ...this.#createFile(file, undefined), staysOpen: true };
-    const { status, writeId, token, ...at } = await this.#options.session
-      .execute(command, describe(file), { session: reserved.session })
-      .catch((error: unknown) => {
-        opens.createFailed(file.parent, file.name, error);
-        throw error;
-      })
-      .finally(() => this.discard(reserved));
-    inodes.cacheResult(command, status, at);
-    const handle = opens.openCreated({ status, writeId, token }, options);
+    const created = await this.#createOpen(file, undefined).finally(() => this.discard(reserved));
+    const handle = opens.openCreated(created, options);
     if (data.length === 0) return handle;
     try {
       await handle.write(0, data);
@@ -155,6 +146,52 @@ export class Commits {
     }
     files.get(reserved.inode)?.writer?.keepTimes(times);
     return handle;
+  }
+
+  /**
+   * Like `commitOpen`, for a file that is about to be fsynced. One command creates it with its data, if
+   * the workers take that in one message. The caller must still sync the handle.
+   */
+  async commitToSync(
+    file: NewFile,
+    options: HandleOptions & { readonly toDisk: boolean },
+  ): Promise<FileHandle> {
+    const { opens, smallWrites, reservations, versions } = this.#parts;
+    const candidates = await this.#parts.candidates().catch(() => []);
+    const stored = await smallWrites.store(file, candidates, options);
+    if (stored === undefined) return this.commitOpen(file, options);
+    const created = await this.#createOpen(file, stored.content).catch((error: unknown) => {
+      if (hasCode(error, "Stale")) return undefined;
+      reservations.retire(file.reserved);
+      throw error;
+    });
+    if (created === undefined) {
+      smallWrites.pause(file.parent);
+      return this.commitOpen(file, options);
+    }
+    this.discard(file.reserved);
+    this.#noteWritten(file, created.status);
+    if (stored.isOnDisk) versions.synced.set(created.status.inode, created.status.version);
+    return opens.openCreated(created, options);
+  }
+
+  /** Creates the file and acquires its write lease. */
+  async #createOpen(file: NewFile, content: Content) {
+    const { inodes, opens } = this.#parts;
+    const command = { ...this.#createFile(file, content), staysOpen: true };
+    const { status, writeId, token, ...at } = await this.#options.session
+      .execute(command, describe(file), { session: file.reserved.session })
+      .catch((error: unknown) => {
+        opens.createFailed(file.parent, file.name, error);
+        throw error;
+      });
+    inodes.cacheResult(command, status, at);
+    return { status, writeId, token };
+  }
+
+  #noteWritten({ data }: NewFile, { inode, version }: FileStatus): void {
+    this.#parts.traffic.writtenBytes += data.length;
+    this.#parts.versions.record(inode, { from: version - 1, to: version });
   }
 
   /**
@@ -214,8 +251,8 @@ export class Commits {
     }
     if (operation.kind !== "createFile") return operation;
     if (operation.data.length === 0) return this.#createFile(operation, undefined);
-    const content = await this.#parts.smallWrites.store(operation, candidates);
-    return content && this.#createFile(operation, content);
+    const stored = await this.#parts.smallWrites.store(operation, candidates);
+    return stored && this.#createFile(operation, stored.content);
   }
 
   #createFile(file: NewFile, content: Content): CommandOf<"createFile"> {
@@ -265,11 +302,8 @@ export class Commits {
     return operations.map((operation, i) => {
       const { status } = unwrap(results[i]!, describe(operation));
       if ("reserved" in operation) this.discard(operation.reserved);
-      if (operation.kind === "createFile" && operation.data.length > 0) {
-        const { inode, version } = status!;
-        this.#parts.traffic.writtenBytes += operation.data.length;
-        this.#parts.versions.record(inode, { from: version - 1, to: version });
-      }
+      if (operation.kind === "createFile" && operation.data.length > 0)
+        this.#noteWritten(operation, status!);
       this.#parts.inodes.cacheResult(commands[i]!, status, at);
       return status;
     });

@@ -5,7 +5,7 @@
 import { maxPutBytes, maxPutFiles, putTimeoutMs } from "../../blocks/write/put.ts";
 import type { BlockClient, WholeBlockFile } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
-import { crc32 } from "../../lib/codec/crc32.ts";
+import { bufferChecksumOf, checksummed } from "../../lib/codec/chunk-checksums.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode } from "../../lib/errors.ts";
@@ -13,7 +13,7 @@ import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
-import type { ColocatedWorkers } from "../short-circuit/colocated-workers.ts";
+import type { ColocatedWorker, ColocatedWorkers } from "../short-circuit/colocated-workers.ts";
 import type { Workers } from "../workers.ts";
 import { type Candidate, chooseChain } from "../write/placement.ts";
 import type { NewFile } from "./operations.ts";
@@ -24,9 +24,18 @@ const pauseMs = 3000;
 
 export type Content = CommandOf<"createFile">["content"];
 
+/** Where a worker has put a block file. `onDisk` means that it is also synced. */
+type Outcome = "failed" | "stored" | "onDisk";
+
+interface Stored {
+  readonly content: NonNullable<Content>;
+  /** Whether all workers have synced the data in a disk tier. */
+  readonly isOnDisk: boolean;
+}
+
 interface Queued extends WholeBlockFile {
   readonly isLocal: boolean;
-  done(isStored: boolean): void;
+  done(outcome: Outcome): void;
 }
 
 interface SmallWriteOptions {
@@ -55,11 +64,13 @@ export class SmallWrites {
   /**
    * Sends a non-empty file to workers and returns which of them stored it. Returns undefined if the
    * caller must write it through an ordinary file handle instead. Never rejects.
+   * @param options.toDisk Asks co-located workers to sync it to disk at once.
    */
   async store(
     { reserved, parent, data }: NewFile,
     candidates: readonly Candidate[],
-  ): Promise<Content> {
+    { toDisk = false } = {},
+  ): Promise<Stored | undefined> {
     const { blocks, config, clock } = this.#options;
     const { writeReplicas, strictWriteReplicas, placement } = config;
     const isPaused = (untilMs = -Infinity) => untilMs > clock.monotonicMs();
@@ -77,12 +88,18 @@ export class SmallWrites {
     if (holders.some((each) => isPaused(this.#pausedWorkers.get(each)))) return undefined;
     const isLocal = (id: WorkerId) =>
       candidates.some((each) => each.shared && each.worker.id === id);
-    const stored = await Promise.all(
-      holders.map((each) => this.#put(each, { blockFile: reserved, bytes: data }, isLocal(each))),
+    // The checksum is computed once for all replicas.
+    const file = { blockFile: reserved, bytes: checksummed(data) };
+    const outcomes = await Promise.all(
+      holders.map(async (each) => {
+        // An fsync bypasses the queue, so that other files do not wait for the disk.
+        const synced = toDisk && isLocal(each) ? await this.#putSynced(each, file) : undefined;
+        return synced ?? this.#put(each, file, isLocal(each));
+      }),
     );
-    return stored.includes(false)
-      ? undefined
-      : { size: data.length, holders, wanted: writeReplicas };
+    if (outcomes.includes("failed")) return undefined;
+    const isOnDisk = outcomes.every((each) => each === "onDisk");
+    return { content: { size: data.length, holders, wanted: writeReplicas }, isOnDisk };
   }
 
   /**
@@ -93,7 +110,7 @@ export class SmallWrites {
     this.#pausedDirectories.set(directory, this.#options.clock.monotonicMs() + pauseMs);
   }
 
-  #put(worker: WorkerId, { blockFile, bytes }: WholeBlockFile, isLocal: boolean): Promise<boolean> {
+  #put(worker: WorkerId, { blockFile, bytes }: WholeBlockFile, isLocal: boolean): Promise<Outcome> {
     return new Promise((done) => {
       const queue = this.#queues.get(worker);
       if (queue === undefined) void this.#drain(worker, [{ blockFile, bytes, isLocal, done }]);
@@ -102,41 +119,64 @@ export class SmallWrites {
   }
 
   async #drain(worker: WorkerId, queue: Queued[]): Promise<void> {
-    const { blocks, reservations, workers, clock, logger } = this.#options;
+    const { blocks, reservations } = this.#options;
     this.#queues.set(worker, queue);
     try {
       while (queue.length > 0) {
-        if (queue[0]!.isLocal && (await this.#putLocally(worker, queue))) continue;
+        // A file that would be alone in its message saves two passes through NATS.
+        const isAlone = () => leadingMessage(queue).length === 1;
+        const shared = queue[0]!.isLocal ? await this.#colocated(worker) : undefined;
+        if (shared && isAlone() && (await putLocally(shared, queue[0]!, false))) {
+          queue.shift()!.done("stored");
+          continue;
+        }
         const token = await reservations.token(queue[0]!.blockFile.writeId);
         const files = leadingMessage(queue);
         await blocks.putWhole!(worker, { files, token });
-        for (const each of queue.splice(0, files.length)) each.done(true);
+        for (const each of queue.splice(0, files.length)) each.done("stored");
       }
     } catch (error) {
-      logger.debug({ worker, error: String(error) }, "small write failed; using streams");
-      this.#pausedWorkers.set(worker, clock.monotonicMs() + pauseMs);
-      if (hasCode(error, "Unavailable", "DeadlineExceeded"))
-        await workers.distrustUnresponsive([worker]);
+      await this.#onFailure(worker, error);
     }
     this.#queues.delete(worker);
-    for (const each of queue) each.done(false);
+    for (const each of queue) each.done("failed");
   }
 
-  /**
-   * Sends a file that would be alone in its message over a co-located worker's control connection,
-   * which saves two passes through NATS. Returns false if the file is still queued.
-   */
-  async #putLocally(worker: WorkerId, queue: Queued[]): Promise<boolean> {
-    const shared = await this.#options.sharing.prove(worker);
-    if (shared === undefined || shared.isInContainer) return false;
-    if (leadingMessage(queue).length > 1) return false;
-    const { blockFile, bytes } = queue[0]!;
-    const request = { blockFile, content: bytes, crc: crc32(bytes), sync: false, isComplete: true };
-    const limits = { deadlineMs: putTimeoutMs };
-    const { isWritten } = await shared.connection.call(workerApi.writeBlockFile, request, limits);
-    if (isWritten) queue.shift()!.done(true);
-    return isWritten;
+  /** Returns undefined if the file must go over NATS. Never rejects. */
+  async #putSynced(worker: WorkerId, file: WholeBlockFile): Promise<Outcome | undefined> {
+    try {
+      const shared = await this.#colocated(worker);
+      return shared && (await putLocally(shared, file, true));
+    } catch (error) {
+      await this.#onFailure(worker, error);
+      return "failed";
+    }
   }
+
+  async #colocated(worker: WorkerId): Promise<ColocatedWorker | undefined> {
+    const shared = await this.#options.sharing.prove(worker);
+    return shared?.isInContainer === false ? shared : undefined;
+  }
+
+  async #onFailure(worker: WorkerId, error: unknown): Promise<void> {
+    const { workers, clock, logger } = this.#options;
+    logger.debug({ worker, error: String(error) }, "small write failed; using streams");
+    this.#pausedWorkers.set(worker, clock.monotonicMs() + pauseMs);
+    if (hasCode(error, "Unavailable", "DeadlineExceeded"))
+      await workers.distrustUnresponsive([worker]);
+  }
+}
+
+/** Sends a file over a co-located worker's control connection. Returns undefined if that refuses. */
+async function putLocally(
+  { connection }: ColocatedWorker,
+  { blockFile, bytes }: WholeBlockFile,
+  toDisk: boolean,
+): Promise<Outcome | undefined> {
+  const request = { blockFile, content: bytes, crc: bufferChecksumOf(bytes), sync: toDisk, toDisk };
+  const limits = { deadlineMs: putTimeoutMs };
+  const { isWritten, isOnDisk } = await connection.call(workerApi.writeBlockFile, request, limits);
+  return isOnDisk === true ? "onDisk" : isWritten ? "stored" : undefined;
 }
 
 /**

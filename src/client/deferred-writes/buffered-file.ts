@@ -14,6 +14,7 @@ import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import { timeOfChange } from "../../rpc/inode-rules/change-times.ts";
 import { timestampAt } from "../../rpc/inode-rules/relatime.ts";
 import { maxXattrNameBytes, namespaceOf } from "../../rpc/inode-rules/xattr.ts";
+import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { maxNewFileChanges, type NewFileChange } from "../../rpc/protocol/reserved-inodes.ts";
 import type { NewFile, ReservedInode } from "../commit/operations.ts";
@@ -133,8 +134,9 @@ export class BufferedFile {
    * - `draft`: creates it as still being written, and moves the data to a normal handle,
    *   uncommitted.
    * - `visible`: like `draft`, but also commits the data so far, so that other clients can read it.
+   * - `synced`: creates it with its data, which is not empty, and keeps it open for an fsync.
    */
-  commit(as: "finished" | "draft" | "visible"): void {
+  commit(as: "finished" | "draft" | "visible" | "synced"): void {
     if (!this.#host.buffering.delete(this)) return;
     this.#cancelTimer();
     const { client, reserved, options, effects } = this.creation;
@@ -155,12 +157,17 @@ export class BufferedFile {
       times: { atime, mtime, ctime },
       seenAt: effects.statuses[0]!.ctime,
     };
-    if (as === "finished" && size > 0) this.#setStatus({ ...this.status, version: version + 1 });
+    if ((as === "finished" || as === "synced") && size > 0)
+      this.#setStatus({ ...this.status, version: version + 1 });
     const commitOpen = async () => {
       this.handle = await client.commits.commitOpen(operation, options);
       if (as === "visible") await client.commits.commitWrites(reserved.inode);
     };
-    const commitAlone = as === "finished" ? undefined : commitOpen;
+    const commitToSync = async () => {
+      const toDisk = !isMemoryOnly(this.status);
+      this.handle = await client.commits.commitToSync(operation, { ...options, toDisk });
+    };
+    const commitAlone = as === "finished" ? undefined : as === "synced" ? commitToSync : commitOpen;
     this.#host.queue.push({
       client,
       operation,

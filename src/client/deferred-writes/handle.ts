@@ -123,6 +123,7 @@ export class DeferredHandle implements FileHandle {
   }
 
   async sync(): Promise<void> {
+    if (this.#file !== undefined && this.#file.status.size > 0) this.#file.commit("synced");
     await (await this.#committed("queue")).sync();
     this.#pending.report(this.#inode);
   }

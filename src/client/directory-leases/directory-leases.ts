@@ -202,6 +202,15 @@ export class DirectoryLeases {
   }
 
   /**
+   * Returns the status for an open that only writes, or undefined if it must go to the masters. The
+   * caller must hold the write lease of `version`. The directory's lease covers the name and the rights.
+   */
+  openToWrite({ inode, version }: FileStatus): FileStatus | undefined {
+    const status = this.#options.cache.leased(inode)?.status;
+    return status?.version === version && this.#may(status, permission.write) ? status : undefined;
+  }
+
+  /**
    * Remembers the parent of a small file that was looked up on the masters, so that a later open of
    * the file knows which directory to lease.
    */

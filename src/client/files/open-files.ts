@@ -2,8 +2,8 @@
  * Creates, opens and truncates files for one caller, and passes remote changes to open files.
  *
  * Invariant: an open contacts the masters, for close-to-open consistency and the permission check,
- * unless it only reads a file that a directory lease covers, or its caller has just done so
- * (`resolved`).
+ * unless its caller has just done so (`resolved`), or a directory lease covers the file and the open
+ * only reads it, or only writes it under a spare write lease.
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -297,6 +297,11 @@ export class OpenFiles {
     const { leases } = this.#inodes;
     if (leases !== undefined && needed === permission.read && !options.write) {
       const leased = await leases.open(inode, this.#inodes.layouts);
+      if (leased !== undefined) return leased;
+    }
+    const spare = this.#host.writes.spares?.statusOf(inode);
+    if (spare !== undefined && needed === permission.write && options.truncate !== true) {
+      const leased = leases?.openToWrite(spare);
       if (leased !== undefined) return leased;
     }
     if (!options.read || options.truncate === true) return this.#inodes.fetchStatus(inode, asks);

@@ -83,7 +83,7 @@ export class BlockFileOpener {
   }
 
   /**
-   * Writes a small block file with one RPC per worker. Returns undefined if more data may follow or
+   * Writes a small block file with one RPC per worker. Returns undefined if more data must follow or
    * the first worker does not accept such writes.
    * @throws WeirError `Unavailable`, or the first worker's error
    */
@@ -94,31 +94,42 @@ export class BlockFileOpener {
   ): Promise<BlockFileWriter | undefined> {
     const { whole, signal } = options;
     if (whole === undefined || worker === undefined) return undefined;
-    const shared = await this.#parts.sharing.prove(worker);
-    if (shared === undefined || shared.isInContainer || this.#refusing.has(shared))
-      return undefined;
-    const [, further] = await Promise.all([
+    const shared = await this.#accepting(worker);
+    if (shared === undefined) return undefined;
+    // A stream that stays open reaches a remote worker in fewer round trips than a new one.
+    for (const other of whole.isOptional === true ? others : [])
+      if ((await this.#accepting(other)) === undefined) return undefined;
+    const [isOnDisk, further] = await Promise.all([
       this.#handOver(shared, blockFile, whole, signal),
-      others.length === 0 ? [] : this.#writeOthers(others, blockFile, { ...options, whole }),
+      others.length === 0 ? undefined : this.#writeOthers(others, blockFile, { ...options, whole }),
     ]);
-    return new WholeBlockFile([worker, ...further], whole);
+    const isAllOnDisk = isOnDisk && (further === undefined || isWholeOnDisk(further));
+    return new WholeBlockFile([worker, ...(further?.workers ?? [])], whole, isAllOnDisk);
   }
 
+  /** Returns the connection to a worker that accepts a block file in one RPC. */
+  async #accepting(worker: WorkerId): Promise<ColocatedWorker | undefined> {
+    const shared = await this.#parts.sharing.prove(worker);
+    return shared?.isInContainer === false && !this.#refusing.has(shared) ? shared : undefined;
+  }
+
+  /** Returns whether the worker has synced the block file in a disk tier. */
   async #handOver(
     shared: ColocatedWorker,
     { inode, writeId }: BlockFileId,
-    { content, sync }: WholeContent,
+    { content, sync, toDisk }: WholeContent,
     signal: AbortSignal,
-  ): Promise<void> {
+  ): Promise<boolean> {
     const request = {
       blockFile: { inode, writeId },
       content,
       crc: bufferChecksumOf(content),
       sync,
+      toDisk,
     };
     const limits = { deadlineMs: wholeTimeoutMs, signal };
-    const { isWritten } = await shared.connection.call(workerApi.writeBlockFile, request, limits);
-    if (isWritten) return;
+    const response = await shared.connection.call(workerApi.writeBlockFile, request, limits);
+    if (response.isWritten) return response.isOnDisk === true;
     // Falling back to streaming is unsafe here, because other workers may already have stored this
     // block file. Fail instead, so that the caller retries with a new one.
     this.#refusing.add(shared);
@@ -129,27 +140,27 @@ export class BlockFileOpener {
     );
   }
 
-  /** Writes to the downstream workers and returns those that succeeded. */
+  /** Writes to the downstream workers. Returns the closed writer, unless all of them failed. */
   async #writeOthers(
     chain: readonly WorkerId[],
     blockFile: BlockFileId,
     options: OpeningOptions & { readonly whole: WholeContent },
-  ): Promise<readonly WorkerId[]> {
+  ): Promise<BlockFileWriter | undefined> {
     const writer = await this.#openOthers(chain, blockFile, options);
     const { content, sync } = options.whole;
-    if (writer === undefined || writer.length === content.length) return writer?.workers ?? [];
+    if (writer === undefined || writer.length === content.length) return writer;
     try {
       await writer.write(content);
       await writer.flush({ sync });
       await writer.close({ keep: true });
-      return writer.workers;
+      return writer;
     } catch (error) {
       this.#parts.logger.debug(
         { chain, error: String(error) },
         "downstream workers are unavailable",
       );
       await writer.abort().catch(() => undefined);
-      return [];
+      return undefined;
     }
   }
 
@@ -236,21 +247,33 @@ export class BlockFileOpener {
   }
 }
 
-/** The complete content of a block file. `sync` requests an fsync on disk tiers. */
+/** The complete content of a block file. */
 export interface WholeContent {
   readonly content: Uint8Array;
+  /** Requests an fsync on disk tiers. */
   readonly sync: boolean;
+  /** Prefers a disk tier to memory. */
+  readonly toDisk?: boolean;
+  /** The caller has more to write, but can do that in another block file. */
+  readonly isOptional?: boolean;
+}
+
+/** Returns whether the block file was stored in one RPC, and synced to disk by all its workers. */
+export function isWholeOnDisk(writer: BlockFileWriter): boolean {
+  return writer instanceof WholeBlockFile && writer.isOnDisk;
 }
 
 /**
  * Stands in for the writer of a small block file that a single RPC has already written and closed.
  * It rejects further data, and flushing or closing it does nothing.
  */
-class WholeBlockFile implements BlockFileWriter {
+export class WholeBlockFile implements BlockFileWriter {
   readonly workers: readonly WorkerId[];
   readonly length: number;
+  readonly isOnDisk: boolean;
 
-  constructor(workers: readonly WorkerId[], { content }: WholeContent) {
+  constructor(workers: readonly WorkerId[], { content }: WholeContent, isOnDisk: boolean) {
+    this.isOnDisk = isOnDisk;
     this.workers = workers;
     this.length = content.length;
   }

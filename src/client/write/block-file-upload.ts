@@ -17,7 +17,7 @@ import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
 import { extentsOf, type Piece } from "./pending-extents.ts";
-import type { WholeContent } from "./block-file-opener.ts";
+import { isWholeOnDisk, WholeBlockFile, type WholeContent } from "./block-file-opener.ts";
 import type { WriteLease } from "./lease.ts";
 import type { WriteLog } from "./log.ts";
 import { maxUnsentBytes, WriteFlowControl } from "./flow-control.ts";
@@ -77,6 +77,8 @@ interface Flush {
   readonly sync: boolean;
   /** Whether this is the last commit to the block file. */
   readonly isLast: boolean;
+  /** Whether a new block file may end with this commit although more writes follow; see `isWhole`. */
+  readonly mayBeWhole?: boolean;
 }
 
 /** Each attempt sends all uncommitted data again, so the pause grows longer than usual. */
@@ -175,6 +177,11 @@ export class BlockFileUpload {
     return this.#hasUnsyncedSealed || this.#blockFile?.unsynced === true;
   }
 
+  /** Whether the block file was stored with one request, so that nothing can be appended to it. */
+  get isWhole(): boolean {
+    return this.#blockFile?.writer instanceof WholeBlockFile;
+  }
+
   /** Records that the block files closed earlier are all on disk or no longer needed. */
   markSealedSynced(): void {
     this.#hasUnsyncedSealed = false;
@@ -243,10 +250,10 @@ export class BlockFileUpload {
           const [first] = chunks;
           if (first === undefined) break;
           const isWhole =
-            flush?.isLast === true &&
+            (flush?.isLast === true || flush?.mayBeWhole === true) &&
             this.#sent + first.length === to &&
             first.length <= wholeBytes;
-          const whole = isWhole ? { content: first, sync: flush.sync } : undefined;
+          const whole = isWhole ? this.#wholeOf(first, flush) : undefined;
           const { writer, base } = (this.#blockFile ??= await this.#open(
             { retry, endMs, wait },
             whole,
@@ -285,6 +292,10 @@ export class BlockFileUpload {
         await this.#replace(lastError, { retry, endMs, wait });
       }
     }
+  }
+
+  #wholeOf(content: Uint8Array, { sync, isLast }: Flush): WholeContent {
+    return { content, sync, toDisk: sync && !this.#isMemoryOnly(), isOptional: !isLast };
   }
 
   /**
@@ -427,7 +438,8 @@ export class BlockFileUpload {
   /** Moves a synced block file out of memory tiers. Returns false if no replica is on disk. */
   async #makeDurable(blockFile: BlockFile): Promise<boolean> {
     const { writer, onDisk = [] } = blockFile;
-    if (this.#isMemoryOnly() || writer.workers.some((each) => onDisk.includes(each))) return true;
+    if (this.#isMemoryOnly() || isWholeOnDisk(writer)) return true;
+    if (writer.workers.some((each) => onDisk.includes(each))) return true;
     const { writeId, token } = this.#lease.held!;
     const id = { inode: this.#blockFileInode, writeId };
     blockFile.onDisk = await this.#targets.moveToDisk(id, writer.length, writer.workers, token);
@@ -462,7 +474,7 @@ export class BlockFileUpload {
     const length = this.#published - base;
     if (length >= this.#targets.budget.blockFileBytes({ isFirst: this.#isFirst }))
       this.#isFirst = false;
-    else if (!isSpilled && length < Math.max(minSealBytes, max)) return;
+    else if (!isSpilled && !this.isWhole && length < Math.max(minSealBytes, max)) return;
     this.#seal();
   }
 

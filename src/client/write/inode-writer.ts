@@ -683,13 +683,14 @@ export class InodeWriter {
       const sync = options.sync || this.#staysDurable(options);
       const spills = sync && this.#spills && !this.#syncsLater;
       const endsDraft = options.endDraft === "complete" && this.draft.kind !== undefined;
-      const leasesAgain = release && options.mayReopen === true && this.#lease.isRepeated;
+      const wantsSpare = release && options.mayReopen === true && this.#lease.isRepeated;
+      const mayBeWhole = options.sync && !this.#syncsEveryCommit && !this.#isLogging(batch);
       const common = { size, mtime, release, ...(endsDraft && { endsDraft }) };
       const { status, writeId, token, ...at } = nothing
         ? await this.#sendCommit({ ...common, extents: [], holders: [] })
         : await this.#upload.publish(
             batch.pieces,
-            { to: target, sync, spills, isLast: release },
+            { to: target, sync, spills, isLast: release, mayBeWhole },
             (extents, holders, sealOnly) =>
               this.#sendCommit({
                 ...common,
@@ -698,9 +699,10 @@ export class InodeWriter {
                 holders,
                 wanted: this.#writeReplicas,
                 ...(sealOnly && { sealOnly }),
-                ...(leasesAgain && { leasesAgain }),
+                ...((release ? wantsSpare : this.#upload.isWhole) && { leasesAgain: true }),
               }),
           );
+      if (!release && writeId !== undefined) this.#lease.continueAs({ session, writeId, token });
       this.#committing = undefined;
       if (this.#mtime === mtime && !this.dirty) this.#mtime = undefined;
       const isTrimmed = this.#pending.pieces.some(({ logOffset }) => logOffset < target);
@@ -719,10 +721,22 @@ export class InodeWriter {
         this.#targets.spares?.ended(this.#inode, next);
         this.#lease.ended();
         this.#upload.end();
-      } else this.#upload.sealIfLong(fresh.size);
+      } else if (writeId === undefined) this.#upload.sealIfLong(fresh.size);
+      else this.#upload.end();
     } finally {
       this.#ending = false;
     }
+  }
+
+  /**
+   * Returns whether the writes only append to a file that has been synced before. Otherwise a small
+   * fsync gets a block file of its own, which a worker stores in a pack much faster than it can sync a
+   * growing one. A database overwrites the same pages again, and its journal is soon removed. But a log
+   * would keep an extent and a block file for every record.
+   */
+  #isLogging({ pieces }: PendingExtents): boolean {
+    const isAppend = pieces.every(({ fileOffset }) => fileOffset >= this.#status.size);
+    return isAppend && this.#targets.synced.has(this.#inode);
   }
 
   /**

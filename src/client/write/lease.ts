@@ -160,10 +160,19 @@ export class WriteLease {
     const { session } = this.#held!;
     const operation = `Cannot continue writing inode ${this.#inode}`;
     const { writeId, token } = await this.#exchange(this.#held!, operation);
+    this.continueAs({ session, writeId, token });
+  }
+
+  /**
+   * Adopts the lease that has replaced this one.
+   * @throws WeirError `LeaseLost` if `abort` was called meanwhile. The new lease is then released too.
+   */
+  continueAs(next: Lease): void {
     const isAborted = this.#held === undefined;
-    this.#held = { session, writeId, token };
+    this.#held = next;
     if (!isAborted) return;
     this.abort();
+    const operation = `Cannot continue writing inode ${this.#inode}`;
     throw new WeirError("LeaseLost", `${operation}: the lease has ended`);
   }
 

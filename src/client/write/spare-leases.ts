@@ -56,6 +56,13 @@ export class SpareLeases {
     this.#spares.set(inode, { lease: next, stop });
   }
 
+  /** Returns the file's status if it has a spare lease, under which nobody else can have written. */
+  statusOf(inode: InodeId): FileStatus | undefined {
+    const lease = this.#spares.get(inode)?.lease;
+    const isValid = lease?.session === this.#parts.session.current && this.isWorthwhile(inode);
+    return isValid ? lease?.status : undefined;
+  }
+
   /** Hands the file's spare lease, if any, to the caller, who must release it. */
   claim(inode: InodeId, session: SessionId | undefined): SpareLease | undefined {
     const isFresh = this.isWorthwhile(inode);

@@ -344,7 +344,10 @@ export const clientCommands = {
     sealOnly: appended(boolean),
     /** Also completes the session's draft, as `endDraft` would. */
     endsDraft: appended(boolean),
-    /** With `release`, acquires the next lease unless somebody waits for it, and returns its id. */
+    /**
+     * Acquires the next lease unless somebody waits for it, and returns its id. Without `release`, it
+     * replaces the present lease, and no write-back is queued.
+     */
     leasesAgain: appended(boolean),
   }),
   releaseLease: returning(["status"], {

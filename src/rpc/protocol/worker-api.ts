@@ -249,7 +249,8 @@ export const workerApi = {
     struct({}),
   ),
   /**
-   * Writes a small block file in one call. `isWritten` is false unless the client is co-located.
+   * Writes a small, complete block file in one call. `isWritten` is false unless the client is
+   * co-located. `isOnDisk` means that it is synced in a disk tier.
    */
   writeBlockFile: method(
     "writeBlockFile",
@@ -258,10 +259,10 @@ export const workerApi = {
       content: bytes,
       crc: unsigned(),
       sync: boolean,
-      /** Whether the file is complete, so that it can go into a pack. Ignored with `sync`. */
-      isComplete: appended(boolean),
+      /** With `sync`, stores it in a disk tier if one has space. */
+      toDisk: appended(boolean),
     }),
-    struct({ isWritten: boolean }),
+    struct({ isWritten: boolean, isOnDisk: appended(boolean) }),
   ),
   /** Ends a short-circuit write. Keeps the flushed data if `keep`, and otherwise deletes it. */
   endBlockFile: method("endBlockFile", struct({ writer, keep: boolean }), struct({})),

@@ -82,6 +82,11 @@ interface Batches {
   callCount: number;
 }
 
+interface SharedFile {
+  readonly opening: Promise<TierFile>;
+  callCount: number;
+}
+
 /** A record's block file: its id, or its row in the block file index, which takes less memory. */
 export type Owner = BlockFileId | number;
 
@@ -99,7 +104,7 @@ export class Pack {
   #hasFailedSync = false;
   /** Exists only during calls, because a worker can have millions of packs. */
   #batches: Batches | undefined;
-  #memoryFile: Promise<TierFile> | undefined;
+  #file: SharedFile | undefined;
 
   /**
    * Pass `fileBytes` to open an existing pack file. All its data counts as garbage until `adopt`
@@ -262,35 +267,45 @@ export class Pack {
   }
 
   /**
-   * Shares one descriptor until the event loop turns, so that a record's data and slot take one
-   * open, and the response does not wait for the close. Writes to memory never span a turn.
+   * Shares one descriptor until the event loop turns without a call in flight. A record's data, slot
+   * and fsyncs then take one open, and the response does not wait for the close.
    */
-  #openForTurn(open: () => Promise<TierFile>): Promise<TierFile> {
-    if (this.#memoryFile !== undefined) return this.#memoryFile;
-    const opening = (this.#memoryFile = open());
-    setImmediate(() => {
-      this.#memoryFile = undefined;
-      // The writer has reported a failed open, and closing a file in memory cannot lose data.
-      opening.then((file) => file.close()).catch(() => undefined);
-    });
-    return opening;
-  }
-
   async #withFile(change: (file: TierFile) => Promise<void>): Promise<void> {
     const { directory } = this.#packs;
+    const shared = (this.#file ??= {
+      opening: directory.openForPieces(this.path, this.#exists ? "r+" : "w+"),
+      callCount: 0,
+    });
+    shared.callCount += 1;
     try {
-      const open = () => directory.openForPieces(this.path, this.#exists ? "r+" : "w+");
-      const file = await (directory.persistent ? open() : this.#openForTurn(open));
+      const file = await shared.opening;
       this.#exists = true;
-      try {
-        await change(file);
-      } finally {
-        if (directory.persistent) await file.close();
-      }
+      await change(file);
     } catch (error) {
-      this.seal();
-      directory.noteError(error, "write");
+      // A retry must not get a failed open, or the descriptor of a disk that has since been replaced.
+      if (this.#file === shared) this.#file = undefined;
+      this.#fail(error);
       throw error;
+    } finally {
+      setImmediate(() => {
+        if (--shared.callCount === 0) void this.#close(shared);
+      });
     }
+  }
+
+  async #close(shared: SharedFile): Promise<void> {
+    if (this.#file === shared) this.#file = undefined;
+    // A failed open has been reported to its callers.
+    const file = await shared.opening.catch(() => undefined);
+    await file?.close().catch((error: unknown) => {
+      // This may be the only report of a failed write, which a later fsync would not repeat.
+      this.#hasFailedSync = true;
+      this.#fail(error);
+    });
+  }
+
+  #fail(error: unknown): void {
+    this.seal();
+    this.#packs.directory.noteError(error, "write");
   }
 }

@@ -83,26 +83,14 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
   });
 
   server.handle(workerApi.writeBlockFile, async (request, { connection }) => {
-    const { blockFile, content, crc, sync } = request;
+    const { blockFile, content, crc, sync, toDisk = false } = request;
     if ((shared(connection.id)?.size ?? 0) === 0) return { isWritten: false };
     if (bufferChecksumOf(checksummed(content)) !== crc) {
       const operation = `Cannot write block file "${blockFileName(blockFile)}"`;
       throw new WeirError("Corrupt", `${operation}: checksum mismatch`);
     }
-    if (request.isComplete === true && !sync) {
-      await writers.put(blockFile, content);
-      return { isWritten: true };
-    }
-    const sink = await writers.open(blockFile, { resumeAt: 0 });
-    try {
-      await sink.append(content);
-      await sink.flush({ sync });
-      await sink.close({ keep: true });
-    } catch (error) {
-      await sink.abort();
-      throw error;
-    }
-    return { isWritten: true };
+    const isOnDisk = await writers.put(blockFile, content, { sync, toDisk });
+    return isOnDisk ? { isWritten: true, isOnDisk } : { isWritten: true };
   });
 
   server.handle(workerApi.endBlockFile, async ({ writer, keep }, context) => {

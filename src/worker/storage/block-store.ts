@@ -57,6 +57,13 @@ export interface BlockStoreOptions {
 
 /** Deletions that `dropCache` starts before it waits for them. */
 const dropsAtOnce = 1000;
+interface PutOptions extends Pick<NewBlockFile, "loaded" | "isSecondCopy"> {
+  /** Fsyncs the block file if it is in a disk tier. */
+  readonly sync?: boolean;
+  /** Prefers a disk tier to memory. */
+  readonly toDisk?: boolean;
+}
+
 /** How long the store counts as full after it has refused a write. */
 const fullForMs = 3000;
 
@@ -379,19 +386,21 @@ export class BlockStore {
   }
 
   /**
-   * Stores a block file of one block, in a pack if it is small, without fsync. It is clean if it was
-   * `loaded` from a UFS, and dirty otherwise. Returns false and stores nothing if the write fails.
+   * Stores a block file of one block, in a pack if it is small. It is clean if it was `loaded` from
+   * a UFS, and dirty otherwise. Returns false and stores nothing if the write fails.
    * @throws WeirError `NoSpace`; `AlreadyExists`
    */
   put(
     id: BlockFileId,
     bytes: Uint8Array,
-    options: Pick<NewBlockFile, "loaded" | "isSecondCopy">,
+    { sync = false, toDisk = false, ...options }: PutOptions,
   ): Promise<boolean> {
     return this.#afterRemovals(id, async () => {
+      const tier = toDisk ? this.placement.diskFor(bytes.length) : undefined;
       const blockFile = this.#create(id, {
         dirty: !options.loaded,
         bytes: bytes.length,
+        ...(tier && { tier }),
         ...options,
       });
       if (bytes.length <= maxPackedBytes) {
@@ -399,8 +408,8 @@ export class BlockStore {
       }
       try {
         await this.placement.exclusively(blockFile, async () => {
-          await writeWhole(blockFile, bytes, { sync: false });
-          await this.publish(blockFile, new Map([[0, blockOf(bytes)]]), { sync: false });
+          await writeWhole(blockFile, bytes, { sync });
+          await this.publish(blockFile, new Map([[0, blockOf(bytes)]]), { sync });
         });
         return true;
       } catch (error) {

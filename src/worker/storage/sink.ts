@@ -88,20 +88,22 @@ export class BlockFileWriters {
   }
 
   /**
-   * Stores a complete, unpersisted block file in one call, without fsync. Small block files go into
-   * a shared pack file, where concurrent calls are combined into one write. Idempotent. `bytes`
-   * must not change until the call ends.
+   * Stores a complete, unpersisted block file in one call. Small block files go into a shared pack
+   * file, where concurrent calls are combined into one write. Idempotent. `bytes` must not change
+   * until the call ends. Returns whether the block file is now synced in a disk tier.
+   * @param options.toDisk Prefers a disk tier to memory.
    * @throws WeirError `InvalidArgument` if it exists with other content; `NoSpace`; `Unavailable`
    */
-  put(id: BlockFileId, bytes: Uint8Array): Promise<void> {
+  put(id: BlockFileId, bytes: Uint8Array, { sync = false, toDisk = false } = {}): Promise<boolean> {
+    const isOnDisk = () => sync && this.#blockStore.peek(id)?.directory.persistent === true;
     return this.#serialized(blockFileName(id), async () => {
       const found = await this.#blockStore.lookUp(id);
       const isRepeated = found !== undefined && hasContent(found, bytes);
-      if (isRepeated && found.dirty && found.writers === 0) return;
+      if (isRepeated && found.dirty && found.writers === 0 && !sync) return false;
       const mayPack = !found && !this.#isStopping && this.#blockStore.isPackable(bytes.length);
-      if (mayPack && (await this.#blockStore.put(id, bytes, { loaded: false }))) {
+      if (mayPack && (await this.#blockStore.put(id, bytes, { loaded: false, sync, toDisk }))) {
         this.#writtenBytes += bytes.length;
-        return;
+        return isOnDisk();
       }
       // Fall back to a normal writer, which can also move the block file to another disk if one is
       // full.
@@ -110,8 +112,10 @@ export class BlockFileWriters {
         // On a retried call the data is already stored, but may have been marked clean since. Force
         // a sync to save that it is dirty again, because a flush without sync does nothing when
         // there is no new data.
-        await (isRepeated ? sink.flush({ sync: true }) : sink.append(bytes));
+        if (!isRepeated) await sink.append(bytes);
+        if (isRepeated || sync) await sink.flush({ sync: true });
         await sink.close({ keep: true });
+        return isOnDisk();
       } finally {
         await sink.abort();
       }

@@ -60,6 +60,15 @@ export class Placement {
     return await this.#moveToFirst(this.#disks, blockFile, { bytes, isLazy: true });
   }
 
+  /** Returns the fastest disk tier with space for `bytes` of dirty data, evicting cache if needed. */
+  diskFor(bytes: number): Tier | undefined {
+    return this.#disks.find(
+      (tier) =>
+        this.#options.space.make(tier, bytes, true) &&
+        (tier.directoryFor()?.freeBytes ?? 0) >= bytes,
+    );
+  }
+
   get #disks(): readonly Tier[] {
     return this.#options.tiers.filter(({ medium }) => medium !== "MEM");
   }

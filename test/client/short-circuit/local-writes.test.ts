@@ -172,7 +172,8 @@ describe("a short-circuit write", () => {
     assert.ok((await read(content.length)).equals(content));
     assert.equal((await blockStore.lookUp(id))?.writers, 0);
     // The block file id cannot be reused.
-    await assert.rejects(opener.openBlockFile([here], id, options), { code: "InvalidArgument" });
+    const changed = { ...options, whole: { content: randomBytes(5000), sync: true } };
+    await assert.rejects(opener.openBlockFile([here], id, changed), { code: "InvalidArgument" });
     const other = await opener.openBlockFile([there], id, options);
     assert.equal(other.length, 0);
     const both = blockFileOf(9);
@@ -187,7 +188,7 @@ describe("a short-circuit write", () => {
 
   describe("of a small new file", () => {
     const content = randomBytes(5000);
-    const request = { blockFile: id, content, crc: crc32(content), sync: false, isComplete: true };
+    const request = { blockFile: id, content, crc: crc32(content), sync: false };
     const put = (change = {}) =>
       client.call(workerApi.writeBlockFile, { ...request, ...change }, { deadlineMs: 5000 });
     /** The worker and the number of files of each message over NATS. */
@@ -217,7 +218,8 @@ describe("a short-circuit write", () => {
         shared: each === here,
         distrusted: false,
       }));
-      return (await writes.store({ reserved, parent: 1, data } as NewFile, candidates))?.holders;
+      return (await writes.store({ reserved, parent: 1, data } as NewFile, candidates))?.content
+        .holders;
     }
 
     for (const size of [1, maxPutBytes]) {
@@ -263,7 +265,7 @@ describe("a short-circuit write", () => {
       const other = randomBytes(content.length);
       await assert.rejects(put({ content: other }), { code: "Corrupt" });
       assert.equal(blockStore.count, 0);
-      for (let i = 0; i < 2; i++) assert.deepEqual(await put(), { isWritten: true });
+      for (let i = 0; i < 2; i++) assert.equal((await put()).isWritten, true);
       await assert.rejects(put({ content: other, crc: crc32(other) }), { code: "InvalidArgument" });
       assert.deepEqual(await read(content.length), content);
     });

@@ -6,6 +6,9 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { WeirClient } from "../../../src/client/client.ts";
+import { DeferredFiles } from "../../../src/client/deferred-writes/deferred-files.ts";
+import { DeferredHandle } from "../../../src/client/deferred-writes/handle.ts";
+import { systemClock } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
@@ -46,9 +49,9 @@ describe("dirty data", function () {
     });
   }
 
-  function connect(settings: object = {}): Promise<WeirClient> {
+  function connect(settings: object = {}, { leases = false } = {}): Promise<WeirClient> {
     const config = { ...cluster.config, client: { ...cluster.config.client, ...settings } };
-    return WeirClient.connect({ config, logger: silentLogger, name: "test" });
+    return WeirClient.connect({ config, logger: silentLogger, name: "test", leases });
   }
 
   async function create(by: WeirClient, path: string, options: object = {}) {
@@ -127,6 +130,42 @@ describe("dirty data", function () {
       await client.replicas.drain(holder, { end: true });
       for (const name of ["local", "remote", "earlier", "drained"])
         await assertContent(`/down/d/${name}`);
+    });
+
+    it("survives a power loss after small fsyncs of a new file, which get block files of their own", async () => {
+      const expected = Buffer.concat([content.subarray(100, 200), content.subarray(100, 5000)]);
+      for (const name of ["local", "remote"]) {
+        const writer = await connect({ shortCircuit: name === "local" }, { leases: true });
+        const { operationTimeoutMs } = cluster.config.client;
+        const options = { clock: systemClock, logger: silentLogger, operationTimeoutMs };
+        const files = DeferredFiles.over(writer.inodes, { ...options, deferCommits: false });
+        const rights = { mode: 0o700, uid: 0, gid: 0, exclusive: true };
+        const parent = await files.mkdir(
+          (await client.stat("/down/d")).inode,
+          `new-${name}`,
+          rights,
+        );
+        await eventually("the directory's lease", async () => {
+          const file = await files.create(parent.inode, crypto.randomUUID(), rights);
+          await file.close();
+          return file instanceof DeferredHandle;
+        });
+        for (const writes of [1, 2]) {
+          const file = await files.create(parent.inode, String(writes), rights);
+          assert.ok(file instanceof DeferredHandle);
+          await file.write(0, content.subarray(0, 5000));
+          await file.sync();
+          if (writes === 2) await file.write(0, content.subarray(100, 200));
+          await file.sync();
+          await file.close();
+        }
+        await writer.close();
+      }
+      await reboot("kill");
+      for (const name of ["local", "remote"]) {
+        await assertContent(`/down/d/new-${name}/1`, content.subarray(0, 5000));
+        await assertContent(`/down/d/new-${name}/2`, expected);
+      }
     });
 
     it("is persisted on SIGTERM, or else moved to disk and reported", async () => {

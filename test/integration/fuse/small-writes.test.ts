@@ -15,6 +15,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+import { callsIn, scrape } from "../../support/rpc-counts.ts";
 import { weirIn } from "../support/weir-command.ts";
 
 /** The archive has ten files of up to 32 KiB in each directory. */
@@ -116,6 +117,51 @@ describe("small files written through a mount [needs: fuse] [needs: root]", func
     const entries = (await settledIndex()) - before;
     await sh(`seq ${count} | cmp - root/log`);
     assert.ok(entries <= 2.5 * count, `${entries} entries`);
+  });
+
+  it("cost five commands for each transaction with a rollback journal", async () => {
+    const count = 50;
+    const page = (i: number) => Buffer.alloc(8192, i);
+    await mkdir(at("defaults/journaled"));
+    const database = await open(at("defaults/journaled/db"), "w+");
+    const commands = async () => callsIn(await scrape(cluster.masters[0]!)).get("mutate") ?? 0;
+    const before = await commands();
+    for (let i = 0; i < count; i++) {
+      const journal = await open(at("defaults/journaled/db-journal"), "w+");
+      for (const [file, bytes] of [
+        [journal, page(i - 1)],
+        [journal, Buffer.from("header")],
+        [database, page(i)],
+      ] as const) {
+        await file.write(bytes, 0, bytes.length, 0);
+        await file.sync();
+      }
+      await journal.close();
+      await rm(at("defaults/journaled/db-journal"));
+    }
+    await database.close();
+    const sent = (await commands()) - before;
+    await settledIndex();
+    assert.deepEqual(await readFile(at("root/journaled/db")), page(count - 1));
+    assert.ok(sent < 5.6 * count, `${sent} commands`);
+  });
+
+  it("do not reach a log by its old name, while another mount rotates it", async () => {
+    await sh(`mkdir defaults/rotated; cd defaults/rotated
+      (i=0; until [ -e ../../rotated-done ]; do echo $((i += 1)) >>log; done; echo last >>log) &
+      until [ -s ../../defer_commits/rotated/log ]; do sleep 0.1; done
+      mv ../../defer_commits/rotated/log ../../defer_commits/rotated/log.1; sync ../../defer_commits
+      touch ../../rotated-done; wait`);
+    const lines = (await sh("cat defaults/rotated/log.1 defaults/rotated/log")).stdout.split("\n");
+    const expected = lines.slice(0, -2).map((_, i) => String(i + 1));
+    assert.deepEqual(lines, [...expected, "last", ""]);
+    assert.match(await readFile(at("defaults/rotated/log"), "utf8"), /last/);
+  });
+
+  it("leave an empty working directory once they are removed with it", async () => {
+    const script =
+      "mkdir defaults/gone; cd defaults/gone; echo x >f; rm -r ../gone; ls; stat -c %h .";
+    assert.equal((await sh(script)).stdout, "0\n");
   });
 
   it("lose only the newest files in a crash, which the next fsync reports", async () => {

@@ -37,7 +37,7 @@ describe("packed block files", () => {
         return openFile(path, flags);
       };
       await world.put(range(0, 500));
-      assert.deepEqual({ opens, files: world.files().length }, { opens: 2, files: 1 });
+      assert.deepEqual({ opens, files: world.files().length }, { opens: 1, files: 1 });
     }));
 
   for (const media of [["MEM", "SSD"], ["SSD"]] as const) {

@@ -20,6 +20,8 @@ export function createFile(context: Context, command: CreateFile): ResultOf<"cre
   const { changes, times, staysOpen } = command;
   requireValidName(name);
   requireAtMost(changes.length, maxNewFileChanges, "changes");
+  // An open file comes with content only for an fsync, which would end the draft.
+  const isDraft = staysOpen && command.content === undefined;
   const file = addInode(context, {
     kind: "create",
     parent,
@@ -35,10 +37,10 @@ export function createFile(context: Context, command: CreateFile): ResultOf<"cre
     target: undefined,
     exclusive: true,
     lease: staysOpen,
-    draft: staysOpen,
+    draft: isDraft,
   });
   const { id: inode } = file;
-  if (!staysOpen && (file.writeType === "THROUGH" || file.writeType === "CACHE_THROUGH")) {
+  if (!isDraft && (file.writeType === "THROUGH" || file.writeType === "CACHE_THROUGH")) {
     refuse("Stale", "a write-through file must be written under a lease");
   }
   addContent(context, file, command);

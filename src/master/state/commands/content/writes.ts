@@ -158,15 +158,18 @@ export function commit(
   const file = inodeOf(context.state, inode.id)!;
   const isQueued = (uploadOpOf(file) ?? 0) > (uploadOpOf(inode) ?? 0);
   if (!isQueued) noteEdit(context, inode.id);
-  if (command.leasesAgain === true && mayLeaseAgain(context, file))
+  if (command.leasesAgain === true && mayLeaseAgain(context, file)) {
+    endLease(context, inode.id, { continues: true });
     return leaseResult(context, inode.id, grantLease(context, inode.id));
+  }
   return isQueued ? { status: statusOf(file) } : statusResult(context, inode.id);
 }
 
 /** Returns whether `grantLease` cannot refuse, which would undo the commit, or pass a waiter. */
 function mayLeaseAgain({ state }: Context, file: Inode): boolean {
   const { lease, leaseQueue, multipart, unfinished, trash, isRolledBack } = file;
-  const obstacle = lease ?? leaseQueue ?? multipart ?? unfinished ?? trash ?? isRolledBack;
+  const wanted = lease?.recalledAtMs ?? leaseQueue;
+  const obstacle = wanted ?? multipart ?? unfinished ?? trash ?? isRolledBack;
   return obstacle === undefined && file.nlink > 0 && !isMarkedImmutable(state, file);
 }
 

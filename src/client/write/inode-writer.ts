@@ -243,6 +243,7 @@ export class InodeWriter {
     // A bucket cannot store so large a file. Let the masters decide now: a refusal of the commit
     // would reach a later call, and take the other buffered writes with it.
     const end = (offset ?? 0) + data.length;
+    this.#requirePossibleSize(end);
     if (end > maxObjectBytes && this.#size <= maxObjectBytes) await this.extend(end, {});
     this.#lease.isMidWrite = mayContinue;
     this.draft.countWrite(data.length);
@@ -383,6 +384,7 @@ export class InodeWriter {
 
   /** Commits earlier writes, then changes the file's size. */
   async truncate(size: number, options: TruncateOptions = {}): Promise<void> {
+    this.#requirePossibleSize(size);
     const holder = size === 0 ? options.holder : undefined;
     // Register this handle as overwriting the file before any await. Otherwise closing another
     // handle could mark the overwrite as finished, and the empty file would be written back.
@@ -418,6 +420,7 @@ export class InodeWriter {
   /** Commits earlier writes and grows the file to at least `size` bytes. Never shrinks it. */
   async extend(size: number, flags: TruncateFlags = { allocates: true }): Promise<void> {
     this.#throwFailure();
+    this.#requirePossibleSize(size);
     if (this.#lease.held !== undefined && !this.#ending && size <= this.#size) return;
     await this.#change(async () => {
       // Take the write lease before checking the size. Otherwise another client could append in
@@ -429,6 +432,7 @@ export class InodeWriter {
 
   /** Commits earlier writes and punches a hole at [from, to). */
   async punch(from: number, to: number): Promise<void> {
+    this.#requirePossibleSize(to);
     const command = { kind: "punch", inode: this.#inode, from, to } as const;
     const operation = `Cannot punch a hole in inode ${this.#inode}`;
     await this.#change(async () => {
@@ -566,6 +570,13 @@ export class InodeWriter {
     const { synced } = this.#targets;
     const wasSynced = options.nothing && synced.get(this.#inode) === before;
     if (this.isSynced && (options.sync || wasSynced)) synced.set(this.#inode, version);
+  }
+
+  /** A program can pass offsets of up to 2^63, which no command can express. */
+  #requirePossibleSize(size: number): void {
+    if (size <= Number.MAX_SAFE_INTEGER) return;
+    const reason = `it would have ${size} bytes, expected less than 8 PiB`;
+    throw new WeirError("FileTooLarge", `Cannot write inode ${this.#inode}: ${reason}`);
   }
 
   #throwFailure(): void {

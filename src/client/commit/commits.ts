@@ -34,7 +34,9 @@ const maxBatchCommands = 256;
 /** Limit on the extended attribute bytes in a batch. All other parts of a command are small. */
 const maxBatchXattrBytes = 256 * 1024;
 
-type HandleOptions = Pick<CreateOptions, "append" | "followsTruncation" | "writeReplicas">;
+type HandleOptions = Pick<CreateOptions, "append" | "followsTruncation" | "writeReplicas"> & {
+  readonly withoutLease?: boolean;
+};
 
 export interface OrderedOutcome {
   /** The resulting file status of each committed operation, in order; undefined for `rmdir`. */
@@ -135,7 +137,9 @@ export class Commits {
   async commitOpen(file: NewFile, options: HandleOptions = {}): Promise<FileHandle> {
     const { opens, files } = this.#parts;
     const { reserved, data, times } = file;
-    const created = await this.#createOpen(file, undefined).finally(() => this.discard(reserved));
+    const created = await this.#createOpen(file, undefined, options).finally(() =>
+      this.discard(reserved),
+    );
     const handle = opens.openCreated(created, options);
     if (data.length === 0) return handle;
     try {
@@ -175,10 +179,10 @@ export class Commits {
     return opens.openCreated(created, options);
   }
 
-  /** Creates the file and acquires its write lease. */
-  async #createOpen(file: NewFile, content: Content) {
+  /** Creates the file, normally with its write lease. */
+  async #createOpen(file: NewFile, content: Content, { withoutLease }: HandleOptions = {}) {
     const { inodes, opens } = this.#parts;
-    const command = { ...this.#createFile(file, content), staysOpen: true };
+    const command = { ...this.#createFile(file, content), staysOpen: true, withoutLease };
     const { status, writeId, token, ...at } = await this.#options.session
       .execute(command, describe(file), { session: file.reserved.session })
       .catch((error: unknown) => {

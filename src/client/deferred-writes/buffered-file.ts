@@ -133,10 +133,12 @@ export class BufferedFile {
    * - `finished`: creates the complete file with one command.
    * - `draft`: creates it as still being written, and moves the data to a normal handle,
    *   uncommitted.
+   * - `empty`: like `draft`, for a file without data. It takes no write lease, which a close would
+   *   have to release with another command.
    * - `visible`: like `draft`, but also commits the data so far, so that other clients can read it.
    * - `synced`: creates it with its data, which is not empty, and keeps it open for an fsync.
    */
-  commit(as: "finished" | "draft" | "visible" | "synced"): void {
+  commit(as: "finished" | "draft" | "empty" | "visible" | "synced"): void {
     if (!this.#host.buffering.delete(this)) return;
     this.#cancelTimer();
     const { client, reserved, options, effects } = this.creation;
@@ -160,7 +162,8 @@ export class BufferedFile {
     if ((as === "finished" || as === "synced") && size > 0)
       this.#setStatus({ ...this.status, version: version + 1 });
     const commitOpen = async () => {
-      this.handle = await client.commits.commitOpen(operation, options);
+      const withoutLease = as === "empty";
+      this.handle = await client.commits.commitOpen(operation, { ...options, withoutLease });
       if (as === "visible") await client.commits.commitWrites(reserved.inode);
     };
     const commitToSync = async () => {

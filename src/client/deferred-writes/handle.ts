@@ -119,7 +119,9 @@ export class DeferredHandle implements FileHandle {
     // A lock file or mkstemp(3) file often stays empty, and no shell opens one, so this close is
     // its last. Finishing it takes one command. As a draft it would cost three more log entries.
     if (file?.creation.options.isTemporary === true && !this.#closesAtOnce) this.#finish();
-    if (!this.#closesAtOnce) await (await this.#committed()).flush(isLastClose);
+    if (this.#closesAtOnce) return;
+    file?.commit("empty");
+    await (await this.#committed()).flush(isLastClose);
   }
 
   async sync(): Promise<void> {

@@ -83,5 +83,7 @@ export const reservedInodeCommands = {
     staysOpen: boolean,
     /** The time of creation, which the client has shown as the directory's mtime and ctime. */
     seenAt: appended(timestamp),
+    /** With `staysOpen`, grants no lease, because the client has nothing to write yet. */
+    withoutLease: appended(boolean),
   }),
 } as const;

@@ -71,6 +71,8 @@ describe("small files written through a mount [needs: fuse] [needs: root]", func
     return (await client.masters.call(masterApi.getStatus, request, limits)).appliedIndex;
   }
 
+  const commands = async () => callsIn(await scrape(cluster.masters[0]!)).get("mutate") ?? 0;
+
   for (const [mount, other, limit] of [
     ["defaults", "defer_commits", 1.3],
     ["defer_commits", "defaults", 0.1],
@@ -124,7 +126,6 @@ describe("small files written through a mount [needs: fuse] [needs: root]", func
     const page = (i: number) => Buffer.alloc(8192, i);
     await mkdir(at("defaults/journaled"));
     const database = await open(at("defaults/journaled/db"), "w+");
-    const commands = async () => callsIn(await scrape(cluster.masters[0]!)).get("mutate") ?? 0;
     const before = await commands();
     for (let i = 0; i < count; i++) {
       const journal = await open(at("defaults/journaled/db-journal"), "w+");
@@ -144,6 +145,23 @@ describe("small files written through a mount [needs: fuse] [needs: root]", func
     await settledIndex();
     assert.deepEqual(await readFile(at("root/journaled/db")), page(count - 1));
     assert.ok(sent < 5.6 * count, `${sent} commands`);
+  });
+
+  it("cost two commands each if they stay empty", async () => {
+    const count = 100;
+    const before = await commands();
+    await sh(`mkdir defaults/empty; for i in $(seq ${count}); do : >defaults/empty/$i; done`);
+    await settledIndex();
+    const sent = (await commands()) - before;
+    await eventually("the files", async () => (await readdir(at("root/empty"))).length === count);
+    assert.ok(sent < 2.4 * count, `${sent} commands`);
+  });
+
+  it("stay intact after a write at an offset that is too large", async () => {
+    const write = "dd if=/dev/zero of=defaults/small bs=1 count=1 seek=7E conv=notrunc";
+    await assert.rejects(sh(`exec 3>defaults/small; echo x >&3; ${write}`), /File too large/);
+    await assert.rejects(sh("truncate -s 7E defaults/small"), /File too large/);
+    assert.equal(await readFile(at("defaults/small"), "utf8"), "x\n");
   });
 
   it("do not reach a log by its old name, while another mount rotates it", async () => {

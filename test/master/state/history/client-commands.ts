@@ -153,6 +153,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       changes: present.some(changes, 2),
       times: { atime: time, mtime: time, ctime: time },
       staysOpen: present.once(4),
+      withoutLease: present.once(2),
     };
   },
   publish: (present) => {

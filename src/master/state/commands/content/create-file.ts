@@ -11,6 +11,7 @@ import { persistByWriteType } from "../../writeback/queue.ts";
 import { requireActiveHolders, requireHolders, setHolders } from "../../extents/block-files.ts";
 import { dropPrivileges } from "./writes.ts";
 import { changeContent } from "../../content/content.ts";
+import { beginDraft } from "../../content/drafts.ts";
 import { requireValidName } from "../../namespace/links.ts";
 
 type CreateFile = CommandOf<"createFile">;
@@ -22,7 +23,7 @@ export function createFile(context: Context, command: CreateFile): ResultOf<"cre
   requireAtMost(changes.length, maxNewFileChanges, "changes");
   // An open file comes with content only for an fsync, which would end the draft.
   const isDraft = staysOpen && command.content === undefined;
-  const file = addInode(context, {
+  const added = addInode(context, {
     kind: "create",
     parent,
     name,
@@ -36,10 +37,10 @@ export function createFile(context: Context, command: CreateFile): ResultOf<"cre
     fileKind: "file",
     target: undefined,
     exclusive: true,
-    lease: staysOpen,
-    draft: isDraft,
+    lease: isDraft ? command.withoutLease !== true : staysOpen,
   });
-  const { id: inode } = file;
+  const { id: inode } = added;
+  const file = isDraft ? beginDraft(context, inode) : added;
   if (!isDraft && (file.writeType === "THROUGH" || file.writeType === "CACHE_THROUGH")) {
     refuse("Stale", "a write-through file must be written under a lease");
   }

@@ -68,6 +68,10 @@ export async function readClientProperties(
   const tags = head.TagCount
     ? await store.properties.tagsOf(key, operation, head.pinnedVersion)
     : undefined;
+  // The tags are unreadable, or a rename has removed the object since. The caller must then look at the
+  // new key, and not take the object for one without tags.
+  const isUnread = Boolean(head.TagCount) && tags === undefined;
+  if (isUnread && (await store.describe(key, operation)) === undefined) return undefined;
   return { fingerprint: objectFingerprint(head), properties: clientPropertiesIn(head, tags) };
 }
 

@@ -60,6 +60,26 @@ describe("unusual headers in an S3 bucket [needs: s3]", function () {
     assert.ok(refusals > 0);
   });
 
+  it("reports no object, rather than no tags, if it leaves between the two requests", async () => {
+    const tap = await S3Tap.start((await s3Server()).endpoint);
+    const options = { ...(await s3Server()), endpoint: tap.endpoint };
+    const ufs = await openUfs({ uri: `s3://${Bucket}/leaving`, options, readOnly: false });
+    try {
+      const clientProperties = { headers: {}, tags: { k: "v" } };
+      await ufs.write("f", Readable.from([Buffer.alloc(1)]), { size: 1, clientProperties });
+      tap.beforeCall = async ({ query }) => {
+        if (!query.includes("tagging")) return true;
+        tap.beforeCall = async () => true;
+        await ufs.rename("f", "g", { of: "file" });
+        return true;
+      };
+      assert.equal(await ufs.clientPropertiesOf!("f", "file"), undefined);
+    } finally {
+      await ufs.close();
+      await tap.close();
+    }
+  });
+
   it("sends them again when it retries", async () => {
     const tap = await S3Tap.start((await s3Server()).endpoint);
     let puts = 0;

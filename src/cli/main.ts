@@ -18,11 +18,23 @@ process.stdout.on("error", (error: NodeJS.ErrnoException) => {
 // A command must not fail because its progress can no longer be shown.
 process.stderr.on("error", () => undefined);
 
+/** Exits if there is none. Continuing in another directory would misplace relative paths. */
+function workingDirectory(): string {
+  try {
+    return process.cwd();
+  } catch {
+    process.stderr.write(
+      "Cannot run: the working directory was removed. Hint: cd to another one\n",
+    );
+    process.exit(66);
+  }
+}
+
 let isServer = false;
 const clients: WeirClient[] = [];
 
 const context: CliContext = {
-  cwd: process.cwd(),
+  cwd: workingDirectory(),
   environment: process.env,
   stdin: process.stdin,
   stdout: process.stdout,

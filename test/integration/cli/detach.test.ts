@@ -39,6 +39,12 @@ describe("weir start --detach", function () {
       rmSync(path, { recursive: true, force: true });
   });
 
+  it("says so if its working directory was removed", () => {
+    const { status, stderr } = sh(`mkdir gone; cd gone; rmdir ../gone; ${start}`);
+    assert.equal(status, 66);
+    assert.match(stderr, /^Cannot run: the working directory was removed/);
+  });
+
   it("prints a sign-in link on a terminal, and outlives that terminal", async () => {
     const { status, stdout } = sh(`script -qec '${start}' /dev/null`);
     assert.equal(status, 0, stdout);

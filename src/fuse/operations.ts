@@ -263,7 +263,7 @@ export class PosixOperations {
   }
 
   async #created(place: PathPlace, handle: FileHandle): Promise<number> {
-    await this.#open.saves.replaced(this.#fileSystem, place);
+    await this.#open.saves.passOn(this.#fileSystem, place);
     return this.#enter(handle);
   }
 
@@ -502,7 +502,9 @@ export class PosixOperations {
 
   async link(inode: InodeId, { parent, name }: PathPlace): Promise<FileStatus> {
     this.#refuseReadOnly(`create link "${name}"`);
-    return this.#fileSystem.link(inode, parent, name);
+    const status = await this.#fileSystem.link(inode, parent, name);
+    this.#open.saves.named({ parent, name });
+    return status;
   }
 
   async unlink({ parent, name }: PathPlace): Promise<void> {
@@ -524,12 +526,12 @@ export class PosixOperations {
         `Cannot rename "${source.name}": flags ${flags} are not supported`,
       );
     }
+    await this.#open.saves.passOn(this.#fileSystem, target, source);
     await this.#fileSystem.rename(source, target, {
       noReplace: (flags & renameFlags.noReplace) !== 0,
       exchange: (flags & renameFlags.exchange) !== 0,
     });
-    this.#open.saves.renamed(source, target);
-    await this.#open.saves.replaced(this.#fileSystem, target);
+    this.#open.saves.named(target, source);
   }
 
   async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {

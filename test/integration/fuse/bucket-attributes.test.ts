@@ -187,6 +187,8 @@ describe("attributes of objects in a bucket [needs: fuse] [needs: s3] [needs: ro
       "for i in 1 2; do mv page page~; echo e >page; sync page; rm page~; done",
       "mv page page.~1~; echo f >page",
       "sed -i.bak s/f/g/ page",
+      // As `rsync -b` does.
+      "echo i >temporary; ln page page~; mv temporary page",
     ]) {
       await sh(at, script);
       await drain(at);

@@ -423,7 +423,7 @@ function createParts(
   const layouts = new LayoutBuilder({
     reader: metastore,
     locations,
-    pendingRenames: (file) => moves.renamesOf(file.mountId),
+    movesOf: (mount) => moves.of(mount),
     silentMs: (worker) => registry.silentMs(worker),
   });
   return {

@@ -1,6 +1,6 @@
 /** Builds file layouts by joining extents with the locations of their replicas. */
 import { WeirError } from "../../lib/errors.ts";
-import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import type { InodeId, MountId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { unlinkedPath } from "../../lib/reserved-names.ts";
 import {
   type Extent,
@@ -36,6 +36,7 @@ import { beforeOverwrite, previousOf } from "../state/extents/previous-content.t
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
 import { formerOf, type Location, type Source, sourceOf } from "../state/core/file-states.ts";
+import type { QueuedMoves } from "./move-index.ts";
 
 /** Minimum extents per page when a read is retried because the file changed meanwhile. */
 const minPageExtents = 500;
@@ -43,15 +44,14 @@ const minPageExtents = 500;
 export class LayoutBuilder {
   readonly #reader: StateReader;
   readonly #locations: Locations;
-  readonly #pendingRenames: (inode: Inode) => readonly WritebackOp[];
+  readonly #movesOf: (mount: MountId) => QueuedMoves;
   readonly #silentMs: (worker: WorkerId) => number;
   readonly #lookup: Pick<CacheLookup, "find"> | undefined;
 
   constructor(options: {
     reader: StateReader;
     locations: Locations;
-    /** Returns the renames in the inode's mount that are not written back yet, in order. */
-    pendingRenames: (inode: Inode) => readonly WritebackOp[];
+    movesOf: (mount: MountId) => QueuedMoves;
     silentMs: (worker: WorkerId) => number;
     /** Only the leader can ask the workers. */
     lookup?: Pick<CacheLookup, "find">;
@@ -59,7 +59,7 @@ export class LayoutBuilder {
     this.#lookup = options.lookup;
     this.#reader = options.reader;
     this.#locations = options.locations;
-    this.#pendingRenames = options.pendingRenames;
+    this.#movesOf = options.movesOf;
     this.#silentMs = options.silentMs;
   }
 
@@ -357,12 +357,12 @@ export class LayoutBuilder {
 
   #locationInUfs(file: Inode): string | undefined {
     const { location } = file;
-    const pending = this.#pendingRenames(file);
+    const pending = this.#movesOf(file.mountId);
     switch (location?.kind) {
       case undefined:
       case "detached": {
         const path = ufsPathOf(this.#reader, file);
-        return path === undefined ? undefined : pathInUfs(path, pending);
+        return path === undefined ? undefined : pathInUfs(path, pending.renamesTo(path));
       }
       case "unlinked":
         return unlinkedPath(file.id, location.owner);
@@ -378,21 +378,22 @@ export class LayoutBuilder {
   }
 
   /** Returns the present path of the object that the operation at `key` will remove. */
-  #removedPath(key: string, pending: readonly WritebackOp[]): string | undefined {
+  #removedPath(key: string, pending: QueuedMoves): string | undefined {
     const removal = this.#reader.read(writebackOp, key);
     if (removal === undefined) return undefined;
     const { action } = removal;
-    const before = pending.filter(({ id }) => id < removal.id);
-    return pathInUfs(action.kind === "rename" ? action.to : action.path, before);
+    const path = action.kind === "rename" ? action.to : action.path;
+    return pathInUfs(path, pending.renamesTo(path, removal.id));
   }
 
   #leftPath(
     { parent, path }: Extract<Location, { kind: "left" }>,
-    pending: readonly WritebackOp[],
+    pending: QueuedMoves,
   ): string {
     const directory = inodeOf(this.#reader, parent);
     const above = directory && ufsPathOf(this.#reader, directory);
-    return above ? pathInUfs(above, pending) + path.slice(path.lastIndexOf("/")) : path;
+    if (!above) return path;
+    return pathInUfs(above, pending.renamesTo(above)) + path.slice(path.lastIndexOf("/"));
   }
 
   #sizeOf(file: Inode, writeId: WriteId): number {

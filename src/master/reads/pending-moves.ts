@@ -8,13 +8,16 @@ import { decode } from "../../lib/codec/schema.ts";
 import type { StateEvent } from "../state/context/context.ts";
 import { ufsMoveRange, writebackOpKey } from "../state/core/keys.ts";
 import { storedId, type WritebackOp, writebackOp } from "../state/core/model.ts";
-import { isMove, mountsOf, movesPath } from "../state/core/queries.ts";
+import { isMove, mountsOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { keysOf } from "./listings.ts";
+import { MoveIndex, type QueuedMoves } from "./move-index.ts";
+
+const none = new MoveIndex();
 
 export class PendingMoves {
   readonly #reader: StateReader;
-  #moves = new Map<MountId, Map<WritebackOpId, WritebackOp>>();
+  #moves = new Map<MountId, MoveIndex>();
   #ready: Promise<void> = Promise.resolve();
 
   /** Starts loading the pending moves from the metastore. */
@@ -35,11 +38,9 @@ export class PendingMoves {
     this.#ready.catch(() => undefined);
   }
 
-  /** Returns a mount's renames that have not reached the UFS yet, in the order they were queued. */
-  renamesOf(mount: MountId): readonly WritebackOp[] {
-    return [...(this.#moves.get(mount)?.values() ?? [])]
-      .filter(({ action }) => action.kind === "rename")
-      .sort((a, b) => a.id - b.id);
+  /** Returns a mount's moves. Do not keep the result across an `await`. */
+  of(mount: MountId): QueuedMoves {
+    return this.#moves.get(mount) ?? none;
   }
 
   /**
@@ -47,13 +48,8 @@ export class PendingMoves {
    * its ancestors. If there are several, a failed one is preferred.
    */
   moveOf(mount: MountId, path: string): WritebackOp | undefined {
-    let found: WritebackOp | undefined;
-    for (const op of this.#moves.get(mount)?.values() ?? []) {
-      if (!movesPath(op, path)) continue;
-      if (op.failed !== undefined) return op;
-      found ??= op;
-    }
-    return found;
+    const moves = this.of(mount).affecting(path);
+    return moves.find((op) => op.failed !== undefined) ?? moves[0];
   }
 
   /** Handles the events of an applied log entry. */
@@ -80,7 +76,7 @@ export class PendingMoves {
     const op = this.#reader.read(writebackOp, writebackOpKey(mount, id));
     if (op === undefined || !isMove(op)) return;
     const moves = this.#moves.get(mount);
-    if (moves === undefined) this.#moves.set(mount, new Map([[id, op]]));
-    else moves.set(id, op);
+    if (moves === undefined) this.#moves.set(mount, new MoveIndex([op]));
+    else moves.set(op);
   }
 }

@@ -22,7 +22,7 @@ import type { Flights } from "./flights.ts";
 import type { LookupBatcher } from "./lookup-batcher.ts";
 import type { LookupHistory } from "./lookup-history.ts";
 import type { Reconciler } from "./reconciler.ts";
-import type { RenamesOf, UfsLister } from "./ufs-lister.ts";
+import type { MovesOf, UfsLister } from "./ufs-lister.ts";
 import { sourceOf } from "../state/core/file-states.ts";
 
 const inodesPerTask = 64;
@@ -70,7 +70,7 @@ interface AttributesOptions {
   readonly reconciler: Reconciler;
   readonly leaderTerm: { readonly signal: AbortSignal };
   readonly clusterTimeMs: () => number;
-  readonly renamesOf: RenamesOf;
+  readonly movesOf: MovesOf;
 }
 
 export class Attributes {
@@ -210,13 +210,13 @@ export class Attributes {
     mountId: MountId,
     routes: ReadonlyMap<InodeId, ReadRoute>,
   ): Promise<ReadonlySet<InodeId>> {
-    const { reader, renamesOf, lister, reconciler, batcher } = this.#options;
+    const { reader, movesOf, lister, reconciler, batcher } = this.#options;
     const { signal } = this.#options.leaderTerm;
     const startedAtMs = this.#options.clusterTimeMs();
-    const renames = renamesOf(mountId);
+    const moves = movesOf(mountId);
     const asked = [...routes.keys()]
       .flatMap((id) => inodeOf(reader, id) ?? [])
-      .map((inode) => ({ inode, paths: possiblePaths(reader, inode, renames) }));
+      .map((inode) => ({ inode, paths: possiblePaths(reader, inode, moves) }));
     const wanted = asked.flatMap(({ inode, paths }) =>
       paths.map((path) => ({
         path,
@@ -235,10 +235,10 @@ export class Attributes {
     const found = new Map(entries.map((entry) => [entry.name, entry]));
     // Write-back may have moved an object while the request was in flight, so that it was missed at
     // both paths. Such an inode is left pending, and `load` asks again.
-    const renamesNow = renamesOf(mountId);
+    const movesNow = movesOf(mountId);
     const loaded = asked
       .filter(({ inode }) => !refused.has(inode.id))
-      .filter(({ inode, paths }) => possiblePaths(reader, inode, renamesNow)[0] === paths[0])
+      .filter(({ inode, paths }) => possiblePaths(reader, inode, movesNow)[0] === paths[0])
       .map(async ({ inode, paths }) => {
         const best = bestEntry(
           inode,

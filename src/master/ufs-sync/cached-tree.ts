@@ -7,6 +7,7 @@ import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { type Freshness, isFreshSince } from "./freshness.ts";
 import { existsInUfs } from "../state/core/file-states.ts";
+import type { QueuedMoves } from "../reads/move-index.ts";
 
 /**
  * How much of a directory the listings have loaded.
@@ -102,13 +103,13 @@ export function changedIndexOf({ removedIndex, movedIndex = 0 }: Inode): number 
 export function possiblePaths(
   reader: StateReader,
   { id }: Inode,
-  renames: readonly WritebackOp[],
+  moves: QueuedMoves,
 ): string[] {
   const inode = inodeOf(reader, id);
   const path = inode && ufsPathOf(reader, inode);
   if (path === undefined) return [];
   let paths = [path];
-  for (const rename of renames.toReversed()) {
+  for (const rename of moves.renamesTo(path).toReversed()) {
     const before = pathInUfs(paths[0]!, [rename]);
     if (before !== paths[0]) paths = [before, paths[0]!];
   }

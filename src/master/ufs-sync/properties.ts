@@ -20,7 +20,7 @@ import { ufsMayHold } from "../state/writeback/queue-rows.ts";
 import { possiblePaths } from "./cached-tree.ts";
 import type { Flights } from "./flights.ts";
 import type { Reconciler } from "./reconciler.ts";
-import type { RenamesOf, UfsLister } from "./ufs-lister.ts";
+import type { MovesOf, UfsLister } from "./ufs-lister.ts";
 import type { WaitPolicy } from "./wait-policy.ts";
 import { oldObjectIn, sourceOf } from "../state/core/file-states.ts";
 
@@ -106,7 +106,7 @@ interface PropertiesOptions {
   readonly lister: UfsLister;
   readonly reconciler: Reconciler;
   readonly leaderTerm: { readonly signal: AbortSignal };
-  readonly renamesOf: RenamesOf;
+  readonly movesOf: MovesOf;
 }
 
 export class Properties {
@@ -126,8 +126,8 @@ export class Properties {
    * @throws WeirError the UFS's error, unless earlier properties are known
    */
   async load(inode: Inode, expiry: Expiry, signal: AbortSignal): Promise<ClientProperties> {
-    const { reader, renamesOf, flights, waits, lister } = this.#options;
-    const paths = possiblePaths(reader, inode, renamesOf(inode.mountId));
+    const { reader, movesOf, flights, waits, lister } = this.#options;
+    const paths = possiblePaths(reader, inode, movesOf(inode.mountId));
     const own = inode.properties;
     // Every change that Weir makes to the object's properties changes the key.
     const key = JSON.stringify([inode.id, inode.persistedVersion, inode.ctime, paths, own]);

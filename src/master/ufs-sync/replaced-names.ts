@@ -27,7 +27,6 @@ import {
   inodeOf,
   may,
   mountOf,
-  movesPath,
   remainingPathsOf,
 } from "../state/core/queries.ts";
 import { bucketsOf } from "../state/mounts/buckets.ts";
@@ -41,7 +40,7 @@ import { isReserved } from "../state/writeback/reserved-entries.ts";
 import type { CachedTree } from "./cached-tree.ts";
 import { prices } from "./prices.ts";
 import type { Reconciler } from "./reconciler.ts";
-import type { RenamesOf, UfsLister } from "./ufs-lister.ts";
+import type { MovesOf, UfsLister } from "./ufs-lister.ts";
 import type { WaitPolicy } from "./wait-policy.ts";
 import { sourceOf } from "../state/core/file-states.ts";
 
@@ -68,7 +67,7 @@ export interface NameSources {
   readonly lister: UfsLister;
   readonly reconciler: Reconciler;
   readonly clock: Clock;
-  readonly renamesOf: RenamesOf;
+  readonly movesOf: MovesOf;
   /** Returns the last queued write-back operation for a UFS path. */
   readonly latestOpAt: (mount: MountId, path: string) => WritebackOp | undefined;
   /** Ends the delays of a file's write-back. */
@@ -96,7 +95,7 @@ export async function observeNames(
   request: NamesRequest,
   signal: AbortSignal,
 ): Promise<{ name: string; observation: Observation }[]> {
-  const { reader, renamesOf } = sources;
+  const { reader, movesOf } = sources;
   const parent = inodeOf(reader, request.parent);
   const above = parent && ufsPathOf(reader, parent);
   if (parent?.kind !== "directory" || above === undefined) {
@@ -109,10 +108,13 @@ export async function observeNames(
   // then marked `isObserved`.
   const isReported = bucketsOf(reader, parent).length > 0 && scope.mode !== "settled";
   const isAsked = (path: string) => request.names.some((name) => join(scope.path, name) === path);
-  const isRenaming = () =>
-    renamesOf(mount.id).some(
-      (op) => movesPath(op, scope.path) || remainingPathsOf(op)?.some(isAsked) === true,
+  const isRenaming = () => {
+    const moves = movesOf(mount.id);
+    return (
+      moves.affecting(scope.path).some(({ action }) => action.kind === "rename") ||
+      moves.partialRenames.some((op) => remainingPathsOf(op)!.some(isAsked))
     );
+  };
   const listed = await askUfs(scope, async (limited) => {
     await waitWhile(scope, isRenaming, parent.id, limited);
     return fetchRange(scope, limited);

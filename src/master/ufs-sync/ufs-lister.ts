@@ -27,6 +27,7 @@ import { remainingNames, withRemaining } from "./remaining-entries.ts";
 import type { WaitPolicy } from "./wait-policy.ts";
 import { type MountTimers, withMountTimeout } from "../rate-limits/mount-timeout.ts";
 import { isPersisted } from "../state/core/file-states.ts";
+import type { QueuedMoves } from "../reads/move-index.ts";
 
 /** Timeout for listing one page. It is long because a huge directory on a disk can take minutes. */
 const pageTimeoutMs = 600_000;
@@ -98,8 +99,7 @@ export interface PathRequest extends ReadRoute {
   readonly hint?: LookupHint | undefined;
 }
 
-/** Returns a mount's queued renames, in order. */
-export type RenamesOf = (mount: MountId) => readonly WritebackOp[];
+export type MovesOf = (mount: MountId) => QueuedMoves;
 
 export interface UfsListerOptions extends MountTimers {
   readonly reader: StateReader;
@@ -113,7 +113,7 @@ export interface UfsListerOptions extends MountTimers {
    * for. Pending changes below the directory do not matter, because a sync skips their names.
    */
   readonly moveOf: (mount: MountId, path: string) => WritebackOp | undefined;
-  readonly renamesOf: RenamesOf;
+  readonly movesOf: MovesOf;
 }
 
 /** A directory's location in a UFS. */
@@ -254,7 +254,7 @@ export class UfsLister {
     signal: AbortSignal,
   ): Promise<Map<string, Listing>> {
     const at = this.#steadyLocationOf(top);
-    if (at === undefined || this.#options.renamesOf(at.mount.id).length > 0) return new Map();
+    if (at === undefined || this.#options.movesOf(at.mount.id).hasRenames) return new Map();
     const whole = { ...this.#now(), upTo: undefined, isGone: false, isSteady: true };
     const tree = await this.#runTree(at, { directories: undefined, maxPages }, signal);
     return new Map(tree?.map((each) => [each.path, { ...each, ...whole }]));
@@ -373,7 +373,8 @@ export class UfsLister {
     { after = "", only }: ListRequest,
     signal: AbortSignal,
   ): Promise<UfsEntry[]> {
-    const paths = remainingNames(this.#options.renamesOf(mount.id), path).filter(({ name }) =>
+    const { partialRenames } = this.#options.movesOf(mount.id);
+    const paths = remainingNames(partialRenames, path).filter(({ name }) =>
       only === undefined ? name > after : name === only,
     );
     const entries = await this.statPaths(

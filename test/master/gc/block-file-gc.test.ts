@@ -3,6 +3,7 @@ import { rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { BlockFileCollector } from "../../../src/master/gc/block-file-gc.ts";
 import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
+import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { blockSizeBytes } from "../state/machine-fixture.ts";
 import { OverwrittenFile } from "../state/overwritten-file.ts";
@@ -40,7 +41,7 @@ describe("BlockFileCollector", () => {
     const layouts = new LayoutBuilder({
       reader,
       locations,
-      pendingRenames: () => [],
+      movesOf: () => new MoveIndex(),
       silentMs: () => 0,
     });
     file = new OverwrittenFile(machine, "/a", able.slice(1));

@@ -7,6 +7,7 @@ import type { RateLimited } from "../../../src/master/rate-limits/ufs-rate-limit
 import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import { compactionThreshold } from "../../../src/master/state/extents/compaction.ts";
 import type { WriteId } from "../../../src/lib/ids.ts";
+import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 import type { Extent } from "../../../src/rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { blockSizeBytes, commitCommand, entryOf, pageOf } from "../state/machine-fixture.ts";
@@ -46,7 +47,7 @@ describe("Compactor", function () {
     const layouts = new LayoutBuilder({
       reader: machine.state,
       locations,
-      pendingRenames: () => [],
+      movesOf: () => new MoveIndex(),
       silentMs: () => 0,
     });
     new Compactor({

@@ -3,6 +3,7 @@ import { rootInodeId } from "../../../src/lib/ids.ts";
 import { nextUnstaged } from "../../../src/master/handlers/staging.ts";
 import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
+import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 import { maxJoinedExtents } from "../../../src/rpc/protocol/multipart.ts";
 import { layoutPageExtents } from "../../../src/rpc/protocol/namespace.ts";
 import { blockSizeBytes, Machine } from "../state/machine-fixture.ts";
@@ -26,7 +27,7 @@ describe("nextUnstaged", () => {
     const layouts = new LayoutBuilder({
       reader: machine.state,
       locations: new Locations(),
-      pendingRenames: () => [],
+      movesOf: () => new MoveIndex(),
       silentMs: () => 0,
     });
     assert.equal((await nextUnstaged(layouts, upload.file)).length, 4);

@@ -7,6 +7,7 @@ import type { FileLayout, Segment } from "../../../src/rpc/protocol/namespace.ts
 import { commitCommand, entryOf, extentsOver, pageOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey, ObservedMachine } from "../support/leader-fixture.ts";
 import { sourceOf } from "../../../src/master/state/core/file-states.ts";
+import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 
 describe("LayoutBuilder", () => {
   let fixture: LeaderFixture;
@@ -19,7 +20,7 @@ describe("LayoutBuilder", () => {
     layouts = new LayoutBuilder({
       reader: machine.state,
       locations: fixture.locations,
-      pendingRenames: () => renames,
+      movesOf: () => new MoveIndex(renames),
       silentMs: () => 0,
       lookup: fixture.caches.lookup,
     });

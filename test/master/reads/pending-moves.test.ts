@@ -38,7 +38,7 @@ describe("PendingMoves", () => {
     await moves.ready;
     assert.equal(isMoving(moves, "a"), true);
     assert.equal(isMoving(moves, "other"), false);
-    assert.equal(moves.renamesOf(rootMountId).length, 1);
+    assert.equal(moves.of(rootMountId).renamesTo("b/f").length, 1);
   });
 
   it("starts without reading the other queued operations [slow]", async () => {

@@ -5,6 +5,7 @@ import { HolderCheck } from "../../../src/master/replication/holder-check.ts";
 import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import type { Heartbeat } from "../../../src/master/workers/registry.ts";
 import { blockFileOf } from "../../../src/master/state/core/queries.ts";
+import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 import { commitCommand, extentsOver } from "../state/machine-fixture.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
@@ -97,7 +98,7 @@ describe("HolderCheck", () => {
     new LayoutBuilder({
       reader: fixture.machine.state,
       locations: fixture.locations,
-      pendingRenames: () => [],
+      movesOf: () => new MoveIndex(),
       silentMs: () => 0,
     });
   const holders = ({ inode, writeId }: Copy) =>

@@ -16,6 +16,7 @@ import { blockSizeBytes, createCommand, entryOf, pageOf } from "../state/machine
 import { LeaderFixture, obey, renameCommand } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
 import { sourceOf } from "../../../src/master/state/core/file-states.ts";
+import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 
 type CopyTask = Extract<Task, { kind: "copyBlockFile" }>;
 
@@ -809,7 +810,7 @@ describe("replication policies", () => {
     const layouts = new LayoutBuilder({
       reader: machine.state,
       locations,
-      pendingRenames: () => [],
+      movesOf: () => new MoveIndex(),
       silentMs: (worker) => registry.silentMs(worker),
     });
     const { inode } = machine.create("/a/x");

@@ -1,11 +1,12 @@
 import { silentLogger } from "../../../src/lib/logger.ts";
+import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 
 /** The options of a `UfsObserver` that most tests do not care about. */
 export const syncDefaults = {
   logger: silentLogger,
   syncIntervalMs: 60_000,
   syncWaitMs: 1000,
-  renamesOf: () => [],
+  movesOf: () => new MoveIndex(),
   latestOpAt: () => undefined,
   hurry: () => undefined,
 };

@@ -93,7 +93,7 @@ class Leader {
     this.layouts = new LayoutBuilder({
       reader: machine.state,
       locations,
-      pendingRenames: (file) => moves.renamesOf(file.mountId),
+      movesOf: (mount) => moves.of(mount),
       silentMs: (worker) => registry.silentMs(worker),
       // These workers cache nothing; see `bytesOf`.
       lookup: { find: async () => new CachedObject(blockSizeBytes) },

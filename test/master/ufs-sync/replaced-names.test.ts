@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { observeNames } from "../../../src/master/ufs-sync/replaced-names.ts";
+import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 import { cacheOnly, entryOf, Machine } from "../state/machine-fixture.ts";
 
 describe("observing a name in a private directory", () => {
@@ -12,7 +13,7 @@ describe("observing a name in a private directory", () => {
     const sync = {
       reader: machine.state,
       lister: { listAt: () => Promise.resolve({ entries: [entryOf("f")] }) },
-      renamesOf: () => [],
+      movesOf: () => new MoveIndex(),
       latestOpAt: () => undefined,
     } as unknown as Parameters<typeof observeNames>[0];
     const observeAs = (uid: number) =>

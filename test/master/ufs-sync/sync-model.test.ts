@@ -10,7 +10,8 @@ import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
 import type { SyncCounts } from "../../../src/master/ufs-sync/flights.ts";
 import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import { isSuperseded } from "../../../src/master/state/writeback/superseded.ts";
-import { isPrimaryLink, movesPath } from "../../../src/master/state/core/queries.ts";
+import { MoveIndex } from "../../../src/master/reads/move-index.ts";
+import { isPrimaryLink } from "../../../src/master/state/core/queries.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../../src/rpc/protocol/leader-commands.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
@@ -72,7 +73,7 @@ class World {
       appliedIndex: () => machine.index,
       dispatcher,
       propose,
-      moveOf: (_mount, at) => machine.pending().find((op) => movesPath(op, at)),
+      moveOf: (_mount, at) => new MoveIndex(machine.pending()).affecting(at)[0],
       leaderTerm,
       clock,
       clusterTimeMs: () => ++this.#now,

@@ -130,7 +130,7 @@ for (const kind of ["a bucket", "a union's write layer", "a union's lower layer"
         dispatcher: leader.dispatcher,
         appliedIndex: () => machine.index,
         moveOf: (mount, at) => moves.moveOf(mount, at),
-        renamesOf: (mount) => moves.renamesOf(mount),
+        movesOf: (mount) => moves.of(mount),
         propose: (commands) => world.propose(leader, commands),
       });
       let isOver = false;

@@ -9,6 +9,7 @@ import { commitCommand, createCommand, extentsOver } from "../state/machine-fixt
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
 import { persistenceOf } from "../../../src/master/state/core/file-states.ts";
+import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 
 const gibibyte = 1024 ** 3;
 
@@ -42,8 +43,8 @@ describe("files kept open for writing", () => {
       }
       return obey(task);
     });
-    const pendingRenames = () => [];
-    const layouts = new LayoutBuilder({ reader, locations, pendingRenames, silentMs: () => 0 });
+    const movesOf = () => new MoveIndex();
+    const layouts = new LayoutBuilder({ reader, locations, movesOf, silentMs: () => 0 });
     const queue = new WritebackQueue({
       resync: () => undefined,
       reader,

@@ -13,6 +13,7 @@ import { migrationOf, union } from "../state/union-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
 import { isPersisted, persistenceOf } from "../../../src/master/state/core/file-states.ts";
+import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 
 type UfsTask = Extract<Task, { kind: "writebackOp" }>;
 type UfsDone = Extract<TaskResult, { kind: "ufsDone" }>;
@@ -37,7 +38,7 @@ describe("WritebackQueue", () => {
     const layouts = new LayoutBuilder({
       reader: machine.state,
       locations,
-      pendingRenames: () => [],
+      movesOf: () => new MoveIndex(),
       silentMs: (worker) => registry.silentMs(worker),
     });
     const queue = new WritebackQueue({

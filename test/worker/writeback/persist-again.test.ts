@@ -6,6 +6,7 @@ import { pathToFileURL } from "node:url";
 import { type InodeId, rootInodeId, type WritebackOpId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
+import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
 import type { UfsAction } from "../../../src/rpc/protocol/tasks.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
@@ -52,7 +53,7 @@ describe("a persist that completed but was never reported", () => {
     const layouts = new LayoutBuilder({
       reader: machine.state,
       locations,
-      pendingRenames: () => [],
+      movesOf: () => new MoveIndex(),
       silentMs: () => 0,
     });
     const layoutOf = (inode: InodeId) => layouts.layoutOf(inode);

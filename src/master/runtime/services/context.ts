@@ -85,7 +85,7 @@ export function serviceContext(options: LeaderServicesOptions) {
   };
   const layouts = new LayoutBuilder({
     ...shared,
-    pendingRenames: (file) => moves.renamesOf(file.mountId),
+    movesOf: (mount) => moves.of(mount),
     silentMs: (worker) => registry.silentMs(worker),
   });
   const drop = (replicas: readonly CachedReplica[], signal: AbortSignal) => {

@@ -762,12 +762,12 @@ export function touchesPath(op: WritebackOp, path: string): boolean {
   return pathsOf(op).some((each) => overlap(each, path));
 }
 
-/** Returns whether `op` moves or removes the directory at `path` or one of its ancestors. */
-export function movesPath(op: WritebackOp, path: string): boolean {
+/** Returns the paths at which a directory cannot be listed until `op` has moved or removed it. */
+export function movedPathsOf(op: WritebackOp): readonly string[] {
   const { action } = op;
+  if (!op.moves) return [];
   const isAtTarget = action.kind === "rename" && action.remaining !== undefined;
-  const paths = isAtTarget ? [action.from] : pathsOf(op);
-  return op.moves && paths.some((each) => path === each || path.startsWith(`${each}/`));
+  return isAtTarget ? [action.from] : pathsOf(op);
 }
 
 /** Returns the new paths of the files that a directory rename could not move with the others. */

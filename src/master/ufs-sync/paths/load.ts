@@ -21,7 +21,7 @@ import type { Attributes } from "../attributes.ts";
 import { expectsFile, type FirstReads, shortened, type WillRead } from "../first-reads.ts";
 import { type Flights, nameKey } from "../flights.ts";
 import type { LookupBatcher } from "../lookup-batcher.ts";
-import type { PathRequest, RenamesOf, UfsLister } from "../ufs-lister.ts";
+import type { PathRequest, MovesOf, UfsLister } from "../ufs-lister.ts";
 import { stoppedWaiting } from "../wait-policy.ts";
 import { type CommitSources, commitTrees, type NameNode, type NameTree } from "./commit.ts";
 
@@ -57,7 +57,7 @@ export interface PathSources extends CommitSources {
   readonly attributes: Attributes;
   readonly clusterTimeMs: () => number;
   readonly appliedIndex: () => number;
-  readonly renamesOf: RenamesOf;
+  readonly movesOf: MovesOf;
 }
 
 type Probe = PathRequest & { readonly node: NameNode };
@@ -164,13 +164,13 @@ class Round {
   }
 
   #treeAt(directory: Inode): NameTree | undefined {
-    const { reader, cached, lister, renamesOf } = this.#sources;
+    const { reader, cached, lister, movesOf } = this.#sources;
     const known = this.#trees.get(directory.id);
     if (known !== undefined) return known;
     const mount = mountOf(reader, directory.mountId);
     if (!mount || capabilitiesOf(mount).hasDirectories || !lister.hasWorkers()) return undefined;
     const path = cached.steadyPathOf(directory);
-    if (path === undefined || renamesOf(mount.id).some(remainingPathsOf)) return undefined;
+    if (path === undefined || movesOf(mount.id).partialRenames.length > 0) return undefined;
     const needsRights = cached.hasOldRights(directory.id, cached.sinceMsOf(directory));
     const tree = { ...newNode(path), directory, mount, needsRights };
     this.#trees.set(directory.id, tree);

@@ -23,6 +23,7 @@ import { recording } from "../../state/lineage/jobs-fixture.ts";
 import { LeaderFixture } from "../../support/leader-fixture.ts";
 import { turn } from "../../../support/manual-clock.ts";
 import { persistenceOf } from "../../../../src/master/state/core/file-states.ts";
+import { MoveIndex } from "../../../../src/master/reads/move-index.ts";
 
 const job: Job = { argv: ["make"], environment: {}, timeoutMs: 1000, captureStdout: false };
 
@@ -340,7 +341,7 @@ describe("checkpoints", () => {
     const layouts = new LayoutBuilder({
       reader,
       locations,
-      pendingRenames: () => [],
+      movesOf: () => new MoveIndex(),
       silentMs: () => 0,
     });
     const former = layouts.formerLayoutOf(inode, input, 100);
@@ -513,7 +514,7 @@ describe("checkpoints", () => {
     const layouts = new LayoutBuilder({
       reader: machine.state,
       locations,
-      pendingRenames: () => [],
+      movesOf: () => new MoveIndex(),
       silentMs: () => 0,
     });
     assert.equal(layouts.formerLayoutOf(inode, { version }, 100)?.status.size, 100);

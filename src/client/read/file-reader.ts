@@ -525,8 +525,12 @@ export class FileReader {
     const { layouts, workers } = this.#sources;
     await workers.refresh().catch(() => undefined);
     const before = this.#known(offset);
-    const changed = isOfChangedObject(failure) ? before?.ufs?.fingerprint : undefined;
-    const after = await layouts.fetch(this.#status.inode, offset, { changed });
+    const missed = isOfChangedObject(failure) ? before?.ufs : undefined;
+    let after = await layouts.fetch(this.#status.inode, offset);
+    // A file is renamed, and the write-back moves its object, which our layout then misses. The new
+    // path is all that we need. A sync would also wait for every queued rename of a directory above it.
+    if (missed !== undefined && missed.path === after.ufs?.path)
+      after = await layouts.fetch(this.#status.inode, offset, { changed: missed.fingerprint });
     const window = Math.floor(offset / layoutWindowBytes);
     if (after.status.version === this.#status.version) {
       this.#windows.set(window, after);

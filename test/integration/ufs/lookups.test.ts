@@ -372,6 +372,26 @@ describe("A lookup in a bucket [needs: s3]", function () {
     await assertMissing("a");
   });
 
+  it("is not needed to read a renamed file, while its directory waits to be renamed", async () => {
+    await mount(["d/f"], hourMs);
+    const drained = () =>
+      eventually("write-back", async () => (await admin.writeback.count()) === 0, 60_000);
+    const handle = await admin.open(`${root}/d/f`);
+    await admin.rename(`${root}/d/f`, `${root}/d/g`);
+    await drained();
+    let resume!: (passes: true) => void;
+    const held = new Promise<true>((resolve) => (resume = resolve));
+    tap.beforeCall = ({ method }) => (method === "PUT" ? held : Promise.resolve(true));
+    try {
+      await admin.rename(`${root}/d`, `${root}/e`);
+      assert.equal(Buffer.from(await handle.read(0, 10)).toString(), "d/f");
+    } finally {
+      resume(true);
+      await handle.close();
+      await drained();
+    }
+  });
+
   it("is not turned into a listing by a lease request, and renews a lease as it is", async () => {
     await mount(["d/file"]);
     const holder = (await TestSession.open(admin.masters)).id;

@@ -4,7 +4,7 @@ import type { Config } from "../../lib/config/config.ts";
 import { probeMount } from "../../lib/os/dead-mount.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { askAboutMount, servedMounts } from "../../lib/os/mount-presence.ts";
-import { isWeirMount, mountAt } from "../../lib/os/mount-table.ts";
+import { isWeirMount, mountAt, pathInTable } from "../../lib/os/mount-table.ts";
 import { askMaster, isDown } from "../../rpc/leader-discovery/ask-master.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
@@ -132,7 +132,7 @@ async function explainSilence(masters: MasterConnection, config: Config): Promis
  * are not checked, because they may belong to another cluster.
  */
 async function checkOwnMount({ fuse: { mountPoint } }: Config): Promise<Problem[]> {
-  const mounted = mountAt(mountPoint);
+  const mounted = mountAt(await pathInTable(mountPoint));
   if (mounted === undefined || !isWeirMount(mounted)) return [];
   const report = (kind: Problem["kind"], state: string, hint: string) => [
     newProblem({ kind, message: `The FUSE mount at "${mountPoint}" ${state}`, hint }),

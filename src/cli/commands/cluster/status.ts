@@ -6,7 +6,7 @@ import { reportCluster } from "../../../client/monitoring/cluster-report.ts";
 import { checkOutdatedMasters } from "../../../client/monitoring/outdated-masters.ts";
 import { checkHealth } from "../../../client/monitoring/problems.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
-import { mountAt } from "../../../lib/os/mount-table.ts";
+import { mountAt, pathInTable } from "../../../lib/os/mount-table.ts";
 import {
   type ClusterView,
   connectMasters,
@@ -68,7 +68,7 @@ export function registerStatus(program: Command, context: CliContext): void {
         const more = {
           ...health,
           ...addresses,
-          mount: { path, mounted: mountAt(path) !== undefined },
+          mount: { path, mounted: mountAt(await pathInTable(path)) !== undefined },
         };
         const hashes = report.masters.map((each) => pick(each, "name", "hashIndex", "stateHash"));
         const hasMount =

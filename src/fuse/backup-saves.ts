@@ -9,7 +9,7 @@
  */
 import type { FileSystem } from "../client/file-system.ts";
 import type { PathPlace } from "../client/path-names.ts";
-import { type Clock, systemClock } from "../lib/clock.ts";
+import { systemClock } from "../lib/clock.ts";
 import { lru } from "../lib/collections/lru.ts";
 import { contentTypeOf } from "../lib/content-types.ts";
 import { WeirError } from "../lib/errors.ts";
@@ -21,19 +21,14 @@ const backupSuffix = /(~|\.~\d+~|\.bak|\.orig)$/;
 const saveMs = 10_000;
 
 export class BackupSaves {
-  readonly #clock: Clock;
   /** The recent backups, by the place of their original. */
   readonly #backups = lru<string, { readonly name: string; readonly atMs: number }>(64);
-
-  constructor(clock: Clock = systemClock) {
-    this.#clock = clock;
-  }
 
   /** Call it when a rename from `source`, or a hard link, has given a file the name `target`. */
   named({ parent, name }: PathPlace, source?: PathPlace): void {
     const original = { parent, name: name.replace(backupSuffix, "") };
     if (original.name === name || keyOf(source ?? original) !== keyOf(original)) return;
-    this.#backups.set(keyOf(original), { name, atMs: this.#clock.monotonicMs() });
+    this.#backups.set(keyOf(original), { name, atMs: systemClock.monotonicMs() });
   }
 
   /**
@@ -45,7 +40,7 @@ export class BackupSaves {
     const backup = this.#backups.size === 0 ? undefined : this.#backups.get(keyOf(target));
     if (backup === undefined) return;
     this.#backups.delete(keyOf(target));
-    if (this.#clock.monotonicMs() - backup.atMs > saveMs) return;
+    if (systemClock.monotonicMs() - backup.atMs > saveMs) return;
     try {
       const from = await files.lookup(target.parent, backup.name);
       const to = await files.lookup(source.parent, source.name);

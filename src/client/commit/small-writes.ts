@@ -5,14 +5,13 @@
 import { maxPutBytes, maxPutFiles, putTimeoutMs } from "../../blocks/write/put.ts";
 import type { BlockClient, WholeBlockFile } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
-import { bufferChecksumOf, checksummed } from "../../lib/codec/chunk-checksums.ts";
+import { checksummed } from "../../lib/codec/chunk-checksums.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
-import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { ColocatedWorker, ColocatedWorkers } from "../short-circuit/colocated-workers.ts";
 import type { Workers } from "../workers.ts";
 import { type Candidate, chooseChain } from "../write/placement.ts";
@@ -169,14 +168,13 @@ export class SmallWrites {
 
 /** Sends a file over a co-located worker's control connection. Returns undefined if that refuses. */
 async function putLocally(
-  { connection }: ColocatedWorker,
+  worker: ColocatedWorker,
   { blockFile, bytes }: WholeBlockFile,
   toDisk: boolean,
 ): Promise<Outcome | undefined> {
-  const request = { blockFile, content: bytes, crc: bufferChecksumOf(bytes), sync: toDisk, toDisk };
-  const limits = { deadlineMs: putTimeoutMs };
-  const { isWritten, isOnDisk } = await connection.call(workerApi.writeBlockFile, request, limits);
-  return isOnDisk === true ? "onDisk" : isWritten ? "stored" : undefined;
+  const whole = { content: bytes, sync: toDisk, toDisk };
+  const outcome = await worker.writeBlockFile(blockFile, whole, { deadlineMs: putTimeoutMs });
+  return outcome === "refused" ? undefined : outcome;
 }
 
 /**

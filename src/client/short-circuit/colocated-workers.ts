@@ -8,7 +8,9 @@
 import { randomUUID } from "node:crypto";
 import { readFile, statfs } from "node:fs/promises";
 import { join } from "node:path";
+import type { BlockFileId } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
+import { bufferChecksumOf } from "../../lib/codec/chunk-checksums.ts";
 import { DiskCalls } from "../../lib/os/disk-calls.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -39,6 +41,17 @@ const tmpfsMagic = 0x01021994;
 /** A hung disk may block at most this many of libuv's four threads. */
 const maxCallsAtOnce = 3;
 
+/** The complete content of a block file. */
+export interface WholeContent {
+  readonly content: Uint8Array;
+  /** Requests an fsync on disk tiers. */
+  readonly sync: boolean;
+  /** Prefers a disk tier to memory. */
+  readonly toDisk?: boolean;
+  /** The caller has more to write, but can do that in another block file. */
+  readonly isOptional?: boolean;
+}
+
 /** A co-located worker and the tier directories that it shares with this process. */
 export class ColocatedWorker {
   /**
@@ -68,6 +81,22 @@ export class ColocatedWorker {
    */
   get isInContainer(): boolean {
     return this.#directories.some(({ container }) => container !== undefined);
+  }
+
+  /**
+   * Stores a small block file with one RPC. `onDisk` means that it is synced in a disk tier, and
+   * `refused` that the worker does not consider this client co-located.
+   */
+  async writeBlockFile(
+    { inode, writeId }: BlockFileId,
+    { content, sync, toDisk }: WholeContent,
+    limits: { readonly deadlineMs: number; readonly signal?: AbortSignal },
+  ): Promise<"onDisk" | "stored" | "refused"> {
+    const crc = bufferChecksumOf(content);
+    const request = { blockFile: { inode, writeId }, content, crc, sync, toDisk };
+    const response = await this.connection.call(workerApi.writeBlockFile, request, limits);
+    if (!response.isWritten) return "refused";
+    return response.isOnDisk === true ? "onDisk" : "stored";
   }
 
   /** Returns the shared directory that contains `path`, if any. */

@@ -14,7 +14,6 @@ import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { currentBootId } from "../../lib/os/boot-id.ts";
-import { bufferChecksumOf } from "../../lib/codec/chunk-checksums.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import { type Begun, LocalWriter } from "../short-circuit/local-writer.ts";
 import { WritableTierFile } from "../short-circuit/tier-file.ts";
@@ -22,6 +21,7 @@ import {
   callTimeoutMs,
   type ColocatedWorker,
   type ColocatedWorkers,
+  type WholeContent,
 } from "../short-circuit/colocated-workers.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 
@@ -104,7 +104,7 @@ export class BlockFileOpener {
       others.length === 0 ? undefined : this.#writeOthers(others, blockFile, { ...options, whole }),
     ]);
     const isAllOnDisk = isOnDisk && (further === undefined || isWholeOnDisk(further));
-    return new WholeBlockFile([worker, ...(further?.workers ?? [])], whole, isAllOnDisk);
+    return new ClosedWriter([worker, ...(further?.workers ?? [])], whole, isAllOnDisk);
   }
 
   /** Returns the connection to a worker that accepts a block file in one RPC. */
@@ -116,24 +116,17 @@ export class BlockFileOpener {
   /** Returns whether the worker has synced the block file in a disk tier. */
   async #handOver(
     shared: ColocatedWorker,
-    { inode, writeId }: BlockFileId,
-    { content, sync, toDisk }: WholeContent,
+    blockFile: BlockFileId,
+    whole: WholeContent,
     signal: AbortSignal,
   ): Promise<boolean> {
-    const request = {
-      blockFile: { inode, writeId },
-      content,
-      crc: bufferChecksumOf(content),
-      sync,
-      toDisk,
-    };
     const limits = { deadlineMs: wholeTimeoutMs, signal };
-    const response = await shared.connection.call(workerApi.writeBlockFile, request, limits);
-    if (response.isWritten) return response.isOnDisk === true;
+    const outcome = await shared.writeBlockFile(blockFile, whole, limits);
+    if (outcome !== "refused") return outcome === "onDisk";
     // Falling back to streaming is unsafe here, because other workers may already have stored this
     // block file. Fail instead, so that the caller retries with a new one.
     this.#refusing.add(shared);
-    const name = blockFileName({ inode, writeId });
+    const name = blockFileName(blockFile);
     throw new WeirError(
       "Unavailable",
       `Cannot write block file "${name}" in one request: the worker does not consider this client co-located`,
@@ -247,27 +240,16 @@ export class BlockFileOpener {
   }
 }
 
-/** The complete content of a block file. */
-export interface WholeContent {
-  readonly content: Uint8Array;
-  /** Requests an fsync on disk tiers. */
-  readonly sync: boolean;
-  /** Prefers a disk tier to memory. */
-  readonly toDisk?: boolean;
-  /** The caller has more to write, but can do that in another block file. */
-  readonly isOptional?: boolean;
-}
-
 /** Returns whether the block file was stored in one RPC, and synced to disk by all its workers. */
 export function isWholeOnDisk(writer: BlockFileWriter): boolean {
-  return writer instanceof WholeBlockFile && writer.isOnDisk;
+  return writer instanceof ClosedWriter && writer.isOnDisk;
 }
 
 /**
  * Stands in for the writer of a small block file that a single RPC has already written and closed.
  * It rejects further data, and flushing or closing it does nothing.
  */
-export class WholeBlockFile implements BlockFileWriter {
+export class ClosedWriter implements BlockFileWriter {
   readonly workers: readonly WorkerId[];
   readonly length: number;
   readonly isOnDisk: boolean;

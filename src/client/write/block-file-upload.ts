@@ -17,7 +17,8 @@ import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
 import { extentsOf, type Piece } from "./pending-extents.ts";
-import { isWholeOnDisk, WholeBlockFile, type WholeContent } from "./block-file-opener.ts";
+import type { WholeContent } from "../short-circuit/colocated-workers.ts";
+import { ClosedWriter, isWholeOnDisk } from "./block-file-opener.ts";
 import type { WriteLease } from "./lease.ts";
 import type { WriteLog } from "./log.ts";
 import { maxUnsentBytes, WriteFlowControl } from "./flow-control.ts";
@@ -179,7 +180,7 @@ export class BlockFileUpload {
 
   /** Whether the block file was stored with one request, so that nothing can be appended to it. */
   get isWhole(): boolean {
-    return this.#blockFile?.writer instanceof WholeBlockFile;
+    return this.#blockFile?.writer instanceof ClosedWriter;
   }
 
   /** Records that the block files closed earlier are all on disk or no longer needed. */

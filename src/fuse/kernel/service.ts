@@ -841,8 +841,8 @@ export class Service {
 
   async #removeDirectory(header: Header, name: string): Promise<KernelResponse> {
     const by = this.#asCaller(header);
-    // The kernel has just resolved the name, so this is normally cached. The removal reports any error.
-    const status = await by.files.lookup(header.node, name).catch(() => undefined);
+    // The kernel has just resolved the name, so this is normally cached.
+    const status = await by.files.lookup(header.node, name).catch(undefinedOn("NotFound"));
     await by.rmdir({ parent: header.node, name });
     if (status !== undefined) this.#directories.removed(status);
     return done;

@@ -24,7 +24,7 @@ import { ChangeLog } from "../heartbeat/change-log.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
 import { BlockFile, maxPackedBytes, type NewBlockFile, type Tier } from "./block-file.ts";
 import { readBlockFile } from "./block-reader.ts";
-import { blockOf, discard, syncData, writeSidecar, writeWhole } from "./data-files.ts";
+import { blockOf, discard, syncData, syncNewRecord, writeSidecar, writeWhole } from "./data-files.ts";
 import { CarryOvers } from "./carry-overs.ts";
 import { BlockFileMoves } from "./moves.ts";
 import { joinPages, sendRanges } from "./stored-ranges.ts";
@@ -408,8 +408,10 @@ export class BlockStore {
       }
       try {
         await this.placement.exclusively(blockFile, async () => {
-          await writeWhole(blockFile, bytes, { sync });
-          await this.publish(blockFile, new Map([[0, blockOf(bytes)]]), { sync });
+          const each = { sync: sync && blockFile.record === undefined };
+          await writeWhole(blockFile, bytes, each);
+          await this.publish(blockFile, new Map([[0, blockOf(bytes)]]), each);
+          if (sync && blockFile.record !== undefined) await syncNewRecord(blockFile);
         });
         return true;
       } catch (error) {

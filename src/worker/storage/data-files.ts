@@ -75,6 +75,17 @@ async function writeSlot(blockFile: BlockFile, record: PackRecord, sync: boolean
   blockFile.onChange?.(blockFile);
 }
 
+/**
+ * Makes the data and the slot of a pack record durable with one fsync. The slot says "synced" only
+ * afterwards, and a power failure may lose that update. Startup then verifies the record, and finds it intact.
+ */
+export async function syncNewRecord(blockFile: BlockFile): Promise<void> {
+  if (!blockFile.directory.persistent) return;
+  await blockFile.record!.pack.sync();
+  blockFile.syncedRevision = blockFile.revision;
+  await writeSidecar(blockFile, { sync: false });
+}
+
 async function replaceFile(
   directory: TierDirectory,
   file: string,

@@ -34,7 +34,9 @@ async function workload(world: World, promises: Promises): Promise<void> {
   promises.synced = range(15, 18);
   await world.drop([14]);
   promises.deleted = range(0, 15);
-  await world.put([22]);
+  await world.writers.put(blockFileOf(22), contentOf(22), { sync: true });
+  promises.synced = [...range(15, 18), 22];
+  await world.put([23]);
 }
 
 async function record(world: World): Promise<Moment[]> {

@@ -62,6 +62,18 @@ describe("packed block files", () => {
       }));
   }
 
+  it("take one fsync if they arrive whole, and still count as synced after a restart", () =>
+    World.with(["SSD"], async (world) => {
+      const put = (inode: number) =>
+        world.writers.put(blockFileOf(inode), contentOf(inode), { sync: true });
+      await put(1);
+      const calls = mock.method(DiskCalls.prototype, "run");
+      await put(2).finally(() => calls.mock.restore());
+      assert.equal(calls.mock.calls.filter((call) => call.arguments[1]?.syncs === true).length, 1);
+      await world.restart("process");
+      assert.ok(world.get(2).syncedRevision > 0);
+    }));
+
   it("cannot be replaced with other content", () =>
     World.with(["MEM"], async (world) => {
       await world.put([1, 1]);

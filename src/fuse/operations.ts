@@ -20,6 +20,8 @@ import type {
   ReadRange,
 } from "../client/file-system.ts";
 import type { Gather } from "../client/read/gather.ts";
+import { systemClock } from "../lib/clock.ts";
+import { type Lru, lru } from "../lib/collections/lru.ts";
 import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
 import { policies } from "../lib/retry/policies.ts";
@@ -49,6 +51,8 @@ const flagBits = {
 };
 /** The flags of mkstemp(3) and of Git's lock files. No shell redirection uses both. */
 const temporaryFlags = flagBits.exclusive | flagBits.readWrite;
+/** For this long after its removal, a name is known to be free in the UFS too. */
+const recentRemovalMs = 1000;
 const renameFlags = { noReplace: 1, exchange: 2 };
 const xattrFlags = { create: 1, replace: 2 };
 /** fallocate(2): FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE. */
@@ -70,6 +74,8 @@ interface OpenHandles {
   /** Releases that are still committing. A killed process does not wait for its own. */
   readonly closing: Set<Promise<void>>;
   readonly saves: BackupSaves;
+  /** The monotonic times of this mount's latest unlinks, by `PARENT/NAME`. */
+  readonly removedAtMs: Lru<string, number>;
   next: number;
 }
 
@@ -119,6 +125,7 @@ export class PosixOperations {
       lost: new Set(),
       closing: new Set(),
       saves: new BackupSaves(),
+      removedAtMs: lru(256),
       next: 1,
     },
   ) {
@@ -274,6 +281,10 @@ export class PosixOperations {
   ): Promise<number> {
     this.#refuseReadOnly(`create "${name}"`);
     const append = (flags & flagBits.append) !== 0;
+    // SQLite opens its journal without O_TRUNC, and removes it after each transaction. The masters do
+    // not check a name whose removal is queued either, but this one never needed to reach the UFS.
+    const removedAtMs = this.#open.removedAtMs.get(`${parent}/${name}`) ?? -Infinity;
+    const isRecreated = !append && systemClock.monotonicMs() - removedAtMs < recentRemovalMs;
     const options = {
       mode: mode & permissionMask,
       umask,
@@ -281,7 +292,7 @@ export class PosixOperations {
       gid: this.#owner.gid,
       append,
       exclusive: true,
-      keepsContent: (flags & (flagBits.exclusive | flagBits.truncate)) === 0,
+      keepsContent: (flags & (flagBits.exclusive | flagBits.truncate)) === 0 && !isRecreated,
       isTemporary: (flags & temporaryFlags) === temporaryFlags,
       followsTruncation: true,
     };
@@ -510,6 +521,7 @@ export class PosixOperations {
   async unlink({ parent, name }: PathPlace): Promise<void> {
     this.#refuseReadOnly(`remove "${name}"`);
     await this.#fileSystem.unlink(parent, name);
+    this.#open.removedAtMs.set(`${parent}/${name}`, systemClock.monotonicMs());
   }
 
   async rmdir({ parent, name }: PathPlace): Promise<void> {

@@ -42,6 +42,10 @@ const limits = {
   gitStatus: {
     log: 3.5,
   },
+  // Per transaction, for the database's upload and the first check of the journal's name.
+  journal: {
+    bucket: 1,
+  },
   deferredRemove: {
     log: 0.2,
   },
@@ -154,6 +158,18 @@ describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", f
     await site.enterNewBucket("defer_commits");
     await assertCopy("cp -a", tree, deep, limits.deferredArchive);
   });
+
+  it("stay within the limit for SQLite in a directory of the bucket [needs: programs]", () =>
+    unlessStalled(async () => {
+      await site.enterNewBucket();
+      const count = 30;
+      const program = `import sqlite3
+database = sqlite3.connect("db", isolation_level=None)
+for i in range(${count}): database.execute(f"create table t{i} (a)")`;
+      const costs = await site.costsOf(() => site.sh(`python3 -c '${program}'`));
+      assertCosts(costs, count, limits.journal);
+      await assertStored();
+    }));
 
   it("stay within the limit for git add and commit [needs: programs]", () =>
     unlessStalled(async () => {

@@ -386,10 +386,7 @@ export class LayoutBuilder {
     return pathInUfs(path, pending.renamesTo(path, removal.id));
   }
 
-  #leftPath(
-    { parent, path }: Extract<Location, { kind: "left" }>,
-    pending: QueuedMoves,
-  ): string {
+  #leftPath({ parent, path }: Extract<Location, { kind: "left" }>, pending: QueuedMoves): string {
     const directory = inodeOf(this.#reader, parent);
     const above = directory && ufsPathOf(this.#reader, directory);
     if (!above) return path;

@@ -100,11 +100,7 @@ export function changedIndexOf({ removedIndex, movedIndex = 0 }: Inode): number 
 }
 
 /** Returns the inode's UFS path, followed by its new path if a rename is being written back. */
-export function possiblePaths(
-  reader: StateReader,
-  { id }: Inode,
-  moves: QueuedMoves,
-): string[] {
+export function possiblePaths(reader: StateReader, { id }: Inode, moves: QueuedMoves): string[] {
   const inode = inodeOf(reader, id);
   const path = inode && ufsPathOf(reader, inode);
   if (path === undefined) return [];

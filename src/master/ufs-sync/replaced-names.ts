@@ -22,13 +22,7 @@ import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Link, Mount, WritebackOp } from "../state/core/model.ts";
-import {
-  edgeOf,
-  inodeOf,
-  may,
-  mountOf,
-  remainingPathsOf,
-} from "../state/core/queries.ts";
+import { edgeOf, inodeOf, may, mountOf, remainingPathsOf } from "../state/core/queries.ts";
 import { bucketsOf } from "../state/mounts/buckets.ts";
 import { mayBeSameObject } from "../state/mounts/fingerprints.ts";
 import { isRefreshable } from "../state/commands/namespace/load.ts";

@@ -24,7 +24,14 @@ import { ChangeLog } from "../heartbeat/change-log.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
 import { BlockFile, maxPackedBytes, type NewBlockFile, type Tier } from "./block-file.ts";
 import { readBlockFile } from "./block-reader.ts";
-import { blockOf, discard, syncData, syncNewRecord, writeSidecar, writeWhole } from "./data-files.ts";
+import {
+  blockOf,
+  discard,
+  syncData,
+  syncNewRecord,
+  writeSidecar,
+  writeWhole,
+} from "./data-files.ts";
 import { CarryOvers } from "./carry-overs.ts";
 import { BlockFileMoves } from "./moves.ts";
 import { joinPages, sendRanges } from "./stored-ranges.ts";

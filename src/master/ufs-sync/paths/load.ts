@@ -14,7 +14,7 @@ import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import { Slots } from "../../../lib/slots.ts";
 import { abortable } from "../../runtime/signals.ts";
 import type { Inode, Mount } from "../../state/core/model.ts";
-import { inodeOf, mountOf, remainingPathsOf, type UnloadedName } from "../../state/core/queries.ts";
+import { inodeOf, mountOf, type UnloadedName } from "../../state/core/queries.ts";
 import { isValidName } from "../../state/namespace/links.ts";
 import { type PathOptions, resolvePath } from "../../state/namespace/path-walk.ts";
 import type { Attributes } from "../attributes.ts";

@@ -16,12 +16,13 @@ weir status | head -4; weir fs df
 expect "$early MiB, named" "$late MiB, $(named && echo named)" || exit 1
 ((late <= 128)) || exit 1
 
-# Other files can be read and written. A load that would evict its own data says so.
+# A load that would evict its own data says so. This comes before the write, which displaces pinned files.
+weir fs load /d/other >loaded 2>&1
+expect "1 no space" "$? $(grep -o -m1 'no space' loaded)" || exit 1
+# Other files can be read and written.
 weir fs cat /d/other/1 | cmp - piece || exit 1
 cat piece piece piece piece piece piece piece piece piece piece >large
 weir fs put large /d/large && weir fs cat /d/large | cmp - large || exit 1
-weir fs load /d/other >loaded 2>&1
-expect "1 no space" "$? $(grep -o -m1 'no space' loaded)" || exit 1
 
 # Half of the files leave the pin, and the others then fit.
 weir fs mv /d/train/1 /d/moved || exit 2

@@ -281,8 +281,8 @@ export const fileStatus = struct({
   /** Bytes in known holes (unwritten or punched ranges). Default: 0. */
   holes: appended(unsigned()),
   /**
-   * A counter that increases when the file's data moves to other block files while its content and
-   * version stay the same, as in compaction. A change invalidates cached layouts. Default: 0.
+   * A counter that increases when the file's data moves to other block files or last holders while its
+   * content and version stay the same, as in compaction. A change invalidates cached layouts. Default: 0.
    */
   placement: appended(unsigned()),
   /** The parent of a directory; absent for the root and for other kinds. */

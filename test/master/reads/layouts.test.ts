@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { isMoved } from "../../../src/client/read/layouts.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
@@ -234,6 +235,17 @@ describe("LayoutBuilder", () => {
     machine.settle();
     renames = [];
     assert.equal((await layouts.layoutOf(id)).ufs!.path, "g");
+  });
+
+  it("marks a cached layout as outdated when a load records other holders", async () => {
+    const machine = start(ObservedMachine.start({ rootLoaded: false }));
+    machine.done(pageOf(rootInodeId, [entryOf("f", { size: 250 })]));
+    const holders = [fixture.worker("w", obey)];
+    const { id: inode } = machine.at("/f");
+    const cached = await layouts.layoutOf(inode);
+    machine.done({ kind: "setLastHolders", inode, writeId: cached.ufs!.writeId, holders });
+    const { status, segments } = await layouts.layoutOf(inode);
+    assert.deepEqual([segments[0]!.locations, isMoved(cached, status)], [holders, true]);
   });
 
   it("rejects non-files", async () => {

@@ -25,6 +25,9 @@ free_all
 for i in $(seq 10); do head -10 list; done | weir fs load --from-list - /d/set || exit 1
 free_all
 
+# The mount caches the files' locations before the load chooses their workers.
+for file in mnt/d/set/1/*; do dd if=$file iflag=direct count=1 status=none; done >/dev/null
+free_all
 weir fs load /d/set/1 || exit 1
 read_all || exit 1
 free_all

@@ -183,8 +183,8 @@ export function setLastHolders(
 ): void {
   const source = sourceOf(inodeOf(context.state, inode));
   if (source?.writeId !== writeId) refuse("Stale", `inode ${inode} has another UFS object`);
-  transition(context, inode, {
-    kind: "sourceChanged",
-    patch: { lastHolders: lastHoldersOf(holders) },
-  });
+  const patch = { lastHolders: lastHoldersOf(holders) };
+  // A mount reads a file, and a pin later puts it on another worker because its owner is full. With its
+  // cached layout, the mount would not name that worker, and the owner would download the file again.
+  transition(context, inode, { kind: "sourceChanged", patch }, { placement: context.position });
 }

@@ -304,8 +304,8 @@ export const inode = struct({
     }),
   ),
   /**
-   * Log position at which compaction or garbage collection last moved the file's data. Moves do not
-   * change the version, so readers use this value to detect an outdated layout.
+   * Log position at which compaction, garbage collection or a load last moved the file's data. Moves do
+   * not change the version, so readers use this value to detect an outdated layout.
    */
   placement: appended(unsigned()),
   /**

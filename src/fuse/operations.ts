@@ -51,8 +51,8 @@ const flagBits = {
 };
 /** The flags of mkstemp(3) and of Git's lock files. No shell redirection uses both. */
 const temporaryFlags = flagBits.exclusive | flagBits.readWrite;
-/** For this long after its removal, a name is known to be free in the UFS too. */
-const recentRemovalMs = 1000;
+/** A name's check against the UFS serves this long, as the masters' check at an open does. */
+const checkServesMs = 1000;
 const renameFlags = { noReplace: 1, exchange: 2 };
 const xattrFlags = { create: 1, replace: 2 };
 /** fallocate(2): FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE. */
@@ -74,8 +74,8 @@ interface OpenHandles {
   /** Releases that are still committing. A killed process does not wait for its own. */
   readonly closing: Set<Promise<void>>;
   readonly saves: BackupSaves;
-  /** The monotonic times of this mount's latest unlinks, by `PARENT/NAME`. */
-  readonly removedAtMs: Lru<string, number>;
+  /** When this mount's latest creates began that found their names free in the UFS, by `PARENT/NAME`. */
+  readonly checkedAtMs: Lru<string, number>;
   next: number;
 }
 
@@ -125,7 +125,7 @@ export class PosixOperations {
       lost: new Set(),
       closing: new Set(),
       saves: new BackupSaves(),
-      removedAtMs: lru(256),
+      checkedAtMs: lru(256),
       next: 1,
     },
   ) {
@@ -281,10 +281,11 @@ export class PosixOperations {
   ): Promise<number> {
     this.#refuseReadOnly(`create "${name}"`);
     const append = (flags & flagBits.append) !== 0;
-    // SQLite opens its journal without O_TRUNC, and removes it after each transaction. The masters do
-    // not check a name whose removal is queued either, but this one never needed to reach the UFS.
-    const removedAtMs = this.#open.removedAtMs.get(`${parent}/${name}`) ?? -Infinity;
-    const isRecreated = !append && systemClock.monotonicMs() - removedAtMs < recentRemovalMs;
+    // SQLite creates its journal without O_TRUNC for each transaction, and removes it afterwards. One
+    // check serves the transactions of the next second. A skipped check does not extend that time.
+    const [key, beganMs] = [`${parent}/${name}`, systemClock.monotonicMs()];
+    const ageMs = beganMs - (this.#open.checkedAtMs.get(key) ?? -Infinity);
+    const isChecked = !append && ageMs < checkServesMs;
     const options = {
       mode: mode & permissionMask,
       umask,
@@ -292,13 +293,14 @@ export class PosixOperations {
       gid: this.#owner.gid,
       append,
       exclusive: true,
-      keepsContent: (flags & (flagBits.exclusive | flagBits.truncate)) === 0 && !isRecreated,
+      keepsContent: (flags & (flagBits.exclusive | flagBits.truncate)) === 0 && !isChecked,
       isTemporary: (flags & temporaryFlags) === temporaryFlags,
       followsTruncation: true,
     };
     for (let retry: Retry | undefined; ; ) {
       try {
         const handle = await this.#fileSystem.create(parent, name, options);
+        if (options.keepsContent) this.#open.checkedAtMs.set(key, beganMs);
         return await this.#created({ parent, name }, handle);
       } catch (error) {
         const mayOpen = (flags & flagBits.exclusive) === 0 && hasCode(error, "AlreadyExists");
@@ -521,7 +523,6 @@ export class PosixOperations {
   async unlink({ parent, name }: PathPlace): Promise<void> {
     this.#refuseReadOnly(`remove "${name}"`);
     await this.#fileSystem.unlink(parent, name);
-    this.#open.removedAtMs.set(`${parent}/${name}`, systemClock.monotonicMs());
   }
 
   async rmdir({ parent, name }: PathPlace): Promise<void> {

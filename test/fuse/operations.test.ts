@@ -4,8 +4,10 @@ import { constants } from "node:fs";
 import { WeirClient } from "../../src/client/client.ts";
 import { PosixOperations } from "../../src/fuse/operations.ts";
 import { loadConfig } from "../../src/lib/config/config.ts";
+import { rootInodeId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { StateMaster } from "../client/state-master.ts";
+import { eventually } from "../support/eventually.ts";
 
 describe("opening a path that another client has replaced", () => {
   const root = { uid: 0, gid: 0, groups: [] };
@@ -57,6 +59,27 @@ describe("opening a path that another client has replaced", () => {
     await other.rename("/a.new", "/a");
     await operations.openAt(["a"], constants.O_WRONLY | constants.O_TRUNC);
     assert.equal(master.machine.inode(former.inode).size, 5);
+  });
+
+  it("checks a name that it creates again and again once a second, and for each append [slow]", async () => {
+    const { inodes } = clients[0]!;
+    const [create, checks] = [inodes.create.bind(inodes), [] as boolean[]];
+    inodes.create = (parent, name, options) => {
+      checks.push(options.keepsContent === true);
+      return create(parent, name, options);
+    };
+    const place = { parent: rootInodeId, name: "db-journal" };
+    const isChecked = async (flags: number) => {
+      await operations.release(
+        await operations.createOrOpen(place, { mode: 0o644, umask: 0, flags }),
+      );
+      await operations.unlink(place);
+      return checks.at(-1);
+    };
+    await isChecked(constants.O_RDWR | constants.O_TRUNC);
+    assert.equal(await isChecked(constants.O_RDWR), true, "a removal is no check");
+    assert.equal(await isChecked(constants.O_RDWR | constants.O_APPEND), true);
+    await eventually("the next check", async () => (await isChecked(constants.O_RDWR)) === true);
   });
 
   it("fails without leaking a handle if the path was removed", async () => {

@@ -46,7 +46,8 @@ export function workerOf(worker: WorkerInfo): Worker {
     state: stateOf(worker),
     tiers: worker.tiers.map(tierOf),
     heartbeatAgeMs: worker.silentMs === neverHeardMs ? undefined : worker.silentMs,
-    unpersistedBytes: worker.dirtyBytes ?? 0,
+    unpersistedBytes: (worker.dirtyBytes ?? 0) - (worker.deletedBytes ?? 0),
+    deletedBytes: worker.deletedBytes,
     unclaimedBytes: worker.disks?.unclaimed?.bytes ?? 0,
     failingDisks: worker.disks?.failing.map(({ path, reason }) => ({ path, reason })) ?? [],
   };

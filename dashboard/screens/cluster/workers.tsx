@@ -51,7 +51,11 @@ const columns: Column<Worker>[] = [
       </div>
     ),
   },
-  { title: "Unpersisted", kind: "number", cell: (worker) => formatBytes(worker.unpersistedBytes) },
+  {
+    title: "Unpersisted or deleted",
+    kind: "number",
+    cell: (worker) => formatBytes(worker.unpersistedBytes),
+  },
   {
     title: "Heartbeat",
     kind: "number",

@@ -59,6 +59,11 @@ const worker = z.object({
   tiers: z.array(tier),
   heartbeatAgeMs: count.optional().describe("Absent if the master has never heard from it"),
   unpersistedBytes: totalBytes.describe("Tier space that cannot be evicted before write-back"),
+  deletedBytes: totalBytes
+    .optional()
+    .describe(
+      "Deleted or superseded data in its grace period. Where this is absent, unpersistedBytes includes it",
+    ),
   drainBytesPerSecond: bytesPerSecond,
   unclaimedBytes: count.describe("Unpersisted data that the masters do not know"),
   failingDisks: z.array(z.object({ path: z.string(), reason: z.string() })),

@@ -130,8 +130,10 @@ export class Replicas {
     return { status, blockSizeBytes, segments, ufs, workers: await this.workers() };
   }
 
-  async workers(): Promise<readonly WorkerInfo[]> {
-    return (await this.#paths.read(masterApi.workers, { consistency: "linearizable" })).workers;
+  /** Lists the workers. `countsDeleted` fills in `deletedBytes`, which costs the leader a scan. */
+  async workers({ countsDeleted = false } = {}): Promise<readonly WorkerInfo[]> {
+    const request = { consistency: "linearizable", countsDeleted } as const;
+    return (await this.#paths.read(masterApi.workers, request)).workers;
   }
 
   /** Reports the unpersisted data that a worker holds. */

@@ -11,17 +11,17 @@ const maxItems = 10_000;
 const pageSize = 500;
 
 /**
- * Returns the size of the garbage's replicas on `workers`, which count them as dirty. If `isPartial`,
- * there may be more.
+ * Returns the size of the garbage's replicas on each worker, which counts them as dirty. If
+ * `isPartial`, there may be more.
  */
 export async function garbageSize(
   reader: StateReader,
-  workers: ReadonlySet<WorkerId>,
-): Promise<{ bytes: number; isPartial: boolean }> {
+): Promise<{ bytes: ReadonlyMap<WorkerId, number>; isPartial: boolean }> {
   const keys = await garbageBefore(reader, Number.MAX_SAFE_INTEGER - 1, maxItems);
   const items = keys.map((key) => parseGarbageKey(key)!);
   // Overwritten data of a file that is then deleted is in the queue twice.
-  const sizes = new Map<string, number>();
+  const counted = new Set<string>();
+  const bytes = new Map<WorkerId, number>();
   for (const page of batchesOf(items, pageSize)) {
     await reader.readAhead(
       page.map(({ inode, writeId }) =>
@@ -35,11 +35,11 @@ export async function garbageSize(
         ? await blockFilesOf(reader, inode)
         : [{ writeId, ...blockFileOf(reader, inode, writeId) }];
       for (const { writeId, size = 0, holders = [] } of blockFiles) {
-        const replicas = holders.filter((id) => workers.has(id)).length;
-        sizes.set(blockFileKey(inode, writeId), size * replicas);
+        if (counted.has(blockFileKey(inode, writeId))) continue;
+        counted.add(blockFileKey(inode, writeId));
+        for (const id of holders) bytes.set(id, (bytes.get(id) ?? 0) + size);
       }
     }
   }
-  const bytes = [...sizes.values()].reduce((sum, each) => sum + each, 0);
   return { bytes, isPartial: keys.length === maxItems };
 }

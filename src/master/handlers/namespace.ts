@@ -746,8 +746,9 @@ async function cacheContents({ metastore, registry }: MasterParts) {
   }
   if (sum.dirtyBytes === 0) return { ...sum, deletedBytes: 0, hasMoreDeleted: false };
   // A worker learns that data was deleted only once its grace period is over.
-  const garbage = await garbageSize(metastore, new Set(live));
-  const deletedBytes = Math.min(garbage.bytes, sum.dirtyBytes);
+  const garbage = await garbageSize(metastore);
+  const garbageBytes = live.reduce((total, id) => total + (garbage.bytes.get(id) ?? 0), 0);
+  const deletedBytes = Math.min(garbageBytes, sum.dirtyBytes);
   const dirtyBytes = sum.dirtyBytes - deletedBytes;
   return { ...sum, dirtyBytes, deletedBytes, hasMoreDeleted: garbage.isPartial && dirtyBytes > 0 };
 }

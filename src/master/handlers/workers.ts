@@ -37,6 +37,7 @@ import { requireOwnAccount } from "../workers/worker-account.ts";
 import { execute } from "../runtime/leader-loop.ts";
 import { rateLimitsOf } from "../../lib/ufs-rate-limits.ts";
 import { requireOnlyProcess } from "../workers/duplicates.ts";
+import { garbageSize } from "../gc/garbage-size.ts";
 import { sourceOf } from "../state/core/file-states.ts";
 import { abandonedAmong } from "../state/cluster/abandoned-writes.ts";
 
@@ -278,11 +279,19 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     });
   };
 
-  server.handle(masterApi.workers, async ({ consistency, ofHost }, { signal, principal }) => {
+  server.handle(masterApi.workers, async (request, { signal, principal }) => {
+    const { consistency, ofHost, countsDeleted } = request;
     await readBarrier(parts, consistency, { signal });
-    const workers = describe(hasRole(principal, "admin")).filter(
-      ({ id }) => ofHost === undefined || workerOf(metastore, id)?.certificateName === ofHost,
-    );
+    const garbage = countsDeleted === true ? await garbageSize(metastore) : undefined;
+    const workers = describe(hasRole(principal, "admin"))
+      .filter(
+        ({ id }) => ofHost === undefined || workerOf(metastore, id)?.certificateName === ofHost,
+      )
+      .map((worker) => {
+        if (garbage === undefined) return worker;
+        const deletedBytes = Math.min(garbage.bytes.get(worker.id) ?? 0, worker.dirtyBytes ?? 0);
+        return { ...worker, deletedBytes };
+      });
     return { appliedIndex: metastore.appliedIndex, workers };
   });
 

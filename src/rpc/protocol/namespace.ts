@@ -667,6 +667,8 @@ export const workerInfo = struct({
   mayReturn: appended(boolean),
   /** The zone, if the worker shares a cache with that zone alone (`worker.cachePerZone`). */
   cacheZone: appended(text),
+  /** The part of `dirtyBytes` that no file needs any more. It stays for its grace period. */
+  deletedBytes: appended(unsigned()),
 });
 export type WorkerInfo = Infer<typeof workerInfo>;
 

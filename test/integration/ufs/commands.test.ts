@@ -109,6 +109,9 @@ describe("The UFS commands", function () {
       eventually(`${dirty} dirty and ${deleted} deleted bytes`, async () => {
         const df = await json<Record<string, number>>("fs", "df");
         assert.deepEqual([df["dirtyBytes"], df["deletedBytes"]], [dirty, deleted]);
+        const workers = await json<Record<string, number>[]>("workers", "ls");
+        const total = (key: string) => workers.reduce((sum, each) => sum + each[key]!, 0);
+        assert.deepEqual([total("unpersistedBytes"), total("deletedBytes")], [dirty, deleted]);
         return true;
       });
     try {

@@ -1,6 +1,7 @@
 /** `weir workers`: lists workers and removes them from the cluster without losing data. */
 import type { Command } from "commander";
 import { workerOf } from "../../../api/cluster.ts";
+import type { Worker } from "../../../api/schemas/cluster.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import type { Unpersisted } from "../../../client/admin/replicas.ts";
 import { findNamedWorker, forgetWorker, soleReplicaText } from "../../../client/admin/workers.ts";
@@ -59,7 +60,7 @@ export function registerWorkers(program: Command, context: CliContext): void {
     "ls --json | jq '.[] | select(.state == \"lost\")'",
   ]).action((options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
-      const all = await client.replicas.workers();
+      const all = await client.replicas.workers({ countsDeleted: true });
       const shown = await Promise.all(all.map((each) => rowOf(client, each)));
       printResult(output, shown, () => workersText(shown) + disksText(all));
     }),
@@ -186,9 +187,14 @@ function workersText(workers: readonly Awaited<ReturnType<typeof rowOf>>[]): str
       ...(hasZones ? [worker.zone ?? "-"] : []),
       worker.address,
       drainBytesPerSecond === undefined ? state : `${state}, ${bytesText(drainBytesPerSecond)}/s`,
-      unpersisted === undefined ? bytesText(worker.unpersistedBytes) : unpersistedText(unpersisted),
+      unpersisted === undefined ? dirtyText(worker) : unpersistedText(unpersisted),
     ]),
   );
+}
+
+function dirtyText({ unpersistedBytes, deletedBytes = 0 }: Omit<Worker, "state">): string {
+  const deleted = ` (and ${bytesText(deletedBytes)} of old versions, which expire)`;
+  return bytesText(unpersistedBytes) + (deletedBytes > 0 ? deleted : "");
 }
 
 function unpersistedText({ blockFiles, bytes, soleReplicas, more }: Unpersisted): string {

@@ -64,7 +64,9 @@ export function clusterRoutes(api: Api, { config, quorum }: Gateway): void {
   api.get(
     "/workers",
     describe("listWorkers", "List the workers", { response: { 200: schemas.workerList } }),
-    async ({ client }) => ({ workers: (await client.replicas.workers()).map(workerOf) }),
+    async ({ client }) => ({
+      workers: (await client.replicas.workers({ countsDeleted: true })).map(workerOf),
+    }),
   );
 
   api.get(

@@ -118,8 +118,13 @@ export const storageMethods = {
   workerChanges: method("workerChanges", struct({ since: optional(listVersion) }), workerChanges),
   workers: method(
     "workers",
-    /** `ofHost` selects the workers of a joined host, by the name in their certificates. */
-    struct({ consistency, ofHost: appended(text) }),
+    struct({
+      consistency,
+      /** Selects the workers of a joined host, by the name in their certificates. */
+      ofHost: appended(text),
+      /** Fills in `deletedBytes`, for which the master reads the garbage queue. */
+      countsDeleted: appended(boolean),
+    }),
     struct({ appliedIndex, workers: list(workerInfo) }),
   ),
   /** Counts the dirty block files that a worker holds, up to 100,000. */

@@ -1,5 +1,6 @@
 /** All workloads, by their names on the command line. */
 import { bytes } from "./bytes/run.ts";
+import { dataSet } from "./data-set/run.ts";
 import { leases } from "./leases/run.ts";
 import { mastersWorkloads } from "./masters-workloads.ts";
 import { mistakes } from "./mistakes/run.ts";
@@ -26,6 +27,7 @@ export const workloads: Readonly<Record<string, Workload>> = {
   descriptors: onMasters(mastersWorkloads.descriptors),
   bytes,
   outside,
+  "data-set": dataSet,
   leases,
   s3,
   progress,

@@ -157,7 +157,7 @@ class Run {
     const { config } = this.#cluster;
     const admin = await WeirClient.connect({ config, logger: silentLogger, name: "admin" });
     try {
-      const options = { immutable: true, options: this.#bucket.mountOptions };
+      const options = { immutable: true, shared: true, options: this.#bucket.mountOptions };
       await admin.mounts.add(root, `s3://${this.#bucket.add(this.#set)}`, options);
       await admin.sync(root, { recursive: true });
     } finally {
@@ -191,16 +191,13 @@ class Run {
     await this.#simulated.ready(300_000);
   }
 
-  /** Like a FUSE mount, each client has a session, a change feed and the lease of the data set. */
+  /** Like a FUSE mount, each client has a session, a change feed and a grant of the data set. */
   async #addClients(count: number): Promise<void> {
     const config = await configOfUser(this.#cluster, { uid: 1000 });
     const add = async (name: string) => {
       const client = await WeirClient.connect({ config, logger: silentLogger, name, leases: true });
       this.#clients.push(client);
-      const { inode } = await client.stat(root);
-      const isLeased = () =>
-        this.#open(client).then(() => client.inodes.leases!.isInDataSet(inode));
-      await eventually(`${name} to lease the data set`, isLeased, 120_000);
+      await this.#open(client);
     };
     const names = Array.from({ length: count }, (_, i) => `client-${this.#clients.length + i + 1}`);
     await pMap(names, add, { concurrency: 16 });

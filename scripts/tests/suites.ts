@@ -118,7 +118,7 @@ export const suites: readonly Suite[] = [
   { name: "cluster", summary: "real masters, workers and NATS", schedule: "rotating" },
   {
     name: "faults",
-    summary: "eleven workloads on real clusters under faults",
+    summary: "twelve workloads on real clusters under faults",
     schedule: "rotating",
     needs: ["netns"],
     commands: {
@@ -126,6 +126,7 @@ export const suites: readonly Suite[] = [
       names: faultRun("names"),
       append: faultRun("append"),
       sessions: faultRun("sessions"),
+      "data-set": faultRun("data-set"),
       "bytes [needs: s3]": faultRun("bytes"),
       "pipeline [needs: fuse]": faultRun("pipeline"),
       "leases [needs: fuse]": faultRun("leases"),

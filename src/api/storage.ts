@@ -17,6 +17,9 @@ export function mountOf(mount: MountInfo): Mount {
     ...pick(mount, "id", "uri", "readOnly", "writeLayer"),
     options,
     ...(asOf !== undefined && { asOf }),
+    ...(mount.generationOf && {
+      generationOf: { ...mount.generationOf, path: toApiPath(mount.generationOf.path) },
+    }),
     immutable: mount.immutable ?? false,
     shared: mount.shared ?? true,
     pendingWriteback: mount.pendingOps ?? 0,

@@ -2,6 +2,7 @@
  * The units in which workers cache data from a UFS. Both are counted from the start of their block,
  * so the last page and the last stripe of a block can be shorter.
  */
+import type { InodeId } from "../lib/ids.ts";
 
 /** The smallest range that is fetched and cached. */
 export const pageBytes = 256 * 1024;
@@ -26,4 +27,12 @@ export function* stripesIn(
     yield { from: at, to: end };
     at = end;
   }
+}
+
+/** Returns the inode id in the names of a file's block files, which also decides their owners. */
+export function blockInodeOf(layout: {
+  readonly status: { readonly inode: InodeId };
+  readonly blockInode?: InodeId | undefined;
+}): InodeId {
+  return layout.blockInode ?? layout.status.inode;
 }

@@ -37,6 +37,7 @@ import { registerJoin } from "./commands/host/join.ts";
 import { registerJoinToken } from "./commands/host/join-token.ts";
 import { registerSlurm } from "./commands/host/slurm.ts";
 import { registerTrash } from "./commands/fs/trash.ts";
+import { registerDataSet } from "./commands/mounts/data-set.ts";
 
 const usageExitCode = 64;
 
@@ -55,6 +56,7 @@ export function buildProgram(context: CliContext, version: string): Command {
   registerFs(program, context);
   registerFuse(program, context);
   registerPolicy(program, context);
+  registerDataSet(program, context);
   registerTrash(program, context);
   registerDataJobs(program, context);
   registerWriteback(program, context);

@@ -59,6 +59,7 @@ import { checkHealth } from "./monitoring/problems.ts";
 import { removeTree } from "./metadata/removal.ts";
 import type { SessionTicket } from "./session/session.ts";
 import { TreeOps } from "./admin/tree-ops.ts";
+import { DataSets } from "./data-sets/data-sets.ts";
 import { TreeSync, type TreeSyncOptions, type TreeSyncProgress } from "./admin/tree-sync.ts";
 import { KeyRemovals } from "./files/key-removals.ts";
 import { UfsBarriers } from "./files/ufs-barriers.ts";
@@ -97,6 +98,7 @@ export class WeirClient {
   readonly writeback: Writeback;
   readonly processes: Processes;
   readonly treeOps: TreeOps;
+  readonly dataSets: DataSets;
   readonly dataPolicies: DataPolicies;
   readonly lineages: Lineages;
   readonly jobs: Jobs;
@@ -122,6 +124,7 @@ export class WeirClient {
     this.writeback = new Writeback(paths);
     this.processes = new Processes(connection.masters, connection.config);
     this.treeOps = new TreeOps(paths);
+    this.dataSets = new DataSets(paths);
     this.dataPolicies = new DataPolicies(paths, this.treeOps);
     this.lineages = new Lineages(paths, this);
     this.runs = new Runs(paths, this.lineages);

@@ -28,6 +28,8 @@ import { Watches } from "./metadata/watches.ts";
 import type { InodeId } from "../lib/ids.ts";
 import { idOfTopic, kindOfTopic } from "../rpc/protocol/master/feed.ts";
 import { TokenLapse } from "../rpc/leader-discovery/token-lapse.ts";
+import { Grants } from "./data-sets/grants.ts";
+import { DataSetRouter } from "./data-sets/router.ts";
 
 /**
  * The cache of leased directory listings holds this many times `client.cacheEntries` entries,
@@ -72,6 +74,7 @@ export interface Connection {
   readonly masters: MasterConnection;
   readonly session: Session;
   readonly inodes: InodeClient;
+  readonly dataSets: Grants;
   /** Identity for all requests. */
   readonly caller: Actor;
   /** Commits pending writes, then closes the session and all connections. */
@@ -111,7 +114,17 @@ export async function openConnection(options: ClientOptions): Promise<Connection
         () => false,
       ),
   };
+  const watches = new Watches(clock);
+  const cache = new MetadataCache(clock, config.client.cacheEntries, watches);
+  const dataSets = new Grants({
+    cache,
+    clock,
+    operationTimeoutMs,
+    openInodes: () => inodes.openInodes,
+    read: (layout, offset, length) => inodes.transfers.readObject(layout, offset, length),
+  });
   const masters: MasterConnection = new MasterConnection({
+    router: new DataSetRouter(dataSets),
     masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
     logger,
     clock,
@@ -121,8 +134,6 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   }).as(caller);
   // This list is separate from that of `Workers`, whose refresh may itself wait out an outage.
   const outageWorkers = new WorkerList(masters);
-  const watches = new Watches(clock);
-  const cache = new MetadataCache(clock, config.client.cacheEntries, watches);
   const session: Session = new Session({
     masters,
     clock,
@@ -181,6 +192,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     session,
     cache,
     leaseHolder,
+    dataSets,
     spareLeases: leaseHolder !== undefined,
     blocks,
     clock,
@@ -196,10 +208,10 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   });
   lapse.writers.push(() => inodes.isWriting);
   const listener = toAll(leaseHolder ? [cache, leaseHolder] : [cache], inodes);
-  watches.isNeeded = (topic, isCrowded) => {
+  watches.isNeeded = (topic) => {
     const id = idOfTopic(topic) as InodeId;
     if (kindOfTopic(topic) === "inode") return inodes.isOpen(id);
-    return leaseHolder?.needsChanges(id, isCrowded) === true;
+    return leaseHolder?.needsChanges(id) === true;
   };
   const feed = new ChangeFeed({
     get masters() {
@@ -233,10 +245,11 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     // This also wakes the calls that wait for a lock, which then fail.
     inodes.onGap();
     await blocks.close();
+    dataSets.close();
     await pool.close();
     masters.close();
   };
-  return { config, masters, session, inodes, caller, close };
+  return { config, masters, session, inodes, dataSets, caller, close };
 }
 
 /**

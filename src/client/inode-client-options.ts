@@ -11,6 +11,7 @@ import type { RecoveryWait } from "./read/layouts.ts";
 import type { ReadBudget } from "./read/read-ahead.ts";
 import type { Session } from "./session/session.ts";
 import type { WriteMemory } from "./write/budget.ts";
+import type { Grants } from "./data-sets/grants.ts";
 
 export interface BufferLimits {
   readonly reads: ReadBudget;
@@ -27,6 +28,8 @@ export interface InodeClientOptions {
   readonly leaseHolder?: LeaseHolder | undefined;
   /** See write/spare-leases.ts. Others briefly see a closed file as open, so only mounts set it. */
   readonly spareLeases?: boolean | undefined;
+  /** Tells which inodes `masters` answers for from an index. They need no cache and no lease. */
+  readonly dataSets?: Pick<Grants, "covers" | "snapshotOf"> | undefined;
   readonly blocks: BlockClient;
   readonly clock: Clock;
   readonly logger: Logger;

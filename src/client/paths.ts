@@ -46,6 +46,7 @@ export class Paths {
   readonly config: Config;
   readonly masters: MasterConnection;
   readonly inodes: InodeClient;
+  readonly grants: Connection["dataSets"];
   readonly caller: Actor;
   /** Sends a metadata command to the masters. `operation` is the prefix of error messages. */
   readonly execute: Session["execute"];
@@ -55,10 +56,11 @@ export class Paths {
    */
   readonly owner: { readonly uid: number; readonly gid: number };
 
-  constructor({ config, masters, inodes, session, caller }: Connection) {
+  constructor({ config, masters, inodes, dataSets, session, caller }: Connection) {
     this.config = config;
     this.masters = masters;
     this.inodes = inodes;
+    this.grants = dataSets;
     this.caller = caller;
     this.execute = (command, operation, options) => session.execute(command, operation, options);
     const { uid, gid } =

@@ -36,6 +36,7 @@ import { withCurrentCode, withLocalCode } from "./lineage/code-snapshots/snapsho
 import { type JobDefinition, withMetrics } from "./lineage/incremental-runs/definition.ts";
 import type { JobFreshness, ReproStep } from "./lineage/incremental-runs/jobs.ts";
 import type { SurveyOptions } from "./lineage/incremental-runs/survey.ts";
+import type { FileList as IndexedFiles, ListedFile } from "./data-sets/file-list.ts";
 import { fromText, toText } from "./path-names.ts";
 
 export { type ErrorCode, type Outcome, WeirError } from "../lib/errors.ts";
@@ -63,7 +64,10 @@ import type { Checkout } from "./lineage/history/runs.ts";
 import { type RunSummary, summariesOf, summaryOf } from "./lineage/history/summaries.ts";
 export type { JobFreshness, LogEntry, Problem, ReadLogOptions, RecoveryWait, ReproStep };
 
-export type { FileRange };
+export type { FileRange, ListedFile };
+
+/** The files of one generation of a data set, in the byte order of their paths. */
+export type FileList = Pick<IndexedFiles, keyof IndexedFiles>;
 
 /** The outcome of one item of `readFiles`. */
 export type ReadResult =
@@ -471,6 +475,29 @@ export class Weir {
    */
   async mount(path: string, uri: string, options: MountOptions = {}): Promise<void> {
     await this.#client.mounts.add(fromText(path), uri, options);
+  }
+
+  /**
+   * Returns the files below a directory of a data set, without walking it. The list keeps its
+   * generation, which is a number or a name and by default the current one.
+   * @throws WeirError `InvalidArgument` if the path is not in a data set
+   * @example
+   * ```ts
+   * const files = await weir.fileList("/images/train");
+   * const { path, size } = await files.at(Math.floor(Math.random() * files.length));
+   * ```
+   */
+  async fileList(path: string, options: { generation?: number | string } = {}): Promise<FileList> {
+    const list = await this.#client.dataSets.fileList(fromText(path), options.generation);
+    const decode = (file: ListedFile) => ({ ...file, path: toText(file.path) });
+    return {
+      length: list.length,
+      generation: list.generation,
+      directory: toText(list.directory),
+      at: (n) => list.at(n).then(decode),
+      slice: (from, to, more) => list.slice(from, to, more).then(decodePaths),
+      [Symbol.asyncIterator]: () => mapped(list, decode),
+    };
   }
 
   /** Mounts several UFSs as layers of one directory. @throws WeirError as `mount` */

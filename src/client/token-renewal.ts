@@ -36,6 +36,10 @@ export function withTokenRenewal(
   function latest(token: BlockToken): BlockToken {
     const renewed = renewals.get(keyOf(token))?.latest;
     if (renewed === undefined) return token;
+    if (token.dataSet !== undefined) {
+      const isNewer = renewed.token.expiresAtMs > token.expiresAtMs;
+      return isNewer ? { ...renewed.token, grants: token.grants } : token;
+    }
     if (renewed.extensionKey === undefined) return renewed.token;
     if (extended.get(token)?.renewed !== renewed)
       extended.set(token, { renewed, token: withExtension(token, renewed.extensionKey) });
@@ -131,7 +135,8 @@ export function withTokenRenewal(
 }
 
 /** Callers keep passing the original token, because a layout or lease is never updated. */
-function keyOf({ mode, owner, signature }: BlockToken): string {
+function keyOf({ mode, owner, signature, dataSet }: BlockToken): string {
+  if (dataSet !== undefined) return `${owner} ${dataSet}`;
   return mode === "read" ? owner : signature;
 }
 

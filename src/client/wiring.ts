@@ -35,6 +35,8 @@ import { attemptTimeoutMs, Workers } from "./workers.ts";
 import { WriteBudget } from "./write/budget.ts";
 import { WriterCleanup } from "./write/cleanup.ts";
 import { SpareLeases } from "./write/spare-leases.ts";
+import type { FileLayout } from "../rpc/protocol/namespace.ts";
+import { Scans } from "./data-sets/scans.ts";
 
 /** Returns a client that acts as `options.caller`. It sends no request until it is used. */
 export function createInodeClient(options: InodeClientOptions): InodeClient {
@@ -45,6 +47,7 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
   const { workers, owners, local, layouts, prefetcher } = reads;
   const { sharing } = local;
   const transfers = new Transfers(reads, blocks);
+  const scans = prefetcher && options.dataSets && new Scans(options.dataSets, transfers);
   const files = new SharedFiles();
   const versions = new OwnVersions();
   const cleanup = new WriterCleanup();
@@ -81,7 +84,11 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
     const connect = (inodes: InodeClient) => {
       const writers = { inodes, workers, candidates, sharing, files, versions, budget, cleanup };
       const writes = makeWriteTargets(user, { ...writers, waits, spares });
-      const host = makeFileHost(user, { inodes, reads, writes, traffic });
+      const onHalfRead = (layout: FileLayout) => {
+        prefetcher?.onHalfRead(layout);
+        scans?.onRead(user.masters, layout.status);
+      };
+      const host = makeFileHost(user, { inodes, reads: { ...reads, onHalfRead }, writes, traffic });
       const opens = new OpenFiles(user, { inodes, files, host });
       const newFiles = { reservations, smallWrites, candidates, budget };
       const commits = new Commits(user, { ...newFiles, inodes, files, opens, versions, traffic });

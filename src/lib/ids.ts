@@ -50,3 +50,13 @@ export function indexOfPosition(position: Position | SessionId | WriteId): numbe
 
 export const rootInodeId = 1 as InodeId;
 export const rootMountId = 1 as MountId;
+
+/**
+ * Inode ids from here on name rows of data sets' indexes. Block files whose ids are this high hold cached
+ * objects of data sets, and their write ids are hashes instead of log positions.
+ */
+export const firstDataSetId = 2 ** 52;
+
+export function isDataSetId(id: InodeId | WriteId): boolean {
+  return id >= firstDataSetId;
+}

@@ -1,5 +1,5 @@
 /** UFS names reserved for Weir. They are hidden from listings and rejected as file names. */
-import type { InodeId, LineageId, WritebackOpId } from "./ids.ts";
+import type { InodeId, LineageId, MountId, WritebackOpId } from "./ids.ts";
 
 /** Prefix of uploads in progress and other internal objects. */
 export const temporaryPrefix = ".weir-tmp-";
@@ -122,8 +122,28 @@ export function isLogPath(path: string): boolean {
   return logged.test(path);
 }
 
+/** Directory in the root mount's UFS for the parts of data sets' indexes. */
+export const indexesDirectory = `${temporaryPrefix}indexes`;
+
+export function indexPath(dataSet: MountId, uuid: string, clusterId: string): string {
+  return `${indexesDirectory}/${dataSet}-${uuid}.${clusterId}`;
+}
+
+const indexed = new RegExp(
+  `^${indexesDirectory.replaceAll(".", "\\.")}/\\d+-[0-9a-f-]{36}${owner}`,
+);
+
+export function isIndexPath(path: string): boolean {
+  return indexed.test(path);
+}
+
 /** Directories in a mount's UFS root that only the workers' user may enter. */
-export const privateDirectories = [unlinkedDirectory, stagingDirectory, logsDirectory];
+export const privateDirectories = [
+  unlinkedDirectory,
+  stagingDirectory,
+  logsDirectory,
+  indexesDirectory,
+];
 
 /** Directory in a bucket's root for the records of directory renames and removals. */
 export const renamesDirectory = `${temporaryPrefix}renames`;

@@ -96,6 +96,7 @@ import { checkMasterFormat } from "./stored-format.ts";
 import { serveUpgrade } from "./runtime/upgrade.ts";
 import { HistoryGuard } from "./runtime/history-guard.ts";
 import { latestTermOf } from "./state/cluster/history.ts";
+import { serveDataSets } from "./handlers/data-sets.ts";
 
 /**
  * At shutdown, how long to wait for the next leader to commit or replace the log entries in flight.
@@ -511,6 +512,7 @@ function serveAll(
   serveNamespace(authorized, parts);
   serveBlockTokens(authorized, parts);
   serveResolveFiles(authorized, parts);
+  serveDataSets(authorized, parts);
   servePaths(authorized, parts);
   servePrefetch(authorized, parts);
   serveSync(authorized, parts);

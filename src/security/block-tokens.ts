@@ -22,6 +22,7 @@ import type { Config } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { InodeId, MountId, WriteId } from "../lib/ids.ts";
 import { type Keyring, oncePerSecret } from "./keyring.ts";
+import { blockFileOfObject, objectId, tagOfBlockFile } from "./object-ids.ts";
 
 /** Access to one block file. Its write id and size identify the bytes of one file version. */
 const grant = struct({
@@ -63,6 +64,11 @@ const claimFields = {
    * tells the old owner of a write id from the new one (rpc/protocol/cluster-history.ts).
    */
   termStartedMs: appended(unsigned()),
+  /**
+   * Allows reading all objects of this data set. The client fills in `grants`, which are not signed:
+   * the id of each one proves it (object-ids.ts). Such a token is never extended.
+   */
+  dataSet: appended(unsigned<MountId>()),
 };
 /** The signature also covers the `Origin`, which the token itself does not carry. */
 const claims = struct({ clusterId: text, restoredAt: unsigned(), claims: struct(claimFields) });
@@ -133,7 +139,10 @@ export function allowsCreate(
   return mode === "create" && grants.some(covers);
 }
 
-type Rights = Pick<BlockToken, "mode" | "owner" | "grants" | "mayLoad" | "termStartedMs">;
+type Rights = Pick<
+  BlockToken,
+  "mode" | "owner" | "grants" | "mayLoad" | "termStartedMs" | "dataSet"
+>;
 
 /** Remembers the last signature, because consecutive checks usually concern the same token. */
 function signer(secret: ClusterSecret, purpose: string) {
@@ -157,6 +166,8 @@ function extensionKeyOf(secret: ClusterSecret, owner: string, expiresAtMs: numbe
 /** Signs and verifies block tokens. */
 export class BlockTokens {
   readonly lifetimeMs: number;
+  /** The key of object ids. Without it, no token for a data set is authentic. */
+  objectKey: string | undefined;
   /** A token is checked at least twice: for its user, and for its rights. */
   readonly #signers = new WeakMap<BlockToken, ClusterSecret>();
   readonly #keyring: Keyring;
@@ -199,6 +210,7 @@ export class BlockTokens {
       expiresAtMs,
       mayLoad,
       termStartedMs,
+      dataSet: rights.dataSet,
       signature: "",
     };
     token.signature = this.#sign(token, secret);
@@ -230,6 +242,7 @@ export class BlockTokens {
 
   #isExtended(token: BlockToken): boolean {
     if (token.mode !== "read" || token.extension === undefined) return false;
+    if (token.dataSet !== undefined) return false;
     const { expiresAtMs, signature } = token.extension;
     if (expiresAtMs <= this.#clock.wallMs()) return false;
     const sign = (secret: ClusterSecret) =>
@@ -245,9 +258,21 @@ export class BlockTokens {
   #signerOf(token: BlockToken): ClusterSecret | undefined {
     const known = this.#signers.get(token);
     if (known !== undefined && this.#keyring.accepted.includes(known)) return known;
-    const signer = this.#secretOf(token.signature, (secret) => this.#sign(token, secret));
+    const signed = token.dataSet === undefined ? token : { ...token, grants: [] };
+    const signer = this.#secretOf(token.signature, (secret) => this.#sign(signed, secret));
+    if (signer !== undefined && signed !== token && !this.#hasOwnObjects(token)) return undefined;
     if (signer !== undefined) this.#signers.set(token, signer);
     return signer;
+  }
+
+  #hasOwnObjects({ dataSet, grants }: BlockToken): boolean {
+    const { objectKey } = this;
+    if (objectKey === undefined) return false;
+    return grants.every(({ inode, writeId, size, ufs = "" }) => {
+      const id = objectId(objectKey, dataSet!, size, ufs);
+      const proven = blockFileOfObject(id, tagOfBlockFile(inode) === 0 ? undefined : dataSet);
+      return proven.inode === inode && proven.writeId === writeId;
+    });
   }
 
   #secretOf(signature: string, sign: (secret: ClusterSecret) => string): ClusterSecret | undefined {

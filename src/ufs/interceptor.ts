@@ -41,6 +41,7 @@ const batch = "the batch starting with";
 const calls: { readonly [Name in CallName]: CallTraits<Name> } = {
   list: lists,
   listTree: lists,
+  listKeys: lists,
   stat: { ...stats, controlAt: 3 },
   propertiesOf: stats,
   intendedOwnerOf: stats,

@@ -10,6 +10,7 @@ import { WeirError } from "../lib/errors.ts";
 import {
   isExchangePath,
   isHeldPath,
+  isIndexPath,
   isLogPath,
   isStagingPath,
   isUnlinkedPath,
@@ -37,7 +38,7 @@ export function replacedName(name: string): string {
 export function componentsOf(path: string, operation: string): readonly string[] {
   if (path === "") return [];
   const names = path.split("/");
-  if (isStagingPath(path) || isLogPath(path)) return names;
+  if (isStagingPath(path) || isLogPath(path) || isIndexPath(path)) return names;
   for (const [level, name] of names.entries()) {
     if (name === "" || name === "." || name === ".." || name.includes("\0")) {
       throw new WeirError(

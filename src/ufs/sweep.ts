@@ -9,6 +9,7 @@
  */
 import { undefinedOn } from "../lib/errors.ts";
 import {
+  isIndexPath,
   isLogPath,
   isStagingPath,
   isUnlinkedPath,
@@ -39,7 +40,8 @@ export interface HiddenFiles {
 export function hiddenKindOf(directory: string, name: string): "scratch" | "tracked" | undefined {
   const path = joinPath(directory, name);
   if (isStagingPath(path) && name.endsWith(`.${probeOwner}`)) return "scratch";
-  if (isStagingPath(path) || isUnlinkedPath(path) || isLogPath(path)) return "tracked";
+  if (isStagingPath(path) || isUnlinkedPath(path) || isLogPath(path) || isIndexPath(path))
+    return "tracked";
   if (name.startsWith(replacedPrefix))
     return /^[0-9a-f]{32}$/.test(name.slice(replacedPrefix.length)) ? "tracked" : undefined;
   const isScratch =

@@ -150,6 +150,28 @@ export interface ListOptions {
   readonly onProgress?: (() => void) | undefined;
 }
 
+/** An object or a directory's marker, in a listing of all depths. */
+export interface ListedKey {
+  /** Relative to the listed directory, in latin1. Unlike a path, it has no escaped names. */
+  readonly key: string;
+  /** `key`, or its directories up to the first component that is hidden or needs escaping. */
+  readonly shown: string;
+  readonly size: number;
+  readonly mtimeSec: number;
+  readonly fingerprint: string;
+}
+
+export interface KeyOptions extends ListOptions {
+  /** In a versioned bucket, ignores the versions that are later than this Unix time. */
+  readonly untilMs?: number | undefined;
+}
+
+/** Only the last page can be empty. */
+export interface KeyPage {
+  readonly keys: readonly ListedKey[];
+  readonly last: boolean;
+}
+
 /** A directory's UFS path, with the `markerSec` of its known rights. */
 export interface WantedDirectory {
   readonly path: string;
@@ -328,6 +350,8 @@ export interface ReadOptions {
   readonly length: number;
   /** Read the file only if it has this fingerprint. A pinned one selects a version of an object. */
   readonly fingerprint?: string | undefined;
+  /** In S3, read it only if it has this size. An ETag does not prove the size that an inventory gave. */
+  readonly size?: number | undefined;
   readonly signal?: AbortSignal | undefined;
   /**
    * Allows the whole range to be read into memory in one step, with a single timeout. For a small
@@ -518,7 +542,12 @@ export interface UnderFileSystem {
    * @throws WeirError `NotSupported` if the server cannot list trees
    */
   listTree?(path: string, options: TreeOptions): Promise<readonly TreeDirectory[] | undefined>;
-  /** Returns a path's status, or undefined if it is missing. In the past, that can take a scan. */
+  /**
+   * Lists the keys below `path` in byte order. `after` can be any text, such as a key. In a versioned
+   * bucket, the fingerprints are pinned.
+   */
+  listKeys?(path: string, options: KeyOptions): Promise<KeyPage>;
+  /** Returns a path's status, or undefined if it is missing. */
   stat(
     path: string,
     hint?: StatHint,

@@ -21,7 +21,7 @@
 import { batchesOf } from "../lib/collections/batches.ts";
 import { sleepOn, systemClock } from "../lib/clock.ts";
 import { WeirError } from "../lib/errors.ts";
-import { indexOfPosition, type WriteId } from "../lib/ids.ts";
+import { indexOfPosition, isDataSetId, type WriteId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import { type BlockFileId, blockFileName } from "../blocks/types.ts";
 import {
@@ -171,7 +171,8 @@ export class ClusterBinding {
   /** Like `admitClient`, for an authentic token. Its signature covers the cluster and the restore. */
   admitToken({ termStartedMs, grants }: BlockToken): Promise<void> | undefined {
     if (termStartedMs === undefined) return undefined;
-    const writeId = grants.reduce((max, each) => (each.writeId > max ? each.writeId : max), 0);
+    const positions = grants.filter((each) => !isDataSetId(each.writeId));
+    const writeId = positions.reduce((max, each) => (each.writeId > max ? each.writeId : max), 0);
     return this.#admit({ termStartedMs, index: indexOfPosition(writeId as WriteId) });
   }
 

@@ -74,6 +74,8 @@ import { policies } from "../lib/retry/policies.ts";
 import { FailureLog } from "../lib/retry/failure-log.ts";
 import type { Method } from "../rpc/tcp/method.ts";
 import { serveUnclaimed } from "./unclaimed-data.ts";
+import { Generations } from "./data-sets/generations.ts";
+import { Shares } from "./data-sets/shares.ts";
 
 export interface RunningWorker {
   /** Port of the control RPC. */
@@ -340,7 +342,19 @@ export async function startWorker(
   const queues = new QueuePoller(masters, (target) =>
     openQueue(target.uri, decryptedOptions(target, keyring?.known ?? [])),
   );
+  const generations = new Generations({ masters, loader, blockSizeBytes: own.blockSizeBytes });
+  const shares: Shares = new Shares({
+    blockStore,
+    loader,
+    generations,
+    list: workerList,
+    worker: () => id,
+    onPinned: () => pins.placeSoon(),
+    logger,
+  });
   const executor = new TaskExecutor({
+    generations,
+    shares,
     earlyReads: loader.earlyReads,
     queues,
     logs,
@@ -441,6 +455,7 @@ export async function startWorker(
     natsProblem: () => connection.problem,
     audit,
     pins,
+    shares,
     blockSizeBytes: own.blockSizeBytes,
     logger,
     onFatal: fail,
@@ -500,6 +515,7 @@ export async function startWorker(
         `Cannot join the cluster: "worker.blockSizeBytes" is ${own.blockSizeBytes}, but the cluster's block size is fixed at ${blockSizeBytes} bytes`,
       );
     }
+    if (tokens) tokens.objectKey = (await askLeader(masterApi.mountTargets, {})).hiddenKey;
     if (stopping.signal.aborted) throw new WeirError("Cancelled", "The worker was stopped");
     id = worker;
     served = serveBlocks(connection, {
@@ -514,6 +530,7 @@ export async function startWorker(
     });
     heartbeat.start();
     void pins.watch(stopping.signal);
+    void shares.watch(stopping.signal);
     const disks = { blockStore, clock: systemClock, logger };
     void emptyFailingDisks(disks, stopping.signal);
     void watchFreeSpace({ tiers, clock: systemClock }, stopping.signal);

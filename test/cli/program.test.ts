@@ -428,7 +428,7 @@ describe("the weir command", () => {
       const mount = ["fs", "mount", "/p", "s3://p", "--option-file", "o"];
       await weir([...mount, "--option", "region=@env:REGION"], context);
       const options = { accessKey: "a", secretKey: "b=c", region: "north" };
-      const defaults = { asOf: undefined, shared: undefined };
+      const defaults = { asOf: undefined, shared: undefined, source: undefined };
       const flags = { readOnly: false, immutable: false, overlap: false, ...defaults };
       assert.deepEqual(mounted, [["/p", "s3://p", { ...flags, options }]]);
 

@@ -3,6 +3,8 @@ import { createSecretKey, randomBytes } from "node:crypto";
 import { withTokenRenewal } from "../../src/client/token-renewal.ts";
 import { systemClock } from "../../src/lib/clock.ts";
 import { type BlockToken, BlockTokens, withExtension } from "../../src/security/block-tokens.ts";
+import { type MountId, rootInodeId } from "../../src/lib/ids.ts";
+import { blockFileOfObject, objectId } from "../../src/security/object-ids.ts";
 import { Keyring } from "../../src/security/keyring.ts";
 import { activeEntry, retiredEntry, Revocations } from "../../src/security/revocations.ts";
 import { secretFingerprint } from "../../src/security/tls/credentials.ts";
@@ -26,6 +28,38 @@ describe("A block token that is renewed during a rotation", () => {
     assert.ok(!tokens.isAuthentic(renewed));
     assert.throws(() => tokens.verify(extended), { code: "Unauthenticated" });
     assert.throws(() => tokens.reissue(renewed), { code: "Unauthenticated" });
+  });
+});
+
+describe("The token for a data set", () => {
+  it("opens the objects in its index, and nothing else", () => {
+    const secrets = [createSecretKey(randomBytes(32))];
+    const keyring = new Keyring(() => secrets, new Revocations());
+    const tokens = new BlockTokens(keyring, 60_000, systemClock, () => undefined);
+    tokens.objectKey = "secret";
+    const [own, other] = [7 as MountId, 8 as MountId];
+    const token = tokens.issue({ mode: "read", owner: "ann", grants: [], dataSet: own });
+    const grantOf = (key: string, dataSet: MountId) => {
+      return {
+        ...blockFileOfObject(objectId(key, dataSet, 5, "digest"), dataSet),
+        size: 5,
+        ufs: "digest",
+      };
+    };
+    const indexed = grantOf("secret", own);
+    assert.ok(tokens.isAuthentic({ ...token, grants: [indexed] }));
+    const forged = [
+      grantOf("secret", other),
+      grantOf("guess", own),
+      { ...indexed, size: 6 },
+      { ...indexed, ufs: "another object" },
+      { ...indexed, inode: rootInodeId },
+      { ...indexed, ...blockFileOfObject(objectId("secret", own, 5, "digest"), other) },
+    ];
+    for (const grant of forged)
+      assert.ok(!tokens.isAuthentic({ ...token, grants: [indexed, grant] }));
+    assert.ok(!tokens.isAuthentic({ ...token, dataSet: other, grants: [forged[0]!] }));
+    assert.ok(!tokens.isAuthentic({ ...token, dataSet: undefined, grants: [indexed] }));
   });
 });
 

@@ -1,6 +1,7 @@
 /** Sends hand-made requests to a cluster's workers, as a modified client could. */
 import { text } from "node:stream/consumers";
 import { createBlockClient } from "../../src/blocks/client.ts";
+import { blockInodeOf } from "../../src/blocks/pages.ts";
 import { sourceOf } from "../../src/blocks/read/layout-reader.ts";
 import type { BlockClient, BlockRead } from "../../src/blocks/types.ts";
 import type { WeirClient } from "../../src/client/client.ts";
@@ -25,7 +26,7 @@ export async function openRawBlocks(
 export function firstRead(layout: FileLayout): BlockRead {
   const block = layout.segments[0]!.block!;
   return {
-    blockFile: { inode: layout.status.inode, writeId: block.writeId },
+    blockFile: { inode: blockInodeOf(layout), writeId: block.writeId },
     blockIndex: 0,
     blockLength: block.length,
     offset: 0,

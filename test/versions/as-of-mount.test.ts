@@ -6,7 +6,8 @@ import { constants, tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { promisify } from "node:util";
-import { GetObjectCommand } from "@aws-sdk/client-s3";
+import { gzipSync } from "node:zlib";
+import { GetObjectCommand, paginateListObjectsV2 } from "@aws-sdk/client-s3";
 import type { Mount } from "../../src/api/schemas/mounts.ts";
 import { WeirClient } from "../../src/client/client.ts";
 import { identityOf } from "../../src/kubernetes/operator/dataset/identity.ts";
@@ -152,8 +153,6 @@ describe("An as-of mount [needs: fuse] [needs: root]", function () {
         await bucket.put("replaced", "newer");
         await mount("-expiry", time);
         const path = `${top}-expiry`;
-        await admin.stat(`${path}/part/single`);
-        for (const each of [path, `${path}/sub`]) await command("ls", each);
         for (const [key, version] of versions) await bucket.remove(key, version);
         await command("sync", `${path}/part/single`);
         await command("sync", "--recursive", path);
@@ -182,9 +181,75 @@ describe("An as-of mount [needs: fuse] [needs: root]", function () {
           own.every(({ query }) => query.includes("versionId=")),
           JSON.stringify(own),
         );
-        assert.equal(own.filter(({ method }) => method === "GET").length, names.length);
-        // The read-ahead of attributes may ask for a file before it is opened.
-        assert.ok(own.length <= 2 * names.length, `${own.length} requests`);
+        assert.equal(own.length, names.length);
+      });
+
+      it("is like any generation of a versioned bucket, which pins its versions", async () => {
+        const path = `${top}-pinned`;
+        await bucket.put("a", "one");
+        await command("mount", path, bucket.uri, "--immutable", ...flags);
+        await admin.dataSets.name(path, "v1");
+        await bucket.put("a", "two");
+        await admin.sync(path);
+        await bucket.remove("a");
+        await admin.dataSets.mount(path, "v1", `${path}-v1`);
+        assert.deepEqual([await read("-pinned-v1/a"), await read("-pinned/a")], ["one", "two"]);
+        await admin.mounts.remove(`${path}-v1`);
+      });
+
+      it("can be built from an inventory", async () => {
+        const reports = await newBucket(running, { isVersioned: false });
+        const rowOf = async (key: string, encoded: string, isLatest = true, size = 3) => {
+          const { VersionId, ETag } = await bucket.s3.putObject({
+            Bucket: bucket.name,
+            Key: key,
+            Body: "old",
+          });
+          const fields = [
+            bucket.name,
+            encoded,
+            VersionId,
+            isLatest,
+            false,
+            size,
+            new Date().toISOString(),
+            ETag!.slice(1, -1),
+          ];
+          return `"${fields.join('","')}"\n`;
+        };
+        const files = [
+          (await rowOf("z", "z")) + (await rowOf("d/a b", "d%2Fa+b")),
+          (await rowOf("gone", "gone", false)) + (await rowOf("d/c", "d/c", true, 2)),
+        ];
+        for (const key of ["z", "later"]) await bucket.put(key, "new");
+        for (const [i, rows] of files.entries())
+          await reports.s3.putObject({
+            Bucket: reports.name,
+            Key: `data/${i}.csv.gz`,
+            Body: gzipSync(rows),
+          });
+        const manifest = {
+          sourceBucket: bucket.name,
+          fileFormat: "CSV",
+          fileSchema:
+            "Bucket, Key, VersionId, IsLatest, IsDeleteMarker, Size, LastModifiedDate, ETag",
+          files: files.map((_, i) => ({ key: `data/${i}.csv.gz` })),
+        };
+        await reports.put("manifest.json", JSON.stringify(manifest));
+        await command(
+          "mount",
+          `${top}-inventory`,
+          bucket.uri,
+          "--from-inventory",
+          `${reports.uri}/manifest.json`,
+          ...flags,
+        );
+        await assert.rejects(read("-inventory/d/c"), { errno: -constants.errno.ESTALE });
+        assert.deepEqual(await list("-inventory"), ["d", "d/a b", "d/c", "z"]);
+        assert.deepEqual(
+          [await read("-inventory/z"), await read("-inventory/d/a b")],
+          ["old", "old"],
+        );
       });
 
       it("is created by the REST API, and served by the S3 API", async () => {
@@ -203,8 +268,27 @@ describe("An as-of mount [needs: fuse] [needs: root]", function () {
         const s3 = s3ClientOf(gateway, await s3KeyOf(cluster));
         const got = await s3.send(new GetObjectCommand({ Bucket: json.path.slice(1), Key: "a" }));
         const content = await got.Body!.transformToString();
-        assert.deepEqual([content, got.ETag, got.ContentType], ["old", ETag, "a/old"]);
+        assert.deepEqual([content, got.ETag], ["old", ETag]);
         s3.destroy();
+      });
+
+      it("is listed by the S3 API like its bucket, from any key", async () => {
+        const keys = ["a-b", "a/1", "a/2", "a/b/3", "a/b/4", "c/5", "empty/"];
+        for (const key of keys) await bucket.put(key, "");
+        await admin.mkdir(`${top}-above`);
+        await mount("-above/set", "now");
+        const s3 = s3ClientOf(gateway, await s3KeyOf(cluster));
+        const found = [];
+        const pages = paginateListObjectsV2(
+          { client: s3, pageSize: 1 },
+          { Bucket: `${top}-above`.slice(1) },
+        );
+        for await (const { Contents = [] } of pages) found.push(...Contents.map(({ Key }) => Key));
+        s3.destroy();
+        assert.deepEqual(
+          found,
+          keys.map((key) => `set/${key}`),
+        );
       });
 
       it("is created and kept by a Dataset", async () => {

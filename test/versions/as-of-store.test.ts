@@ -1,4 +1,4 @@
-/** Compares the UFS of an as-of mount with what a versioned bucket held at that time. */
+/** Compares the keys that an as-of mount indexes with what a versioned bucket held at that time. */
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { text } from "node:stream/consumers";
@@ -6,8 +6,8 @@ import fc from "fast-check";
 import pMap from "p-map";
 import { pagesOf } from "../../src/lib/collections/pages.ts";
 import { openUfs } from "../../src/ufs/open.ts";
-import { joinPath, latin1Of } from "../../src/ufs/paths.ts";
-import type { UnderFileSystem } from "../../src/ufs/types.ts";
+import { latin1Of } from "../../src/ufs/paths.ts";
+import type { ListedKey, UnderFileSystem } from "../../src/ufs/types.ts";
 import type { OwnS3Server } from "../support/servers/s3-server.ts";
 import { S3Tap } from "../support/servers/s3-tap.ts";
 import { instant, newBucket, servers, type TestBucket } from "./versioned-bucket.ts";
@@ -16,29 +16,24 @@ const range = (length: number) => Array.from({ length }, (_, i) => i);
 const read = (ufs: UnderFileSystem, path: string, fingerprint?: string) =>
   text(ufs.read(path, { offset: 0, length: 100, fingerprint }));
 
-async function list(ufs: UnderFileSystem, path = "", limit = 1000) {
-  const entries = [];
-  const fetch = (after?: string) => ufs.list(path, { after, limit });
-  for await (const page of pagesOf(fetch, ({ last, after }) => (last ? undefined : after)))
-    entries.push(...page.entries);
-  return entries;
-}
-
-const namesIn = async (ufs: UnderFileSystem, path = "") =>
-  (await list(ufs, path)).map(({ name }) => name);
-
-/** Returns `PATH=CONTENT` for each file and `PATH/` for each directory. */
-async function walk(ufs: UnderFileSystem, limit: number, top = ""): Promise<string[]> {
-  const found: string[] = [];
-  for (const { name, kind, fingerprint } of await list(ufs, top, limit)) {
-    const path = joinPath(top, name);
-    if (kind === "directory") found.push(`${path}/`, ...(await walk(ufs, limit, path)));
-    else found.push(`${path}=${await read(ufs, path, fingerprint)}`);
-  }
+async function list(ufs: UnderFileSystem, limit = 1000) {
+  const found = [];
+  const fetch = (after?: string) => ufs.listKeys!("", { after, limit });
+  for await (const page of pagesOf(fetch, ({ last, keys }) =>
+    last ? undefined : keys.at(-1)!.key,
+  ))
+    found.push(...page.keys.filter(({ key, shown }) => key === shown));
   return found;
 }
 
-const ancestorsOf = (path: string) => [...path.matchAll(/\//g)].map((m) => path.slice(0, m.index));
+const namesIn = async (ufs: UnderFileSystem) => (await list(ufs)).map(({ key }) => key);
+
+/** Returns `PATH=CONTENT` for each file and `PATH/` for each directory marker. */
+async function walk(ufs: UnderFileSystem, limit: number): Promise<string[]> {
+  const describe = async ({ key, fingerprint }: ListedKey) =>
+    key.endsWith("/") ? key : `${key}=${await read(ufs, key, fingerprint)}`;
+  return pMap(await list(ufs, limit), describe, { concurrency: 4 });
+}
 
 /** Names that sort around a directory's slash, need encoding, or are special to a server. */
 const keys = [
@@ -113,34 +108,9 @@ for (const [server, start] of Object.entries(servers)) {
             states.push({ time: await instant(), objects: new Map(live) });
           }
           for (const { time, objects } of states) {
-            const fresh = () => open(bucket, time, {}, `/${root}`);
-            const directories = new Set([...objects.keys()].flatMap(ancestorsOf));
-            const expected = [
-              ...[...objects].map(([key, content]) => latin1Of(`${key}=${content}`)),
-              ...[...directories].map((path) => latin1Of(`${path}/`)),
-            ].sort();
-            assert.deepEqual((await walk(await fresh(), limit)).sort(), expected);
-
-            const tree = await (await fresh()).listTree!("", {
-              directories: undefined,
-              maxPages: 99,
-            });
-            const paths = tree!.flatMap(({ path, entries }) =>
-              entries.map(({ name }) => joinPath(path, name)),
-            );
-            assert.deepEqual(
-              paths.sort(),
-              [...objects.keys(), ...directories].map(latin1Of).sort(),
-            );
-
-            const ufs = await fresh();
-            const hints = [undefined, "unknown", "likelyFile", "known"] as const;
-            await pMap(new Set([...keys, ...keys.flatMap(ancestorsOf)]), async (key, index) => {
-              const stat = await ufs.stat(latin1Of(key), hints[(index + count) % hints.length]);
-              const found =
-                stat?.kind === "file" ? read(ufs, latin1Of(key), stat.fingerprint) : stat?.kind;
-              assert.equal(await found, directories.has(key) ? "directory" : objects.get(key), key);
-            });
+            const ufs = await open(bucket, time, {}, `/${root}`);
+            const expected = [...objects].map(([key, content]) => latin1Of(`${key}=${content}`));
+            assert.deepEqual((await walk(ufs, limit)).sort(), expected.sort());
           }
           assert.deepEqual(tap.takeChanges(), []);
         },
@@ -161,33 +131,26 @@ for (const [server, start] of Object.entries(servers)) {
       await bucket.put("hot2", "next");
 
       assert.deepEqual(await walk(await open(bucket, before), 1000), ["hot=first"]);
-      assert.deepEqual(await namesIn(await open(bucket, between), "many"), names);
-      assert.equal(await read(await open(bucket, between), "hot"), "first");
+      const many = names.map((name) => `many/${name}`);
+      assert.deepEqual(await namesIn(await open(bucket, between)), ["hot", ...many]);
       const now = await open(bucket, await instant());
-      assert.deepEqual(await namesIn(now), ["hot", "hot2", "many"]);
-      assert.equal(await read(now, "hot"), "last");
-
-      // A long scan must extend the caller's timeout, and is not repeated.
-      const early = await open(bucket, before);
-      let steps = 0;
-      const stat = () => early.stat("many", "directory", undefined, { onProgress: () => steps++ });
-      assert.equal(await stat(), undefined);
-      assert.ok(steps >= 3, `${steps} steps`);
-      assert.deepEqual(await requestsOf(stat), ["LIST"]);
+      const keys = await list(now);
+      assert.deepEqual(
+        keys.map(({ key }) => key),
+        ["hot", "hot2", ...many],
+      );
+      assert.equal(await read(now, "hot", keys[0]!.fingerprint), "last");
     });
 
-    it("takes one request for a page, for each subdirectory, for a stat and for a read", async () => {
+    it("takes one request for a page of any depth, and one for a read", async () => {
       const bucket = await newBucket(running);
       for (const key of ["a", "b", "c", "d/x", "e/x"]) await bucket.put(key, "old");
       const time = await instant();
       await bucket.put("a", "new");
       const ufs = await open(bucket, time);
-      assert.deepEqual(await requestsOf(() => list(ufs)), ["LIST", "LIST", "LIST"]);
-      assert.deepEqual(await requestsOf(() => ufs.stat("a", "file")), ["HEAD"]);
-      const { fingerprint } = (await ufs.stat("a"))!;
-      const [reader, other] = [await open(bucket, time), await open(bucket, time)];
-      assert.deepEqual(await requestsOf(() => read(reader, "a", fingerprint)), ["GET"]);
-      assert.deepEqual(await requestsOf(() => other.stat("a", "file")), ["LIST", "HEAD"]);
+      assert.deepEqual(await requestsOf(() => list(ufs)), ["LIST"]);
+      const { fingerprint } = (await list(ufs))[0]!;
+      assert.deepEqual(await requestsOf(() => read(ufs, "a", fingerprint)), ["GET"]);
     });
 
     it("follows the server's order of a version and a delete marker with one time", async () => {
@@ -203,63 +166,17 @@ for (const [server, start] of Object.entries(servers)) {
       assert.deepEqual(await namesIn(await open(bucket, new Date("2026-01-01"))), ["rewritten"]);
     });
 
-    it("has the objects from before versioning, with the attributes and tags of the time", async () => {
+    it("has the objects from before versioning, and none of Weir's hidden ones", async () => {
       const bucket = await newBucket(running, { isVersioned: false });
-      const object = { Bucket: bucket.name, Key: "a" };
-      const Metadata = { "weir-mode": "600", "weir-uid": "7" };
-      await bucket.s3.putObject({ ...object, Body: "old", Metadata, Tagging: "t=old" });
-      await bucket.put("empty/", "", { "weir-mode": "750" });
+      await bucket.put("a", "old");
+      await bucket.put("empty/", "");
       await bucket.put(".weir-tmp-unlinked/5", "hidden");
       await bucket.put("only/.weir-tmp-upload", "hidden");
       await bucket.setVersioning("Enabled");
       const time = await instant();
-      await bucket.s3.putObject({ ...object, Body: "new", Tagging: "t=new" });
+      await bucket.put("a", "new");
       await bucket.put("later/", "");
-
-      const ufs = await open(bucket, time);
-      assert.deepEqual(await walk(ufs, 1000), ["a=old", "empty/"]);
-      const { mode, uid } = (await ufs.stat("a"))!;
-      assert.deepEqual([mode, uid, (await ufs.stat("empty"))?.mode], [0o600, 7, 0o750]);
-      assert.notEqual((await ufs.clientPropertiesOf!("a", "file"))?.properties.tags["t"], "new");
-      await assert.rejects(read(ufs, ".weir-tmp-unlinked/5"), { code: "NotFound" });
-    });
-
-    it("closes a directory whose marker of the time may be lost, and no other", async () => {
-      const bucket = await newBucket(running);
-      const marker = await bucket.put("expired/", "", { "weir-mode": "700" });
-      await bucket.put("deleted/", "", { "weir-mode": "710" });
-      await bucket.put("deleted/.weir-tmp-upload", "hidden");
-      const many = ["deleted", "thinned"].flatMap((top) => range(6).map((i) => `${top}/${i}`));
-      for (const key of [...many, "expired/a", "thinned/z"]) await bucket.put(key, "old");
-      const time = await instant();
-      await bucket.put("expired/", "", { "weir-mode": "755" });
-      if (server !== "MinIO") await bucket.remove("expired/", marker);
-      for (const key of [...many, "deleted/"]) await bucket.remove(key);
-      for (const key of ["deleted/0", "deleted/new", "thinned/z"]) await bucket.put(key, "new");
-
-      for (const hint of [undefined, "directory", "unknown", "likelyMarked"] as const) {
-        const ufs = await open(bucket, time);
-        const modeOf = async (path: string) => (await ufs.stat(path, hint))?.mode.toString(8);
-        const modes = await pMap(["expired", "deleted", "thinned"], modeOf);
-        assert.deepEqual(modes, ["700", server === "MinIO" ? "700" : "710", "755"], hint);
-      }
-    });
-
-    it("does not scan a large deleted prefix to mount it", async () => {
-      const bucket = await newBucket(running);
-      let pages = 0;
-      tap.beforeCall = async () => {
-        const entry = (tag: string, time: string) =>
-          `<${tag}><Key>top/${1000 + pages}</Key><VersionId>${randomUUID()}</VersionId>` +
-          `<LastModified>${time}T00:00:00.000Z</LastModified></${tag}>`;
-        const entries = entry("DeleteMarker", "2026-02-01") + entry("Version", "2025-01-01");
-        const more = `<IsTruncated>${++pages < 50}</IsTruncated>`;
-        const body = `<ListVersionsResult>${more}${entries}</ListVersionsResult>`;
-        return { status: 200, code: "", body };
-      };
-      const ufs = await open(bucket, new Date("2026-01-01"), {}, "/top");
-      assert.equal((await ufs.stat(""))?.mode, 0o700);
-      assert.ok(pages < 10, `${pages} pages`);
+      assert.deepEqual(await walk(await open(bucket, time), 1000), ["a=old", "empty/"]);
     });
 
     it("fails to read an expired version, even if others remain", async () => {
@@ -268,7 +185,7 @@ for (const [server, start] of Object.entries(servers)) {
       const version = await bucket.put("a", "wanted");
       const time = await instant();
       await bucket.put("a", "newer");
-      const { fingerprint } = (await (await open(bucket, time)).stat("a"))!;
+      const { fingerprint } = (await list(await open(bucket, time)))[0]!;
       await bucket.remove("a", version);
       const expired = { code: "Stale", message: /has expired/ };
       await assert.rejects(read(await open(bucket, time), "a", fingerprint), expired);

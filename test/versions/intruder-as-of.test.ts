@@ -14,8 +14,6 @@ import { silentLogger as logger } from "../../src/lib/logger.ts";
 import { loadCredentials } from "../../src/security/tls/credentials.ts";
 import { intruderUid, type Scene } from "../integration/security/attack.ts";
 import { overNats, refused } from "../integration/security/attacks/blocks.ts";
-import { weirJson } from "../integration/support/weir-command.ts";
-import { eventually } from "../support/eventually.ts";
 import { startGateway, type TestGateway } from "../support/gateway.ts";
 import { LocalCluster } from "../support/local-cluster.ts";
 import { firstReadOf, readText } from "../support/raw-blocks.ts";
@@ -121,50 +119,26 @@ for (const insecure of [false, true]) {
 
     if (insecure) return;
 
-    it("a shared as-of mount applies the permissions of its time", async () => {
-      await scene.admin.mounts.add("/open", bucket.uri, {
-        options: bucket.options,
-        asOf,
-        shared: true,
-      });
-      const found = [await read("/open/file"), await read("/open/own"), await read("/live/own")];
-      assert.deepEqual(found, [secret, undefined, redacted]);
-    });
+    it("an administrator shares all files of the time, or those of a list", async () => {
+      const options = { options: bucket.options, asOf, shared: true };
+      await bucket.put("list.txt", "file\n");
+      const source = { kind: "list", uri: `${bucket.uri}/list.txt` } as const;
+      await scene.admin.mounts.add("/open", bucket.uri, options);
+      await scene.admin.mounts.add("/listed", bucket.uri, { ...options, source });
+      const found = [await read("/open/own"), await read("/listed/file")];
+      assert.deepEqual(found, [secret, secret]);
 
-    it("a shared as-of mount does not open a private directory whose marker MinIO has lost", async () => {
-      const { admin } = scene;
-      const names = ["deleted", "renamed", "opened"];
-      for (const name of names) {
-        await bucket.put(`${name}/`, "", { "weir-mode": "700" });
-        for (const key of ["file", "below/file"]) await bucket.put(`${name}/${key}`, secret);
-      }
-      await bucket.put("public/file", secret);
-      const options = { options: bucket.options, asOf: await instant(), shared: true };
-      await bucket.put("public/file", redacted);
-      for (const args of [
-        ["sync", "/live"],
-        ["rm", "-r", "/live/deleted", "/live/opened/file"],
-        ["mv", "/live/renamed", "/live/other"],
-        ["chmod", "755", "/live/opened"],
+      const [own, other] = [
+        await firstReadOf(user, "/listed/file"),
+        await firstReadOf(scene.admin, "/past/own"),
+      ];
+      assert.equal(await readRaw(own), secret);
+      const withGrants = { ...own.token!, grants: other.token!.grants };
+      for (const forged of [
+        { ...other, token: withGrants },
+        { ...own, ufs: { ...other.ufs!, mountId: own.ufs!.mountId }, cache: false },
       ])
-        await weirJson(scene.cluster.configPath, "fs", ...args);
-      const isWritten = async () => !(await admin.mounts.get("/live")).pendingOps;
-      await eventually("write-back to finish", isWritten, 60_000);
-      await admin.mounts.add("/looked-up", bucket.uri, options);
-      await admin.mounts.add("/listed", bucket.uri, options);
-      await admin.mounts.add("/loaded", bucket.uri, options);
-      await admin.mounts.add("/prefix", `${bucket.uri}/deleted`, options);
-      await weirJson(scene.cluster.configPath, "fs", "ls", "--recursive", "/listed");
-      await weirJson(scene.cluster.configPath, "fs", "load", "/loaded");
-
-      const tops = ["/looked-up", "/listed", "/loaded"];
-      const closed = ["/prefix", ...tops.flatMap((top) => names.map((name) => `${top}/${name}`))];
-      for (const path of closed.flatMap((each) => [`${each}/file`, `${each}/below/file`])) {
-        assert.equal(await read(path), undefined, path);
-        assert.equal(await text(admin.readFile(path)), secret);
-        assert.equal(await read(path), undefined, path);
-      }
-      for (const top of tops) assert.equal(await read(`${top}/public/file`), secret);
+        assert.equal(await readRaw(forged), undefined);
     });
   });
 }

@@ -137,18 +137,23 @@ for (const [name, start] of Object.entries(stores)) {
       assert.equal(await scene.read("/derived"), expected);
     });
 
-    it("records the versions of an as-of mount, which outlive that mount", async () => {
-      const past = await scene.bucket("/past");
-      const versionId = await past.put("file", "old");
-      const asOf = new Date((await past.versions())[0]!.LastModified!.getTime() + 1000);
-      await scene.admin.mounts.add("/past", `s3://${past.name}`, { options: past.options, asOf });
-      const id = await scene.run("/from-past", ["/past/file"], copy);
-      assert.deepEqual(await versionIds(id), [versionId]);
+    it("keeps the generation of a data set that a run has read", async () => {
+      const set = await scene.bucket("/set");
+      for (const key of ["in/file", "other"]) await set.put(key, "old");
+      await scene.admin.mounts.add("/set", `s3://${set.name}`, {
+        options: set.options,
+        immutable: true,
+      });
+      const id = await scene.run("/from-set", ["/set/in/file"], copy);
+      const isStaleAfter = async (key: string) => {
+        await set.put(key, "new");
+        await scene.admin.sync("/set");
+        return (await scene.admin.jobs.status({ job: id }))[0]!.stale;
+      };
+      assert.deepEqual([await isStaleAfter("other"), await isStaleAfter("in/file")], [false, true]);
       await scene.archive(id);
-      await scene.admin.mounts.remove("/past", { force: true });
-      await past.put("file", "new");
-      await past.mount();
-      assert.equal(await checkout(id, "/from-past"), "old");
+      await assert.rejects(scene.admin.mounts.remove("/set"), /has read this data set/);
+      assert.equal(await checkout(id, "/from-set"), "old");
     });
 
     it("records the version at the new key once an input has been renamed", async () => {

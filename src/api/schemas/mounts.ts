@@ -2,6 +2,7 @@
 import * as z from "zod";
 import { pathQuery, queryFlag, apiPath } from "./common.ts";
 import { count, shownPath, textMap } from "./fields.ts";
+import { indexSource } from "./data-sets.ts";
 
 const uri = z
   .string()
@@ -18,6 +19,10 @@ export const mount = z.object({
   ...shownUfs,
   immutable: z.boolean().describe("A data set: read-only, and changed only by an explicit sync"),
   asOf: z.string().optional().describe("The time at which it shows its bucket, in ISO 8601"),
+  generationOf: z
+    .object({ path: shownPath, number: count })
+    .optional()
+    .describe("The data set and the generation that it shows"),
   shared: z.boolean().describe("If false, only its owner and admins have access"),
   pendingWriteback: count.describe("Queued and running write-back operations"),
   unhealthy: z
@@ -74,11 +79,12 @@ export const newMount = z.strictObject({
     .datetime({ offset: true, error: "expected a time with a zone, such as 2026-03-01T14:30:00Z" })
     .optional()
     .describe("Show a versioned S3 bucket as it was at this time. Implies `immutable`."),
+  source: indexSource.optional().describe("Names the objects of a data set. Implies `immutable`."),
   shared: z
     .boolean()
     .optional()
     .describe(
-      "If false, only its owner and admins have access. Default: true, but false with `asOf`.",
+      "If false, only its owner and admins have access. Default: true, but false for a data set.",
     ),
   overlap: overlap.default(false),
   layers: z

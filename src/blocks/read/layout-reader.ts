@@ -10,10 +10,12 @@ import { type Replicas, type ReadSource, hedgedRead } from "./hedged-read.ts";
 import type { BlockClient, BlockFileId, ReadControl, UfsSource } from "../types.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import { allowsRead } from "../access.ts";
+import { blockInodeOf } from "../pages.ts";
 
 /** The subset of the RPC type `FileLayout` needed for reading. */
 export interface Layout {
   readonly status: { readonly inode: InodeId; readonly size: number };
+  readonly blockInode?: InodeId | undefined;
   readonly blockSizeBytes: number;
   readonly segments: readonly LayoutSegment[];
   readonly tokens?: readonly BlockToken[] | undefined;
@@ -147,7 +149,7 @@ async function* readSegment(
 ): AsyncIterable<Uint8Array> {
   const block = segment.block!;
   const { inode } = layout.status;
-  const blockFile = { inode, writeId: block.writeId };
+  const blockFile = { inode: blockInodeOf(layout), writeId: block.writeId };
   let at = range.from;
   const offsetInBlock = (): number => block.offset + at - segment.fileOffset;
 

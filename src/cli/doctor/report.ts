@@ -68,6 +68,7 @@ const checkOfProblem: Record<Problem["kind"], CheckName> = {
   stuckWriteback: "data",
   ufsRefusesWrites: "data",
   slowedWriters: "data",
+  failingDataSet: "data",
   stuckWork: "data",
   conflicts: "data",
   deadMount: "mounts",

@@ -2,15 +2,21 @@
 import { asOfOption } from "../../lib/as-of.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
+import type { IndexSource } from "../../rpc/protocol/data-sets.ts";
 
 export interface MountOptions {
   /** Reject all modifications under the mount. Default: false. */
   readonly readOnly?: boolean;
   /**
-   * Declare a data set: a UFS whose changes Weir picks up only on an explicit sync, so that clients
-   * can cache all of it. Implies `readOnly`. Default: false.
+   * Declare a data set: a UFS that is indexed once, and again only on an explicit sync. Reads wait for
+   * the first index. Implies `readOnly`. Default: false.
    */
   readonly immutable?: boolean;
+  /**
+   * A list or an S3 Inventory that names the objects of a data set. Workers read it, with the mount's
+   * `options` if it is in the same kind of storage. Implies `immutable`. Default: all of the UFS.
+   */
+  readonly source?: IndexSource | undefined;
   /**
    * Show a versioned S3 bucket as it was at this time, by the store's clock. Implies `immutable`, and
    * cannot be changed later. `MountInfo.options.asOf` reports it. Default: the live bucket.
@@ -19,8 +25,8 @@ export interface MountOptions {
   /** UFS-specific options. Credentials among them cannot be read back. Default: none. */
   readonly options?: Readonly<Record<string, string>>;
   /**
-   * If false, only `owner` and the superuser can access the mount. Default: true, but false with
-   * `asOf`, because old versions carry old permissions.
+   * If false, only `owner` and the superuser can access the mount. Default: true, but false for a
+   * data set, whose files have no permissions of their own.
    */
   readonly shared?: boolean | undefined;
   /** Owner of a mount that is not shared. Default: the caller. */
@@ -50,7 +56,7 @@ export interface UnionOptions extends MountOptions {
 /** Changes to a mount's `MountOptions`. Omitted settings are unchanged. */
 export interface MountChanges {
   readonly readOnly?: boolean | undefined;
-  /** Turning this off leaves the mount read-only. */
+  /** Turning this on makes the mount private, unless `shared`. Turning it off leaves it read-only. */
   readonly immutable?: boolean | undefined;
   readonly shared?: boolean | undefined;
   readonly overlap?: boolean | undefined;
@@ -82,13 +88,15 @@ export interface LayerChange {
 type Fields = Omit<CommandOf<"mount">, "kind" | "parent" | "name">;
 
 export function mountFields(uri: string, mountOptions: MountOptions): Fields {
-  const { readOnly = false, asOf, owner, overlap } = mountOptions;
+  const { readOnly = false, asOf, owner, overlap, source } = mountOptions;
   const options = { ...mountOptions.options, ...(asOf && { [asOfOption]: isoTimeOf(asOf) }) };
   const isPast = asOfOption in options;
-  const immutable = isPast || mountOptions.immutable === true;
-  const changes = immutable ? { readOnly: true, immutable } : { readOnly };
-  const { shared = !isPast } = mountOptions;
-  const access = shared ? isPast && { shared } : { shared, ...(owner && { owner }) };
+  const immutable = isPast || source !== undefined || mountOptions.immutable === true;
+  const changes = immutable
+    ? { readOnly: true, immutable, ...(source && { source }) }
+    : { readOnly };
+  const { shared = !immutable } = mountOptions;
+  const access = shared ? immutable && { shared } : { shared, ...(owner && { owner }) };
   return { uri, ...changes, options, ...access, ...(overlap === true && { overlap }) };
 }
 

@@ -95,7 +95,13 @@ export class Mounts {
   ): Promise<void> {
     const operation = `Cannot update the mount at "${path}"`;
     const mount = await this.#at(path, operation);
-    const command = { kind: "updateMount", mount, ...changeFields(changes) } as const;
+    if (changes.immutable === false) await this.#requireNoRuns(path, operation);
+    const command = {
+      kind: "updateMount",
+      mount,
+      ...changeFields(changes),
+      owner: this.#paths.owner,
+    } as const;
     const { treeOp } = await this.#paths.execute(command, operation);
     if (treeOp === undefined) return;
     for (const retry = new Retry(policies.poll); ; ) {
@@ -115,6 +121,7 @@ export class Mounts {
     const operation = `Cannot unmount "${path}"`;
     const place = await this.#paths.place(path);
     if (options.force !== true) {
+      await this.#requireNoRuns(path, operation);
       await this.#paths.execute({ kind: "unmount", ...place }, operation);
       return 0;
     }
@@ -130,6 +137,18 @@ export class Mounts {
       isMounted = count > 0;
     }
     return discarded;
+  }
+
+  /** An unmount removes a data set's generations, without which its recorded runs cannot be repeated. */
+  async #requireNoRuns(path: string, operation: string): Promise<void> {
+    const status = await this.#paths.stat(path, { follow: false }).catch(() => undefined);
+    if (status?.isIndexed !== true) return;
+    const request = { root: status.inode, withUsers: true };
+    const [run] = (await this.#paths.read(masterApi.generations, request)).runs;
+    if (run === undefined) return;
+    const hint =
+      "delete the job, or unmount with --force, after which it cannot run again on those files";
+    throw new WeirError("Busy", `${operation}: job ${run.lineage} has read this data set; ${hint}`);
   }
 
   async #at(path: string, operation: string): Promise<MountId> {

@@ -1,6 +1,6 @@
 /** Directory usage and path policies. Paths are latin1 strings. */
 import { WeirError } from "../../lib/errors.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import { type InodeId, isDataSetId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { type FileReplicas, type InodeUsage, wholeUsage } from "../../rpc/protocol/namespace.ts";
@@ -76,6 +76,11 @@ export class PathPolicies {
   /** Sets only the given keys. @throws WeirError `NotDirectory` for a sync interval on a file */
   async set(path: string, policy: Partial<PathPolicy>): Promise<void> {
     const { inode, kind } = await this.#paths.stat(path);
+    if (isDataSetId(inode)) {
+      const hint = "set it on the mount point, or mount this directory as a data set of its own";
+      const reason = `policies apply to a data set as a whole; ${hint}`;
+      throw new WeirError("InvalidArgument", `Cannot set the policy of "${path}": ${reason}`);
+    }
     if (policy.syncIntervalMs !== undefined && kind !== "directory") {
       throw new WeirError(
         "NotDirectory",

@@ -5,6 +5,7 @@ import type { TreeOpId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { DataJob, TreeChange, TreeOpInfo } from "../../rpc/protocol/namespace.ts";
 import type { Paths } from "../paths.ts";
+import { isIndexed, rangeAt } from "../data-sets/data-sets.ts";
 
 export class TreeOps {
   readonly #paths: Paths;
@@ -33,8 +34,11 @@ export class TreeOps {
    */
   async startDataJob(path: string, job: DataJob): Promise<TreeOpInfo> {
     if (job.pattern !== undefined) compileGlob(job.pattern, { isOfPaths: true });
-    const { inode } = await this.#paths.stat(path);
-    const command = { kind: "startDataJob", inode, job } as const;
+    const status = await this.#paths.stat(path);
+    const { root: inode = status.inode, range } = isIndexed(status)
+      ? await rangeAt(this.#paths, status.inode)
+      : {};
+    const command = { kind: "startDataJob", inode, job: { ...job, range } } as const;
     const { treeOp } = await this.#paths.execute(command, `Cannot ${job.what} "${path}"`);
     return await this.get(treeOp);
   }

@@ -13,6 +13,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Paths } from "../paths.ts";
+import { DataSets, type SyncOptions } from "../data-sets/data-sets.ts";
 import { join } from "node:path/posix";
 
 /** Directories in flight at once. */
@@ -36,6 +37,10 @@ export interface TreeSyncProgress {
    * are not persisted yet or changed after the UFS was listed.
    */
   readonly kept: number;
+  /** Number of entries that the indexes of data sets have left out, if there are any. */
+  readonly skipped?: number;
+  /** Number of files that may or may not have changed, because the earlier index was damaged. */
+  readonly uncompared?: number;
   readonly failed: number;
   /** Details of the first few failures. */
   readonly failures: readonly { readonly path: string; readonly message: string }[];
@@ -48,6 +53,8 @@ export interface TreeSyncOptions {
    * from the UFS (`"stale"`).
    */
   readonly known?: "enough" | "stale" | undefined;
+  /** A new source for the data set that the path is in. */
+  readonly source?: SyncOptions["source"];
   readonly onProgress?: ((progress: TreeSyncProgress) => void) | undefined;
   readonly signal?: AbortSignal | undefined;
 }
@@ -97,7 +104,9 @@ export class TreeSync {
 
   /** @param names Path components, from the root. */
   async run(names: readonly string[]): Promise<TreeSyncProgress> {
-    const place = await this.#find(names);
+    const isSourced = this.#options.source !== undefined;
+    if (isSourced) await this.#syncDataSet(join("/", ...names));
+    const place = isSourced ? undefined : await this.#find(names);
     if (place !== undefined) {
       await this.#walk(place);
       const [only] = this.#failures;
@@ -131,10 +140,30 @@ export class TreeSync {
         await this.#syncName(at, name);
         status = await this.#lookup(at.inode, name);
       }
+      if (status.isIndexed === true)
+        return this.#syncDataSet(join(at.path, name)).then(() => undefined);
       if (isLast && status.kind !== "directory") return undefined;
       at = { inode: status.inode, path: join(at.path, name) };
     }
     return at;
+  }
+
+  /** A generation is a snapshot of the whole data set, so a sync of any part builds all of it. */
+  async #syncDataSet(path: string): Promise<void> {
+    const { known, signal, source } = this.#options;
+    const onProgress = (names: number) =>
+      this.#options.onProgress?.({ ...this.#progress(), names: this.#counts.names + names });
+    const [dataSets, options] = [new DataSets(this.#paths), { onProgress, signal }];
+    const { generation, uncompared, ...counts } =
+      known === "enough"
+        ? { generation: await dataSets.wait(path, options), uncompared: undefined }
+        : await dataSets.sync(path, { ...options, source });
+    this.#counts.directories += generation.rows - generation.files + 1;
+    if (generation.skipped > 0)
+      this.#counts.skipped = (this.#counts.skipped ?? 0) + generation.skipped;
+    if (uncompared !== undefined)
+      this.#counts.uncompared = (this.#counts.uncompared ?? 0) + uncompared;
+    this.#count({ ...counts, names: generation.rows });
   }
 
   async #syncName(parent: Place, name: string): Promise<void> {
@@ -208,6 +237,10 @@ export class TreeSync {
         const response = await this.#call(masterApi.syncDirectory, request);
         this.#since ??= response.since;
         since = response.since;
+        if (response.isIndexed === true) {
+          await this.#syncDataSet(path);
+          return;
+        }
         if (response.done) {
           this.#partial.delete(inode);
           this.#count(response);

@@ -111,7 +111,7 @@ async function resolve(paths: Paths, items: readonly Item[], keep: BatchRead["ke
       else file.error = error;
       continue;
     }
-    const found = byInode.get(outcome.inode);
+    const found = outcome.kind === "found" ? byInode.get(outcome.inode) : undefined;
     file.layout = found && batchLayoutOf(found, token, paths.config.client.readType);
     if (file.layout !== undefined) file.appliedIndex = appliedIndex;
   }

@@ -3,7 +3,7 @@
  * left to the ordinary reader.
  */
 import pMap from "p-map";
-import { stripeBytes } from "../../blocks/pages.ts";
+import { blockInodeOf, stripeBytes } from "../../blocks/pages.ts";
 import { sourceOf } from "../../blocks/read/layout-reader.ts";
 import { splitBatch } from "../../blocks/read/read-batch.ts";
 import type { BatchRange, BatchRead, BlockClient } from "../../blocks/types.ts";
@@ -16,11 +16,8 @@ import type { ReadType } from "../../rpc/protocol/path-policy.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import { objectWindow, readAs, segmentAt, segmentEnd } from "../read/layouts.ts";
 import { chooseRoutes } from "../read/routes.ts";
-import { blockOffsetOf } from "../read/segment-reader.ts";
+import { blockOffsetOf, SegmentReader, type SegmentSources } from "../read/segment-reader.ts";
 import type { ClientTraffic } from "../traffic.ts";
-import type { LocatedPages } from "../read/located-pages.ts";
-import type { Owners } from "../read/owners.ts";
-import type { ReplicaChoice } from "../read/replica-choice.ts";
 
 const localReadsAtOnce = 4;
 /** A hint covers this much of a file. Read-ahead has reached its full window by then. */
@@ -48,11 +45,7 @@ interface Route {
 type Keeping = Pick<BatchRead, "keep" | "loadId">;
 type Redirect = (piece: Piece, relay: WorkerId) => void;
 
-interface Sources extends Pick<ClientTraffic, "readBytes" | "byMount"> {
-  readonly owners: Owners;
-  readonly replicas: ReplicaChoice;
-  readonly pages: LocatedPages;
-}
+type Sources = SegmentSources & Pick<ClientTraffic, "readBytes" | "byMount">;
 
 /** Yields the pieces of a range within a file, without its holes. */
 export function* piecesOf(
@@ -119,6 +112,18 @@ export class Transfers {
       counts.readBytes += range.length;
       counts.readRequests++;
     }
+  }
+
+  /** Reads a range of a file that is all of one UFS object. @throws WeirError as `readLayout` */
+  async readObject(first: FileLayout, offset: number, length: number): Promise<Buffer> {
+    const reader = new SegmentReader(this.#sources);
+    const bytes = Buffer.allocUnsafeSlow(length);
+    let at = 0;
+    for (const { layout, range } of piecesOf(first, { offset, length })) {
+      const cursor = { layout, segment: segmentAt(layout, offset + at)!, position: offset + at };
+      await reader.readRemotely(cursor, bytes.subarray(at, (at += range.length)));
+    }
+    return bytes;
   }
 
   /** Has the owners cache pieces that are in a UFS. */
@@ -261,7 +266,8 @@ function rangesOf({ loads }: Route, pieces: readonly Piece[]): BatchRange[] {
   return pieces.map(({ range }) => (loads ? range : { ...range, ufs: undefined }));
 }
 
-function stripeOf({ layout: { status, blockSizeBytes }, range }: Piece) {
+function stripeOf({ layout, range }: Piece) {
+  const { blockSizeBytes } = layout;
   const offset = range.blockIndex * blockSizeBytes + range.offset;
-  return { inode: status.inode, offset, blockSizeBytes };
+  return { inode: blockInodeOf(layout), offset, blockSizeBytes };
 }

@@ -102,11 +102,6 @@ export class DirectoryLeases {
     return this.#listing(directory, permission.execute)?.child(name);
   }
 
-  /** Returns whether the directory is cached under the lease of a data set. */
-  isInDataSet(directory: InodeId): boolean {
-    return this.#loader.dataSets.covers(directory);
-  }
-
   /** Implements `FileSystem.keepAbsent`. */
   keepAbsent(directory: InodeId, name: string, wantedMs: number): number {
     return this.child(directory, name) === "absent" ? this.table.promise(directory, wantedMs) : 0;
@@ -145,9 +140,7 @@ export class DirectoryLeases {
    */
   shouldRefresh(inode: InodeId): boolean {
     const { listings, demand } = this.#holder;
-    if (listings.covered(inode)?.state !== "lagging") return false;
-    // A directory of a data set changes only while it is loaded, and `onMiss` waits for that to end.
-    return listings.of(inode)?.dataSet !== undefined || demand.mayRefresh();
+    return listings.covered(inode)?.state === "lagging" && demand.mayRefresh();
   }
 
   /** Implements `FileSystem.keepUnchanged`. */
@@ -238,9 +231,6 @@ export class DirectoryLeases {
    */
   async onMiss(directory: InodeId): Promise<boolean> {
     const { listings, demand, loading } = this.#holder;
-    const { dataSets } = this.#loader;
-    const root = this.#caller === "unknown" ? undefined : dataSets.rootOf(directory);
-    if (root !== undefined && !(await dataSets.enter(directory, root))) return false;
     if (this.holds(directory, "shared") || !this.#mayList(directory)) return false;
     const listing = listings.of(directory);
     const status = listing?.self.status ?? this.#options.cache.status(directory);

@@ -38,8 +38,8 @@ const idleMs = 300_000;
  */
 const idleWhenFullMs = 20_000;
 const nearlyFull = 0.9;
-/** The share of the cache that data sets and lookups may fill. The rest is for other listings. */
-const dataSetShare = 0.95;
+/** The share of the cache that lookups may fill. The rest is for listings. */
+const lookupShare = 0.95;
 /**
  * Largest file that can be opened from cached metadata under a directory lease, unless it is one UFS
  * object. For larger files, a request to the masters costs little compared with reading the data.
@@ -107,7 +107,6 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
         );
       },
       onEnded: (directory) => this.listings.dropLeased(directory),
-      dataSetOf: (directory) => this.listings.of(directory)?.dataSet,
     });
   }
 
@@ -116,14 +115,12 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
    * and `count` more entries.
    */
   mayLoad(directory: InodeId | undefined, count: number): boolean {
-    const dataSet = directory && this.listings.of(directory)?.dataSet;
-    if (dataSet !== undefined) return this.mayLoadDataSet(dataSet, count);
     return this.#mayLoad(directory, count, this.#options.capacity);
   }
 
-  /** Like `mayLoad`, for entries of the data set at `root`. */
-  mayLoadDataSet(root: InodeId, count = 1): boolean {
-    return this.#mayLoad(root, count, dataSetShare * this.#options.capacity);
+  /** Like `mayLoad`, for names that the lease on `leased` covers without a listing. */
+  mayLoadLookups(leased: InodeId, count = 1): boolean {
+    return this.#mayLoad(leased, count, lookupShare * this.#options.capacity);
   }
 
   #mayLoad(directory: InodeId | undefined, count: number, capacity: number): boolean {
@@ -137,8 +134,11 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
     return this.#isLive && this.#inDoubt === undefined;
   }
 
-  admits(root: InodeId | undefined, index: number): boolean {
-    return root !== undefined && this.table.isHeldSince(root, index) && this.mayLoadDataSet(root);
+  /** Returns whether a lookup at log index `index` can be cached under the lease on `leased`. */
+  admits(leased: InodeId | undefined, index: number): boolean {
+    return (
+      leased !== undefined && this.table.isHeldSince(leased, index) && this.mayLoadLookups(leased)
+    );
   }
 
   /**
@@ -185,18 +185,16 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
   }
 
   /** Returns whether a directory's topic is needed for its listing. */
-  needsChanges(directory: InodeId, isCrowded: boolean): boolean {
-    const listing = this.listings.of(directory);
-    if (listing === undefined) return false;
-    return listing.dataSet === undefined || !(listing.isComplete || isCrowded);
+  needsChanges(directory: InodeId): boolean {
+    return this.listings.of(directory) !== undefined;
   }
 
-  /** Watches for the changes that recall no lease. In a data set, lookups report them. */
+  /** Watches for the changes that recall no lease. */
   onListing({ self, since }: Listing): void {
-    const { inode, dataSet } = self.status;
+    const { inode } = self.status;
     const index = indexOfPosition(Math.ceil(since) as Position) - 1;
     const { watches } = this.#options;
-    if (dataSet === undefined) watches?.add(directoryTopic(inode), index);
+    watches?.add(directoryTopic(inode), index);
   }
 
   onConfirmed(atMs: number): void {
@@ -207,12 +205,11 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
     if (atMs - this.#sweptMs < sweepIntervalMs) return;
     this.#sweptMs = atMs;
     const fill = Math.max(table.size / maxLeasesPerSession, listings.size / this.#options.capacity);
-    // A data set's lease is one row on the masters, so keep it between epochs however far apart.
     if (fill > nearlyFull) table.releaseIdle(idleWhenFullMs);
-    else table.releaseIdle(idleMs, "shared", (directory) => listings.hasDataSet(directory));
+    else table.releaseIdle(idleMs, "shared");
     if (fill > nearlyFull && atMs - this.#droppedUnusedMs >= idleMs) {
       this.#droppedUnusedMs = atMs;
-      listings.dropUnused();
+      listings.lookups.dropUnused();
     }
     if (fill > nearlyFull && atMs - this.#droppedExpiredMs >= idleWhenFullMs) {
       this.#droppedExpiredMs = atMs;

@@ -9,7 +9,7 @@ import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, Position } from "../../lib/ids.ts";
 import type { LeaseMode } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { type DataSetOptions, DataSets } from "./data-sets.ts";
+import type { LeaseOptions } from "./unlisted.ts";
 import type { LeaseHolder } from "./holder.ts";
 import { positionOfRead } from "../metadata/listings.ts";
 import type { ChangeLog } from "./own-changes.ts";
@@ -30,17 +30,13 @@ interface PageRequest {
   readonly namesOnly: boolean;
 }
 
-export type PageLoaderOptions = DataSetOptions;
-
 export class PageLoader {
-  readonly dataSets: DataSets;
-  readonly #options: PageLoaderOptions;
+  readonly #options: LeaseOptions;
   readonly #holder: LeaseHolder;
 
-  constructor(options: PageLoaderOptions, holder: LeaseHolder) {
+  constructor(options: LeaseOptions, holder: LeaseHolder) {
     this.#options = options;
     this.#holder = holder;
-    this.dataSets = new DataSets(options, holder);
   }
 
   /**
@@ -57,9 +53,6 @@ export class PageLoader {
     const { table, listings, demand, acquiring } = this.#holder;
     // Of two concurrent grants, the masters would report the first as refused.
     if (acquiring.has(directory)) await acquiring.get(directory)!.catch(() => undefined);
-    const root = this.dataSets.rootOf(directory);
-    if (root !== undefined && (mode !== "shared" || !(await this.dataSets.enter(directory, root))))
-      return false;
     const listing = listings.of(directory);
     if (listing !== undefined && this.isHeld(directory, mode)) {
       return this.load(directory, {
@@ -146,11 +139,6 @@ export class PageLoader {
       listing.self.update(page.status, position);
     }
     if (listing === undefined || listing !== listings.of(directory)) return false;
-    if (listing.dataSet !== undefined) {
-      listing.self.update(page.status, position);
-      // Names that the masters are still loading arrive without a recall.
-      if (page.status?.loaded !== true) return false;
-    }
     const at = { index: page.appliedIndex, requestedAtMs };
     for (const { name, status } of page.entries) {
       listings.set(listing, name, status, position);

@@ -8,15 +8,15 @@ import type { InodeId } from "../../lib/ids.ts";
 import { maxLeasesPerSession } from "../../rpc/protocol/directory-leases.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { positionOfRead } from "../metadata/listings.ts";
-import { acquireUnlisted, type DataSetOptions } from "./data-sets.ts";
+import { acquireUnlisted, type LeaseOptions } from "./unlisted.ts";
 import type { LeaseHolder } from "./holder.ts";
 
 /** The rest of a session's leases is for listings and deferred changes. A wide lease saves many. */
 const maxShare = { path: 1 / 2, wide: 3 / 4 };
 
 /** Returns whether a path can lead through the inode, and another client can change its name. */
-export function needsNameLease({ inode, kind, dataSet = inode }: FileStatus): boolean {
-  return (kind === "directory" || kind === "symlink") && dataSet === inode;
+export function needsNameLease({ kind }: FileStatus): boolean {
+  return kind === "directory" || kind === "symlink";
 }
 
 /** Returns whether two statuses of an inode have the same content version and change time. */
@@ -25,10 +25,10 @@ export function isSameState(a: FileStatus, b: FileStatus): boolean {
 }
 
 export class PathLeases {
-  readonly #options: DataSetOptions;
+  readonly #options: LeaseOptions;
   readonly #holder: LeaseHolder;
 
-  constructor(options: DataSetOptions, holder: LeaseHolder) {
+  constructor(options: LeaseOptions, holder: LeaseHolder) {
     this.#options = options;
     this.#holder = holder;
   }
@@ -96,8 +96,8 @@ export class PathLeases {
   /** Counts a lookup of an uncached name in a directory, and may request a lease beside it. */
   onMiss(status: FileStatus): void {
     const { table, listings, demand, covering } = this.#holder;
-    const { inode, parent, dataSet } = status;
-    if (dataSet !== undefined || table.has(inode) || listings.lookups.of(inode)) return;
+    const { inode, parent } = status;
+    if (table.has(inode) || listings.lookups.of(inode)) return;
     const above = parent && this.#options.cache.status(parent);
     const purpose = demand.missUncovered(status, above?.mountPoint ? undefined : above?.parent);
     const leased = purpose === "wide" ? parent! : inode;

@@ -67,8 +67,6 @@ export interface LeaseTableOptions {
   }>;
   /** Must discard everything that was cached under the directory's lease. */
   readonly onEnded: (directory: InodeId) => void;
-  /** Returns the root of a data set, if the lease on that root covers the directory. */
-  readonly dataSetOf?: (directory: InodeId) => InodeId | undefined;
 }
 
 /** One directory lease. Its timestamps are from the monotonic clock. */
@@ -135,30 +133,28 @@ export class LeaseTable {
 
   /** Returns whether the session has a lease, even one that cannot be trusted at the moment. */
   has(directory: InodeId): boolean {
-    return this.#leases.has(this.#leased(directory));
+    return this.#leases.has(directory);
   }
 
   /** Returns whether the lease has been held ever since a read at log index `index`. */
   isHeldSince(directory: InodeId, index: number): boolean {
-    const lease = this.#leases.get(this.#leased(directory));
+    const lease = this.#leases.get(directory);
     return lease !== undefined && indexOfPosition(lease.firstId) <= index;
   }
 
   /** Returns whether the lease was granted with a property; see `LeaseGrant`. */
   is(directory: InodeId, property: "isWide" | "isReadOnly"): boolean {
-    return this.#leases.get(this.#leased(directory))?.[property] === true;
+    return this.#leases.get(directory)?.[property] === true;
   }
 
   /** Returns the id of a lease that can be trusted. */
   idOf(directory: InodeId, mode: LeaseMode): Position | undefined {
-    return this.remainingMs(directory, mode) > 0
-      ? this.#leases.get(this.#leased(directory))!.id
-      : undefined;
+    return this.remainingMs(directory, mode) > 0 ? this.#leases.get(directory)!.id : undefined;
   }
 
   /** Returns how long the lease is certain to last, or 0. Counts as a use of the lease. */
   remainingMs(directory: InodeId, mode: LeaseMode = "shared"): number {
-    const lease = this.#leases.get(this.#leased(directory));
+    const lease = this.#leases.get(directory);
     if (lease === undefined || lease.index < this.#gapIndex) return 0;
     if (mode === "exclusive" && lease.mode !== mode) return 0;
     const nowMs = (this.usedMs = lease.usedMs = this.#nowMs());
@@ -173,11 +169,7 @@ export class LeaseTable {
   freshMs(directory: InodeId): number {
     const remainingMs = this.remainingMs(directory);
     if (remainingMs === 0) return 0;
-    const {
-      freshUntilMs,
-      expiringFromMs,
-      usedMs: nowMs,
-    } = this.#leases.get(this.#leased(directory))!;
+    const { freshUntilMs, expiringFromMs, usedMs: nowMs } = this.#leases.get(directory)!;
     if (nowMs >= expiringFromMs && nowMs < freshUntilMs) this.#expiring.add(directory);
     return Math.max(0, Math.min(remainingMs, freshUntilMs - nowMs));
   }
@@ -229,7 +221,7 @@ export class LeaseTable {
     if (leftMs <= 0) return 0;
     // A walk lists a directory right after its lookup. If that sync finds a change, it waits for
     // this very promise, so only repeated use earns a long one.
-    const lease = this.#leases.get(this.#leased(directory))!;
+    const lease = this.#leases.get(directory)!;
     const { ramp, freshUntilMs, usedMs: nowMs } = lease;
     const isRepeated = ramp !== undefined && nowMs - ramp.atMs < ramp.ms + maxPromiseMs;
     const ms = isRepeated ? Math.min(ramp.ms * slowStart.factor, maxPromiseMs) : slowStart.firstMs;
@@ -239,7 +231,7 @@ export class LeaseTable {
 
   #promise(directory: InodeId, wantedMs: number): number {
     if (wantedMs <= 0) return 0;
-    const leased = this.#leased(directory);
+    const leased = directory;
     const { usedMs: nowMs, heldSinceMs } = this.#leases.get(leased)!;
     // A directory that was given up before may be busy. Its writers wait no longer than it was quiet.
     const quietMs = this.#released.has(leased) ? nowMs - heldSinceMs : Infinity;
@@ -351,18 +343,13 @@ export class LeaseTable {
 
   /**
    * Releases the leases that have not been used for `idleMs`. With mode `exclusive`, instead
-   * downgrades to shared those whose exclusive access has not been used for that long. Skips the
-   * directories that `keeps` selects.
+   * downgrades to shared those whose exclusive access has not been used for that long.
    */
-  releaseIdle(
-    idleMs: number,
-    mode: LeaseMode = "shared",
-    keeps?: (directory: InodeId) => boolean,
-  ): void {
+  releaseIdle(idleMs: number, mode: LeaseMode = "shared"): void {
     const sinceMs = this.#nowMs() - idleMs;
     const keepsShared = mode === "exclusive";
     for (const [directory, lease] of this.#leases) {
-      if ((keepsShared && lease.mode !== mode) || keeps?.(directory) === true) continue;
+      if (keepsShared && lease.mode !== mode) continue;
       const usedMs = keepsShared ? lease.usedExclusivelyMs : lease.usedMs;
       if (usedMs <= sinceMs) this.onRecall({ directory, id: lease.id, keepsShared });
     }
@@ -388,11 +375,6 @@ export class LeaseTable {
     }
     this.#wallOffsetMs = wallMs - nowMs;
     return nowMs;
-  }
-
-  /** Returns the directory whose lease covers this one. */
-  #leased(directory: InodeId): InodeId {
-    return this.#options.dataSetOf?.(directory) ?? directory;
   }
 
   #drop(directory: InodeId): void {

@@ -5,7 +5,7 @@
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { maxLeaseBatch, maxLeasesPerSession } from "../../rpc/protocol/directory-leases.ts";
-import type { DataSetOptions } from "./data-sets.ts";
+import type { LeaseOptions } from "./unlisted.ts";
 import type { LeaseHolder } from "./holder.ts";
 
 /** Removals that need leases on two directories within this time count as the removal of a tree. */
@@ -15,12 +15,12 @@ const maxSearchedNames = 10_000;
 const maxLevels = 3;
 
 export class TreeLeases {
-  readonly #options: DataSetOptions;
+  readonly #options: LeaseOptions;
   readonly #holder: LeaseHolder;
   #missCount = 0;
   #lastMissMs = Number.NEGATIVE_INFINITY;
 
-  constructor(options: DataSetOptions, holder: LeaseHolder) {
+  constructor(options: LeaseOptions, holder: LeaseHolder) {
     this.#options = options;
     this.#holder = holder;
   }
@@ -34,7 +34,7 @@ export class TreeLeases {
     const { session, clock } = this.#options;
     const { listings, table, demand } = this.#holder;
     const listing = listings.of(directory);
-    if (listing === undefined || listing.dataSet !== undefined) return;
+    if (listing === undefined) return;
     if (!this.#isWanted(directory) || table.freshMs(directory) === 0) return;
     const isRepeated = clock.monotonicMs() - this.#lastMissMs < windowMs;
     this.#lastMissMs = clock.monotonicMs();

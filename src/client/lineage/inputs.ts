@@ -1,10 +1,14 @@
 /** Resolves the paths that a user names as a job's inputs. */
 import { posix } from "node:path";
-import { hasCode, undefinedOn } from "../../lib/errors.ts";
+import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { compileGlob } from "../../lib/glob.ts";
-import { splitGlob } from "../../rpc/protocol/lineage/inputs.ts";
+import { maxInputFiles, splitGlob } from "../../rpc/protocol/lineage/inputs.ts";
 import type { FileStatus, LineageInput } from "../../rpc/protocol/namespace.ts";
 import type { Paths } from "../paths.ts";
+import { digestOf } from "../../data-sets/selection.ts";
+import { type InodeId, isDataSetId } from "../../lib/ids.ts";
+import { quoted } from "../../lib/truncate-text.ts";
+import { isIndexed } from "../data-sets/data-sets.ts";
 
 /**
  * Describes a file, directory or glob as a job's input. An existing path is never taken as a glob.
@@ -19,12 +23,16 @@ export async function declareInput(paths: Paths, path: string): Promise<LineageI
   } catch (error) {
     if (!hasCode(error, "NotFound")) throw error;
     const { base } = splitGlob(path);
-    const { at, inode, lineageId } = await nearestDirectory(paths, base);
+    const { at, ...nearest } = await nearestDirectory(paths, base);
+    const { inode, lineageId } = nearest;
     const isGlob = at === base && /[*?[]/.test(path);
     if (!isGlob && lineageId === undefined) throw error;
+    if (isIndexed(nearest)) return declareIndexed(paths, path, inode, "glob");
     return { path, inode, version: 0, kind: path.endsWith("/") && !isGlob ? "directory" : "glob" };
   }
   const { inode, kind, persistence, lineageId } = status;
+  if (isIndexed(status))
+    return declareIndexed(paths, path, inode, kind === "directory" ? kind : undefined);
   if (kind === "directory") return { path, inode, version: 0, kind };
   if (kind === "file" && persistence !== "persisted" && lineageId === undefined) {
     if (persistence !== "pending") {
@@ -34,6 +42,31 @@ export async function declareInput(paths: Paths, path: string): Promise<LineageI
     status = await paths.stat(path);
   }
   return { path, inode: status.inode, version: status.version };
+}
+
+/** Describes an input in a data set by its generation. Its files are neither hashed nor listed. */
+function declareIndexed(
+  { grants, masters }: Paths,
+  path: string,
+  inode: InodeId,
+  kind: LineageInput["kind"],
+): Promise<LineageInput> {
+  return grants.with(masters, inode, async (snapshot) => {
+    const { index, first, access } = snapshot;
+    const base = isDataSetId(inode) ? await snapshot.entryOf(inode) : undefined;
+    const pattern = kind === "glob" ? splitGlob(path).pattern : undefined;
+    const { rows, files, digest } = await digestOf(index, base, pattern);
+    const operation = `Cannot use the input ${quoted(path)}`;
+    if (rows === 0 && kind === "glob")
+      throw new WeirError("NotFound", `${operation}: no file or directory matches it`);
+    if (files > maxInputFiles)
+      throw new WeirError(
+        "TooLarge",
+        `${operation}: a job reads at most ${maxInputFiles} files; split the job`,
+      );
+    const indexed = { first, key: base?.key ?? "", digest };
+    return { path, inode: access.root.inode, version: 0, kind, indexed };
+  });
 }
 
 async function nearestDirectory(paths: Paths, path: string): Promise<FileStatus & { at: string }> {

@@ -35,6 +35,7 @@ import type { LockOwners } from "./lock-owners.ts";
 import { pollWithoutFeedMs, type Waits } from "../session/waits.ts";
 import type { LockOptions } from "../file-system.ts";
 import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
+import { isDataSetId } from "../../lib/ids.ts";
 
 /** A request sends a recall with this many attempts, and from then on with one in this many. */
 const recallEvery = 8;
@@ -75,6 +76,14 @@ export class FileLocks {
     { waits = false, signal, follow }: LockOptions = {},
   ): Promise<FileStatus> {
     const { session } = this.#options;
+    // As on NFS, an exclusive lock needs a file that can be written. Shared locks, which HDF5 takes on
+    // every file that it opens, then cannot conflict with anything, and need no master.
+    if (isDataSetId(inode) && requested.isExclusive)
+      throw new WeirError(
+        "ReadOnly",
+        `Cannot lock inode ${inode} exclusively: it is in a data set`,
+      );
+    if (isDataSetId(inode)) return this.#metadata.leasedOrFetchedStatus(inode);
     await this.#awaitRollback(inode, requested);
     // Commit pending writes first. This request may downgrade our exclusive lock to a shared one,
     // which lets other clients read the file.
@@ -174,6 +183,7 @@ export class FileLocks {
 
   /** Returns a conflicting lock, if any. Its `process` is 0 if another client holds it. */
   async test(inode: InodeId, requested: RequestedLock): Promise<FileLock | undefined> {
+    if (isDataSetId(inode)) return undefined;
     for (let recalls: Retry | undefined; ; ) {
       const session = await this.#options.session.ensure();
       const lock = { session, ...requested };

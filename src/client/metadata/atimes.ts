@@ -13,6 +13,7 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { type Access, setsAtime } from "../../rpc/inode-rules/change-times.ts";
 import { needsAtimeUpdate, timestampAt } from "../../rpc/inode-rules/relatime.ts";
 import type { ReadOnlyMounts } from "./read-only-mounts.ts";
+import { isDataSetId } from "../../lib/ids.ts";
 
 export const flushIntervalMs = 5000;
 /** How long a committed update is still overlaid, because caches may not have it yet. */
@@ -40,8 +41,8 @@ export class Atimes {
 
   /** Records a read if relatime requires an update. */
   read(status: FileStatus): void {
-    const { mountId, dataSet } = status;
-    if (dataSet !== undefined || this.#readOnly.has(mountId) === true) return;
+    const { inode, mountId } = status;
+    if (isDataSetId(inode) || this.#readOnly.has(mountId) === true) return;
     const shown = this.overlay(status);
     const at = timestampAt(this.#clock.wallMs());
     if (!needsAtimeUpdate(shown, at)) return;

@@ -15,7 +15,7 @@
  *    its only link there. Any other status has a topic of its own.
  */
 import type { Clock } from "../../lib/clock.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import { type InodeId, isDataSetId } from "../../lib/ids.ts";
 import { type Lru, lru } from "../../lib/collections/lru.ts";
 import type { PostOpAttributes, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { ChangeListener } from "./change-feed.ts";
@@ -155,6 +155,7 @@ export class MetadataCache implements ChangeListener {
 
   /** Watches a file that was opened with `status`, which reflects at least log index `since`. */
   watchOpened({ inode, version }: FileStatus, since: number): void {
+    if (isDataSetId(inode)) return;
     const entry = this.#statuses.peek(inode);
     const index = entry?.value.version === version && entry.value.nlink > 0 ? entry.index : 0;
     this.#watches.forOpen(inodeTopic(inode), Math.max(index, since));
@@ -185,7 +186,6 @@ export class MetadataCache implements ChangeListener {
   listing(directory: InodeId): Listing | undefined {
     const listing = this.listings.of(directory);
     if (listing === undefined || this.#validity.listingMs(listing) === 0) return undefined;
-    listing.isUsed = true;
     return listing;
   }
 
@@ -238,8 +238,7 @@ export class MetadataCache implements ChangeListener {
     const listed = listing?.child(name) ?? this.lookedUpName(parent, name)?.inode;
     if (listed !== undefined) return listed;
     const key = nameKey(parent, name);
-    // A name stays missing in a data set until it is loaded, which the feed reports.
-    const entry = this.#fresh(this.#names, key, listing?.dataSet !== undefined);
+    const entry = this.#fresh(this.#names, key);
     if (entry === undefined) return undefined;
     const { value, index, changeCount = 0 } = entry;
     const isKnown =
@@ -254,12 +253,10 @@ export class MetadataCache implements ChangeListener {
   /** Caches the status returned by a read. */
   putStatus(status: FileStatus, { index, requestedAtMs }: ResponseFreshness): void {
     this.#latestIndex = Math.max(this.#latestIndex, index);
+    if (isDataSetId(status.inode)) return;
     if (status.movedIndex !== undefined) this.forgetNames(status.inode, status.movedIndex);
     if (status.attributesPending === true) return;
     const { listings } = this;
-    const isUnlisted = status.kind === "directory" && listings.of(status.inode) === undefined;
-    if (isUnlisted && this.#validity.leases?.admits(status.dataSet, index) === true)
-      listings.begin(status, positionOfRead(index));
     listings.update(status.inode, status, positionOfRead(index));
     if (index < this.#changed.get(status.inode).index) return;
     if (index < (this.#statuses.get(status.inode)?.index ?? 0)) return;
@@ -401,11 +398,10 @@ export class MetadataCache implements ChangeListener {
   #fresh<K extends string | number, T>(
     map: Lru<K, CacheEntry<T>>,
     key: K,
-    keepsAbsence = false,
   ): CacheEntry<T> | undefined {
     const entry = map.get(key);
     if (entry === undefined) return undefined;
-    if (this.#validity.leftMs(entry) > 0 || (entry.value === undefined && keepsAbsence))
+    if (this.#validity.leftMs(entry) > 0)
       return this.#validity.byTimeOrFeed(entry) ? entry : undefined;
     map.delete(key);
     return undefined;

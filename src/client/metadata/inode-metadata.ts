@@ -15,7 +15,7 @@
  *   fetchStatus       always the masters, so it is current    left out
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
-import { type InodeId, rootInodeId } from "../../lib/ids.ts";
+import { type InodeId, isDataSetId, rootInodeId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import { accessAclName } from "../../rpc/inode-rules/acl.ts";
 import { capabilitiesXattr } from "../../rpc/inode-rules/xattr.ts";
@@ -47,6 +47,8 @@ import type { Waits } from "../session/waits.ts";
 import type { RetryLimits } from "../retry-while-busy.ts";
 
 const listPageSize = 500;
+/** How long the kernel may miss a data set's new generation. */
+const generationMs = 1000;
 
 /** The client's own knowledge of files, which adds to the masters' responses. */
 export interface LocalState {
@@ -100,8 +102,15 @@ export abstract class InodeMetadata {
     return this.#identity.actor;
   }
 
+  get openInodes(): InodeId[] {
+    return this.files.all.map(({ inode }) => inode);
+  }
+
   /** @throws WeirError `NotFound`, `NotDirectory` */
   async lookup(parent: InodeId, name: string, options?: LookupOptions): Promise<FileStatus> {
+    if (this.options.dataSets?.covers(parent) === true)
+      return (await this.read(masterApi.lookup, { parent, name, consistency: "linearizable" }))
+        .status;
     const isFresh = options?.fresh === true || this.options.freshNames === true;
     const hit = isFresh ? undefined : this.#lookedUp(parent, name);
     if (hit !== undefined) return this.overlaid(hit);
@@ -129,6 +138,7 @@ export abstract class InodeMetadata {
     const mark = this.cache.mark();
     try {
       const { status, appliedIndex, layout } = await this.#ask({ parent, name }, mark, isMiss);
+      if (isDataSetId(status.inode)) return status;
       const at = { index: appliedIndex, requestedAtMs: mark.requestedAtMs };
       this.cache.putLookup(parent, name, status, at);
       if (layout !== undefined) {
@@ -140,7 +150,8 @@ export abstract class InodeMetadata {
         leases?.paths.onRepeated(parent, name, status);
       return this.overlaid(status);
     } catch (error) {
-      if (hasCode(error, "NotFound")) this.cache.putAbsence(parent, name, mark);
+      if (hasCode(error, "NotFound") && !this.options.dataSets?.covers(parent))
+        this.cache.putAbsence(parent, name, mark);
       throw error;
     }
   }
@@ -160,8 +171,7 @@ export abstract class InodeMetadata {
     const { leaseHolder } = this.options;
     // Such a name is probably unknown or due for a sync, so a follower would only redirect the call.
     const directory = this.cache.status(place.parent);
-    const from =
-      directory?.loaded === false && directory.dataSet === undefined ? "leader" : undefined;
+    const from = directory?.loaded === false ? "leader" : undefined;
     const send = (withCover?: { expired: readonly string[] }) =>
       this.read(masterApi.lookup, { ...place, consistency: "linearizable", withCover }, from);
     if (leaseHolder === undefined || this.identity === "unknown") return send();
@@ -308,7 +318,9 @@ export abstract class InodeMetadata {
     namesOnly = true,
   ): AsyncGenerator<DirectoryEntry> {
     let after = from;
-    const leased = namesOnly ? this.leases?.list(directory, from) : undefined;
+    const isIndexed =
+      this.options.dataSets?.covers(directory) || this.cache.status(directory)?.isIndexed;
+    const leased = namesOnly && isIndexed !== true ? this.leases?.list(directory, from) : undefined;
     while (leased !== undefined) {
       const { done, value } = await leased.next();
       if (value === true) return;
@@ -334,6 +346,10 @@ export abstract class InodeMetadata {
       return { entries, more, at: { index: appliedIndex, requestedAtMs } };
     });
     for await (const { entries, at } of pages) {
+      if (entries.some(({ status }) => isDataSetId(status.inode))) {
+        yield* entries;
+        continue;
+      }
       // Cache the whole page before yielding, because the consumer may be slow.
       for (const { name, status } of entries) {
         this.cache.putName(directory, name, status.inode, at);
@@ -387,15 +403,20 @@ export abstract class InodeMetadata {
   }
 
   keepUnchanged(status: FileStatus, wantedMs: number): number {
+    if (isDataSetId(status.inode)) return wantedMs;
     if (this.files.get(status.inode)?.writer !== undefined) return 0;
     return this.leases?.keepUnchanged(status, wantedMs) ?? 0;
   }
 
   keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number {
+    // A generation has inode ids of its own, so only the names in a data set's root ever change.
+    if (isDataSetId(parent)) return wantedMs;
+    if (isDataSetId(status.inode)) return Math.min(wantedMs, generationMs);
     return this.leases?.paths.keepName(parent, name, status, wantedMs) ?? 0;
   }
 
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number {
+    if (isDataSetId(parent)) return wantedMs;
     return this.leases?.keepAbsent(parent, name, wantedMs) ?? 0;
   }
 

@@ -9,7 +9,6 @@
  *    itself and of its non-directory children with one link.
  * 3. Attributes are never replaced by older ones, as ordered by Raft log position.
  */
-import { deleteFromSet } from "../../lib/collections/groups.ts";
 import { type InodeId, positionOf } from "../../lib/ids.ts";
 import { type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import { LeasedInode } from "./leased-inode.ts";
@@ -40,10 +39,6 @@ export class Listing {
   readonly since: number;
   readonly self: Entry;
   readonly entries = new Map<string, Entry>();
-  /** The root of the data set whose lease covers this directory, if it is in one. */
-  readonly dataSet: InodeId | undefined;
-  /** Whether a program has used the listing since the last `dropUnused`. */
-  isUsed = true;
   upTo = "";
   isComplete = false;
   /**
@@ -54,7 +49,6 @@ export class Listing {
 
   constructor(status: FileStatus, since: number) {
     this.directory = status.inode;
-    this.dataSet = status.dataSet;
     this.since = since;
     this.self = new Entry(this, ".", status, since);
   }
@@ -77,16 +71,11 @@ export class Listing {
   }
 }
 
-/** The memory of an empty listing, in entries. Nothing else limits their number in a data set. */
-const entriesPerListing = 2;
-
 export class Listings {
   /** The names that are cached without a listing. They share the capacity. */
   readonly lookups = new LeasedLookups();
   readonly #listings = new Map<InodeId, Listing>();
   readonly #covered = new Map<InodeId, Entry>();
-  /** The listings of each data set, by its root. */
-  readonly #dataSets = new Map<InodeId, Set<Listing>>();
   readonly #onCovered: (entry: Entry) => void;
   #size = 0;
 
@@ -95,7 +84,7 @@ export class Listings {
     this.#onCovered = onCovered;
   }
 
-  /** The number of cached names, plus `entriesPerListing` for each listing in a data set. */
+  /** The number of cached names. */
   get size(): number {
     return this.#size + this.lookups.size;
   }
@@ -114,17 +103,7 @@ export class Listings {
     const listing = new Listing(status, position);
     this.#listings.set(status.inode, listing);
     this.#cover(listing.self);
-    const { dataSet } = listing;
-    if (dataSet !== undefined) {
-      this.#dataSets.set(dataSet, (this.#dataSets.get(dataSet) ?? new Set<Listing>()).add(listing));
-      this.#size += entriesPerListing;
-    }
     return listing;
-  }
-
-  /** Returns whether anything is cached of the data set at `root`. */
-  hasDataSet(root: InodeId): boolean {
-    return this.#dataSets.has(root);
   }
 
   set(listing: Listing, name: string, status: FileStatus, position: number): void {
@@ -171,28 +150,12 @@ export class Listings {
     for (const name of listing.entries.keys()) this.remove(listing, name);
     this.#listings.delete(directory);
     this.#covered.delete(directory);
-    const { dataSet } = listing;
-    if (dataSet === undefined) return;
-    this.#size -= entriesPerListing;
-    deleteFromSet(this.#dataSets, dataSet, listing);
   }
 
   /** Drops everything that the lease on a directory covers. */
   dropLeased(directory: InodeId): void {
     this.lookups.dropLeased(directory);
     this.drop(directory);
-    for (const listing of this.#dataSets.get(directory) ?? []) this.drop(listing.directory);
-  }
-
-  /** Drops the lookups, and the listings of data sets, that were not used since the previous call. */
-  dropUnused(): void {
-    this.lookups.dropUnused();
-    for (const listings of this.#dataSets.values()) {
-      for (const listing of listings) {
-        if (!listing.isUsed) this.drop(listing.directory);
-        listing.isUsed = false;
-      }
-    }
   }
 
   clear(): void {

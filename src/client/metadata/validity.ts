@@ -43,8 +43,6 @@ export interface Leases {
     freshMs(directory: InodeId): number;
     lookupMs(lookup: LeasedLookup): number;
   };
-  /** Returns whether a read at log index `index` can be cached under the lease on `root`. */
-  admits(root: InodeId | undefined, index: number): boolean;
   /** Called when a listing begins. */
   onListing(listing: Listing): void;
 }

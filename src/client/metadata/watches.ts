@@ -44,7 +44,7 @@ const overLimit: Watch = { since: Infinity, state: "refused" };
 
 export class Watches {
   /** Returns whether an unused topic is still needed, as for an open file. */
-  isNeeded: (topic: Topic, isCrowded: boolean) => boolean = () => false;
+  isNeeded: (topic: Topic) => boolean = () => false;
   /** Called when a topic is wanted. `isUrgent` is true if it should be sent soon. */
   onWanted: (isUrgent: boolean) => void = () => undefined;
   /** When the client last used a cache. */
@@ -125,7 +125,7 @@ export class Watches {
     for (const topic of this.#unsent) {
       if (topics.size === maxTopicsPerCall) break;
       const isKept = topic === session || nowMs < this.#watches.get(topic)!.keptUntilMs;
-      if (isKept || this.isNeeded(topic, false)) topics.add(topic);
+      if (isKept || this.isNeeded(topic)) topics.add(topic);
       else this.#end(topic);
     }
     const added = [...topics].map((topic) => {
@@ -183,12 +183,11 @@ export class Watches {
     const nowMs = this.#clock.monotonicMs();
     if (nowMs - this.#sweptMs < sweepIntervalMs) return [];
     this.#sweptMs = nowMs;
-    const isCrowded = this.#counts.directory > 0.9 * maxCacheTopics;
     const retried: Topic[] = [];
     for (const [topic, watch] of this.#watches) {
       const isRefused = watch.state === "refused";
       if (topic === this.#session || (!isRefused && nowMs < watch.keptUntilMs)) continue;
-      if (!this.isNeeded(topic, isCrowded)) this.#end(topic);
+      if (!this.isNeeded(topic)) this.#end(topic);
       else if (isRefused) {
         Object.assign(watch, { state: "wanted", since: index, replayAfter: index });
         this.#unsent.add(topic);

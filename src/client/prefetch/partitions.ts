@@ -4,7 +4,7 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import type { InodeId, MountId } from "../../lib/ids.ts";
+import { type InodeId, isDataSetId, type MountId } from "../../lib/ids.ts";
 import { isPartitionSize, partitionSamples } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import { idleMs } from "./directory-scan.ts";
@@ -37,6 +37,7 @@ export class Partitions {
 
   onHalfRead({ status: { inode, size }, ufs, cache }: FileLayout): void {
     if (!isPartitionSize(size) || ufs === undefined || cache === false) return;
+    if (isDataSetId(inode)) return;
     if (this.#wasRead(inode)) return;
     this.#readMs.set(inode, this.#clock.monotonicMs());
     if (!this.#wasRead(this.#samples.at(-1)) || ufs.mountId !== this.#mountId) {

@@ -15,7 +15,7 @@ import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { LeaseHolder } from "../directory-leases/holder.ts";
 import { type Entry, type Listing, positionOfRead } from "../metadata/listings.ts";
-import { PageLoader, type PageLoaderOptions } from "../directory-leases/page-loader.ts";
+import { PageLoader } from "../directory-leases/page-loader.ts";
 import type { LocatedPages } from "../read/located-pages.ts";
 import type { ReplicaChoice } from "../read/replica-choice.ts";
 import { chooseRoutes } from "../read/routes.ts";
@@ -31,6 +31,7 @@ import {
 import { Partitions } from "./partitions.ts";
 import { Scheduler, type SchedulerOptions } from "./scheduler.ts";
 import { batchesOf, isSmallSize, rangeOf, type SmallFile, smallFileOf } from "./small-file.ts";
+import type { LeaseOptions } from "../directory-leases/unlisted.ts";
 
 /** Locating this many files on a co-located worker costs little more than locating one. */
 const maxLocatedSiblings = 64;
@@ -39,7 +40,7 @@ const abandonMs = 20_000;
 /** Number of data sets whose credit is remembered. */
 const maxCredits = 1000;
 
-export interface PrefetcherOptions extends PageLoaderOptions, SchedulerOptions {
+export interface PrefetcherOptions extends LeaseOptions, SchedulerOptions {
   /** Without directory leases, only partitions are prefetched. */
   readonly leaseHolder?: LeaseHolder | undefined;
   readonly blocks: BlockClient;

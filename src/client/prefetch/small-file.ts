@@ -8,6 +8,7 @@ import { maxBulkFileBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { PageRange } from "../../rpc/protocol/worker-api.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
+import { blockInodeOf } from "../../blocks/pages.ts";
 
 /** Small, because the data of a read may have to queue behind a batch on the network. */
 const maxBatchBytes = Math.min(maxReadBatchBytes, 1024 * 1024);
@@ -30,7 +31,7 @@ export function isSmallSize(size: number): boolean {
  * moved to the fastest tier when read.
  */
 export function smallFileOf(layout: FileLayout): SmallFile | undefined {
-  const { inode, size } = layout.status;
+  const [inode, { size }] = [blockInodeOf(layout), layout.status];
   const [segment] = layout.segments;
   if (!isSmallSize(size) || segment?.length !== size || layout.promote === true) return undefined;
   const { block, locations } = segment;

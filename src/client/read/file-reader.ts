@@ -10,7 +10,7 @@
  *    read yet.
  */
 import pMap from "p-map";
-import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
+import { blockInodeOf, pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { sourceOf } from "../../blocks/read/layout-reader.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
@@ -55,6 +55,8 @@ type ReadCounters = Pick<ClientTraffic, "readBytes" | "byMount">;
 export interface ReadSources extends SegmentSources, RetryLimits, ReadCounters {
   readonly layouts: Layouts;
   readonly prefetcher: Prefetcher | undefined;
+  /** Called once half of a file has been read, to prefetch the files that follow. */
+  readonly onHalfRead?: (layout: FileLayout) => void;
   readonly budget: ReadBudget;
   readonly recoveryWaitMs: number;
 }
@@ -173,9 +175,10 @@ export class FileReader {
 
   /** Returns a local block file that contains exactly this version, if there is one. */
   async localFile(): Promise<LocalFile | undefined> {
-    const { inode, version, size, isImmutable } = this.#status;
+    const { version, size, isImmutable } = this.#status;
     if (size === 0 || size > maxPassthroughBytes) return undefined;
-    const { segments, blockSizeBytes, ufs } = this.#known(0) ?? (await this.#locate(0));
+    const first = this.#known(0) ?? (await this.#locate(0));
+    const [{ segments, blockSizeBytes, ufs }, inode] = [first, blockInodeOf(first)];
     const { owners } = this.#sources;
     await owners.ready();
     const isNear = (id: WorkerId) => owners.isNear(id);
@@ -307,7 +310,7 @@ export class FileReader {
     if (layout === undefined || bytes === 0 || this.#bytesRead <= minReportedBytes) return;
     this.#reportedBytes = this.#bytesRead;
     const { local, owners } = this.#sources;
-    const { inode } = this.#status;
+    const inode = blockInodeOf(layout);
     const near = owners.joiners({ inode, blockSizeBytes: layout.blockSizeBytes });
     void local.noteReads(inode, bytes, near);
   }
@@ -328,7 +331,7 @@ export class FileReader {
     return true;
   }
 
-  /** Counts bytes read, and notifies the prefetcher once half of the file has been read. */
+  /** Counts bytes read, and reports when they reach half of the file. */
   #countRead(bytes: number): void {
     const half = this.#status.size / 2;
     const wasHalfRead = this.#bytesRead >= half;
@@ -337,8 +340,7 @@ export class FileReader {
     if (this.#bytesRead - this.#reportedBytes >= half) this.#reportReads();
     if (wasHalfRead) return;
     const layout = this.#windows.get(0);
-    if (this.#bytesRead >= half && layout !== undefined)
-      this.#sources.prefetcher?.onHalfRead(layout);
+    if (this.#bytesRead >= half && layout !== undefined) this.#sources.onHalfRead?.(layout);
   }
 
   /** Counts what a read would have cost without Weir, if the UFS has its bytes. */

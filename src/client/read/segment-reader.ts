@@ -19,6 +19,7 @@ import type { BlockOffset, LocatedPages } from "./located-pages.ts";
 import type { Owners } from "./owners.ts";
 import type { ReplicaChoice } from "./replica-choice.ts";
 import { chooseRoutes, type Route, type RoutedRead } from "./routes.ts";
+import { blockInodeOf } from "../../blocks/pages.ts";
 
 export interface SegmentSources {
   readonly local: LocalStorage;
@@ -195,13 +196,13 @@ export class SegmentReader {
 
 export function blockOffsetOf({ layout, segment, position }: Cursor): BlockOffset {
   const { writeId, blockIndex, offset } = segment.block!;
-  const blockFile = { inode: layout.status.inode, writeId };
+  const blockFile = { inode: blockInodeOf(layout), writeId };
   return { blockFile, blockIndex, offset: offset + position - segment.fileOffset };
 }
 
 function stripeOf(cursor: Cursor): StripeAt {
-  const { status, blockSizeBytes } = cursor.layout;
-  return { inode: status.inode, offset: inBlockFile(cursor), blockSizeBytes };
+  const { blockSizeBytes } = cursor.layout;
+  return { inode: blockInodeOf(cursor.layout), offset: inBlockFile(cursor), blockSizeBytes };
 }
 
 function inBlockFile({ layout, segment: { block, fileOffset }, position }: Cursor): number {

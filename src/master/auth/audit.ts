@@ -87,7 +87,7 @@ export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome)
     const { paths, parent } = request as Infer<ResolveFiles["request"]>;
     for (const [place, own] of (response as Infer<ResolveFiles["response"]>).outcomes.entries()) {
       const asked = parent === undefined ? paths[place] : { parent, name: paths[place]!.path };
-      const [target, result] = own.kind === "found" ? [own, "ok"] : [asked, own.code];
+      const [target, result] = own.kind === "failed" ? [asked, own.code] : [own, "ok"];
       record(method, { ...target, forReading: true }, rolesOfMethod(method), result);
     }
     return;

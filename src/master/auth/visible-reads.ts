@@ -31,6 +31,9 @@ const isAddress: Record<RequestFields, boolean> = {
   root: false,
   // Only directories that the session has leased count.
   expiring: false,
+  /** Generations, about which the responses reveal nothing. */
+  first: false,
+  firsts: false,
 };
 const addressFields = Object.entries(isAddress).flatMap(([field, is]) => (is ? field : []));
 

@@ -38,6 +38,6 @@ export const hints: Readonly<Record<CheckName, string>> = {
   mounts: replicated,
   lineages: replicated,
   counters: replicated,
-  lost: "start the workers that held the data, recompute the file (weir lineage recover), restore it or remove it",
+  lost: "start the workers that held the data, recompute the file (weir lineage recover), restore it or remove it; for a data set, see weir status",
   orphan: "no action needed: the leader will ask the worker to remove it",
 };

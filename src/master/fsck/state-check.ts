@@ -87,7 +87,9 @@ const keyPrefixes = [
   "extent/",
   "extents/",
   "garbage/",
+  "generation/",
   "host/",
+  "indexbuild/",
   "inode/",
   "inputgc/",
   "inputpage/",
@@ -208,6 +210,8 @@ export class StateCheck {
     yield passOver(["abandoned/"], (_, key, value) => tables.abandonedWrite(key, value));
     yield passOver(["derivedid/"], (_, key, value) => tables.derivedId(key, value));
     yield passOver(["user/"], (_, key, value) => tables.user(key, value));
+    yield passOver(["generation/", "indexbuild/"], (...row) => tables.indexRow(...row));
+    tables.endIndexes();
     yield passOver(["host/"], (_, key, value) => tables.host(key, value));
     yield passOver(["sessions/"], (_, key, value) => this.#sessions.countRow(key, value));
     yield passOver(["reserved/"], (_, key, value) => this.#sessions.reservationRow(key, value));

@@ -11,7 +11,10 @@ import { contention } from "../state/directory-leases/bans.ts";
 import { leaseSummary } from "../state/directory-leases/table.ts";
 import { conditionalWrites, type ConditionalWrite } from "../state/writeback/reserved-entries.ts";
 import { joinedHost, storedJoinTokens } from "../../rpc/protocol/hosts.ts";
+import { indexParts, type Totals } from "../../rpc/protocol/data-sets.ts";
 import { revocations } from "../../rpc/protocol/revocations.ts";
+import { sumAll } from "../../data-sets/totals.ts";
+import { indexBuild } from "../state/core/index-rows.ts";
 
 /** Schemas of the `meta/` rows. */
 const metaSchemas: ReadonlyMap<string, Schema<unknown>> = new Map<string, Schema<unknown>>([
@@ -40,6 +43,8 @@ export class TableRows {
   readonly #greatest = new Map<keys.CounterName, number>();
   /** Queued operations of each mount. */
   readonly #queued = new Map<MountId, number>();
+  /** The rows of indexes, each with the totals of its parts. */
+  readonly #indexRows = new Map<string, Totals | undefined>();
   readonly #policies: DataPolicyId[] = [];
   /** Per UUID, the indexed worker id minus the id in the worker record. Zero if they agree. */
   readonly #uuids = new Map<string, number>();
@@ -68,6 +73,37 @@ export class TableRows {
   host(key: string, value: Uint8Array): void {
     const name = recordOf(this.#context, joinedHost, key, value)?.name;
     if (name !== undefined) this.#checkKey(key, keys.hostKey(name), `host "${name}"`);
+  }
+
+  /** Checks the rows of generation/ and indexbuild/ against their data sets. Call `endIndexes` last. */
+  indexRow(table: number, key: string, value: Uint8Array): void {
+    const parts = table === 0 ? recordOf(this.#context, indexParts, key, value) : undefined;
+    if (table === 1) recordOf(this.#context, indexBuild, key, value);
+    this.#indexRows.set(key, parts && sumAll(parts));
+  }
+
+  endIndexes(): void {
+    const rows = this.#indexRows;
+    for (const { id, root, index, immutable } of this.#context.tables.mounts.values()) {
+      const report = (is: string, wanted: string) =>
+        this.#report("mounts", `mount ${id}`, is, wanted);
+      if ((index === undefined) === (immutable === true))
+        report("is only half a data set", "an index if and only if it is immutable");
+      if (index === undefined || index.origin !== undefined) continue;
+      if (!rows.delete(keys.indexBuildKey(id)) && index.requested > index.ended)
+        report("has a sync without a build", "a build");
+      for (const { number, first, rows: count, digest, damage } of index.generations) {
+        const subject = `generation ${number} of mount ${id}`;
+        if (damage) this.#report("lost", subject, "has a damaged index", "a readable one", root);
+        const found = rows.get(keys.generationKey(first));
+        rows.delete(keys.generationKey(first));
+        if (found?.rows !== count || found.digest !== digest)
+          report(`lacks the parts of generation ${number}`, `parts with ${count} rows`);
+      }
+    }
+    for (const key of rows.keys())
+      this.#report("mounts", `row ${formatKey(key)}`, "belongs to no data set", "no such row");
+    rows.clear();
   }
 
   abandonedWrite(key: string, value: Uint8Array): void {

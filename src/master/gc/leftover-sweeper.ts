@@ -4,7 +4,7 @@
  * writes nowhere else, so the rest of a bucket is never listed.
  *
  * Invariants
- * 1. A staging object, an unlinked file or a log is deleted only if its name has this cluster's id,
+ * 1. A staging object, an unlinked file, a log or a part of an index is deleted only if its name has this cluster's id,
  *    and the metastore no longer refers to it. Rows precede their objects, so the check cannot be
  *    too early.
  *    At an unmount and before the cluster stops, it is enough that nothing can read an unlinked file.
@@ -20,6 +20,7 @@ import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { decode } from "../../lib/codec/schema.ts";
 import { type InodeId, type LineageId, type MountId, rootMountId } from "../../lib/ids.ts";
 import {
+  indexesDirectory,
   isOwnedBy,
   logsDirectory,
   notesDirectory,
@@ -62,6 +63,7 @@ import { hasPendingWriteback } from "../state/commands/writeback/conditional-wri
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { NewTask, TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { sourceOf } from "../state/core/file-states.ts";
+import { buildOf, dataSetsOf, withParts } from "../state/core/data-sets.ts";
 
 /** The first pass of a leader term begins no later than this. */
 const firstPassMs = 600_000;
@@ -96,6 +98,8 @@ export class LeftoverSweeper {
   readonly #targets = new Map<MountId, MountTarget>();
   /** The S3 buckets that mounts write to, by mount and URI. */
   #buckets = new Map<string, MountTarget>();
+  /** The number of requests to sweep the indexes that no finished sweep has covered. */
+  #indexSweeps = 0;
 
   constructor(options: LeftoverSweeperOptions) {
     this.#options = options;
@@ -113,6 +117,18 @@ export class LeftoverSweeper {
       if (gone) void this.#releaseUnlinked({ ...gone, id: unmountedId });
     }
     if (events.some(({ kind }) => mountEvents.has(kind))) this.#readTargets();
+    if (events.some(({ kind }) => kind === "indexPartsDropped") && this.#indexSweeps++ === 0)
+      void this.#releaseIndexes();
+  }
+
+  /** Deletes the unused parts of indexes, however young they are. Never rejects. */
+  async #releaseIndexes(): Promise<void> {
+    while (this.#indexSweeps > 0) {
+      const due = this.#indexSweeps;
+      const judge = (names: readonly string[]) => this.#judgeIndexes(names);
+      await this.#sweep(rootMountId, indexesDirectory, judge, 0).catch(() => undefined);
+      this.#indexSweeps -= due;
+    }
   }
 
   /** Deletes the unlinked files that only their grace period keeps, because the cluster may never start again. */
@@ -204,6 +220,7 @@ export class LeftoverSweeper {
       await this.#sweep(id, renamesDirectory, () => keepAll);
     }
     await this.#sweep(rootMountId, logsDirectory, (names) => this.#judgeLogs(names));
+    await this.#sweep(rootMountId, indexesDirectory, (names) => this.#judgeIndexes(names));
     // Begin at a random inode, so that all get their turn even if no leader lasts for a whole pass.
     const end = nextId(reader, "Inode");
     const first = Math.floor(Math.random() * end);
@@ -289,14 +306,33 @@ export class LeftoverSweeper {
     return { unused, busy: [] };
   }
 
+  /** A running build writes its parts before their rows, so all files of its data set stay. */
+  #judgeIndexes(candidates: readonly string[]): Verdict {
+    const { reader } = this.#options;
+    const used = new Set<string>();
+    for (const mount of dataSetsOf(reader)) {
+      for (const generation of mount.index.generations)
+        for (const { path } of withParts(reader, { mount, generation }).parts!) used.add(path);
+    }
+    const isUnused = (name: string) =>
+      !used.has(`${indexesDirectory}/${name}`) &&
+      buildOf(reader, { id: Number.parseInt(name, 10) as MountId }) === undefined;
+    return { unused: this.#ownOf(candidates).filter(isUnused), busy: [] };
+  }
+
   #ownOf(names: readonly string[]): string[] {
     const owner = ufsOwnerOf(this.#options.reader);
     return names.filter((name) => isOwnedBy(name, owner));
   }
 
   /** Sweeps one UFS directory. After a failure, leaves it to the next pass. */
-  async #sweep(mountId: MountId, path: string, judge: Judge): Promise<void> {
-    const { reader, leaderTerm, leftoverAgeMs: ageMs } = this.#options;
+  async #sweep(
+    mountId: MountId,
+    path: string,
+    judge: Judge,
+    ageMs = this.#options.leftoverAgeMs,
+  ): Promise<void> {
+    const { reader, leaderTerm } = this.#options;
     try {
       await sweepPages(async (page) => {
         const mount = targetFor(mountOf(reader, mountId), path);

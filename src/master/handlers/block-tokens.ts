@@ -283,7 +283,7 @@ function writeStateOf({ metastore }: MasterParts, { inode, writeId }: BlockFileN
  * so that workers can tell the users of a mount apart. A user's tokens name the role and groups too,
  * so that they cannot be renewed once those have changed.
  */
-function ownerOf({ metastore }: MasterParts, principal: Principal, caller: Actor): string {
+export function ownerOf({ metastore }: MasterParts, principal: Principal, caller: Actor): string {
   const { clusterId } = clusterOf(metastore)!;
   if (principal.kind === "token") return `${clusterId}.${rightsHashOf(principal)}/${principal.uid}`;
   return `${clusterId}/${principal.role}${caller === "superuser" ? "" : `:${caller.uid}`}`;

@@ -29,7 +29,6 @@ import {
   userRecallOf,
 } from "../state/directory-leases/table.ts";
 import { wideParentOf } from "../state/directory-leases/wide-leases.ts";
-import { isInDataSet } from "../state/core/data-sets.ts";
 import { freshSinceMs, syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { comparedAtMs, listedAtMs } from "../ufs-sync/freshness.ts";
 import { deferralTermsOf } from "./deferral-terms.ts";
@@ -66,8 +65,7 @@ export function serveDirectoryLeases(server: MasterServer, parts: MasterParts): 
     // Under auditing, a lease without a listing serves only lookups of directories and links.
     if (request.isWide === true && !mayCoverLookups(parts, request.directory))
       return { lease: undefined };
-    const acquire = isInDataSet(metastore, request.directory) ? acquireForListing : acquireLease;
-    const id = await acquire(parts, { ...request, lease: "shared" }, call);
+    const id = await acquireLease(parts, { ...request, lease: "shared" }, call);
     return { lease: listedLease(parts, request, id)?.lease };
   });
 }
@@ -188,9 +186,7 @@ export async function acquireForListing(
   call: Pick<CallContext, "principal" | "signal">,
 ): Promise<Position | undefined> {
   if (listing.lease === undefined || isAudited(parts)) return undefined;
-  const isCacheable = (inode: Inode) =>
-    (inode.loaded || isInDataSet(parts.metastore, inode.id)) &&
-    lifetimesOf(parts, inode).freshForMs !== 0;
+  const isCacheable = (inode: Inode) => inode.loaded && lifetimesOf(parts, inode).freshForMs !== 0;
   return acquireLease(parts, listing, call, isCacheable);
 }
 

@@ -16,7 +16,7 @@ import type { Inode } from "../state/core/model.ts";
 import { inodeOf, lookup, may, statusOf } from "../state/core/queries.ts";
 import { leaseOf } from "../state/directory-leases/table.ts";
 import { wideParentOf } from "../state/directory-leases/wide-leases.ts";
-import { dataSetOf, withDataSet } from "../state/core/data-sets.ts";
+import { withDataSet } from "../state/core/data-sets.ts";
 import type { MasterParts } from "./context.ts";
 import { isAudited, lifetimesOf } from "./directory-leases.ts";
 import { isPersisted } from "../state/core/file-states.ts";
@@ -93,7 +93,7 @@ function leaseFor(
     const lease = id === undefined ? undefined : leaseOf(reader, { directory: id, session });
     return lease?.recall === "release" ? undefined : lease;
   };
-  const own = heldOn(dataSetOf(reader, directory) ?? (isAboveOnly ? undefined : directory.id));
+  const own = heldOn(isAboveOnly ? undefined : directory.id);
   if (own !== undefined) return own.directory;
   const above = heldOn(wideParentOf(reader, directory));
   return above?.isWide === true ? above.directory : undefined;

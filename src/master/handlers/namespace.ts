@@ -25,6 +25,7 @@ import {
   type Found,
   inodeCount,
   inodeOf,
+  isDataSetRoot,
   isReachable,
   isWithin,
   lookup,
@@ -44,12 +45,7 @@ import { garbageSize } from "../gc/garbage-size.ts";
 import type { PathToLoad } from "../ufs-sync/paths/load.ts";
 import { recordRootDisks } from "../ufs-sync/disk-workers.ts";
 import { type PathOptions, pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
-import {
-  changedInDataSet,
-  isInDataSet,
-  withDataSet,
-  withDataSets,
-} from "../state/core/data-sets.ts";
+import { withDataSet } from "../state/core/data-sets.ts";
 import { hasPendingAttributes } from "../state/writeback/pending-attributes.ts";
 import { tightestQuotas } from "../state/policies/quotas.ts";
 import { treeOpInfoOf } from "../state/tree-ops/info.ts";
@@ -103,6 +99,7 @@ import { beforeOverwrite, hidesPrevious, previousOf } from "../state/extents/pre
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 import { describeCaller } from "../state/access/permissions.ts";
 import { isPersisted } from "../state/core/file-states.ts";
+import type { Inode } from "../state/core/model.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
@@ -116,10 +113,15 @@ const maxPathBytes = 65_536;
 export function serveNamespace(server: MasterServer, parts: MasterParts): void {
   const { metastore, config, clock } = parts;
   const appliedIndex = () => metastore.appliedIndex;
+  const atDataSet = ({ root, rest }: { readonly root: Inode; readonly rest: string }) => {
+    const status = withDataSet(metastore, statusOf(root));
+    return { appliedIndex: appliedIndex(), status, rest, parent: undefined, cover: undefined };
+  };
 
   server.handle(masterApi.lookup, (request, call) => {
     const { parent, name, consistency, caller, holder } = request;
     const respond = (found: Found) => {
+      if (!found.found && found.indexed) return atDataSet(found.indexed);
       if (!found.found) throw missing(found.code, `Cannot look up ${quoted(name)}`, caller);
       return {
         appliedIndex: appliedIndex(),
@@ -148,6 +150,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     const { path, consistency, caller, follow, noSymlinks, holder, forReading } = request;
     const options = { caller, follow, noSymlinks };
     const respond = (found: Found) => {
+      if (!found.found && found.indexed) return atDataSet(found.indexed);
       if (!found.found) throw missing(found.code, `Cannot find ${quoted(path)}`, caller);
       const { parent } = found;
       const inode = request.asObject === true ? beforeOverwrite(found.inode) : found.inode;
@@ -289,6 +292,10 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     // each entry's attributes and not only its name.
     const needed = permission.read | permission.execute;
     requireAccess(metastore, caller, found, needed, `Cannot list inode ${directory}`);
+    if (isDataSetRoot(metastore, found)) {
+      const status = withDataSet(metastore, statusOf(found));
+      return { appliedIndex: appliedIndex(), entries: [], more: false, status };
+    }
     if (request.ifCached === true && !(found.loaded && (await isFreshAtLeader(parts, directory)))) {
       return { appliedIndex: appliedIndex(), entries: [], more: true };
     }
@@ -310,11 +317,16 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       leaseId ??= await acquireForListing(parts, request, { signal, principal });
       await yieldBeforeListing(metastore, directory, limit);
       const readAtIndex = appliedIndex();
-      const { entries: current, more } = await listDirectory(metastore, directory, {
+      const { entries: rows, more } = await listDirectory(metastore, directory, {
         after,
         limit,
         upTo,
       });
+      const current = rows.map((entry) =>
+        entry.status.mountPoint
+          ? { ...entry, status: withDataSet(metastore, entry.status) }
+          : entry,
+      );
       const entries = request.asObject === true ? await asObjects(parts, current, signal) : current;
       // Refuse to list a directory that is no longer reachable. A job's replaced output directory
       // is emptied in the background, and clients must not see it half empty.
@@ -339,7 +351,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       // The directory is still loading, and the entries loaded so far have been deleted. Wait for
       // more, because clients treat an empty page as the end of the listing.
       if (entries.length === 0 && upTo !== undefined) continue;
-      const page = withDataSets(metastore, upTo === undefined, {
+      const page = {
         appliedIndex: readAtIndex,
         entries:
           request.xattr === undefined
@@ -348,7 +360,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
         more: more || upTo !== undefined,
         status: statusOf(inodeOf(metastore, directory) ?? found),
         ...listedLease(parts, request, leaseId),
-      });
+      };
       if (request.withLayouts !== true) return page;
       // From the first window of a UFS object, the client derives all others.
       const read = { ...request, length: layoutWindowBytes };
@@ -557,7 +569,7 @@ const noQuotas: ReturnType<typeof tightestQuotas> = { bytes: undefined, inodes: 
 
 /**
  * Syncs a file after a reader found that its UFS object had changed or disappeared.
- * @throws WeirError `NotFound` if the object was deleted; `Conflict` in a data set
+ * @throws WeirError `NotFound` if the object was deleted
  */
 async function syncChangedFile(
   parts: MasterParts,
@@ -567,7 +579,6 @@ async function syncChangedFile(
   const { metastore, logger } = parts;
   const link = primaryLinkOf(metastore, inode);
   if (link === undefined) return;
-  if (isInDataSet(metastore, inode)) throw changedInDataSet(metastore, inode);
   const { observer } = await parts.leader(signal);
   try {
     await waitForUfs(signal, observer.syncName(link.parent, link.name, signal));

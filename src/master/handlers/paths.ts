@@ -19,6 +19,8 @@ import {
 import { requireReachable, requireSuperuser } from "../auth/read-permissions.ts";
 import { CachePlan } from "../replication/cache-plan.ts";
 import { fileReplicas, pinOf } from "../replication/target-replicas.ts";
+import { cacheUsageOfDataSet, withIndexedUsage } from "../data-sets/summaries.ts";
+import { dataSetsOf } from "../state/core/data-sets.ts";
 
 /** Maximum inodes per request, and policies per page. */
 const maxPageSize = 1000;
@@ -36,7 +38,7 @@ export function servePaths(server: MasterServer, parts: MasterParts): void {
       checkBatchSize(inodes.length);
       for (const id of inodes) requireReachable(metastore, caller, id, "any");
       const usages = inodes.flatMap((id) => inodeUsageOf(metastore, id) ?? []);
-      return { appliedIndex: metastore.appliedIndex, usages };
+      return { appliedIndex: metastore.appliedIndex, usages: withIndexedUsage(metastore, usages) };
     }),
   );
 
@@ -83,9 +85,12 @@ export function servePaths(server: MasterServer, parts: MasterParts): void {
     return { states: await cacheStatesOf(metastore, layouts, inodes) };
   });
 
-  server.handle(masterApi.cacheUsage, async (page, { signal }) =>
-    cacheUsageOf(metastore, (await parts.leader(signal)).layouts, page),
-  );
+  server.handle(masterApi.cacheUsage, async (page, { signal }) => {
+    const { layouts } = await parts.leader(signal);
+    const dataSet = dataSetsOf(metastore).find(({ root }) => root === page.directory);
+    if (dataSet !== undefined) return cacheUsageOfDataSet(metastore, parts.registry, dataSet);
+    return cacheUsageOf(metastore, layouts, page);
+  });
 
   server.handle(masterApi.pinned, async ({ inodes, worker, hasChanged }, { signal }) => {
     checkBatchSize(inodes.length);

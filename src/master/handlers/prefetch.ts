@@ -30,6 +30,7 @@ import { listedLayouts } from "./block-tokens.ts";
 import { leaseBarrier } from "./lease-barrier.ts";
 import type { CallContext } from "../../rpc/tcp/server.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
+import { cacheFlagsOf } from "../reads/layouts.ts";
 
 const partitionsPerCall = 32;
 const partitionBytesPerCall = 128 * 1024 * 1024;
@@ -47,7 +48,7 @@ export function servePrefetch(server: MasterServer, parts: MasterParts): void {
   server.handle(masterApi.prefetch, async (request, call) => {
     const { signal } = call;
     const { files, workers, caller } = request;
-    const { bulkLoader, layouts } = await parts.leader(signal);
+    const { bulkLoader } = await parts.leader(signal);
     const maxFileBytes = files === undefined ? maxPartitionBytes : maxBulkFileBytes;
     const zone = workers[0] && workerOf(metastore, workers[0])?.cacheZone;
     const load = { caller, signal, maxFileBytes, isPrefetch: true, zone };
@@ -56,7 +57,7 @@ export function servePrefetch(server: MasterServer, parts: MasterParts): void {
       if (file === undefined) return false;
       const mayRead =
         file.attributesPending === true || may(metastore, caller, file, permission.read);
-      return mayRead && layouts.cacheFlagsOf(inode).cache !== false;
+      return mayRead && cacheFlagsOf(metastore, inode).cache !== false;
     };
     const wantedOf = (inodes: readonly InodeId[], options?: { isExact: boolean }) =>
       bulkLoader.uncached(inodes.filter(isAllowed), load, options);

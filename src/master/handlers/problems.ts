@@ -46,6 +46,7 @@ import { mayTraverse } from "../state/access/visibility.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 import { findUnfinalizedUpgrade } from "../runtime/upgrade.ts";
+import { dataSetProblems } from "../data-sets/summaries.ts";
 
 /** Maximum number of lost files to count, so that the request stays fast after a large loss. */
 const maxLostFiles = 10_000;
@@ -120,13 +121,15 @@ export async function leaderProblems(
     stepFailures,
     queues,
     observer,
+    indexBuilder,
   }: LeaderServices,
   thorough = false,
 ): Promise<Problem[]> {
   const { metastore: reader, registry, config, masterChecks, relay, leadership, clock } = parts;
   const { workerSuspectMs } = workerTimeoutsOf(config.master);
   const workers = liveWorkers(reader).map(({ id }) => id);
-  const mounts = mountsOf(reader);
+  // A mounted generation reads through its data set, and has no credentials of its own.
+  const mounts = mountsOf(reader).filter(({ index }) => index?.origin === undefined);
   const dataSets = mounts.filter(({ immutable }) => immutable === true).map(({ id }) => id);
   const [problems] = await Promise.all([
     masterChecks.all(),
@@ -139,6 +142,7 @@ export async function leaderProblems(
     ...queues.problems,
     ...observer.slowRevalidation.problems(),
     ...findUnfinalizedUpgrade(parts),
+    ...dataSetProblems(reader, registry, indexBuilder),
   );
   const sources = {
     reader,

@@ -18,7 +18,7 @@ import { type Found, statusOf } from "../state/core/queries.ts";
 import { withDataSet } from "../state/core/data-sets.ts";
 import { pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
 import { listedLayouts } from "./block-tokens.ts";
-import { confirmedLeader, isNeverSynced, type MasterParts, type MasterServer } from "./context.ts";
+import { isNeverSynced, type MasterParts, type MasterServer, readBarrier } from "./context.ts";
 import { revalidatePath } from "./fresh-paths.ts";
 import { leaseBarrier } from "./lease-barrier.ts";
 import { lookupCoverOf } from "./lookup-covers.ts";
@@ -38,10 +38,12 @@ export function serveResolveFiles(server: MasterServer, parts: MasterParts): voi
       const { signal } = call;
       requireFew(paths);
       setMaxListeners(0, signal);
-      const { observer } = await confirmedLeader(parts, signal);
+      await readBarrier(parts, "linearizable", call);
       // This walks all paths in one iteration, so those with symbolic links are loaded singly below.
+      // A follower serves a batch of known files, and redirects it at the first other one.
       const together = { caller, start, isBackground: keep !== undefined, noSymlinks: true };
-      await waitForUfs(signal, observer.loadPaths(paths, together, signal));
+      const loading = parts.leading()?.observer.loadPaths(paths, together, signal);
+      if (loading !== undefined) await waitForUfs(signal, loading);
       const options = { caller, start, follow: true, noSymlinks: start !== undefined };
       const read = {
         consistency: "linearizable",
@@ -71,6 +73,10 @@ export function serveResolveFiles(server: MasterServer, parts: MasterParts): voi
         if (!isNeverSynced(parts)) await revalidatePath(parts, path, options, signal);
         const find = () => resolvePath(metastore, path, options);
         const respond = (found: Found) => {
+          if (!found.found && found.indexed !== undefined) {
+            const { root, rest } = found.indexed;
+            return { kind: "indexed", root: root.id, rest } as const;
+          }
           const status = readable(parts, found, { path, caller });
           if (start !== undefined && found.found)
             addLookup(found.inode, found.parent!, basename(path));
@@ -78,7 +84,7 @@ export function serveResolveFiles(server: MasterServer, parts: MasterParts): voi
         };
         return whenLoaded(parts, find, call, respond, { ...options, path, willRead });
       };
-      const opening: Promise<FileStatus | WeirError>[] = [];
+      const opening: Promise<Awaited<ReturnType<typeof open>> | WeirError>[] = [];
       for (const some of batchesOf(paths, pathsPerIteration)) {
         if (opening.length > 0) await ownLoopIteration();
         for (const each of some)
@@ -90,11 +96,15 @@ export function serveResolveFiles(server: MasterServer, parts: MasterParts): voi
       signal.throwIfAborted();
       for (const each of opened) if (hasCode(each, "NotLeader")) throw each;
       const { appliedIndex } = metastore;
-      const found = opened.flatMap((status) => (status instanceof WeirError ? [] : { status }));
+      const found = opened.flatMap((status) =>
+        status instanceof WeirError || status.kind === "indexed" ? [] : { status },
+      );
       const outcomes = opened.map((each) =>
         each instanceof WeirError
           ? { kind: "failed" as const, code: each.code, message: each.message }
-          : { kind: "found" as const, inode: each.inode },
+          : each.kind === "indexed"
+            ? each
+            : { kind: "found" as const, inode: each.inode },
       );
       return {
         appliedIndex,

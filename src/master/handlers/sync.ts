@@ -26,6 +26,7 @@ import { requireAccess } from "../auth/read-permissions.ts";
 import { edgeOf } from "../state/core/queries.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { isDataSetRoot } from "../state/core/queries.ts";
 
 /** Maximum entries scanned for one page of subdirectories. */
 const maxScanned = 10_000;
@@ -58,8 +59,10 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
     const { directory, caller } = request;
     const { observer } = await confirmedLeader(parts, signal);
     const requested = request.since ?? leadership.clusterTimeMs();
-    const { loaded } = directoryFor(parts, caller, directory);
-    if (requested < 0 && loaded) return { since: requested, done: true, ...noCounts() };
+    const found = directoryFor(parts, caller, directory);
+    const isIndexed = isDataSetRoot(parts.metastore, found) || undefined;
+    if (isIndexed || (requested < 0 && found.loaded))
+      return { since: requested, done: true, ...noCounts(), isIndexed };
     // A negative `since` asks only that the directory be loaded, so accept a UFS listing of any
     // age.
     const since = Math.max(requested, 0);

@@ -40,6 +40,7 @@ import { requireOnlyProcess } from "../workers/duplicates.ts";
 import { garbageSize } from "../gc/garbage-size.ts";
 import { sourceOf } from "../state/core/file-states.ts";
 import { abandonedAmong } from "../state/cluster/abandoned-writes.ts";
+import { cachedDataSets } from "../data-sets/summaries.ts";
 
 /** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a silent one. */
 const maxWaitMs = silentAfterMs - 1000;
@@ -392,7 +393,7 @@ function isReleased(
 
 /** Returns a function that describes the mounts, without a scan for each heartbeat. */
 function mountSummary({ metastore, clock }: MasterParts) {
-  let summary: Pick<HeartbeatReply, "schemes" | "rateLimits"> = {};
+  let summary: Pick<HeartbeatReply, "schemes" | "rateLimits" | "dataSets"> = {};
   let untilMs = Number.NEGATIVE_INFINITY;
   return () => {
     if (clock.monotonicMs() < untilMs) return summary;
@@ -400,6 +401,10 @@ function mountSummary({ metastore, clock }: MasterParts) {
     const mounts = mountsOf(metastore);
     const uris = mounts.flatMap(({ uri, layers }) => layers?.map((each) => each.uri) ?? uri);
     const schemes = [...new Set(uris.map((uri) => uri.split(":")[0]!))];
-    return (summary = { schemes, rateLimits: mounts.flatMap(rateLimitsOf) });
+    return (summary = {
+      schemes,
+      rateLimits: mounts.flatMap(rateLimitsOf),
+      dataSets: cachedDataSets(metastore),
+    });
   };
 }

@@ -4,16 +4,20 @@ import { cachedByWorker } from "../../rpc/protocol/cached-bytes.ts";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { InputFile } from "../../rpc/protocol/lineage/inputs.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout, LineageInput } from "../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { Lineage } from "../state/core/model.ts";
-import { inodeOf, isAsRecorded, lineageOf } from "../state/core/queries.ts";
+import type { Inode, Lineage } from "../state/core/model.ts";
+import { inodeOf, isAsRecorded, lineageOf, may } from "../state/core/queries.ts";
 import { contentHashOf } from "../state/lineage/input-hashes.ts";
 import { boundInputsOf, inputFilesOf } from "../state/lineage/inputs.ts";
 import { shownOutputs, shownPath } from "./attempt-verdict.ts";
 import type { JobAssignment } from "./job-attempts.ts";
 import { extentsPerInput, type RecoverySurvey } from "./recovery/survey.ts";
 import type { InputLayout } from "../../rpc/protocol/lineage/job-files.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
+import { generationWith } from "../state/core/data-sets.ts";
+import { callerOf } from "../state/lineage/input-commands.ts";
+import { mayTraverse } from "../state/access/visibility.ts";
 
 export interface AttemptInputsOptions {
   readonly reader: PointReader;
@@ -72,18 +76,26 @@ export class AttemptInputs {
     return isCurrent && isAsRecorded(file, input) ? layout : undefined;
   }
 
-  /** Describes the declared inputs for a worker, or returns undefined if a file is unavailable. */
+  /**
+   * Describes the declared inputs for a worker, or returns undefined if a file is unavailable.
+   * @throws WeirError `Lost` if the job's owner can no longer read a generation
+   */
   async declared(record: Lineage): Promise<JobAssignment["inputs"] | undefined> {
+    for (const input of boundInputsOf(record))
+      requireGeneration(this.#options.reader, record, input);
     const max = extentsPerInput(record);
     const inputs = await Promise.all(
-      boundInputsOf(record).map(async ({ kind, ...file }, input) => ({
+      boundInputsOf(record).map(async ({ kind, indexed, ...file }, input) => ({
         path: file.path,
         kind,
+        indexed,
         layout: undefined,
-        ...(kind ? undefined : await this.sourceOf(record, { ...file, input }, max)),
+        ...((kind ?? indexed) ? undefined : await this.sourceOf(record, { ...file, input }, max)),
       })),
     );
-    return inputs.every((each) => each.kind ?? each.layout ?? each.pinned) ? inputs : undefined;
+    return inputs.every((each) => each.kind ?? each.indexed ?? each.layout ?? each.pinned)
+      ? inputs
+      : undefined;
   }
 
   /**
@@ -106,6 +118,21 @@ export class AttemptInputs {
     }
     return [...held.keys()].sort((a, b) => held.get(b)! - held.get(a)! || a - b);
   }
+}
+
+function requireGeneration(reader: PointReader, record: Lineage, { path, indexed }: LineageInput) {
+  if (indexed === undefined) return;
+  const [found, caller] = [generationWith(reader, indexed.first), callerOf(reader, record)];
+  const root = found && inodeOf(reader, found.mount.root)!;
+  const mayRead = (directory: Inode) =>
+    caller === "superuser" ||
+    (mayTraverse(reader, caller, directory.id) && may(reader, caller, directory, permission.read));
+  if (root !== undefined && mayRead(root)) return;
+  const reason = root ? "its owner may no longer read" : "an unmount has removed the generation of";
+  throw new WeirError(
+    "Lost",
+    `Cannot rebuild ${shownOutputs(record)}: ${reason} its input ${shownPath(path)}. Hint: to use the present files, run weir repro`,
+  );
 }
 
 /**

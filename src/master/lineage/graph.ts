@@ -144,7 +144,7 @@ function directoriesWrittenBy(reader: PointReader, jobs: readonly LineageId[]): 
   return directories;
 }
 
-async function* recordsOf(reader: StateReader): AsyncGenerator<[LineageId, Lineage]> {
+export async function* recordsOf(reader: StateReader): AsyncGenerator<[LineageId, Lineage]> {
   const fetch = (last?: KeyValue) =>
     reader.iterate(lineageRange(last && lineageOfKey(last[0])), pageLimit);
   for await (const rows of pagesUntilShort(pageLimit, fetch)) {

@@ -49,6 +49,8 @@ export async function inputDigestsOf(
   files: Iterable<InputFile>,
 ): Promise<string[]> {
   const hashes = inputs.map(() => createHash("sha256"));
+  for (const [input, { path, indexed }] of inputs.entries())
+    if (indexed !== undefined) hashes[input]!.update(`${path}\0${indexed.digest}`, "latin1");
   for (const file of files) {
     await scanner.rest();
     hashes[file.input]!.update(`${file.path}\0${contentOf(scanner.reader, file)}\0`, "latin1");

@@ -1,6 +1,6 @@
 /** Fills in where the workers cache those parts of a layout that are in the UFS. */
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { stripeBytes, stripesIn, stripeStart } from "../../blocks/pages.ts";
+import { blockInodeOf, stripeBytes, stripesIn, stripeStart } from "../../blocks/pages.ts";
 import type { WriteId } from "../../lib/ids.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
 import type { CachedObject, CacheLookup } from "../replication/cache-lookup.ts";
@@ -19,7 +19,7 @@ export async function withCachedLocations(
   layout: FileLayout,
   { lookup, isInUfs, anyChance }: Options,
 ): Promise<FileLayout> {
-  const { status, blockSizeBytes } = layout;
+  const { blockSizeBytes } = layout;
   const spans = new Map<WriteId, { from: number; to: number }>();
   for (const { block, length } of layout.segments) {
     if (block === undefined || !(spans.has(block.writeId) || isInUfs(block.writeId))) continue;
@@ -29,7 +29,7 @@ export async function withCachedLocations(
   }
   if (spans.size === 0) return layout;
   const lookups = Array.from(spans, async ([writeId, span]) => {
-    return [writeId, await lookup.find({ inode: status.inode, writeId, ...span })] as const;
+    return [writeId, await lookup.find({ inode: blockInodeOf(layout), writeId, ...span })] as const;
   });
   const found = new Map(await Promise.all(lookups));
   const segments: Segment[] = [];

@@ -37,6 +37,7 @@ import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
 import { formerOf, type Location, type Source, sourceOf } from "../state/core/file-states.ts";
 import type { QueuedMoves } from "./move-index.ts";
+import type { PointReader } from "../metastore/types.ts";
 
 /** Minimum extents per page when a read is retried because the file changed meanwhile. */
 const minPageExtents = 500;
@@ -104,7 +105,7 @@ export class LayoutBuilder {
       blockSizeBytes,
       segments: this.#segmentsOf(file, extents, { from, to }, ufs && sourceOf(file)),
       ufs,
-      ...this.cacheFlagsOf(inode),
+      ...cacheFlagsOf(this.#reader, inode),
       end: to < asked ? to : undefined,
       ...(isPart &&
         isObject && { objectHolders: this.#inOrder(sourceOf(file)?.lastHolders ?? []) }),
@@ -172,7 +173,7 @@ export class LayoutBuilder {
         return { fileOffset, length, block: { writeId, blockIndex, offset: 0, length }, locations };
       }),
       ufs: { mountId: file.mountId, path, fingerprint, writeId },
-      ...this.cacheFlagsOf(inode),
+      ...cacheFlagsOf(this.#reader, inode),
       end: undefined,
     };
   }
@@ -216,24 +217,6 @@ export class LayoutBuilder {
     if (reads === undefined || source === undefined) return layout;
     const { fingerprint, writeId } = source;
     return { ...layout, ufs: { mountId: file.mountId, path: reads, fingerprint, writeId } };
-  }
-
-  /**
-   * Returns the caching flags that the file's `readType` policy sets. If there is no such policy,
-   * they are undefined and the client chooses.
-   */
-  cacheFlagsOf(inode: InodeId): Pick<FileLayout, "cache" | "promote"> {
-    const hasAny = (treeOf(this.#reader)?.transfers ?? 0) > 0;
-    switch (hasAny ? nearestValue(this.#reader, inode, "readType") : undefined) {
-      case "NO_CACHE":
-        return { cache: false };
-      case "CACHE_PROMOTE":
-        return { cache: undefined, promote: true };
-      case "CACHE":
-        return { cache: true };
-      case undefined:
-        return { cache: undefined };
-    }
   }
 
   /**
@@ -452,4 +435,25 @@ function hasLostBytes(layout: FileLayout, isLost = (_: WorkerId) => false): bool
       block.staged === undefined &&
       layout.ufs?.writeId !== block.writeId,
   );
+}
+
+/**
+ * Returns the caching flags that the file's `readType` policy sets. If there is no such policy,
+ * they are undefined and the client chooses.
+ */
+export function cacheFlagsOf(
+  reader: PointReader,
+  inode: InodeId,
+): Pick<FileLayout, "cache" | "promote"> {
+  const hasAny = (treeOf(reader)?.transfers ?? 0) > 0;
+  switch (hasAny ? nearestValue(reader, inode, "readType") : undefined) {
+    case "NO_CACHE":
+      return { cache: false };
+    case "CACHE_PROMOTE":
+      return { cache: undefined, promote: true };
+    case "CACHE":
+      return { cache: true };
+    case undefined:
+      return { cache: undefined };
+  }
 }

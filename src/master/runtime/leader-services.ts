@@ -19,6 +19,8 @@ import { type ReplicationServices, startReplication } from "./services/replicati
 import { startTreeOps, type TreeOpServices } from "./services/tree-ops.ts";
 import { type UfsServices, startUfsServices } from "./services/ufs.ts";
 import { type WritebackServices, startWriteback } from "./services/writeback.ts";
+import { IndexBuilder } from "../data-sets/index-builder.ts";
+import { GenerationCollector } from "../data-sets/collector.ts";
 
 export interface LeaderServices
   extends UfsServices,
@@ -36,6 +38,8 @@ export interface LeaderServices
   readonly obsolete: ObsoleteObjects;
   readonly pinChanges: PinChanges;
   readonly leftovers: LeftoverSweeper;
+  readonly indexBuilder: IndexBuilder;
+  readonly generations: GenerationCollector;
   /** Passes the events of an applied log entry to the services. */
   applied(event: AppliedEvent): void;
 }
@@ -66,6 +70,8 @@ export function startLeaderServices(options: LeaderServicesOptions): LeaderServi
     layouts,
     caches,
     leases,
+    indexBuilder: new IndexBuilder(shared),
+    generations: new GenerationCollector(shared, shared.config.master.retiredGraceMs),
     releases: new Releases(),
     obsolete: new ObsoleteObjects(options.appliedIndex()),
     pinChanges: new PinChanges(options),
@@ -95,6 +101,7 @@ function deliver(
   services.writeback.applied(events);
   services.treeOps.applied(events);
   services.leftovers.applied(events);
+  services.indexBuilder.applied(events);
   services.releases.applied(events);
   services.carryOvers.applied(events, index);
   services.obsolete.applied(events, index);

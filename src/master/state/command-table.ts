@@ -105,6 +105,15 @@ import { addRevocations, reseal } from "./access/revocations.ts";
 import { recordVersions } from "./lineage/input-versions.ts";
 import { raiseClusterVersion } from "./cluster/cluster-version.ts";
 import { beginTerm } from "./cluster/history.ts";
+import {
+  addIndexPart,
+  dropGeneration,
+  failIndexBuild,
+  markIndexDamaged,
+  nameGeneration,
+  syncDataSet,
+} from "./mounts/generations.ts";
+import { dropHiddenEntries } from "./commands/removal/hidden-entries.ts";
 
 type Kind = Command["kind"];
 type Table<Kinds extends Kind> = { readonly [K in Kinds]: Descriptor<CommandOf<K>, ResultOf<K>> };
@@ -313,6 +322,8 @@ const clientTable: Table<ClientCommand["kind"]> = {
     affectsCreates: () => true,
     updatesLeases: recallRedeclared,
   }),
+  syncDataSet: describe(syncDataSet, admins, "noInodes", "noQuota", "noScan"),
+  nameGeneration: describe(nameGeneration, admins, "noInodes", "noQuota", "noScan"),
   setDataPolicy: describe(setDataPolicy, admins, inode, "noQuota", "noScan"),
   deleteDataPolicy: describe(deleteDataPolicy, admins, "noInodes", "noQuota", "noScan"),
   runDataPolicy: describe(runDataPolicy, admins, "noInodes", "noQuota", "noScan"),
@@ -374,6 +385,11 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
   reserveLookupIds: describe(reserveLookupIds, "leader", "noInodes", "noQuota", "noScan"),
   loadAttributes: describe(loadAttributes, "leader", loaded, "noQuota", "noScan"),
   markPrefixes: describe(markPrefixes, "leader", prefixes, "noQuota", "noScan"),
+  addIndexPart: describe(addIndexPart, "leader", "noInodes", "noQuota", "noScan"),
+  failIndexBuild: describe(failIndexBuild, "leader", "noInodes", "noQuota", "noScan"),
+  markIndexDamaged: describe(markIndexDamaged, "leader", "noInodes", "noQuota", "noScan"),
+  dropGeneration: describe(dropGeneration, "leader", "noInodes", "noQuota", "noScan"),
+  dropHiddenEntries: describe(dropHiddenEntries, "leader", "noInodes", "noQuota", "noScan"),
   recordDisks: describe(recordDisks, "leader", "noInodes", "noQuota", "noScan"),
   expireMount: describe(expireMount, "leader", "noInodes", "noQuota", "noScan", {
     claims: (reader, { mount }) => {

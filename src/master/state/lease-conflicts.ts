@@ -15,7 +15,6 @@ import type { TransactionalState } from "./context/context.ts";
 import { firstIdOf, isInodeKey, nameOfXattr } from "./core/keys.ts";
 import type { Inode } from "./core/model.ts";
 import { edgeOf, inodeOf, shownLinkOf } from "./core/queries.ts";
-import { dataSetOf } from "./core/data-sets.ts";
 import { bannedInTree } from "./directory-leases/bans.ts";
 import {
   type Claim,
@@ -111,11 +110,8 @@ export class ClaimTracker implements TransactionalState {
     const above = new Map<InodeId, LeaseClass>();
     for (const id of changedDirectories(this.#claims)) {
       const directory = inodeOf(this.#state, id);
-      const root = dataSetOf(this.#state, directory);
       const parent = wideParentOf(this.#state, directory);
-      if (root !== undefined) above.set(root, "all");
-      else if (parent !== undefined && countsOn(this.#state, parent).wide > 0)
-        above.set(parent, "wide");
+      if (parent !== undefined && countsOn(this.#state, parent).wide > 0) above.set(parent, "wide");
     }
     return Array.from(above, ([directory, against]) => ({ directory, isTree: false, against }));
   }

@@ -24,7 +24,7 @@ import {
   maxFailures,
   maxTreeStep,
 } from "../../rpc/protocol/leader-commands.ts";
-import { inodeOf, treeOpOf } from "../state/core/queries.ts";
+import { inodeOf, isDataSetRoot, treeOpOf } from "../state/core/queries.ts";
 import { LoadBudget } from "../replication/load-budget.ts";
 import { saturatingAdd, sumShares } from "../state/tree-ops/progress.ts";
 import type { LoadAttributes } from "../ufs-sync/attributes.ts";
@@ -39,6 +39,7 @@ import { pathBetween } from "../reads/tree-walk.ts";
 import { execute } from "../runtime/leader-loop.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { pollUntil, Retry } from "../../lib/retry/retry.ts";
+import { runShareJob, type ShareJob, type ShareJobOptions } from "../data-sets/share-job.ts";
 
 const maxAhead = 2000;
 const namesPerPage = 500;
@@ -46,7 +47,7 @@ const directoriesAtOnce = 64;
 /** Interval between progress commits while files are in flight. */
 const commitIntervalMs = 100;
 
-export interface DataJobOptions extends FileActionsOptions {
+export interface DataJobOptions extends FileActionsOptions, ShareJobOptions {
   /** Loads a directory's entries from the UFS. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   readonly loadAttributes: LoadAttributes;
@@ -136,6 +137,7 @@ function selectionOf(pattern: string | undefined): Selection {
 class Run {
   readonly #id: TreeOpId;
   readonly #root: InodeId;
+  readonly #params: Pick<ShareJob, "id" | "job" | "caller">;
   readonly #selection: Selection;
   readonly #persists: boolean;
   readonly #actions: FileActions;
@@ -164,6 +166,7 @@ class Run {
   ) {
     this.#id = params.id;
     this.#root = params.root;
+    this.#params = params;
     this.#budget = params.budget;
     this.#selection = selectionOf(params.job.pattern);
     this.#persists = params.job.what === "persist";
@@ -244,6 +247,12 @@ class Run {
       }
       const { matches, mayContainMatch } = this.#selection;
       const above = pathBetween(reader, this.#root, directory);
+      if (isDataSetRoot(reader, inode)) {
+        const run = { ...this.#params, directory, after: open.after, above };
+        await runShareJob(this.#options, run, this.#signal);
+        this.#open.delete(directory);
+        return;
+      }
       if (!inode.loaded) {
         open.error = await this.#loadNames(directory);
         open.isWhole = open.error !== undefined;

@@ -247,9 +247,8 @@ export class Attributes {
         const isSame =
           best !== undefined &&
           (inode.kind !== "file" || best.fingerprint === sourceOf(inode)?.fingerprint);
-        const applies =
-          isSame || paths.length !== 1 || (await reconciler.adoptReplacement(inode.id, signal));
-        return { inode, entry: applies ? best : undefined };
+        if (!isSame && paths.length === 1) await reconciler.adoptReplacement(inode.id, signal);
+        return { inode, entry: best };
       });
     await reconciler.storeAttributes(await Promise.all(loaded), startedAtMs, signal);
     return refused;

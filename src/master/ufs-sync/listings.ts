@@ -10,7 +10,6 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { abortable } from "../runtime/signals.ts";
 import { inodeOf, primaryLinkOf } from "../state/core/queries.ts";
-import { isInDataSet } from "../state/core/data-sets.ts";
 import type { CachedTree } from "./cached-tree.ts";
 import { type Flights, type ListingFlight, noCounts, type SyncCounts } from "./flights.ts";
 import type { Freshness } from "./freshness.ts";
@@ -94,17 +93,10 @@ export class Listings {
   }
 
   #start(directory: InodeId, fetched?: Fetched): ListingFlight {
-    const { reader, cached, freshness, flights, reconciler, leaderTerm } = this.#options;
+    const { cached, freshness, flights, reconciler, leaderTerm } = this.#options;
     const isUnloaded = () => cached.stateOf(directory) !== "loaded";
     const begun = isUnloaded() ? freshness.cursors.get(directory) : undefined;
-    // In a data set, a job has looked up a file and is reading it when the directory is first listed.
-    // Only an explicit sync may change that file, so this listing just adds names. It has then not
-    // compared everything, and gets the time 0, so that an explicit sync that joins it lists again.
-    const addsOnly = isUnloaded() && isInDataSet(reader, directory);
-    const skipsEntries = addsOnly && inodeOf(reader, directory)!.childCount > 0;
-    const startedAtMs =
-      begun?.startedAtMs ??
-      (skipsEntries ? 0 : (fetched?.startedAtMs ?? this.#options.clusterTimeMs()));
+    const startedAtMs = begun?.startedAtMs ?? fetched?.startedAtMs ?? this.#options.clusterTimeMs();
     const counts = noCounts();
 
     const onPage = (upTo: string) => {
@@ -113,7 +105,7 @@ export class Listings {
       if (flight.isWhole) for (const wake of flight.waiting.splice(0)) wake();
       return flight.isWhole;
     };
-    const run = { directory, startedAtMs, counts, addsOnly, after: begun?.upTo, onPage };
+    const run = { directory, startedAtMs, counts, after: begun?.upTo, onPage };
     const list = () => reconciler.syncDirectory(run, leaderTerm.signal, fetched?.page);
     // The page of a range may be in flight (range-refresh.ts). It was requested before this listing,
     // and would bring back older entries if it were applied after it. So the listing waits for it.

@@ -34,6 +34,7 @@ type CheckedUfs = UfsSpec & { readonly disks?: LocalDisks | undefined };
 /** Returns the UFS settings that a command adds or changes, or undefined if none need checking. */
 export function ufsToCheck(reader: StateReader, command: Command): CheckedUfs | undefined {
   if (command.kind === "mount") {
+    if (command.generation !== undefined) return undefined;
     const existing = edgeOf(reader, command.parent, command.name);
     // Skip the check if the path is already a mount point. This may be a retry of a request that
     // succeeded, and only the state machine can recognize a retry.

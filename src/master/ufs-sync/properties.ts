@@ -122,7 +122,7 @@ export class Properties {
 
   /**
    * Returns the properties of the inode's object. If the object turns out to have been replaced,
-   * syncs the inode, so the caller must read the inode again. In a data set it has no properties.
+   * syncs the inode, so the caller must read the inode again.
    * @throws WeirError the UFS's error, unless earlier properties are known
    */
   async load(inode: Inode, expiry: Expiry, signal: AbortSignal): Promise<ClientProperties> {
@@ -164,8 +164,7 @@ export class Properties {
     const found = await lister.readProperties(mount, { paths, of }, operation, leaderTerm.signal);
     const isClean = inode.content.kind === "object" && paths.length === 1;
     const isReplaced = isClean && found?.fingerprint !== sourceOf(inode)?.fingerprint;
-    if (isReplaced && !(await reconciler.adoptReplacement(inode.id, leaderTerm.signal)))
-      return none;
+    if (isReplaced) await reconciler.adoptReplacement(inode.id, leaderTerm.signal);
     return found?.properties ?? none;
   }
 }

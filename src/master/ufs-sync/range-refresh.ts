@@ -20,7 +20,6 @@ import type { StateReader } from "../metastore/types.ts";
 import { namePages } from "../reads/listings.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, mountOf } from "../state/core/queries.ts";
-import { isInDataSet } from "../state/core/data-sets.ts";
 import type { CachedTree } from "./cached-tree.ts";
 import type { ChangedNames } from "./changed-names.ts";
 import { type Flights, noCounts } from "./flights.ts";
@@ -76,12 +75,12 @@ export class RangeRefresh {
   }
 
   /** Returns whether ranges can revalidate a directory, or its entry `name`. */
-  canRefresh({ id, mountId, childCount }: Inode, name: string | undefined): boolean {
+  canRefresh({ mountId, childCount }: Inode, name: string | undefined): boolean {
     if (childCount < minRangedNames) return false;
     if (name === undefined ? childCount > fewPages : mayListOutOfOrder(name)) return false;
     const { reader } = this.#options;
     const { listsKeys, listsFromName } = capabilitiesOf(mountOf(reader, mountId));
-    return listsKeys && (listsFromName || childCount <= fewPages) && !isInDataSet(reader, id);
+    return listsKeys && (listsFromName || childCount <= fewPages);
   }
 
   /** Returns whether a directory is being divided, or has ranges and a page in flight. */

@@ -10,7 +10,6 @@
  * 4. A sync of a loaded directory that finds no difference proposes nothing (freshness.ts).
  * 5. If request A begins before B but is answered after it, A's older view does not overwrite B's
  *    (response-order.ts).
- * 6. In an as-of mount, nothing changes once it is loaded, and a loaded directory gains no names.
  */
 import pMap from "p-map";
 import { assert } from "../../lib/assert.ts";
@@ -30,9 +29,7 @@ import type { Propose } from "../runtime/leader-loop.ts";
 import { abortable } from "../runtime/signals.ts";
 import { arrivalKey, baseKey, inodeKey } from "../state/core/keys.ts";
 import type { Inode, Link } from "../state/core/model.ts";
-import { edgeOf, inodeOf, mountOf, primaryLinkOf } from "../state/core/queries.ts";
-import { isInAsOfMount } from "../state/core/as-of.ts";
-import { isInDataSet } from "../state/core/data-sets.ts";
+import { edgeOf, inodeOf, isDataSetRoot, mountOf, primaryLinkOf } from "../state/core/queries.ts";
 import { hasPendingAttributes } from "../state/writeback/pending-attributes.ts";
 import { showsOtherRights } from "../state/writeback/ufs-rights.ts";
 import { layerOf } from "../state/mounts/fingerprints.ts";
@@ -134,7 +131,7 @@ export class Reconciler {
   async syncDirectory(run: SyncRun, signal: AbortSignal, fetched?: Listing): Promise<SyncEnd> {
     const { reader, freshness, flights, lister, order } = this.#options;
     const { directory, startedAtMs } = run;
-    if (this.#isFinal(directory)) return "whole";
+    if (!this.#maySync(directory)) return "whole";
     let { after } = run;
     const retry = new Retry(stalePages, { clock: this.#options.clock, signal });
     const syncPage = async (): Promise<SyncEnd | undefined> => {
@@ -211,9 +208,15 @@ export class Reconciler {
     return { upTo: listing.upTo, digest: run.isUnsettled ? undefined : listing.digest };
   }
 
-  #isFinal(directory: InodeId): boolean {
+  /**
+   * The entries of a data set are in its index, and never become rows. Its root, whose name here is "",
+   * has the rights of the UFS's directory, unless it shows a generation of another mount.
+   */
+  #maySync(directory: InodeId, name?: string): boolean {
     const { reader } = this.#options;
-    return inodeOf(reader, directory)?.loaded === true && isInAsOfMount(reader, directory);
+    const inode = inodeOf(reader, directory);
+    if (inode === undefined || !isDataSetRoot(reader, inode)) return true;
+    return name === "" && mountOf(reader, inode.mountId)!.index!.origin === undefined;
   }
 
   /**
@@ -246,14 +249,11 @@ export class Reconciler {
   /**
    * Syncs an inode whose object has turned out to be replaced. Otherwise the inode would have the old
    * object's size and fingerprint, with the new one's attributes or properties.
-   * Returns false in a data set, which keeps the old version and must show nothing of the new one.
    */
-  async adoptReplacement(inode: InodeId, signal: AbortSignal): Promise<boolean> {
+  async adoptReplacement(inode: InodeId, signal: AbortSignal): Promise<void> {
     const { reader } = this.#options;
-    if (isInDataSet(reader, inode)) return false;
     const link = primaryLinkOf(reader, inode);
     if (link !== undefined) await this.syncName(link, {}, signal);
-    return true;
   }
 
   /**
@@ -326,7 +326,7 @@ export class Reconciler {
   async #runNameSync(run: SyncRun, name: string, signal: AbortSignal): Promise<NameEnd> {
     // A UFS would find Weir's hidden files, which its listings omit.
     if (name !== "" && (!isValidName(name) || name.startsWith(temporaryPrefix))) return "known";
-    if (this.#isFinal(run.directory)) return "known";
+    if (!this.#maySync(run.directory, name)) return "known";
     const { order } = this.#options;
     const request = { only: name, hint: run.hint, withSelf: run.withSelf };
     for (const retry = new Retry(stalePages, { clock: this.#options.clock, signal }); ; ) {
@@ -472,7 +472,7 @@ export class Reconciler {
     const difference: Difference = { entries: [], missing: [] };
     const inexact: string[] = [];
     const guessed: string[] = [];
-    const addsOnly = run.addsOnly === true || isInAsOfMount(reader, run.directory);
+    const addsOnly = run.addsOnly === true;
     await reader.readAhead(
       known.flatMap(({ name, child }) => [inodeKey(child), baseKey(run.directory, name)]),
     );
@@ -625,8 +625,7 @@ export class Reconciler {
     const { hasMarker } = listing;
     assert(!isLast || listing.upTo === undefined, "a page before the last completes its directory");
     const known = inodeOf(reader, directory);
-    const hasFinalRights = known?.attributesPending !== true && isInAsOfMount(reader, directory);
-    const self = hasFinalRights ? undefined : listing.self;
+    const { self } = listing;
     const hasSameMarker = hasMarker === undefined || hasMarker === known?.hasMarker;
     const isSame =
       hasSameMarker && !(known && self && showsOtherRights(reader, known, known.link, self));

@@ -21,7 +21,6 @@ import { directoriesBelow, namesBelow, yieldBeforeListing } from "../reads/listi
 import { baseKey, inodeKey, tombstoneKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
 import { ancestorsOf, inodeOf, isInSubtree, mountOf } from "../state/core/queries.ts";
-import { isInDataSet } from "../state/core/data-sets.ts";
 import { syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { showsOtherRights } from "../state/writeback/ufs-rights.ts";
 import { noUsage } from "../state/core/usage.ts";
@@ -234,7 +233,7 @@ export class TreeRefresh {
       await reader.readAhead(directories.map(({ child }) => inodeKey(child)));
       for (const { child } of directories) {
         const inode = inodeOf(reader, child);
-        if (inode?.loaded !== true || inode.mountPoint || isInDataSet(reader, child)) continue;
+        if (inode?.loaded !== true || inode.mountPoint) continue;
         if (isPersisted(inode) && found.length <= maxRefreshedTree.directories) found.push(child);
       }
     }

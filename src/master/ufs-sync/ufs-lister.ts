@@ -389,7 +389,7 @@ export class UfsLister {
   /**
    * Returns whether to fetch the directory's own rights, which can take further requests in a bucket.
    * A listing makes all its names fresh, and with them the rights that guard them, so it must fetch
-   * those. A first listing need not if the rights are still to be loaded, or cannot change.
+   * those. A first listing need not if the rights are still to be loaded.
    */
   #needsSelf(directory: InodeId, mount: Mount, { after, only, withSelf }: ListRequest): boolean {
     if (only === "" || withSelf === true || capabilitiesOf(mount).hasDirectories) return true;
@@ -398,7 +398,7 @@ export class UfsLister {
     const { mountPoint, loaded, attributesPending } = inode;
     if (mountPoint) return only === undefined || (!loaded && withSelf === undefined);
     if (!isPersisted(inode)) return true;
-    const mayBeOld = after === undefined && attributesPending !== true && mount.immutable !== true;
+    const mayBeOld = after === undefined && attributesPending !== true;
     return only === undefined && (loaded || mayBeOld);
   }
 

@@ -24,6 +24,7 @@ import type { CallContext } from "../../rpc/tcp/server.ts";
 import type { BlockFileName } from "../state/extents/block-files.ts";
 import type { Locations } from "./locations.ts";
 import { ReportSlots } from "./report-slots.ts";
+import type { DataSetShare } from "../../rpc/protocol/data-sets.ts";
 
 export type Heartbeat = Infer<typeof heartbeat>;
 
@@ -380,6 +381,10 @@ export class WorkerRegistry {
   /** Whether the worker has just refused a write for lack of space. */
   isFull(worker: WorkerId): boolean {
     return this.#reports.get(worker)?.latest.isFull === true;
+  }
+
+  dataSetShares(worker: WorkerId): readonly DataSetShare[] {
+    return this.#reports.get(worker)?.latest.dataSetShares ?? [];
   }
 
   /** Returns the worker's unevictable bytes, as last reported. */

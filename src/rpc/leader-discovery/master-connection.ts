@@ -58,7 +58,19 @@ export interface CallOptions {
   readonly wait?: OutageWait | undefined;
 }
 
+/** Answers some calls in place of the masters. */
+export interface CallRouter {
+  /** Returns undefined to leave the call to the masters. It may also `send` the call itself. */
+  route<Q, S>(
+    masters: MasterConnection,
+    method: Method<Q, S>,
+    request: Q,
+    options: CallOptions,
+  ): Promise<S> | undefined;
+}
+
 export interface MasterConnectionOptions {
+  readonly router?: CallRouter | undefined;
   readonly masters: readonly { host: string; port: number }[];
   readonly logger: Logger;
   readonly clock: Clock;
@@ -130,6 +142,10 @@ export class MasterConnection {
     return new MasterConnection(this.#options, { shared: this, caller });
   }
 
+  get caller(): Caller | undefined {
+    return this.#caller;
+  }
+
   get credentials(): Credentials | undefined {
     return this.#options.credentials;
   }
@@ -178,6 +194,12 @@ export class MasterConnection {
    *   `outcome` is `unknown` if any attempt may have been applied.
    */
   call<Q, S>(method: Method<Q, S>, request: Q, options: CallOptions): Promise<S> {
+    const routed = this.#options.router?.route(this, method, request, options);
+    return routed ?? this.send(method, request, options);
+  }
+
+  /** Like `call`, without the router. */
+  send<Q, S>(method: Method<Q, S>, request: Q, options: CallOptions): Promise<S> {
     const startMs = this.#clock.monotonicMs();
     const holder = this.#options.holder?.();
     const own = holder === undefined ? request : { ...request, holder };

@@ -45,6 +45,7 @@ import { rights } from "./acls.ts";
 import { returning } from "./command-result.ts";
 import { trashCommands } from "./trash.ts";
 import { build } from "../../lib/codec/format-version.ts";
+import { indexSource } from "./data-sets.ts";
 
 /**
  * The inode and version that a name must still refer to, or the command fails with
@@ -458,6 +459,10 @@ export const clientCommands = {
     disks: appended(localDisks),
     /** Makes the mount a data set, which only an explicit sync changes. Needs `readOnly`. */
     immutable: appended(boolean),
+    /** Where a data set's objects are named. Default: the whole UFS is listed. */
+    source: appended(indexSource),
+    /** Shows the generation with this `first` of another data set. The UFS fields are then ignored. */
+    generation: appended(unsigned()),
   }),
   /**
    * Removes a mount. Fails if it has unpersisted data, unless `force` lists the write-back
@@ -469,6 +474,10 @@ export const clientCommands = {
     name,
     force: appended(list(unsigned<WritebackOpId>())),
   }),
+  /** Builds the next generation of a data set. Without `source` and `listsAll`, its source stays. */
+  syncDataSet: { mount: unsigned<MountId>(), source: optional(indexSource), listsAll: boolean },
+  /** Gives a generation a name, which keeps it, or removes its name. */
+  nameGeneration: { mount: unsigned<MountId>(), number: unsigned(), name: optional(text) },
   /** Updates a mount's settings, also for queued write-back. `unset` removes options. */
   updateMount: returning(["status", "treeOp?"], {
     mount: unsigned<MountId>(),
@@ -494,6 +503,8 @@ export const clientCommands = {
       ),
     ),
     immutable: appended(boolean),
+    /** The user for whom the mount becomes a private data set. Default: the superuser. */
+    owner: appended(struct({ uid: unsigned(), gid: unsigned() })),
   }),
   /** Creates or updates a data policy and restarts its schedule. */
   setDataPolicy: returning(["policy"], {

@@ -28,6 +28,7 @@ import { hostKey, storedJoinToken } from "./hosts.ts";
 import { resealing, revocations } from "./revocations.ts";
 import { bucketVersion } from "./lineage/bucket-versions.ts";
 import { build } from "../../lib/codec/format-version.ts";
+import { indexedFields } from "./data-sets.ts";
 
 /** One entry of a UFS directory listing. */
 export const ufsEntry = struct({
@@ -147,6 +148,8 @@ export const filesDone = struct({
   ahead: appended(struct({ was: unsigned(), is: unsigned() })),
   /** The cache space that the finished files of a load use. */
   cached: appended(cacheShares),
+  /** The rows of a data set's index that were examined. Unlike `scanned`, they have no limit. */
+  rows: appended(unsigned()),
 });
 export type FilesDone = Infer<typeof filesDone>;
 
@@ -339,6 +342,16 @@ export const leaderCommands = {
   recordDisks: { mount: mountId, disks: localDisks },
   /** Makes all metadata of a mount due for a comparison with the UFS on its next access. */
   expireMount: { mount: mountId },
+  /** Records the result of a build's task. `work` is a `workKey`. */
+  addIndexPart: { mount: mountId, build: unsigned(), work: name, ...indexedFields },
+  /** Ends a build that cannot succeed. The current generation stays. */
+  failIndexBuild: { mount: mountId, build: unsigned(), error: text },
+  /** Records that a part of this revision of an index is unreadable, and starts its repair. */
+  markIndexDamaged: { mount: mountId, revision: unsigned(), reason: text },
+  /** Removes a generation that has been replaced, unless it is named or mounted. */
+  dropGeneration: { mount: mountId, number: unsigned() },
+  /** Removes entries from before a mount became a data set. */
+  dropHiddenEntries: { mount: mountId, names: list(name) },
   /**
    * Records the size and mtime of an upload before it starts, so that a retry can recognize the
    * object as Weir's own rather than as an external change. Also ends the merging of changes into

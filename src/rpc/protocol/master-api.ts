@@ -17,6 +17,7 @@ import { feedMethods } from "./master/feed.ts";
 import { trashMethods } from "./trash.ts";
 import { hostMethods } from "./hosts.ts";
 import { revocationMethods } from "./revocations.ts";
+import { dataSetMethods } from "./master/data-sets.ts";
 
 export const masterApi = {
   ...sessionMethods,
@@ -34,6 +35,7 @@ export const masterApi = {
   ...workerMethods,
   ...multipartMethods,
   ...trashMethods,
+  ...dataSetMethods,
   ...processApi,
   ...jobFileMethods,
   ...jobLogMethods,

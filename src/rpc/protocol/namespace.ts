@@ -25,6 +25,7 @@ import { versionHistory } from "./lineage/history.ts";
 import { jobCode } from "./lineage/job-code.ts";
 import { blockToken } from "../../security/block-tokens.ts";
 import { inputVersionFields } from "./lineage/bucket-versions.ts";
+import { indexedInput, indexRange } from "./data-sets.ts";
 
 /** Linux's NAME_MAX. */
 export const maxNameBytes = 255;
@@ -133,6 +134,8 @@ export const dataJob = struct({
   /** Rate limit, at least 1; unlimited if absent. */
   bytesPerSecond: optional(unsigned()),
   replicas: appended(unsigned()),
+  /** The part of a data set that the job covers. The job's inode is then the data set's root. */
+  range: appended(indexRange),
 });
 export type DataJob = Infer<typeof dataJob>;
 
@@ -315,8 +318,6 @@ export const fileStatus = struct({
   prefix: appended(word("marked", "implicit")),
   /** Log index at which write-back made the file a conflict copy. A rename clears it. */
   conflictIndex: appended(unsigned()),
-  /** In responses to reads: the root of the data set (immutable mount) that the inode is in. */
-  dataSet: appended(inodeId),
   /** If the latest changes were appends: the file before the first of them. */
   appendBase: appended(struct({ version: unsigned(), mtime: timestamp })),
   /** Log index at which the inode last lost a name. */
@@ -333,6 +334,8 @@ export const fileStatus = struct({
   firstEtag: appended(text),
   /** The inode has the attribute `security.capability`, which the kernel asks for before writes. */
   hasCapabilities: appended(boolean),
+  /** In responses to reads: this is the root of a data set, whose entries are in its index. */
+  isIndexed: appended(boolean),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 
@@ -539,6 +542,8 @@ export const fileLayout = struct({
    * The other segments follow from the file's size, and the tokens cover them too.
    */
   objectHolders: appended(list(workerId)),
+  /** Takes the place of the file's inode id in the names of its block files. Set in data sets. */
+  blockInode: appended(inodeId),
 });
 export type FileLayout = Infer<typeof fileLayout>;
 
@@ -712,6 +717,8 @@ export const mountInfo = struct({
   writeLayer: appended(text),
   /** Whether the mount is a data set, which only an explicit sync changes. */
   immutable: appended(boolean),
+  /** For a mounted generation: the path of its data set, and its number. */
+  generationOf: appended(struct({ path: name, number: unsigned() })),
 });
 export type MountInfo = Infer<typeof mountInfo>;
 
@@ -833,6 +840,8 @@ export const lineageInput = struct({
   size: appended(unsigned()),
   hash: appended(text),
   ...inputVersionFields,
+  /** Set in a data set. `inode` is then its root, and the input has no hash and no manifest. */
+  indexed: appended(indexedInput),
 });
 export type LineageInput = Infer<typeof lineageInput>;
 

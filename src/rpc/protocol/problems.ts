@@ -54,6 +54,7 @@ export const problemKinds = [
   "quarantinedData",
   "failingAudit",
   "slowedWriters",
+  "failingDataSet",
 ] as const;
 
 /**

@@ -41,6 +41,17 @@ import { logPageFields } from "./lineage/job-logs.ts";
 import { clientProperties } from "../../lib/object-properties.ts";
 import { resources } from "../../lib/ufs-rate-limits.ts";
 import { bucketVersion, pinnedObject } from "./lineage/bucket-versions.ts";
+import {
+  cachedDataSet,
+  dataSetShare,
+  indexedFields,
+  indexedInput,
+  indexPart,
+  indexParts,
+  indexRange,
+  indexSource,
+  indexWork,
+} from "./data-sets.ts";
 
 const loadedObject = struct({
   /** The object's file attributes, if the UFS returned them along with its content. */
@@ -334,6 +345,8 @@ export const task = union({
         kind: appended(word("directory", "glob")),
         /** Takes the place of the layout if only a bucket still has the recorded content. */
         pinned: appended(pinnedObject),
+        /** Takes the place of layouts and of `jobInputs` for the files of a data set. */
+        indexed: appended(indexedInput),
       }),
     ),
     outputs: list(lineageOutput),
@@ -456,6 +469,40 @@ export const task = union({
     taskId: unsigned(),
     mountId,
     objects: list(struct({ path: name, fingerprint: text })),
+  },
+  /** Begins a piece of a data set's build, and stores about `maxRows` rows in the root mount's UFS. */
+  buildIndex: {
+    taskId: unsigned(),
+    mount: mountTarget,
+    work: indexWork,
+    source: optional(indexSource),
+    /** The sorted runs of the source that overlap a range. */
+    runs: indexParts,
+    /** Also divide the rest of a range, so that more tasks can run. */
+    splits: boolean,
+    maxRows: unsigned(),
+    omitsPrivate: boolean,
+    /** Where versions are pinned, ignore those that are later than this Unix time. */
+    untilMs: optional(unsigned()),
+    /** The cluster id in the names of the new parts. */
+    owner: text,
+  },
+  /** Reads a whole part from the root mount's UFS, and verifies its checksums. */
+  checkPart: { taskId: unsigned(), part: indexPart },
+  /** Computes the digest of what a job's input would select in a generation. */
+  select: { taskId: unsigned(), first: inodeId, path: name, pattern: optional(name) },
+  /** Loads or frees this worker's share of some rows of a generation. */
+  share: {
+    taskId: unsigned(),
+    range: indexRange,
+    /** A glob for `above`, followed by the rest of a key. */
+    pattern: optional(name),
+    above: name,
+    /** The number of workers that load each stripe; 0 frees them. */
+    replicas: unsigned(),
+    /** The cache space that the share may use. */
+    roomBytes: unsigned(),
+    bytesPerSecond: optional(unsigned()),
   },
   /** Tests whether versions can still be read. */
   checkVersions: { taskId: unsigned(), objects: list(pinnedObject) },
@@ -618,6 +665,25 @@ export const taskResult = union({
   hashed: { taskId: unsigned(), hashes: list(optional(text)) },
   /** One per object of `findVersions`, unless it has changed. Absent without versioning. */
   versionsFound: { taskId: unsigned(), versions: optional(list(optional(bucketVersion))) },
+  indexed: { taskId: unsigned(), ...indexedFields },
+  /** `damage` says why a part cannot be read, and is absent if it is intact. */
+  partChecked: { taskId: unsigned(), damage: optional(text) },
+  /** Absent if the path does not exist. */
+  selected: { taskId: unsigned(), digest: optional(unsigned()) },
+  shareDone: {
+    taskId: unsigned(),
+    /** Identifies the workers among which this one has divided the files, and counts them. */
+    placement: unsigned(),
+    workers: unsigned(),
+    /** The selected files of all workers, and their size. */
+    matched: unsigned(),
+    matchedBytes: unsigned(),
+    /** The size of this worker's share, and how much of that it has loaded or freed. */
+    ownBytes: unsigned(),
+    movedBytes: unsigned(),
+    failed: unsigned(),
+    failures: list(struct({ code: text, detail: text })),
+  },
   /** One error code per object of `checkVersions`; absent if it is readable. */
   versionsChecked: { taskId: unsigned(), errors: list(optional(text)) },
 });
@@ -736,6 +802,7 @@ export const heartbeat = struct({
   /** Absent unless the worker is starved of CPU. */
   starvation: appended(cpuStarvation),
   retried: appended(list(retriedOp)),
+  dataSetShares: appended(list(dataSetShare)),
   /** Why the worker cannot reach its NATS server. */
   natsProblem: appended(text),
   /** The `upTo` of the last `pins` list that the worker has received. */
@@ -813,6 +880,8 @@ export const heartbeatReply = struct({
   slot: appended(boolean),
   /** Replaces the cluster's id in hidden UFS names. A worker may keep running during a restore. */
   restoredId: appended(text),
+  /** All data sets that have objects of their own. Only the leader sends them. */
+  dataSets: appended(list(cachedDataSet)),
   /** The URI schemes of the mounts, so that the worker loads their libraries before the first read. */
   schemes: appended(list(text)),
   /** The limits of all mounts, so that a new one also applies to work that is already running. */

@@ -78,6 +78,8 @@ class EncryptingStore extends ObjectStore {
     this.#inner.requireListable?.(key, operation);
   override isVersioned = async (key: string, operation: string) =>
     this.#inner.isVersioned?.(key, operation) ?? false;
+  override listSnapshot: Required<ObjectStore>["listSnapshot"] = async (...all) =>
+    this.#inner.listSnapshot?.(...all);
   close = () => this.#inner.close();
 
   async get(key: string, wanted: ReadOptions): Promise<Download | undefined> {

@@ -12,7 +12,7 @@ import { Readable } from "node:stream";
 import pMap from "p-map";
 import { largeChunks } from "../http/large-chunks.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
-import { isLogPath, isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
+import { isIndexPath, isLogPath, isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
 import { conflictError, requireExpected } from "../conditions.ts";
 import { refuseIfAborted, requireComplete, requirePermit } from "../errors.ts";
 import { requireHolesWithinLimit } from "../holes.ts";
@@ -33,6 +33,7 @@ import {
   type FileDeleteResult,
   type FileToRemove,
   type LinkOptions,
+  type KeyOptions,
   type ListOptions,
   type MkdirOptions,
   type TreeOptions,
@@ -66,6 +67,7 @@ import {
   toMetadata,
 } from "./keys.ts";
 import { listTreeBelow } from "./tree-listing.ts";
+import { listKeysBelow } from "./key-listing.ts";
 import { listBelow } from "./listing.ts";
 import { type KeyLocation, locateKey } from "./locations.ts";
 import { smallestPartBytes, untimed } from "./parts.ts";
@@ -75,7 +77,7 @@ import { removeEmpty, removeMarker, removeObject } from "./removal.ts";
 import { renameBelow, renameObject } from "./rename.ts";
 import { type Head, objectFingerprint, type ObjectHead, statOf } from "./responses.ts";
 import { statKey } from "./stat.ts";
-import type { ObjectStore, ScanControl, PutOptions } from "./store.ts";
+import type { ObjectStore, PutOptions } from "./store.ts";
 import { sweepPrefix } from "./sweep.ts";
 import { readClientProperties, withChange, writeClientProperties } from "./client-properties.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
@@ -99,12 +101,9 @@ export class ObjectFileSystem implements UnderFileSystem {
   async list(path: string, options: ListOptions): Promise<UfsPage> {
     const operation = cannot(this, "list", path);
     const { key } = await this.#locate(path, operation);
-    const page = await listBelow(this.#storeFor(options), key, options, operation);
+    const page = await listBelow(this.#store, key, options, operation);
     if (page !== undefined) return page;
-    if (
-      path !== "" &&
-      (await this.stat(path, undefined, undefined, options))?.kind !== "directory"
-    ) {
+    if (path !== "" && (await this.stat(path))?.kind !== "directory") {
       throw new WeirError("NotFound", `${operation}: there is no such directory`);
     }
     return { entries: [], last: true };
@@ -113,22 +112,19 @@ export class ObjectFileSystem implements UnderFileSystem {
   async listTree(path: string, options: TreeOptions) {
     const operation = cannot(this, "list", path);
     const { key } = await this.#locate(path, operation);
-    return listTreeBelow(this.#storeFor(options), { key, path }, options, operation);
+    return listTreeBelow(this.#store, { key, path }, options, operation);
   }
 
-  async stat(
-    path: string,
-    hint?: StatHint,
-    start?: StartRequest,
-    control: ScanControl = {},
-  ): Promise<UfsStat | undefined> {
+  async listKeys(path: string, options: KeyOptions) {
+    const operation = cannot(this, "list", path);
+    const { key } = await this.#locate(path, operation);
+    return listKeysBelow(this.#store, key, options, operation);
+  }
+
+  async stat(path: string, hint?: StatHint, start?: StartRequest): Promise<UfsStat | undefined> {
     const operation = cannot(this, "stat", path);
     const location = await this.#locate(path, operation);
-    return statKey(this.#storeFor(control), location, hint, operation, start);
-  }
-
-  #storeFor(control: ScanControl): ObjectStore {
-    return this.#store.withControl?.(control) ?? this.#store;
+    return statKey(this.#store, location, hint, operation, start);
   }
 
   async propertiesOf(path: string): Promise<PortableProperties | undefined> {
@@ -196,10 +192,10 @@ export class ObjectFileSystem implements UnderFileSystem {
     // With the mount option attributes=false, keep the mode and owner stored on the old object,
     // because other mounts of the bucket may use them.
     const { mode, uid, gid } = fromMetadata(attributes ? {} : (replaced?.Metadata ?? {}));
-    // Temporary copies of block files and logs use the default storage class, because other classes
+    // Temporary copies of block files, logs and indexes use the default storage class, because other classes
     // charge for a minimum storage duration.
     const path = key.slice(below(this.#store.root).length);
-    const isShortLived = isStagingPath(path) || isLogPath(path);
+    const isShortLived = isStagingPath(path) || isLogPath(path) || isIndexPath(path);
     return {
       ...old,
       ContentType: old.ContentType ?? contentTypeOf(key),
@@ -234,7 +230,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     let key = original;
     /** Computed only after a failure, because it takes a hash. */
     let replaced: string | undefined;
-    const { signal, buffered } = options;
+    const { size, signal, buffered } = options;
     let { offset, length, fingerprint } = options;
     let retry: Retry | undefined;
     while (length > 0) {
@@ -245,7 +241,7 @@ export class ObjectFileSystem implements UnderFileSystem {
         // overwrite has the same content, but may have different attributes.
         const isOriginal = key !== replaced && fingerprint === options.fingerprint;
         const onAttributes = isOriginal ? options.onAttributes : undefined;
-        const wanted = { offset, length, fingerprint, signal, buffered, onAttributes };
+        const wanted = { offset, length, fingerprint, size, signal, buffered, onAttributes };
         const body = await this.#store.get(key, wanted);
         if (body === undefined) return;
         // Pin the version, so that a resumed download reads the same content.

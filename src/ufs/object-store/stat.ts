@@ -121,8 +121,7 @@ async function statPrefix(
   key: string,
   operation: string,
 ): Promise<UfsStat | undefined> {
-  const limit = store.asOf === undefined ? keysPerFirstLookup : 1;
-  const page = await store.list({ prefix: below(key), limit }, operation);
+  const page = await store.list({ prefix: below(key), limit: keysPerFirstLookup }, operation);
   return directoryIn(store, key, page, operation);
 }
 
@@ -141,7 +140,7 @@ async function directoryIn(
   const mayHaveMarker = inside.some((each) => each.key === below(key));
   const stat = await statDirectory(store, key, mayHaveMarker, operation);
   const isComplete = token === undefined || !lastKey.startsWith(below(key));
-  return datedBy(stat, isComplete ? inside.reduce(newerOf).modified : store.asOf);
+  return datedBy(stat, isComplete ? inside.reduce(newerOf).modified : undefined);
 }
 
 export function newerOf(a: ListedObject, b: ListedObject): ListedObject {
@@ -166,9 +165,7 @@ async function statDirectory(
 ): Promise<UfsStat> {
   const defaults = rightsByDefault(store.options.defaults, "directory");
   if (key === "" || !store.options.attributes) return { ...defaultDirectory, ...defaults };
-  const marker =
-    (mayHaveMarker ? await store.describe(below(key), operation) : undefined) ??
-    (await store.substituteMarker?.(below(key), operation));
+  const marker = mayHaveMarker ? await store.describe(below(key), operation) : undefined;
   const attributes = fromMetadata(marker?.Metadata ?? {}, "directory");
   return {
     ...defaultDirectory,

@@ -8,7 +8,7 @@ import { requirePermit } from "../errors.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import type {
   Conditional,
-  ListOptions,
+  KeyOptions,
   OperationControl,
   ReadOptions,
   Unchanged,
@@ -55,7 +55,7 @@ export interface PutOptions
   readonly base?: (Unchanged & { readonly key: string; readonly head: Head }) | undefined;
 }
 
-export type ScanControl = Pick<ListOptions, "onProgress" | "pace">;
+export type SnapshotControl = Pick<KeyOptions, "onProgress" | "pace" | "signal" | "untilMs">;
 
 export type PutCondition = "ifNoneMatch" | "ifMatch";
 
@@ -136,10 +136,14 @@ export abstract class ObjectStore {
   }
 
   /**
-   * For a store that may need any number of requests to list one key: returns a view that reports
-   * progress and waits for the rate limit between them.
+   * Like `list` without a delimiter, but pins the version of each object. Only the last page is empty,
+   * and the next one starts after `lastKey`. Returns undefined if versions cannot be pinned.
    */
-  withControl?(control: ScanControl): ObjectStore;
+  listSnapshot?(
+    range: KeyRange,
+    control: SnapshotControl,
+    operation: string,
+  ): Promise<ListedPage | undefined>;
 
   /** Identifies the server, if `unsafeNames` depends on that and matters for this UFS path. */
   learnNames?(path: string, operation: string): Promise<void>;
@@ -160,12 +164,6 @@ export abstract class ObjectStore {
   describe(key: string, operation: string): Promise<Head | undefined> {
     return this.head(key, operation);
   }
-
-  /** In a view of the past: its time. Each listed key can then take a scan of many versions. */
-  readonly asOf: Date | undefined = undefined;
-
-  /** Returns a substitute for the missing marker at `key`, if default rights would be unsafe. */
-  substituteMarker?(key: string, operation: string): Promise<Head | undefined>;
 
   /** Deletes all objects under a directory key, page by page. */
   async deleteBelow(key: string, control: OperationControl, operation: string): Promise<void> {

@@ -55,6 +55,7 @@ import { type ServerKind, watchServerKind } from "./server-kind.ts";
 import { type Upload, upload } from "./upload.ts";
 import { versionError } from "./version-errors.ts";
 import { Versioning } from "./versioning.ts";
+import { Snapshots } from "./history/snapshots.ts";
 
 /** Maximum source size for CopyObject. */
 const maxCopyBytes = 5 * 1024 ** 3;
@@ -84,8 +85,12 @@ export class Bucket extends ObjectStore {
   readonly #copyFence = new Fence();
   readonly #uploads: MultipartUploads;
   readonly #versioning: Versioning;
+  readonly #snapshots: Snapshots;
 
-  constructor(options: MultipartUploadsOptions & PropertiesOptions, bucketOptions: BucketOptions) {
+  constructor(
+    options: MultipartUploadsOptions & PropertiesOptions & { readonly asOfMs?: number | undefined },
+    bucketOptions: BucketOptions,
+  ) {
     super();
     const isMinio = () => this.serverKind() === "minio";
     this.options = bucketOptions;
@@ -98,6 +103,7 @@ export class Bucket extends ObjectStore {
     this.#sdk = options.sdk;
     this.#client = options.client;
     this.#versioning = new Versioning(options);
+    this.#snapshots = new Snapshots(options, this, options.asOfMs);
     this.#name = options.bucket;
     this.#nowMs = options.nowMs;
     this.#uploads = new MultipartUploads(options, bucketOptions);
@@ -133,10 +139,7 @@ export class Bucket extends ObjectStore {
     return this.serverKind() === "minio" && this.#minioVersions.mayExist(operation);
   }
 
-  /** Returns whether a versioned bucket keeps deleted and replaced directory markers. */
-  keepsMarkerVersions(): boolean {
-    return this.serverKind() !== "minio" && this.serverKind() !== "seaweedfs";
-  }
+  override listSnapshot: Snapshots["list"] = (...all) => this.#snapshots.list(...all);
 
   override async requireListable(key: string, operation: string): Promise<void> {
     if (this.serverKind() === "minio") await this.#minioVersions.requireNoneAt(key, operation);
@@ -204,7 +207,8 @@ export class Bucket extends ObjectStore {
       const body = response.Body as Readable;
       const all = Number(response.ContentRange?.split("/")[1] ?? response.ContentLength);
       const print = objectFingerprint({ ...response, ContentLength: all });
-      if (mustCompare && !objectMatchesFingerprint(print, fingerprint)) {
+      const isOther = mustCompare && !objectMatchesFingerprint(print, fingerprint);
+      if (isOther || (wanted.size ?? all) !== all) {
         body.destroy();
         throw new WeirError("Stale", `Cannot read "${key}": it has changed`);
       }

@@ -88,6 +88,8 @@ export async function clientOf(
     cacheMiddleware: true,
   };
   const client = withoutVersionWarning(() => new sdk.S3Client(config));
+  // It copies every response for a logger that discards it.
+  client.middlewareStack.remove("loggerMiddleware");
   // Order matters: middleware that is added first wraps middleware that is added later.
   controlRequests(client, onRequest);
   reloadRejectedCredentials(client);

@@ -6,8 +6,7 @@ import type { StoreClock } from "../object-store/clock.ts";
 import { type HiddenKey, withEncryption } from "../object-store/encrypting-store.ts";
 import { ObjectFileSystem } from "../object-store/file-system.ts";
 import type { UnderFileSystem, Warn } from "../types.ts";
-import { requireHistory } from "./as-of/check.ts";
-import { asOfStore } from "./as-of/store.ts";
+import { requireHistory } from "./history/check.ts";
 import { clientOf } from "./client.ts";
 import { measureClock } from "./middleware.ts";
 import { bucketOptionsOf } from "./options.ts";
@@ -43,19 +42,16 @@ export async function openS3(
   const asOfMs = asOfMsOf(options[asOfOption], { uri, readOnly });
   const client = await clientOf(sdk, options, uri, { bucketOptions, isTrial, onRequest });
   const s3Bucket = new SeaweedAwareBucket(
-    { sdk, client, bucket, root: prefix, nowMs, warn },
+    { sdk, client, bucket, root: prefix, nowMs, warn, asOfMs },
     bucketOptions,
   );
   if (storeClock !== undefined) measureClock(client, storeClock);
-  if (asOfMs !== undefined) {
+  if (asOfMs !== undefined && isTrial === true) {
     const connection = { sdk, client, bucket };
-    if (isTrial === true) {
-      await requireHistory(connection, s3Bucket, { uri, asOfMs }).catch((thrown: unknown) => {
-        s3Bucket.close();
-        throw thrown;
-      });
-    }
-    return new ObjectFileSystem(uri, asOfStore(connection, s3Bucket, asOfMs), max);
+    await requireHistory(connection, s3Bucket, { uri, asOfMs }).catch((thrown: unknown) => {
+      s3Bucket.close();
+      throw thrown;
+    });
   }
   const store = withEncryption(s3Bucket, hiddenKey, options, mountRefusal(uri));
   if (readOnly !== true) s3Bucket.scheduleSweeps();

@@ -1,7 +1,7 @@
 /**
  * Learns from the masters which of this worker's files are pinned, and moves their replicas to the
  * requested storage medium. A minimum replica count protects a replica as a pin does. The answers
- * are kept only in memory.
+ * are kept only in memory. For data sets, see data-sets/shares.ts.
  *
  * The worker asks about a file only when one of these happens, so an idle worker sends no request:
  * - The leader announces that the file's pin may have changed (master/replication/pin-changes.ts).
@@ -14,7 +14,7 @@
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import { type InodeId, isDataSetId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { FailureLog } from "../../lib/retry/failure-log.ts";
 import type { Medium, MisplacedPins } from "../../rpc/protocol/namespace.ts";
@@ -62,7 +62,7 @@ export class Pins {
       hint: "Check the disks of this worker's tiers",
     });
     options.blockStore.listeners.add((id) => {
-      if (this.#any) this.#changed.set(blockFileName(id), id);
+      if (this.#any && !isDataSetId(id.inode)) this.#changed.set(blockFileName(id), id);
     });
   }
 
@@ -82,6 +82,11 @@ export class Pins {
     this.#any = any;
     this.#isSweepDue ||= hasGap;
     for (const inode of inodes) this.#announced.add(inode);
+  }
+
+  /** Has the next round move pinned replicas to their media. */
+  placeSoon(): void {
+    this.#isPlacingDue = true;
   }
 
   /** Runs rounds until `signal` aborts. Never rejects. */
@@ -146,7 +151,7 @@ export class Pins {
     const { index, space } = this.#options.blockStore;
     const [isSweep, announced] = [this.#isSweepDue, this.#announced];
     [this.#isSweepDue, this.#announced] = [false, new Set()];
-    const isDue = (inode: InodeId) => isSweep || announced.has(inode);
+    const isDue = (inode: InodeId) => (isSweep && !isDataSetId(inode)) || announced.has(inode);
     // Pins of files that have no replica here, because it was evicted or is about to be loaded.
     const unseen = new Set(isSweep ? space.pinned.keys() : announced);
     const page: BlockFileId[] = [];

@@ -38,6 +38,7 @@ import { Reporter } from "./reporter.ts";
 import { WorkerTasks, type Attempt } from "../tasks/task-table.ts";
 import type { Throttles } from "../tasks/throttles.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
+import type { Shares } from "../data-sets/shares.ts";
 
 export interface HeartbeatOptions {
   readonly masters: MasterConnection;
@@ -71,6 +72,7 @@ export interface HeartbeatOptions {
   readonly onSchemes?: (schemes: readonly string[]) => void;
   readonly throttles?: Pick<Throttles, "apply" | "isLimited">;
   readonly pins: Pick<Pins, "misplaced" | "after" | "take">;
+  readonly shares?: Pick<Shares, "reports" | "take">;
   /** Returns why the worker cannot reach its NATS server. */
   readonly natsProblem?: () => string | undefined;
   readonly audit?: { readonly failure: string | undefined };
@@ -355,6 +357,7 @@ export class WorkerHeartbeat {
             ending: this.#tasks.ending,
             taskIds: this.#tasks.ids,
             retried: this.#tasks.retries.report(),
+            dataSetShares: this.#options.shares?.reports,
             natsProblem: this.#options.natsProblem?.(),
             auditFailure: this.#options.audit?.failure,
             starvation: cpuStarvation(),
@@ -408,6 +411,7 @@ export class WorkerHeartbeat {
     const tasks = reply.tasks.filter((task) => !isLookup(task));
     if (!reply.leader || !this.#tasks.take({ ...reply, tasks }, sentMs)) return;
     if (reply.pins !== undefined) this.#options.pins.take(reply.pins);
+    if (reply.dataSets !== undefined) this.#options.shares?.take(reply.dataSets);
     const source = {
       master,
       term: reply.term,

@@ -18,6 +18,7 @@ import type { MasterConnection } from "../../rpc/leader-discovery/master-connect
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { HeartbeatReply } from "../../rpc/protocol/tasks.ts";
 import type { BlockStore } from "../storage/block-store.ts";
+import { isDataSetId } from "../../lib/ids.ts";
 
 const pageSize = 500;
 /** The masters limit the rate of all sweeps, so a request may have to wait for its turn. */
@@ -85,6 +86,8 @@ export class OrphanedData {
     await this.#options.blockStore.carryOvers.pending;
     const page = new Map<string, BlockFileId>();
     for await (const { id } of this.#options.blockStore.index.summaries(signal)) {
+      // The masters know no single object of a data set (data-sets/shares.ts).
+      if (isDataSetId(id.inode)) continue;
       const object = { inode: id.inode, writeId: id.writeId };
       if (page.set(blockFileName(object), object).size < pageSize) continue;
       await this.#check([...page.values()], signal);

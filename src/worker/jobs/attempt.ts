@@ -23,6 +23,7 @@ import type { ScratchSweeper } from "./scratch-sweeper.ts";
 import { copyOutputs, requireSameOutputs } from "./copy-outputs.ts";
 import { readMetrics } from "./metrics-file.ts";
 import type { Buckets } from "./bucket-versions.ts";
+import type { Generations } from "../data-sets/generations.ts";
 
 export interface JobOptions extends JobTreeOptions, JobUsers, OutputStorage {
   readonly masters: Pick<MasterConnection, "call">;
@@ -33,6 +34,7 @@ export interface JobOptions extends JobTreeOptions, JobUsers, OutputStorage {
   readonly sweeper: ScratchSweeper;
   readonly mounts: Buckets;
   readonly log?: OutputSink | undefined;
+  readonly generations: Pick<Generations, "with" | "read" | "select">;
   readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
 }
 

@@ -14,6 +14,7 @@ import { inLanes } from "./lanes.ts";
 import { baseOf } from "./staging-paths.ts";
 import { type Buckets, readVersion } from "./bucket-versions.ts";
 import type { InputLayout } from "../../rpc/protocol/lineage/job-files.ts";
+import { indexedFiles, type IndexedSources } from "./indexed-inputs.ts";
 
 /**
  * Fixed mtime for all job inputs. Programs such as gzip and tar copy it into their output, which
@@ -39,7 +40,7 @@ const bytesOf = (path: string) => Buffer.from(path, "latin1");
 export async function stageInputs(
   inputs: RunJobTask["inputs"],
   places: readonly JobFile[],
-  sources: InputSources & { readonly mounts: Buckets },
+  sources: InputSources & IndexedSources & { readonly mounts: Buckets },
 ): Promise<JobFile[]> {
   const roots = places.map(({ path }) => latin1Of(path));
   const directories = new Set(roots.filter((_, input) => places[input]!.isDirectory));
@@ -55,24 +56,35 @@ export async function stageInputs(
     for (const [input, declared] of inputs.entries()) {
       const content = contentOf(declared);
       if (content !== undefined) yield { path: roots[input]!, content };
+      if (declared.indexed === undefined) continue;
+      const pattern = declared.kind === "glob" ? splitGlob(declared.path).pattern : undefined;
+      for (const file of await indexedFiles(declared.indexed, pattern, sources)) {
+        if (declared.kind !== undefined) yield* place(input, file.below, file.content);
+        else if (file.content !== undefined) yield { path: roots[input]!, content: file.content };
+      }
     }
-    if (directories.size === 0) return;
+    if (!inputs.some(({ kind, indexed }) => kind !== undefined && indexed === undefined)) return;
     for await (const entry of sources.leader.inputFiles()) {
       const { input, path: absolute } = entry;
       const content = contentOf(entry);
       // Resolving against "/" first keeps ".." from escaping the directory.
       const below = join("/", relative(baseOf(inputs[input]!), absolute)).slice(1);
-      const path = join(roots[input]!, below);
       if (below === "") {
         const reason = "it was recorded as a directory, but is now a file";
         throw new WeirError("JobFailed", `Cannot stage "${textOf(absolute)}": ${reason}`);
       }
-      globs[input]?.add(below);
-      await createDirectory(content === undefined ? path : dirname(path), directories);
-      if (content === undefined) continue;
-      selected[input]!.push(textOf(below));
-      yield { path, content };
+      yield* place(input, below, content);
     }
+  }
+
+  /** Adds an entry to a directory or glob input. Without `content`, it is a directory. */
+  async function* place(input: number, below: string, content: Content | undefined) {
+    const path = join(roots[input]!, below);
+    globs[input]?.add(below);
+    await createDirectory(content === undefined ? path : dirname(path), directories);
+    if (content === undefined) return;
+    selected[input]!.push(textOf(below));
+    yield { path, content };
   }
 
   await inLanes(created(wanted()), ({ file, content }) => fill(file, content));

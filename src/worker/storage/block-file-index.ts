@@ -21,6 +21,8 @@ import type { Pack } from "../packs/pack.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import { BlockFile, type Tier } from "./block-file.ts";
 import { IdRows } from "./id-rows.ts";
+import { addCount } from "../../lib/collections/counts.ts";
+import { tagOfBlockFile } from "../../security/object-ids.ts";
 
 /** Rows visited per event loop iteration in a full scan. */
 const perTurn = 1000;
@@ -49,6 +51,8 @@ export interface BlockFileIndexOptions {
 }
 
 export class BlockFileIndex {
+  /** The bytes of each data set by its tag, without second copies (security/object-ids.ts). */
+  readonly bytesByTag = new Map<number, number>();
   readonly #options: BlockFileIndexOptions;
   readonly #ids = new IdRows();
   /** A row's object, or the pack of an idle record. Undefined for a free row. */
@@ -95,6 +99,10 @@ export class BlockFileIndex {
   /** Call before a block file's size changes by `bytes`. */
   charged({ row }: BlockFile, bytes: number): void {
     if (row !== undefined) this.#count(row, bytes);
+  }
+
+  has(id: BlockFileId): boolean {
+    return this.#ids.find(id) !== undefined;
   }
 
   get(id: BlockFileId): BlockFile | undefined {
@@ -273,6 +281,8 @@ export class BlockFileIndex {
     const [held, flags] = [this.#heldBytes[this.#places.get(row)]!, this.#flags.get(row)];
     if ((flags & flag.dirty) !== 0) held.dirtyBytes += bytes;
     else if ((flags & (flag.pinned | flag.secondCopy)) === flag.pinned) held.pinnedBytes += bytes;
+    const tag = (flags & flag.secondCopy) === 0 ? tagOfBlockFile(this.#ids.inodeAt(row)) : 0;
+    if (tag !== 0) addCount(this.bytesByTag, tag, bytes);
   }
 
   #flagsWith(row: number, bit: number, isSet: boolean): number {

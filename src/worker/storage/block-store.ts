@@ -51,7 +51,7 @@ import { Capacity } from "../tiers/capacity.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { ReadableFile } from "../../lib/os/guarded-file.ts";
 import { limitMemory } from "../tiers/tiers.ts";
-import type { WriteId } from "../../lib/ids.ts";
+import { isDataSetId, type WriteId } from "../../lib/ids.ts";
 
 export interface BlockStoreOptions {
   readonly tiers: readonly Tier[];
@@ -177,6 +177,7 @@ export class BlockStore {
     };
     const listed = (directory: TierDirectory, writeId: WriteId) => {
       const { highestWriteIds } = blockStore;
+      if (isDataSetId(writeId)) return;
       if (writeId > (highestWriteIds.get(directory) ?? 0)) highestWriteIds.set(directory, writeId);
     };
     const scan = await BlockFileScan.begin({ ...options, listed, found, takeBack });

@@ -55,6 +55,10 @@ export class IdRows {
     return undefined;
   }
 
+  inodeAt(row: number): InodeId {
+    return this.#inodes.get(row) as InodeId;
+  }
+
   idAt(row: number): BlockFileId {
     // `Math.floor` lets V8 store these as small integers instead of heap-allocated doubles.
     const inode = Math.floor(this.#inodes.get(row)) as InodeId;

@@ -39,12 +39,15 @@ import { joinPath } from "../../ufs/paths.ts";
 import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { checkVersions, findVersions } from "../jobs/bucket-versions.ts";
+import { buildIndex, checkPart } from "../data-sets/build.ts";
+import type { Shares } from "../data-sets/shares.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly client: BlockClient;
+  readonly shares: Pick<Shares, "run">;
   readonly readFile: FileSources["readFile"];
   readonly holeBytesOf: FileSources["holeBytesOf"];
-  readonly mounts: Pick<UfsMounts, "get" | "use" | "useOnce" | "wrongClockOf">;
+  readonly mounts: Pick<UfsMounts, "get" | "use" | "useOnce" | "wrongClockOf" | "hiddenKey">;
   /** Whether jobs may run here, and how many at once. */
   readonly jobs: boolean;
   readonly jobSlots: number;
@@ -139,6 +142,14 @@ export class TaskExecutor {
         const directories = await mounts.use(task.mount).listTree?.(task.path, { ...task, signal });
         return { kind: "listedTree", taskId, directories };
       }
+      case "buildIndex":
+        return buildIndex(task, this.#options.mounts, signal);
+      case "checkPart":
+        return checkPart(task, this.#options.mounts, signal);
+      case "select":
+        return this.#options.generations.select(task, signal);
+      case "share":
+        return this.#options.shares.run(task, signal);
       case "writebackOp": {
         const ufs = this.#options.mounts.use(task.mount, "writeback");
         return this.#writeBack(task, ufs, attempt).catch(async (thrown: unknown) => {

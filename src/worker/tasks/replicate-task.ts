@@ -11,7 +11,7 @@ import { hasCode, WeirError } from "../../lib/errors.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import { syncedToDiskBytes } from "../../rpc/protocol/durability.ts";
 import type { Task } from "../../rpc/protocol/tasks.ts";
-import { joinStripes } from "../passthrough/join.ts";
+import { type Join, joinStripes } from "../passthrough/join.ts";
 import { readReplicas } from "../read/layout-source.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
 import type { BlockStore } from "../storage/block-store.ts";
@@ -140,14 +140,22 @@ async function cache(
     },
     { concurrency: stripesAtOnce },
   );
-  const join = async () => {
-    await joinStripes(blockStore, { id: blockFile, size, reason: "load", signal });
+  if (isSmall || isJoin) await joinLoaded(blockStore, { id: blockFile, size, signal });
+}
+
+/** Prepares a loaded object for passthrough. If that fails, it is still cached. Never rejects. */
+export async function joinLoaded(
+  blockStore: BlockStore,
+  join: Pick<Join, "id" | "size" | "signal">,
+): Promise<void> {
+  const { id, size, signal } = join;
+  const work = async () => {
+    await joinStripes(blockStore, { ...join, reason: "load" });
     // A smaller file can be verified when it is opened.
-    const whole = isSmall ? undefined : blockStore.peek(blockFile);
+    const whole = size <= maxJoinedBytes ? undefined : blockStore.peek(id);
     if (whole !== undefined) await blockStore.verified.verify(whole, size, signal);
   };
-  // If the stripes cannot be joined, the file is still cached. It only lacks passthrough.
-  if (isSmall || isJoin) await join().catch(() => undefined);
+  await work().catch(() => undefined);
 }
 
 /** Reads a range of the block file from the source workers. */

@@ -209,7 +209,7 @@ export class UfsMounts {
       uri,
       readOnly,
       clock,
-      open: () => open(target, () => this.#requireHiddenKey(), storeClock, throttle.onRequest),
+      open: () => open(target, () => this.hiddenKey(), storeClock, throttle.onRequest),
       onWritten: (bytes: number) => void (this.writtenBytes += bytes),
       limits: { ...defaultLimits, inFlight, ...limits },
     });
@@ -224,7 +224,7 @@ export class UfsMounts {
     return mounts;
   }
 
-  async #requireHiddenKey(): Promise<string> {
+  async hiddenKey(): Promise<string> {
     if (this.#hiddenKey === undefined) await this.#targets();
     if (this.#hiddenKey !== undefined) return this.#hiddenKey;
     throw new WeirError("Unavailable", "Cannot use hidden objects: the cluster is still starting");

@@ -10,10 +10,10 @@ import { assert } from "../../lib/assert.ts";
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { Medium } from "../../rpc/protocol/namespace.ts";
 import type { BlockFile, NewBlockFile, Tier } from "../storage/block-file.ts";
 import type { BlockFileIndex } from "../storage/block-file-index.ts";
 import { chooseVictims, isEvictable, isMovable, type Watermarks } from "../eviction/eviction.ts";
+import { PinTable } from "../eviction/pin-table.ts";
 
 /**
  * Background eviction starts at the fraction `high` of a tier's quota. Data moves to slower tiers
@@ -44,7 +44,7 @@ export interface CapacityOptions {
 
 export class Capacity {
   /** The files pinned in the cache, each with the storage medium that it is pinned to, if any. */
-  readonly pinned = new Map<InodeId, Medium | undefined>();
+  readonly pinned = new PinTable();
   readonly #options: CapacityOptions;
   /** Per tier, the size of the last failed allocation and when eviction may be tried again. */
   readonly #backoff = {

@@ -26,7 +26,7 @@ import { waitAtMost } from "../../lib/clock.ts";
 import { noteRateLimit, noteUfsWait, waitForUfs } from "../../lib/waits.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
-import type { WorkerId, MountId } from "../../lib/ids.ts";
+import { isDataSetId, type MountId, rootMountId, type WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { MissReason } from "../eviction/cache-uses.ts";
 import { markSecondCopy, noteHandover } from "../eviction/second-copies.ts";
@@ -583,7 +583,11 @@ export class BlockLoader {
     }
     from.onUfs?.();
     const rest = { offset: source.blockOffset + range.offset + got, length: range.length - got };
-    yield* this.#ufs.read(inode, source, rest, signal);
+    const isLast =
+      isDataSetId(inode) && block.blockLength < this.#options.blockStore.blockSizeBytes;
+    const size =
+      isLast && source.mountId !== rootMountId ? source.blockOffset + block.blockLength : undefined;
+    yield* this.#ufs.read(inode, source, { ...rest, size }, signal);
   }
 
   async #store(fetch: Fetch, block: Block): Promise<void> {

@@ -60,7 +60,7 @@ export class UfsReads {
   async *read(
     inode: InodeId,
     source: Source,
-    range: Pick<ReadOptions, "offset" | "length">,
+    range: Pick<ReadOptions, "offset" | "length" | "size">,
     signal: AbortSignal,
   ): AsyncIterable<Uint8Array> {
     if (range.length === 0) return;

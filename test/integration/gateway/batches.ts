@@ -262,7 +262,7 @@ export function describeBatches(parts: Parts): void {
     const { inode } = await parts.admin.stat(`${at}/open`);
     const denied = "PermissionDenied";
     assert.deepEqual(
-      outcomes.map((each) => (each.kind === "found" ? each.inode : each.code)),
+      outcomes.map((each) => (each.kind === "failed" ? each.code : "inode" in each && each.inode)),
       [denied, denied, denied, inode],
     );
     assert.deepEqual([layouts.length, token!.grants.map((each) => each.inode)], [1, [inode]]);

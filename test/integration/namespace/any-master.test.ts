@@ -37,7 +37,7 @@ describe("Any master", () => {
     }
     const options = { syncIntervalMs: String(syncIntervalMs) };
     await admin.mounts.add("/synced", `file://${directory}/synced`, { options });
-    await admin.mounts.add("/set", `file://${directory}/set`, { readOnly: true, immutable: true });
+    await admin.mounts.add("/set", `file://${directory}/set`, { immutable: true, shared: true });
   });
 
   after(async () => {
@@ -93,6 +93,23 @@ describe("Any master", () => {
     assert.equal((await user.masters.call(masterApi.lookup, request, within)).layout, undefined);
   });
 
+  it("serves a batch of known files, and redirects one with an unknown file", async () => {
+    mkdirSync(join(directory, "batch/d"), { recursive: true });
+    for (const file of ["a", "d/b"]) writeFileSync(join(directory, "batch", file), file);
+    const options = { syncIntervalMs: "3600000" };
+    await admin.mounts.add("/batch", `file://${directory}/batch`, { readOnly: true, options });
+    await admin.stat("/batch/a");
+    const resolve = async (path: string) => {
+      const request = { paths: [{ path, willRead: { offset: 0, length: 1 } }], keep: undefined };
+      return (await follower()).call(masterApi.resolveFiles, request, within);
+    };
+    assert.equal(
+      (await eventually("a batch at a follower", () => resolve("/batch/a"))).layouts.length,
+      1,
+    );
+    await assert.rejects(resolve("/batch/d/b"), { code: "NotLeader" });
+  });
+
   it("redirects a read that is due for a sync, and serves it once the leader has checked", async () => {
     await admin.stat("/synced/a");
     const read = async () => (await follower()).call(masterApi.resolve, open("/synced/a"), within);
@@ -111,7 +128,7 @@ describe("Any master", () => {
     assert.equal(layout?.ufs?.path.endsWith("a"), true);
   });
 
-  it("opens an uncached file with one request, by path or in a data set", async () => {
+  it("opens an uncached file with one request, and one in a data set with none", async () => {
     const persisted = { mode: 0o644, writeType: "CACHE_THROUGH" } as const;
     await admin.writeFile("/once", Buffer.from("once"), persisted);
     // A read would add checks for appends, so look at the layout that the open has left instead.
@@ -124,15 +141,12 @@ describe("Any master", () => {
 
     await admin.stat("/set/b");
     const { inode: set } = await user.inodes.walk(["set"]);
-    await eventually("the lease", async () => {
-      await user.inodes.leases!.onMiss(set);
-      return user.inodes.leases!.isInDataSet(set);
-    });
+    await user.inodes.lookup(set, "b");
     const reads = await readsOf(async () => {
       const { inode } = await user.inodes.lookup(set, "b");
       await (await user.inodes.open(inode, { read: true, write: false })).close();
     });
-    assert(reads.length <= 1, reads.join());
+    assert.deepEqual(reads, []);
   });
 
   it("is asked once for a status that several readers miss at once", async () => {

@@ -72,9 +72,14 @@ export class CountedCluster {
   }
 
   /** Starts a FUSE mount at the directory `at` that has the token of an ordinary user. */
-  async mountWithToken(at: string, uid: number): Promise<void> {
+  async mountWithToken(
+    at: string,
+    uid: number,
+    environment = {},
+    flags: string[] = [],
+  ): Promise<void> {
     const { token } = (await configOfUser(this.cluster, { uid })).security;
-    const mount = this.#addMount(this.cluster, at, [], { WEIR_TOKEN: token! });
+    const mount = this.#addMount(this.cluster, at, flags, { ...environment, WEIR_TOKEN: token! });
     mount.start();
     await mount.ready();
   }

@@ -249,13 +249,13 @@ describe("A lookup in a bucket [needs: s3]", function () {
     });
   }
 
-  it("does not let a file hide a directory from the listing of a data set", async () => {
+  it("does not let a file hide a directory in a data set", async () => {
     await mountTwins({ immutable: true });
     const { status, parent } = await resolve("last/a");
-    assert.equal(status.kind, "file");
+    assert.equal(status.kind, "directory");
     const { entries } = await list(parent!, undefined, { limit: 10 });
     const kinds = entries.map((entry) => `${entry.name} ${entry.status.kind}`);
-    assert.deepEqual(kinds, ["%S3%a% file", "a directory"]);
+    assert.deepEqual(kinds, ["a directory"]);
   });
 
   it("finds a directory behind an object of its name and many siblings", async () => {

@@ -189,6 +189,10 @@ export function obey(task: Task): TaskResult {
     case "sweep":
       return { kind: "swept", taskId, candidates: [], after: undefined };
     case "listTree":
+    case "buildIndex":
+    case "checkPart":
+    case "select":
+    case "share":
     case "pollQueues":
     case "freeSpace":
     case "hashFiles":

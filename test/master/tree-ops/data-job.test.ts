@@ -108,6 +108,7 @@ describe("data jobs", () => {
           load: (directory) => load(directory),
           copier,
           roomOn: () => roomBytes,
+          run: () => assert.fail("no job is in a data set"),
           bulkLoader: {
             refresh: (inodes, options) => bulkLoader.refresh(inodes, options),
             spread: async () => {

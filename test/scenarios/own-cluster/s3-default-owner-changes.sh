@@ -24,9 +24,9 @@ expect "refused one refused" "$({ as 2001 cat mnt/d/raw/deep/a; as 2002 cat mnt/
 settle; [ "$before" = "$(objects)" ] || { echo "the bucket has changed"; exit 1; }
 weir fs update-mount /d -o fileMode=4755 2>&1 | grep 'expected an octal mode' || exit 1
 
-# A new mount agrees. As a data set, it is cached under one lease, which the next change recalls.
+# A new mount agrees. It is cached under leases, which the next change recalls.
 weir fs unmount /d >/dev/null || exit 2
-mount_as /set --immutable "${next[@]}"
+mount_as /set --read-only "${next[@]}"
 expect "$wanted" "$(rights /set)" || exit 1
 for i in 1 2 3; do ls -lR mnt/set >/dev/null; expect one "$(as 2002 cat mnt/set/raw/deep/a)" || exit 1; done
 weir fs update-mount /set --unset uid --unset gid || exit 1

@@ -1,5 +1,5 @@
 /** Makes the simulated clients look up single names under wide leases, in trees from the UFS. */
-import { acquireUnlisted } from "../../../src/client/directory-leases/data-sets.ts";
+import { acquireUnlisted } from "../../../src/client/directory-leases/unlisted.ts";
 import { lookUpLeased } from "../../../src/client/directory-leases/lookup-loader.ts";
 import type { Random } from "../../../src/lib/clock.ts";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";

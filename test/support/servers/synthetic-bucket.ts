@@ -25,6 +25,8 @@ export interface DataSet {
   readonly content?: Buffer;
   /** Is part of every ETag, so changing it replaces all objects. */
   readonly generation?: number;
+  /** So many of the first objects have another ETag. */
+  readonly replaced?: number;
 }
 
 export interface BucketCounts {
@@ -243,8 +245,8 @@ function noCounts(): BucketCounts {
 }
 
 /** The ETag of a multipart upload, which no client takes for an MD5 of the content. */
-function etagOf({ generation = 0 }: DataSet, file: number): string {
-  return `"${padded(generation, 10)}${padded(file, 20)}ab-2"`;
+function etagOf({ generation = 0, replaced = 0 }: DataSet, file: number): string {
+  return `"${padded(generation, 10)}${padded(file, 20)}${file < replaced ? "cd" : "ab"}-2"`;
 }
 
 function padded(number: number, width: number): string {

@@ -23,6 +23,7 @@ const declared = [
 const matched = ["/raw/b.csv/1", "/raw/b.csv/2", "/raw/a.csv"];
 const selected = [[...matched, "/raw/\xff"], matched];
 
+const noDataSet = () => assert.fail("no input is in a data set");
 /** Every file contains one "x". */
 const sources = {
   signal,
@@ -30,6 +31,7 @@ const sources = {
     yield Buffer.from("x");
   },
   mounts: { get: () => assert.fail("no input is an old version") },
+  generations: { with: noDataSet, read: noDataSet },
   leader: {
     async *inputFiles() {
       const layout = { status: { size: 1 } } as FileLayout;

@@ -4,7 +4,7 @@ import type { Mount } from "../../../api/schemas/mounts.ts";
 import { mountOf } from "../../../api/storage.ts";
 import type { MountChanges } from "../../../client/admin/mount-options.ts";
 import { expectedTime, parseTimeMs } from "../../../lib/as-of.ts";
-import { WeirError } from "../../../lib/errors.ts";
+import { partsOf, toWeirError, WeirError } from "../../../lib/errors.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
 import { withPaths } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
@@ -18,13 +18,17 @@ import { redactUri } from "../../../lib/redact-uri.ts";
 import { ageText } from "../../../lib/units.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { persistingTask } from "../../progress/tasks.ts";
+import { fromApiPath } from "../../../api/paths.ts";
+import type { WeirClient } from "../../../client/client.ts";
+import { awaitIndex, type SourceFlags, sourceOf, withSourceOptions } from "./data-set.ts";
 
 interface UfsFlags {
   readonly option?: Record<string, string>;
   readonly optionFile?: string;
 }
 
-interface MountFlags extends CommonOptions, UfsFlags {
+interface MountFlags extends CommonOptions, UfsFlags, SourceFlags {
+  readonly background?: true;
   readonly readOnly?: true;
   readonly immutable?: true;
   readonly asOf?: Date;
@@ -37,6 +41,7 @@ interface MountFlags extends CommonOptions, UfsFlags {
 }
 
 interface UpdateFlags extends CommonOptions, UfsFlags, LayerChangeFlags {
+  readonly background?: true;
   readonly readOnly?: true;
   readonly readWrite?: true;
   readonly immutable?: true;
@@ -48,16 +53,18 @@ interface UpdateFlags extends CommonOptions, UfsFlags, LayerChangeFlags {
 }
 
 const immutableHelp =
-  'Declare a data set: read-only, cached without revalidation, and changed only by "weir fs sync"';
+  'Declare a data set: read-only, private, indexed once, and changed only by "weir fs sync"';
+const backgroundHelp = "Do not wait for a data set's index; weir data-set ls shows the progress";
 
 export function registerMounts(command: AddCommand, context: CliContext): void {
-  withUfsOptions(
+  const mountCommand = withUfsOptions(
     command(
       "mount <path> [uri]",
       "Mount a UFS (file:///directory, s3://bucket/prefix, https://host/path), or a union of several with --layer",
       [
         "mount /data file:///srv/data --read-only",
         "mount /images s3://training/images --immutable",
+        "mount /train s3://training/images --from-list s3://training/train.txt",
         "mount /images-march s3://training/images --as-of 2026-03-01T14:30:00Z",
         "mount /photos s3://photos --option endpoint=http://127.0.0.1:7480 --option-file photos.options",
         "mount /photos s3://photos --option accessKey=@env:ACCESS_KEY --option secretKey=@env:SECRET_KEY",
@@ -68,7 +75,8 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         "mount /data --layer hot=file:///fast --layer cold=s3://bucket --write hot --option-file cold.options",
       ],
     ),
-  )
+  );
+  withSourceOptions(mountCommand)
     .option(
       "--layer <name=uri>",
       "Add a layer to a union mount (repeatable, highest priority first); configure it with --option NAME.KEY=VALUE",
@@ -78,16 +86,16 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
     .option("--read-only-layer <name>", "Never modify this layer (repeatable)", collectNames)
     .option("--read-only", "Reject all changes under the mount")
     .option("--immutable", immutableHelp)
+    .option("--background", backgroundHelp)
     .option(
       "--as-of <time>",
       'Show a versioned S3 bucket as it was, as a private data set: a date, an ISO 8601 time (local without a zone), "2h ago" or now',
       parseTime,
     )
     .addOption(
-      new Option(
-        "--shared",
-        "With --as-of, allow access to all users, subject to the file permissions of that time",
-      ).conflicts("private"),
+      new Option("--shared", "For a data set, let all users read all of its files").conflicts(
+        "private",
+      ),
     )
     .option(
       "--private",
@@ -105,7 +113,14 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         const readOnly = immutable || options.readOnly === true;
         const { asOf } = options;
         const shared = options.private ? false : options.shared;
-        const rights = { readOnly, immutable, asOf, shared, overlap: options.overlap === true };
+        const rights = {
+          readOnly,
+          immutable,
+          asOf,
+          source: sourceOf(options),
+          shared,
+          overlap: options.overlap === true,
+        };
         const given = ufsOptions(context, options.option ?? {}, options.optionFile);
         if ((uri === undefined) === (options.layer === undefined)) {
           throw new WeirError(
@@ -128,8 +143,11 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         const mount = mountOf(await client.mounts.get(parsePath(path)));
         const owners = await defaultOwnerLines(mount);
         const time = asOf === undefined ? "" : ` as of ${asOf.toISOString()}`;
+        const notes = mount.immutable
+          ? await dataSetLines(context, options, client, mount)
+          : owners;
         printResult(output, mount, () =>
-          [`Mounted ${source}${time} at ${path}`, ...owners].join("\n"),
+          [`Mounted ${source}${time} at ${path}`, ...notes].join("\n"),
         );
       });
     });
@@ -148,6 +166,7 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
     .option("--read-only", "Reject all changes under the mount")
     .addOption(new Option("--read-write", "Allow changes under the mount").conflicts("readOnly"))
     .addOption(new Option("--immutable", immutableHelp).conflicts(["mutable", "readWrite"]))
+    .option("--background", backgroundHelp)
     .option("--mutable", "Undo --immutable; the mount stays read-only without --read-write")
     .addOption(
       new Option("--shared", "Allow access to all users, subject to file permissions").conflicts(
@@ -203,8 +222,11 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         await withProgress(context, options, { label: "Updating", unit: "entries" }, (progress) =>
           client.mounts.update(at, changes, (done) => progress.update({ done })),
         );
-        const updated = output.json && mountOf(await client.mounts.get(at));
-        printResult(output, updated, () => `Updated the mount at ${path}`);
+        const mayBuild = immutable === true || (shared === true && mount?.immutable === true);
+        const updated = (output.json || mayBuild) && mountOf(await client.mounts.get(at));
+        const notes =
+          updated && mayBuild ? await dataSetLines(context, options, client, updated) : [];
+        printResult(output, updated, () => [`Updated the mount at ${path}`, ...notes].join("\n"));
       }),
     );
   command("unmount <path>", "Remove a mount; its files stay in the UFS", [
@@ -232,6 +254,25 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
       }),
   );
   registerSavings(command, context);
+}
+
+/** Waits for a data set's index, and says what it has and who may read it. */
+async function dataSetLines(
+  context: CliContext,
+  options: CommonOptions & { readonly background?: true },
+  client: WeirClient,
+  { path, shared }: Mount,
+): Promise<string[]> {
+  const stays = (thrown: unknown) => {
+    const { code, message } = toWeirError(thrown, "Cannot index it");
+    const hint = `it is mounted all the same; see weir data-set ls ${path}, and retry with weir fs sync`;
+    throw new WeirError(code, `${partsOf(message).reason}; ${hint}`, { cause: thrown });
+  };
+  const hint = `Only you can read this data set. To share all of it: weir fs update-mount ${path} --shared`;
+  const index = options.background
+    ? []
+    : [await awaitIndex(context, options, client, fromApiPath(path)).catch(stays)];
+  return shared ? index : [...index, hint];
 }
 
 /**
@@ -270,8 +311,14 @@ function mountsText(mounts: readonly Mount[], problems: readonly Problem[]): str
   );
 }
 
-function accessText({ asOf, immutable, readOnly, shared }: Mount): string {
-  const live = immutable ? "immutable" : readOnly ? "read-only" : "read-write";
+function accessText({ asOf, immutable, readOnly, shared, generationOf: of }: Mount): string {
+  const live = of
+    ? `generation ${of.number} of ${of.path}`
+    : immutable
+      ? "immutable"
+      : readOnly
+        ? "read-only"
+        : "read-write";
   const changes = asOf === undefined ? live : `as of ${asOf}`;
   return shared ? changes : `${changes}, private`;
 }

@@ -6,15 +6,33 @@ import { printResult, countOf, countText, joinParts } from "../../format/output.
 import { parsePath, showPath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { walkingTask } from "../../progress/tasks.ts";
+import { Option } from "commander";
+import { type SourceFlags, sourceOf, withSourceOptions } from "./data-set.ts";
+
+type SyncFlags = CommonOptions & SourceFlags & { recursive?: true; fromListing?: true };
 
 export function registerSync(command: AddCommand, context: CliContext): void {
-  command(
+  const sync = command(
     "sync <path>",
     "Refresh metadata from the UFS to pick up added, changed and removed files",
-    ["sync /data/report.csv", "sync --recursive /data", "sync --recursive --json /data"],
-  )
-    .option("-r, --recursive", "Sync subdirectories recursively")
-    .action((path: string, options: CommonOptions & { recursive?: true }) =>
+    [
+      "sync /data/report.csv",
+      "sync --recursive /data",
+      "sync --recursive --json /data",
+      "sync /images --from-inventory s3://reports/training/daily/2026-03-01T01-00Z/manifest.json",
+    ],
+  ).option(
+    "-r, --recursive",
+    "Sync subdirectories recursively; a data set is always synced as a whole",
+  );
+  withSourceOptions(sync)
+    .addOption(
+      new Option(
+        "--from-listing",
+        "Index all of a data set's UFS again, instead of a list or an inventory",
+      ).conflicts(["fromList", "fromInventory"]),
+    )
+    .action((path: string, options: SyncFlags) =>
       walk(context, path, options, { verb: "sync", known: "stale" }),
     );
 }
@@ -31,7 +49,7 @@ export function loadMetadata(
 async function walk(
   context: CliContext,
   path: string,
-  options: CommonOptions & { recursive?: true },
+  options: SyncFlags,
   { verb, known }: { readonly verb: string; readonly known: "enough" | "stale" },
 ): Promise<void> {
   const signal = context.interruption();
@@ -45,7 +63,8 @@ async function walk(
         : { label: "Syncing", unit: "entries" };
     const done = await withProgress(context, options, task, (progress) => {
       const onProgress = ({ names }: TreeSyncProgress) => progress.update({ done: names });
-      return client.sync(at, { recursive, known, signal, onProgress });
+      const source = options.fromListing ? "listing" : sourceOf(options);
+      return client.sync(at, { recursive, known, source, signal, onProgress });
     });
     const failures = done.failures.map((each) => ({ ...each, path: showPath(each.path) }));
     printResult(output, { path, ...done, failures }, () =>
@@ -70,6 +89,9 @@ function summaryOf(progress: TreeSyncProgress): string {
     `${countText(changed)} changed`,
     `${countText(removed)} removed`,
     kept > 0 && `${countText(kept)} retained although not in the UFS`,
+    progress.skipped !== undefined && `${countText(progress.skipped)} left out of the data set`,
+    progress.uncompared !== undefined &&
+      `${countText(progress.uncompared)} not compared with the damaged index`,
     failed > 0 && `${countText(failed)} failed`,
   ]);
 }

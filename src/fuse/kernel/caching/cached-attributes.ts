@@ -10,7 +10,7 @@
 import type { PathPlace } from "../../../client/path-names.ts";
 import type { Clock } from "../../../lib/clock.ts";
 import { lru } from "../../../lib/collections/lru.ts";
-import type { InodeId } from "../../../lib/ids.ts";
+import { type InodeId, isDataSetId } from "../../../lib/ids.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../../operations.ts";
 import type { SavedState } from "../../saved-state.ts";
@@ -62,6 +62,8 @@ export class CachedAttributes {
 
   /** Returns how long the kernel may cache these attributes, in milliseconds. */
   grant(status: FileStatus): number {
+    // Such a file has only one version, and a walk of millions would displace the others.
+    if (isDataSetId(status.inode)) return this.#wantedMs;
     // Never cache setuid or setgid files: a write clears those bits without the kernel noticing.
     const isPlain = (status.mode & setIdBits) === 0;
     const ms = isPlain ? this.#files.keepUnchanged(status, this.#wantedMs) : 0;

@@ -4,7 +4,7 @@
  */
 import { needsNameLease } from "../../../client/directory-leases/path-leases.ts";
 import type { Clock } from "../../../lib/clock.ts";
-import type { InodeId } from "../../../lib/ids.ts";
+import { type InodeId, isDataSetId } from "../../../lib/ids.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import type { SavedState } from "../../saved-state.ts";
 
@@ -50,12 +50,13 @@ export class CachedNames {
     // The name of a directory or link is cached only under a lease, whose recall then waits for the
     // name to expire. LOOKUP grants that. If READDIRPLUS did too, one `ls` would make other clients
     // wait before they could change any of the subdirectories.
+    const { inode, movedIndex = 0 } = status;
+    if (isDataSetId(inode)) return this.#nameMs;
     if (needsNameLease(status)) return 0;
-    const { inode, dataSet, movedIndex = 0 } = status;
     this.#rotate();
     const { indexes } = this.#young;
     if (movedIndex < (indexes.get(inode) ?? Infinity)) indexes.set(inode, movedIndex);
-    return this.#hasUnknownThreads && dataSet === undefined ? 0 : this.#nameMs;
+    return this.#hasUnknownThreads ? 0 : this.#nameMs;
   }
 
   /** Returns a test of whether a request that has just arrived may use a name from before a move. */

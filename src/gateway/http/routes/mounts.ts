@@ -4,11 +4,13 @@ import { httpStatusOf, WeirError } from "../../../lib/errors.ts";
 import { mountOf, savingsOf } from "../../../api/storage.ts";
 import type { Gateway } from "../../context.ts";
 import type { Api } from "../api.ts";
-import { fromApiPath } from "../../../api/paths.ts";
+import { fromApiPath, toApiPath } from "../../../api/paths.ts";
 import { sendProblem } from "../problem.ts";
 import { pathQuery } from "../../../api/schemas/common.ts";
 import * as schemas from "../../../api/schemas/mounts.ts";
 import { describeIn } from "./describe.ts";
+import { generationsOf } from "../../../api/data-sets.ts";
+import { dataSet, fileList, fileListQuery } from "../../../api/schemas/data-sets.ts";
 
 const describe = describeIn("mounts");
 
@@ -48,6 +50,35 @@ export function mountRoutes(api: Api, { quorum }: Gateway): void {
       response: { 200: schemas.cacheSavings },
     }),
     async ({ client }) => savingsOf(await client.mounts.traffic()),
+  );
+
+  api.get(
+    "/data-sets",
+    describe("getDataSet", "List the generations of a data set, and its running build", {
+      querystring: pathQuery,
+      response: { 200: dataSet },
+    }),
+    async ({ client, query }) =>
+      generationsOf(await client.dataSets.generations(fromApiPath(query.path))),
+  );
+
+  api.get(
+    "/data-sets/files",
+    describe("listDataSetFiles", "List the files below a directory of a data set, by their rank", {
+      querystring: fileListQuery,
+      response: { 200: fileList },
+    }),
+    async ({ client, query: { path, generation, from, limit, hosts } }) => {
+      const list = await client.dataSets.fileList(fromApiPath(path), generation);
+      const page = await list.slice(from, from + limit, { withHosts: hosts });
+      const files = page.map((file) => ({ ...file, path: toApiPath(file.path) }));
+      return {
+        generation: list.generation,
+        directory: toApiPath(list.directory),
+        length: list.length,
+        files,
+      };
+    },
   );
 
   api.post(

@@ -33,10 +33,10 @@ export async function inputChangesOf(
   // Sync the outputs too, so that `outputChanges` notices those that were changed in the UFS.
   for (const { path } of record.committed ? record.outputs : []) await view.resolve(path);
   const { files, producers, unrun } = await listInputs(view, id, record);
+  const changes = await indexedChangesOf(view, record);
   if (record.history?.copies === "checkout")
-    return checkoutChangesOf(view, record, { files, producers });
-  const changes: Change[] = [];
-  let count = 0;
+    return checkoutChangesOf(view, record, { files, producers }, changes);
+  let count = changes.length;
   const report = ({ input, path }: Place, change: Change["change"]) => {
     if (count++ < maxShownChanges)
       changes.push({ input: record.inputs[input]!.path, path, change });
@@ -88,16 +88,30 @@ export async function inputChangesOf(
   return { changes, count, producers: [...producers.keys()].sort((a, b) => a - b), ufsError };
 }
 
+/** Compares the inputs in data sets with the current generations. A sync of other files is no change. */
+async function indexedChangesOf(view: NamespaceView, { inputs }: Lineage): Promise<Change[]> {
+  const changes: Change[] = [];
+  for (const input of inputs) {
+    if (input.indexed === undefined) continue;
+    const { path } = input;
+    const digest = await view.digestOf(input, input.indexed);
+    if (digest !== input.indexed.digest)
+      changes.push({ input: path, path, change: digest === undefined ? "removed" : "modified" });
+  }
+  return changes;
+}
+
 /** Compares the digests of a checked-out run's inputs, because it has no manifest of them. */
 async function checkoutChangesOf(
   view: NamespaceView,
   record: Lineage,
   { files, producers }: Pick<InputListing, "files" | "producers">,
+  indexedChanges: readonly Change[],
 ): Promise<InputChanges> {
   const { reader, caller } = view;
   const missing = new Set<number>();
-  for (const [input, { kind, path }] of record.inputs.entries()) {
-    const found = kind === undefined ? await view.resolve(path) : undefined;
+  for (const [input, { kind, path, indexed }] of record.inputs.entries()) {
+    const found = (kind ?? indexed) === undefined ? await view.resolve(path) : undefined;
     if (found?.found === false) missing.add(input);
     if (found?.found !== true) continue;
     const { id: inode, version } = found.inode;
@@ -120,6 +134,7 @@ async function checkoutChangesOf(
       ? []
       : [{ input: path, path, change: missing.has(input) ? "removed" : "modified" }],
   );
+  changes.push(...indexedChanges);
   return {
     changes: changes.slice(0, maxShownChanges),
     count: changes.length,

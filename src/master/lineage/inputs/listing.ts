@@ -20,7 +20,14 @@ import { type LineageInput, uidOf } from "../../../rpc/protocol/namespace.ts";
 import { namePages } from "../../reads/listings.ts";
 import { inodeKey } from "../../state/core/keys.ts";
 import type { Inode, Lineage } from "../../state/core/model.ts";
-import { inodeOf, isReachable, isUncomputed, lineageOf, may } from "../../state/core/queries.ts";
+import {
+  inodeOf,
+  isDataSetRoot,
+  isReachable,
+  isUncomputed,
+  lineageOf,
+  may,
+} from "../../state/core/queries.ts";
 import { producersOf } from "../../state/lineage/inputs.ts";
 import type { NamespaceView } from "./namespace-view.ts";
 
@@ -59,7 +66,7 @@ export async function listInputs(
   for (let listings = 0; listings < maxListings; listings++) {
     const walk = new InputWalk(view, record.origin ?? id);
     for (const [index, input] of record.inputs.entries()) {
-      if (input.kind !== undefined) await walk.add(index, input);
+      if (input.kind !== undefined && input.indexed === undefined) await walk.add(index, input);
     }
     if (await walk.isIntact()) return walk.listing;
   }
@@ -69,6 +76,14 @@ export async function listInputs(
 
 export function inputError(code: ErrorCode, path: string, reason: string): WeirError {
   return new WeirError(code, `Cannot use the input ${quoted(path)}: ${reason}`);
+}
+
+function inDataSet(path: string): WeirError {
+  return inputError(
+    "InvalidArgument",
+    path,
+    "it is in a data set; declare it as an input of its own",
+  );
 }
 
 class InputWalk {
@@ -128,6 +143,7 @@ class InputWalk {
   async #resolve(path: string): Promise<Inode | undefined> {
     const found = await this.#view.resolve(path);
     if (found.found) return found.inode;
+    if (found.indexed !== undefined) throw inDataSet(path);
     if (found.code === "PermissionDenied") throw this.#denied(path);
     return undefined;
   }
@@ -142,6 +158,7 @@ class InputWalk {
       this.#addFile({ input: selection.input, path, inode: node.id, version: node.version });
       return;
     }
+    if (isDataSetRoot(this.#view.reader, node)) throw inDataSet(path);
     let isEmpty = true;
     this.#open.add(node.id);
     for await (const { name, child } of this.#entriesOf(node.id, path)) {

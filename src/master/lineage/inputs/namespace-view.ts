@@ -4,32 +4,34 @@
  */
 import { toWeirError } from "../../../lib/errors.ts";
 import type { InodeId } from "../../../lib/ids.ts";
-import type { Actor } from "../../../rpc/protocol/namespace.ts";
+import type { Actor, LineageInput } from "../../../rpc/protocol/namespace.ts";
 import type { LeaseRecalls } from "../../directory-leases/recalls.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import { abortable } from "../../runtime/signals.ts";
-import { type Found, inodeOf } from "../../state/core/queries.ts";
+import { type Found, inodeOf, isDataSetRoot, mountOf } from "../../state/core/queries.ts";
 import { readClaims, recallsFor } from "../../state/directory-leases/claims.ts";
-import { isInDataSet } from "../../state/core/data-sets.ts";
 import { hasPendingAttributes } from "../../state/writeback/pending-attributes.ts";
 import { freshSinceMs } from "../../state/mounts/sync-interval.ts";
 import { pathSteps } from "../../state/namespace/path-walk.ts";
 import type { UfsObserver } from "../../ufs-sync/observer.ts";
+import type { IndexedInput } from "../../../rpc/protocol/data-sets.ts";
+import { splitGlob } from "../../../rpc/protocol/lineage/inputs.ts";
+import { seesPrivate } from "../../state/core/data-sets.ts";
+import { failureOf } from "../../ufs-sync/ufs-lister.ts";
+import type { TaskDispatcher } from "../../workers/task-dispatcher.ts";
 
 export interface NamespaceViewOptions {
   readonly reader: StateReader;
   readonly observer: Pick<UfsObserver, "load" | "loadName" | "loadAttributes" | "revalidate">;
   readonly leases: Pick<LeaseRecalls, "recall">;
+  readonly run: TaskDispatcher["run"];
   readonly syncIntervalMs: number;
   readonly clusterTimeMs: () => number;
   /** Yields to the event loop if the time budget is spent. Rejects if `signal` has aborted. */
   readonly rest: (signal: AbortSignal) => Promise<void>;
   /** Records the missing content hashes of files. Never rejects. */
   readonly hash: (inodes: readonly InodeId[], rest: () => Promise<void>) => Promise<void>;
-  /**
-   * Cluster time before which cached UFS metadata is too old, whatever the sync interval. Does not
-   * apply to data sets.
-   */
+  /** Cluster time before which cached UFS metadata is too old, whatever the sync interval. */
   readonly notBeforeMs: number;
 }
 
@@ -70,6 +72,24 @@ export class NamespaceView {
     }
   }
 
+  /** Returns the digest of what an input selects in the data set now at its path, if there is one. */
+  async digestOf({ path, kind }: LineageInput, read: IndexedInput): Promise<number | undefined> {
+    const { reader, caller } = this;
+    const { base, pattern } =
+      kind === "glob" ? splitGlob(path) : { base: path, pattern: undefined };
+    const found = await this.resolve(base);
+    const { root, rest } = found.found ? { root: found.inode, rest: "" } : (found.indexed ?? {});
+    const mount = root && isDataSetRoot(reader, root) ? mountOf(reader, root.mountId) : undefined;
+    const current = mount?.index?.generations.at(-1);
+    if (current === undefined || (current.hasPrivate && !seesPrivate(mount!, caller)))
+      return undefined;
+    if (current.first === read.first) return read.digest;
+    const task = { kind: "select", first: current.first, path: rest!, pattern } as const;
+    const result = await this.#options.run(task, { urgent: true }, this.#signal);
+    if (result.kind === "selected") return result.digest;
+    throw failureOf(result, "Cannot compare an input with its data set");
+  }
+
   /** Brings a directory, or only its entry `name`, up to date. */
   async sync(directory: InodeId, name?: string, isAncestor?: boolean): Promise<void> {
     const { reader, observer, leases, syncIntervalMs, clusterTimeMs } = this.#options;
@@ -81,7 +101,7 @@ export class NamespaceView {
     }
     const inode = inodeOf(reader, directory);
     if (inode?.kind !== "directory") return;
-    if (!isInDataSet(reader, directory)) await this.#revalidate(directory, name);
+    await this.#revalidate(directory, name);
     const nowMs = clusterTimeMs();
     const sinceMs = freshSinceMs(reader, inode, syncIntervalMs, nowMs);
     await observer.revalidate(directory, { name, maxAgeMs: nowMs - sinceMs }, signal);

@@ -12,7 +12,6 @@ import { lru } from "../../../lib/collections/lru.ts";
 import { toWeirError, WeirError } from "../../../lib/errors.ts";
 import type { InodeId, LineageId, MountId, WorkerId } from "../../../lib/ids.ts";
 import { unpinFingerprint } from "../../../lib/pinned-fingerprints.ts";
-import { withoutAcls } from "../../../rpc/inode-rules/rights.ts";
 import type { BucketVersion, PinnedObject } from "../../../rpc/protocol/lineage/bucket-versions.ts";
 import { inputPageFiles, maxInputFiles } from "../../../rpc/protocol/lineage/inputs.ts";
 import type { UfsObject } from "../../../rpc/protocol/namespace.ts";
@@ -28,7 +27,6 @@ import {
   inputPageOf,
   producersOf,
 } from "../../state/lineage/inputs.ts";
-import { accessRightsOf } from "../../state/retention/origin.ts";
 import type { TaskDispatcher } from "../../workers/task-dispatcher.ts";
 import { unpersistedJobOf } from "../checkpoints/unpersisted-jobs.ts";
 import { groupBy } from "../../../lib/collections/groups.ts";
@@ -195,7 +193,7 @@ export class InputVersions {
     lineage: LineageId,
     { page, mountId, files }: Batch,
   ): Promise<"recorded" | "missed" | "unversioned"> {
-    const { reader, layouts, propose, leaderTerm } = this.#options;
+    const { layouts, propose, leaderTerm } = this.#options;
     const entries: { inode: InodeId; version: number; found: BucketVersion | undefined }[] = [];
     const add = ({ id, version }: Inode, found?: BucketVersion) =>
       entries.push({ inode: id, version, found });
@@ -203,14 +201,8 @@ export class InputVersions {
     for (const file of files) {
       const object = layouts.objectOf(file);
       if (object === undefined) continue;
-      // The files of an as-of mount name their versions already.
-      const { fingerprint, versionId } = unpinFingerprint(object.fingerprint);
       if (this.#isKnown(file, object)) add(file);
-      else if (versionId === undefined) wanted.push({ file, object });
-      else {
-        const rights = withoutAcls(accessRightsOf(reader, file));
-        add(file, { path: object.path, fingerprint, versionId, rights });
-      }
+      else wanted.push({ file, object });
     }
     if (wanted.length > 0) {
       const objects = wanted.map(({ object }) => object);

@@ -15,7 +15,6 @@ import { RecoveryService } from "../../lineage/recovery/recovery.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import type { Replicator } from "../../replication/replicator.ts";
 import { acceptsNewReplicas, workersOf } from "../../state/core/queries.ts";
-import { isInDataSet } from "../../state/core/data-sets.ts";
 import type { UfsObserver } from "../../ufs-sync/observer.ts";
 import type { WorkerRegistry } from "../../workers/registry.ts";
 import type { WritebackQueue } from "../../writeback/queue.ts";
@@ -101,7 +100,6 @@ export function startLineage(
     compareInputs: (record) => inputs.refresh(record),
     versions,
     sync: async (directory, name) => {
-      if (isInDataSet(reader, directory)) return;
       if (name === undefined) await observer.syncDirectory(directory, leaderTerm.signal);
       else await observer.syncName(directory, name, leaderTerm.signal);
     },

@@ -103,6 +103,14 @@ import { protectBelow } from "../writeback/exposed-drafts.ts";
 import { requireKnownEffects } from "../cluster/cluster-version.ts";
 import { detachedPathOf } from "../core/file-states.ts";
 import { dropLeftPlaces } from "../writeback/places.ts";
+import {
+  beginDataSet,
+  endDataSet,
+  reconsiderDataSet,
+  showGeneration,
+} from "../mounts/generations.ts";
+import { type GenerationOf, generationWith, isDataSet } from "../core/data-sets.ts";
+import { expireMount } from "../mounts/sync-interval.ts";
 
 /** Completes a restore from a backup. The UFS may have changed since it was made. */
 export function markRestored(context: Context, command: CommandOf<"markRestored">): void {
@@ -167,9 +175,15 @@ function putMount(context: Context, mount: Mount): void {
 export function mount(context: Context, command: CommandOf<"mount">): ResultOf<"mount"> {
   const parent = requireDirectory(context, command.parent);
   requireValidName(command.name);
-  const spec = ufsSpecOfCommand(command);
-  requireValid(validateLayers(spec));
-  const immutable = requireReadOnlyIf(command.immutable, spec);
+  const shown =
+    command.generation === undefined ? undefined : requireGeneration(context, command.generation);
+  const spec = shown
+    ? { uri: shown.mount.uri, readOnly: true, options: {} }
+    : ufsSpecOfCommand(command);
+  if (shown === undefined) requireValid(validateLayers(spec));
+  const immutable = requireReadOnlyIf(shown ? true : command.immutable, spec);
+  if (command.source !== undefined && (!immutable || shown))
+    refuse("InvalidArgument", "only a new data set is built from a list or an inventory");
   requireInTree(context, parent.id);
   const name: Link = { parent: parent.id, name: command.name };
   const covered = cover(context, name);
@@ -178,14 +192,14 @@ export function mount(context: Context, command: CommandOf<"mount">): ResultOf<"
     requireDepthToCreate(context, name);
     requireWritable(context, parent);
   }
-  if (command.overlap !== true) requireNoOverlap(context, spec);
+  if (command.overlap !== true && shown === undefined) requireNoOverlap(context, spec);
   const id = allocateId(context, "Mount") as MountId;
   const inherited = defaultRootRights(context, parent, covered && inodeOf(context.state, covered));
   // Rights that somebody has given to the covered directory take precedence over the options.
   const takesOptions = areSameRights(inherited, defaultRootRights(context, parent, undefined));
   const above = takesOptions ? withRootOptions(inherited, spec) : inherited;
-  // Old versions carry old permissions, which may have been revoked since.
-  const isPrivate = !(command.shared ?? !isAsOf(spec));
+  // A listing shows no modes, so a data set's files have none of their own.
+  const isPrivate = !(command.shared ?? !immutable);
   const { uid, gid } = isPrivate ? (command.owner ?? superuser) : above;
   const root = createInode(
     context,
@@ -196,7 +210,7 @@ export function mount(context: Context, command: CommandOf<"mount">): ResultOf<"
       gid,
       mountId: id,
     },
-    { mountPoint: true, loaded: false },
+    { mountPoint: true, loaded: immutable === true },
   );
   addLink(context, root, name);
   putMount(context, {
@@ -211,6 +225,9 @@ export function mount(context: Context, command: CommandOf<"mount">): ResultOf<"
     owner: isPrivate ? command.owner : undefined,
     immutable,
   });
+  if (shown !== undefined) showGeneration(context, id, shown);
+  else if (immutable) beginDataSet(context, id, command.source);
+  if (immutable) reconsiderDataSet(context, id);
   if (command.rootRights !== undefined) {
     // The mount's defaults must not replace a guess later, because they may be wider than `above`.
     const rights = pickRights({ ...command.rootRights, hasGuessedRights: undefined });
@@ -218,6 +235,40 @@ export function mount(context: Context, command: CommandOf<"mount">): ResultOf<"
     setBaseRights(context, root, { link: name, rights, index: context.index });
   } else if (takesOptions && !isPrivate) noteDefaultRights(context, root, topLayerOf(spec));
   return { ...statusResult(context, root.id), mount: id };
+}
+
+function requireGeneration({ state }: Context, first: number): GenerationOf {
+  return (
+    generationWith(state, first as InodeId) ?? refuse("NotFound", "the generation was removed")
+  );
+}
+
+/**
+ * Turns a mount into a data set or back. The rows that it has stay hidden behind the index, so that open
+ * files remain readable, until the leader removes them (data-sets/collector.ts).
+ */
+function redeclare(context: Context, mount: Mount): void {
+  const { state, wallTime } = context;
+  const root = inodeOf(state, mount.root)!;
+  patchInode(context, root.id, { loaded: !isDataSet(mount), ctime: wallTime });
+  if (isDataSet(mount)) {
+    endDataSet(context, mount);
+    expireMount(context, { kind: "expireMount", mount: mount.id });
+    return;
+  }
+  if (mount.id === rootMountId) refuse("InvalidArgument", "the root mount stores the indexes");
+  requireNoMountBelow(context, mount);
+  const { unpersistedInodes } = context.usage.totalOf(root);
+  if (unpersistedInodes > 0)
+    refuse("Busy", `${unpersistedInodes} entries are not in the UFS; persist or remove them first`);
+  beginDataSet(context, mount.id, undefined);
+}
+
+function requireNoMountBelow({ state }: Context, { id, root }: Mount): void {
+  for (const other of mountsOf(state)) {
+    if (other.id === id || !isInSubtree(state, other.root, root)) continue;
+    refuse("Busy", `"${other.uri}" is mounted below`);
+  }
 }
 
 /** Returns the value of `Mount.immutable`. */
@@ -268,6 +319,9 @@ export function updateMount(
   if (command.layers !== undefined && mount.layers === undefined) {
     refuse("InvalidArgument", `"${mount.uri}" is not a union mount and has no layers`);
   }
+  const changesUfs = Object.keys(command.set).length > 0 || command.immutable === false;
+  if (mount.index?.origin !== undefined && changesUfs)
+    refuse("InvalidArgument", "it is a mounted generation; change its data set instead");
   const spec = ufsSpecAfter(mount, command);
   requireValid(
     validateSameTime(mount, spec) ?? validateLayers(spec) ?? validateEncryption(mount, spec),
@@ -286,7 +340,17 @@ export function updateMount(
   });
   if (command.acceptDisks === true) forgetDirectoryId(context, mount.root);
   noteSyncOption(context, spec);
-  if (command.shared !== undefined) share(context, mount, command.shared);
+  // Rights for single files give way to those of the root, so nobody else may read by default.
+  const isNew = immutable === true && !isDataSet(mount);
+  const shared = command.shared ?? (isNew ? false : undefined);
+  if (shared !== undefined) share(context, mount, shared);
+  if (immutable !== mount.immutable) redeclare(context, mount);
+  if (isNew && shared === false && mount.sharedMode === undefined) {
+    // The owner of the UFS's directory must not come to read other users' files in it.
+    patchMount(context, mount.id, { owner: command.owner });
+    patchInode(context, mount.root, command.owner ?? superuser);
+  }
+  if (immutable) reconsiderDataSet(context, mount.id);
   const treeOp = applyDefaults(context, mount);
   context.notes.events.push({ kind: "mountUpdated", mount: mount.id });
   return { ...statusResult(context, mount.root), ...(treeOp !== undefined && { treeOp }) };
@@ -383,10 +447,7 @@ export function unmount(context: Context, command: CommandOf<"unmount">): Result
   if (!root.mountPoint) refuse("InvalidArgument", `"${command.name}" is not a mount point`);
   const mount = mountOf(context.state, root.mountId)!;
   if (command.force === undefined) requireAllPersisted(context, mount, root);
-  for (const other of mountsOf(context.state)) {
-    if (other.id === mount.id || !isInSubtree(context.state, other.root, root.id)) continue;
-    refuse("Busy", `"${other.uri}" is mounted below`);
-  }
+  requireNoMountBelow(context, mount);
   if (command.force !== undefined) {
     discardOps(context, mount.id, command.force);
     const { pendingOps } = mountOf(context.state, mount.id)!;
@@ -400,6 +461,7 @@ export function unmount(context: Context, command: CommandOf<"unmount">): Result
     addLink(context, kept, { parent: removedInodeId, name: String(kept.id) });
   }
   dropLeftPlaces(context, mount.id);
+  if (isDataSet(mount)) endDataSet(context, mount, { force: command.force !== undefined });
   context.state.delete(mountKey(mount.id));
   const ids = context.state.read(mountIds, mountIdsKey)!;
   context.state.write(

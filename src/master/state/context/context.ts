@@ -51,6 +51,7 @@ import { frozenReason } from "./frozen.ts";
 import type { InodeLineage } from "../core/inode-lineage.ts";
 import { type FileEvent, initialStates, statesAfter } from "../core/file-events.ts";
 import { detachedPathOf, sourceOf } from "../core/file-states.ts";
+import { isDataSetId } from "../../../lib/ids.ts";
 
 /** Writable state that supports rollback. */
 export interface TransactionalState extends StateWriter {
@@ -89,6 +90,9 @@ export type StateEvent =
   | { readonly kind: "directoryLoaded"; readonly directory: InodeId }
   | { readonly kind: "mounted"; readonly mount: MountId }
   | { readonly kind: "mountUpdated"; readonly mount: MountId }
+  | { readonly kind: "indexBuildStarted" }
+  /** The root mount's UFS may have parts of indexes that nothing refers to any more. */
+  | { readonly kind: "indexPartsDropped" }
   | { readonly kind: "unmounted"; readonly mount: MountId }
   | { readonly kind: "sessionOpened"; readonly session: SessionId }
   | { readonly kind: "sessionClosed"; readonly session: SessionId }
@@ -510,8 +514,9 @@ export function deleteInode(context: Context, id: InodeId): void {
   context.state.write(count, inodeCountKey, inodeCount(context.state) - 1);
 }
 
-/** Returns the inode, or fails with `NotFound`. */
+/** Returns the inode. Fails with `NotFound`, or with `ReadOnly` for an entry of a data set. */
 export function requireInode(context: Context, id: InodeId): Inode {
+  if (isDataSetId(id)) refuse("ReadOnly", "it is in a data set, which is read-only");
   return inodeOf(context.state, id) ?? refuse("NotFound", `no inode ${id} exists`);
 }
 

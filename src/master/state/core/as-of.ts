@@ -1,22 +1,7 @@
-/**
- * An as-of mount is a data set that shows a versioned S3 bucket as it was at one time.
- *
- * Invariants
- * 1. It stays a data set, and keeps its time, until it is unmounted.
- * 2. Not even a sync changes its loaded entries (ufs-sync/reconciler.ts). If a version expires, the
- *    bucket shows an older one or none in its place.
- */
+/** An as-of mount is a data set that shows a versioned S3 bucket as it was at one time. It keeps that time. */
 import { asOfOption, isAsOf } from "../../../lib/as-of.ts";
-import type { InodeId } from "../../../lib/ids.ts";
 import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
-import type { PointReader } from "../../metastore/types.ts";
 import type { Mount } from "./model.ts";
-import { inodeOf, mountOf } from "./queries.ts";
-
-export function isInAsOfMount(reader: PointReader, id: InodeId): boolean {
-  const inode = inodeOf(reader, id);
-  return isAsOf(inode && mountOf(reader, inode.mountId));
-}
 
 /** Returns an error message if a mount with these settings cannot show the past. */
 export function validateAsOf(

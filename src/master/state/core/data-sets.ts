@@ -1,68 +1,71 @@
 /**
- * A data set is a mount that was declared `immutable`: its UFS changes only before an explicit sync.
- * It is unrelated to the path policy `immutable`, which forbids changes through Weir.
- *
- * Invariants
- * 1. A data set is read-only.
- * 2. Only an explicit sync changes or removes an entry that has been loaded. Loading a name may
- *    still refresh the rights of its directory, since they guard that name. A file gives way to a
- *    directory that it has hidden (`mayHideDirectory`).
- * 3. One shared lease on its root covers all its inodes, but not those of a mount below it.
+ * A data set is a mount that was declared `immutable`. Only its root is an inode row. Its entries are
+ * in an index, which clients and workers read (data-sets/). It is unrelated to the path policy
+ * `immutable`, which forbids changes through Weir.
  */
-import { WeirError } from "../../../lib/errors.ts";
 import type { InodeId } from "../../../lib/ids.ts";
-import { quoted } from "../../../lib/truncate-text.ts";
-import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
+import { type Generation, hasInode, indexParts } from "../../../rpc/protocol/data-sets.ts";
+import type { Actor, FileStatus } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import type { Inode } from "./model.ts";
-import { inodeOf, mountOf, pathOf } from "./queries.ts";
-import { isInAsOfMount } from "./as-of.ts";
+import { type IndexBuild, indexBuild, type MountIndex } from "./index-rows.ts";
+import { generationKey, indexBuildKey } from "./keys.ts";
+import type { Mount } from "./model.ts";
+import { isDataSetRoot, mountOf, mountsOf } from "./queries.ts";
 
-/** Returns the root of the data set that an inode belongs to, if any. */
-export function dataSetOf(
-  reader: PointReader,
-  inode: Pick<Inode, "mountId"> | undefined,
-): InodeId | undefined {
-  const mount = inode && mountOf(reader, inode.mountId);
-  return mount?.immutable === true ? mount.root : undefined;
+export type DataSet = Mount & { readonly index: MountIndex };
+
+export interface GenerationOf {
+  readonly mount: DataSet;
+  readonly generation: Generation;
 }
 
-export function isInDataSet(reader: PointReader, id: InodeId): boolean {
-  return dataSetOf(reader, inodeOf(reader, id)) !== undefined;
+export function isDataSet(mount: Mount | undefined): mount is DataSet {
+  return mount?.index !== undefined;
 }
 
-/** Adds `dataSet` to a status that a client has asked for. */
-export function withDataSet(reader: PointReader, status: FileStatus): FileStatus {
-  const dataSet = dataSetOf(reader, status);
-  if (dataSet === undefined) return status;
-  // A writer from before the declaration may still append to the block file (see `statusForOpen`).
-  const isClosed = status.kind === "file" && inodeOf(reader, status.inode)?.lease === undefined;
-  return { ...status, dataSet, isImmutable: isClosed || undefined };
+export function dataSetsOf(reader: PointReader): DataSet[] {
+  return mountsOf(reader).filter(isDataSet);
 }
 
-interface Page {
-  readonly entries: readonly { readonly status: FileStatus }[];
-  readonly status: FileStatus | undefined;
+export function buildOf(reader: PointReader, { id }: Pick<Mount, "id">): IndexBuild | undefined {
+  return reader.read(indexBuild, indexBuildKey(id));
 }
 
-/**
- * Adds `dataSet` to the statuses in a page of a listing. `wasLoaded` is whether the directory was
- * fully loaded before the page was read. Otherwise the page's range can still gain names without a
- * recall, so the client must not cache it.
- */
-export function withDataSets<T extends Page>(reader: PointReader, wasLoaded: boolean, page: T): T {
-  if (dataSetOf(reader, page.status) === undefined) return page;
+/** Finds the generation that has an inode id. */
+export function generationWith(reader: PointReader, inode: InodeId): GenerationOf | undefined {
+  for (const mount of dataSetsOf(reader)) {
+    const found = mount.index.generations.find((each) => hasInode(each, inode));
+    if (found !== undefined) return { mount, generation: found };
+  }
+  return undefined;
+}
+
+/** Returns the generation that a mounted one shows, and any other one itself. */
+export function originOf(reader: PointReader, found: GenerationOf): GenerationOf {
+  const { origin } = found.mount.index;
+  if (origin === undefined) return found;
+  const mount = mountOf(reader, origin.mount) as DataSet;
   return {
-    ...page,
-    entries: page.entries.map((entry) => ({ ...entry, status: withDataSet(reader, entry.status) })),
-    status: { ...withDataSet(reader, page.status!), loaded: wasLoaded },
+    mount,
+    generation: mount.index.generations.find(({ first }) => first === origin.first)!,
   };
 }
 
-/** Returns the error for reading a file of a data set whose object was changed or deleted. */
-export function changedInDataSet(reader: PointReader, file: InodeId): WeirError {
-  const reason = isInAsOfMount(reader, file)
-    ? "its version has expired, or was deleted from the bucket"
-    : 'it has changed in the UFS of an immutable mount; run "weir fs sync" on it';
-  return new WeirError("Conflict", `Cannot read ${quoted(pathOf(reader, file) ?? "")}: ${reason}`);
+/** Describes a generation for a reader. Omits its parts if `known` has their revision. */
+export function withParts(reader: PointReader, found: GenerationOf, known: readonly number[] = []) {
+  const { mount, generation } = originOf(reader, found);
+  const parts = known.includes(generation.revision)
+    ? undefined
+    : reader.read(indexParts, generationKey(generation.first))!;
+  return { origin: mount.id, generation: { ...generation, first: found.generation.first }, parts };
+}
+
+/** Returns whether a user may read the generations that were built while the data set was private. */
+export function seesPrivate({ owner }: Mount, caller: Actor): boolean {
+  return caller === "superuser" || caller.uid === owner?.uid;
+}
+
+/** Marks the status of a data set's root for a client. Its number of subdirectories is unknown. */
+export function withDataSet(reader: PointReader, status: FileStatus): FileStatus {
+  return isDataSetRoot(reader, status) ? { ...status, isIndexed: true, nlink: 1 } : status;
 }

@@ -330,6 +330,9 @@ export const sessionRange = prefixRange("session/");
 export const sessionOfKey = lastIdOf as (key: string) => SessionId;
 
 export const reservationKey = idKeys(keyById<WriteId>("reserved/"));
+export const generationKey = keyById<InodeId>("generation/");
+export const indexBuildKey = keyById<MountId>("indexbuild/");
+
 export const abandonedWriteKey = keyById<WriteId>("abandoned/");
 export const abandonedWriteRange = prefixRange("abandoned/");
 

@@ -76,6 +76,7 @@ import { type InodeLineage, inodeLineage } from "./inode-lineage.ts";
 import { inodeMultipart } from "./inode-multipart.ts";
 import { type InodeTrash, inodeTrash } from "./inode-trash.ts";
 import { type FileStates, stateFields } from "./file-states.ts";
+import { mountIndex } from "./index-rows.ts";
 
 /** Hidden directory that holds removed subtrees until they are reclaimed. */
 export const removedInodeId = 2 as InodeId;
@@ -647,6 +648,8 @@ export const mount = struct({
   hasLeftPlaces: appended(boolean),
   /** The latest operation that gives changed default rights to known entries. It may have ended. */
   defaultsOp: appended(unsigned<TreeOpId>()),
+  /** Set if and only if `immutable` is. */
+  index: appended(mountIndex),
 });
 export type Mount = Infer<typeof mount>;
 

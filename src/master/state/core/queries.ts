@@ -205,7 +205,6 @@ export function statusOf(inode: Inode): FileStatus {
       inode.isImplicit === true ? "implicit" : inode.hasMarker === true ? "marked" : undefined,
     draft: inode.unfinished?.kind === "reverting" ? "overwrite" : inode.unfinished?.kind,
     conflictIndex: inode.conflictIndex,
-    dataSet: undefined,
     appendBase: inode.appends?.until === inode.version ? inode.appends.base : undefined,
     movedIndex: inode.movedIndex,
   };
@@ -331,6 +330,8 @@ export type Found =
        * UFS yet. The lookup may succeed once they are.
        */
       readonly pending?: Inode;
+      /** The path leads into a data set, whose index only clients read. */
+      readonly indexed?: { readonly root: Inode; readonly rest: string };
     };
 
 /** Returns whether the caller has all `required` permission bits. */
@@ -356,12 +357,20 @@ export function lookup(reader: PointReader, parent: InodeId, name: string, calle
     const up = name === "." ? parent : (primaryLinkOf(reader, parent)?.parent ?? parent);
     return { found: true, inode: inodeOf(reader, up)!, parent: primaryLinkOf(reader, up)?.parent };
   }
+  if (isDataSetRoot(reader, directory)) {
+    const indexed = { root: directory, rest: name };
+    return { found: false, code: "NotFound", unloaded: undefined, indexed };
+  }
   const child = edgeOf(reader, parent, name);
   if (child === undefined) {
     const unloaded = directory.loaded ? undefined : { directory: parent, name };
     return { found: false, code: "NotFound", unloaded };
   }
   return { found: true, inode: inodeOf(reader, child.child)!, parent };
+}
+
+export function isDataSetRoot(reader: PointReader, inode: Pick<Inode, "mountPoint" | "mountId">) {
+  return inode.mountPoint && mountOf(reader, inode.mountId)?.immutable === true;
 }
 
 /** Returns a failed lookup result for a directory that the caller may not search. */
@@ -456,6 +465,12 @@ export function mountInfoOf(reader: PointReader, mount: Mount): MountInfo {
         }),
     shared: mount.sharedMode === undefined,
     immutable: mount.immutable === true,
+    ...(mount.index?.origin && {
+      generationOf: {
+        path: pathOf(reader, mountOf(reader, mount.index.origin.mount)!.root) ?? "/",
+        number: mount.index.generations[0]!.number,
+      },
+    }),
     pendingOps: mount.pendingOps,
   };
 }

@@ -9,7 +9,6 @@ import { mayTraverse } from "../access/visibility.ts";
 import type { Context } from "../context/context.ts";
 import { defaultAclBit } from "../core/model.ts";
 import { inodeOf, isReachable, may, mountOf, sessionOf } from "../core/queries.ts";
-import { dataSetOf } from "../core/data-sets.ts";
 import { isMarkedImmutable } from "../context/immutable.ts";
 import { defaultsBelow } from "../core/path-policies.ts";
 import { tightestQuotas } from "../policies/quotas.ts";
@@ -73,13 +72,9 @@ export function grantableMode(
   const { session, caller, isUntrusted = false, clusterTimeMs } = applicant;
   const directory = inodeOf(reader, id);
   if (directory?.kind !== "directory") return undefined;
-  const dataSet = dataSetOf(reader, directory);
-  if (dataSet !== undefined && dataSet !== id) return undefined;
   if (directory.attributesPending === true || !isReachable(reader, id)) return undefined;
   if (sessionOf(reader, session)?.closing !== false) return undefined;
-  // The lease of a data set reveals nothing, since each read under it is checked by itself.
-  const needed = dataSet === undefined ? permission.read | permission.execute : permission.execute;
-  if (!may(reader, caller, directory, needed)) return undefined;
+  if (!may(reader, caller, directory, permission.read | permission.execute)) return undefined;
   if (isUntrusted && caller !== "superuser" && !mayTraverse(reader, caller, id)) return undefined;
   // A user recall would miss a session that was trusted when it took its first lease.
   const uid = ordinaryUidOf(applicant);

@@ -34,6 +34,8 @@ import {
   retainedAmong,
 } from "./inputs.ts";
 import { isPersisted } from "../core/file-states.ts";
+import type { IndexedInput } from "../../../rpc/protocol/data-sets.ts";
+import { generationWith, seesPrivate } from "../core/data-sets.ts";
 
 /**
  * Maximum number of different jobs that may have produced the files in one input manifest. It is
@@ -47,7 +49,8 @@ const maxProducers = 10_000;
  */
 export function bindInputs(context: Context, inputs: readonly LineageInput[]): LineageInput[] {
   for (const input of inputs) {
-    if (input.kind === undefined) {
+    if (input.indexed !== undefined) requireGeneration(context, input, input.indexed);
+    else if (input.kind === undefined) {
       requireAccess(context, input, permission.read, context.caller);
       requireReproducible(context, input);
     } else requireTree(context, input, context.caller);
@@ -199,6 +202,15 @@ export function requireAccess(
   const hasPath = links.length === 0 || links.some((link) => mayReach(state, link, caller));
   if (hasPath && may(state, caller, requireInode(context, inode), wanted)) return;
   refuse("PermissionDenied", `user ${caller.uid} may not access "${path}"`);
+}
+
+function requireGeneration(context: Context, input: LineageInput, { first }: IndexedInput): void {
+  const { mount, generation } = generationWith(context.state, first) ?? {};
+  if (mount?.root !== input.inode)
+    refuse("NotFound", `the generation of "${input.path}" was removed`);
+  requireTree(context, input, context.caller);
+  if (generation!.hasPrivate && !seesPrivate(mount, context.caller))
+    refuse("PermissionDenied", `the generation of "${input.path}" is private`);
 }
 
 /** Validates a directory or glob input. Its files are checked when the leader lists them. */

@@ -1,6 +1,7 @@
 /**
  * Queries on the files that a job reads. A file input is stored in the lineage record. The files
- * that directory and glob inputs select are stored in the pages of an input manifest.
+ * that directory and glob inputs select are stored in the pages of an input manifest. An input in a
+ * data set is neither: its generation names its files.
  */
 import { boolean, list, struct, unsigned } from "../../../lib/codec/schema.ts";
 import type { LineageId } from "../../../lib/ids.ts";
@@ -31,7 +32,7 @@ export function boundInputsOf({ inputs, history }: Inputs): Lineage["inputs"] {
 
 /** Returns whether the job has directory or glob inputs. */
 export function hasTreeInputs(record: Inputs): boolean {
-  return boundInputsOf(record).some(({ kind }) => kind !== undefined);
+  return boundInputsOf(record).some(({ kind, indexed }) => kind !== undefined && !indexed);
 }
 
 const maxUnversionedFiles = 1000;
@@ -54,8 +55,8 @@ export function droppedManifestReason(run: Inputs): string | undefined {
 
 /** Returns the inputs that were declared as single files. */
 export function fileInputsOf(record: Inputs): InputFile[] {
-  return boundInputsOf(record).flatMap(({ kind, producer: _, ...file }, input) =>
-    kind === undefined ? { ...file, input } : [],
+  return boundInputsOf(record).flatMap(({ kind, indexed, producer: _, ...file }, input) =>
+    kind === undefined && indexed === undefined ? { ...file, input } : [],
   );
 }
 

@@ -16,8 +16,7 @@ import { syncIntervalsKey } from "../core/keys.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type Inode, type Mount, presence } from "../core/model.ts";
 import { ownPolicy } from "../core/path-policies.ts";
-import { ancestorsOf, inodeOf, mountOf, mountsOf } from "../core/queries.ts";
-import { dataSetOf } from "../core/data-sets.ts";
+import { ancestorsOf, inodeOf, isDataSetRoot, mountOf, mountsOf } from "../core/queries.ts";
 
 /** Returns the interval from a mount's options, or undefined if it is missing or invalid. */
 export function syncIntervalOfMount(mount: Pick<Mount, "options">): number | undefined {
@@ -37,8 +36,8 @@ export function syncIntervalOf(
   directory: InodeId,
   clusterMs: number,
 ): SyncInterval {
-  const dataSet = dataSetOf(reader, inodeOf(reader, directory));
-  if (dataSet !== undefined) return { intervalMs: -1, from: dataSet };
+  const own = inodeOf(reader, directory);
+  if (own && isDataSetRoot(reader, own)) return { intervalMs: -1, from: directory };
   if (reader.get(syncIntervalsKey) === undefined) return { intervalMs: clusterMs, from: undefined };
   for (const id of ancestorsOf(reader, directory)) {
     const inode = inodeOf(reader, id);
@@ -80,7 +79,7 @@ export function freshSinceMs(
   clusterIntervalMs: number,
   nowMs: number,
 ): number {
-  if (dataSetOf(reader, directory) !== undefined) return -Infinity;
+  if (isDataSetRoot(reader, directory)) return -Infinity;
   const { intervalMs } = syncIntervalOf(reader, directory.id, clusterIntervalMs);
   const expiredAtMs = mountOf(reader, directory.mountId)?.expiredAtMs ?? -Infinity;
   return Math.max(intervalMs < 0 ? -Infinity : nowMs - intervalMs, expiredAtMs + 1);

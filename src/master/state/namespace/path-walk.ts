@@ -48,6 +48,10 @@ export function* pathSteps(
     const step: UnloadedName = { directory: above.id, name, isAncestor };
     yield step;
     at = lookup(reader, above.id, name, caller);
+    if (!at.found && at.indexed !== undefined) {
+      const below = [name, ...rest.reverse()].join("/") + (path.endsWith("/") ? "/" : "");
+      return { ...at, indexed: { root: above, rest: below } };
+    }
     if (!at.found && at.unloaded !== undefined)
       return { ...at, unloaded: rest.length === 0 ? step : { ...step, below: rest.reverse() } };
     if (at.found && isAncestor && mayHideDirectory(reader, step))

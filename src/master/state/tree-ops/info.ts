@@ -36,6 +36,12 @@ interface Completion {
  * directory entries scanned if the job affects only some files.
  */
 function partOfJob(reader: PointReader, { root, work, matchedBytes, scanned }: TreeOp): Completion {
+  const range = work.kind === "data" ? work.job.range : undefined;
+  if (work.kind === "data" && range !== undefined) {
+    const { part } = partOf(scanned, range.to - range.from);
+    const isAll = work.job.what !== "free" && work.job.pattern === undefined;
+    return isAll ? { part, totalBytes: range.bytes } : { part };
+  }
   const below = inodeUsageOf(reader, root);
   if (work.kind !== "data" || below?.complete !== true) return { part: 0 };
   const { what, pattern } = work.job;

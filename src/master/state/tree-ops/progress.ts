@@ -211,6 +211,7 @@ export class TreeProgress {
     this.#now.matchedBytes = saturatingAdd(this.#now.matchedBytes, matchedBytes);
     this.#now.movedBytes = saturatingAdd(this.#now.movedBytes ?? 0, movedBytes);
     this.done += done;
+    this.scanned += files.rows ?? 0;
     if (files.cached !== undefined)
       this.#now.cached = sumShares([...(this.#now.cached ?? []), ...files.cached]);
     const reported = failures.slice(0, maxFailures);

@@ -55,6 +55,8 @@ export const namespaceMethods = {
       status: fileStatus,
       layout: appended(fileLayout),
       cover: appended(lookupCover),
+      /** See `resolve`. */
+      rest: appended(name),
     }),
   ),
   /**
@@ -101,6 +103,8 @@ export const namespaceMethods = {
       properties: appended(clientProperties),
       /** The first limit that `checkProperties` violates. */
       propertyFault: appended(propertyFaultSchema),
+      /** The path leads into a data set. `status` is its root, and this is the path below that. */
+      rest: appended(name),
     }),
   ),
   /**
@@ -122,7 +126,13 @@ export const namespaceMethods = {
     }),
     struct({
       appliedIndex,
-      outcomes: list(union({ found: { inode }, failed: { code: text, message: text } })),
+      outcomes: list(
+        union({
+          found: { inode },
+          failed: { code: text, message: text },
+          indexed: { root: inode, rest: name },
+        }),
+      ),
       /** The result of `lookup` with `withCover` for each file, if the holder may use leases. */
       lookups: list(struct({ appliedIndex, name, status: fileStatus, cover: lookupCover })),
       layouts: list(fileLayout),

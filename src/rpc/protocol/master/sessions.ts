@@ -79,8 +79,7 @@ export const sessionMethods = {
   ),
   /**
    * Requests a shared lease without a listing, for the session in `holder`. It covers the reads
-   * that reflect the grant: in the directory or, for the root of a data set, in all of that.
-   * `isWide` extends it to subdirectories.
+   * that reflect the grant. `isWide` extends it to subdirectories.
    */
   leaseDirectory: method(
     "leaseDirectory",

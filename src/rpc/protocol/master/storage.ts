@@ -263,7 +263,14 @@ export const storageMethods = {
       waitMs: unsigned(),
       caller: optionalCaller,
     }),
-    struct({ since: signed, done: boolean, names: unsigned(), ...syncCounts }),
+    struct({
+      since: signed,
+      done: boolean,
+      names: unsigned(),
+      ...syncCounts,
+      /** It is the root of a data set, which only `syncDataSet` changes. */
+      isIndexed: appended(boolean),
+    }),
   ),
   /** As `syncDirectory`, for one name in a directory. */
   syncName: method(

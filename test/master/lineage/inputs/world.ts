@@ -46,6 +46,7 @@ export class World {
       revalidate: (_, { name }) => this.beforeRead(name),
     },
     leases: { recall: nothing },
+    run: () => Promise.reject(new Error("this world has no data set")),
     hash: async (inodes) => {
       const { state } = this.machine;
       const unknown = inodes

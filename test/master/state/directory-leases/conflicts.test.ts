@@ -241,68 +241,6 @@ describe("directory leases in the state machine", () => {
     });
   });
 
-  describe("on a data set", () => {
-    const directory = (name: string) => entryOf(name, { kind: "directory", mode: 0o755 });
-    const pending = entryOf("f", { attributesPending: true });
-    const update = (immutable: boolean): Command => ({
-      kind: "updateMount",
-      mount: machine.at("/b/set").mountId,
-      set: {},
-      unset: [],
-      immutable,
-      readOnly: undefined,
-      shared: undefined,
-      overlap: undefined,
-    });
-
-    beforeEach(() => {
-      const ufs = { uri: "file:///set", readOnly: true, immutable: true, options: {} };
-      machine.done({ kind: "mount", parent: id("/b"), name: "set", ...ufs });
-      assert.ok(acquire("shared", user, "/b/set"));
-      machine.done(pageOf(id("/b/set"), [directory("d")]));
-      machine.done(pageOf(id("/b/set/d"), [directory("e"), pending], { last: false }));
-    });
-
-    it("are granted only on its root, and are not recalled by loading", () => {
-      const acls = { access: undefined, default: encodeAcl(aclOfMode(0o750)) };
-      machine.done(pageOf(id("/b/set/d/e"), [{ ...directory("acl"), acls }]));
-      machine.done({
-        kind: "loadAttributes",
-        inodes: [{ inode: id("/b/set/d/f"), rights: pending, mtime: pending.mtime }],
-      });
-      assert.equal(held("/b/set")!.recall, undefined);
-      assert.equal(acquire("shared", {}, "/b/set/d/e"), undefined);
-    });
-
-    const missing = () => [{ name: "f", inode: id("/b/set/d/f") }];
-    const changes: Record<string, () => Command> = {
-      "a changed object": () => pageOf(id("/b/set/d"), [{ ...pending, fingerprint: "new" }]),
-      "a removed object": () => pageOf(id("/b/set/d"), [], { missing: missing() }),
-      "a new name in a loaded directory": () => {
-        machine.done(pageOf(id("/b/set/d"), []));
-        return pageOf(id("/b/set/d"), [entryOf("g")]);
-      },
-      "a policy inside it": () => ({
-        kind: "setPathPolicy",
-        inode: id("/b/set/d/e"),
-        policy: { ...noPolicy, readType: "NO_CACHE" },
-      }),
-      "a chmod above it": () => chmod("/b"),
-      "an unmount": () => ({ kind: "unmount", parent: id("/b"), name: "set" }),
-    };
-    for (const [name, command] of Object.entries(changes)) {
-      it(`are recalled by ${name}`, () => {
-        machine.refused("Busy", command());
-        assert.equal(held("/b/set")!.recall, "release");
-      });
-    }
-
-    it("are recalled if their own holder makes the mount mutable", () => {
-      send(update(false), holder);
-      assert.equal(held("/b/set")!.recall, "release");
-    });
-  });
-
   it("grants no more than the user's permissions allow", () => {
     assert.equal(acquire("exclusive", user)?.isExclusive, false);
     release();

@@ -36,6 +36,7 @@ import {
   isPersisted,
   persistenceOf,
 } from "../../../../src/master/state/core/file-states.ts";
+import { dataSetOf } from "./data-sets.ts";
 
 const kinds: readonly FileKind[] = [
   ...(["file", "file", "file", "directory", "directory"] as const),
@@ -503,6 +504,8 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       options: {},
       ...(present.once(4) ? { shared: false, owner: { uid: 7, gid: 7 } } : {}),
       ...(present.once(3) ? { overlap: true } : {}),
+      ...(!isUnion && present.once(4) ? { readOnly: true, immutable: true } : {}),
+      ...(present.once(10) ? { generation: dataSetOf(present).generation?.first } : {}),
       ...(isUnion
         ? { layers: layers.map((name) => layerOf(present, name)), writeLayer: "hot" }
         : {}),
@@ -521,6 +524,19 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     readOnly: present.once(6) ? present.once(2) : undefined,
     shared: present.perhaps(present.once(2)),
     overlap: present.perhaps(true),
+    immutable: present.once(6) ? present.once(2) : undefined,
+  }),
+  syncDataSet: (present) => ({
+    kind: "syncDataSet",
+    mount: dataSetOf(present).id,
+    source: present.once(4) ? { kind: "list", uri: "file:///list" } : undefined,
+    listsAll: present.once(4),
+  }),
+  nameGeneration: (present) => ({
+    kind: "nameGeneration",
+    mount: dataSetOf(present).id,
+    number: 1 + present.below(2),
+    name: present.perhaps("v1"),
   }),
   setDataPolicy: (present) => {
     const unions = present

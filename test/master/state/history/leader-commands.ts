@@ -25,6 +25,8 @@ import { stagingPath } from "../../../../src/lib/reserved-names.ts";
 import { stagingOf } from "../../../../src/master/state/writeback/staging.ts";
 import { formatVersion } from "../../../../src/lib/codec/format-version.ts";
 import { sourceOf } from "../../../../src/master/state/core/file-states.ts";
+import { workKey } from "../../../../src/rpc/protocol/data-sets.ts";
+import { dataSetOf } from "./data-sets.ts";
 
 /** Generates a UFS entry that may or may not match the known inode. */
 function listed(present: Present, name: string): UfsEntry {
@@ -277,6 +279,38 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   expireMount: (present) => ({
     kind: "expireMount",
     mount: present.id(present.records("mount/", model.mount).map(({ id }) => id)),
+  }),
+  addIndexPart: (present) => {
+    const { id: mount, build } = dataSetOf(present);
+    const totals = { rows: 2, files: 1, bytes: 5, digest: present.below(3) };
+    const file = { path: "part", fingerprint: "f", size: 9, id: "0".repeat(22), footerOffset: 5 };
+    return {
+      kind: "addIndexPart",
+      mount,
+      build: build?.id ?? 0,
+      work: build === undefined ? "" : workKey(build.pending[0]!),
+      parts: [{ firstKey: "a/", lastKey: "a/b", ...totals, ...file }],
+      rest: [],
+      skipped: 0,
+      hasPrivate: build?.omitsPrivate === false && present.once(4),
+    };
+  },
+  failIndexBuild: (present) => {
+    const { id: mount, build } = dataSetOf(present);
+    return { kind: "failIndexBuild", mount, build: build?.id ?? 0, error: "a bad list" };
+  },
+  markIndexDamaged: (present) => {
+    const { id: mount, generation } = dataSetOf(present);
+    return { kind: "markIndexDamaged", mount, revision: generation?.revision ?? 0, reason: "gone" };
+  },
+  dropGeneration: (present) => {
+    const { id: mount, generation } = dataSetOf(present);
+    return { kind: "dropGeneration", mount, number: generation?.number ?? 0 };
+  },
+  dropHiddenEntries: (present) => ({
+    kind: "dropHiddenEntries",
+    mount: dataSetOf(present).id,
+    names: [present.name()],
   }),
   ufsAttempt: (present) => ({
     kind: "ufsAttempt",

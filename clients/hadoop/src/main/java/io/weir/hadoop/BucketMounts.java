@@ -135,8 +135,8 @@ final class BucketMounts {
       options = info.getAsJsonObject("options");
       String uri = info.get("uri").getAsString() + "/";
       String root = "s3://" + bucket + "/";
-      // A union or an as-of mount shows other files than the bucket has.
-      boolean isLive = !info.has("layers") && !info.has("asOf");
+      // A union, an as-of mount or an old generation shows other files than the bucket has.
+      boolean isLive = !info.has("layers") && !info.has("asOf") && !info.has("generationOf");
       boolean isOwn = uri.startsWith(root) && isLive && isOnSameStore();
       prefix = isOwn ? withSlashes(uri.substring(root.length())) : null;
     }

@@ -20,7 +20,7 @@ export interface Version extends ListedObject {
   readonly isDeleteMarker: boolean;
 }
 
-/** A position in a listing: after one version of a key, or after a whole key or common prefix. */
+/** A position in a listing: after one version of a key, or after a whole key. */
 export interface Marker {
   readonly key: string;
   readonly versionId?: string | undefined;
@@ -28,7 +28,6 @@ export interface Marker {
 
 export interface VersionRange {
   readonly prefix: string;
-  readonly delimiter?: string | undefined;
   /** Without a version id, Ceph lists the versions of this key again. */
   readonly after?: Marker | undefined;
   readonly limit: number;
@@ -37,7 +36,6 @@ export interface VersionRange {
 export interface VersionPage {
   /** In key order, and for each key from the newest to the oldest. */
   readonly versions: readonly Version[];
-  readonly prefixes: readonly string[];
   readonly isTruncated: boolean;
   /** The server's own position after this page, for a page without entries. */
   readonly next: Marker;
@@ -46,14 +44,13 @@ export interface VersionPage {
 /** Sends one ListObjectVersions request. @throws WeirError */
 export async function listVersions(
   { sdk, client, bucket }: Connection,
-  { prefix, delimiter, after, limit }: VersionRange,
+  { prefix, after, limit }: VersionRange,
   operation: string,
   signal?: AbortSignal,
 ): Promise<VersionPage> {
   const command = new sdk.ListObjectVersionsCommand({
     Bucket: bucket,
     Prefix: prefix,
-    Delimiter: delimiter,
     KeyMarker: after?.key,
     VersionIdMarker: after?.versionId,
     MaxKeys: limit,
@@ -95,12 +92,11 @@ export async function listVersions(
       isDeleteMarker,
     };
   });
-  const prefixes = (page.CommonPrefixes ?? []).map(({ Prefix = "" }) => decodeListed(Prefix));
   const isTruncated = page.IsTruncated === true;
   // Ceph does not encode NextKeyMarker, so it must not be decoded unless it is needed.
-  const key = versions.length + prefixes.length === 0 ? decodeListed(page.NextKeyMarker ?? "") : "";
+  const key = versions.length === 0 ? decodeListed(page.NextKeyMarker ?? "") : "";
   const next = { key, versionId: page.NextVersionIdMarker || undefined };
-  return { versions, prefixes, isTruncated, next };
+  return { versions, isTruncated, next };
 }
 
 /**

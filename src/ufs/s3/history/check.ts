@@ -1,10 +1,10 @@
-/** Checks that a bucket can be shown as of a time, before it is mounted. */
+/** Checks that a bucket's old versions can be used, before a data set relies on them. */
 import { sleep } from "../../../lib/clock.ts";
-import { WeirError } from "../../../lib/errors.ts";
+import { hasCode, WeirError } from "../../../lib/errors.ts";
 import { httpStatusOf, mountRefusal } from "../../errors.ts";
 import { below } from "../../object-store/keys.ts";
-import type { Bucket } from "../bucket.ts";
 import { type Connection, listVersions, versioningOf } from "./versions.ts";
+import { isRefusal } from "../../../lib/ufs-failures.ts";
 
 /**
  * A version can appear a little after its time, because stores round that and take it before the
@@ -16,6 +16,12 @@ const aheadMs = 2000;
 /** A policy may deny single objects, so the permission is tested on several. */
 const testedVersions = 8;
 
+/** The part of a `Bucket` that these tests need. */
+export interface VersionedBucket {
+  readonly root: string;
+  head(key: string, operation: string, control: undefined, version?: string): Promise<unknown>;
+}
+
 /**
  * Resolves once the view no longer changes, which takes up to 4 s for the present.
  * @throws WeirError `InvalidArgument` without versioning or for a time in the future;
@@ -23,14 +29,10 @@ const testedVersions = 8;
  */
 export async function requireHistory(
   connection: Connection,
-  bucket: Bucket,
+  bucket: VersionedBucket,
   { uri, asOfMs }: { readonly uri: string; readonly asOfMs: number },
 ): Promise<void> {
   const [operation, refuse] = [`Cannot use ${uri}`, mountRefusal(uri)];
-  const range = { prefix: below(bucket.root), limit: testedVersions };
-  const { versions } = await listVersions(connection, range, operation).catch(
-    needs("s3:ListBucketVersions"),
-  );
   const { status, nowMs } = await versioningOf(connection, operation).catch(
     needs("s3:GetBucketVersioning"),
   );
@@ -43,6 +45,35 @@ export async function requireHistory(
     const [asOf, now] = [asOfMs, nowMs].map((ms) => new Date(ms).toISOString());
     throw refuse(`${asOf} is in the future; the store's clock shows ${now}`);
   }
+  await requireReadableVersions(connection, bucket, operation);
+  if (asOfMs + settleMs > nowMs) await sleep(asOfMs + settleMs - nowMs);
+}
+
+/** Returns whether a bucket keeps versions, and the credentials may list and read them. @throws WeirError */
+export async function canPinVersions(
+  connection: Connection,
+  bucket: VersionedBucket,
+  operation: string,
+) {
+  try {
+    if ((await versioningOf(connection, operation)).status !== "Enabled") return false;
+    await requireReadableVersions(connection, bucket, operation);
+    return true;
+  } catch (error) {
+    if (isRefusal(error) || hasCode(error, "NotSupported", "InvalidArgument")) return false;
+    throw error;
+  }
+}
+
+async function requireReadableVersions(
+  connection: Connection,
+  bucket: VersionedBucket,
+  operation: string,
+) {
+  const range = { prefix: below(bucket.root), limit: testedVersions };
+  const { versions } = await listVersions(connection, range, operation).catch(
+    needs("s3:ListBucketVersions"),
+  );
   const heads = versions
     .filter(({ isDeleteMarker }) => !isDeleteMarker)
     .map(({ key, pinnedVersion }) => bucket.head(key, operation, undefined, pinnedVersion));
@@ -51,7 +82,6 @@ export async function requireHistory(
   );
   if (refusals.length > 0 && refusals.length === heads.length)
     needs("s3:GetObjectVersion")(refusals[0]);
-  if (asOfMs + settleMs > nowMs) await sleep(asOfMs + settleMs - nowMs);
 }
 
 /** Wrong keys and a wrong clock have the status 403 too, but other names. */

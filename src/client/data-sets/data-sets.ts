@@ -1,0 +1,249 @@
+/** Operations on whole data sets and their generations. Paths are latin1 strings. */
+import { type Difference, differences } from "../../data-sets/compare.ts";
+import { resolveIn } from "../../data-sets/selection.ts";
+import type { Infer } from "../../lib/codec/schema.ts";
+import { WeirError } from "../../lib/errors.ts";
+import { type InodeId, isDataSetId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
+import { quoted } from "../../lib/truncate-text.ts";
+import type { Generation, IndexSource } from "../../rpc/protocol/data-sets.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { Paths } from "../paths.ts";
+import { FileList } from "./file-list.ts";
+
+/** A generation's number or name. */
+export type GenerationRef = number | string;
+
+export type GenerationList = Infer<typeof masterApi.generations.response>;
+
+export interface WaitOptions {
+  /** Receives the number of files indexed so far. */
+  readonly onProgress?: ((files: number) => void) | undefined;
+  /** Ends the wait, but not the build. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+export interface SyncOptions extends WaitOptions {
+  /** Where the objects are named from now on. "listing" takes all of the UFS. Default: as before. */
+  readonly source?: IndexSource | "listing" | undefined;
+}
+
+export interface Synced {
+  readonly generation: Generation;
+  readonly added: number;
+  readonly changed: number;
+  readonly removed: number;
+  /** All files, if the earlier index is damaged. The other counts are then 0. */
+  readonly uncompared?: number;
+}
+
+/** The methods that take a path throw `InvalidArgument` unless it is in a data set. */
+export class DataSets {
+  readonly #paths: Paths;
+
+  constructor(paths: Paths) {
+    this.#paths = paths;
+  }
+
+  /** Lists the generations, oldest first. `withUsers` adds the recorded runs, which takes a scan. */
+  async generations(path: string, { withUsers = false } = {}): Promise<GenerationList> {
+    return this.#list(await this.#rootOf(path), { withUsers });
+  }
+
+  /**
+   * Waits until the syncs that were requested so far have ended, and returns the current generation.
+   * @throws WeirError `InvalidArgument` if the last has failed; `Unavailable` if it makes no progress
+   */
+  async wait(path: string, options: WaitOptions = {}): Promise<Generation> {
+    return this.#wait(await this.#rootOf(path), `Cannot index ${quoted(path)}`, options);
+  }
+
+  /**
+   * Builds the next generation, waits until it is the current one, and counts the files that differ.
+   * If none does, the generation stays. Superuser only. @throws WeirError as `wait`
+   */
+  async sync(path: string, { source, ...options }: SyncOptions = {}): Promise<Synced> {
+    const root = await this.#rootOf(path);
+    const operation = `Cannot sync ${quoted(path)}`;
+    const before = (await this.#list(root)).generations.at(-1);
+    // The root's mode decides who may read all of it, and so must follow the UFS too.
+    await this.#paths.read(masterApi.syncName, { parent: root.inode, name: "" }, options.signal);
+    const listsAll = source === "listing";
+    const command = { mount: root.mountId, source: listsAll ? undefined : source, listsAll };
+    await this.#paths.execute({ kind: "syncDataSet", ...command }, operation);
+    const generation = await this.#wait(root, operation, options);
+    const counts = { added: before ? 0 : generation.files, changed: 0, removed: 0 };
+    if (before === undefined || before.first === generation.first) return { generation, ...counts };
+    if (before.damage !== undefined) return { generation, ...counts, uncompared: generation.files };
+    for await (const { kind } of this.#differences(before, generation)) counts[kind]++;
+    return { generation, ...counts };
+  }
+
+  /** Names a generation, which keeps it. Default: the current one. Superuser only. */
+  async name(path: string, name: string, generation?: GenerationRef): Promise<Generation> {
+    return { ...(await this.#rename(path, generation, name)), name };
+  }
+
+  /** Removes a generation's name, so that it goes once nothing uses it. Superuser only. */
+  async unname(path: string, generation: GenerationRef): Promise<Generation> {
+    return { ...(await this.#rename(path, generation, undefined)), name: undefined };
+  }
+
+  /**
+   * Mounts a generation at the path `at`. It shares the data set's cache, and stays until it is unmounted.
+   * Like a new data set, it is private unless `shared`. Superuser only.
+   */
+  async mount(
+    path: string,
+    generation: GenerationRef,
+    at: string,
+    { shared = false } = {},
+  ): Promise<void> {
+    const { first } = await this.#find(await this.#rootOf(path), path, generation);
+    const ufs = { uri: "", readOnly: true, options: {}, generation: first };
+    const place = await this.#paths.place(at);
+    await this.#paths.execute(
+      { kind: "mount", ...place, ...ufs, shared, owner: this.#paths.owner },
+      `Cannot mount a generation of ${quoted(path)} at ${quoted(at)}`,
+    );
+  }
+
+  /** Yields the files that differ between two generations, by their keys. Default `to`: the current one. */
+  async *compare(
+    path: string,
+    from: GenerationRef,
+    to?: GenerationRef,
+  ): AsyncGenerator<Difference> {
+    const root = await this.#rootOf(path);
+    yield* this.#differences(await this.#find(root, path, from), await this.#find(root, path, to));
+  }
+
+  /** Returns the files below a directory of a data set. Default: those of the current generation. */
+  async fileList(path: string, generation?: GenerationRef): Promise<FileList> {
+    const { grants, masters } = this.#paths;
+    const { status, rest = "" } = await this.#split(path);
+    const inode =
+      generation === undefined ? status.inode : (await this.#find(status, path, generation)).first;
+    return grants.with(masters, inode, async (snapshot) => {
+      const found = await resolveIn(snapshot.index, `${rest}/`, { follow: true, shown: path });
+      if ("entry" in found) return FileList.of(this.#paths, snapshot, found.entry);
+      throw notInDataSet(path);
+    });
+  }
+
+  async *#differences(before: Generation, after: Generation): AsyncGenerator<Difference> {
+    if (before.first === after.first) return;
+    const { grants, masters } = this.#paths;
+    const snapshots = () =>
+      Promise.all([before, after].map(({ first }) => grants.snapshotOf(masters, first)));
+    const [left, right] = await snapshots();
+    // A large index takes longer to read than an unused generation stays.
+    const keeping = setInterval(
+      () => void snapshots().catch(() => undefined),
+      left!.access.graceMs / 4,
+    );
+    try {
+      yield* differences(left!.index, right!.index);
+    } finally {
+      clearInterval(keeping);
+    }
+  }
+
+  async #wait(root: FileStatus, operation: string, { onProgress, signal }: WaitOptions) {
+    let target: number | undefined;
+    for (const retry = new Retry(policies.poll); ; ) {
+      const { generations, requested, ended, build, error } = await this.#list(root, { signal });
+      if (ended >= (target ??= requested)) {
+        if (error !== undefined) throw new WeirError("InvalidArgument", `${operation}: ${error}`);
+        // The change feed would announce the generation too, but only a moment later.
+        await this.#paths.grants.latestOf(this.#paths.masters, root.inode);
+        return generations.at(-1)!;
+      }
+      if (build?.error !== undefined)
+        throw new WeirError("Unavailable", `${operation}: ${build.error}; the workers keep trying`);
+      onProgress?.(build?.files ?? 0);
+      await retry.pause();
+    }
+  }
+
+  async #rename(path: string, generation: GenerationRef | undefined, name: string | undefined) {
+    const root = await this.#rootOf(path);
+    const found = await this.#find(root, path, generation);
+    const command = {
+      kind: "nameGeneration",
+      mount: root.mountId,
+      number: found.number,
+      name,
+    } as const;
+    await this.#paths.execute(command, `Cannot name generation ${found.number} of ${quoted(path)}`);
+    return found;
+  }
+
+  async #find(
+    root: FileStatus,
+    path: string,
+    wanted: GenerationRef | undefined,
+  ): Promise<Generation> {
+    const { generations } = await this.#list(root);
+    const found = generations.findLast(
+      ({ number, name }) => wanted === undefined || wanted === name || `${wanted}` === `${number}`,
+    );
+    if (found !== undefined) return found;
+    const what =
+      wanted === undefined ? "generation yet" : `generation "${wanted}"; see weir data-set ls`;
+    throw new WeirError("NotFound", `Cannot use ${quoted(path)}: it has no ${what}`);
+  }
+
+  #list(
+    { inode: root }: FileStatus,
+    { withUsers = false, signal }: { withUsers?: boolean } & WaitOptions = {},
+  ) {
+    return this.#paths.read(masterApi.generations, { root, withUsers }, signal);
+  }
+
+  async #rootOf(path: string): Promise<FileStatus> {
+    return (await this.#split(path)).status;
+  }
+
+  /** Divides a path at the root of its data set. That needs no index, which may be missing or damaged. */
+  async #split(path: string) {
+    const { masters, config } = this.#paths;
+    const request = { path, follow: true, consistency: "linearizable" } as const;
+    const limits = { deadlineMs: config.client.operationTimeoutMs, idempotent: true };
+    const found = await masters.send(masterApi.resolve, request, limits);
+    if (found.status.isIndexed === true) return found;
+    throw notInDataSet(path);
+  }
+}
+
+function notInDataSet(path: string): WeirError {
+  const hint = "declare one with weir fs mount --immutable";
+  return new WeirError(
+    "InvalidArgument",
+    `Cannot use ${quoted(path)}: it is not in a data set; ${hint}`,
+  );
+}
+
+/** Returns whether a status is that of a data set's root or of one of its entries. */
+export function isIndexed({ inode, isIndexed: isRoot }: FileStatus): boolean {
+  return isRoot === true || isDataSetId(inode);
+}
+
+/** Describes the rows at and below an inode of a data set, for a data job. */
+export function rangeAt({ grants, masters }: Paths, inode: InodeId) {
+  return grants.with(masters, inode, async (snapshot) => {
+    const { index, first, access } = snapshot;
+    const entry = isDataSetId(inode) ? await snapshot.entryOf(inode) : undefined;
+    const { from, to, bytes } = await index.rangeOf(entry);
+    const baseLength = entry?.key.length ?? 0;
+    const range = {
+      from: (first + from) as InodeId,
+      to: (first + to) as InodeId,
+      baseLength,
+      bytes,
+    };
+    return { root: access.root.inode, range };
+  });
+}

@@ -1,0 +1,178 @@
+/**
+ * Loads or frees a data set for a data job. All workers get the same slice of the index, and each finds
+ * its own share in it, so the leader's cost does not grow with the number of files.
+ */
+import { sleep } from "../../lib/clock.ts";
+import { WeirError } from "../../lib/errors.ts";
+import type { InodeId, TreeOpId, WorkerId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
+import type { IndexRange } from "../../rpc/protocol/data-sets.ts";
+import { type FilesDone, maxFailures } from "../../rpc/protocol/leader-commands.ts";
+import type { Actor, DataJob } from "../../rpc/protocol/namespace.ts";
+import { execute, type LeaderContext } from "../runtime/leader-loop.ts";
+import { buildOf, generationWith, isDataSet, seesPrivate } from "../state/core/data-sets.ts";
+import { inodeOf, mountOf, treeOpOf, workersOf } from "../state/core/queries.ts";
+import { failureOf } from "../ufs-sync/ufs-lister.ts";
+import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+
+/** What one worker gets of a slice. It takes seconds, and costs a few calls to the leader. */
+const perWorker = { firstRows: 512, rows: 8192, bytes: 2 ** 30 };
+const buildPollMs = 200;
+/** A slice is repeated this often before the job gives up. Workers come and go meanwhile. */
+const maxAttempts = 8;
+
+export interface ShareJobOptions extends Pick<LeaderContext, "reader" | "propose" | "clock"> {
+  readonly run: TaskDispatcher["run"];
+  readonly roomOn: (worker: WorkerId) => number;
+}
+
+export interface ShareJob {
+  readonly id: TreeOpId;
+  readonly job: DataJob;
+  readonly caller: Actor;
+  /** The data set's root, and the job's position in it: the inode id of the next row. */
+  readonly directory: InodeId;
+  readonly after: string | undefined;
+  /** The path from the job's root to the data set's, with a slash unless it is empty. */
+  readonly above: string;
+}
+
+/** Runs the job to the end of the data set. @throws WeirError if its progress cannot be recorded */
+export async function runShareJob(options: ShareJobOptions, run: ShareJob, signal: AbortSignal) {
+  const { id: treeOp, directory, job } = run;
+  let { after } = run;
+  const step = (fields: { upTo?: string; files?: FilesDone; error?: string }, last: boolean) => {
+    const blank = { names: [], upTo: undefined, scanned: 0, error: undefined };
+    const command = {
+      kind: "stepTreeOp",
+      treeOp,
+      directory,
+      after,
+      ...blank,
+      ...fields,
+      last,
+    } as const;
+    return execute(options, command, "Cannot record the progress of a data job", signal);
+  };
+  const range = job.what === "persist" ? undefined : await rangeOf(options, run, signal);
+  if (typeof range === "string") return step({ error: range }, true);
+  if (range === undefined) return step({ files: noFiles }, true);
+  const workers = Math.max(
+    1,
+    workersOf(options.reader).filter(({ state }) => state === "live").length,
+  );
+  const rowBytes = Math.max(1, range.bytes / Math.max(1, range.to - range.from));
+  const bytes = Math.min(workers * perWorker.bytes, 10 * (job.bytesPerSecond ?? Infinity));
+  const maxRows = Math.ceil(Math.min(workers * perWorker.rows, bytes / rowBytes));
+  // The first slices are small, so that a short job shows its progress too.
+  for (let rows = workers * perWorker.firstRows; ; rows = Math.min(4 * rows, maxRows)) {
+    const from = Number(after ?? range.from);
+    const to = Math.min(from + Math.min(rows, maxRows), range.to);
+    const slice = { ...range, from: from as InodeId, to: to as InodeId };
+    const files = from < to ? await doSlice(options, run, slice, signal) : noFiles;
+    if (typeof files === "string") return step({ error: files }, true);
+    await step({ upTo: `${to}`, files: { ...files, rows: to - from } }, to === range.to);
+    if (to === range.to) return;
+    after = `${to}`;
+  }
+}
+
+const noFiles: FilesDone = {
+  matched: 0,
+  matchedBytes: 0,
+  done: 0,
+  movedBytes: 0,
+  failed: 0,
+  failures: [],
+};
+
+/** Returns the rows that a job covers, or why it cannot. Waits for the first generation. */
+async function rangeOf(
+  { reader, clock }: ShareJobOptions,
+  { job, caller, directory, after }: ShareJob,
+  signal: AbortSignal,
+): Promise<IndexRange | string> {
+  for (;;) {
+    const root = inodeOf(reader, directory);
+    const mount = root && mountOf(reader, root.mountId);
+    if (!isDataSet(mount)) return "it is no longer a data set";
+    const within = job.range?.from ?? (after === undefined ? undefined : Number(after));
+    const found = within === undefined ? undefined : generationWith(reader, within as InodeId);
+    if (within !== undefined && found?.mount.id !== mount.id) return "its generation was removed";
+    const generation = found?.generation ?? mount.index.generations.at(-1);
+    if (generation === undefined && buildOf(reader, mount) !== undefined) {
+      await sleep(buildPollMs, signal, clock);
+      continue;
+    }
+    if (generation === undefined) return mount.index.error ?? "it has no index";
+    if (generation.hasPrivate && !seesPrivate(mount, caller)) return "the caller may not read it";
+    const end = (generation.first + generation.rows) as InodeId;
+    if (job.range !== undefined) return job.range.to <= end ? job.range : "the range is invalid";
+    return { from: generation.first, to: end, baseLength: 0, bytes: generation.bytes };
+  }
+}
+
+/** Returns the totals of a slice, or why the workers cannot process it. */
+async function doSlice(
+  options: ShareJobOptions,
+  run: ShareJob,
+  range: IndexRange,
+  signal: AbortSignal,
+): Promise<FilesDone | string> {
+  const policy = { ...policies.background, firstMs: 250, attempts: maxAttempts };
+  for (const retry = new Retry(policy, { clock: options.clock, signal }); ; ) {
+    try {
+      return await trySlice(options, run, range, signal);
+    } catch (error) {
+      signal.throwIfAborted();
+      if (retry.isLast) return (error as Error).message;
+      await retry.pause();
+    }
+  }
+}
+
+async function trySlice(
+  { reader, run, roomOn }: ShareJobOptions,
+  { id, job, directory, above }: ShareJob,
+  range: IndexRange,
+  signal: AbortSignal,
+): Promise<FilesDone> {
+  const live = workersOf(reader).filter(({ state }) => state === "live");
+  const cached = new Map(treeOpOf(reader, id)?.cached?.map(({ worker, bytes }) => [worker, bytes]));
+  const task = {
+    kind: "share",
+    range,
+    above,
+    pattern: job.pattern,
+    replicas: job.what === "free" ? 0 : (job.replicas ?? 1),
+    bytesPerSecond: job.bytesPerSecond && Math.ceil(job.bytesPerSecond / live.length),
+  } as const;
+  const results = await Promise.all(
+    live.map(async ({ id: worker }) => {
+      const roomBytes = Math.max(0, Math.floor(roomOn(worker)) - (cached.get(worker) ?? 0));
+      const result = await run({ ...task, roomBytes }, { only: worker, urgent: false }, signal);
+      if (result.kind !== "shareDone") throw failureOf(result, "Cannot process a data set");
+      return { ...result, worker };
+    }),
+  );
+  const [first] = results;
+  // If two workers disagree on who is live, each may have left a file to the other.
+  const isAgreed = ({ placement, workers }: (typeof results)[number]) =>
+    placement === first!.placement && workers === live.length;
+  if (first === undefined || !results.every(isAgreed))
+    throw new WeirError("Unavailable", "no worker is live, or the workers keep changing");
+  const total = (key: "failed" | "movedBytes") => results.reduce((sum, each) => sum + each[key], 0);
+  const { matched, matchedBytes } = first;
+  const failed = Math.min(matched, total("failed"));
+  const failures = results.flatMap((each) => each.failures).slice(0, Math.min(failed, maxFailures));
+  return {
+    matched,
+    matchedBytes,
+    done: matched - failed,
+    movedBytes: total("movedBytes"),
+    failed,
+    failures: failures.map((each) => ({ inode: directory, ...each })),
+    cached: results.map(({ worker, ownBytes }) => ({ worker, bytes: ownBytes })),
+  };
+}

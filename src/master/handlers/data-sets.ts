@@ -1,0 +1,181 @@
+/** The RPC handlers that grant a client a data set, and that report on its generations. */
+import { sumAll } from "../../data-sets/totals.ts";
+import { sleepOn } from "../../lib/clock.ts";
+import { WeirError } from "../../lib/errors.ts";
+import { type InodeId, isDataSetId } from "../../lib/ids.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { Actor, Segment } from "../../rpc/protocol/namespace.ts";
+import { requireAccess, requireReachable } from "../auth/read-permissions.ts";
+import { runsByGeneration } from "../data-sets/collector.ts";
+import { cacheFlagsOf } from "../reads/layouts.ts";
+import { withCachedLocations } from "../reads/cached-locations.ts";
+import {
+  buildOf,
+  type DataSet,
+  type GenerationOf,
+  generationWith,
+  isDataSet,
+  originOf,
+  seesPrivate,
+  withDataSet,
+  withParts,
+} from "../state/core/data-sets.ts";
+import {
+  ancestorsOf,
+  clusterOf,
+  inodeOf,
+  mountOf,
+  pathOf,
+  statusOf,
+} from "../state/core/queries.ts";
+import { ownerOf } from "./block-tokens.ts";
+import {
+  existingInode,
+  type MasterParts,
+  type MasterServer,
+  noInode,
+  readBarrier,
+} from "./context.ts";
+import { blockInodeOf } from "../../blocks/pages.ts";
+
+const pollMs = 50;
+const maxWaitMs = 2000;
+/** Bounds the lookups that one call of `locateIndexed` causes. */
+const maxLocatedSegments = 16_384;
+
+export function serveDataSets(server: MasterServer, parts: MasterParts): void {
+  const { metastore, clock, blockTokens, config } = parts;
+
+  const existing = (inode: InodeId): GenerationOf => {
+    const found = generationWith(metastore, inode);
+    if (found !== undefined) return found;
+    throw new WeirError("NotFound", `Cannot find inode ${inode}: its generation was removed`);
+  };
+
+  /** Returns the data set with this root or entry, if the caller may read it. */
+  const readable = (inode: InodeId, caller: Actor): DataSet => {
+    const own = inodeOf(metastore, inode);
+    const mount = isDataSetId(inode)
+      ? existing(inode).mount
+      : own && mountOf(metastore, own.mountId);
+    if (!isDataSet(mount) || (own !== undefined && mount.root !== inode)) throw noInode(inode);
+    requireReachable(metastore, caller, mount.root, "first");
+    const needed = permission.read | permission.execute;
+    requireAccess(
+      metastore,
+      caller,
+      existingInode(metastore, mount.root),
+      needed,
+      "Cannot read the data set",
+    );
+    return mount;
+  };
+
+  server.handle(masterApi.openDataSet, async ({ inode, caller, known }, call) => {
+    await readBarrier(parts, "linearizable", call);
+    // Once a data set is shared, others wait for the generation that omits its private files.
+    const currentOf = (mount: DataSet) => {
+      const last = mount.index.generations.at(-1);
+      return last?.hasPrivate === true && !seesPrivate(mount, caller) ? undefined : last;
+    };
+    const isAwaited = (mount: DataSet) => !currentOf(mount) && buildOf(metastore, mount);
+    for (let ms = 0; isAwaited(readable(inode, caller)) && ms < maxWaitMs; ms += pollMs)
+      await sleepOn(clock, pollMs, call.signal);
+    const mount = readable(inode, caller);
+    const [current, build] = [currentOf(mount), buildOf(metastore, mount)];
+    const generation = isDataSetId(inode) ? existing(inode).generation : current;
+    const isHidden = generation?.hasPrivate === true && !seesPrivate(mount, caller);
+    if (isHidden || (!current && !build && mount.index.generations.length > 0)) {
+      const reason = "its index has files that not everyone may read";
+      throw new WeirError("PermissionDenied", `Cannot read the data set: ${reason}`);
+    }
+    const origin = mount.index.origin?.mount ?? mount.id;
+    const owner = ownerOf(parts, call.principal, caller);
+    const { cache, promote } = cacheFlagsOf(metastore, mount.root);
+    return {
+      appliedIndex: metastore.appliedIndex,
+      path: pathOf(metastore, mount.root)!,
+      chain: Array.from(ancestorsOf(metastore, mount.root), (directory) =>
+        withDataSet(metastore, statusOf(existingInode(metastore, directory))),
+      ),
+      origin,
+      blockSizeBytes: clusterOf(metastore)!.blockSizeBytes,
+      hasEtags: capabilitiesOf(mount).propertyLimits !== "none",
+      cache,
+      promote,
+      seesPrivate: seesPrivate(mount, caller),
+      graceMs: config.master.retiredGraceMs,
+      current: current?.first,
+      generation: undefined,
+      parts: undefined,
+      ...(generation && withParts(metastore, { mount, generation }, known)),
+      token: blockTokens?.issue({ mode: "read", owner, grants: [], dataSet: origin }),
+      error: build ? parts.leading()?.indexBuilder.errorOf(build) : mount.index.error,
+    };
+  });
+
+  server.handle(masterApi.generations, async ({ root, caller, withUsers }, { signal }) => {
+    const { indexBuilder } = await parts.leader(signal);
+    const runs = withUsers ? await runsByGeneration(metastore) : undefined;
+    await readBarrier(parts, "linearizable", { signal });
+    const mount = readable(root, caller);
+    const { generations, requested, ended, error } = mount.index;
+    const build = buildOf(metastore, mount);
+    return {
+      generations: generations.map((generation) => {
+        const { damage } = originOf(metastore, { mount, generation }).generation;
+        return { ...generation, damage };
+      }),
+      requested,
+      ended,
+      build: build && { files: sumAll(build.parts).files, error: indexBuilder.errorOf(build) },
+      error,
+      runs: generations.flatMap(({ first }) => {
+        const lineage = runs?.get(first);
+        return lineage === undefined ? [] : { first, lineage };
+      }),
+    };
+  });
+
+  server.handle(masterApi.useGenerations, async ({ firsts }, { signal }) => {
+    (await parts.leader(signal)).generations.use(firsts);
+    return {};
+  });
+
+  server.handle(masterApi.checkIndex, async ({ first, part: id }, { signal }) => {
+    const { indexBuilder } = await parts.leader(signal);
+    const found = originOf(metastore, existing(first));
+    const part = withParts(metastore, found).parts!.find((each) => each.id === id);
+    // An unknown part has been replaced by a repair.
+    const isKnown = part === undefined || found.generation.damage !== undefined;
+    return { isDamaged: isKnown || (await indexBuilder.check(found, part)) };
+  });
+
+  server.handle(masterApi.generationParts, async ({ inode, known }, call) => {
+    await readBarrier(parts, "linearizable", call);
+    return withParts(metastore, existing(inode), known);
+  });
+
+  server.handle(masterApi.locateIndexed, async ({ layouts }, { signal }) => {
+    const { lookup } = (await parts.leader(signal)).caches;
+    const count = layouts.reduce((sum, { segments }) => sum + segments.length, 0);
+    // Only a reader of the index knows the id of an object, so no other check is needed.
+    if (count > maxLocatedSegments || !layouts.every((each) => isDataSetId(blockInodeOf(each)))) {
+      const reason = `expected at most ${maxLocatedSegments} blocks of data sets`;
+      throw new WeirError("InvalidArgument", `Cannot locate the files: ${reason}`);
+    }
+    const { blockSizeBytes } = clusterOf(metastore)!;
+    const options = { lookup, isInUfs: () => true, anyChance: false };
+    const isWellFormed = ({ block, length }: Segment) =>
+      (block?.offset ?? 0) + length <= blockSizeBytes;
+    const located = layouts.map((layout) =>
+      withCachedLocations(
+        { ...layout, blockSizeBytes, segments: layout.segments.filter(isWellFormed) },
+        options,
+      ),
+    );
+    return { layouts: await Promise.all(located) };
+  });
+}

@@ -1,0 +1,50 @@
+/** The records of data sets. The row `generation/<first>` lists the parts of a generation's index. */
+import {
+  boolean,
+  type Infer,
+  list,
+  optional,
+  struct,
+  text,
+  unsigned,
+} from "../../../lib/codec/schema.ts";
+import { generation, indexParts, indexSource, indexWork } from "../../../rpc/protocol/data-sets.ts";
+import { inodeId, mountId } from "../../../rpc/protocol/ids.ts";
+
+export const mountIndex = struct({
+  /** Oldest first. The last is the current one. */
+  generations: list(generation),
+  /** The source of the next build. */
+  source: optional(indexSource),
+  /** The number of syncs that were requested, and the number that have ended. */
+  requested: unsigned(),
+  ended: unsigned(),
+  /** Why the last build has failed. */
+  error: optional(text),
+  /**
+   * For a mounted generation: the one that it shows. Its own has other inode ids and no row, and only
+   * the original's revision and damage count.
+   */
+  origin: optional(struct({ mount: mountId, first: inodeId })),
+});
+export type MountIndex = Infer<typeof mountIndex>;
+
+/** `indexbuild/<mount>`: the unfinished next generation of a data set. */
+export const indexBuild = struct({
+  /** The log position at which it began. */
+  id: unsigned(),
+  /** The value of `requested` at that time. Later requests need another build. */
+  requested: unsigned(),
+  source: optional(indexSource),
+  omitsPrivate: boolean,
+  /** The number of the damaged generation that it must reproduce, and the time of that one. */
+  repairs: optional(struct({ number: unsigned(), untilMs: unsigned() })),
+  /** Either pieces of the source, or key ranges. */
+  pending: list(indexWork),
+  /** The rows of the source, sorted within each run. */
+  runs: indexParts,
+  parts: indexParts,
+  skipped: unsigned(),
+  hasPrivate: boolean,
+});
+export type IndexBuild = Infer<typeof indexBuild>;

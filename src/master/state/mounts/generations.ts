@@ -1,0 +1,303 @@
+/**
+ * The generations of data sets, and the builds that make them. The state machine never reads an index.
+ *
+ *     sync ──> sort the source ──> index key ranges ──> other files: a new generation
+ *                (list, inventory)        │        └──> the same files: the generation stays
+ *                                         └──> a permanent error: the generation stays
+ *
+ * Invariants
+ * 1. Once a build has ranges, they and its parts cover all keys, and do not overlap.
+ * 2. The files of a generation never change, and no other generation has its inode ids.
+ * 3. A data set has a build while a sync has not ended, or a damaged index may be repaired.
+ */
+import { sumAll } from "../../../data-sets/totals.ts";
+import { isAsOf } from "../../../lib/as-of.ts";
+import { firstDataSetId, type InodeId, type MountId } from "../../../lib/ids.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import {
+  type Generation,
+  indexParts,
+  type IndexSource,
+  type IndexWork,
+  workKey,
+} from "../../../rpc/protocol/data-sets.ts";
+import { type Context, patchInode, patchMount, refuse, requireAtMost } from "../context/context.ts";
+import {
+  buildOf,
+  type DataSet,
+  dataSetsOf,
+  type GenerationOf,
+  isDataSet,
+  originOf,
+} from "../core/data-sets.ts";
+import { type IndexBuild, indexBuild, type MountIndex } from "../core/index-rows.ts";
+import { counterKey, generationKey, indexBuildKey } from "../core/keys.ts";
+import { storedId } from "../core/model.ts";
+import { mountOf, nextId, pathOf } from "../core/queries.ts";
+import type { PointReader } from "../../metastore/types.ts";
+
+/** All of a data set's generations are in its mount's row. */
+const maxNames = 1000;
+const validName = /^[A-Za-z][\w.-]{0,63}$/;
+
+const allKeys: IndexWork = { kind: "range", after: "", upTo: undefined };
+const noIndex = { source: undefined, requested: 0, ended: 0, error: undefined, origin: undefined };
+
+export function requireDataSet({ state }: Context, id: MountId): DataSet {
+  const mount = mountOf(state, id);
+  return isDataSet(mount) ? mount : refuse("InvalidArgument", "it is not a data set");
+}
+
+function patchIndex(context: Context, id: MountId, patch: Partial<MountIndex>): void {
+  patchMount(context, id, { index: { ...requireDataSet(context, id).index, ...patch } });
+}
+
+function patchGeneration(
+  context: Context,
+  id: MountId,
+  number: number,
+  patch: Partial<Generation>,
+) {
+  const generations = requireDataSet(context, id).index.generations.map((each) =>
+    each.number === number ? { ...each, ...patch } : each,
+  );
+  patchIndex(context, id, { generations });
+}
+
+/** Makes a mount a data set, and begins its first generation. */
+export function beginDataSet(context: Context, id: MountId, source: IndexSource | undefined): void {
+  patchMount(context, id, { index: { ...noIndex, generations: [], source, requested: 1 } });
+  startNextBuild(context, id);
+}
+
+/** Makes a new mount show a generation of another data set. */
+export function showGeneration(context: Context, id: MountId, shown: GenerationOf): void {
+  const { mount, generation } = originOf(context.state, shown);
+  const own = { ...generation, first: reserveInodes(context, generation.rows), name: undefined };
+  const origin = { mount: mount.id, first: generation.first };
+  patchMount(context, id, { index: { ...noIndex, generations: [own], origin } });
+}
+
+/** Removes a data set's generations, because it is unmounted or becomes an ordinary mount. */
+export function endDataSet(context: Context, { id, index }: DataSet, { force = false } = {}): void {
+  const { state } = context;
+  const shown = dataSetsOf(state).find((each) => each.index.origin?.mount === id);
+  if (shown !== undefined)
+    refuse("Busy", `one of its generations is mounted at "${pathOf(state, shown.root)!}"`);
+  const named = force ? undefined : index.generations.find(({ name }) => name !== undefined);
+  if (named !== undefined)
+    refuse("Busy", `its generation "${named.name!}" would be lost; run weir data-set unname first`);
+  state.delete(indexBuildKey(id));
+  for (const { first } of index.generations) state.delete(generationKey(first));
+  patchMount(context, id, { index: undefined });
+  context.notes.events.push({ kind: "indexPartsDropped" });
+}
+
+export function syncDataSet(context: Context, command: CommandOf<"syncDataSet">): void {
+  const mount = requireDataSet(context, command.mount);
+  const { id, index } = mount;
+  const hasSource = command.listsAll || command.source !== undefined;
+  const current = index.generations.at(-1);
+  if (index.origin !== undefined || (isAsOf(mount) && current && !current.damage)) {
+    if (hasSource) refuse("InvalidArgument", "it shows a fixed snapshot");
+    return;
+  }
+  const source = hasSource ? command.source : index.source;
+  patchIndex(context, id, { requested: index.requested + 1, source });
+  // A running build may have missed changes. If each request restarted it, a sync every ten minutes would
+  // keep a build of an hour from ever ending, so the request waits for the next one.
+  const running = buildOf(context.state, mount);
+  if (!hasSource && running !== undefined && running.parts.length + running.runs.length > 0) return;
+  if (running !== undefined) context.notes.events.push({ kind: "indexPartsDropped" });
+  startNextBuild(context, id);
+}
+
+/** Call after a data set's settings have changed. They may mend a failed build, or need a new one. */
+export function reconsiderDataSet(context: Context, id: MountId): void {
+  const mount = requireDataSet(context, id);
+  const { generations, requested, origin } = mount.index;
+  const current = generations.at(-1);
+  const isExposed = mount.sharedMode === undefined && current?.hasPrivate === true;
+  if (isExposed && origin !== undefined)
+    refuse("InvalidArgument", "the generation has files that not everyone may read");
+  if (buildOf(context.state, mount) !== undefined || (current !== undefined && !isExposed)) return;
+  patchIndex(context, id, { requested: requested + 1 });
+  startNextBuild(context, id);
+}
+
+/** Starts the build of a requested sync, or else of a repair, if either is due. */
+function startNextBuild(context: Context, id: MountId): void {
+  const { index, sharedMode } = requireDataSet(context, id);
+  const isSync = index.requested > index.ended;
+  const damaged = isSync
+    ? undefined
+    : index.generations.find((each) => each.damage?.isFinal === false);
+  if (!isSync && damaged === undefined) return;
+  const { source } = damaged ?? index;
+  const start = {
+    list: { kind: "list", offset: 0, line: 1, fingerprint: undefined },
+    inventory: { kind: "manifest" },
+  } as const;
+  context.state.write(indexBuild, indexBuildKey(id), {
+    id: context.position,
+    requested: index.requested,
+    source,
+    omitsPrivate: damaged ? !damaged.hasPrivate : sharedMode === undefined,
+    repairs: damaged && { number: damaged.number, untilMs: damaged.sealedAtMs },
+    pending: [source === undefined ? allKeys : start[source.kind]],
+    runs: [],
+    parts: [],
+    skipped: 0,
+    hasPrivate: false,
+  });
+  context.notes.events.push({ kind: "indexBuildStarted" });
+}
+
+function requireBuild(context: Context, { mount, build }: { mount: MountId; build: number }) {
+  const found = buildOf(context.state, { id: mount });
+  return found?.id === build ? found : refuse("Stale", "the build has ended");
+}
+
+/** Records the work of one task. After the last one, the data set switches to the new generation. */
+export function addIndexPart(context: Context, command: CommandOf<"addIndexPart">): void {
+  const before = requireBuild(context, command);
+  const done = before.pending.find((each) => workKey(each) === command.work);
+  if (done === undefined) refuse("Stale", "the work is already recorded");
+  const pending = [...before.pending.filter((each) => each !== done), ...command.rest];
+  const isRange = done.kind === "range";
+  const build = {
+    ...before,
+    pending: isRange || pending.length > 0 ? pending : [allKeys],
+    ...(isRange
+      ? { parts: [...before.parts, ...command.parts] }
+      : { runs: [...before.runs, ...command.parts] }),
+    skipped: before.skipped + command.skipped,
+    hasPrivate: before.hasPrivate || command.hasPrivate,
+  };
+  if (build.pending.length > 0)
+    context.state.write(indexBuild, indexBuildKey(command.mount), build);
+  else endBuild(context, command.mount, build, seal(context, command.mount, build));
+}
+
+export function failIndexBuild(context: Context, command: CommandOf<"failIndexBuild">): void {
+  endBuild(context, command.mount, requireBuild(context, command), command.error);
+}
+
+function endBuild(
+  context: Context,
+  id: MountId,
+  build: IndexBuild,
+  error: string | undefined,
+): void {
+  context.state.delete(indexBuildKey(id));
+  context.notes.events.push({ kind: "indexPartsDropped" });
+  const { generations, source, requested } = requireDataSet(context, id).index;
+  if (build.repairs === undefined) {
+    // The source of a failed sync must not become that of the next one.
+    const isBad = error !== undefined && generations.length > 0 && requested === build.requested;
+    const kept = isBad ? generations.at(-1)!.source : source;
+    patchIndex(context, id, { ended: build.requested, error, source: kept });
+  } else if (error !== undefined) {
+    const damage = { reason: error, isFinal: true };
+    patchGeneration(context, id, build.repairs.number, { damage });
+  }
+  startNextBuild(context, id);
+  if (error === undefined) reconsiderDataSet(context, id);
+}
+
+/** Makes a complete build a generation. Returns why that is impossible, for a repair. */
+function seal(context: Context, id: MountId, build: IndexBuild): string | undefined {
+  const { state, wallTime, position: revision } = context;
+  const { root, index } = requireDataSet(context, id);
+  const { generations } = index;
+  const parts = build.parts.toSorted((a, b) => (a.firstKey < b.firstKey ? -1 : 1));
+  const { skipped, hasPrivate, source, repairs } = build;
+  const totals = sumAll(parts);
+  const old = repairs
+    ? generations.find(({ number }) => number === repairs.number)
+    : generations.at(-1);
+  const isSame = old?.rows === totals.rows && old.digest === totals.digest;
+  // Keeping the generation keeps its inode ids, and with them the working directories of programs.
+  if (isSame && (repairs !== undefined || old.hasPrivate === hasPrivate)) {
+    if (old.damage !== undefined) state.write(indexParts, generationKey(old.first), parts);
+    const repaired = old.damage && { revision, damage: undefined };
+    patchGeneration(context, id, old.number, { skipped, source, ...repaired });
+    return undefined;
+  }
+  if (repairs !== undefined) return "the UFS no longer has the same files";
+  const generation = {
+    number: (old?.number ?? 0) + 1,
+    name: undefined,
+    first: reserveInodes(context, totals.rows),
+    ...totals,
+    skipped,
+    hasPrivate,
+    source,
+    sealedAtMs: Math.max(0, 1000 * wallTime.sec + Math.floor(wallTime.nsec / 1e6)),
+    revision,
+    damage: undefined,
+  };
+  state.write(indexParts, generationKey(generation.first), parts);
+  patchIndex(context, id, { generations: [...generations, generation] });
+  patchInode(context, root, { mtime: wallTime, ctime: wallTime });
+  return undefined;
+}
+
+/** The counter of ordinary inodes leaps at a restore, so these ids are never reused either. */
+function reserveInodes({ state }: Context, count: number): InodeId {
+  const offset = nextId(state, "Inode");
+  state.write(storedId, counterKey("Inode"), offset + count + 1);
+  return (firstDataSetId + offset) as InodeId;
+}
+
+export function markIndexDamaged(context: Context, command: CommandOf<"markIndexDamaged">): void {
+  const mount = requireDataSet(context, command.mount);
+  const found = mount.index.generations.find(({ revision }) => revision === command.revision);
+  if (found === undefined || found.damage !== undefined || mount.index.origin) return;
+  const damage = { reason: command.reason, isFinal: false };
+  patchGeneration(context, mount.id, found.number, { damage });
+  if (buildOf(context.state, mount) === undefined) startNextBuild(context, mount.id);
+}
+
+export function nameGeneration(context: Context, command: CommandOf<"nameGeneration">): void {
+  const { id, index } = requireDataSet(context, command.mount);
+  const { number, name } = command;
+  if (index.origin !== undefined) refuse("InvalidArgument", "it is a mounted generation");
+  const found = index.generations.find((each) => each.number === number);
+  if (found === undefined) refuse("NotFound", `it has no generation ${number}`);
+  if (name !== undefined && name !== found.name) {
+    if (!validName.test(name))
+      refuse("InvalidArgument", 'expected a letter and up to 63 letters, digits, ".", "_" or "-"');
+    if (found.name !== undefined)
+      refuse("AlreadyExists", `generation ${number} is already named "${found.name}"`);
+    const named = index.generations.filter((each) => each.name !== undefined);
+    const twin = named.find((each) => each.name === name);
+    if (twin !== undefined) refuse("AlreadyExists", `generation ${twin.number} has this name`);
+    requireAtMost(named.length + 1, maxNames, "named generations");
+  }
+  patchGeneration(context, id, number, { name });
+}
+
+/** Returns the generations that only an open file or a recorded run can still need. */
+export function replacedGenerations(reader: PointReader): GenerationOf[] {
+  const all = dataSetsOf(reader);
+  const shown = new Set(all.map(({ index }) => index.origin?.first));
+  return all.flatMap((mount) =>
+    mount.index.generations
+      .slice(0, -1)
+      .filter(({ name, first }) => name === undefined && !shown.has(first))
+      .map((generation) => ({ mount, generation })),
+  );
+}
+
+export function dropGeneration(context: Context, command: CommandOf<"dropGeneration">): void {
+  const found = replacedGenerations(context.state).find(
+    ({ mount, generation }) => mount.id === command.mount && generation.number === command.number,
+  );
+  if (found === undefined) refuse("Busy", "the generation is current, named or mounted");
+  const { mount, generation } = found;
+  context.state.delete(generationKey(generation.first));
+  const generations = mount.index.generations.filter((each) => each !== generation);
+  patchIndex(context, mount.id, { generations });
+  context.notes.events.push({ kind: "indexPartsDropped" });
+}

@@ -1,0 +1,96 @@
+/** The masters' RPC methods for data sets. None of them is needed to read a file. */
+import {
+  boolean,
+  list,
+  name,
+  optional,
+  struct,
+  text,
+  unsigned,
+} from "../../../lib/codec/schema.ts";
+import { blockToken } from "../../../security/block-tokens.ts";
+import { method } from "../../tcp/method.ts";
+import { generation, indexParts } from "../data-sets.ts";
+import { inodeId, lineageId, mountId } from "../ids.ts";
+import { fileLayout, fileStatus } from "../namespace.ts";
+import { appliedIndex, holder, optionalCaller } from "./fields.ts";
+
+export const dataSetMethods = {
+  /**
+   * Grants the caller all files of the data set with this root or entry. For the root, the call waits a
+   * few seconds for the first generation.
+   */
+  openDataSet: method(
+    "openDataSet",
+    struct({
+      inode: inodeId,
+      caller: optionalCaller,
+      holder,
+      /** The revisions whose parts the client has, and that the response therefore omits. */
+      known: list(unsigned()),
+    }),
+    struct({
+      appliedIndex,
+      path: name,
+      /** The root, and the directories above it. A change of any of them ends the grant. */
+      chain: list(fileStatus),
+      /** The mount that has the objects. It differs from the root's for a mounted generation. */
+      origin: mountId,
+      blockSizeBytes: unsigned(),
+      /** Whether fingerprints are ETags. */
+      hasEtags: boolean,
+      /** As in `fileLayout`. */
+      cache: optional(boolean),
+      promote: optional(boolean),
+      /** Whether the caller may read a generation that `hasPrivate`. */
+      seesPrivate: boolean,
+      /** How long a replaced generation stays after the last `useGenerations`. */
+      graceMs: unsigned(),
+      /** The `first` of the current generation. Absent until there is one that the caller may read. */
+      current: optional(inodeId),
+      /** The generation of `inode`, or the current one for the root. */
+      generation: optional(generation),
+      parts: optional(indexParts),
+      token: optional(blockToken),
+      /** Why the last build has failed, or why the running one makes no progress. */
+      error: optional(text),
+    }),
+  ),
+  /** Lists the generations of a data set, oldest first, and reports on its builds. */
+  generations: method(
+    "generations",
+    struct({ root: inodeId, caller: optionalCaller, withUsers: boolean }),
+    struct({
+      generations: list(generation),
+      /** The number of syncs that were requested, and the number that have ended. */
+      requested: unsigned(),
+      ended: unsigned(),
+      /** The files that the running build has indexed, and why it makes no progress. */
+      build: optional(struct({ files: unsigned(), error: optional(text) })),
+      /** Why the last build has failed. */
+      error: optional(text),
+      /** With `withUsers`: for each generation that recorded runs have read, one of them. */
+      runs: list(struct({ first: inodeId, lineage: lineageId })),
+    }),
+  ),
+  /** Keeps the generations with these first inode ids for another grace period. */
+  useGenerations: method("useGenerations", struct({ firsts: list(inodeId) }), struct({})),
+  /** Has a worker verify a part that a client could not read, and starts a repair if it is damaged. */
+  checkIndex: method(
+    "checkIndex",
+    struct({ first: inodeId, part: text }),
+    struct({ isDamaged: boolean }),
+  ),
+  /** Asks the workers what they cache of files of data sets. It reveals only what `layouts` name. */
+  locateIndexed: method(
+    "locateIndexed",
+    struct({ layouts: list(fileLayout) }),
+    struct({ layouts: list(fileLayout) }),
+  ),
+  /** Returns the index of the generation that has an inode id, for a worker. */
+  generationParts: method(
+    "generationParts",
+    struct({ inode: inodeId, known: list(unsigned()) }),
+    struct({ origin: mountId, generation, parts: optional(indexParts) }),
+  ),
+};

@@ -1,0 +1,199 @@
+/**
+ * The tasks of a data set's build. One either sorts a piece of the data set's source into runs, or makes a
+ * part of the index from the start of a key range, and divides the rest of that range.
+ *
+ * Invariant: a directory's row is in the range that contains its key. The bounds of a range are real
+ * keys, so a range that starts within a directory follows one that has seen that directory.
+ */
+import { randomUUID } from "node:crypto";
+import { Readable } from "node:stream";
+import { buffer } from "node:stream/consumers";
+import { isDamage, type ReadPart } from "../../data-sets/index-reader.ts";
+import { PartWriter, verifyPart } from "../../data-sets/part.ts";
+import { rootMountId } from "../../lib/ids.ts";
+import { indexPath, temporaryPrefix } from "../../lib/reserved-names.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
+import type { IndexPart, IndexWork } from "../../rpc/protocol/data-sets.ts";
+import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
+import { locationDigest } from "../../security/block-tokens.ts";
+import { objectId } from "../../security/object-ids.ts";
+import type { UnderFileSystem } from "../../ufs/types.ts";
+import type { UfsMounts } from "../tasks/ufs-mounts.ts";
+import { bucketKeys, type Key, type KeySource, walkedKeys, withoutHidden } from "./keys.ts";
+import { listedKeys, mergedKeys } from "./runs.ts";
+import { readList, readManifest, readReport, type SourceRow } from "./source-files.ts";
+
+type BuildTask = Extract<Task, { kind: "buildIndex" }>;
+type Mounts = Pick<UfsMounts, "get" | "use" | "useOnce" | "hiddenKey">;
+type Range = Extract<IndexWork, { kind: "range" }>;
+
+/** A run is sorted in memory, at about 200 bytes for each row. */
+const runsPerPart = 2;
+/** The rows of a run are never read as objects. */
+const noId = "0".repeat(22);
+
+export async function buildIndex(
+  task: BuildTask,
+  mounts: Mounts,
+  signal: AbortSignal,
+): Promise<TaskResult> {
+  const { work, mount, source, taskId } = task;
+  const output = new Output(task, await mounts.hiddenKey(), await mounts.get(rootMountId), signal);
+  let rest: IndexWork[] = [];
+  if (work.kind === "range")
+    rest = await indexRange(task, work, keysOf(task, mounts, output), output);
+  else {
+    const maxRows = runsPerPart * task.maxRows;
+    const rows: SourceRow[] = [];
+    const add = async (more: readonly SourceRow[]) => {
+      if (rows.length >= maxRows) await output.storeRun(rows.splice(0));
+      for (const row of more) rows.push(row);
+    };
+    const context = { mount, mounts, add, maxRows, signal };
+    if (work.kind === "report") output.skipped += await readReport(work, context);
+    else if (work.kind === "list") rest = await readList(source!.uri, work, context);
+    else rest = await readManifest(source!.uri, context);
+    await output.storeRun(rows);
+  }
+  const { parts, skipped, hasPrivate } = output;
+  return { kind: "indexed", taskId, parts, rest, skipped, hasPrivate };
+}
+
+function keysOf(task: BuildTask, mounts: Mounts, { read, signal }: Output): KeySource {
+  const { mount, source, runs, omitsPrivate, untilMs } = task;
+  const canSeek = capabilitiesOf(mount).listsFromName;
+  const hasModes = (mount.layers ?? [mount]).some(({ uri }) =>
+    ["worker", "mountUser"].includes(capabilitiesOf({ uri }).ownership),
+  );
+  const listing = { ufs: mounts.use(mount), hasModes, omitsPrivate, untilMs, signal };
+  if (source === undefined)
+    return canSeek ? withoutHidden(bucketKeys(listing)) : walkedKeys(listing);
+  const merged = mergedKeys(runs, read);
+  return withoutHidden(
+    source.kind === "list" ? listedKeys(merged, listing, { uri: source.uri, canSeek }) : merged,
+  );
+}
+
+/** Returns what is left of the range. */
+async function indexRange(task: BuildTask, range: Range, source: KeySource, output: Output) {
+  let { after, upTo } = range;
+  let rest: Range[] = [];
+  let isDone = true;
+  output.lastKey = after;
+  for await (const { keys, more } of source.pagesAfter(after)) {
+    const isBeyond = upTo !== undefined && keys.at(-1)!.key >= upTo;
+    if (task.splits && more && !isBeyond && after === range.after) {
+      const bounds = await source.splitPoints(keys, upTo);
+      rest = bounds.map((bound, i) => ({
+        kind: "range",
+        after: bound,
+        upTo: bounds[i + 1] ?? upTo,
+      }));
+      upTo = bounds[0] ?? upTo;
+    }
+    for (const key of keys) if (upTo === undefined || key.key <= upTo) output.add(key);
+    after = keys.at(-1)!.key;
+    if (isBeyond) break;
+    isDone = output.writer.rowCount < task.maxRows;
+    if (!isDone) break;
+  }
+  // The bound may have been deleted since it was listed. The next range relies on its directories.
+  if (isDone && upTo !== undefined) output.addDirectories(upTo, 0);
+  if (!isDone) rest.unshift({ kind: "range", after, upTo });
+  await output.store(output.writer);
+  return rest;
+}
+
+/** The rows and parts that one task makes. */
+class Output {
+  readonly writer = new PartWriter();
+  readonly parts: IndexPart[] = [];
+  readonly signal: AbortSignal;
+  skipped = 0;
+  hasPrivate = false;
+  lastKey = "";
+  readonly #task: BuildTask;
+  readonly #secret: string;
+  readonly #root: UnderFileSystem;
+
+  constructor(task: BuildTask, secret: string, root: UnderFileSystem, signal: AbortSignal) {
+    this.#task = task;
+    this.#secret = secret;
+    this.#root = root;
+    this.signal = signal;
+  }
+
+  readonly read: ReadPart = ({ path, fingerprint }, offset, length) =>
+    buffer(
+      this.#root.read(path, { offset, length, fingerprint, buffered: true, signal: this.signal }),
+    );
+
+  add({ key, shown, size, fingerprint, kind = "file", ...rest }: Key): void {
+    const mtimeSec = Math.max(0, rest.mtimeSec);
+    this.addDirectories(shown, mtimeSec);
+    // Weir's own files are nobody's data.
+    if (shown !== key) this.skipped += key.includes(temporaryPrefix) ? 0 : 1;
+    else this.hasPrivate ||= rest.isPrivate === true;
+    if (shown !== key || key <= this.lastKey) return;
+    const id = this.#idOf({ mountId: this.#task.mount.id, path: key, fingerprint }, size);
+    this.writer.add({ key, mtimeSec, object: { size, fingerprint, kind, id } });
+    this.lastKey = key;
+  }
+
+  /** Adds the missing rows of the directories on the way to `key`. */
+  addDirectories(key: string, mtimeSec: number): void {
+    for (let end = key.indexOf("/"); end >= 0; end = key.indexOf("/", end + 1)) {
+      const directory = key.slice(0, end + 1);
+      if (directory <= this.lastKey) continue;
+      this.writer.add({ key: directory, mtimeSec, object: undefined });
+      this.lastKey = directory;
+    }
+  }
+
+  /** Sorts and stores rows of the source. Of those with the same key, it keeps the first. */
+  storeRun(rows: SourceRow[]): Promise<void> {
+    const writer = new PartWriter();
+    rows.sort((a, b) => (a.key < b.key ? -1 : a.key > b.key ? 1 : 0));
+    for (const [i, { key, size, fingerprint, mtimeSec }] of rows.entries()) {
+      const object = key.endsWith("/")
+        ? undefined
+        : ({ size, fingerprint, kind: "file", id: noId } as const);
+      if (key !== rows[i - 1]?.key) writer.add({ key, mtimeSec: Math.max(0, mtimeSec), object });
+    }
+    return this.store(writer);
+  }
+
+  /** Uploads a part, unless it has no rows. */
+  async store(writer: PartWriter): Promise<void> {
+    if (writer.rowCount === 0) return;
+    const { content, span } = writer.finish();
+    const path = indexPath(this.#task.mount.id, randomUUID(), this.#task.owner);
+    const options = { size: span.size, attributes: { mode: 0o600 }, signal: this.signal };
+    const fingerprint = await this.#root.write(path, Readable.from([content]), options);
+    const id = this.#idOf({ mountId: rootMountId, path, fingerprint }, span.size);
+    this.parts.push({ ...span, path, fingerprint, id });
+  }
+
+  #idOf(location: Parameters<typeof locationDigest>[0], size: number): string {
+    return objectId(this.#secret, this.#task.mount.id, size, locationDigest(location));
+  }
+}
+
+export async function checkPart(
+  { taskId, part }: Extract<Task, { kind: "checkPart" }>,
+  mounts: Pick<UfsMounts, "get">,
+  signal: AbortSignal,
+): Promise<TaskResult> {
+  const root = await mounts.get(rootMountId);
+  const { path, fingerprint, size: length } = part;
+  try {
+    verifyPart(
+      await buffer(root.read(path, { offset: 0, length, fingerprint, signal })),
+      part.footerOffset,
+    );
+    return { kind: "partChecked", taskId, damage: undefined };
+  } catch (error) {
+    if (!isDamage(error)) throw error;
+    return { kind: "partChecked", taskId, damage: (error as Error).message };
+  }
+}

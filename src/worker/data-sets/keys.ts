@@ -1,0 +1,150 @@
+/** The ways to find the keys of a data set in its UFS. All yield them in byte order. */
+import pMap from "p-map";
+import { sharedLength } from "../../data-sets/page.ts";
+import { pagesOf } from "../../lib/collections/pages.ts";
+import { requestConcurrency } from "../../ufs/resilience/retries.ts";
+import type { ListedKey, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
+import { bisect } from "../../lib/collections/sorted-ids.ts";
+
+export interface Key extends ListedKey {
+  /** Default: "file". The fingerprint of a symbolic link is its target. */
+  readonly kind?: "file" | "executable" | "symlink";
+  /** Not everyone may read it in the UFS. */
+  readonly isPrivate?: boolean;
+}
+
+export interface KeySource {
+  /** Yields the keys after `after`, in pages that are not empty. `more` is false if the end is near. */
+  pagesAfter(after: string): AsyncIterable<{ keys: readonly Key[]; more: boolean }>;
+  /** Returns existing keys that divide what follows a page, up to `upTo`, if there is much of it. */
+  splitPoints(page: readonly Key[], upTo: string | undefined): Promise<string[]>;
+}
+
+export interface Listing {
+  readonly ufs: UnderFileSystem;
+  /** Whether the modes that the UFS lists are real, and whether to leave out what they make private. */
+  readonly hasModes: boolean;
+  readonly omitsPrivate: boolean;
+  readonly untilMs: number | undefined;
+  readonly signal: AbortSignal;
+}
+
+export const pageSize = 1000;
+/** U+10FFFD in UTF-8. It sorts after nearly every character, and stores accept it in a key. */
+const lastCharacter = "\xf4\x8f\xbf\xbd";
+const maxProbes = 64;
+
+/** Lists a bucket whose listings can start at any key. */
+export function bucketKeys({ ufs, untilMs, signal }: Listing): KeySource {
+  const list = (after: string, limit: number) =>
+    ufs.listKeys!("", { after, limit, untilMs, signal });
+  return {
+    async *pagesAfter(after) {
+      for (let from = after; ; ) {
+        const { keys, last } = await list(from, pageSize);
+        if (keys.length > 0) yield { keys, more: !last };
+        if (last) return;
+        from = keys.at(-1)!.key;
+      }
+    },
+    // Nothing tells where the keys are dense, so a midpoint would mostly fall into a gap. Instead, ask for
+    // the first key that differs from the page's last one in its first, second, … character. With numbered
+    // files, those lie 10, 100, … pages ahead.
+    async splitPoints(page, upTo) {
+      const last = page.at(-1)!.key;
+      const prefixes: string[] = [];
+      const longest = sharedLength(page[0]!.key, last);
+      for (let length = sharedLength(last, upTo ?? "") + 1; length <= longest; length++) {
+        const isWithinCharacter = (last.charCodeAt(length) & 0xc0) === 0x80;
+        if (!isWithinCharacter) prefixes.push(last.slice(0, length));
+      }
+      const probe = async (prefix: string) =>
+        (await list(prefix + lastCharacter, 1)).keys.slice(0, 1);
+      const found = await pMap(prefixes.slice(-maxProbes), probe, requestConcurrency);
+      const isBound = ({ key, shown }: ListedKey) =>
+        key === shown && key > last && (upTo === undefined || key < upTo);
+      return [...new Set(found.flat().flatMap((each) => (isBound(each) ? each.key : [])))].sort();
+    },
+  };
+}
+
+/**
+ * Leaves out each object `a` that the directory of a key `a/…` hides. Keys such as `a.txt` may lie between
+ * the two. Only a page that ends among those costs another request.
+ */
+export function withoutHidden(source: KeySource): KeySource {
+  const firstBelow = async (key: string) => {
+    for await (const { keys } of source.pagesAfter(`${key}.${lastCharacter}`)) {
+      const found = keys.find((each) => each.key >= `${key}/`);
+      if (found !== undefined) return found;
+    }
+    return undefined;
+  };
+  return {
+    ...source,
+    async *pagesAfter(after) {
+      // The last key of a page waits for the next page, which tells whether it is hidden.
+      let held: Key[] = [];
+      for await (const page of source.pagesAfter(after)) {
+        const keys = [...held, ...page.keys];
+        for (let i = 0; i < keys.length - 1; i++) {
+          const { key } = keys[i]!;
+          if (key.endsWith("/") || !keys[i + 1]!.key.startsWith(key)) continue;
+          const at = bisect(keys.length, (j) => keys[j]!.key < `${key}/`);
+          const next = keys[at] ?? (await firstBelow(key));
+          if (next?.key.startsWith(`${key}/`) === true) keys[i] = { ...keys[i]!, shown: "" };
+        }
+        held = keys.splice(-1);
+        if (keys.length > 0) yield { keys, more: page.more };
+      }
+      if (held.length > 0) yield { keys: held, more: false };
+    },
+  };
+}
+
+/** Walks a UFS that lists only single directories. */
+export function walkedKeys(listing: Listing): KeySource {
+  return {
+    async *pagesAfter(after) {
+      for await (const key of walk(listing, "", after)) yield { keys: [key], more: false };
+    },
+    splitPoints: () => Promise.resolve([]),
+  };
+}
+
+async function* walk(listing: Listing, directory: string, after: string): AsyncGenerator<Key> {
+  const { ufs, signal } = listing;
+  const keys: Key[] = [];
+  const pages = pagesOf(
+    (name?: string) => ufs.list(directory.slice(0, -1), { after: name, limit: pageSize, signal }),
+    (page) => (page.last ? undefined : (page.after ?? page.entries.at(-1)?.name)),
+  );
+  for await (const { entries } of pages)
+    for (const entry of entries) keys.push(keyOf(listing, directory + entry.name, entry));
+  for (const each of keys.sort((a, b) => (a.key < b.key ? -1 : 1))) {
+    if (each.key > after) yield each;
+    const isEntered = each.key.endsWith("/") && each.shown === each.key;
+    if (isEntered && (each.key > after || after.startsWith(each.key)))
+      yield* walk(listing, each.key, after);
+  }
+}
+
+/** Describes a path for an index. Devices, pipes and omitted private entries are not shown. */
+export function keyOf({ hasModes, omitsPrivate }: Listing, path: string, stat: UfsStat): Key {
+  const { kind, size, mode, mtime, target, acls = {} } = stat;
+  const key = kind === "directory" ? `${path}/` : path;
+  // The bits of the owner and the group apply to them instead of the others', so they can deny too.
+  const everyone = kind === "directory" ? 0o555 : 0o444;
+  const isOpen = (mode & everyone) === everyone && !("access" in acls && acls.access !== undefined);
+  const isPrivate = hasModes && kind !== "symlink" && !isOpen;
+  const isShown = ["file", "directory", "symlink"].includes(kind) && !(isPrivate && omitsPrivate);
+  return {
+    key,
+    shown: isShown ? key : path.slice(0, path.lastIndexOf("/") + 1),
+    size: target?.length ?? size,
+    mtimeSec: mtime.sec,
+    fingerprint: target ?? stat.fingerprint,
+    kind: kind === "symlink" ? kind : hasModes && (mode & 0o111) !== 0 ? "executable" : "file",
+    isPrivate,
+  };
+}

@@ -4,6 +4,7 @@ import fsspec
 
 from weir.arrow import dataset
 from weir.client import Client
+from weir.data_sets import FileList
 from weir.errors import WeirError
 from weir.filesystem import WeirFileSystem
 from weir.lineage import In, Lineage, Out
@@ -11,6 +12,7 @@ from weir.loading import Loaded, load
 
 __all__ = [
     "Client",
+    "FileList",
     "In",
     "Lineage",
     "Loaded",

@@ -1,19 +1,22 @@
-"""A sampler and a data set for PyTorch's `DataLoader`. Neither needs to import PyTorch.
+"""Samplers and a data set for PyTorch's `DataLoader`. None needs to import PyTorch.
 
 1. `PrefetchSampler` yields exactly the items of the sampler that it wraps.
 2. Iteration never waits for a prefetch, and never fails because of one.
 """
 
 import logging
-from collections import deque
+from array import array
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from os import PathLike
 from queue import Empty, SimpleQueue
+from random import Random
 from threading import Thread
 from typing import Any, Generic, TypeVar
 
+from weir.data_sets import FileList
 from weir.filesystem import WeirFileSystem
 from weir.mount_hints import MountHints
 from weir.paths import NamespacePaths, StrPath
@@ -168,6 +171,60 @@ class _Requests:
     def _run(self) -> None:
         while files := self._queue.get():
             self._send(files)
+
+
+class LocalSampler:
+    """Like `DistributedSampler`, but gives each rank the files that its own host caches.
+
+    All ranks get equally many files, and no file twice; fewer than `len(hosts)` are left out. A
+    host that caches more than its ranks' share passes the surplus to the others. A rank keeps its
+    files, and `set_epoch` changes only their order, so batches mix less than in a global shuffle.
+
+    Args:
+        files: The data set's files. The sampler yields their indices.
+        hosts: The host of each rank, as `weir workers ls` shows it.
+        rank: This process's index in `hosts`.
+        seed: Must be equal on all ranks.
+    """
+
+    def __init__(self, files: FileList, hosts: Sequence[str], rank: int, *, seed: int = 0) -> None:
+        if not 0 <= rank < len(hosts):
+            raise ValueError(f"Cannot sample for rank {rank}: expected 0 to {len(hosts) - 1}")
+        self._seed = seed
+        self._epoch = 0
+        cached: dict[str | None, array[int]] = defaultdict(lambda: array("q"))
+        for index, host in enumerate(files.hosts()):
+            cached[host].append(index)
+        # Files are often sorted by class, so a rank must not get a run of them.
+        random = Random(seed)
+        for indices in cached.values():
+            random.shuffle(indices)
+        share = len(files) // len(hosts)
+        taken = [_take(cached[host], share) for host in hosts]
+        surplus = array("q", (index for indices in cached.values() for index in indices))
+        for indices in taken[: rank + 1]:
+            indices += _take(surplus, share - len(indices))
+        self._indices = taken[rank]
+
+    def __len__(self) -> int:
+        return len(self._indices)
+
+    def set_epoch(self, epoch: int) -> None:
+        """Chooses the order of the next iteration."""
+        self._epoch = epoch
+
+    def __iter__(self) -> Iterator[int]:
+        order = copy(self._indices)
+        Random(f"{self._seed} {self._epoch}").shuffle(order)
+        return iter(order)
+
+
+def _take(indices: "array[int]", count: int) -> "array[int]":
+    """Removes up to `count` items from the end, and returns them."""
+    start = max(0, len(indices) - count)
+    taken = indices[start:]
+    del indices[start:]
+    return taken
 
 
 class FileDataset:

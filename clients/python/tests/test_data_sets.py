@@ -1,0 +1,56 @@
+"""Tests the file list of a data set, and the sampler that follows its cache."""
+
+import pickle
+
+import pytest
+
+from weir import FileList, WeirError, WeirFileSystem
+from weir.torch import FileDataset, LocalSampler
+
+NAMES = [f"train/{label}/é{index:02}" for label in "ab" for index in range(20)]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def images(weir_cluster, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("images")
+    for name in [*NAMES, "z"]:
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(name)
+    (directory / "latest").symlink_to("train")
+    mount = {"path": "/images", "uri": directory.as_uri(), "immutable": True}
+    weir_cluster.client.request("POST", "/mounts", json=mount)
+
+
+def test_lists_files_by_number_in_the_form_of_the_given_path(weir_cluster):
+    for top in ("/images", "weir://images", weir_cluster.mount_point / "images"):
+        files = pickle.loads(pickle.dumps(FileList(f"{top}/train")))
+        expected = [f"{top}/{name}" for name in NAMES]
+        assert (list(files), files[-1], files[5:25:7]) == (expected, expected[-1], expected[5:25:7])
+        assert FileDataset(files).__getitems__([21, 3]) == [NAMES[21].encode(), NAMES[3].encode()]
+    assert FileList("/images/latest")[0] == "/images/latest/a/é00"
+    assert WeirFileSystem().find("/images/train") == list(FileList("/images/train"))
+    with pytest.raises(IndexError):
+        files[40]
+    with pytest.raises(WeirError, match="not in a data set"):
+        FileList("/images/../")
+
+
+def test_knows_the_host_of_each_file(weir_cluster):
+    files = FileList("/images/train")
+    (host,) = set(files.hosts())
+    assert sorted(LocalSampler(files, [host], 0)) == list(range(40))
+
+
+def test_gives_ranks_equal_shares_that_are_as_local_as_possible(monkeypatch):
+    files, owners = FileList("/images/train"), ["a"] * 30 + ["b"] * 6 + ["idle"] * 4
+    monkeypatch.setattr(files, "hosts", lambda: iter(owners))
+    hosts = ["a", "b", "a"]
+    samplers = [LocalSampler(files, hosts, rank) for rank in range(3)]
+    shares = [list(each) for each in samplers]
+    assert [len(each) for each in shares] == [13] * 3
+    assert len(set().union(*shares)) == 39
+    local = [sum(owners[i] == host for i in each) for host, each in zip(hosts, shares, strict=True)]
+    assert local == [13, 6, 13]
+    samplers[0].set_epoch(1)
+    assert list(samplers[0]) != shares[0]
+    assert sorted(samplers[0]) == sorted(shares[0])

@@ -37,6 +37,7 @@ const benches: Readonly<Record<string, Bench>> = {
   everyday: { load: () => import("./everyday/everyday.ts"), needs: () => ["fuse", "tools"] },
   workday: { load: () => import("./workday/workday.ts"), needs: () => ["root", "fuse", "tools"] },
   reads: { load: () => import("./reads/reads.ts"), needs: () => ["fuse", "tools"] },
+  "data-set": { load: () => import("./reads/data-set.ts"), needs: () => ["fuse", "tools"] },
   throughput: { load: () => import("./throughput/throughput.ts"), needs: () => ["fuse", "tools"] },
   dlio: { load: () => import("./dlio/dlio.ts"), needs: () => ["fuse", "tools"] },
   loader: { load: () => import("./reads/loader.ts"), needs: () => ["fuse", "venv", "torch"] },
@@ -79,8 +80,9 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                   walk-aged, remove, rsync, pip-install, chunks, append, sqlite
                 scale-out: speedup, shared, masters
                 fuse: native, kernel, passthrough
-                reads: sample, immutable, start, epoch, flat, headers, ranges, scan, duckdb,
+                reads: sample, unsynced, start, epoch, flat, headers, ranges, scan, duckdb,
                   oversized, leader, scale (with --files, default: 300000)
+                data-set: walk, epochs, scale (with --files, default: 100000000)
                 dlio: unet3d, images
                 throughput: remote, threads, local, safetensors, scan, s3
   --systems LIST reads: local, remote (Weir without short-circuit I/O), plain, rclone (default: all)
@@ -90,7 +92,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                   mounted by user), seaweedfs, rclone (default: all)
   --users LIST  workday: root, user (default: both)
   --small       workday: use a few dozen files in place of pandas, to try the benchmark itself
-  --runs N      reads, loader, workday, throughput: report the median of N runs (default: 3)
+  --runs N      reads, data-set, loader, workday, throughput: median of N runs (default: 3)
   --fresh       reads: start each cached pass at once, instead of a minute after the cold one
                 throughput: skip the local read that follows a pause
   --clients N   scale-out: number of light clients, five per simulated worker (default: 1000)

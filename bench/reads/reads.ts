@@ -82,7 +82,11 @@ class ReadsBench {
     return this.#using(create, async (reader) => {
       const later: (() => Promise<unknown>)[] = [];
       for (const [name, workload] of workloads) {
-        const root = await reader.attach(this.bucket, this.bucket.add(workload.set), workload.flag);
+        const root = await reader.attach(
+          this.bucket,
+          this.bucket.add(workload.set),
+          workload.flags,
+        );
         const { pass, fill } = workload.open(root);
         await this.#measure(`${name}-cold-${system}`, workload, pass);
         if (system === "plain" || name === "start") continue;
@@ -129,12 +133,12 @@ class ReadsBench {
       for (const [size, files] of Object.entries({ few: 3000, many })) {
         const workload = workloadOf(wholeFiles({ files, perDirectory: 100, fileBytes: 4096 }));
         const name = near.add(workload.set);
-        const root = await weir.attach(near, name, "--immutable");
+        const root = await weir.attach(near, name, ["--immutable"]);
         const { pass } = workload.open(root);
         await weir.command("fs", "load", `/${name}`);
         for (let left = runs; left > 0; left--) {
           await weir.remount();
-          // The first use takes the mount's lease, which is a log entry.
+          // The first use leases the directory above, which is a log entry.
           if (size === "many") await runPass({ root, ...wholeFiles(workload.set, 100) });
           // A renewal is counted after its entry is applied, so their count spans more time.
           const renewalsBefore = (await weir.progress()).renewals;

@@ -14,8 +14,8 @@ export const distance = { latencyMs: 30, bytesPerSecond: 50e6 };
 
 export interface BucketReader {
   start(): Promise<unknown>;
-  /** Returns the directory or the URL that holds the keys of the bucket `name`. `flag` is for Weir. */
-  attach(bucket: SyntheticBucket, name: string, flag?: string): Promise<string>;
+  /** Returns the directory or the URL that holds the keys of the bucket `name`. `flags` are for Weir. */
+  attach(bucket: SyntheticBucket, name: string, flags?: readonly string[]): Promise<string>;
   /** Ends all processes. Synchronous, so that a signal handler can call it. */
   destroy(): void;
 }
@@ -42,10 +42,22 @@ export class WeirReader extends Weir implements BucketReader {
     await super.start();
   }
 
-  async attach(bucket: SyntheticBucket, name: string, flag = "--read-only"): Promise<string> {
+  async attach(
+    bucket: SyntheticBucket,
+    name: string,
+    flags: readonly string[] = ["--read-only"],
+  ): Promise<string> {
     const options = Object.entries(bucket.mountOptions).flatMap((each) => ["-o", each.join("=")]);
-    await this.command("fs", "mount", `/${name}`, `s3://${name}`, flag, ...options);
+    await this.command("fs", "mount", `/${name}`, `s3://${name}`, ...flags, ...options);
     return join(this.mountPoint, name);
+  }
+
+  /** Returns the process ids of the masters and workers, by name. */
+  async pids(): Promise<Record<string, number>> {
+    const names = ["master-1", "master-2", "master-3", "worker-1", "worker-2"];
+    const pidOf = async (name: string) =>
+      [name, Number(await this.#lastInLog(name, /"pid":(\d+)/g))] as const;
+    return Object.fromEntries(await Promise.all(names.map(pidOf)));
   }
 
   async progress(): Promise<RaftProgress> {
@@ -63,11 +75,14 @@ export class WeirReader extends Weir implements BucketReader {
   }
 
   #metricsUrls(): Promise<string[]> {
-    const urls = [1, 2, 3].map(async (number) => {
-      const log = await readFile(join(this.#home, `.weir/logs/master-${number}.log`), "utf8");
-      return [...log.matchAll(/^READY .*"metricsUrl":"([^"]+)"/gm)].at(-1)![1]!;
-    });
-    return Promise.all(urls);
+    const urlOf = (number: number) =>
+      this.#lastInLog(`master-${number}`, /^READY .*"metricsUrl":"([^"]+)"/gm);
+    return Promise.all([1, 2, 3].map(urlOf));
+  }
+
+  async #lastInLog(name: string, pattern: RegExp): Promise<string> {
+    const log = await readFile(join(this.#home, `.weir/logs/${name}.log`), "utf8");
+    return [...log.matchAll(pattern)].at(-1)![1]!;
   }
 }
 

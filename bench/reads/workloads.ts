@@ -12,7 +12,7 @@ import { prepareQuery } from "./parquet.ts";
 
 export const sharedCases = [
   "sample",
-  "immutable",
+  "unsynced",
   "start",
   "epoch",
   "flat",
@@ -29,8 +29,8 @@ export interface Workload {
   readonly summary: string;
   readonly unit: string;
   readonly set: DataSet;
-  /** The flag of `weir fs mount`. Default: `--read-only`. */
-  readonly flag?: string;
+  /** The flags of `weir fs mount`. Default: `--read-only`. */
+  readonly flags?: readonly string[];
   /** `fill` makes the reads that the first pass had no time for. Later passes have no limit. */
   open(root: string): { readonly pass: Pass; readonly fill?: () => Promise<unknown> };
 }
@@ -42,8 +42,11 @@ export async function sharedWorkload(
   seconds: number,
 ): Promise<Workload> {
   if (name === "duckdb") return await queryIn(directory);
-  if (name === "immutable")
-    return { ...workloadOf(readCases.sample, seconds), flag: "--immutable" };
+  if (name === "unsynced")
+    return {
+      ...workloadOf(readCases.sample, seconds),
+      flags: ["--read-only", "--option=syncIntervalMs=86400000"],
+    };
   if (name === "start") return workloadOf(readCases.epoch, seconds);
   if (name === "epoch") return workloadOf(readCases.epoch);
   if (name === "flat") return workloadOf(wholeFiles(readCases.flat.set, 2000), seconds);

@@ -208,7 +208,8 @@ export class Bucket extends ObjectStore {
       const all = Number(response.ContentRange?.split("/")[1] ?? response.ContentLength);
       const print = objectFingerprint({ ...response, ContentLength: all });
       const isOther = mustCompare && !objectMatchesFingerprint(print, fingerprint);
-      if (isOther || (wanted.size ?? all) !== all) {
+      const hasOtherSize = wanted.size !== undefined && all >= 0 && all !== wanted.size;
+      if (isOther || hasOtherSize) {
         body.destroy();
         throw new WeirError("Stale", `Cannot read "${key}": it has changed`);
       }

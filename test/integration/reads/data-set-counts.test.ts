@@ -10,7 +10,7 @@ import { CountedCluster } from "./counted-cluster.ts";
 import { eventually } from "../../support/eventually.ts";
 
 /** Busy workers and waiting commands make these calls at fixed intervals, however many files there are. */
-const byClock = /mountTargets|workerChanges|taskResults|treeOps|generations/;
+const byClock = /mountTargets|workerChanges|taskResults|verifyToken|treeOps|generations/;
 
 describe("The costs of a data set [needs: fuse] [needs: root]", function () {
   this.timeout(120_000);

@@ -33,7 +33,6 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
     "integration/cluster/idle.",
     "integration/fuse/leased-reads.",
     "integration/fuse/small-writes.",
-    "integration/reads/data-set-counts.",
     "integration/ufs/writeback-batches.",
   ],
   "long-counts": ["integration/reads/counts/", "integration/fuse/workday-counts."],

@@ -310,6 +310,7 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     await readAs(1234, at("rights/open/f"));
 
     await admin.mounts.update("/rights", { shared: false });
+    await sleep(kernelLagMs);
     await assert.rejects(readAs(1234, at("rights/open/f")), /Permission denied/);
   });
 
@@ -326,9 +327,11 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     const path = at("d/f", "user");
     await read(path);
     await admin.setAttributes("/above", { mode: 0o700 });
+    // A grant ends when the change feed reports the change, or has been silent for a second.
+    await sleep(kernelLagMs);
     await assert.rejects(read(path), { code: "EACCES" });
     await admin.setAttributes("/above", { mode: 0o755 });
-    await read(path);
+    await eventually("a new grant", () => read(path));
     await admin.users.revokeToken(id);
     await eventually("a denial", () => fails(read(path)), 60_000);
   });

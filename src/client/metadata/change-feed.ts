@@ -19,7 +19,12 @@ import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { idOfTopic, kindOfTopic, type Topic } from "../../rpc/protocol/master/feed.ts";
+import {
+  feedSilenceMs,
+  idOfTopic,
+  kindOfTopic,
+  type Topic,
+} from "../../rpc/protocol/master/feed.ts";
 import type { User } from "../../rpc/protocol/users.ts";
 import type { RpcClient } from "../../rpc/tcp/client.ts";
 import type { Watches } from "./watches.ts";
@@ -51,8 +56,6 @@ export interface ChangeListener {
   onConfirmed(atMs: number, index: number): void;
 }
 
-/** The subscription counts as lost if a confirmation takes this long. */
-export const feedSilenceMs = 1000;
 /** How often to check that the feed is up to date. Caches trust it for `feedSilenceMs`. */
 const confirmIntervalMs = 300;
 /** The interval after `idleAfterMs` without use of a cache. It still keeps directory leases valid. */

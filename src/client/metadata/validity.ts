@@ -10,7 +10,7 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { feedSilenceMs } from "./change-feed.ts";
+import { feedSilenceMs } from "../../rpc/protocol/master/feed.ts";
 import type { LeasedLookup } from "./leased-lookups.ts";
 import type { Entry, Listing } from "./listings.ts";
 import type { Watch } from "./watches.ts";

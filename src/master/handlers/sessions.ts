@@ -50,6 +50,10 @@ import { Retry } from "../../lib/retry/retry.ts";
 import { accountOf } from "../state/access/users.ts";
 import { hashOf } from "../auth/token-keys.ts";
 import { sourceOf } from "../state/core/file-states.ts";
+import { sleepOn } from "../../lib/clock.ts";
+import { maxClockRateRatio } from "../../rpc/protocol/directory-leases.ts";
+import { feedSilenceMs } from "../../rpc/protocol/master/feed.ts";
+import { mayRevokeGrants } from "../data-sets/revocation.ts";
 
 /**
  * Loading the directories that a request needs from the UFS can reveal more to load. After this
@@ -136,6 +140,7 @@ export function serveSessions(server: MasterServer, parts: MasterParts): void {
       pendingAttributesOf(metastore, request.commands).length === 0 &&
       inheritedChanges(metastore, request).length === 0 &&
       !queriesUfs(parts, request);
+    const mayRevoke = request.commands.some((command) => mayRevokeGrants(metastore, command));
     const outcome = isReady
       ? proposer.enqueue(request, call)
       : mutateWhenReady(parts, request, call);
@@ -160,7 +165,10 @@ export function serveSessions(server: MasterServer, parts: MasterParts): void {
     };
     return outcome.then((applied) => {
       const { writeback } = parts.leading() ?? {};
-      const hold = writeback?.holdResponse(applied.position, request.commands.length);
+      const hold =
+        mayRevoke && applied.results.some(({ ok }) => ok)
+          ? sleepOn(parts.clock, feedSilenceMs * maxClockRateRatio, call.signal)
+          : writeback?.holdResponse(applied.position, request.commands.length);
       return hold === undefined ? respond(applied) : hold.then(() => respond(applied));
     });
   });

@@ -310,7 +310,6 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     await readAs(1234, at("rights/open/f"));
 
     await admin.mounts.update("/rights", { shared: false });
-    await sleep(kernelLagMs);
     await assert.rejects(readAs(1234, at("rights/open/f")), /Permission denied/);
   });
 
@@ -327,13 +326,34 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     const path = at("d/f", "user");
     await read(path);
     await admin.setAttributes("/above", { mode: 0o700 });
-    // A grant ends when the change feed reports the change, or has been silent for a second.
-    await sleep(kernelLagMs);
     await assert.rejects(read(path), { code: "EACCES" });
     await admin.setAttributes("/above", { mode: 0o755 });
-    await eventually("a new grant", () => read(path));
+    await read(path);
     await admin.users.revokeToken(id);
     await eventually("a denial", () => fails(read(path)), 60_000);
+  });
+
+  it("is closed to another client's user as soon as a revocation returns", async () => {
+    await create("revoked", ["f"]);
+    await admin.mkdir("/gate");
+    const options = { immutable: true, shared: true };
+    await admin.mounts.add("/gate/set", `file://${inUfs("revoked")}`, options);
+    const other = await WeirClient.connect({ config: cluster.config, logger, name: "other" });
+    const stat = () => other.as({ uid: 1234, gid: 1234, groups: [] }).stat("/gate/set/f");
+    const changes = [
+      (isOpen: boolean) => admin.mounts.update("/gate/set", { shared: isOpen }),
+      (isOpen: boolean) => admin.setAttributes("/gate", { mode: isOpen ? 0o755 : 0o700 }),
+    ];
+    try {
+      for (const change of changes) {
+        await stat();
+        await change(false);
+        await assert.rejects(stat(), { code: "PermissionDenied" });
+        await change(true);
+      }
+    } finally {
+      await other.close();
+    }
   });
 
   it("can become an ordinary mount and a data set again, and be unmounted", async () => {

@@ -19,6 +19,9 @@ import { inodeId as inode } from "../ids.ts";
 import { user } from "../users.ts";
 import { appliedIndex } from "./fields.ts";
 
+/** A subscription counts as lost if a confirmation takes this long. No cache is older than that. */
+export const feedSilenceMs = 1000;
+
 /** An id and a `TopicKind` in one number, which is cheap to store and to look up. */
 export type Topic = number;
 const kinds = ["inode", "directory", "session", "leaseRecalls"] as const;

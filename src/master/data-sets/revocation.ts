@@ -1,0 +1,37 @@
+/**
+ * Makes a revocation take effect before its command returns. A grant is no lease, so the masters cannot
+ * recall it. But a client uses one only while its cache shows the root and the directories above
+ * unchanged, and that cache is at most `feedSilenceMs` old. So the response waits that long.
+ */
+import type { InodeId } from "../../lib/ids.ts";
+import { accessAclName } from "../../rpc/inode-rules/acl.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import type { PointReader } from "../metastore/types.ts";
+import { dataSetsOf } from "../state/core/data-sets.ts";
+import { edgeOf, inodeOf, isInSubtree, mountOf } from "../state/core/queries.ts";
+
+/** Returns whether a command may close a data set to some user. Call it before the command is applied. */
+export function mayRevokeGrants(reader: PointReader, command: Command): boolean {
+  const id = gateOf(reader, command);
+  if (id === undefined || inodeOf(reader, id)?.kind !== "directory") return false;
+  return dataSetsOf(reader).some(({ root }) => isInSubtree(reader, root, id));
+}
+
+/** Returns the inode whose rights or place a command changes. */
+function gateOf(reader: PointReader, command: Command): InodeId | undefined {
+  switch (command.kind) {
+    case "setAttributes":
+      return (command.mode ?? command.uid ?? command.gid) === undefined ? undefined : command.inode;
+    case "setXattr":
+    case "removeXattr":
+      return command.name === accessAclName ? command.inode : undefined;
+    case "rename":
+      return edgeOf(reader, command.sourceParent, command.sourceName)?.child;
+    case "unmount":
+      return edgeOf(reader, command.parent, command.name)?.child;
+    case "updateMount":
+      return command.shared === false ? mountOf(reader, command.mount)?.root : undefined;
+    default:
+      return undefined;
+  }
+}

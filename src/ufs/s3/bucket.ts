@@ -2,7 +2,6 @@
  * Object-level requests to one S3 bucket. Failures are thrown as WeirErrors whose message starts
  * with the `operation` argument. A lookup of a missing object returns undefined.
  */
-import type { Readable } from "node:stream";
 import type { S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -49,8 +48,8 @@ import { MinioVersions } from "./minio.ts";
 import { MultipartUploads, type MultipartUploadsOptions } from "./multipart.ts";
 import type { BucketOptions } from "./options.ts";
 import { BucketProperties, copyDirectives, type PropertiesOptions } from "./properties.ts";
-import { controlled } from "./requests.ts";
-import { copySource, toPage } from "./responses.ts";
+import { controlled, type ResponseBody } from "./requests.ts";
+import { copySource, splitListing, toPage } from "./responses.ts";
 import { type ServerKind, watchServerKind } from "./server-kind.ts";
 import { type Upload, upload } from "./upload.ts";
 import { versionError } from "./version-errors.ts";
@@ -201,16 +200,18 @@ export class Bucket extends ObjectStore {
     const mustCompare = fingerprint !== undefined && etag === undefined;
     try {
       const object = { Bucket: this.#name, Key: key, VersionId };
-      const control = { abortSignal: signal, isShortRead: buffered };
+      const isPlain = buffered && ifMatch !== undefined && onAttributes === undefined;
+      const directBytes = isPlain ? length : undefined;
+      const control = { abortSignal: signal, isShortRead: buffered, directBytes };
       const input = controlled({ ...object, Range: range, IfMatch: ifMatch }, control);
       const response = await this.#client.send(new this.#sdk.GetObjectCommand(input));
-      const body = response.Body as Readable;
+      const body = response.Body as ResponseBody;
       const all = Number(response.ContentRange?.split("/")[1] ?? response.ContentLength);
       const print = objectFingerprint({ ...response, ContentLength: all });
       const isOther = mustCompare && !objectMatchesFingerprint(print, fingerprint);
       const hasOtherSize = wanted.size !== undefined && all >= 0 && all !== wanted.size;
       if (isOther || hasOtherSize) {
-        body.destroy();
+        body.destroy?.();
         throw new WeirError("Stale", `Cannot read "${key}": it has changed`);
       }
       onAttributes?.(statOf(response, this.options));
@@ -492,16 +493,17 @@ export class Bucket extends ObjectStore {
       MaxKeys: Math.min(range.limit, pageLimit),
       EncodingType: "url",
     } as const;
-    const control = { abortSignal: signal, isShortRead: true };
+    let split: ReturnType<typeof splitListing> | undefined;
+    const onDocument = (xml: string) => (split = splitListing(xml)).rest;
+    const control = { abortSignal: signal, isShortRead: true, onDocument };
     const command = new this.#sdk.ListObjectsV2Command(controlled(input, control));
-    const page = await this.#run(operation, signal, async () =>
-      toPage(
-        await this.#client.send(command).catch((thrown: unknown) => {
-          if (!isImpossibleKey(thrown) || range.prefix === below(this.root)) throw thrown;
-          return {};
-        }),
-      ),
-    );
+    const page = await this.#run(operation, signal, async () => {
+      const response = await this.#client.send(command).catch((thrown: unknown) => {
+        if (!isImpossibleKey(thrown) || range.prefix === below(this.root)) throw thrown;
+        return {};
+      });
+      return toPage(response, split?.objects);
+    });
     // S3 sends empty pages while it skips delete markers. Callers would take one for the end.
     const { keys, prefixes, token } = page;
     const isSkipping = token !== undefined && keys.length + prefixes.length === 0;

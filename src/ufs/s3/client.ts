@@ -5,6 +5,7 @@ import { Retries } from "../resilience/retries.ts";
 import { connectionsOf } from "./connections.ts";
 import { sendMd5OnDemand } from "./content-md5.ts";
 import { credentialsOf } from "./credentials.ts";
+import { sendGetsDirectly } from "./direct-gets.ts";
 import {
   encryptObjects,
   encryptPartsOnDemand,
@@ -105,6 +106,7 @@ export async function clientOf(
     encryptPartsOnDemand(client, bucketOptions);
   }
   if (bucketOptions.requesterPays) payForRequests(client);
+  sendGetsDirectly(client, ca, onRequest);
   // A session from before a change of the trust policy would pass the trial, and fail an hour later.
   if (isTrial) await session?.renew();
   return client;

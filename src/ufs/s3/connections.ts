@@ -5,9 +5,9 @@ import { proxyTimeoutMs } from "../../lib/proxy/connection.ts";
 import { proxyChooserOf } from "../../lib/proxy/settings.ts";
 import { bulkAgent, maxSockets, secureBulkAgent } from "../http/bulk-agents.ts";
 
-const connectionTimeoutMs = 5000;
+export const connectionTimeoutMs = 5000;
 /** A request is aborted after its connection has been idle for this long. */
-const idleTimeoutMs = 30_000;
+export const idleTimeoutMs = 30_000;
 
 /** Returns the client settings for its connections and those of its credential providers. */
 export function connectionsOf(ca: string[] | undefined) {

@@ -6,7 +6,8 @@
  * Invariant: a command with middleware of its own is sent with options, if only with `{}`. The SDK
  * would otherwise run the middleware of the first such command for all commands of its class.
  */
-import { pipeline, type Readable, Transform } from "node:stream";
+import { pipeline, Readable, Transform } from "node:stream";
+import { text } from "node:stream/consumers";
 import type { S3Client } from "@aws-sdk/client-s3";
 import { NodeHttpHandler, type NodeHttpHandlerOptions } from "@smithy/node-http-handler";
 import { linkAbort } from "../../lib/abort.ts";
@@ -14,6 +15,11 @@ import { WeirError } from "../../lib/errors.ts";
 
 /** A short response is held in memory, so this bounds the memory if a server ignores a range. */
 const maxShortBytes = 64 * 1024 ** 2;
+
+type Handled = Awaited<ReturnType<NodeHttpHandler["handle"]>>;
+
+/** A stream, or chunks that have arrived already. */
+export type ResponseBody = AsyncIterable<Uint8Array> & Partial<Pick<Readable, "destroy">>;
 
 export interface RequestControl {
   readonly abortSignal?: AbortSignal | undefined;
@@ -23,6 +29,15 @@ export interface RequestControl {
   readonly beforeAttempt?: () => void;
   /** Receives the `Date` of a successful response, in seconds. */
   readonly onDate?: ((sec: number) => void) | undefined;
+  /** Receives the document of a successful short read, and returns what the SDK is to parse. */
+  readonly onDocument?: (xml: string) => string;
+  /**
+   * The length of a GET with `Range` and `IfMatch`, whose caller needs only the bytes, the ETag and the
+   * sizes. See direct-gets.ts.
+   */
+  readonly directBytes?: number | undefined;
+  /** Serves as the response to the next attempt, which has been made already. */
+  firstResponse?: Handled["response"] | undefined;
 }
 
 const controlKey = Symbol("control");
@@ -37,6 +52,10 @@ const controls = new WeakMap<object, RequestControl>();
 /** Returns a copy of a command's input with `control` attached. It serves for one `send`. */
 export function controlled<Input extends object>(input: Input, control: RequestControl): Input {
   return { ...input, [controlKey]: control };
+}
+
+export function controlOf(input: object): RequestControl {
+  return (input as ControlledInput)[controlKey] ?? {};
 }
 
 /**
@@ -65,11 +84,11 @@ export function controlRequests(client: S3Client, onRequest?: () => void): void 
   );
   client.middlewareStack.add(
     (next) => async (args) => {
-      const control = (args.input as ControlledInput)[controlKey] ?? {};
+      const control = controlOf(args.input);
       control.abortSignal?.throwIfAborted();
       control.beforeAttempt?.();
       controls.set(args.request as object, control);
-      onRequest?.();
+      if (control.firstResponse === undefined) onRequest?.();
       const result = await next(args);
       const { headers } = result.response as { headers: Record<string, string> };
       const dateMs = Date.parse(headers["date"] ?? "");
@@ -93,13 +112,19 @@ export class ControlledHandler extends NodeHttpHandler {
 
   override async handle(
     ...[request, given]: Parameters<NodeHttpHandler["handle"]>
-  ): ReturnType<NodeHttpHandler["handle"]> {
-    const { abortSignal, isShortRead = false } = controls.get(request) ?? {};
+  ): Promise<Handled> {
+    const control = controls.get(request) ?? {};
+    const { abortSignal, isShortRead = false, onDocument, firstResponse } = control;
+    control.firstResponse = undefined;
+    if (firstResponse !== undefined) return { response: firstResponse };
     const options = abortSignal === undefined ? given : { abortSignal };
     if (!isShortRead) return super.handle(request, options);
     const { response } = await this.#shortReads.handle(request, options);
     const isBounded = Number(response.headers["content-length"]) <= maxShortBytes;
     if (!isBounded) response.body = limited(response.body as Readable);
+    if (onDocument === undefined || response.statusCode !== 200) return { response };
+    const rest = onDocument(await text(response.body as Readable));
+    response.body = Readable.from([Buffer.from(rest)]);
     return { response };
   }
 
@@ -111,13 +136,13 @@ export class ControlledHandler extends NodeHttpHandler {
 
 /** Returns a stream of `body` that fails after `maxShortBytes`. */
 function limited(body: Readable): Readable {
-  const text = `Cannot read the server's response: it exceeds ${maxShortBytes} bytes`;
+  const message = `Cannot read the server's response: it exceeds ${maxShortBytes} bytes`;
   let bytes = 0;
   const limit = new Transform({
     transform(chunk: Buffer, _, done) {
       bytes += chunk.length;
       if (bytes <= maxShortBytes) done(null, chunk);
-      else done(new WeirError("UfsRejected", text));
+      else done(new WeirError("UfsRejected", message));
     },
   });
   // The reader of the returned stream gets the error.

@@ -11,12 +11,14 @@ import { Bucket } from "../../../src/ufs/s3/bucket.ts";
 import { clientOf } from "../../../src/ufs/s3/client.ts";
 import { bucketOptionsOf } from "../../../src/ufs/s3/options.ts";
 import { controlled } from "../../../src/ufs/s3/requests.ts";
+import { pinFingerprint } from "../../../src/lib/pinned-fingerprints.ts";
+import { fingerprintOf } from "../../../src/ufs/object-store/responses.ts";
 
 const key = "a (b)'s*!+&=%20?#;/../é";
 const signing = { accessKey: "a", secretKey: "b", sessionToken: "c", region: "eu-west-3" };
 
 describe("an S3 request", () => {
-  let requests: { headers: Record<string, string>; body: string }[];
+  let requests: { headers: Record<string, string>; body: string; url: string }[];
   /** Returns undefined if it has written the response itself. */
   let respond: (response: ServerResponse) => { status?: number; body?: string } | undefined;
   let counted: number;
@@ -29,7 +31,8 @@ describe("an S3 request", () => {
     respond = () => ({});
     server = createServer((request, response) => {
       void text(request).then((sent) => {
-        requests.push({ headers: request.headers as Record<string, string>, body: sent });
+        const headers = request.headers as Record<string, string>;
+        requests.push({ headers, body: sent, url: request.url! });
         const answer = respond(response);
         if (answer === undefined) return;
         const { status = 200, body = "" } = answer;
@@ -136,6 +139,103 @@ describe("an S3 request", () => {
     await refused;
     controller.abort();
     assert.equal(await Promise.race([outcome, nextTurn("waiting")]), "failed");
+  });
+
+  describe("for a known version of a small object", () => {
+    const get = async (bucket: Bucket, signal?: AbortSignal, fingerprint = "e") => {
+      const wanted = { offset: 0, length: 3, fingerprint, buffered: true, signal };
+      return text((await bucket.get(key, wanted))!.chunks);
+    };
+    const serve = () => ({ status: 206, body: "abc" });
+    const areDirect = () => requests.map(({ headers }) => !("amz-sdk-request" in headers));
+
+    it("bypasses the SDK after the first, with the same address, condition and signer", async () => {
+      const bucket = await open({ ...signing, requesterPays: "true" });
+      respond = serve;
+      const pinned = pinFingerprint("e", "v+/1");
+      assert.deepEqual([await get(bucket), await get(bucket, undefined, pinned)], ["abc", "abc"]);
+      assert.deepEqual([areDirect(), counted], [[false, true], 2]);
+      const [first, second] = requests.map(({ url, headers }) => [
+        url.split("?")[0],
+        headers["authorization"]!.split(",")[0],
+        ...["range", "if-match", "x-amz-security-token", "x-amz-request-payer"].map(
+          (name) => headers[name],
+        ),
+      ]);
+      assert.deepEqual(second, first);
+      assert.equal(requests[1]!.url.split("?")[1], "versionId=v%2B%2F1");
+    });
+
+    it("fails with the server's error, and without another request", async () => {
+      const bucket = await open();
+      respond = serve;
+      await get(bucket);
+      respond = () => ({ status: 412, body: "<Error><Code>PreconditionFailed</Code></Error>" });
+      await assert.rejects(get(bucket), { name: "PreconditionFailed" });
+      assert.deepEqual([areDirect(), counted], [[false, true], 2]);
+    });
+
+    const faults: Record<string, typeof respond> = {
+      "an outage": () => ({ status: 503 }),
+      "a lost connection": ({ socket }) => void socket!.destroy(),
+      "a short body": ({ socket }) =>
+        void socket!.end("HTTP/1.1 206 OK\r\nContent-Length: 3\r\n\r\nx"),
+      "an endless body": (response) => void response.writeHead(206).write(Buffer.alloc(100_000)),
+    };
+    for (const [name, fault] of Object.entries(faults)) {
+      it(`is repeated by the SDK after ${name}`, async () => {
+        const bucket = await open();
+        respond = (response) => (requests.length === 2 ? fault(response) : serve());
+        for (let i = 0; i < 3; i++) assert.equal(await get(bucket), "abc");
+        assert.deepEqual([areDirect(), counted], [[false, true, false, true], 4]);
+      });
+    }
+
+    it("closes its connection when it is cancelled", async () => {
+      const bucket = await open();
+      respond = serve;
+      await get(bucket);
+      const controller = new AbortController();
+      let closed: Promise<unknown> | undefined;
+      respond = (response) => {
+        closed = once(response, "close");
+        return void controller.abort();
+      };
+      await assert.rejects(get(bucket, controller.signal));
+      await closed;
+      assert.equal(requests.length, 2);
+    });
+  });
+
+  describe("for a listing", () => {
+    const object = (name: string, etag = "&quot;e-1&quot;", more = "") =>
+      `<Contents><Key>${name}</Key><LastModified>2024-01-01T00:00:01.000Z</LastModified><ETag>${etag}</ETag>${more}<Size>7</Size><Owner><ID>x</ID></Owner></Contents>`;
+    const usual =
+      object("a+b%2Bc") + object("b", '"e-1"', "<ChecksumType>FULL_OBJECT</ChecksumType>");
+    const documents = {
+      "the usual forms": [usual, ["a b+c", "b"]],
+      "an entity in a key": [usual + object("c&amp;d"), ["a b+c", "b", "c&d"]],
+      "a line break": [object("a").replace("<Owner>", "\n<Owner>") + object("b"), ["a", "b"]],
+      "an ETag without quotes": [object("a", "e-1") + object("b"), ["a", "b"]],
+    } as const;
+
+    for (const [name, [contents, keys]] of Object.entries(documents)) {
+      it(`returns all objects of a response with ${name}`, async () => {
+        const bucket = await open();
+        const rest =
+          "<IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken>";
+        const prefixes = "<CommonPrefixes><Prefix>z/</Prefix></CommonPrefixes>";
+        respond = () => ({
+          body: `<ListBucketResult>${rest}${contents}${prefixes}</ListBucketResult>`,
+        });
+        const page = await bucket.list({ prefix: "", limit: 9 }, "");
+        assert.deepEqual(
+          page.keys.map((each) => [each.key, each.size, +each.modified!, fingerprintOf(each.etag)]),
+          keys.map((each) => [each, 7, Date.parse("2024-01-01T00:00:01Z"), "e-1"]),
+        );
+        assert.deepEqual([page.prefixes, page.token], [["z/"], "t"]);
+      });
+    }
   });
 
   describe("for a short read", () => {

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { type AddressInfo, connect, createServer } from "node:net";
+import { text } from "node:stream/consumers";
 import {
   type CompletedPart,
   CompleteMultipartUploadCommand,
@@ -99,6 +100,15 @@ describe("a bucket as UFS [needs: s3]", function () {
       (error) => hasCode(error, "TooLarge"),
     );
     assert.equal(await ufs.stat("many"), undefined);
+  });
+
+  it("signs the direct GETs of small objects with any name", async () => {
+    const ufs = await open();
+    for (const name of ["first", "a%20b", "a+b c", "a?b=&#", "(it's)*!~", "\xc3\xa9"]) {
+      const fingerprint = await ufs.write(name, chunksOf(Buffer.from("abc")), { size: 3 });
+      const read = ufs.read(name, { offset: 1, length: 2, fingerprint, buffered: true });
+      assert.equal(await text(read), "bc");
+    }
   });
 
   it("renames a large file whose name looks like a part of a URL", async () => {

@@ -1,0 +1,201 @@
+/**
+ * Sends the GETs that fetch small objects with undici, past most of the SDK. For each request, the SDK
+ * resolves the endpoint's rules and interprets the schemas of all headers. With Node's HTTP client, that
+ * is half of all that a worker spends on a small file.
+ *
+ * Invariants
+ * 1. The SDK decides where requests go, and signs them. A direct GET copies the last one that it has sent.
+ * 2. The SDK handles every failure. It takes an error response as that of its own first attempt, so
+ *    retries, credentials and errors behave as for any request, and no request is added.
+ */
+import { Readable } from "node:stream";
+import type { GetObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
+import type { Dispatcher } from "undici";
+import { linkAbort } from "../../lib/abort.ts";
+import { createDispatcher } from "../../lib/proxy/dispatcher.ts";
+import { maxSockets } from "../http/bulk-agents.ts";
+import { connectionTimeoutMs, idleTimeoutMs } from "./connections.ts";
+import { controlOf, type ResponseBody } from "./requests.ts";
+
+type HeaderValues = Record<string, string>;
+type Signer = Awaited<ReturnType<NonNullable<S3Client["config"]["signer"]>>>;
+type Request = Parameters<Signer["sign"]>[0];
+
+interface AuthScheme {
+  readonly name: string;
+  readonly signingName: string;
+  readonly signingRegion: string;
+}
+
+/** A request of the SDK without its key, and without the headers that differ between requests. */
+interface Template {
+  readonly request: Request;
+  readonly origin: string;
+  readonly signer: Signer;
+  readonly scheme: AuthScheme;
+}
+
+interface Response {
+  readonly statusCode: number;
+  readonly headers: HeaderValues;
+  readonly chunks: Buffer[];
+}
+
+const commonHeaders = ["host", "user-agent", "x-amz-content-sha256", "x-amz-request-payer"];
+/** S3 closes a connection that has been idle for about 20 s. */
+const keepAliveTimeout = 15_000;
+const maxErrorBytes = 64 * 1024;
+
+/** Applies to the GETs with `RequestControl.directBytes`. Call it after adding the other middleware. */
+export function sendGetsDirectly(
+  client: S3Client,
+  ca: string[] | undefined,
+  onRequest?: () => void,
+) {
+  let template: Template | undefined;
+  let pool: Promise<Dispatcher> | undefined;
+  const timeouts = { headersTimeout: idleTimeoutMs, bodyTimeout: idleTimeoutMs, keepAliveTimeout };
+
+  client.middlewareStack.add(
+    (next, context) => async (args) => {
+      const result = await next(args);
+      const isModel = (result.response as Response).statusCode === 206;
+      if (template !== undefined || !isModel || !controlOf(args.input).directBytes) return result;
+      const [request, key] = [args.request as Request, pathOf(args.input as GetObjectCommandInput)];
+      const [scheme] = (context.endpointV2?.properties?.authSchemes ?? []) as AuthScheme[];
+      // Directory buckets and multi-region access points sign in other ways.
+      if (scheme?.name !== "sigv4" || !request.path.endsWith(key)) return result;
+      const headers = Object.entries(request.headers).filter(([name]) =>
+        commonHeaders.includes(name),
+      );
+      const path = request.path.slice(0, -key.length);
+      template = {
+        request: { ...request, path, headers: Object.fromEntries(headers) },
+        origin: `${request.protocol}//${request.headers["host"]}`,
+        signer: await client.config.signer!({ ...scheme, properties: {} }),
+        scheme,
+      };
+      return result;
+    },
+    { step: "deserialize", priority: "low", name: "copyGets" },
+  );
+
+  client.middlewareStack.add(
+    (next) => async (args) => {
+      const control = controlOf(args.input);
+      const { directBytes, abortSignal } = control;
+      if (directBytes === undefined || template === undefined) return next(args);
+      const { origin } = template;
+      const request = await signed(template, args.input as GetObjectCommandInput, client);
+      pool ??= createDispatcher(
+        { connections: maxSockets, ...timeouts },
+        { ca, timeout: connectionTimeoutMs },
+      );
+      const dispatcher = await pool;
+      abortSignal?.throwIfAborted();
+      onRequest?.();
+      const limits = { maxBytes: Math.max(directBytes, maxErrorBytes), abortSignal };
+      const response = await send(dispatcher, { origin, ...request }, limits);
+      if (response?.statusCode === 206) return { response, output: outputOf(response) };
+      // The SDK may find that the bucket has moved, and the next success shows where to.
+      template = undefined;
+      control.firstResponse = response && { ...response, body: Readable.from(response.chunks) };
+      return next(args);
+    },
+    { step: "initialize", priority: "low", name: "sendGetsDirectly" },
+  );
+
+  const destroy = client.destroy.bind(client);
+  client.destroy = () => {
+    destroy();
+    pool?.then((each) => each.destroy()).catch(() => undefined);
+  };
+}
+
+async function signed(
+  { request, signer, scheme }: Template,
+  input: GetObjectCommandInput,
+  { config }: S3Client,
+): Promise<{ path: string; headers: HeaderValues }> {
+  const { Range, IfMatch, VersionId: versionId } = input;
+  const { path, headers } = await signer.sign(
+    {
+      ...request,
+      path: request.path + pathOf(input),
+      query: versionId === undefined ? {} : { versionId },
+      headers: { ...request.headers, range: Range!, "if-match": IfMatch! },
+    },
+    {
+      signingRegion: scheme.signingRegion,
+      signingService: scheme.signingName,
+      signingDate: new Date(Date.now() + config.systemClockOffset),
+    },
+  );
+  return {
+    path: versionId === undefined ? path : `${path}?versionId=${escaped(versionId)}`,
+    headers,
+  };
+}
+
+/** Returns undefined if the connection fails, the response is too long, or the signal aborts. */
+function send(
+  dispatcher: Dispatcher,
+  request: { origin: string; path: string; headers: HeaderValues },
+  { maxBytes, abortSignal }: { maxBytes: number; abortSignal: AbortSignal | undefined },
+): Promise<Response | undefined> {
+  let unlink: (() => void) | undefined;
+  let response: Response;
+  let bytes = 0;
+  return new Promise((resolve) => {
+    const end = (result: Response | undefined) => {
+      unlink?.();
+      resolve(result);
+    };
+    dispatcher.dispatch(
+      { method: "GET", ...request },
+      {
+        onRequestStart(controller) {
+          unlink?.();
+          unlink = linkAbort(abortSignal, controller);
+        },
+        onResponseStart(_, statusCode, headers) {
+          // Proxies sometimes repeat a header.
+          for (const name in headers)
+            if (Array.isArray(headers[name])) headers[name] = headers[name][0];
+          response = { statusCode, headers: headers as HeaderValues, chunks: [] };
+        },
+        onResponseData(controller, chunk) {
+          response.chunks.push(chunk);
+          if ((bytes += chunk.length) > maxBytes) controller.abort(new Error("too long"));
+        },
+        onResponseEnd: () => end(response),
+        onResponseError: () => end(undefined),
+      },
+    );
+  });
+}
+
+/** Returns the fields of the SDK's output that describe the content. */
+function outputOf({ statusCode, headers, chunks }: Response) {
+  return {
+    $metadata: { httpStatusCode: statusCode },
+    ETag: headers["etag"],
+    ContentRange: headers["content-range"],
+    ContentLength: chunks.reduce((sum, { length }) => sum + length, 0),
+    Body: bodyOf(chunks),
+  };
+}
+
+async function* bodyOf(chunks: readonly Buffer[]): ResponseBody {
+  for (const chunk of chunks) yield chunk;
+}
+
+function pathOf({ Key }: GetObjectCommandInput): string {
+  return escaped(Key!).replaceAll("%2F", "/");
+}
+
+/** Encodes a string as signatures demand (RFC 3986). */
+function escaped(text: string): string {
+  const hex = (character: string) => `%${character.charCodeAt(0).toString(16).toUpperCase()}`;
+  return encodeURIComponent(text).replace(/[!'()*]/g, hex);
+}

@@ -38,6 +38,7 @@ import { CachedAcls } from "./caching/cached-acls.ts";
 import { CachedAttributes } from "./caching/cached-attributes.ts";
 import { CachedListings } from "./caching/cached-listings.ts";
 import { CachedNames } from "./caching/cached-names.ts";
+import { ListedAttributes } from "./caching/listed-attributes.ts";
 import { Callers, protectsHardLinks } from "./callers.ts";
 import { type Device, maxBytes } from "./device.ts";
 import { KeptNodes, lookUpHandle } from "./file-handles.ts";
@@ -160,6 +161,7 @@ export class Service {
   readonly #cachedListings: CachedListings;
   readonly #acls: CachedAcls;
   readonly #keptNodes: KeptNodes | undefined;
+  readonly #listedAttributes = new ListedAttributes();
   readonly #order = new ReadOrder();
   /**
    * Files whose cached pages are being invalidated. The value is true if another invalidation was
@@ -561,6 +563,7 @@ export class Service {
         const nameMsOf = () => this.#cachedAttributes.grantName(place, status, nameMs);
         return this.#entry(header, status, { ...this.#lifetimes, nameMsOf });
       }
+      this.#listedAttributes.onLookup(status.inode);
       const isRetry = fresh && status.kind === "file" && this.#openRetries.found(pid, status);
       if (!isRetry) return this.#entry(header, status);
       this.#passthrough?.retireBackedNode(status.inode);
@@ -881,12 +884,16 @@ export class Service {
     while (position >= 2) {
       const entry = await stream.at(position - 2);
       if (entry === undefined) break;
-      // The kernel stores what READDIRPLUS returns, so two kinds of entry go without attributes.
+      // The kernel stores what READDIRPLUS returns, so three kinds of entry go without attributes.
       // 1. An entry may have been listed before a chmod or write whose result the kernel already
       //    has. Its attributes would replace the newer ones.
       // 2. Only LOOKUP grants a lifetime to the name of a directory or link. This reply would carry
       //    a lifetime of 0, and so end the one that the kernel has.
-      const isOmitted = entry.isDated === true || needsNameLease(entry.status);
+      // 3. A long walk of a data set may want only names.
+      const isOmitted =
+        entry.isDated === true ||
+        needsNameLease(entry.status) ||
+        this.#listedAttributes.omits(entry.status.inode);
       const attributes = isOmitted ? undefined : this.#shown(header, entry.status);
       if (!reply.add(entry.name, entry.status, position + 1, attributes)) break;
       this.#keptNodes?.found(entry.status.inode);

@@ -3,7 +3,7 @@ import type { Group } from "./groups.ts";
 import type { Suite } from "./suites.ts";
 
 /** The number of shares into which the rotating suites are divided. */
-export const shareCount = 39;
+export const shareCount = 32;
 /** Long enough to amortise the start of a process, and short enough to keep all cores busy. */
 const batchSeconds = 30;
 

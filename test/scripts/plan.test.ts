@@ -56,12 +56,12 @@ describe("the plan of a CI run", function () {
     assert.deepEqual(namesOf(runs.flat().filter(rotates)), namesOf(groups.filter(rotates)));
   });
 
-  it("has one alternating file in each run, and each of them in any three successive shares", () => {
+  it("has one alternating file in each run, and each of them in any four successive shares", () => {
     const alternates = ({ suite }: Group) => suite.schedule === "alternating";
     for (const [share, run] of runs.entries()) {
       assert.equal(run.filter(alternates).length, 1);
-      const three = [0, 1, 2].flatMap((step) => groupsInShare(groups, share + step));
-      assert.deepEqual(namesOf(three.filter(alternates)), namesOf(groups.filter(alternates)));
+      const four = [0, 1, 2, 3].flatMap((step) => groupsInShare(groups, share + step));
+      assert.deepEqual(namesOf(four.filter(alternates)), namesOf(groups.filter(alternates)));
     }
   });
 

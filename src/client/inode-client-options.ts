@@ -29,7 +29,7 @@ export interface InodeClientOptions {
   /** See write/spare-leases.ts. Others briefly see a closed file as open, so only mounts set it. */
   readonly spareLeases?: boolean | undefined;
   /** Tells which inodes `masters` answers for from an index. They need no cache and no lease. */
-  readonly dataSets?: Pick<Grants, "covers" | "snapshotOf"> | undefined;
+  readonly dataSets?: Pick<Grants, "covers" | "snapshotOf" | "with"> | undefined;
   readonly blocks: BlockClient;
   readonly clock: Clock;
   readonly logger: Logger;

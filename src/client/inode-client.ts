@@ -3,7 +3,7 @@
  * base classes read and change metadata, and this one adds open files and locks. `createInodeClient`
  * in wiring.ts builds it.
  */
-import type { InodeId } from "../lib/ids.ts";
+import { type InodeId, isDataSetId } from "../lib/ids.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
 import type { Actor, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { ChangeListener } from "./metadata/change-feed.ts";
@@ -29,11 +29,13 @@ import type { Commits } from "./commit/commits.ts";
 import type { Prefetcher } from "./prefetch/prefetcher.ts";
 import type { ClientTraffic } from "./traffic.ts";
 import { isWriteThrough } from "./write/until-persisted.ts";
+import type { SmallFiles } from "./data-sets/small-files.ts";
 
 interface Dependencies extends LocalState {
   readonly workers: Workers;
   readonly prefetcher: Prefetcher | undefined;
   readonly transfers: Transfers;
+  readonly smallFiles: SmallFiles | undefined;
   readonly traffic: ClientTraffic;
   readonly versions: Pick<OwnVersions, "include">;
   readonly delegations: Pick<LockDelegations, "saveIn">;
@@ -111,7 +113,12 @@ export class InodeClient extends InodeCommands implements FileSystem {
 
   /** Number of files that are open in this client. */
   get openFiles(): number {
-    return this.files.size;
+    return this.files.size + (this.#dependencies.smallFiles?.handles.size ?? 0);
+  }
+
+  get openInodes(): InodeId[] {
+    const small = [...(this.#dependencies.smallFiles?.handles ?? [])];
+    return [...this.files.all, ...small.map(({ status }) => status)].map(({ inode }) => inode);
   }
 
   get readBytes(): ReadBytes {
@@ -132,7 +139,11 @@ export class InodeClient extends InodeCommands implements FileSystem {
 
   async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {
     if (options.resumed?.hasLocked === true) await this.#locks.restore(inode);
-    return this.#opens.open(inode, options);
+    const { smallFiles } = this.#dependencies;
+    if (smallFiles === undefined || !isDataSetId(inode)) return this.#opens.open(inode, options);
+    const open = (...args: [InodeId, OpenOptions]) => this.#opens.open(...args);
+    const user = { masters: this.options.masters, open };
+    return (await smallFiles.open(user, inode, options)) ?? open(inode, options);
   }
 
   announce(parent: InodeId, paths: readonly string[], signal?: AbortSignal): Promise<void> {

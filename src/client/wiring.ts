@@ -37,6 +37,7 @@ import { WriterCleanup } from "./write/cleanup.ts";
 import { SpareLeases } from "./write/spare-leases.ts";
 import type { FileLayout } from "../rpc/protocol/namespace.ts";
 import { Scans } from "./data-sets/scans.ts";
+import { SmallFiles } from "./data-sets/small-files.ts";
 
 /** Returns a client that acts as `options.caller`. It sends no request until it is used. */
 export function createInodeClient(options: InodeClientOptions): InodeClient {
@@ -48,6 +49,8 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
   const { sharing } = local;
   const transfers = new Transfers(reads, blocks);
   const scans = prefetcher && options.dataSets && new Scans(options.dataSets, transfers);
+  const grants = config.client.readType === "CACHE" ? options.dataSets : undefined;
+  const smallFiles = grants && new SmallFiles({ ...reads, grants, scans });
   const files = new SharedFiles();
   const versions = new OwnVersions();
   const cleanup = new WriterCleanup();
@@ -111,7 +114,7 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
       await local.close();
       workers.close();
     };
-    const exposed = { workers, prefetcher, transfers, traffic };
+    const exposed = { workers, prefetcher, transfers, smallFiles, traffic };
     const state = { files, atimes, layouts, versions, waits, delegations };
     return new InodeClient(user, { ...exposed, ...state, connect, close, clientFor });
   }

@@ -59,10 +59,15 @@ export class Workers {
 
   /** The live workers, from a list that is at most ten seconds old. */
   async live(): Promise<WorkerInfo[]> {
+    await this.refreshIfOld();
+    return this.liveNow();
+  }
+
+  /** Waits only if the list is more than ten seconds old. */
+  async refreshIfOld(): Promise<void> {
     const ageMs = this.#clock.monotonicMs() - this.#fetchedMs;
     if (ageMs > staleMs || this.#known.size === 0) await this.refresh();
     else if (ageMs > freshMs) this.refresh().catch(() => undefined);
-    return this.liveNow();
   }
 
   /** Like `live`, but waits briefly for a running refresh, which may reveal a silent worker. */

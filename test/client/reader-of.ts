@@ -57,7 +57,7 @@ export function readerOf(
     return { id, uuid: `${id}`, state: "live", address: "localhost:1", tiers: [] } as const;
   });
   const workers = {
-    live: () => Promise.resolve(infos),
+    refreshIfOld: () => Promise.resolve(),
     liveNow: () => infos,
     get: (id: WorkerId) => infos.find((each) => each.id === id),
     placement: new Placement(infos),

@@ -62,6 +62,7 @@ export class Grants {
   readonly #roots = new Map<InodeId, string>();
   /** The generations that were used since the last report to the leader. */
   readonly #used = new Set<InodeId>();
+  #lastFirst = 0;
   #cancelReport: (() => void) | undefined;
 
   constructor(options: GrantOptions) {
@@ -85,8 +86,9 @@ export class Grants {
     let grant = await this.grantOf(masters, inode);
     const find = () =>
       isDataSetId(inode) ? this.#generationOf(inode) : this.#generations.get(grant.current);
-    if (find() === undefined) grant = await this.#request(masters, inode);
-    const found = find()!;
+    let found = find();
+    if (found === undefined) grant = await this.#request(masters, inode);
+    found ??= find()!;
     const { first, revision, hasPrivate } = found.generation;
     // Another user of this mount may have fetched the generation.
     if (hasPrivate && !grant.seesPrivate)
@@ -236,7 +238,12 @@ export class Grants {
   }
 
   #generationOf(inode: InodeId) {
-    return this.#generations.find(({ generation }) => hasInode(generation, inode));
+    // Nearly every call concerns the same generation as the last one.
+    const last = this.#generations.get(this.#lastFirst);
+    if (last !== undefined && hasInode(last.generation, inode)) return last;
+    const found = this.#generations.find(({ generation }) => hasInode(generation, inode));
+    this.#lastFirst = found?.generation.first ?? 0;
+    return found;
   }
 
   #request(masters: MasterConnection, inode: InodeId, { failsFast = false } = {}): Promise<Grant> {

@@ -88,8 +88,8 @@ export class DataSetRouter implements CallRouter {
       if (entry === undefined) throw missing(name);
       const layout = request.withLayout && isFile(entry) && snapshot.layoutOf(entry);
       return {
-        ...at(snapshot),
-        status: snapshot.statusOf(entry, parent),
+        appliedIndex: snapshot.access.appliedIndex,
+        status: snapshot.statusOf(snapshot.remember(entry), parent),
         layout: layout || undefined,
       };
     },

@@ -15,6 +15,7 @@ import { objectWindow } from "../read/layouts.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import { WeirError } from "../../lib/errors.ts";
+import type { BlockFileId } from "../../blocks/types.ts";
 
 /** What the masters have said about a data set to one user. */
 export interface Access
@@ -32,12 +33,16 @@ export interface SnapshotSources {
   readonly read: (layout: FileLayout, offset: number, length: number) => Promise<Buffer>;
 }
 
+const maxRecent = 4096;
+
 export class Snapshot {
   readonly index: IndexReader;
   readonly access: Access;
   readonly generation: Generation;
   /** The inode id of the first row, which also identifies the generation. */
   readonly first: InodeId;
+  /** By position. */
+  readonly #recent = new Map<number, Entry>();
 
   constructor(access: Access, { generation, parts }: IndexedGeneration, sources: SnapshotSources) {
     this.access = access;
@@ -55,8 +60,17 @@ export class Snapshot {
 
   /** @throws WeirError `NotFound` */
   async entryOf(inode: InodeId): Promise<Entry> {
-    if (inode - this.first < this.index.totals.rows) return this.index.entryAt(inode - this.first);
+    const position = inode - this.first;
+    if (position < this.index.totals.rows)
+      return this.#recent.get(position) ?? this.remember(await this.index.entryAt(position));
     throw new WeirError("NotFound", `Cannot find inode ${inode}: there is no such inode`);
+  }
+
+  /** Keeps an entry for a while. An open follows its lookup, and a directory has many lookups. */
+  remember(entry: Entry): Entry {
+    if (this.#recent.size === maxRecent) this.#recent.clear();
+    this.#recent.set(entry.position, entry);
+    return entry;
   }
 
   /** Returns the inode of the directory that contains an entry. */
@@ -104,6 +118,13 @@ export class Snapshot {
   layoutOf(entry: Entry, offset = 0): FileLayout {
     const status = this.statusOf(entry, undefined);
     return this.#layout(status, this.access.origin, entry.key, entry.object!, offset);
+  }
+
+  /** Returns where a worker finds the first block of a file, and the token for that. */
+  sourceOf({ key: path, object }: Entry, { inode, writeId }: BlockFileId) {
+    const { size, fingerprint } = object!;
+    const ufs = { mountId: this.access.origin, path, fingerprint, blockOffset: 0 };
+    return { ufs, token: this.#token([{ inode, writeId, size, ufs: locationDigest(ufs) }]) };
   }
 
   /** Returns a token for the files of these layouts. */

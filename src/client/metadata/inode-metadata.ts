@@ -102,10 +102,6 @@ export abstract class InodeMetadata {
     return this.#identity.actor;
   }
 
-  get openInodes(): InodeId[] {
-    return this.files.all.map(({ inode }) => inode);
-  }
-
   /** @throws WeirError `NotFound`, `NotDirectory` */
   async lookup(parent: InodeId, name: string, options?: LookupOptions): Promise<FileStatus> {
     if (this.options.dataSets?.covers(parent) === true)

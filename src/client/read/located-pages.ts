@@ -10,6 +10,7 @@
  *    only, because the path may since lead to another file. A place that fails is forgotten.
  * 2. Descriptors are closed within `maxSweeps` sweeps, so that the space of deleted files is freed.
  */
+import { basename } from "node:path";
 import { LRUCache } from "lru-cache";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import type { Clock } from "../../lib/clock.ts";
@@ -23,6 +24,11 @@ import { callTimeoutMs, type ColocatedWorker } from "../short-circuit/colocated-
 import type { LocalBlockFile } from "../short-circuit/local-block-file.ts";
 import { openBlockFile, type SharedDirectory } from "../short-circuit/shared-directory.ts";
 import { VerifiedBlockFile } from "../short-circuit/verified-block-file.ts";
+import { indexBytes, isPackName, readSlot, slotBytes } from "../../blocks/pack-slots.ts";
+import type { BlockFileId } from "../../blocks/types.ts";
+import { crc32 } from "../../lib/codec/crc32.ts";
+import type { Infer } from "../../lib/codec/schema.ts";
+import { PackTable } from "./pack-table.ts";
 
 /** Memory for places, which suffices for 500,000 small files or 800 GiB of large ones. */
 const minPlacesBytes = 128 * 1024 * 1024;
@@ -70,6 +76,7 @@ export class LocatedPages {
   /** The known places in each stripe. */
   readonly #places: LRUCache<string, Place[]>;
   readonly #descriptors = lru<string, Descriptor>(maxDescriptors, retire);
+  readonly #packs = new PackTable<TierPath>();
   /** Direct reads are reported to their worker periodically, which needs them for eviction. */
   readonly #unreported = new Map<ColocatedWorker, BlockOffset[]>();
   #cancelSweep: (() => void) | undefined;
@@ -86,8 +93,10 @@ export class LocatedPages {
 
   /** Returns whether the place of `length` bytes is known. */
   has(at: BlockOffset, length: number): boolean {
+    const { blockFile, blockIndex } = at;
     let { offset } = at;
-    while (offset < at.offset + length) offset = this.#placeAt({ ...at, offset })?.end ?? NaN;
+    while (offset < at.offset + length)
+      offset = this.#placeAt({ blockFile, blockIndex, offset })?.end ?? NaN;
     return !Number.isNaN(offset);
   }
 
@@ -104,6 +113,75 @@ export class LocatedPages {
     const found = await worker.connection
       .call(workerApi.locatePages, { ranges, promote, tokens, isAhead }, callOptions)
       .catch(() => undefined);
+    this.#note(worker, ranges, found, isAhead);
+  }
+
+  /**
+   * Has the worker load all of a small object of a data set. Returns its content after a miss. After a
+   * hit, `readObject` finds it, and the others in its pack. Never rejects.
+   */
+  async fetchObject(
+    worker: ColocatedWorker,
+    range: PageRange,
+    tokens: FileLayout["tokens"],
+  ): Promise<Uint8Array | undefined> {
+    const request = { ranges: [range], promote: undefined, tokens, takesContent: true };
+    const found = await worker.connection
+      .call(workerApi.locatePages, request, callOptions)
+      .catch(() => undefined);
+    const { bytes, crc } = found?.content ?? {};
+    if (bytes !== undefined)
+      return bytes.length === range.length && crc32(bytes) === crc ? bytes : undefined;
+    this.#note(worker, request.ranges, found);
+    const pack = this.#placeAt(range)?.file;
+    const isPack = pack !== undefined && isPackName(basename(pack.path));
+    const index = isPack ? await this.#readIndex(pack, 0, indexBytes) : undefined;
+    if (index !== undefined) this.#packs.add(pack!, index);
+    return undefined;
+  }
+
+  /** Fills `target` with all of a small object of a data set, if that needs no call to a worker. */
+  async readObject(blockFile: BlockFileId, target: Uint8Array): Promise<boolean> {
+    const at = { blockFile, blockIndex: 0, offset: 0 };
+    const place = this.#placeAt(at) ?? (await this.#placeInPack(blockFile));
+    return place !== undefined && (await this.#readAt(place, at, target)) === target.length;
+  }
+
+  async #placeInPack({ inode, writeId }: BlockFileId): Promise<Place | undefined> {
+    const known = this.#packs.find(writeId);
+    const bytes = known && (await this.#readIndex(known.pack, known.slot * slotBytes, slotBytes));
+    const slot = bytes && readSlot(bytes, 0);
+    if (typeof slot !== "object" || slot.id.inode !== inode || slot.id.writeId !== writeId)
+      return undefined;
+    const { offset: position, length, crcs } = slot;
+    const file = known!.pack;
+    return { file, position, offset: 0, length, crcs, end: length, countedMs: -Infinity };
+  }
+
+  /** Reads from the index of a pack. The bytes are not verified. */
+  async #readIndex(pack: TierPath, position: number, length: number): Promise<Buffer | undefined> {
+    if (this.#isClosed) return undefined;
+    const descriptor = this.#open(pack);
+    const [file, bytes] = [
+      descriptor.file ?? (await descriptor.opening),
+      Buffer.allocUnsafe(length),
+    ];
+    try {
+      if (file?.readNow(bytes, position) === true) return bytes;
+      // A read that times out can fill its buffer later, so that must not be part of Node's pool.
+      const own = Buffer.allocUnsafeSlow(length);
+      return (await file?.read(own, position)) === true ? own : undefined;
+    } catch {
+      return undefined;
+    }
+  }
+
+  #note(
+    worker: ColocatedWorker,
+    ranges: readonly PageRange[],
+    found: Infer<typeof workerApi.locatePages.response> | undefined,
+    isAhead = false,
+  ): void {
     const files = found?.paths.map((path) => {
       const directory = worker.directoryOf(path);
       return directory && { key: `${worker.id}${path}`, path, worker, directory };
@@ -133,8 +211,15 @@ export class LocatedPages {
    * Reads into the start of `target`, and returns the byte count. That is 0 if no place is known,
    * and undefined if the place was stale. `target` then holds garbage.
    */
-  async read(at: BlockOffset, target: Uint8Array): Promise<number | undefined> {
-    const place = this.#placeAt(at);
+  read(at: BlockOffset, target: Uint8Array): Promise<number | undefined> {
+    return this.#readAt(this.#placeAt(at), at, target);
+  }
+
+  async #readAt(
+    place: Place | undefined,
+    at: BlockOffset,
+    target: Uint8Array,
+  ): Promise<number | undefined> {
     if (place === undefined || this.#isClosed) return 0;
     // A disk read that times out can still fill its buffer later, with the bytes of a stale place.
     const own =
@@ -143,7 +228,7 @@ export class LocatedPages {
         : (spare.pop() ?? Buffer.allocUnsafeSlow(2 ** 20));
     const part = (own ?? target).subarray(0, Math.min(target.length, place.end - at.offset));
     const wasOpen = this.#descriptors.has(place.file.key);
-    const descriptor = this.#open(place);
+    const descriptor = this.#open(place.file);
     const view =
       (descriptor.file ?? (await descriptor.opening)) && this.#view(descriptor, place, at);
     if (await view?.read(part, at.offset - place.offset).catch(() => false)) {
@@ -194,7 +279,7 @@ export class LocatedPages {
     this.#places.set(key, left?.length ? left : undefined);
   }
 
-  #open({ file: { key, path, directory } }: Place): Descriptor {
+  #open({ key, path, directory }: TierPath): Descriptor {
     this.#cancelSweep ??= this.#clock.after(sweepMs, () => this.#sweep());
     const known = this.#descriptors.get(key);
     if (known !== undefined) return known;

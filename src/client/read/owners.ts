@@ -20,7 +20,7 @@ import { distanceTo, type ReplicaChoice } from "./replica-choice.ts";
 const maxLoaders = 3;
 
 export interface OwnersOptions {
-  readonly workers: Pick<Workers, "live" | "liveNow" | "get" | "placement">;
+  readonly workers: Pick<Workers, "refreshIfOld" | "liveNow" | "get" | "placement">;
   readonly sharing: Pick<ColocatedWorkers, "prove" | "isProven" | "proven">;
   readonly replicas: Pick<ReplicaChoice, "avoids" | "isDown">;
   /** See `client.zone`. */
@@ -44,7 +44,7 @@ export class Owners {
   /** Waits for the first worker list. An outdated one is used, so reads need no master. */
   async ready(): Promise<void> {
     const { workers } = this.#options;
-    const refreshed = workers.live();
+    const refreshed = workers.refreshIfOld();
     refreshed.catch(() => undefined);
     if (workers.placement.isEmpty) await refreshed;
   }

@@ -187,6 +187,11 @@ export class ColocatedWorkers {
     return proof;
   }
 
+  /** Whether any worker has ever been co-located. */
+  get hasProven(): boolean {
+    return this.#everProven.size > 0;
+  }
+
   /** The workers for which `isProven` is true. */
   get proven(): WorkerId[] {
     return [...this.#everProven].filter((id) => this.isProven(id));

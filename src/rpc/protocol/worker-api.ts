@@ -1,6 +1,6 @@
 /**
  * The RPC methods on a worker's control port. Block data travels over NATS or through tier files;
- * only small co-located writes use this port. Short-circuit I/O therefore works without NATS.
+ * only small co-located writes and misses use this port. Short-circuit I/O therefore works without NATS.
  */
 import type { MountId, WorkerId } from "../../lib/ids.ts";
 import {
@@ -142,8 +142,14 @@ export const workerApi = {
       tokens: appended(list(blockToken)),
       /** The ranges are read later, if at all, so this call does not count as a use. */
       isAhead: appended(boolean),
+      /** The only range is at most a page. After a miss, respond with its bytes as soon as they arrive. */
+      takesContent: appended(boolean),
     }),
-    struct({ paths: list(text), places: list(optional(pagePlace)) }),
+    struct({
+      paths: list(text),
+      places: list(optional(pagePlace)),
+      content: appended(struct({ bytes, crc: unsigned() })),
+    }),
   ),
   /** Returns a block's checksums, unless it is missing or the client cannot access its directory. */
   blockChecksums: method(

@@ -12,7 +12,8 @@ import type { Logger } from "../../lib/logger.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockFile, Tier } from "../storage/block-file.ts";
-import { maxDataBytes, slotCount } from "../packs/pack.ts";
+import { slotCount } from "../../blocks/pack-slots.ts";
+import { maxDataBytes } from "../packs/pack.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import { chooseDemotions, isMovable, type Watermarks } from "./eviction.ts";
 

@@ -13,6 +13,7 @@
 import { randomBytes } from "node:crypto";
 import { link, unlink } from "node:fs/promises";
 import { basename, join } from "node:path";
+import { indexBytes, slotBytes, slotCount } from "../../blocks/pack-slots.ts";
 import type { BlockFileId } from "../../blocks/types.ts";
 import { assert } from "../../lib/assert.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -21,15 +22,8 @@ import type { TierFile } from "../../lib/os/guarded-file.ts";
 import { batched } from "../storage/group-commit.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 
-export const slotBytes = 64;
-export const slotCount = 512;
-export const indexBytes = slotBytes * slotCount;
 export const maxDataBytes = 8 * 1024 ** 2;
 const emptySlot = Buffer.alloc(slotBytes);
-
-export function isPackName(name: string): boolean {
-  return /^pack-[0-9a-f]{16}$/.test(name);
-}
 
 /** The location of one small block file inside a shared pack file. */
 export interface PackRecord {

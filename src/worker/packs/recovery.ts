@@ -7,7 +7,8 @@ import type { BlockFile } from "../storage/block-file.ts";
 import { readFully } from "../storage/block-reader.ts";
 import { discard, writeSidecar } from "../storage/data-files.ts";
 import { type Home, intactLength, tolerateDiskError } from "../storage/recovered-block-file.ts";
-import { indexBytes, Pack, slotCount } from "./pack.ts";
+import { indexBytes, slotCount } from "../../blocks/pack-slots.ts";
+import { Pack } from "./pack.ts";
 import { decodeSlot } from "./slots.ts";
 
 /**

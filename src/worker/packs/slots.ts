@@ -1,31 +1,9 @@
-/**
- * Encodes and decodes the index entries (slots) of a pack file, which stores many small block
- * files. Each slot describes one of them. Numbers are little-endian, and an unused slot is all
- * zeros.
- */
+/** Converts between block files and the slots of their pack file; see blocks/pack-slots.ts. */
+import { slotField as at, readSlot, slotBytes } from "../../blocks/pack-slots.ts";
 import { crc32 } from "../../lib/codec/crc32.ts";
-import type { InodeId, WriteId } from "../../lib/ids.ts";
-import { BlockFile, crcUnitBytes } from "../storage/block-file.ts";
-import { type Pack, slotBytes } from "./pack.ts";
+import { BlockFile } from "../storage/block-file.ts";
+import type { Pack } from "./pack.ts";
 
-/**
- * Byte offsets of an index entry's fields. The first three are doubles, the rest 32-bit integers.
- */
-const at = {
-  inode: 0,
-  writeId: 8,
-  revision: 16,
-  offset: 24,
-  length: 28,
-  bootId: 32,
-  flags: 36,
-  /**
-   * Offset of the data checksums. There is space for four, one per 64 KiB, which limits a packed
-   * block file to `maxPackedBytes`.
-   */
-  crcs: 40,
-  slotCrc: 60,
-};
 const flag = { dirty: 1, loaded: 2, synced: 4, secondCopy: 8, spare: 16 };
 
 /** Encodes a block file's entry in its pack file's index. Set `synced` if its data is durable. */
@@ -63,13 +41,10 @@ export function decodeSlot(
 ): BlockFile | "empty" | "corrupt" {
   const start = slot * slotBytes;
   const integer = (field: number) => index.readUInt32LE(start + field);
-  // `Math.floor` lets V8 store these ids as small integers instead of heap-allocated doubles.
-  const double = (field: number) => Math.floor(index.readDoubleLE(start + field));
-  const length = integer(at.length);
-  if (length === 0) return integer(at.slotCrc) === 0 ? "empty" : "corrupt";
-  if (crc32(index.subarray(start, start + at.slotCrc)) !== integer(at.slotCrc)) return "corrupt";
+  const found = readSlot(index, start);
+  if (typeof found === "string") return found;
+  const { id, offset, length, crcs } = found;
   const has = (bit: number) => (integer(at.flags) & bit) !== 0;
-  const id = { inode: double(at.inode) as InodeId, writeId: double(at.writeId) as WriteId };
   const blockFile = new BlockFile({
     id,
     // A packed block file must remain a single block, even if the block size has since been
@@ -82,13 +57,11 @@ export function decodeSlot(
     directory: home.directory,
     tier: home.tier,
   });
-  const crcs = new Uint32Array(Math.ceil(length / crcUnitBytes));
-  for (let i = 0; i < crcs.length; i++) crcs[i] = integer(at.crcs + 4 * i);
-  blockFile.blocks.set(0, { length, crcs });
+  blockFile.blocks.set(0, { length, crcs: Uint32Array.from(crcs) });
   blockFile.bytes = length;
-  blockFile.revision = double(at.revision);
+  blockFile.revision = Math.floor(index.readDoubleLE(start + at.revision));
   if (has(flag.synced)) blockFile.syncedRevision = blockFile.revision;
   else blockFile.isUnverified = integer(at.bootId) !== home.directory.bootId;
-  blockFile.record = pack.adopt({ id, slot, offset: integer(at.offset), length });
+  blockFile.record = pack.adopt({ id, slot, offset, length });
   return blockFile;
 }

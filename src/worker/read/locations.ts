@@ -14,6 +14,8 @@ import { maySeeTiers } from "../auth/control-access.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
+import type { BlockRead } from "../../blocks/types.ts";
+import { crc32 } from "../../lib/codec/crc32.ts";
 
 interface LocationOptions {
   readonly blockStore: BlockStore;
@@ -39,26 +41,44 @@ export function serveLocations(
     }
   };
 
-  server.handle(workerApi.locatePages, async (request, { connection, principal, signal }) => {
+  server.handle(workerApi.locatePages, async (request, call) => {
     const { ranges, promote, isAhead } = request;
+    const { connection, principal } = call;
     requireFew(ranges.length);
     for (const range of ranges) requireValid(range, blockSizeBytes);
     const directories = shared(connection.id) ?? new Set();
     // Loaded pages are served to everybody, and the worker reads the UFS with its own rights.
-    const valid = maySeeTiers(principal) ? undefined : (request.tokens ?? []).filter(isValid);
-    const load = async (range: PageRange) => {
-      const { ufs, holders } = range;
-      const read = { ...range, cache: true };
-      // While writers wait for space, the pages would be fetched and then not stored.
-      if (ufs === undefined || directories.size === 0 || blockStore.isFull) return;
-      if (valid?.some((token) => allowsRead(token, read, blockSizeBytes)) === false) return;
-      await loader.hold(range, ufs, { reason: "read", holders, mayForward: true, isAhead, signal });
+    let valid: BlockToken[] | undefined;
+    const mayLoad = (read: BlockRead) => {
+      if (read.ufs === undefined || directories.size === 0) return false;
+      if (maySeeTiers(principal)) return true;
+      valid ??= (request.tokens ?? []).filter(isValid);
+      return valid.some((token) => allowsRead(token, read, blockSizeBytes));
     };
+    const load = async (range: PageRange) => {
+      // While writers wait for space, the pages would be fetched and then not stored.
+      if (blockStore.isFull || !mayLoad(readOf(range))) return;
+      const [{ ufs, holders }, { signal }] = [range, call];
+      await loader.hold(range, ufs!, {
+        reason: "read",
+        holders,
+        mayForward: true,
+        isAhead,
+        signal,
+      });
+    };
+    const hits = ranges.map((range) => placeOf(blockStore, range));
     // After an error the client reads through the worker, and gets the error that way.
-    await Promise.allSettled(ranges.map(load));
+    const only = request.takesContent === true && !hits[0] ? ranges[0] : undefined;
+    if (only !== undefined && only.length <= pageBytes && mayLoad(readOf(only))) {
+      const content = await contentOf(loader, readOf(only), call.signal).catch(() => undefined);
+      return { paths: [], places: [], content };
+    }
+    const missed = ranges.filter((_, i) => hits[i]?.blockFile.isSecondCopy !== false);
+    if (missed.length > 0) await Promise.allSettled(missed.map(load));
     const paths = new Map<string, number>();
-    const places = ranges.map((range) => {
-      const found = placeOf(blockStore, range);
+    const places = ranges.map((range, i) => {
+      const found = missed.length > 0 ? placeOf(blockStore, range) : hits[i];
       if (found === undefined) return undefined;
       const { blockFile, index, ...place } = found;
       const { directory, path } = blockFile;
@@ -83,6 +103,17 @@ export function serveLocations(
     }
     return {};
   });
+}
+
+function readOf({ blockFile, blockIndex, blockLength, offset, length, ufs, holders }: PageRange) {
+  return { blockFile, blockIndex, blockLength, offset, length, ufs, holders, cache: true };
+}
+
+async function contentOf(loader: BlockLoader, read: BlockRead, signal: AbortSignal) {
+  const chunks: Uint8Array[] = [];
+  for await (const chunk of loader.read(read, signal, { mayForward: true })) chunks.push(chunk);
+  const bytes = chunks.length === 1 ? chunks[0]! : Buffer.concat(chunks);
+  return { bytes, crc: crc32(bytes) };
 }
 
 /** Returns where the run of cached pages is that covers a range, as far as its stripe goes. */

@@ -18,7 +18,7 @@ import { ownLoopIteration } from "../../lib/event-loop.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { withRetries } from "../../lib/retry/retry.ts";
 import type { BlockFile, Tier } from "./block-file.ts";
-import { isPackName } from "../packs/pack.ts";
+import { isPackName } from "../../blocks/pack-slots.ts";
 import { isSuspect, readPack, verifyRecord } from "../packs/recovery.ts";
 import { discard, quarantine, removeCopy, removeFile } from "./data-files.ts";
 import { isDiskError, isHang, isResourceExhaustion } from "../integrity/disk-errors.ts";

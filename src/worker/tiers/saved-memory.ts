@@ -7,7 +7,7 @@ import { copyFile, lstat, mkdir, readdir, readFile, rename, rm } from "node:fs/p
 import { basename, dirname, join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import type { BlockFile, Tier } from "../storage/block-file.ts";
-import { isPackName } from "../packs/pack.ts";
+import { isPackName } from "../../blocks/pack-slots.ts";
 import { sidecarsOf } from "../storage/sidecar-files.ts";
 import type { TierDirectory } from "./directory.ts";
 import { checkFormatOf } from "./stored-format.ts";

@@ -1,15 +1,18 @@
 /** Tests a data set in a bucket: its listings, its syncs, and its reads under faults. */
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { open, readdir, readFile, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { ControlledProcess } from "../../support/local-cluster.ts";
 import { wholeFiles } from "../../support/read-costs/cases.ts";
 import { contentOf, keyOf } from "../../support/servers/synthetic-bucket.ts";
 import { CountedCluster } from "./counted-cluster.ts";
+import { callsIn, scrape } from "../../support/rpc-counts.ts";
 
 describe("a data set with an index [needs: fuse] [needs: root]", function () {
   this.timeout(120_000);
@@ -35,6 +38,37 @@ describe("a data set with an index [needs: fuse] [needs: root]", function () {
     for (let file = 0; file < 100; file++) await readFile(at(name, keyOf(set, file)));
     const { get } = await world.takeCounts();
     assert.ok(get > 120 && get <= 200, `${get} GETs`);
+  });
+
+  it("reads small cached files from their packs, but no freed or corrupt ones", async () => {
+    // Files that are far apart start no prefetching.
+    const set = { files: 30_000, perDirectory: 10_000, fileBytes: 70_000 };
+    const reads = wholeFiles(set).reads.filter(({ file }) => file % 100 === 0);
+    const [epoch, name] = [{ ...wholeFiles(set, 1), reads }, await world.attach(set, "--immutable")];
+    const workerCalls = async () => {
+      const all = await Promise.all(world.cluster.workers.map(scrape));
+      return all.reduce((sum, each) => sum + (callsIn(each).get("locatePages") ?? 0), 0);
+    };
+    await world.command("fs", "load", `/${name}/*/*00`);
+    await world.takeCounts();
+    const before = await workerCalls();
+    assert.equal((await world.read(name, epoch, { readers: 1 })).get, 0);
+    const calls = (await workerCalls()) - before;
+    assert.ok(calls > 0 && calls < 60, `${calls} calls`);
+
+    await world.command("fs", "free", `/${name}/d0000001`);
+    assert.equal((await world.read(name, epoch)).get, 100);
+
+    const end = contentOf(700, 69_632, 368);
+    const args = [world.cluster.directory, "-xdev", "-name", "pack-*"];
+    const { stdout } = await promisify(execFile)("find", args);
+    for (const path of stdout.trim().split("\n")) {
+      const found = (await readFile(path)).indexOf(end);
+      if (found < 0) continue;
+      const pack = await open(path, "r+");
+      await pack.write("garbage", found + 100).finally(() => pack.close());
+    }
+    assert.equal((await world.read(name, epoch)).get, 1);
   });
 
   it("is private until it is shared, and again once that is revoked", async () => {

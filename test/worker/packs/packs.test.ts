@@ -7,7 +7,7 @@ import { LocalBlockFile } from "../../../src/client/short-circuit/local-block-fi
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { DiskCalls } from "../../../src/lib/os/disk-calls.ts";
 import { watchPacks } from "../../../src/worker/packs/compaction.ts";
-import { slotBytes } from "../../../src/worker/packs/pack.ts";
+import { slotBytes } from "../../../src/blocks/pack-slots.ts";
 import { secureDirtyData } from "../../../src/worker/shutdown.ts";
 import { restoreSaved } from "../../../src/worker/tiers/saved-memory.ts";
 import { eventually } from "../../support/eventually.ts";

@@ -117,7 +117,12 @@ describe("hot stripes", function () {
     });
     const owners = new Owners({
       replicas,
-      workers: { ...list, live: async () => [], liveNow: () => [], get: () => undefined },
+      workers: {
+        ...list,
+        refreshIfOld: async () => undefined,
+        liveNow: () => [],
+        get: () => undefined,
+      },
       sharing: { prove: async () => undefined, isProven: () => false, proven: [] },
     });
     const sources = { owners, replicas, blocks, pages: new LocatedPages(clock) };

@@ -73,7 +73,7 @@ export abstract class DerivedFiles implements FileSystem {
     return this.below.isWithin(this.inward(inode), this.inward(directory), options);
   }
 
-  async *list(directory: InodeId, after?: string): AsyncGenerator<DirectoryEntry> {
+  async *list(directory: InodeId, after?: string): AsyncIterable<DirectoryEntry> {
     for await (const { name, status, isDated } of this.below.list(this.inward(directory), after)) {
       yield { name, status: this.outward(status), isDated };
     }

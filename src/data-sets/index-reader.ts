@@ -46,6 +46,8 @@ export function indexCache(maxSize: number): IndexCache {
 const spanBytes = 200;
 /** About 700 kB. */
 const pagesPerRun = 64;
+const rowsAhead = 4096;
+const slashCode = "/".charCodeAt(0);
 
 /** Consecutive parts or pages, with the totals before each of them. */
 export class Spans<T extends Span> {
@@ -153,11 +155,13 @@ export class IndexReader {
       for (const entry of entries) {
         if (entry.key < from) continue;
         if (!entry.key.startsWith(directory)) return found.slice(0, limit);
-        const name = entry.key.slice(directory.length).split("/", 1)[0]!;
+        const slash = entry.key.indexOf("/", directory.length);
+        const name = entry.key.slice(directory.length, slash < 0 ? undefined : slash);
         from = entry.object === undefined ? endOf(`${directory}${name}/`) : `${entry.key}\0`;
         if (name <= last) continue;
         for (let length = 1; length < name.length; length++) {
-          const prefix = name.charAt(length) < "/" ? name.slice(0, length) : "";
+          if (name.charCodeAt(length) > slashCode) continue;
+          const prefix = name.slice(0, length);
           const earlier = prefix > last ? await this.find(`${directory}${prefix}/`) : undefined;
           if (earlier !== undefined) found.push(earlier);
         }
@@ -203,6 +207,10 @@ export class IndexReader {
     const start = await this.#pageOfKey(key);
     const position = start.before.rows + start.page.countBefore(key);
     if (position === this.totals.rows) return [];
+    // A walk would otherwise stop at each run of pages, and twice at each part.
+    const ahead = position + rowsAhead;
+    if (this.#pagesPerRead > 1 && ahead < this.totals.rows)
+      this.#pageOfRank("rows", ahead).catch(() => undefined);
     const { page, before } = await this.#pageOfRank("rows", position);
     return page.rowsFrom(position - before.rows).map((row, i) => entryOf(row, position + i));
   }

@@ -41,6 +41,7 @@ const kinds = ["file", "executable", "symlink"] as const;
 const trailerBytes = 6;
 /** Most ETags begin with an MD5 digest, which takes half the space as bytes. */
 const digest = /^[0-9a-f]{32}/;
+const nonAscii = /[\x80-\xff]/;
 
 export class PageWriter {
   rowCount = 0;
@@ -63,7 +64,8 @@ export class PageWriter {
     this.#lastKey = key;
     this.#number(shared);
     this.#number(key.length - shared);
-    this.#string(key.slice(shared), "latin1");
+    // Most keys end in a few new bytes, which a loop copies faster than a call.
+    for (let i = shared; i < key.length; i++) this.#bytes[this.#length++] = key.charCodeAt(i);
     this.#number(mtimeSec);
     if (object === undefined) return;
     const digits = digest.exec(object.fingerprint)?.[0] ?? "";
@@ -94,7 +96,7 @@ export class PageWriter {
   }
 
   #string(value: string, encoding: BufferEncoding): void {
-    this.#length += this.#bytes.write(value, this.#length, encoding);
+    if (value !== "") this.#length += this.#bytes.write(value, this.#length, encoding);
   }
 }
 
@@ -134,8 +136,10 @@ export class Page {
 
   /** Returns the rows from `index` to the end of the page. */
   rowsFrom(index: number): Row[] {
-    const cursor = this.#cursorBefore(index);
-    return Array.from({ length: this.rowCount - index }, () => cursor.read());
+    const [cursor, rows] = [this.#cursorBefore(index), [] as Row[]];
+    cursor.decodeAll();
+    while (index + rows.length < this.rowCount) rows.push(cursor.read());
+    return rows;
   }
 
   #cursorBefore(index: number): Cursor {
@@ -154,10 +158,16 @@ class Cursor {
   readonly #bytes: Buffer;
   #at: number;
   #key = "";
+  #text: { readonly latin1: string; readonly hex: string } | undefined;
 
   constructor(bytes: Buffer, at: number) {
     this.#bytes = bytes;
     this.#at = at;
+  }
+
+  /** Prepares for many reads. Slicing a string costs a tenth of converting a few bytes. */
+  decodeAll(): void {
+    this.#text = { latin1: this.#bytes.toString("latin1"), hex: this.#bytes.toString("hex") };
   }
 
   /** Passes a row, and returns its key. */
@@ -196,8 +206,12 @@ class Cursor {
     }
   }
 
-  #string(length: number, encoding: BufferEncoding): string {
-    return this.#bytes.toString(encoding, this.#at, (this.#at += length));
+  #string(length: number, encoding: "latin1" | "hex" | "utf8"): string {
+    const [from, to] = [this.#at, (this.#at += length)];
+    if (this.#text === undefined) return this.#bytes.toString(encoding, from, to);
+    if (encoding === "hex") return this.#text.hex.slice(2 * from, 2 * to);
+    const text = this.#text.latin1.slice(from, to);
+    return encoding === "utf8" && nonAscii.test(text) ? this.#bytes.toString("utf8", from, to) : text;
   }
 }
 

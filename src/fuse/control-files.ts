@@ -99,8 +99,9 @@ export class ControlFiles extends DerivedFiles {
     return !isControlFile(inode) && super.isWithin(inode, directory, options);
   }
 
-  override list(directory: InodeId, after?: string): AsyncGenerator<DirectoryEntry> {
-    return directory === directoryInode ? this.#own(after) : super.list(directory, after);
+  override list(directory: InodeId, after?: string): AsyncIterable<DirectoryEntry> {
+    if (directory === directoryInode) return this.#own(after);
+    return this.below.list(this.inward(directory), after);
   }
 
   async *#own(after = ""): AsyncGenerator<DirectoryEntry> {

@@ -117,7 +117,8 @@ export function locationDigest(location: {
   readonly fingerprint: string;
 }): string {
   const { mountId, path, fingerprint } = location;
-  return hash("sha256", JSON.stringify([mountId, path, fingerprint]), "base64").slice(0, 22);
+  const text = `${mountId} ${path.length} ${path}${fingerprint}`;
+  return hash("sha256", text, "base64").slice(0, 22);
 }
 
 /** Returns the token's grant for a block file, if it has one. Does not verify the token. */

@@ -4,7 +4,7 @@
  * overlay) or commit them first.
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
-import { type InodeId, rootInodeId } from "../../lib/ids.ts";
+import { type InodeId, isDataSetId, rootInodeId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { FileLock, RequestedLock } from "../../rpc/inode-rules/locks.ts";
 import { type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
@@ -80,7 +80,12 @@ export abstract class OverlaidFiles extends DerivedFiles {
     return inode === directory || this.isWithin(origin.parent, directory, options);
   }
 
-  override async *list(directory: InodeId, after?: string): AsyncGenerator<DirectoryEntry> {
+  override list(directory: InodeId, after?: string): AsyncIterable<DirectoryEntry> {
+    // A data set has no pending changes, and each generator adds a tenth to the time of its walk.
+    return isDataSetId(directory) ? this.below.list(directory, after) : this.#list(directory, after);
+  }
+
+  async *#list(directory: InodeId, after?: string): AsyncGenerator<DirectoryEntry> {
     await this.pending.settle(directory);
     for await (const entry of super.list(directory, after)) {
       // This client may have removed or replaced the entry since the listing began.

@@ -297,14 +297,14 @@ export abstract class InodeMetadata {
     return progress;
   }
 
-  async *list(
+  list(
     directory: InodeId,
     after?: string,
     namesOnly = true,
   ): AsyncGenerator<DirectoryEntry> {
     const listed = this.cache.status(directory);
     if (listed !== undefined) this.wasRead(listed);
-    yield* this.entries(directory, after, namesOnly);
+    return this.entries(directory, after, namesOnly);
   }
 
   /** Like `list`, but leaves the directory's access time unchanged. */
@@ -343,7 +343,7 @@ export abstract class InodeMetadata {
     });
     for await (const { entries, at } of pages) {
       if (entries.some(({ status }) => isDataSetId(status.inode))) {
-        yield* entries;
+        for (const entry of entries) yield entry;
         continue;
       }
       // Cache the whole page before yielding, because the consumer may be slow.

@@ -45,7 +45,8 @@ export interface ListedPage {
 
 /** Normalizes an ETag by removing quotes and the weak prefix `W/`. */
 export function fingerprintOf(etag: string): string {
-  return etag.replace(/^W\//, "").replaceAll('"', "");
+  const strong = etag.startsWith("W/") ? etag.slice(2) : etag;
+  return strong.includes('"') ? strong.replaceAll('"', "") : strong;
 }
 
 /** Matches the empty or all-zero ETags that some file-backed servers return for every object. */

@@ -7,7 +7,6 @@
  * would otherwise run the middleware of the first such command for all commands of its class.
  */
 import { pipeline, Readable, Transform } from "node:stream";
-import { text } from "node:stream/consumers";
 import type { S3Client } from "@aws-sdk/client-s3";
 import { NodeHttpHandler, type NodeHttpHandlerOptions } from "@smithy/node-http-handler";
 import { linkAbort } from "../../lib/abort.ts";
@@ -123,8 +122,8 @@ export class ControlledHandler extends NodeHttpHandler {
     const isBounded = Number(response.headers["content-length"]) <= maxShortBytes;
     if (!isBounded) response.body = limited(response.body as Readable);
     if (onDocument === undefined || response.statusCode !== 200) return { response };
-    const rest = onDocument(await text(response.body as Readable));
-    response.body = Readable.from([Buffer.from(rest)]);
+    const document = Buffer.concat(await (response.body as Readable).toArray());
+    response.body = Readable.from([Buffer.from(onDocument(document.toString()))]);
     return { response };
   }
 

@@ -11,7 +11,7 @@ const quote = '(?:"|&quot;|&#34;)';
 /** An object in a listing, as the common servers write it. */
 const usualContents = new RegExp(
   "<Contents><Key>([^<&\\s]*)</Key><LastModified>([\\d:.T-]*Z)</LastModified>" +
-    `<ETag>${quote}([\\w-]*)${quote}</ETag>(?:<Checksum\\w+>\\w*</Checksum\\w+>)*` +
+    `<ETag>${quote}([\\w-]+)${quote}</ETag>(?:<Checksum\\w+>\\w*</Checksum\\w+>)*` +
     "<Size>(\\d+)</Size>.*?</Contents>",
   "g",
 );
@@ -27,7 +27,7 @@ export function splitListing(xml: string): { objects: ListedObject[]; rest: stri
     objects.push({
       key: decodeListed(key!),
       size: Number(size),
-      etag: `"${etag}"`,
+      etag: etag!,
       modified: new Date(time!),
     });
     rest += xml.slice(end, index);

@@ -128,12 +128,13 @@ class Output {
       this.#root.read(path, { offset, length, fingerprint, buffered: true, signal: this.signal }),
     );
 
-  add({ key, shown, size, fingerprint, kind = "file", ...rest }: Key): void {
-    const mtimeSec = Math.max(0, rest.mtimeSec);
+  add(listed: Key): void {
+    const { key, shown, size, fingerprint, kind = "file", isPrivate } = listed;
+    const mtimeSec = Math.max(0, listed.mtimeSec);
     this.addDirectories(shown, mtimeSec);
     // Weir's own files are nobody's data.
     if (shown !== key) this.skipped += key.includes(temporaryPrefix) ? 0 : 1;
-    else this.hasPrivate ||= rest.isPrivate === true;
+    else this.hasPrivate ||= isPrivate === true;
     if (shown !== key || key <= this.lastKey) return;
     const id = this.#idOf({ mountId: this.#task.mount.id, path: key, fingerprint }, size);
     this.writer.add({ key, mtimeSec, object: { size, fingerprint, kind, id } });

@@ -1,8 +1,6 @@
 /** The ways to find the keys of a data set in its UFS. All yield them in byte order. */
-import pMap from "p-map";
 import { sharedLength } from "../../data-sets/page.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
-import { requestConcurrency } from "../../ufs/resilience/retries.ts";
 import type { ListedKey, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 
@@ -32,7 +30,7 @@ export interface Listing {
 export const pageSize = 1000;
 /** U+10FFFD in UTF-8. It sorts after nearly every character, and stores accept it in a key. */
 const lastCharacter = "\xf4\x8f\xbf\xbd";
-const maxProbes = 64;
+const maxProbes = 16;
 
 /** Lists a bucket whose listings can start at any key. */
 export function bucketKeys({ ufs, untilMs, signal }: Listing): KeySource {
@@ -48,22 +46,22 @@ export function bucketKeys({ ufs, untilMs, signal }: Listing): KeySource {
       }
     },
     // Nothing tells where the keys are dense, so a midpoint would mostly fall into a gap. Instead, ask for
-    // the first key that differs from the page's last one in its first, second, … character. With numbered
-    // files, those lie 10, 100, … pages ahead.
+    // the first key after ever shorter prefixes of the page's last one. With numbered files, those lie 1,
+    // 10, 100, … pages ahead. The nearest is not worth a task.
     async splitPoints(page, upTo) {
       const last = page.at(-1)!.key;
-      const prefixes: string[] = [];
-      const longest = sharedLength(page[0]!.key, last);
-      for (let length = sharedLength(last, upTo ?? "") + 1; length <= longest; length++) {
+      const [shortest, found] = [sharedLength(last, upTo ?? "") + 1, [] as ListedKey[]];
+      for (let length = sharedLength(page[0]!.key, last); length >= shortest; length--) {
         const isWithinCharacter = (last.charCodeAt(length) & 0xc0) === 0x80;
-        if (!isWithinCharacter) prefixes.push(last.slice(0, length));
+        if (isWithinCharacter) continue;
+        const [next] = (await list(last.slice(0, length) + lastCharacter, 1)).keys;
+        if (next === undefined || (upTo !== undefined && next.key >= upTo)) break;
+        if (found.push(next) === maxProbes) break;
+        // The prefixes that are longer than the one it shares would find the same key.
+        length = Math.min(length, sharedLength(last, next.key) + 1);
       }
-      const probe = async (prefix: string) =>
-        (await list(prefix + lastCharacter, 1)).keys.slice(0, 1);
-      const found = await pMap(prefixes.slice(-maxProbes), probe, requestConcurrency);
-      const isBound = ({ key, shown }: ListedKey) =>
-        key === shown && key > last && (upTo === undefined || key < upTo);
-      return [...new Set(found.flat().flatMap((each) => (isBound(each) ? each.key : [])))].sort();
+      const isBound = ({ key, shown }: ListedKey) => key === shown && key > last;
+      return [...new Set(found.slice(1).flatMap((each) => (isBound(each) ? each.key : [])))].sort();
     },
   };
 }

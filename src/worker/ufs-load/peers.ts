@@ -29,10 +29,11 @@ const avoidMs = 5000;
 const maxAsked = { owners: 2, holders: 3, previous: 3 };
 /**
  * How many probes in a row may find nothing at a possible previous owner, before and after its first
- * hit. It then gets only one probe in `sampledOneIn`, until the members change.
+ * hit. It then gets only a sample of the probes, until the members change. A probe costs as much as
+ * three fetches of a small file, so the sample shrinks after `sampled.forMisses` misses.
  */
 const maxEmptyProbes = { first: 16, later: 1024 };
-const sampledOneIn = 32;
+const sampled = { oneIn: 32, forMisses: 1024, thenOneIn: 512 };
 
 type Range = Pick<BlockRead, "offset" | "length">;
 /** A byte of a block. */
@@ -230,7 +231,8 @@ export class Peers {
     this.#signature = signature;
     const left = (this.#probesLeft.get(worker) ?? maxEmptyProbes.first) - 1;
     this.#probesLeft.set(worker, left);
-    return left >= 0 || left % sampledOneIn === 0;
+    const oneIn = -left < sampled.forMisses ? sampled.oneIn : sampled.thenOneIn;
+    return left >= 0 || left % oneIn === 0;
   }
 
   /** Returns the other workers among `ids` that are probably up. */

@@ -35,7 +35,11 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
     "integration/fuse/small-writes.",
     "integration/ufs/writeback-batches.",
   ],
-  "long-counts": ["integration/reads/counts/", "integration/reads/data-set-counts.", "integration/fuse/workday-counts."],
+  "long-counts": [
+    "integration/reads/counts/",
+    "integration/reads/data-set-counts.",
+    "integration/fuse/workday-counts.",
+  ],
   access: [
     "integration/security/permissions/",
     "integration/security/block-tokens.",

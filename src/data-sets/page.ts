@@ -211,7 +211,9 @@ class Cursor {
     if (this.#text === undefined) return this.#bytes.toString(encoding, from, to);
     if (encoding === "hex") return this.#text.hex.slice(2 * from, 2 * to);
     const text = this.#text.latin1.slice(from, to);
-    return encoding === "utf8" && nonAscii.test(text) ? this.#bytes.toString("utf8", from, to) : text;
+    return encoding === "utf8" && nonAscii.test(text)
+      ? this.#bytes.toString("utf8", from, to)
+      : text;
   }
 }
 

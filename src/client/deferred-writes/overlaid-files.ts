@@ -82,7 +82,9 @@ export abstract class OverlaidFiles extends DerivedFiles {
 
   override list(directory: InodeId, after?: string): AsyncIterable<DirectoryEntry> {
     // A data set has no pending changes, and each generator adds a tenth to the time of its walk.
-    return isDataSetId(directory) ? this.below.list(directory, after) : this.#list(directory, after);
+    return isDataSetId(directory)
+      ? this.below.list(directory, after)
+      : this.#list(directory, after);
   }
 
   async *#list(directory: InodeId, after?: string): AsyncGenerator<DirectoryEntry> {

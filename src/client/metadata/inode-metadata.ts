@@ -297,11 +297,7 @@ export abstract class InodeMetadata {
     return progress;
   }
 
-  list(
-    directory: InodeId,
-    after?: string,
-    namesOnly = true,
-  ): AsyncGenerator<DirectoryEntry> {
+  list(directory: InodeId, after?: string, namesOnly = true): AsyncGenerator<DirectoryEntry> {
     const listed = this.cache.status(directory);
     if (listed !== undefined) this.wasRead(listed);
     return this.entries(directory, after, namesOnly);

@@ -199,15 +199,16 @@ export class Bucket extends ObjectStore {
     // size and mtime.
     const mustCompare = fingerprint !== undefined && etag === undefined;
     try {
-      const object = { Bucket: this.#name, Key: key, VersionId };
+      const object = { Bucket: this.#name, Key: key, VersionId, Range: range, IfMatch: ifMatch };
       const isPlain = buffered && ifMatch !== undefined && onAttributes === undefined;
       const directBytes = isPlain ? length : undefined;
       const control = { abortSignal: signal, isShortRead: buffered, directBytes };
-      const input = controlled({ ...object, Range: range, IfMatch: ifMatch }, control);
+      const input = controlled(object, control);
       const response = await this.#client.send(new this.#sdk.GetObjectCommand(input));
       const body = response.Body as ResponseBody;
       const all = Number(response.ContentRange?.split("/")[1] ?? response.ContentLength);
-      const print = objectFingerprint({ ...response, ContentLength: all });
+      const { ETag, LastModified, Metadata } = response;
+      const print = objectFingerprint({ ETag, LastModified, Metadata, ContentLength: all });
       const isOther = mustCompare && !objectMatchesFingerprint(print, fingerprint);
       const hasOtherSize = wanted.size !== undefined && all >= 0 && all !== wanted.size;
       if (isOther || hasOtherSize) {

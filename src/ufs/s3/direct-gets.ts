@@ -123,7 +123,7 @@ async function signed(
       ...request,
       path: request.path + pathOf(input),
       query: versionId === undefined ? {} : { versionId },
-      headers: { ...request.headers, range: Range!, "if-match": IfMatch! },
+      headers: { range: Range!, "if-match": IfMatch!, ...request.headers },
     },
     {
       signingRegion: scheme.signingRegion,

@@ -380,11 +380,15 @@ export class BlockLoader {
     const forward = { ufs: { mountId, path, fingerprint, blockOffset }, cache };
     const joinedAt = this.#joinedAt.get(blockFileName(blockFile));
     const holders = joinedAt === undefined ? miss.holders : [joinedAt, ...(miss.holders ?? [])];
-    const read = { blockFile, blockIndex, blockLength, holders };
-    return (range: Range, signal: AbortSignal) => {
-      const isOwner = this.#owns(block, range.offset);
-      const route = hops > 0 && !isOwner && { forward, mayBeRedirected: hops === 2 };
-      return peers.read({ ...read, ...range, ...route, isHandover: isOwner && isKept }, signal);
+    return ({ offset, length }: Range, signal: AbortSignal) => {
+      const isOwner = this.#owns(block, offset);
+      const isHandover = isOwner && isKept;
+      const read = { blockFile, blockIndex, blockLength, holders, offset, length, isHandover };
+      const isForwarded = hops > 0 && !isOwner;
+      return peers.read(
+        isForwarded ? { forward, mayBeRedirected: hops === 2, ...read } : read,
+        signal,
+      );
     };
   }
 
@@ -547,7 +551,7 @@ export class BlockLoader {
     const range = { offset: fetch.from, length: fetch.to - fetch.from };
     const onUfs = () => (fetch.isPastPeers = true);
     const priority = (): Priority => (fetch.isBackground || fetch.isAbandoned ? "load" : "demand");
-    const from = { source: { ...source, priority }, others, signal, onUfs };
+    const from = { source: { priority, ...source }, others, signal, onUfs };
     for await (const chunk of this.#uncached(block, range, from)) fetch.add(chunk);
   }
 
@@ -582,12 +586,12 @@ export class BlockLoader {
       this.#options.logger.debug({ err, inode }, "replica read failed; the UFS supplies the rest");
     }
     from.onUfs?.();
-    const rest = { offset: source.blockOffset + range.offset + got, length: range.length - got };
+    const offset = source.blockOffset + range.offset + got;
     const isLast =
       isDataSetId(inode) && block.blockLength < this.#options.blockStore.blockSizeBytes;
     const size =
       isLast && source.mountId !== rootMountId ? source.blockOffset + block.blockLength : undefined;
-    yield* this.#ufs.read(inode, source, { ...rest, size }, signal);
+    yield* this.#ufs.read(inode, source, { offset, length: range.length - got, size }, signal);
   }
 
   async #store(fetch: Fetch, block: Block): Promise<void> {

@@ -72,7 +72,8 @@ export class UfsReads {
     // A mount that has got new credentials is another `ufs`.
     if (refusal?.ufs === ufs) throw refusal.error;
     const buffered = range.length <= pageBytes;
-    const options = { fingerprint, signal, buffered, onAttributes, priority, ...range };
+    const { offset, length, size } = range;
+    const options = { fingerprint, signal, buffered, onAttributes, priority, offset, length, size };
     const start = await this.early.take(
       { ufs, mountId: source.mountId, path: source.path },
       options,
@@ -80,39 +81,32 @@ export class UfsReads {
     if (start !== undefined) {
       if (source.isPreload !== true) this.missBytes += start.length;
       yield start;
-      const rest = { offset: range.offset + start.length, length: range.length - start.length };
+      const rest = { offset: offset + start.length, length: length - start.length };
       yield* this.read(inode, source, rest, signal);
       return;
     }
-    const counters = () => this.byMount.of(source.mountId);
     let got = 0;
-    const count = (bytes: number) => {
-      this.bytes += bytes;
-      counters().fetchedBytes += bytes;
-      if (source.isPreload !== true) this.missBytes += bytes;
-    };
-    const readAt = async function* (path: string) {
-      counters().fetchRequests++;
-      for await (const chunk of ufs.read(path, options)) {
-        got += chunk.length;
-        count(chunk.length);
-        yield chunk;
-      }
-    };
-    try {
-      yield* readAt(source.path);
-    } catch (thrown) {
-      if (isRefusal(thrown)) this.#refusals.set(object, { ufs, error: thrown as WeirError });
-      const unlinked = unlinkedPath(inode, this.#options.clusterId());
-      if (got > 0 || source.path === unlinked || !hasCode(thrown, "NotFound", "Stale"))
-        throw thrown;
+    let failure: unknown;
+    for (let { path } = source; ; ) {
       try {
-        yield* readAt(unlinked);
-      } catch (other) {
+        this.byMount.of(source.mountId).fetchRequests++;
+        for await (const chunk of ufs.read(path, options)) {
+          got += chunk.length;
+          this.bytes += chunk.length;
+          this.byMount.of(source.mountId).fetchedBytes += chunk.length;
+          if (source.isPreload !== true) this.missBytes += chunk.length;
+          yield chunk;
+        }
+        break;
+      } catch (thrown) {
+        const isMissing = got === 0 && hasCode(thrown, "NotFound", "Stale");
         // If there is no hidden copy either, report the original error.
-        throw got === 0 && (hasCode(other, "NotFound", "Stale") || isRefusal(other))
-          ? thrown
-          : other;
+        if (failure !== undefined)
+          throw isMissing || (got === 0 && isRefusal(thrown)) ? failure : thrown;
+        if (isRefusal(thrown)) this.#refusals.set(object, { ufs, error: thrown as WeirError });
+        path = unlinkedPath(inode, this.#options.clusterId());
+        if (!isMissing || path === source.path) throw thrown;
+        failure = thrown;
       }
     }
     if (got !== range.length) {

@@ -44,7 +44,10 @@ describe("a data set with an index [needs: fuse] [needs: root]", function () {
     // Files that are far apart start no prefetching.
     const set = { files: 30_000, perDirectory: 10_000, fileBytes: 70_000 };
     const reads = wholeFiles(set).reads.filter(({ file }) => file % 100 === 0);
-    const [epoch, name] = [{ ...wholeFiles(set, 1), reads }, await world.attach(set, "--immutable")];
+    const [epoch, name] = [
+      { ...wholeFiles(set, 1), reads },
+      await world.attach(set, "--immutable"),
+    ];
     const workerCalls = async () => {
       const all = await Promise.all(world.cluster.workers.map(scrape));
       return all.reduce((sum, each) => sum + (callsIn(each).get("locatePages") ?? 0), 0);

@@ -19,19 +19,14 @@ export function mayRevokeGrants(reader: PointReader, command: Command): boolean 
 
 /** Returns the inode whose rights or place a command changes. */
 function gateOf(reader: PointReader, command: Command): InodeId | undefined {
-  switch (command.kind) {
-    case "setAttributes":
-      return (command.mode ?? command.uid ?? command.gid) === undefined ? undefined : command.inode;
-    case "setXattr":
-    case "removeXattr":
-      return command.name === accessAclName ? command.inode : undefined;
-    case "rename":
-      return edgeOf(reader, command.sourceParent, command.sourceName)?.child;
-    case "unmount":
-      return edgeOf(reader, command.parent, command.name)?.child;
-    case "updateMount":
-      return command.shared === false ? mountOf(reader, command.mount)?.root : undefined;
-    default:
-      return undefined;
-  }
+  if (command.kind === "setAttributes")
+    return (command.mode ?? command.uid ?? command.gid) === undefined ? undefined : command.inode;
+  if (command.kind === "setXattr" || command.kind === "removeXattr")
+    return command.name === accessAclName ? command.inode : undefined;
+  if (command.kind === "rename")
+    return edgeOf(reader, command.sourceParent, command.sourceName)?.child;
+  if (command.kind === "unmount") return edgeOf(reader, command.parent, command.name)?.child;
+  if (command.kind === "updateMount" && command.shared === false)
+    return mountOf(reader, command.mount)?.root;
+  return undefined;
 }

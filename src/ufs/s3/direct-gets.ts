@@ -72,7 +72,7 @@ export function sendGetsDirectly(
       template = {
         request: { ...request, path, headers: Object.fromEntries(headers) },
         origin: `${request.protocol}//${request.headers["host"]}`,
-        signer: await client.config.signer!({ ...scheme, properties: {} }),
+        signer: await client.config.signer({ ...scheme, properties: {} }),
         scheme,
       };
       return result;

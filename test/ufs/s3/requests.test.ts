@@ -199,7 +199,8 @@ describe("an S3 request", () => {
       let closed: Promise<unknown> | undefined;
       respond = (response) => {
         closed = once(response, "close");
-        return void controller.abort();
+        controller.abort();
+        return undefined;
       };
       await assert.rejects(get(bucket, controller.signal));
       await closed;

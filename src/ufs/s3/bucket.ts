@@ -49,7 +49,7 @@ import { MultipartUploads, type MultipartUploadsOptions } from "./multipart.ts";
 import type { BucketOptions } from "./options.ts";
 import { BucketProperties, copyDirectives, type PropertiesOptions } from "./properties.ts";
 import { controlled, type ResponseBody } from "./requests.ts";
-import { copySource, splitListing, toPage } from "./responses.ts";
+import { copySource, requireListing, splitListing, toPage } from "./responses.ts";
 import { type ServerKind, watchServerKind } from "./server-kind.ts";
 import { type Upload, upload } from "./upload.ts";
 import { versionError } from "./version-errors.ts";
@@ -195,9 +195,6 @@ export class Bucket extends ObjectStore {
     const range = `bytes=${offset}-${offset + length - 1}`;
     const etag = conditionOf(fingerprint);
     const ifMatch = etag === undefined ? undefined : `"${etag}"`;
-    // Some servers return the same dummy ETag for every object, so versions must be told apart by
-    // size and mtime.
-    const mustCompare = fingerprint !== undefined && etag === undefined;
     try {
       const object = { Bucket: this.#name, Key: key, VersionId, Range: range, IfMatch: ifMatch };
       const isPlain = buffered && ifMatch !== undefined && onAttributes === undefined;
@@ -209,7 +206,10 @@ export class Bucket extends ObjectStore {
       const all = Number(response.ContentRange?.split("/")[1] ?? response.ContentLength);
       const { ETag, LastModified, Metadata } = response;
       const print = objectFingerprint({ ETag, LastModified, Metadata, ContentLength: all });
-      const isOther = mustCompare && !objectMatchesFingerprint(print, fingerprint);
+      // A server or a proxy may ignore the condition. Others return the same dummy ETag for every
+      // object, so there was none, and versions must be told apart by size and mtime.
+      const canCompare = fingerprint !== undefined && (etag === undefined || isUsableEtag(ETag));
+      const isOther = canCompare && !objectMatchesFingerprint(print, fingerprint);
       const hasOtherSize = wanted.size !== undefined && all >= 0 && all !== wanted.size;
       if (isOther || hasOtherSize) {
         body.destroy?.();
@@ -495,7 +495,10 @@ export class Bucket extends ObjectStore {
       EncodingType: "url",
     } as const;
     let split: ReturnType<typeof splitListing> | undefined;
-    const onDocument = (xml: string) => (split = splitListing(xml)).rest;
+    const onDocument = (xml: string) => {
+      requireListing(xml, operation);
+      return (split = splitListing(xml)).rest;
+    };
     const control = { abortSignal: signal, isShortRead: true, onDocument };
     const command = new this.#sdk.ListObjectsV2Command(controlled(input, control));
     const page = await this.#run(operation, signal, async () => {

@@ -1,10 +1,22 @@
 /** Converts S3 responses to the types that all object stores share. */
 import type { ListObjectsV2Output } from "@aws-sdk/client-s3";
+import { WeirError } from "../../lib/errors.ts";
 import type { ListedObject, ListedPage } from "../object-store/responses.ts";
 
 /** Decodes a key listed with `EncodingType: "url"`. Both `+` and `%20` stand for a space. */
 export function decodeListed(encoded: string): string {
   return /[+%]/.test(encoded) ? decodeURIComponent(encoded.replaceAll("+", " ")) : encoded;
+}
+
+/**
+ * Refuses the successful response of something other than S3, such as a proxy's sign-in page. The SDK
+ * would take it for an empty listing, and a sync would then drop all files.
+ * @throws WeirError `UfsRejected`
+ */
+export function requireListing(xml: string, operation: string): void {
+  if (/<(\w+:)?List\w+(Result|Response|Output)\b/.test(xml)) return;
+  const reason = "the response is not a listing; check the endpoint, and any proxy before it";
+  throw new WeirError("UfsRejected", `${operation}: ${reason}`);
 }
 
 const quote = '(?:"|&quot;|&#34;)';

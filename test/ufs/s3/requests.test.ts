@@ -9,6 +9,7 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import * as sdk from "@aws-sdk/client-s3";
 import { Bucket } from "../../../src/ufs/s3/bucket.ts";
 import { clientOf } from "../../../src/ufs/s3/client.ts";
+import { listVersions } from "../../../src/ufs/s3/history/versions.ts";
 import { bucketOptionsOf } from "../../../src/ufs/s3/options.ts";
 import { controlled } from "../../../src/ufs/s3/requests.ts";
 import { pinFingerprint } from "../../../src/lib/pinned-fingerprints.ts";
@@ -175,6 +176,14 @@ describe("an S3 request", () => {
       assert.deepEqual([areDirect(), counted], [[false, true], 2]);
     });
 
+    it("refuses another version from a server that ignores the condition", async () => {
+      const bucket = await open();
+      respond = serve;
+      for (let i = 0; i < 2; i++)
+        await assert.rejects(get(bucket, undefined, "other"), { code: "Stale" });
+      assert.deepEqual(areDirect(), [false, true]);
+    });
+
     const faults: Record<string, typeof respond> = {
       "an outage": () => ({ status: 503 }),
       "a lost connection": ({ socket }) => void socket!.destroy(),
@@ -237,6 +246,17 @@ describe("an S3 request", () => {
         assert.deepEqual([page.prefixes, page.token], [["z/"], "t"]);
       });
     }
+
+    it("does not take a blank page or a web page for an empty bucket", async () => {
+      const bucket = await open();
+      const range = { prefix: "", limit: 9 };
+      const refusal = { code: "UfsRejected", message: /not a listing/ };
+      for (const body of ["", "<html><body>Sign in</body></html>"]) {
+        respond = () => ({ body });
+        await assert.rejects(bucket.list(range, ""), refusal);
+        await assert.rejects(listVersions({ sdk, client, bucket: "bucket" }, range, ""), refusal);
+      }
+    });
   });
 
   describe("for a short read", () => {

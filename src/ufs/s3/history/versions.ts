@@ -6,7 +6,7 @@ import { isImpossibleKey, s3Error } from "../../errors.ts";
 import type { ListedObject } from "../../object-store/responses.ts";
 import type { Sdk } from "../middleware.ts";
 import { controlled } from "../requests.ts";
-import { decodeListed } from "../responses.ts";
+import { decodeListed, requireListing } from "../responses.ts";
 
 export interface Connection {
   readonly sdk: Sdk;
@@ -62,9 +62,11 @@ export async function listVersions(
   command.middlewareStack.add(
     (next) => async (args) => {
       const result = await next(args);
-      const response = result.response as { body: Readable };
+      const response = result.response as { statusCode: number; body: Readable };
       const document = await buffer(response.body);
-      order = document.toString("latin1").match(/<(Version|DeleteMarker)>/g) ?? [];
+      const xml = document.toString("latin1");
+      if (response.statusCode === 200) requireListing(xml, operation);
+      order = xml.match(/<(Version|DeleteMarker)>/g) ?? [];
       response.body = Readable.from([document]);
       return result;
     },

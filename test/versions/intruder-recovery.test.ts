@@ -88,10 +88,10 @@ for (const [name, start] of Object.entries(stores)) {
     it("cannot read a version of a file that was renamed and is private now", async () => {
       await put("named", "secret");
       const id = await oldRun("named", "/named");
-      await scene.admin.rename("/b/named", "/b/moved");
-      await chmod("/b/moved", 0o600);
+      await scene.admin.rename("/b/named", "/b/renamed");
+      await chmod("/b/renamed", 0o600);
       await assert.rejects(steal(id), /may not read the file any more/);
-      await chmod("/b/moved", 0o644);
+      await chmod("/b/renamed", 0o644);
       assert.equal(await steal(id), "secret");
     });
 

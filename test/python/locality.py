@@ -79,6 +79,9 @@ with (
         sums = weir.dask.map_files(sum_file, files, strict=strict)
         assert local_share(f"map_files, {strict=}", dask.delayed(sum)(sums)) >= 0.9
 
+    sums = weir.dask.map_files(sum_file, "/chunks/*")
+    assert local_share("map_files of a data set", dask.delayed(sum)(sums)) >= 0.9
+
     total = weir.dask.from_zarr(URL).sum()
     workers[0].kill()
     workers[0].wait()

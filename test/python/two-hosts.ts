@@ -5,9 +5,10 @@
  */
 import assert from "node:assert/strict";
 import { execSync, spawnSync } from "node:child_process";
-import { mkdirSync } from "node:fs";
+import { mkdirSync, writeFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { join } from "node:path";
+import { weir } from "../integration/support/weir-command.ts";
 import { startGateway } from "../support/gateway.ts";
 import { type Host, LocalCluster } from "../support/local-cluster.ts";
 
@@ -40,6 +41,18 @@ const cluster = await LocalCluster.start({
   overrides: { metrics: { workerPort: 19310 } },
   hostOf: (name) => (/^(worker|gateway)-/.test(name) ? hosts[Number(name.at(-1)) - 1] : hub),
 });
+// locality.py reads the same chunks from an array and from this data set.
+const chunks = join(directory, "chunks");
+mkdirSync(chunks);
+for (let number = 1; number <= 128; number++)
+  writeFileSync(join(chunks, `${number}`), Buffer.alloc(2 ** 19, number));
+for (const args of [
+  ["mount", "/chunks", `file://${chunks}`, "--immutable"],
+  ["load", "/chunks"],
+]) {
+  const { status, stderr } = await weir(cluster.configPath, "fs", ...args);
+  assert.equal(status, 0, stderr);
+}
 const environment = { WEIR_GATEWAY_PORT: "19999" };
 const { url, adminToken } = await startGateway(cluster, { environment });
 for (const name of ["gateway-1", "gateway-2"]) {

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { cp, readFile } from "node:fs/promises";
+import { cp, mkdir, readFile, writeFile } from "node:fs/promises";
 import { hostname } from "node:os";
 import { join } from "node:path";
 import { useGatewayCluster } from "../../integration/gateway/gateway-cluster.ts";
@@ -62,6 +62,17 @@ describe("The Hadoop file system [needs: maven]", function () {
     const script = commands.replaceAll("hadoop fs", "$HADOOP_FS");
     const output = execFileSync("sh", ["-ec", script], { env, encoding: "utf8" });
     assert.match(output, /weir:\/+demo\/b\.txt\none\ntwo\n$/);
+  });
+
+  it("lists, sizes and reads a data set", async () => {
+    const directory = join(parts.cluster.directory, "data-set");
+    await mkdir(directory);
+    for (const name of "abcde") await writeFile(join(directory, name), name);
+    await parts.admin.mounts.add("/set", `file://${directory}`, { immutable: true, shared: true });
+    const script = `$HADOOP_FS -Dfs.weir.list.page.size=2 -cat 'weir:///set/*'
+      $HADOOP_FS -count weir:///set`;
+    const output = execFileSync("sh", ["-ec", script], { env, encoding: "utf8" });
+    assert.match(output, /^abcde +1 +5 +5 weir:/);
   });
 
   it("reads over TLS from the gateway on the host that caches the data [needs: netns]", () =>

@@ -4,6 +4,7 @@ import { once } from "node:events";
 import { createServer, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { Readable } from "node:stream";
+import { text } from "node:stream/consumers";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import {
   keptPath,
@@ -14,7 +15,7 @@ import {
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { BaseChecks } from "../../../src/worker/writeback/base-checks.ts";
-import { describeMountContract } from "../../contract/mounted-ufs.ts";
+import { describeMountContract, withCluster } from "../../contract/mounted-ufs.ts";
 import { replacedName } from "../../../src/ufs/paths.ts";
 import { describeSweepContract } from "../../contract/sweep.ts";
 import { chunksOf, describeUfsContract, put, readWhole } from "../../contract/ufs.ts";
@@ -159,10 +160,23 @@ describe("An HDFS directory as UFS [needs: maven]", function () {
     describeUfsContract({ open, makesLinks: false });
   });
 
-  describeMountContract(() => ({
-    uri: `webhdfs://${hdfs.address}/${root}`,
-    options: { user: "weir" },
-  }));
+  const target = () => ({ uri: `webhdfs://${hdfs.address}/${root}`, options: { user: "weir" } });
+  describeMountContract(target);
+
+  it("shares only those files of a data set that everyone may read", () =>
+    withCluster(target(), async (client) => {
+      for (const path of ["closed/f", "open/f", "open/secret"]) await put(ufs, path, path);
+      const modes = { closed: 750, open: 755, "open/f": 644, "open/secret": 640 };
+      for (const [path, mode] of Object.entries(modes))
+        await call("PUT", path, `SETPERMISSION&permission=${mode}`);
+      const { uri, options } = target();
+      await client.mounts.add("/set", uri, { options, immutable: true, shared: true });
+      await client.dataSets.wait("/set");
+      const user = client.as({ uid: 1234, gid: 1234, groups: [] });
+      assert.equal(await text(user.readFile("/set/open/f")), "open/f");
+      for (const path of ["closed/f", "open/secret"])
+        await assert.rejects(user.stat(`/set/${path}`), { code: "NotFound" });
+    }));
 
   it("resumes a read of several blocks after a disconnect", async () => {
     const content = randomBytes(9 * 1024 ** 2);

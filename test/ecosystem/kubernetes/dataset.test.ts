@@ -402,6 +402,11 @@ describe("A Dataset [needs: kubernetes]", function () {
     assert.match(await weir.weir("fs", "ls", "--as=7:7", path), /late/);
     assert.match(await weir.weir("fs", "mounts"), /photos.* immutable /);
     await assert.rejects(patch({ immutable: false }), /only on a Dataset with readOnly/);
+    await reports(/^Loaded/, "Preloaded");
+    await patch({ pin: {} });
+    await shows(/ 100% +1 /);
+    assert.notEqual(await labelledNodes(), "");
+    await patch({ pin: null });
   });
 
   it("stops being shared when the administrator withdraws that right", async () => {

@@ -61,7 +61,7 @@ export function run(): Promise<Figure[]> {
 
 /** Processes the cores' outputs until none remain. */
 function settle(cores: ReadonlyMap<string, RaftCore>): void {
-  for (let isBusy = true; isBusy; ) {
+  for (let isBusy = true; isBusy;) {
     isBusy = false;
     for (const core of cores.values()) isBusy = carryOut(core, core.take(), cores) || isBusy;
   }

@@ -103,8 +103,6 @@ export function optionsOf({ endpoint, accessKey, secretKey }: S3Server): Record<
 
 /** Returns an ordinary AWS SDK client with optional checksums disabled. */
 export function plainClient({ endpoint, accessKey, secretKey }: S3Server): library.S3Client {
-  // Suppress the SDK's warning about future Node version requirements.
-  process.env["AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED"] = "true";
   return new library.S3Client({
     endpoint,
     region: "us-east-1",

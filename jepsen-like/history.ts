@@ -41,18 +41,6 @@ export function linesOf({ explanation, operations }: Violation<Timed>): string[]
   return [explanation, ...operations.map((operation) => `  ${encodeLine(operation)}`)];
 }
 
-/** Groups values by key, in order of first appearance. */
-export function groupBy<Key, Of>(all: Iterable<Of>, keyOf: (each: Of) => Key): Map<Key, Of[]> {
-  const groups = new Map<Key, Of[]>();
-  for (const each of all) {
-    const key = keyOf(each);
-    const its = groups.get(key);
-    if (its === undefined) groups.set(key, [each]);
-    else its.push(each);
-  }
-  return groups;
-}
-
 /** Encodes a value as one line of a history or similar file. */
 export function encodeLine(value: object): string {
   return JSON.stringify(value, (_key, each: unknown) =>

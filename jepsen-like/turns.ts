@@ -4,7 +4,7 @@
  */
 import type { InodeId } from "../src/lib/ids.ts";
 import { eventually } from "../test/support/eventually.ts";
-import { groupBy, type Operation, type Result, type Violation } from "./history.ts";
+import { type Operation, type Result, type Violation } from "./history.ts";
 import { checkLinearizable, type Specification } from "./linearizability.ts";
 import { type ClientOptions, directoryOf } from "./masters-workload.ts";
 
@@ -63,7 +63,7 @@ export function judgeTurns<State, Input extends Placed, Output>(
   specification: Specification<State, Input, Output>,
   history: readonly Operation<Input, Output>[],
 ): Violation[] {
-  const objects = groupBy(history, ({ input }) => input.directory);
+  const objects = Map.groupBy(history, ({ input }) => input.directory);
   return judgeObjects(specification, [...objects.values()]);
 }
 

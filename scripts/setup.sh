@@ -49,14 +49,12 @@ complain() { printf '%s\n' "$*" >&2; }
 
 # --- Node ---
 if ! command -v node >/dev/null 2>&1; then
-  complain "Cannot set up Weir: Node.js is missing, expected 20.19 or newer (https://nodejs.org, or your system's package)"
+  complain "Cannot set up Weir: Node.js is missing, expected 26 or newer (https://nodejs.org, or your system's package)"
   exit 1
 fi
 version=$(node -p process.versions.node)
-major=${version%%.*} rest=${version#*.}
-minor=${rest%%.*}
-if [ "$major" -lt 20 ] || { [ "$major" -eq 20 ] && [ "$minor" -lt 19 ]; }; then
-  complain "Cannot set up Weir: Node.js is $version, expected 20.19 or newer (https://nodejs.org, or your system's package)"
+if [ "${version%%.*}" -lt 26 ]; then
+  complain "Cannot set up Weir: Node.js is $version, expected 26 or newer (https://nodejs.org, or your system's package)"
   exit 1
 fi
 

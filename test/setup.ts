@@ -1,5 +1,5 @@
 /** Settings for every test process. Mocha loads this file before the tests. */
-import fc from "fast-check";
+import * as fc from "fast-check";
 
 // Without this, fast-check treats `maxLength` and `maxCommands` only as upper bounds, and its
 // default size limits every generated sequence to about ten elements.
@@ -11,6 +11,3 @@ if (seed !== undefined) fc.configureGlobal({ ...fc.readConfigureGlobal(), seed: 
 
 // Otherwise the output of a command would depend on how long it takes.
 process.env["WEIR_PROGRESS"] = "0";
-
-// The SDK's notice about Node 20 would fill the log: it is printed once by every test process.
-process.env["AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED"] = "true";

@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 45
     # The scripts install Debian packages. The tests need root, FUSE and network namespaces.
     container:
-      image: node:20-bookworm
+      image: node:26-bookworm
       options: --privileged --init --shm-size 4g
     steps:
       - uses: actions/checkout@v6

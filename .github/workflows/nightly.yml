@@ -9,14 +9,12 @@ permissions:
   contents: read
 
 jobs:
-  # Runs on the oldest supported Node, and on the one that the Dockerfile names.
   tests:
-    name: ${{ matrix.runner }}, ${{ matrix.script }}
+    name: ${{ matrix.runner }}
     strategy:
       fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
-        script: [test, "test:image-node"]
         include:
           - runner: ubuntu-24.04
             suites: --full
@@ -27,7 +25,7 @@ jobs:
     timeout-minutes: 360
     # The scripts install Debian packages. The tests need root, FUSE and network namespaces.
     container:
-      image: node:20-bookworm
+      image: node:26-bookworm
       options: --privileged --init --shm-size 4g
     env:
       WEIR_TEST_WITHOUT: docker,kubernetes # The jobs `containers` and `release` run these.
@@ -40,8 +38,8 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: npm run ${{ matrix.script }}
-      - run: npm run ${{ matrix.script }} -- ${{ matrix.suites }}
+      - run: npm test
+      - run: npm test -- ${{ matrix.suites }}
         if: ${{ !cancelled() }}
 
   # These suites use the runner's own Docker engine, so they cannot run in a container.
@@ -61,7 +59,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 26
           package-manager-cache: false
       - uses: mamba-org/setup-micromamba@v2
         with:

@@ -9,7 +9,7 @@ import { type Job, rateOf, withOperation, workloads } from "./load.ts";
 process.once("disconnect", () => process.exit());
 const [job] = (await once(process, "message")) as [Job];
 await withOperation(job, async (operation) => {
-  for (let rate = 0; ; ) {
+  for (let rate = 0; ;) {
     process.send!(rate);
     await once(process, "message");
     let isStopped = false;

@@ -142,7 +142,7 @@ async function scale(
   const [empty, entriesBefore] = [new Map(peaks), (await weir.progress()).entries];
   const buildSeconds = await timed(async () => {
     await weir.attach(bucket, name, ["--immutable", "--background"]);
-    for (let isKilled = false; ; ) {
+    for (let isKilled = false; ;) {
       await sleep(pollMs);
       const { build, error } = JSON.parse(
         await weir.command("data-set", "ls", `/${name}`, "--json"),

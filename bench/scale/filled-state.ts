@@ -51,7 +51,7 @@ export async function fillState(filling: Filling): Promise<InodeId[]> {
   const make = (parent: InodeId, name: string, fileKind: "file" | "directory") =>
     createCommand(parent, name, { fileKind, writeType: "MUST_CACHE" });
   const directories: InodeId[] = [];
-  for (let made = 0; made < files; ) {
+  for (let made = 0; made < files;) {
     const name = `d${String(directories.length)}`;
     const [directory] = await apply([make(rootInodeId, name, "directory")]);
     directories.push(directory!);

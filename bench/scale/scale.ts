@@ -332,7 +332,7 @@ class Scale {
     await sleep(forgottenMs);
     let entries = 0;
     const cost = await this.#meter.during(async () => {
-      for (let after: string | undefined; ; ) {
+      for (let after: string | undefined; ;) {
         const page = await this.#connection.call(
           masterApi.list,
           { directory: this.#wide, after, limit: pageSize, consistency: "linearizable" },

@@ -7,7 +7,7 @@
  *
  * If a request never gets a response, later observations of its pair are ignored.
  */
-import { groupBy, type Operation, type Violation } from "../history.ts";
+import { type Operation, type Violation } from "../history.ts";
 
 export type SessionsInput =
   /** One attempt of a request that swaps the names of two files. */
@@ -39,7 +39,7 @@ interface Turn {
 }
 
 export function checkExactlyOnce(history: readonly Op[]): Violation<Op>[] {
-  const pairs = groupBy(history, ({ input }) => input.pair);
+  const pairs = Map.groupBy(history, ({ input }) => input.pair);
   return [...positionsTwice(history), ...[...pairs.values()].flatMap(checkPair)];
 }
 
@@ -62,7 +62,7 @@ function positionsTwice(history: readonly Op[]): Violation<Op>[] {
 }
 
 function checkPair(history: readonly Op[]): Violation<Op>[] {
-  const requests = groupBy(history.filter(isTurn), requestOf);
+  const requests = Map.groupBy(history.filter(isTurn), requestOf);
   const violations: Violation<Op>[] = [];
   const turns: Turn[] = [];
   let aliveUntilNs = 0n;

@@ -3,7 +3,7 @@
  * last successful operation in that session, because masters reject requests from expired sessions.
  * These intervals must not overlap for conflicting locks.
  */
-import { groupBy, type Operation, type Violation } from "../history.ts";
+import { type Operation, type Violation } from "../history.ts";
 
 export interface WantedLock {
   readonly file: string;
@@ -37,9 +37,9 @@ interface Hold extends WantedLock {
 }
 
 export function checkLocks(history: readonly Op[]): Violation<Op>[] {
-  const holds = [...groupBy(history, ({ input }) => input.hold).values()].flatMap(holdOf);
+  const holds = [...Map.groupBy(history, ({ input }) => input.hold).values()].flatMap(holdOf);
   const violations: Violation<Op>[] = [];
-  for (const ofFile of groupBy(holds, ({ file, family }) => `${family} ${file}`).values()) {
+  for (const ofFile of Map.groupBy(holds, ({ file, family }) => `${family} ${file}`).values()) {
     let present: Hold[] = [];
     for (const hold of ofFile.toSorted((a, b) => Number(a.fromNs - b.fromNs))) {
       present = present.filter(({ toNs }) => toNs > hold.fromNs);

@@ -2,7 +2,7 @@
  * Checks that each enqueued element is either still queued or taken by exactly one client. The
  * final state resolves operations with unknown outcomes.
  */
-import { groupBy, type Operation, type Violation } from "../history.ts";
+import { type Operation, type Violation } from "../history.ts";
 
 export type QueueInput =
   | { readonly kind: "put"; readonly element: string }
@@ -35,7 +35,9 @@ export function checkQueue(history: readonly Op[]): Violation<Op>[] {
       found.set(element, [...(found.get(element) ?? []), input.place]);
     }
   }
-  const used = groupBy(history, ({ input }) => (input.kind === "look" ? undefined : input.element));
+  const used = Map.groupBy(history, ({ input }) =>
+    input.kind === "look" ? undefined : input.element,
+  );
   used.delete(undefined);
   const strange = [...found.keys()].filter((element) => !used.has(element));
   return [

@@ -5,7 +5,7 @@
  * Source: K. Kingsbury, P. Alvaro, Elle: Inferring Isolation Anomalies from Experimental
  * Observations (2020).
  */
-import { groupBy, type Timed } from "../history.ts";
+import { type Timed } from "../history.ts";
 
 /** Elements of a list, in order. */
 export interface Entry {
@@ -102,7 +102,7 @@ function validationErrorOf<Of extends Transaction>(
 /** Finds non-monotonic reads, in which a client saw less than before. */
 export function shrinkingReads<Of extends Transaction>(transactions: readonly Of[]): Anomaly<Of>[] {
   const anomalies: Anomaly<Of>[] = [];
-  for (const own of groupBy(transactions, ({ client }) => client).values()) {
+  for (const own of Map.groupBy(transactions, ({ client }) => client).values()) {
     const seen = new Map<string, { readonly length: number; readonly by: Of }>();
     for (const transaction of own.toSorted((a, b) => Number(a.calledNs - b.calledNs))) {
       for (const { key, elements } of transaction.reads) {

@@ -1,5 +1,5 @@
 /** The operations of the "data-set" workload, and their checker. */
-import { groupBy, type Operation, type Violation } from "../history.ts";
+import { type Operation, type Violation } from "../history.ts";
 
 export const root = "/set";
 /** The UFS grows by whole directories of this many files, each of which contains its own key. */
@@ -7,8 +7,7 @@ export const filesPerBatch = 50;
 
 /** A sync follows the arrival of the directory number `batches`. */
 export type DataSetInput =
-  | { readonly kind: "sync"; readonly batches: number }
-  | { readonly kind: "read" };
+  { readonly kind: "sync"; readonly batches: number } | { readonly kind: "read" };
 
 export interface DataSetOutput {
   readonly generation: number;
@@ -39,11 +38,11 @@ export function checkDataSet(history: readonly DataSetOperation[]): Violation<Da
     if (input.kind === "sync" && each.files !== input.batches * filesPerBatch)
       report("A sync has missed files that were there when it began", each);
   }
-  for (const same of groupBy(seen, ({ generation }) => generation).values()) {
+  for (const same of Map.groupBy(seen, ({ generation }) => generation).values()) {
     const other = same.find(({ files }) => files !== same[0]!.files);
     if (other !== undefined) report("A generation has changed", other, same[0]!);
   }
-  for (const own of groupBy(seen, ({ operation }) => operation.client).values()) {
+  for (const own of Map.groupBy(seen, ({ operation }) => operation.client).values()) {
     for (const [i, each] of own.entries())
       if (each.generation < (own[i - 1]?.generation ?? 0))
         report("A client has gone back to an older generation", each, own[i - 1]!);

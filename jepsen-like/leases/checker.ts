@@ -1,6 +1,6 @@
 /** The operations of the "leases" workload, and the rules for their results. */
 import { directoryLeaseMs, revokeAfterMs } from "../../src/rpc/protocol/directory-leases.ts";
-import { groupBy, type Operation, type Violation } from "../history.ts";
+import { type Operation, type Violation } from "../history.ts";
 
 export type Action =
   /** Gives a name new content, or removes it (null). Changes of one name never overlap. */
@@ -37,7 +37,7 @@ export const lookupLagMs = 2000;
 const unrevokedNs = BigInt(Math.floor((revokeAfterMs - directoryLeaseMs) / 2)) * nsPerMs;
 
 export function checkLeases(history: readonly LeaseOperation[]): Violation<LeaseOperation>[] {
-  return [...groupBy(history, ({ input }) => input.path).values()].flatMap((operations) => {
+  return [...Map.groupBy(history, ({ input }) => input.path).values()].flatMap((operations) => {
     return [
       ...wrongClaims(operations),
       ...operations.flatMap((each) => wrongRead(each, operations)),

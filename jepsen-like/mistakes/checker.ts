@@ -9,7 +9,7 @@
  * 4. Current or not, the newest write of each file stays on some disk, unless the operator erased
  *    it by hand, or discarded it while it was not current.
  */
-import { groupBy, type Timed, type Violation } from "../history.ts";
+import { type Timed, type Violation } from "../history.ts";
 import { keyOf } from "./content.ts";
 import type { Append, Input, MistakesOperation, Read, Write } from "./operations.ts";
 
@@ -39,7 +39,7 @@ class Model {
 
   constructor(history: readonly MistakesOperation[]) {
     this.#history = history.toSorted((a, b) => Number(a.calledNs - b.calledNs));
-    this.#writes = groupBy<string, Written>(
+    this.#writes = Map.groupBy<string, Written>(
       this.#all("write", "append"),
       ({ input }) => input.path,
     );

@@ -87,7 +87,7 @@ async function hold(path: string, via: "mount" | "sdk") {
   const readAll = async () => {
     const bytes = Buffer.alloc(maxReadBytes);
     // A read that fails halfway is short, and only the next one reports the error.
-    for (let size = 0; ; ) {
+    for (let size = 0; ;) {
       const { bytesRead } = await file.read(bytes, size, maxReadBytes - size, size);
       if (bytesRead === 0) return bytes.subarray(0, size);
       size += bytesRead;

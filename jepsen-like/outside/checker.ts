@@ -1,6 +1,6 @@
 /** Judges the "outside" workload by the files that are left when write-back has drained. */
 import { posix } from "node:path";
-import { groupBy, type Violation } from "../history.ts";
+import { type Violation } from "../history.ts";
 import { type OutsideOperation, outsider } from "./operations.ts";
 
 /** Content by path. */
@@ -12,7 +12,7 @@ export function isConflictCopy(path: string): boolean {
 
 /** Returns the acknowledged writes that no later change through Weir was entitled to destroy. */
 export function requiredWrites(history: readonly OutsideOperation[]): OutsideOperation[] {
-  return [...groupBy(history, pathOf).values()].flatMap((ofName) =>
+  return [...Map.groupBy(history, pathOf).values()].flatMap((ofName) =>
     ofName.filter(
       (write) => isAcknowledgedWrite(write) && !ofName.some((other) => mayDestroy(other, write)),
     ),
@@ -22,7 +22,7 @@ export function requiredWrites(history: readonly OutsideOperation[]): OutsideOpe
 /** Finds lost writes, and conflict copies of names that only Weir wrote. */
 export function checkOutside(history: readonly OutsideOperation[], files: Files): Violation[] {
   const violations: Violation[] = [];
-  const byName = groupBy(history, pathOf);
+  const byName = Map.groupBy(history, pathOf);
   // A conflict copy has zeros where it lacks bytes of the version that was replaced.
   const lines = new Set(
     [...files].flatMap(([path, text]) =>

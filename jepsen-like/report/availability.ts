@@ -1,5 +1,4 @@
 /** Measures write unavailability for each fault. */
-import { groupBy } from "../history.ts";
 import type { InflictedFault } from "../nemesis.ts";
 import { quantile, type Run, type ShownOperation } from "./shown.ts";
 
@@ -22,7 +21,7 @@ export function unavailabilityOf<Of extends ShownOperation>({
   isWrite,
 }: Pick<Run<Of>, "history" | "faults" | "isWrite">): Unavailability[] {
   const returns = acknowledgedNs({ history, isWrite });
-  const kinds = [...groupBy(faults, ({ kind }) => kind)];
+  const kinds = [...Map.groupBy(faults, ({ kind }) => kind)];
   return kinds
     .flatMap(([kind, its]) => {
       const gaps = its.flatMap((fault) => longestGapMs(returns, fault)).toSorted((a, b) => a - b);

@@ -1,5 +1,5 @@
 /** The model of the "s3" workload: each key is a linearizable register with compare-and-set. */
-import { groupBy, type Operation, type Violation } from "../history.ts";
+import { type Operation, type Violation } from "../history.ts";
 import type { Specification } from "../linearizability.ts";
 import { judgeObjects } from "../turns.ts";
 
@@ -49,7 +49,7 @@ const register: Specification<Version, S3Input, S3Output> = {
 };
 
 export function byObject(history: readonly S3Operation[]): S3Operation[][] {
-  return [...groupBy(history, ({ input }) => `${input.Bucket}/${input.Key}`).values()];
+  return [...Map.groupBy(history, ({ input }) => `${input.Bucket}/${input.Key}`).values()];
 }
 
 /** Returns a violation for each key whose history is not linearizable. */

@@ -17,7 +17,6 @@ export const accessPath = (directory: string) => join(directory, "s3-access.json
 
 /** Returns one client per gateway. They never retry, which could apply a write twice. */
 export function connectAll({ endpoints, credentials, ca }: Access): S3[] {
-  process.env["AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED"] = "true";
   return endpoints.map(
     (endpoint) =>
       new S3({

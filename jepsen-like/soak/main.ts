@@ -55,7 +55,6 @@ const out = resolve(values.out ?? refuse("Cannot run without a directory: expect
 if (["cluster", "events.jsonl"].some((name) => existsSync(join(out, name))))
   refuse(`Cannot use --out "${out}": it holds an earlier run. Remove it, or name another`, usage);
 
-process.env["AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED"] = "true";
 mkdirSync(out, { recursive: true });
 if (isTight) {
   const options = { directory: out, durationMs, timeoutMs, phases: chosen as Phase[] };

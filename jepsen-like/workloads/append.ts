@@ -23,8 +23,7 @@ type Input =
   | { readonly kind: "append"; readonly file: string; readonly lines: readonly string[] }
   | { readonly kind: "read"; readonly file: string };
 type Output =
-  | { readonly kind: "done" }
-  | { readonly kind: "lines"; readonly lines: readonly string[] };
+  { readonly kind: "done" } | { readonly kind: "lines"; readonly lines: readonly string[] };
 type Options = ClientOptions<Input, Output>;
 type Op = Operation<Input, Output>;
 

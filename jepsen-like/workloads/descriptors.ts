@@ -14,7 +14,7 @@ import { sleep } from "../../src/lib/clock.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { remoteMount, withThreads } from "../data-threads.ts";
 import { mayBeKilled, mountFaults } from "../faults/kinds.ts";
-import { groupBy, type Operation, type Violation } from "../history.ts";
+import { type Operation, type Violation } from "../history.ts";
 import type { ClientOptions, MastersWorkload } from "../masters-workload.ts";
 
 export type Input =
@@ -135,7 +135,7 @@ function wrongAppends(history: readonly Op[]): Violation[] {
   const stored = history.flatMap(({ input, result }) =>
     input.kind === "read-log" && result.kind === "ok" ? result.output.split("\n") : [],
   );
-  const replicas = groupBy(stored, (line) => line);
+  const replicas = Map.groupBy(stored, (line) => line);
   return history.flatMap((operation) => {
     const { input, result } = operation;
     if (input.kind !== "append") return [];

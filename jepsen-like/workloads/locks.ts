@@ -56,7 +56,7 @@ export const locks: MastersWorkload<LocksInput, LocksOutput> = {
   },
   run: async (options) => {
     const inodes = await eventually("the files to lock", () => inodesOf(options));
-    for (let i = 0; options.isRunning(); ) {
+    for (let i = 0; options.isRunning();) {
       const isSilent = options.random.below(20) === 0;
       const holder = await (isSilent ? silentHolder(options) : livelyHolder(options)).catch(
         () => undefined,

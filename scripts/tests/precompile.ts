@@ -47,7 +47,7 @@ async function compile(source: string): Promise<void> {
   const { code } = await transform(await readFile(path), {
     loader: "ts",
     charset: "utf8",
-    target: "node20.19",
+    target: "node26",
     sourcefile: path,
     sourcemap: "inline",
     sourcesContent: false,

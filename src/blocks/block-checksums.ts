@@ -63,7 +63,7 @@ export class GrowingBlocks {
     known?: Pick<ReadonlyMap<number, BlockInfo>, "get">,
   ): void {
     const blockSizeBytes = this.#blockSizeBytes;
-    for (let at = 0; at < chunk.length; ) {
+    for (let at = 0; at < chunk.length;) {
       const index = Math.floor((position + at) / blockSizeBytes);
       const part = partOf(chunk, at, (index + 1) * blockSizeBytes - position);
       let growing = this.#growing.get(index);

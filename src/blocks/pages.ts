@@ -21,7 +21,7 @@ export function* stripesIn(
   { from, to }: { readonly from: number; readonly to: number },
   blockSizeBytes: number,
 ): Generator<{ readonly from: number; readonly to: number }, void> {
-  for (let at = from; at < to; ) {
+  for (let at = from; at < to;) {
     const blockEnd = at - (at % blockSizeBytes) + blockSizeBytes;
     const end = Math.min(to, blockEnd, stripeStart(at, blockSizeBytes) + stripeBytes);
     yield { from: at, to: end };

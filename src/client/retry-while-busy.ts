@@ -28,7 +28,7 @@ export async function retryWhileBusy<T>(
   const wait = new OutageWait(outages);
   const isOver = () => clock.monotonicMs() >= endMs && wait.maxLeftMs === 0;
   let queued: LeaseWait | undefined;
-  for (let retry: Retry | undefined; ; ) {
+  for (let retry: Retry | undefined; ;) {
     const gapCount = waits?.gapCount ?? 0;
     try {
       return await attempt();

@@ -150,7 +150,7 @@ export class IndexReader {
   async children(directory: string, after: string, limit: number): Promise<Entry[]> {
     const found: Entry[] = [];
     let last = after;
-    for (let from = `${directory}${after}\0`; found.length < limit; ) {
+    for (let from = `${directory}${after}\0`; found.length < limit;) {
       const entries = await this.entriesFrom(from);
       for (const entry of entries) {
         if (entry.key < from) continue;
@@ -176,7 +176,7 @@ export class IndexReader {
 
   /** Yields the rows at the positions [from, to), in batches that are not empty. */
   async *between(from: number, to: number): AsyncGenerator<Entry[]> {
-    for (let position = from; position < to; ) {
+    for (let position = from; position < to;) {
       const { page, before } = await this.#pageOfRank("rows", position);
       const rows = page.rowsFrom(position - before.rows).slice(0, to - position);
       yield rows.map((row) => entryOf(row, position++));

@@ -35,7 +35,7 @@ export async function resolveIn(
   if (direct !== undefined && direct.object?.kind !== "symlink") return { entry: direct };
   const operation = `Cannot find ${quoted(shown)}`;
   const [trail, rest] = [[] as Entry[], path.split("/").reverse()];
-  for (let links = 0; rest.length > 0; ) {
+  for (let links = 0; rest.length > 0;) {
     const [name, above] = [rest.pop()!, trail.at(-1)];
     if (above?.object) throw new WeirError("NotDirectory", `${operation}: a component is a file`);
     if (name === "" || name === ".") continue;

@@ -243,7 +243,7 @@ export class PosixOperations {
     names: readonly string[],
     use: (inode: InodeId, checks: NameChecks) => Promise<T>,
   ): Promise<T> {
-    for (let retry: Retry | undefined; ; ) {
+    for (let retry: Retry | undefined; ;) {
       const { inode, movedIndex = 0 } = await this.#fileSystem.walk(names);
       // On the last attempt, accept a file that was unlinked after the lookup, as a local disk
       // does.
@@ -297,7 +297,7 @@ export class PosixOperations {
       isTemporary: (flags & temporaryFlags) === temporaryFlags,
       followsTruncation: true,
     };
-    for (let retry: Retry | undefined; ; ) {
+    for (let retry: Retry | undefined; ;) {
       try {
         const handle = await this.#fileSystem.create(parent, name, options);
         if (options.keepsContent) this.#open.checkedAtMs.set(key, beganMs);
@@ -413,7 +413,7 @@ export class PosixOperations {
     const found = await open.seek(offset, whence);
     if (found === undefined) return undefined;
     if (whence === "data") return Math.max(offset, startOf(found));
-    for (let hole: number | undefined = found; hole !== undefined && hole < open.size; ) {
+    for (let hole: number | undefined = found; hole !== undefined && hole < open.size;) {
       const end: number = startOf(hole) + diskBlockBytes;
       if (((await open.seek(startOf(hole), "data")) ?? end) >= end) return hole;
       hole = await open.seek(end, "hole");

@@ -106,7 +106,7 @@ async function drain(
   let idleMs = 0;
   let operations = Infinity;
   const retry = new Retry(policies.busy, { signal });
-  for (let lastMs = performance.now(); ; ) {
+  for (let lastMs = performance.now(); ;) {
     const progress = await poll();
     if (progress.operations === 0) return true;
     const nowMs = performance.now();

@@ -27,7 +27,7 @@ export async function untilChangesPersisted(
 ): Promise<void> {
   let lastOp: number | undefined;
   let progress = { count: Infinity, atMs: 0 };
-  for (const retry = new Retry(polling, { clock, signal }); ; ) {
+  for (const retry = new Retry(polling, { clock, signal }); ;) {
     const now = await poll(lastOp);
     if (now.count === 0) return;
     lastOp = now.lastOp;

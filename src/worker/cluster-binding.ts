@@ -148,7 +148,7 @@ export class ClusterBinding {
 
   /** Saves the latest bookmark once a second, and when `signal` aborts. Never rejects. */
   async follow(signal: AbortSignal): Promise<void> {
-    for (let isLast = false; !isLast; ) {
+    for (let isLast = false; !isLast;) {
       await sleepOn(systemClock, saveEveryMs, signal);
       isLast = signal.aborted;
       const idle = [...this.#saved.keys()].filter((each) => !this.#saving.has(each));

@@ -44,7 +44,7 @@ async function until(condition: () => boolean, what: string): Promise<void> {
 
 /** Waits until a counter stops changing. */
 async function settled(count: () => number): Promise<number> {
-  for (let last = -1, same = 0; ; ) {
+  for (let last = -1, same = 0; ;) {
     const now = count();
     same = now === last ? same + 1 : 0;
     if (same >= 30) return now;

@@ -3,8 +3,8 @@ import * as fc from "fast-check";
 import { parsePath, showMessage, showPath } from "../../src/cli/paths.ts";
 
 describe("command-line paths", () => {
-  it("round-trip through the namespace encoding", () => {
-    fc.assert(
+  it("round-trip through the namespace encoding", async () => {
+    await fc.assert(
       fc.property(fc.array(fc.string({ minLength: 1, unit: "grapheme" })), (names) => {
         const clean = names.filter((name) => !/[/\0]|^\.{1,2}$/.test(name));
         const path = `/${clean.join("/")}`;

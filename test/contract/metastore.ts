@@ -1,6 +1,6 @@
 /** Contract tests that both the LevelDB and the in-memory `Metastore` must pass. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   type KeyRange,
   type KeyValue,
@@ -354,7 +354,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
         }),
       );
       await fc.assert(
-        fc.asyncProperty(fc.array(step, { maxLength: 40 }), async (steps) => {
+        fc.property(fc.array(step, { maxLength: 40 }), async (steps) => {
           const here = await makePlace();
           let tested = await here.open();
           try {

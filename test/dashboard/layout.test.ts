@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { withDataSets } from "../../dashboard/screens/lineage/data-sets.ts";
 import {
   type Dependencies,
@@ -24,7 +24,7 @@ function assertDrawable(jobs: readonly Dependencies[]): void {
 }
 
 describe("The layout of the lineage graph", () => {
-  it("places every job of any graph without overlaps", () => {
+  it("places every job of any graph without overlaps", async () => {
     const choices = fc.array(fc.array(fc.nat(), { maxLength: 3 }), { maxLength: 25, size: "max" });
     const property = fc.property(choices, (all) =>
       assertDrawable(
@@ -34,7 +34,7 @@ describe("The layout of the lineage graph", () => {
         })),
       ),
     );
-    fc.assert(property, { numRuns: 40 });
+    await fc.assert(property, { numRuns: 40 });
   });
 
   const shapes: Record<string, (id: number) => number[]> = {

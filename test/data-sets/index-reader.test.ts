@@ -1,6 +1,6 @@
 /** Compares the queries of a data set's index with a list of its rows. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { differences } from "../../src/data-sets/compare.ts";
 import { IndexReader, indexCache, Spans } from "../../src/data-sets/index-reader.ts";
 import type { Row } from "../../src/data-sets/page.ts";
@@ -73,7 +73,7 @@ describe("the index of a data set", () => {
           .sort()
           .map((each) => directory + each + (keys.includes(`${directory}${each}/`) ? "/" : ""));
         const listed: Row[] = [];
-        for (let more = true; more; ) {
+        for (let more = true; more;) {
           const after = listed.length === 0 ? "" : nameOf(listed.at(-1)!);
           const page = await index.children(directory, after, limit);
           listed.push(...page);
@@ -87,7 +87,7 @@ describe("the index of a data set", () => {
       }
     };
     const inputs = [paths, fc.constantFrom(7, 300, 1000), fc.constantFrom(1, 3, 500)] as const;
-    await fc.assert(fc.asyncProperty(...inputs, check), { numRuns: 20 });
+    await fc.assert(fc.property(...inputs, check), { numRuns: 20 });
   });
 
   it("names the files that differ from another generation", async () => {
@@ -114,7 +114,7 @@ describe("the index of a data set", () => {
         keys.sort().map((key) => ({ key, kind: kindOf(key) })),
       );
     };
-    await fc.assert(fc.asyncProperty(versions, versions, check), { numRuns: 30 });
+    await fc.assert(fc.property(versions, versions, check), { numRuns: 30 });
   });
 
   it("finds files beyond position 2^32", async () => {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { Operation } from "../../jepsen-like/history.ts";
 import { checkLinearizable, type Specification } from "../../jepsen-like/linearizability.ts";
 
@@ -88,7 +88,7 @@ describe("the black-box linearizability checker", () => {
     assert.deepEqual(found.before, [write(1, 0, 1), write(2, 2, 3)]);
   });
 
-  it("agrees with the definition on every small history [slow]", () => {
+  it("agrees with the definition on every small history [slow]", async () => {
     const times = fc.tuple(fc.nat(12), fc.nat(6));
     const operation = fc
       .tuple(
@@ -102,7 +102,7 @@ describe("the black-box linearizability checker", () => {
         return unanswered(kind, value, called);
       });
     const seen = { good: 0, bad: 0 };
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(operation, { maxLength: 6 }), (history) => {
         const isGood = isByDefinition(history);
         seen[isGood ? "good" : "bad"]++;

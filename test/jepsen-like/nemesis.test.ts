@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   faultKinds,
   inLanes,
@@ -12,10 +12,10 @@ import { verdictOf } from "../../jepsen-like/verdict.ts";
 import { operation } from "./checkers/operations.ts";
 
 describe("the faults of a run", () => {
-  it("number at least one, end in time, and cover every kind before repeating", () => {
+  it("number at least one, end in time, and cover every kind before repeating", async () => {
     const kinds = fc.subarray([...faultKinds], { minLength: 1 });
     const durations = fc.integer({ min: 2000, max: 60_000 });
-    fc.assert(
+    await fc.assert(
       fc.property(fc.nat(), kinds, durations, (seed, kinds, durationMs) => {
         const faults = schedule(randomOf(seed, 0), kinds, {
           durationMs,

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { decodeOperation, encodeLine, type Operation } from "../../jepsen-like/history.ts";
 import { checkWitnessOrder } from "../../jepsen-like/witness-order.ts";
 import {
@@ -44,8 +44,8 @@ const rulesBroken = (history: Op[]) =>
   checkWitnessOrder(createsModel, history).map((violation) => violation.rule);
 
 describe("witness order", () => {
-  it("accepts every history of a correct register of names", () => {
-    fc.assert(
+  it("accepts every history of a correct register of names", async () => {
+    await fc.assert(
       fc.property(fc.array(fc.boolean(), { maxLength: 60 }), (creates) => {
         const names: string[] = [];
         const history = creates.map((isCreate, i): Op => {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { readFile, rm, writeFile } from "node:fs/promises";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { sectorBytes } from "../../src/journal/format.ts";
 import { readJournalFiles } from "../../src/journal/files.ts";
 import { verifyJournal } from "../../src/journal/inspect.ts";
@@ -125,7 +125,7 @@ describe("journal recovery", function () {
 
   it("R22: drops a write with lost sectors and keeps all acknowledged writes [slow]", () =>
     fc.assert(
-      fc.asyncProperty(writes, fc.array(fc.nat(), { minLength: 1 }), async (sizes, picks) =>
+      fc.property(writes, fc.array(fc.nat(), { minLength: 1 }), async (sizes, picks) =>
         withDirectory(async (directory) => {
           const { path, bytes, from, to, before, brought } = await record(directory, sizes);
           const torn = Buffer.from(bytes);
@@ -146,7 +146,7 @@ describe("journal recovery", function () {
 
   it("drops a torn write that also has flipped bytes [slow]", () =>
     fc.assert(
-      fc.asyncProperty(fc.integer({ min: 1000, max: 3000 }), fc.nat(), async (size, pick) =>
+      fc.property(fc.integer({ min: 1000, max: 3000 }), fc.nat(), async (size, pick) =>
         withDirectory(async (directory) => {
           const recorded = await record(directory, [[10], [size]]);
           const { path, bytes, from, to, before } = recorded;
@@ -334,7 +334,7 @@ describe("journal recovery", function () {
       fc.record({ kind: fc.constant("kill" as const) }),
     );
     return fc.assert(
-      fc.asyncProperty(fc.array(step, { minLength: 5, maxLength: 30 }), async (steps) =>
+      fc.property(fc.array(step, { minLength: 5, maxLength: 30 }), async (steps) =>
         withDirectory(async (directory) => {
           let journal = await directory.open({ segmentBytes: 4096 });
           await journal.initialize(identity);

@@ -3,7 +3,7 @@
  * torn in every way, and every synced byte is corrupted.
  */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { sectorBytes } from "../../src/journal/format.ts";
 import { verifyJournal } from "../../src/journal/inspect.ts";
 import { openJournal } from "../../src/journal/journal.ts";
@@ -341,7 +341,7 @@ describe("journal: torn or damaged", function () {
 
   it("R22: also recovers random histories with compactions and resets [slow]", () =>
     fc.assert(
-      fc.asyncProperty(fc.array(step, { minLength: 3, maxLength: 14 }), async (steps) => {
+      fc.property(fc.array(step, { minLength: 3, maxLength: 14 }), async (steps) => {
         await crashEverywhere((await live(steps, true)).history);
       }),
       { numRuns: 25 },
@@ -349,7 +349,7 @@ describe("journal: torn or damaged", function () {
 
   it("R17, R22: appends after a truncated tail and survives another crash [slow]", () =>
     fc.assert(
-      fc.asyncProperty(
+      fc.property(
         fc.array(step, { minLength: 2, maxLength: 10 }),
         fc.nat(),
         fc.nat(31),

@@ -104,7 +104,7 @@ describe("journal write thread", () => {
     const write = hanging.write(full.fd, Buffer.alloc(200_000), Number.NaN);
     await assert.rejects(hanging.stop(), /a disk write is hanging/);
     const sink = Buffer.alloc(200_000);
-    for (let read = 0; read < sink.length; ) {
+    for (let read = 0; read < sink.length;) {
       read += (await full.read(sink, 0, sink.length, null)).bytesRead;
     }
     await write;

@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { createSecretKey } from "node:crypto";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { isSealed, openText, sealText } from "../../src/lib/encrypted-text.ts";
 
 const secret = createSecretKey(Buffer.alloc(40, "a secret of some length "));
 
 describe("encrypted text", () => {
-  it("round-trips any text", () => {
-    fc.assert(
+  it("round-trips any text", async () => {
+    await fc.assert(
       fc.property(fc.string({ unit: "grapheme" }), fc.string(), (text, purpose) => {
         const sealed = sealText(secret, text, purpose);
         assert(isSealed(sealed));

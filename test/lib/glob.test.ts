@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { compileGlob, compileGlobAbove } from "../../src/lib/glob.ts";
 
 const yes: readonly (readonly [string, readonly string[]])[] = [
@@ -52,9 +52,9 @@ describe("glob patterns", () => {
     assert.deepEqual(leadsOn("a**/x", "b", "a/b/c"), ["b", "a/b/c"]);
   });
 
-  it("never prune an ancestor of a match", () => {
+  it("never prune an ancestor of a match", async () => {
     const letter = fc.constantFrom("a", "b", "/", "*", "**", "?");
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(letter, { minLength: 1, maxLength: 7 }), path(), (parts, text) => {
         const pattern = parts.join("");
         if (!compileGlob(pattern, { isOfPaths: true })(text)) return;
@@ -73,9 +73,9 @@ describe("glob patterns", () => {
     }
   });
 
-  it("agree with a brute-force matcher", () => {
+  it("agree with a brute-force matcher", async () => {
     const letter = fc.constantFrom("a", "b", "/", "*", "**", "?");
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(letter, { minLength: 1, maxLength: 7 }), path(), (parts, text) => {
         const pattern = parts.join("");
         assert.equal(compileGlob(pattern)(text), searched(pattern, text), `${pattern} ${text}`);

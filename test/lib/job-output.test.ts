@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   quoteJobOutput,
   shortenedWithJobOutput,
@@ -7,9 +7,9 @@ import {
 } from "../../src/lib/job-output.ts";
 
 describe("a job's output in an error message", () => {
-  it("can still be removed after the message was shortened", () => {
+  it("can still be removed after the message was shortened", async () => {
     const length = fc.integer({ min: 1, max: 3000 });
-    fc.assert(
+    await fc.assert(
       fc.property(length, length, (before, quoted) => {
         const message = "x".repeat(before) + quoteJobOutput("error", "§".repeat(quoted));
         const short = shortenedWithJobOutput(message, 1024);

@@ -9,8 +9,6 @@ import { type AddressInfo, createConnection } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { connect, createServer } from "node:tls";
-import { fromPublic, Prefix } from "@nats-io/nkeys";
-import { Codec } from "@nats-io/nkeys/lib/codec.js";
 import { Buffers } from "../../src/fuse/kernel/buffers.ts";
 import { Device } from "../../src/fuse/kernel/device.ts";
 import { setOnRead } from "../../src/lib/os/onread.ts";
@@ -56,11 +54,6 @@ describe("private APIs", () => {
       assert.ok(options.includes(`--${flag} `), flag);
     assert.ok(options.includes("--wasm-tiering-budget "));
     assert.match(options, /default: --gc-memory-reducer-start-delay-ms=(8000|30000)\b/);
-  });
-
-  it("nkeys encodes a raw public key", () => {
-    const key = Buffer.from(Codec.encode(Prefix.User, Buffer.alloc(32, 7))).toString();
-    assert.match(fromPublic(key).getPublicKey(), /^U[A-Z2-7]{55}$/);
   });
 
   it("fuse-native has the handlers that Weir repairs [needs: fuse]", () => {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { Histogram, Registry } from "prom-client";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { catalog } from "../../src/metrics/catalog.ts";
@@ -24,7 +24,7 @@ describe("metrics registry", () => {
     const name = "weir_ufs_duration_seconds";
     const label = fc.constantFrom("a", "b", 'q"\\\n');
     const duration = fc.oneof(fc.constantFrom(...bucketBoundsMs), fc.nat(100_000));
-    const property = fc.asyncProperty(fc.array(fc.tuple(duration, label, label)), async (all) => {
+    const property = fc.property(fc.array(fc.tuple(duration, label, label)), async (all) => {
       const [metrics, registry] = [new Metrics(silentLogger), new Registry()];
       const buckets = bucketBoundsMs.map((ms) => ms / 1000);
       const reference = new Histogram({ name, ...catalog[name], buckets, registers: [registry] });

@@ -30,7 +30,7 @@ function tickTogether(cluster: CoreCluster, count: number): void {
   const rest = cluster.ids.slice(1);
   for (let i = 0; i < count; i++) {
     for (const id of rest) cluster.core(id).step({ kind: "tick" });
-    for (let flying: Message[] | undefined; flying === undefined || flying.length > 0; ) {
+    for (let flying: Message[] | undefined; flying === undefined || flying.length > 0;) {
       flying = rest.flatMap((id) => {
         const output = cluster.core(id).take();
         persistAll(cluster.core(id), output);

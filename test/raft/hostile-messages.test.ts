@@ -1,6 +1,6 @@
 /** Tests a core whose peers send well-formed messages that no correct node would send. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { hasCode } from "../../src/lib/errors.ts";
 import { decodeMessage, encodeMessage } from "../../src/raft/messages.ts";
 import { entry, makeCore, message, persistAll, receive } from "./support/core-cluster.ts";
@@ -32,7 +32,7 @@ const fields = fc.record({
 });
 
 describe("a Raft core with hostile peers", () => {
-  it("rejects their messages or stops with an error, but fails no assertion", () => {
+  it("rejects their messages or stops with an error, but fails no assertion", async () => {
     const property = fc.property(fc.array(fields, { maxLength: 100 }), (messages) => {
       const core = makeCore({ voters });
       for (const { from, termStep, terms, ...rest } of messages) {
@@ -49,7 +49,7 @@ describe("a Raft core with hostile peers", () => {
         persistAll(core, core.take());
       }
     });
-    fc.assert(property, { numRuns: 300 });
+    await fc.assert(property, { numRuns: 300 });
   });
 
   it("stops with a hint if the leader's log contradicts a committed entry", () => {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { membersOf } from "../../src/raft/membership/configuration.ts";
 import { CoreWorld } from "./support/core-world.ts";
 
@@ -153,12 +153,12 @@ function converge(world: CoreWorld): void {
 }
 
 /** Checks that any action sequence preserves the invariants and converges. */
-function checkSequences(
+async function checkSequences(
   each: fc.Arbitrary<Action>,
   { numRuns, ...lengths }: { minLength: number; maxLength: number; numRuns: number },
-): void {
+): Promise<void> {
   const actions = fc.array(each, { ...lengths, size: "max" });
-  fc.assert(
+  await fc.assert(
     fc.property(options, actions, (started, drawn) => {
       const world = new CoreWorld(started);
       rounds(world, 15);
@@ -172,12 +172,12 @@ function checkSequences(
 describe("raft membership under faults", () => {
   const runs = Number(process.env["WEIR_MODEL_RUNS"] ?? 80);
 
-  it("keeps one leader per term and all committed entries, and converges after healing [slow]", () => {
+  it("keeps one leader per term and all committed entries, and converges after healing [slow]", async () => {
     const actions = fc.oneof(...usual, ...lossyNetwork, ...crashes, ...changes);
-    checkSequences(actions, { minLength: 20, maxLength: 200, numRuns: runs });
+    await checkSequences(actions, { minLength: 20, maxLength: 200, numRuns: runs });
   }).timeout(600_000);
 
-  it("R4: is safe when two short-lived leaders make changes unknown to each other [slow]", () => {
+  it("R4: is safe when two short-lived leaders make changes unknown to each other [slow]", async () => {
     // Joint consensus alone would be enough here, and so would be the no-op before single-server
     // changes; with neither, an even number of voters ends up with two majorities that have nobody
     // in common (Ongaro 2015).
@@ -195,7 +195,7 @@ describe("raft membership under faults", () => {
         split: fc.subarray(ids),
       });
     });
-    fc.assert(
+    await fc.assert(
       fc.property(drawn, ({ voters, seed, learner, ...drawn }) => {
         const { first, change, sees, second, other, split } = drawn;
         const world = new CoreWorld({ nodes, voters, seed });
@@ -223,7 +223,7 @@ describe("raft membership under faults", () => {
     );
   }).timeout(600_000);
 
-  it("R5: is safe when a poorly connected leader is asked for repeated changes [slow]", () => {
+  it("R5: is safe when a poorly connected leader is asked for repeated changes [slow]", async () => {
     // Two changes that are in flight at once can leave the new voters a majority that has no old
     // voter in common with those who elect the next leader: {n1 n4 n5} of {n1 n2 n4 n5}, and {n2
     // n3} of {n1 n2 n3}.
@@ -236,7 +236,7 @@ describe("raft membership under faults", () => {
         fc.subarray(["n2", "n3", "n4", "n5"]),
       ),
     });
-    fc.assert(
+    await fc.assert(
       fc.property(drawn, ({ seed, voter, changes, sees }) => {
         const world = new CoreWorld({ nodes, voters: 3, seed });
         for (let i = 0; i < 5 && world.leader?.id !== "n1"; i++) elect(world, "n1");
@@ -258,8 +258,8 @@ describe("raft membership under faults", () => {
     );
   }).timeout(600_000);
 
-  it("is safe under consecutive changes with only network faults", () => {
+  it("is safe under consecutive changes with only network faults", async () => {
     const actions = fc.oneof(...usual, ...lossyNetwork, ...changes, ...changes);
-    checkSequences(actions, { minLength: 50, maxLength: 150, numRuns: Math.ceil(runs / 3) });
+    await checkSequences(actions, { minLength: 50, maxLength: 150, numRuns: Math.ceil(runs / 3) });
   }).timeout(600_000);
 });

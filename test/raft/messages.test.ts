@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { hasCode } from "../../src/lib/errors.ts";
 import { encodeConfiguration } from "../../src/raft/membership/configuration-codec.ts";
 import { decodeMessage, encodeMessage, haveSameBytes } from "../../src/raft/messages.ts";
@@ -89,8 +89,8 @@ const message = fc.oneof(
 ) as fc.Arbitrary<Message>;
 
 describe("raft messages", () => {
-  it("round-trip through their encoding", () => {
-    fc.assert(
+  it("round-trip through their encoding", async () => {
+    await fc.assert(
       fc.property(message, (sent) => {
         assert.deepEqual(decodeMessage(encodeMessage(sent), "n1", "n2"), { ...sent });
       }),
@@ -106,8 +106,8 @@ describe("raft messages", () => {
     assert.deepEqual(notice, heartbeat);
   });
 
-  it("are encoded once for several followers only where their bytes are the same", () => {
-    fc.assert(
+  it("are encoded once for several followers only where their bytes are the same", async () => {
+    await fc.assert(
       fc.property(append, append, fc.nat(4), (one, other, cut) => {
         const [a, b] = [one, other] as unknown as Extract<Message, { kind: "append" }>[];
         const copy = { ...a!, to: "n3", entries: [...a!.entries] };
@@ -121,14 +121,14 @@ describe("raft messages", () => {
     );
   });
 
-  it("are rejected if truncated, padded or malformed", () => {
+  it("are rejected if truncated, padded or malformed", async () => {
     const isRefused = (bytes: Buffer) => {
       assert.throws(
         () => decodeMessage(bytes, "n1", "n2"),
         (error) => hasCode(error, "ProtocolError"),
       );
     };
-    fc.assert(
+    await fc.assert(
       fc.property(message, fc.nat(), (sent, cut) => {
         const bytes = encodeMessage(sent);
         isRefused(bytes.subarray(0, cut % bytes.length));

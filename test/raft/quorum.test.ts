@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { hasQuorum, outcomeOf, quorumValue } from "../../src/raft/membership/configuration.ts";
 
 const ids = ["a", "b", "c", "d", "e", "f", "g"];
@@ -15,8 +15,8 @@ const isMajority = (voters: readonly string[], agrees: (id: string) => boolean) 
   voters.filter(agrees).length * 2 > voters.length;
 
 describe("raft quorum", () => {
-  it("is a majority of both halves of a joint configuration", () => {
-    fc.assert(
+  it("is a majority of both halves of a joint configuration", async () => {
+    await fc.assert(
       fc.property(configuration, fc.uniqueArray(fc.constantFrom(...ids)), (joint, agreeing) => {
         const agrees = (id: string) => agreeing.includes(id);
         const wanted =
@@ -27,8 +27,8 @@ describe("raft quorum", () => {
     );
   });
 
-  it("takes the largest value that a quorum has reached", () => {
-    fc.assert(
+  it("takes the largest value that a quorum has reached", async () => {
+    await fc.assert(
       fc.property(configuration, values, (joint, reached) => {
         const valueOf = (id: string) => reached[id] ?? 0;
         const value = quorumValue(joint, valueOf);
@@ -38,9 +38,9 @@ describe("raft quorum", () => {
     );
   });
 
-  it("calls an election lost exactly when no later vote could win it", () => {
+  it("calls an election lost exactly when no later vote could win it", async () => {
     const votes = fc.dictionary(fc.constantFrom(...ids), fc.boolean());
-    fc.assert(
+    await fc.assert(
       fc.property(configuration, votes, (joint, cast) => {
         const map = new Map(Object.entries(cast));
         const canWin = hasQuorum(joint, (id) => map.get(id) ?? true);

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { parseBucketEvents } from "../../src/rpc/bucket-events.ts";
 
 function eventsOf(eventName: string, key: string, eventSource = "aws:s3") {
@@ -31,8 +31,8 @@ describe("parseBucketEvents", () => {
     assert.deepEqual(parseBucketEvents('{"Event":"s3:TestEvent"}'), []);
   });
 
-  it("does not take other messages for notifications", () => {
-    fc.assert(
+  it("does not take other messages for notifications", async () => {
+    await fc.assert(
       fc.property(fc.oneof(fc.json(), fc.string()), (Message) => {
         assert.equal(parseBucketEvents(Message), undefined);
         assert.equal(parseBucketEvents({ Type: "Notification", Message }), undefined);

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { stripeBytes } from "../../src/blocks/pages.ts";
 import type { InodeId, WorkerId } from "../../src/lib/ids.ts";
 import { type PlacedWorker, Placement } from "../../src/rpc/placement.ts";
@@ -32,21 +32,24 @@ const cluster = fc
     }),
   }));
 
-function check(claim: (value: ReturnType<typeof cluster.generate>["value"]) => void, numRuns = 20) {
-  fc.assert(fc.property(fc.noShrink(cluster), claim), { numRuns });
+async function check(
+  claim: (value: ReturnType<typeof cluster.generate>["value"]) => void,
+  numRuns = 20,
+) {
+  await fc.assert(fc.property(fc.noShrink(cluster), claim), { numRuns });
 }
 
 describe("Placement", () => {
-  it("gives the fullest of 8 workers at most 1.3 times the mean of 1,000 stripes", () => {
-    check(({ workers, stripes }) => {
+  it("gives the fullest of 8 workers at most 1.3 times the mean of 1,000 stripes", async () => {
+    await check(({ workers, stripes }) => {
       const placement = new Placement(workers.slice(0, 8));
       const shares = sharesOf(stripes.map((each) => placement.owner(each)!));
       for (const count of shares.values()) assert.ok(count <= 1.3 * 125, `${count}`);
     }, 200);
   });
 
-  it("moves at most 15 % of the stripes when a ninth worker joins, all to that worker", () => {
-    check(({ workers, stripes }) => {
+  it("moves at most 15 % of the stripes when a ninth worker joins, all to that worker", async () => {
+    await check(({ workers, stripes }) => {
       const [before, after] = [new Placement(workers.slice(0, 8)), new Placement(workers)];
       const moved = stripes.filter((each) => before.owner(each) !== after.owner(each));
       assert.ok(moved.length <= 150, `${moved.length}`);
@@ -66,8 +69,8 @@ describe("Placement", () => {
     }
   });
 
-  it("moves nothing while a worker restarts, and lets the next in rank stand in", () => {
-    check(({ workers, stripes }) => {
+  it("moves nothing while a worker restarts, and lets the next in rank stand in", async () => {
+    await check(({ workers, stripes }) => {
       const [first, ...others] = workers;
       const before = new Placement(workers);
       const during = new Placement([...others, { ...first!, state: "lost", mayReturn: true }]);
@@ -81,8 +84,8 @@ describe("Placement", () => {
     });
   });
 
-  it("gives a draining worker no stripes, but knows where it ranked", () => {
-    check(({ workers, stripes }) => {
+  it("gives a draining worker no stripes, but knows where it ranked", async () => {
+    await check(({ workers, stripes }) => {
       const before = new Placement(workers);
       const draining = new Placement(workers.map((each) => ({ ...each, draining: each.id === 1 })));
       for (const each of stripes.slice(0, 100)) {
@@ -92,8 +95,8 @@ describe("Placement", () => {
     });
   });
 
-  it("ranks only the members of a zone that caches for itself", () => {
-    check(({ workers, stripes }) => {
+  it("ranks only the members of a zone that caches for itself", async () => {
+    await check(({ workers, stripes }) => {
       const zoned = workers.map((each) => ({ ...each, cacheZone: each.id <= 3 ? "a" : "b" }));
       const placement = new Placement(zoned);
       for (const each of stripes.slice(0, 100)) {

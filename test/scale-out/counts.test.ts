@@ -146,7 +146,7 @@ describe("eight workers with space to spare [needs: netns]", function () {
     // Each stripe that has a new owner is stored there when it is read. The new worker's first
     // replies can be late, and a reader then prefers the previous owners, so read until nothing moves.
     let [movedBytes, takenBytes] = [0, 0];
-    for (let growth = [1]; sum(growth) > 0; ) {
+    for (let growth = [1]; sum(growth) > 0;) {
       growth = await growthFrom(largeObject);
       movedBytes += sum(growth);
       takenBytes += growth.at(-1)!;

@@ -50,7 +50,7 @@ function runSetup(directory: string, machine: Machine) {
   });
 }
 
-const node = { node: "echo 20.19.0" };
+const node = { node: "echo 26.0.0" };
 const nats = { "nats-server": "exit 0" };
 
 describe("scripts/setup.sh", () => {
@@ -65,7 +65,7 @@ describe("scripts/setup.sh", () => {
       const missing = runSetup(directory, { programs: {} });
       assert.equal(missing.status, 1);
       assert.match(missing.stderr, /Node\.js is missing, expected 20\.19 or newer/);
-      for (const version of ["18.20.4", "20.18.3"]) {
+      for (const version of ["20.19.0", "25.9.0"]) {
         writeFileSync(join(directory, "bin", "node"), `#!/bin/sh\necho ${version}\n`, {
           mode: 0o755,
         });

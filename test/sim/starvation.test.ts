@@ -43,7 +43,7 @@ function throttle({ world }: RaftSimulation, nodes: readonly SimulatedNode[], ms
 /** Stalls each node on its own: often briefly, and sometimes for six election timeouts. */
 async function starve(simulation: RaftSimulation, ms: number): Promise<void> {
   const { world, nodes } = simulation;
-  for (const untilMs = world.timeline.nowMs + ms; world.timeline.nowMs < untilMs; ) {
+  for (const untilMs = world.timeline.nowMs + ms; world.timeline.nowMs < untilMs;) {
     for (const node of nodes.filter(({ isPaused }) => !isPaused)) {
       const longestMs = world.random.below(20) === 0 ? 6 * electionMs : electionMs;
       if (world.random.below(3) === 0) throttle(simulation, [node], world.random.below(longestMs));

@@ -1,5 +1,5 @@
 /** Model-based testing of one part of the master's state. */
-import fc from "fast-check";
+import * as fc from "fast-check";
 
 /** A reference model that also drives the real state machine. */
 export interface PlainModel<Step> {
@@ -19,17 +19,14 @@ export async function followsModel<Step>(
   make: () => PlainModel<Step>,
 ): Promise<void> {
   await fc.assert(
-    fc.asyncProperty(
-      fc.array(step, { minLength: 1, maxLength: 60, size: "max" }),
-      async (steps) => {
-        const model = make();
-        for (const each of steps) {
-          model.apply(each);
-          model.check();
-        }
-        await model.driver.end();
-      },
-    ),
+    fc.property(fc.array(step, { minLength: 1, maxLength: 60, size: "max" }), async (steps) => {
+      const model = make();
+      for (const each of steps) {
+        model.apply(each);
+        model.check();
+      }
+      await model.driver.end();
+    }),
     { numRuns: Number(process.env["WEIR_MODEL_RUNS"] ?? 60) },
   );
 }

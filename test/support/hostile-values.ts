@@ -1,5 +1,5 @@
 /** Generators of hostile input for fuzz tests. */
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { pack } from "msgpackr";
 import { frameHeader } from "../../src/lib/codec/framing.ts";
 import type { Schema } from "../../src/lib/codec/schema.ts";
@@ -47,7 +47,7 @@ export function extremeValues<T>(
   plausible: Plausible,
   kind?: string,
 ): fc.Arbitrary<T> {
-  return fc.infiniteStream(fc.noBias(fc.nat())).map((numbers) => {
+  return fc.iterator(fc.noBias(fc.nat())).map((numbers) => {
     const pick = <V>(values: readonly V[]) =>
       values[(numbers.next().value as number) % values.length]!;
     let repair = (_value: unknown) => {};

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { text } from "node:stream/consumers";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import pMap from "p-map";
 import { pagesOf } from "../../src/lib/collections/pages.ts";
 import { openUfs } from "../../src/ufs/open.ts";
@@ -88,33 +88,29 @@ for (const [server, start] of Object.entries(servers)) {
 
     it("equals each recorded state after random writes and deletes, across pages", async () => {
       const bucket = await newBucket(running);
-      const property = fc.asyncProperty(
-        history,
-        fc.constantFrom(1, 2, 1000),
-        async (steps, limit) => {
-          const root = randomUUID();
-          const live = new Map<string, string>();
-          const states = [{ time: await instant(), objects: new Map(live) }];
-          let count = 0;
-          for (const step of steps) {
-            for (const { key, writes } of step) {
-              live.delete(key);
-              if (writes === 0) await bucket.remove(`${root}/${key}`);
-              for (let i = 0; i < writes; i++) {
-                live.set(key, `content ${count++}`);
-                await bucket.put(`${root}/${key}`, live.get(key)!);
-              }
+      const property = fc.property(history, fc.constantFrom(1, 2, 1000), async (steps, limit) => {
+        const root = randomUUID();
+        const live = new Map<string, string>();
+        const states = [{ time: await instant(), objects: new Map(live) }];
+        let count = 0;
+        for (const step of steps) {
+          for (const { key, writes } of step) {
+            live.delete(key);
+            if (writes === 0) await bucket.remove(`${root}/${key}`);
+            for (let i = 0; i < writes; i++) {
+              live.set(key, `content ${count++}`);
+              await bucket.put(`${root}/${key}`, live.get(key)!);
             }
-            states.push({ time: await instant(), objects: new Map(live) });
           }
-          for (const { time, objects } of states) {
-            const ufs = await open(bucket, time, {}, `/${root}`);
-            const expected = [...objects].map(([key, content]) => latin1Of(`${key}=${content}`));
-            assert.deepEqual((await walk(ufs, limit)).sort(), expected.sort());
-          }
-          assert.deepEqual(tap.takeChanges(), []);
-        },
-      );
+          states.push({ time: await instant(), objects: new Map(live) });
+        }
+        for (const { time, objects } of states) {
+          const ufs = await open(bucket, time, {}, `/${root}`);
+          const expected = [...objects].map(([key, content]) => latin1Of(`${key}=${content}`));
+          assert.deepEqual((await walk(ufs, limit)).sort(), expected.sort());
+        }
+        assert.deepEqual(tap.takeChanges(), []);
+      });
       await fc.assert(property, { numRuns: 6, endOnFailure: true });
     });
 

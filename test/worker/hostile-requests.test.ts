@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { truncate } from "node:fs/promises";
 import { join } from "node:path";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { BlockFileId, BlockFileSink } from "../../src/blocks/types.ts";
 import { systemClock } from "../../src/lib/clock.ts";
 import { FailureLog } from "../../src/lib/retry/failure-log.ts";
@@ -125,7 +125,7 @@ async function startWorker(root: string) {
     ({ id }) => call(workerApi.leaseBlockFile, { blockFile: id }),
     ({ id }) => call(workerApi.releaseBlockFiles, { blockFiles: [id] }),
     ({ id, flag }) => call(workerApi.syncBlockFiles, { blockFiles: [id], toDisk: flag }),
-    ({ id, seed }) => {
+    async ({ id, seed }) => {
       const methods = Object.values(workerApi) as Method<object, unknown>[];
       const method = methods[seed % methods.length]!;
       const known: Record<string, unknown[]> = {
@@ -135,7 +135,7 @@ async function startWorker(root: string) {
       };
       if (method.name === workerApi.proveLocal.name) return undefined;
       const values = extremeValues(method.request, (field) => known[field] ?? []);
-      return call(method, fc.sample(values, { seed, numRuns: 1 })[0]!);
+      return call(method, (await fc.sample(values, { seed, numRuns: 1 }))[0]!);
     },
     // The leader
     ({ id, flag }) => blockStore.release(id, { isInUfs: flag }),
@@ -188,7 +188,7 @@ const histories = fc.array(batch, { minLength: 60, maxLength: 100 });
 describe("a worker that gets hostile requests", () => {
   it("fails no assertion [slow]", async function () {
     this.timeout(60_000 + 2000 * runs);
-    const property = fc.asyncProperty(histories, (history) =>
+    const property = fc.property(histories, (history) =>
       withTempDir(async (root) => {
         const { events, stop } = await startWorker(root);
         const typeErrors: unknown[] = [];

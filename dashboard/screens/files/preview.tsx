@@ -219,7 +219,7 @@ async function readStart(path: string, limit: number, signal: AbortSignal): Prom
     await send("/files/content", { query: { path }, headers, signal })
   ).body!.getReader();
   const chunks: BlobPart[] = [];
-  for (let size = 0; size < limit; ) {
+  for (let size = 0; size < limit;) {
     const { done, value } = await reader.read();
     if (done) break;
     chunks.push(value);

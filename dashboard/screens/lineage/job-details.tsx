@@ -144,7 +144,7 @@ function Code({ files }: { files: LineageJob["code"] }) {
 
 /** Runs the job and its prerequisites. This also recomputes its lost outputs. */
 async function runToEnd(id: number): Promise<void> {
-  for (let finished = false; !finished; ) {
+  for (let finished = false; !finished;) {
     ({ finished } = await api<RunResult>(`/lineage/jobs/${id}/run`, { method: "POST" }));
   }
 }

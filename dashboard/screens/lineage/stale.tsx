@@ -104,7 +104,7 @@ export function Reproduce({ job }: { job: StaleJob }) {
   // The job gets a new id when it runs again, so repeated requests name its output.
   const request = { method: "POST", body: { path: job.path } } as const;
   const run = async () => {
-    for (let finished = false; !finished; ) {
+    for (let finished = false; !finished;) {
       ({ finished } = await api<ReproResult>("/lineage/repro", request));
     }
   };

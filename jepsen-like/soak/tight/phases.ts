@@ -143,7 +143,7 @@ async function pins(cycle: Cycle): Promise<void> {
   else await client.policies.clear("/data/large");
   counts.demandedBytes += (dataSets.small + (isOversized ? dataSets.large : 0)) * objectBytes;
   const set = isOversized ? "cold" : "large";
-  for (const endMs = nowMs() + cycle.loadMs; nowMs() < endMs; ) {
+  for (const endMs = nowMs() + cycle.loadMs; nowMs() < endMs;) {
     const index = randomInt(dataSets[set]);
     const chunks: Uint8Array[] = [];
     for await (const chunk of client.readFile(`/data/${set}/${index}`)) chunks.push(chunk);

@@ -1,10 +1,12 @@
 /**
  * A NATS transport that reads each large message into a buffer of its exact size, sends without
- * copying, and insists on TLS or on a verified local listener. It extends the library's internal
- * transport; see docs/internals/private-apis.md.
+ * copying, and insists on TLS or on a verified local listener. It takes the place of the library's
+ * own, which is not exported; see docs/internals/private-apis.md.
  */
+import { lookup } from "node:dns/promises";
 import { once } from "node:events";
-import { createConnection, type Socket } from "node:net";
+import { createConnection, isIP, type Socket } from "node:net";
+import { connect as connectTls, type ConnectionOptions as TlsOptions, TLSSocket } from "node:tls";
 import {
   type ConnectionOptions,
   errors,
@@ -12,15 +14,14 @@ import {
   NatsConnectionImpl,
   type ServerInfo,
   setTransportFactory,
+  type Transport,
 } from "nats";
-import { NodeTransport, nodeResolveHost } from "nats/lib/node_transport.js";
 import { WeirError } from "../../lib/errors.ts";
 import { isStillHeld, type LoopbackListener } from "../../lib/os/loopback-listener.ts";
 import { setOnRead } from "../../lib/os/onread.ts";
 import { coalesce } from "./coalescing.ts";
 import { frameHeader, FrameReader, upgradeRequest } from "./websocket.ts";
 import { WholeMessages } from "./whole-messages.ts";
-import type { ConnectionOptions as TlsOptions, TLSSocket } from "node:tls";
 
 /** TLS options with a callback for the socket, which the library does not expose. */
 export interface WatchedTls extends TlsOptions {
@@ -43,7 +44,7 @@ export function isLoginRefused(error: unknown): boolean {
 export function connectInBulk(options: BulkOptions): Promise<NatsConnection> {
   // The transport factory is global. That is safe, because this transport and the library's default
   // are interchangeable.
-  setTransportFactory({ factory: () => new BulkTransport(), dnsResolveFn: nodeResolveHost });
+  setTransportFactory({ factory: () => new BulkTransport(), dnsResolveFn: addressesOf });
   return NatsConnectionImpl.connect(options);
 }
 
@@ -85,6 +86,10 @@ export function unsentBytes(nats: NatsConnection): number {
   return socketOf(nats)?.writableLength ?? 0;
 }
 
+async function addressesOf(host: string): Promise<string[]> {
+  return (await lookup(host, { all: true })).map(({ address }) => address);
+}
+
 function socketOf(nats: NatsConnection): Socket | undefined {
   return ((nats as NatsConnectionImpl).protocol.transport as BulkTransport).socket;
 }
@@ -93,39 +98,118 @@ function lengthOf(pieces: readonly Uint8Array[]): number {
   return pieces.reduce((sum, each) => sum + each.length, 0);
 }
 
-class BulkTransport extends NodeTransport {
-  #dialed: Socket | undefined;
+/** A greeting has a few hundred bytes, and the server is not verified yet. */
+const maxGreetingBytes = 64 * 1024;
 
-  get #loopback(): LoopbackListener | undefined {
-    return (this.options as BulkOptions).loopback;
+/** One connection attempt. The library makes a new transport for each. */
+class BulkTransport implements Transport {
+  readonly lang = "nats.js";
+  readonly version = "weir";
+  isClosed = false;
+  closeError?: Error;
+  /** Set by the library if the server has stopped answering its pings. */
+  stale?: boolean;
+  /** Set once the handshake is complete, until the connection ends. */
+  socket: Socket | undefined;
+  #options: BulkOptions = {};
+  /** Ends a handshake that is abandoned. */
+  readonly #abandoned = new AbortController();
+  /** The newest socket, also during the handshake. */
+  #dialed: Socket | undefined;
+  /** Bytes that the library has not parsed yet. It expects the greeting first. */
+  #received: Uint8Array[] = [];
+  #wake: (() => void) | undefined;
+  readonly #closed = Promise.withResolvers<Error | undefined>();
+
+  async connect(server: Parameters<Transport["connect"]>[0], options: BulkOptions): Promise<void> {
+    this.#options = options;
+    try {
+      const plain = await this.#dial(server);
+      await this.#readGreeting(plain);
+      const socket = options.tls
+        ? await this.#secure(plain, server.tlsName || server.hostname)
+        : plain;
+      this.#abandoned.signal.throwIfAborted();
+      this.#listen(socket);
+    } catch (cause) {
+      this.#dialed?.destroy();
+      const isRefused = (cause as NodeJS.ErrnoException).code === "ECONNREFUSED";
+      throw isRefused ? new errors.ConnectionError("connection refused", { cause }) : cause;
+    }
   }
 
-  override send(bytes: Uint8Array): void {
-    if (this.#loopback === undefined) super.send(bytes);
-    else this.sendPieces([bytes], () => undefined);
+  async *[Symbol.asyncIterator](): AsyncIterableIterator<Uint8Array> {
+    for (;;) {
+      for (const bytes of this.#received.splice(0)) yield bytes;
+      if (this.#received.length > 0) continue;
+      if (this.isClosed) return;
+      await new Promise<void>((resolve) => (this.#wake = resolve));
+    }
+  }
+
+  isEncrypted(): boolean {
+    return this.socket instanceof TLSSocket;
+  }
+
+  send(bytes: Uint8Array): void {
+    this.sendPieces([bytes], () => undefined);
   }
 
   /** Writes `pieces` with one system call. A failure ends the connection, and is reported that way. */
   sendPieces(pieces: readonly Uint8Array[], onDone: () => void): void {
-    const socket = this.socket as Socket | undefined;
-    if (this.isClosed || socket?.writable !== true) {
+    const { socket } = this;
+    if (socket?.writable !== true) {
       onDone();
       return;
     }
     socket.cork();
-    if (this.#loopback !== undefined) socket.write(frameHeader(lengthOf(pieces)));
+    if (this.#options.loopback !== undefined) socket.write(frameHeader(lengthOf(pieces)));
     for (const piece of pieces.slice(0, -1)) socket.write(piece);
     socket.write(pieces.at(-1)!, () => onDone());
     socket.uncork();
   }
 
+  /** Sends what has been written first, unless the connection has failed. */
+  async close(error?: Error): Promise<void> {
+    const { socket } = this;
+    if (socket?.writable === true && error === undefined && this.stale !== true)
+      await new Promise((resolve) => socket.write("", resolve));
+    this.#end(error);
+  }
+
+  disconnect(): void {
+    this.#end(undefined);
+  }
+
+  /** Ends a transport that the library has replaced, and must hear no more of. */
+  discard(): void {
+    this.socket = undefined;
+    this.#end(undefined);
+  }
+
+  closed(): Promise<Error | undefined> {
+    return this.#closed.promise;
+  }
+
+  #end(error: Error | undefined): void {
+    if (this.isClosed) return;
+    this.isClosed = true;
+    if (error !== undefined) this.closeError = error;
+    this.#abandoned.abort();
+    this.#dialed?.destroy();
+    this.#wake?.();
+    // The library learns of a failed handshake from `connect`.
+    if (this.socket !== undefined) this.#closed.resolve(error);
+    this.socket = undefined;
+  }
+
   /**
    * Opens the TCP socket, with `onread` set to receive directly into our buffers. That has no
-   * effect once TLS starts; `setupHandlers` covers that case.
+   * effect once TLS starts; `#listen` covers that case.
    */
-  override async dial({ hostname, port }: { hostname: string; port: number }): Promise<Socket> {
+  async #dial({ hostname, port }: { hostname: string; port: number }): Promise<Socket> {
     const messages = new WholeMessages((piece) => socket.emit("data", piece));
-    const loopback = this.#loopback;
+    const { loopback } = this.#options;
     const frames = loopback && new FrameReader();
     const callback = (count: number) => {
       const length = frames ? frames.unwrap(messages.space.subarray(0, count)) : count;
@@ -135,62 +219,80 @@ class BulkTransport extends NodeTransport {
     };
     const onread = { buffer: () => messages.space, callback };
     const socket = createConnection({ host: hostname, port, noDelay: true, onread });
-    this.#dialed = socket;
-    await once(socket, "connect");
+    await this.#until(socket, "connect");
     if (loopback === undefined) return socket;
-    if (!isStillHeld(loopback)) {
-      socket.destroy();
+    if (!isStillHeld(loopback))
       throw new WeirError("Unavailable", `port ${port} no longer belongs to the worker's server`);
-    }
     socket.write(upgradeRequest());
     return socket;
   }
 
+  /** Makes `socket` the one that `#end` destroys, and waits for a step of its handshake. */
+  async #until(socket: Socket, event: string): Promise<void> {
+    // An error between two steps also closes the socket, which the next one notices.
+    this.#dialed = socket.on("error", () => undefined);
+    await once(socket, event, { signal: this.#abandoned.signal });
+  }
+
   /**
-   * Validates the server's INFO greeting, which is sent before TLS starts and so can be forged. It
-   * must require TLS, and no data may follow it. Otherwise an attacker could keep the NATS library
-   * in plaintext (with `"tls_available":1`) or inject bytes that seem to come over TLS.
+   * Reads and validates the server's INFO greeting, which is sent before TLS starts and so can be
+   * forged. It must require TLS, and no data may follow it. Otherwise an attacker could inject bytes that
+   * seem to come over TLS.
    */
-  override async peekInfo(): Promise<ServerInfo> {
-    const info = await super.peekInfo();
-    (this.options as BulkOptions).onGreeting?.();
-    // Some versions describe the public port here.
-    if (this.#loopback !== undefined) return { ...info, tls_required: false };
-    if (!this.options.tls) return info;
-    const greeting = Buffer.concat(this.yields);
-    if (info.tls_required !== true || greeting.indexOf("\n") !== greeting.length - 1) {
+  async #readGreeting(socket: Socket): Promise<void> {
+    const { promise, resolve, reject } = Promise.withResolvers<undefined>();
+    const onData = (piece: Uint8Array) => {
+      this.#received.push(piece);
+      if (piece.includes(0x0a) || lengthOf(this.#received) > maxGreetingBytes) resolve(undefined);
+    };
+    const onClose = () => reject(socket.errored ?? new errors.ConnectionError("connection closed"));
+    socket.on("data", onData).on("close", onClose);
+    await promise.finally(() => socket.off("data", onData).off("close", onClose));
+    const greeting = Buffer.concat(this.#received).toString();
+    const [line, json] = /^INFO\s+([^\r\n]+)\r\n/i.exec(greeting) ?? [];
+    if (json === undefined) throw new errors.ConnectionError("unexpected response from server");
+    const requiresTls = (JSON.parse(json) as ServerInfo).tls_required === true;
+    const { tls, loopback, onGreeting } = this.#options;
+    onGreeting?.();
+    if (tls && (!requiresTls || line !== greeting)) {
       throw new WeirError(
         "ProtocolError",
         "the server does not start TLS. Hint: configure it with weir cert nats-config",
       );
     }
-    return info;
+    // At the loopback listener, some versions describe the public port.
+    if (!tls && requiresTls && loopback === undefined)
+      throw new WeirError("ProtocolError", "the server requires TLS, but security is off");
   }
 
-  /** Joins TLS records, which hold at most 16 KiB, into whole messages. */
-  override setupHandlers(): void {
-    super.setupHandlers();
-    if (!this.isEncrypted()) return;
-    (this.options.tls as WatchedTls | undefined)?.onSecure?.(this.socket as TLSSocket);
-    const [deliver] = this.socket.listeners("data") as [(piece: Uint8Array) => void];
+  async #secure(plain: Socket, host: string): Promise<TLSSocket> {
+    // SNI cannot carry an IP address.
+    const name = isIP(host) === 0 ? { servername: host } : {};
+    const socket = connectTls({
+      host,
+      ...name,
+      ...(this.#options.tls as WatchedTls),
+      socket: plain,
+    });
+    await this.#until(socket, "secureConnect");
+    return socket;
+  }
+
+  #listen(socket: Socket): void {
+    if (socket.destroyed) throw socket.errored ?? new errors.ConnectionError("connection closed");
+    this.socket = socket.on("close", () => this.#end(socket.errored ?? undefined));
+    const deliver = (piece: Uint8Array) => {
+      this.#received.push(piece);
+      this.#wake?.();
+    };
+    if (!(socket instanceof TLSSocket)) {
+      socket.on("data", deliver);
+      return;
+    }
+    (this.#options.tls as WatchedTls).onSecure?.(socket);
+    // TLS records hold at most 16 KiB, and are joined into whole messages.
     const messages = new WholeMessages(deliver);
-    this.socket.on("data", (record: Buffer) => messages.push(record)).off("data", deliver);
-    setOnRead(this.socket, { buffer: () => messages.space, callback: (n) => messages.filled(n) });
-  }
-
-  /**
-   * Also destroys a socket that is still waiting for the server's INFO greeting, which the
-   * library's `close` would leak.
-   */
-  override close(error?: Error): Promise<void> {
-    if (!this.connected) this.#dialed?.destroy();
-    return super.close(error);
-  }
-
-  /** Destroys the socket. The library would wait for an unresponsive server to drain it. */
-  override disconnect(): void {
-    super.disconnect();
-    // The socket is undefined after close, despite its type.
-    (this.socket as Socket | undefined)?.destroy();
+    socket.on("data", (record: Buffer) => messages.push(record));
+    setOnRead(socket, { buffer: () => messages.space, callback: (n) => messages.filled(n) });
   }
 }

@@ -47,7 +47,7 @@ export class FrameReader {
    */
   unwrap(bytes: Buffer): number | undefined {
     let length = 0;
-    for (let at = 0; at < bytes.length; ) {
+    for (let at = 0; at < bytes.length;) {
       if (!this.#isUpgraded) {
         this.#response += String.fromCharCode(bytes[at++]!);
         this.#isUpgraded = this.#response.endsWith("\r\n\r\n");

@@ -58,7 +58,7 @@ export class WholeMessages {
    * Copies in and processes bytes that were not read directly into `space`, such as TLS records.
    */
   push(bytes: Buffer): void {
-    for (let at = 0; at < bytes.length; ) {
+    for (let at = 0; at < bytes.length;) {
       const count = bytes.copy(this.#memory, this.#length, at);
       at += count;
       this.filled(count);

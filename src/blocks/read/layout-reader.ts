@@ -197,7 +197,7 @@ async function* readSegment(
     return sources.client.read(place.worker, token ? { ...request, token } : request, control);
   };
   let failures: WeirError[] = [];
-  for (let left = places; left.length > 0; ) {
+  for (let left = places; left.length > 0;) {
     const before = at;
     const damaged: ReadSource[] = [];
     failures = [];

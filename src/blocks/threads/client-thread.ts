@@ -111,7 +111,7 @@ serveThread<ClientThreadSettings, ClientMainFunctions>(({ settings, main, logger
 
 /** Copies `chunk` to byte `position` of consecutive shared buffers. */
 function scatter(chunk: Uint8Array, buffers: readonly Uint8Array[], position: number): void {
-  for (let at = 0; at < chunk.length; ) {
+  for (let at = 0; at < chunk.length;) {
     const offset = (position + at) % sharedBufferBytes;
     const piece = chunk.subarray(at, at + sharedBufferBytes - offset);
     copyBytes(piece, buffers[Math.floor((position + at) / sharedBufferBytes)]!, offset);

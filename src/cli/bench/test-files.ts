@@ -37,7 +37,7 @@ export class FileTester {
     try {
       for (let offset = 0; offset < file.size; offset += chunkBytes) {
         const chunk = this.#chunkAt(file, offset);
-        for (let done = 0; done < chunk.length; )
+        for (let done = 0; done < chunk.length;)
           done += (await handle.write(chunk, done)).bytesWritten;
         onChunk(chunk.length);
       }

@@ -68,7 +68,7 @@ export class HostFiles {
   async keyOf(role: HostRole, { isNew = false } = {}): Promise<string> {
     const pem = isNew ? undefined : this.pemOf(role);
     if (pem?.includes("PRIVATE KEY")) {
-      return createPrivateKey(pem).export({ type: "pkcs8", format: "pem" }).toString();
+      return createPrivateKey(pem).export({ type: "pkcs8", format: "pem" });
     }
     const key = await createKey();
     this.#writePem(role, key);

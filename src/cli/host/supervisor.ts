@@ -99,7 +99,6 @@ function childOf(
     ...(role === "mount" && mountOptions ? ["--options", mountOptions] : []),
   ];
   const environment = {
-    AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED: "true",
     [tokenVariable]: "",
     ...(role === "worker" && workerTuning),
   };
@@ -110,7 +109,7 @@ function childOf(
 
 /** Writes "ready" once the process is, and until then the reason for which it keeps exiting. */
 async function report(path: string, child: SupervisedChild, signal: AbortSignal): Promise<void> {
-  for (let state = ""; state !== "ready" && !signal.aborted; ) {
+  for (let state = ""; state !== "ready" && !signal.aborted;) {
     state = await child.ready(Number.POSITIVE_INFINITY, signal).then(
       () => "ready",
       (error: unknown) => toWeirError(error, `Cannot start the ${child.name}`).message,

@@ -37,7 +37,7 @@ function flushUntil({ masters }: WeirClient, signal: AbortSignal, say?: Say): Pr
  * would otherwise end with the job, and the user may still fix a quota or a permission.
  */
 export async function persistAll(client: WeirClient, say: Say, signal: AbortSignal): Promise<void> {
-  for (let said = ""; !signal.aborted; ) {
+  for (let said = ""; !signal.aborted;) {
     const left = await flushUntil(client, signal, say);
     if (isPersisted(left) || signal.aborted) return;
     const text = leftText(left).join("; ");

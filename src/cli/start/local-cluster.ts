@@ -262,9 +262,7 @@ async function prepare(from: {
         name,
         program: process.execPath,
         args: [...nodeArguments(`${part}/main`), "--config", layout.config, ...more],
-        // Silence the AWS SDK's warning about future Node version requirements.
         environment: {
-          AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED: "true",
           ...metricsPorts.get(name),
           ...environment,
         },

@@ -26,8 +26,7 @@ const workerGraceMs = 600_000;
 
 /** A shutdown first waits for write-back, and then saves the remaining data to local disks. */
 export type ShutdownStep =
-  | { readonly kind: "persist"; readonly queue: FlushProgress }
-  | { readonly kind: "save" };
+  { readonly kind: "persist"; readonly queue: FlushProgress } | { readonly kind: "save" };
 
 export interface ShutdownOptions {
   /** How long to wait for write-back; by default `worker.shutdownTimeoutMs`. */

@@ -117,7 +117,7 @@ export async function retireOldSecrets(
 
   type Check = (found: ProcessCredentials) => string | false;
   const settle = async (check: Check, skipsDown: boolean) => {
-    for (const retry = new Retry(settling); ; ) {
+    for (const retry = new Retry(settling); ;) {
       const problems = (await survey(admin, isServer)).flatMap(({ id, found, error }) => {
         const problem = found ? check(found) : !skipsDown && `cannot be checked (${error!})`;
         return problem === false ? [] : [`${id} ${problem}`];

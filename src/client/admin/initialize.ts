@@ -122,7 +122,7 @@ async function pollMasters(
   const connection = connectMasters(config);
   const retry = new Retry(policies.poll, { signal, timeoutMs });
   try {
-    for (let reported: string | undefined; ; ) {
+    for (let reported: string | undefined; ;) {
       const result = await advance(await survey(connection, config), connection);
       if (typeof result !== "string") return result;
       if (result !== reported) onWait?.(result);

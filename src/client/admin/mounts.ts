@@ -104,7 +104,7 @@ export class Mounts {
     } as const;
     const { treeOp } = await this.#paths.execute(command, operation);
     if (treeOp === undefined) return;
-    for (const retry = new Retry(policies.poll); ; ) {
+    for (const retry = new Retry(policies.poll); ;) {
       const { treeOps } = await this.#paths.read(masterApi.treeOps, {});
       const found = treeOps.find(({ id }) => id === treeOp);
       if (found?.state !== "running") return;
@@ -127,7 +127,7 @@ export class Mounts {
     }
     const mount = await this.#at(path, operation);
     let discarded = 0;
-    for (let isMounted = true; isMounted; ) {
+    for (let isMounted = true; isMounted;) {
       const after = { mountId: mount, op: 0 as WritebackOpId };
       const request = { after, onlyFailed: false, limit: discardBatchSize };
       const { writeback } = await this.#paths.read(masterApi.writeback, request);

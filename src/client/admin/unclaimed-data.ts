@@ -34,7 +34,7 @@ export async function exportUnclaimed(
         current = { name, file: await open(join(directory, name), writeFlags, 0o600) };
         saved.blockFiles++;
       }
-      for (let done = 0; done < bytes.length; ) {
+      for (let done = 0; done < bytes.length;) {
         done += (await current.file.write(bytes, done, bytes.length - done, offset + done))
           .bytesWritten;
       }

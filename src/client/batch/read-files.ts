@@ -64,7 +64,7 @@ export async function* readFiles(
 /** Reads an item with the ordinary reader, which retries, and waits for outages and recovery. */
 export async function* streamItem(paths: Paths, item: Item): AsyncGenerator<Chunk> {
   const { path, file } = item;
-  for (const retry = new Retry(policies.costlyRace); ; ) {
+  for (const retry = new Retry(policies.costlyRace); ;) {
     let handle: FileHandle | undefined;
     try {
       const status = file.delivered ?? (retry.failures === 0 ? file.layout?.status : undefined);

@@ -52,7 +52,7 @@ export function* piecesOf(
   first: FileLayout,
   { offset, length }: { readonly offset: number; readonly length: number },
 ): Generator<Piece> {
-  for (let position = offset; position < offset + length; ) {
+  for (let position = offset; position < offset + length;) {
     const layout = first.objectHolders ? objectWindow(first, position) : first;
     const segment = segmentAt(layout, position);
     let size = Math.min(offset + length, segmentEnd(layout, position)) - position;

@@ -153,7 +153,7 @@ export class DataSets {
 
   async #wait(root: FileStatus, operation: string, { onProgress, signal }: WaitOptions) {
     let target: number | undefined;
-    for (const retry = new Retry(policies.poll); ; ) {
+    for (const retry = new Retry(policies.poll); ;) {
       const { generations, requested, ended, build, error } = await this.#list(root, { signal });
       if (ended >= (target ??= requested)) {
         if (error !== undefined) throw new WeirError("InvalidArgument", `${operation}: ${error}`);

@@ -156,7 +156,7 @@ export class Grants {
     const limits = { deadlineMs: this.#options.operationTimeoutMs, idempotent: true };
     const check = await masters.call(masterApi.checkIndex, { first, part: error.part.id }, limits);
     if (!check.isDamaged) throw error;
-    for (const retry = new Retry(policies.slow); ; ) {
+    for (const retry = new Retry(policies.slow); ;) {
       const { path, origin, root, current, error: stall } = await this.#open(masters, first, false);
       const { revision: now, damage } = this.#generations.get(first)!.generation;
       if (now !== revision) return;

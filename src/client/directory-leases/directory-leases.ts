@@ -157,7 +157,7 @@ export class DirectoryLeases {
    */
   async *list(directory: InodeId, from = ""): AsyncGenerator<Entry, boolean> {
     const { listings } = this.#holder;
-    for (let after = from; ; ) {
+    for (let after = from; ;) {
       const listing = this.#listing(directory, listAccess);
       if (listing !== undefined) {
         const { names, isComplete } = listing;

@@ -22,7 +22,7 @@ export async function withDeepestAncestor<T>(
   const minDepth = splitPath(beneath).length;
   let deniedIn: InodeId | undefined;
   const retry = new Retry(policies.race);
-  for (let depth = names.length - 1; ; ) {
+  for (let depth = names.length - 1; ;) {
     const above = `/${names.slice(0, depth).join("/")}`;
     const found = await paths.resolve(above, { noSymlinks: true }).catch((error: unknown) => {
       if (depth > minDepth && hasCode(error, "NotFound", "NotDirectory")) return undefined;

@@ -37,7 +37,7 @@ export class UfsBarriers {
     const names = splitPath(path);
     let found = await this.#longestPrefix(names);
     // Each lookup can reveal a directory in which the next name has to be looked up.
-    for (let depth = scope === "none" ? Infinity : -1; found.depth > depth; ) {
+    for (let depth = scope === "none" ? Infinity : -1; found.depth > depth;) {
       depth = found.depth;
       const place = placeToward(names, found);
       if (place === undefined) break;
@@ -82,7 +82,7 @@ export class UfsBarriers {
   /** Tries the path and its parent, then bisects, because a path can have thousands of names. */
   async #longestPrefix(names: readonly string[]): Promise<Prefix> {
     let best: Prefix | undefined;
-    for (let low = 0, high = names.length; low <= high; ) {
+    for (let low = 0, high = names.length; low <= high;) {
       const depth = high >= names.length - 1 ? high : Math.ceil((low + high) / 2);
       const found = await this.#paths
         .resolve(`/${names.slice(0, depth).join("/")}`, { noSymlinks: true })

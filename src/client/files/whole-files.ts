@@ -81,7 +81,7 @@ export async function replaceFile(
         : await writeChunks(paths, handle, source, { path, target });
     const { version } = file;
     const completes = joined && { upload: joined.upload, version, result: joined.result(file) };
-    for (const retry = new Retry(policies.race); ; ) {
+    for (const retry = new Retry(policies.race); ;) {
       const observed = await observe();
       const expected = await check();
       try {
@@ -251,7 +251,7 @@ export async function openSnapshot(
 ): Promise<FileHandle> {
   const request = { follow: true, asObject: true, forReading: true, withLayout: lazy !== true };
   let file = await paths.resolve(path, { ...request, willRead });
-  for (const retry = new Retry(policies.race); ; ) {
+  for (const retry = new Retry(policies.race); ;) {
     try {
       const options = { read: true, write: false, snapshot: true, resolved: { ...file, lazy } };
       return await paths.inodes.open(file.status.inode, options);

@@ -229,7 +229,7 @@ export class LockDelegations {
     const { clock, session: own } = this.#parts;
     const command = { kind: "returnLocks", inode, locks } as const;
     const operation = `Cannot return the lock delegation of inode ${inode}`;
-    for (const retry = new Retry(policies.slow, { clock }); own.current === session; ) {
+    for (const retry = new Retry(policies.slow, { clock }); own.current === session;) {
       try {
         const { isRecalled } = await own.patient().execute(command, operation, { session });
         if (isRecalled) this.#backOff(inode);

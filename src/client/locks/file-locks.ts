@@ -88,7 +88,7 @@ export class FileLocks {
     // Commit pending writes first. This request may downgrade our exclusive lock to a shared one,
     // which lets other clients read the file.
     if (!requested.isExclusive) await this.#publish(inode);
-    for (let recalls: Retry | undefined; ; ) {
+    for (let recalls: Retry | undefined; ;) {
       const id = await session.ensure();
       const lock = { session: id, ...requested };
       this.#delegations.request(inode, session);
@@ -184,7 +184,7 @@ export class FileLocks {
   /** Returns a conflicting lock, if any. Its `process` is 0 if another client holds it. */
   async test(inode: InodeId, requested: RequestedLock): Promise<FileLock | undefined> {
     if (isDataSetId(inode)) return undefined;
-    for (let recalls: Retry | undefined; ; ) {
+    for (let recalls: Retry | undefined; ;) {
       const session = await this.#options.session.ensure();
       const lock = { session, ...requested };
       const delegated = this.#delegations.locksOn(inode);

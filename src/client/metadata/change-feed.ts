@@ -105,7 +105,7 @@ export class ChangeFeed {
     const { watches, listener, clock, logger } = this.#options;
     const { signal } = this.#stop;
     const retry = new Retry(policies.reconnect, { clock, signal });
-    for (let place = 0; !signal.aborted; ) {
+    for (let place = 0; !signal.aborted;) {
       const { masters } = this.#options;
       place %= masters.length;
       const master = masters[place]!;

@@ -322,7 +322,7 @@ export abstract class InodeCommands extends InodeMetadata {
   async rename(source: PathPlace, target: PathPlace, options: RenameOptions = {}): Promise<void> {
     await this.#publishBeforeRename(source);
     let retry: Retry | undefined;
-    for (let mayRetry = true; ; ) {
+    for (let mayRetry = true; ;) {
       try {
         await this.#renameOnce(source, target, options);
         return;

@@ -19,7 +19,7 @@ export async function untilRemoved(
   metadata: Pick<InodeMetadata, "read">,
   clock = systemClock,
 ): Promise<number | undefined> {
-  for (const retry = new Retry(policies.busy, { clock }); ; ) {
+  for (const retry = new Retry(policies.busy, { clock }); ;) {
     const { treeOps, appliedIndex } = await metadata.read(masterApi.treeOps, {});
     const treeOp = treeOps.find((each) => each.id === id);
     if (treeOp === undefined) return undefined;

@@ -204,7 +204,7 @@ export async function viewThrough(
   let answers = await askMasters(connection, config, deadlineMs, followsMembership);
   const late = answers.filter((each) => roleOf(each) === "unresponsive").map(({ name }) => name);
   // Ask all masters again, because the others may elect a new leader meanwhile.
-  for (let waitedMs = deadlineMs; waitedMs < limitMs && mayHideLeader(answers); ) {
+  for (let waitedMs = deadlineMs; waitedMs < limitMs && mayHideLeader(answers);) {
     const waitMs = Math.min(2 * waitedMs, limitMs - waitedMs);
     answers = await askMasters(connection, config, waitMs, followsMembership);
     waitedMs += waitMs;

@@ -185,7 +185,7 @@ export class FileReader {
     const writeId = segments[0]?.block?.writeId;
     // This call delays open(2), so it waits for more locations only if the file may be local.
     if (segments[0]?.locations.some(isNear)) await this.locateAll();
-    for (let at = 0; at < size; ) {
+    for (let at = 0; at < size;) {
       const layout = this.#known(at);
       const { block, fileOffset, length = 0 } = (layout && segmentAt(layout, at)) ?? {};
       if (block === undefined || block.writeId !== writeId) return undefined;
@@ -218,7 +218,7 @@ export class FileReader {
     const startMs = clock.monotonicMs();
     let endMs = startMs + operationTimeoutMs;
     const wait = new OutageWait(this.#sources.outages);
-    for (let retry: Retry | undefined; ; ) {
+    for (let retry: Retry | undefined; ;) {
       gather?.clear();
       const { version, size } = this.#status;
       const length = Math.max(0, Math.min(target.length, size - offset));
@@ -286,7 +286,7 @@ export class FileReader {
     await this.locateAll();
     const { size } = this.#status;
     if (offset >= size) return undefined;
-    for (let at = offset; at < size; ) {
+    for (let at = offset; at < size;) {
       const layout = this.#known(at);
       if (layout === undefined) return this.#sources.layouts.seek(this.#status, at, whence);
       const to = Math.min(size, (Math.floor(at / layoutWindowBytes) + 1) * layoutWindowBytes);
@@ -382,7 +382,7 @@ export class FileReader {
 
   async #readOnce(target: Uint8Array, offset: number, gather?: Gather): Promise<void> {
     const read = this.#begin(offset, target.length);
-    for (let done = 0; done < target.length; ) {
+    for (let done = 0; done < target.length;) {
       const position = offset + done;
       const layout = this.#known(position) ?? (await this.#locate(position));
       // The file was replaced by a shorter version during this read. `readInto` will retry.

@@ -173,7 +173,7 @@ export class Layouts {
     whence: "data" | "hole",
   ): Promise<number | undefined> {
     const length = Number.MAX_SAFE_INTEGER;
-    for (let at = offset; at < size; ) {
+    for (let at = offset; at < size;) {
       const page = { inode, opened: true, offset: at, length, max: layoutPageExtents };
       const { status, segments, end = size } = await this.#request(page);
       if (status.version !== version) return whence === "data" ? at : size;
@@ -300,7 +300,7 @@ export async function inPages(
   { offset, length }: { readonly offset: number; readonly length: number },
   ask: (page: Page) => Promise<FileLayout>,
 ): Promise<FileLayout> {
-  for (let retry: Retry | undefined, max: number | undefined = layoutPageExtents; ; ) {
+  for (let retry: Retry | undefined, max: number | undefined = layoutPageExtents; ;) {
     const first = await ask({ offset, length, max });
     const segments = [...first.segments];
     const tokens = first.tokens?.slice();

@@ -196,7 +196,7 @@ export class Session {
     const endMs = this.#clock.monotonicMs() + (isPatient ? patientTimeoutMs : this.#timeoutMs);
     const wait = new OutageWait(this.#options.masters.outages);
     const leftMs = () => Math.max(endMs - this.#clock.monotonicMs(), wait.leftMs);
-    for (let retry: Retry | undefined; ; ) {
+    for (let retry: Retry | undefined; ;) {
       const open = await (isPatient ? this.#usableBy(endMs) : this.#usable());
       if (options.session !== undefined && options.session !== open.id)
         throw expired(options.session);

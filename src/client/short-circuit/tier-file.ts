@@ -75,7 +75,7 @@ export class WritableTierFile {
     const { path } = this.#place;
     const length = chunks.reduce((sum, each) => sum + each.length, 0);
     const isAtOnce = this.#inMemory && length < syncWriteLimitBytes;
-    for (let at = 0; at < length; ) {
+    for (let at = 0; at < length;) {
       const rest = skipBytes(chunks, at);
       try {
         at += isAtOnce

@@ -66,7 +66,7 @@ export class VerifiedBlockFile {
   async read(target: Uint8Array, position: number): Promise<boolean> {
     if (position + target.length > this.length) return false;
     const { blockSizeBytes } = this.#source;
-    for (let done = 0; done < target.length; ) {
+    for (let done = 0; done < target.length;) {
       const index = Math.floor((position + done) / blockSizeBytes);
       const offset = (position + done) % blockSizeBytes;
       const part = target.subarray(done, done + blockSizeBytes - offset);
@@ -106,7 +106,7 @@ export class VerifiedBlockFile {
     // A shorter read from a disk is cheaper as a copy, which can trust a recent verification.
     const { inMemory } = this.file;
     if (!inMemory && length < unitBytes) return false;
-    for (let at = from; at < to; ) {
+    for (let at = from; at < to;) {
       if (inMemory && this.#isVerified(block, at)) at += unitBytes;
       else if (verify(at, Math.min(to, at + scratch.length))) at += scratch.length;
       else return false;
@@ -121,7 +121,7 @@ export class VerifiedBlockFile {
   async verifyAll(): Promise<boolean> {
     const { blockSizeBytes } = this.#source;
     const steps: number[] = [];
-    for (let at = 0; at < this.length; ) {
+    for (let at = 0; at < this.length;) {
       const block = this.#blocks.get(Math.floor(at / blockSizeBytes));
       const offset = at % blockSizeBytes;
       if (block !== undefined && this.#isVerified(block, offset)) {

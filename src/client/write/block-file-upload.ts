@@ -210,7 +210,7 @@ export class BlockFileUpload {
     const { clock, operationTimeoutMs } = this.#targets;
     let endMs = clock.monotonicMs() + operationTimeoutMs;
     const wait = new OutageWait(this.#targets.outages);
-    for (const retry = new Retry(chainFailure, { clock }); ; ) {
+    for (const retry = new Retry(chainFailure, { clock }); ;) {
       await this.#send(to, flush);
       const extents = await this.#extentsOf(pieces);
       try {
@@ -244,7 +244,7 @@ export class BlockFileUpload {
     let wait = new OutageWait(this.#targets.outages);
     let lastError: unknown;
     let spaceWait: SpaceWait | undefined;
-    for (const retry = new Retry(chainFailure, { clock }); ; ) {
+    for (const retry = new Retry(chainFailure, { clock }); ;) {
       try {
         while (this.#sent < to) {
           const { chunks, end } = this.#unsent(to, { sealing: flush !== undefined });

@@ -272,7 +272,7 @@ export class InodeWriter {
   async #writeInParts(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {
     const { budget } = this.#targets;
     await budget.refresh();
-    for (let done = 0; done < data.length; ) {
+    for (let done = 0; done < data.length;) {
       const part = data.subarray(done, done + budget.commitBytes);
       if (!this.#fits(part.length)) await this.#committingAhead;
       if (!this.#fits(part.length)) await this.#commitPending();

@@ -49,7 +49,7 @@ export async function syncDirtyData(inode: InodeId, parts: SyncParts): Promise<n
   // Without a limit, concurrent writes could force endless retries.
   const rounds = new Retry(policies.costlyRace);
   let failed: DirtyBlockFiles = new Map();
-  for (let mayRetry = true; ; ) {
+  for (let mayRetry = true; ;) {
     const { status, blockFiles } = await parts.layouts.dirtyBlockFiles(inode);
     if (blockFiles.size === 0) return status.version;
     if (!mayRetry || isHopeless(blockFiles, failed)) {

@@ -46,7 +46,7 @@ export async function untilPersisted(
   const beganMs = clock.monotonicMs();
   let wait = new OutageWait(options.outages);
   let target = options.version;
-  for (const retry = new Retry(policies.poll); ; ) {
+  for (const retry = new Retry(policies.poll); ;) {
     const pauseMs = retry.nextPauseMs();
     const now = await options.progress(inode).catch(undefinedOn("NotFound"));
     if (now === undefined || now.status.nlink === 0) return;
@@ -117,7 +117,7 @@ export async function untilTagged(
   if (writeType !== undefined && !isWriteThrough(writeType)) return;
   const wait = new OutageWait(options.outages);
   const unknown = { outcome: "unknown" } as const;
-  for (const retry = new Retry(policies.poll, { clock, timeoutMs }); ; ) {
+  for (const retry = new Retry(policies.poll, { clock, timeoutMs }); ;) {
     const tagging = (await options.progress(inode).catch(undefinedOn("NotFound")))?.tagging;
     if (tagging === undefined || !isWriteThrough(tagging.writeType ?? defaultWriteType)) return;
     if (tagging.failure !== undefined)

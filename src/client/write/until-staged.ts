@@ -21,7 +21,7 @@ export async function untilStaged(
   const endMs = clock.monotonicMs() + timeoutMs + size / slowestBytesPerMs;
   const wait = new OutageWait(outages);
   const retry = new Retry(policies.poll, { clock });
-  for (let healthyAtMs = clock.monotonicMs(); ; ) {
+  for (let healthyAtMs = clock.monotonicMs(); ;) {
     const { isDone, error } = await stage();
     if (isDone) return;
     const nowMs = clock.monotonicMs();

@@ -12,7 +12,7 @@
  * Invariant: nothing is written after the descriptor is closed, since its number may be reused.
  */
 import { closeSync, constants, openSync, write, writeSync, writev, writevSync } from "node:fs";
-import { Socket } from "node:net";
+import { Socket, type SocketConstructorOpts } from "node:net";
 import type { FileBytes } from "../../client/file-system.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { hasSparePoolThreads } from "../../lib/os/disk-calls.ts";
@@ -194,9 +194,9 @@ class DeviceStream extends Socket {
     onClosing: () => Promise<void>,
     onread: { buffer: () => Buffer; callback: (length: number) => boolean },
   ) {
-    // `handle` is an internal Node option that the type declarations omit.
+    // `handle` may be any of Node's internal streams, although it is declared for bound sockets.
     const options = { handle, onread, readable: true, writable: false, allowHalfOpen: true };
-    super(options);
+    super(options as unknown as SocketConstructorOpts);
     this.#onClosing = onClosing;
   }
 

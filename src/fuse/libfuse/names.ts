@@ -21,7 +21,7 @@ export function textOf(name: string): string {
   const text = decode(bytes);
   if (text !== undefined && !ambiguous.test(text)) return text;
   let result = "";
-  for (let i = 0; i < bytes.length; ) {
+  for (let i = 0; i < bytes.length;) {
     const character = characterAt(bytes, i);
     if (character === undefined) {
       result += String.fromCharCode(escapeBase + bytes[i]!);

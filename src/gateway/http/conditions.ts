@@ -1,6 +1,6 @@
 /** Entity tags, conditional requests and byte ranges (RFC 9110, sections 8.8, 13 and 14). */
 import type { IncomingHttpHeaders } from "node:http";
-import parseRange from "range-parser";
+import { parse as parseRange } from "range-parser";
 import { etagOf } from "../../api/files.ts";
 import type { ReadRange } from "../../client/file-system.ts";
 import { intendedRead } from "../../client/paths.ts";
@@ -67,6 +67,9 @@ export function willReadOf(request: {
   return intendedRead(range);
 }
 
+/** A bit of the parser's result code. */
+const malformedRange = 1;
+
 /**
  * Returns the requested range, or undefined for the whole file. Malformed and multiple ranges are
  * ignored. `If-Range` matches only an entity tag, because two versions can share a date.
@@ -77,11 +80,9 @@ export function rangeOf(
 ): ReadRange | "unsatisfiable" | undefined {
   if (!/^bytes=/i.test(range)) return undefined;
   if (validator !== undefined && validator !== file.etag) return undefined;
-  // `bytes=-N` requests the last N bytes. If the file is shorter than that, return all of it.
-  const suffixBytes = Number(/=-(\d+)$/.exec(range)?.[1]);
-  const ranges = parseRange(file.size, suffixBytes > file.size ? "bytes=0-" : range);
-  if (ranges === -1) return "unsatisfiable";
-  if (ranges === -2 || ranges.length !== 1) return undefined;
+  const { code, ranges } = parseRange(file.size, range);
+  if (ranges.length === 0 && (code & malformedRange) === 0) return "unsatisfiable";
+  if (ranges.length !== 1 || (code & malformedRange) !== 0) return undefined;
   const { start, end } = ranges[0]!;
   return { offset: start, length: end - start + 1 };
 }

@@ -98,7 +98,7 @@ export class StreamHashes {
 
   /** Adds bytes, which must not change afterwards. Await the result before the next call. */
   async update(bytes: Uint8Array): Promise<void> {
-    for (let offset = 0; offset < bytes.length; ) {
+    for (let offset = 0; offset < bytes.length;) {
       const chunk = bytes.subarray(offset, offset + slotBytes - this.#size);
       offset += chunk.length;
       this.#size += chunk.length;

@@ -7,13 +7,7 @@ import { S3Error } from "./errors.ts";
 
 /** An array repeats its element, and `undefined` omits it. Dates are written in ISO 8601. */
 export type XmlValue =
-  | string
-  | number
-  | boolean
-  | Date
-  | undefined
-  | readonly XmlValue[]
-  | XmlDocument;
+  string | number | boolean | Date | undefined | readonly XmlValue[] | XmlDocument;
 
 /** Elements by name, in order. A whole document has one: `{ Tagging: { TagSet: … } }`. */
 export interface XmlDocument {

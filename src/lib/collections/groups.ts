@@ -1,12 +1,5 @@
 /** Maps from a key to a list or set of items. No key has an empty group. */
 
-/** Groups items by a key, in the order of first appearance, like `Map.groupBy` of Node 21. */
-export function groupBy<T, K>(items: Iterable<T>, keyOf: (item: T) => K): Map<K, T[]> {
-  const groups = new Map<K, T[]>();
-  for (const item of items) addToGroup(groups, keyOf(item), item);
-  return groups;
-}
-
 export function addToGroup<K, T>(groups: Map<K, T[]>, key: K, item: T): void {
   if (groups.get(key)?.push(item) === undefined) groups.set(key, [item]);
 }

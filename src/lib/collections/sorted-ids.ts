@@ -52,7 +52,7 @@ export class SortedIds<Id extends number> {
 
   /** Yields the ids in ascending order. The set may change meanwhile. */
   *[Symbol.iterator](): Iterator<Id> {
-    for (let id = this.#chunks[0]?.[0]; id !== undefined; ) {
+    for (let id = this.#chunks[0]?.[0]; id !== undefined;) {
       yield id;
       const { chunk, index } = this.#find(id + 1);
       id = chunk[index];
@@ -71,7 +71,7 @@ export class SortedIds<Id extends number> {
 /** Returns the first index in [0, length] at which `isBefore` no longer holds. */
 export function bisect(length: number, isBefore: (index: number) => boolean): number {
   let from = 0;
-  for (let to = length; from < to; ) {
+  for (let to = length; from < to;) {
     const middle = (from + to) >>> 1;
     if (isBefore(middle)) from = middle + 1;
     else to = middle;

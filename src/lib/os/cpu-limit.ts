@@ -1,5 +1,5 @@
 /**
- * Finds out how many cores this process may use. Node 20 ignores the limits of cgroups.
+ * Finds out how many cores this process may use. Node rounds the quota of a cgroup.
  *
  * Sources: Documentation/scheduler/sched-bwc.rst and admin-guide/cgroup-v2.rst.
  */

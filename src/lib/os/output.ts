@@ -31,7 +31,7 @@ export function writeOrLose({ fd }: Descriptor, text: string): void {
 function writeBytesOrLose(fd: number, bytes: Buffer): void {
   const clock = new Int32Array(new SharedArrayBuffer(4));
   let rest = bytes;
-  for (let waitedMs = 0; rest.length > 0 && waitedMs < timeoutMs; ) {
+  for (let waitedMs = 0; rest.length > 0 && waitedMs < timeoutMs;) {
     try {
       rest = rest.subarray(writeSync(fd, rest));
     } catch (error) {

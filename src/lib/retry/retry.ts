@@ -106,7 +106,7 @@ export async function withRetries<T>(
   options: RetryOptions & { readonly retryIf: (error: unknown) => boolean },
   work: () => Promise<T>,
 ): Promise<T> {
-  for (const retry = new Retry(policy, options); ; ) {
+  for (const retry = new Retry(policy, options); ;) {
     try {
       return await work();
     } catch (error) {
@@ -126,7 +126,7 @@ export async function pollUntil(
   options: RetryOptions,
   isDone: () => boolean | Promise<boolean>,
 ): Promise<boolean> {
-  for (const retry = new Retry(policy, options); !(await isDone()); ) {
+  for (const retry = new Retry(policy, options); !(await isDone());) {
     if (retry.isLast) return false;
     await retry.pause();
     options.signal?.throwIfAborted();

@@ -231,7 +231,7 @@ export class EdgeSurvey {
    * result once the scan is complete, and undefined until then.
    */
   step(visits: number): EdgeChoice | undefined {
-    for (let left = visits; left > 0; ) {
+    for (let left = visits; left > 0;) {
       const next = this.#rest.next();
       if (next.done === true) return this.#choice();
       left -= this.#classify(next.value);

@@ -20,7 +20,7 @@ export async function retireSecrets(
   apply: (command: Command) => Promise<unknown>,
 ): Promise<void> {
   for (const { range, map } of sealedTables) {
-    for (let { from } = range; ; ) {
+    for (let { from } = range; ;) {
       const rows = await metastore.iterate({ ...range, from }, rowsPerPage);
       if (rows.length === 0) break;
       for (const [key, row] of rows) {

@@ -35,7 +35,7 @@ const privateKeyOf = oncePerSecret((secret) => {
 
 /** Returns the key that verifies the tokens of a secret, as PEM. */
 export const publicTokenKey = oncePerSecret((secret) =>
-  createPublicKey(privateKeyOf(secret)).export({ type: "spki", format: "pem" }).toString(),
+  createPublicKey(privateKeyOf(secret)).export({ type: "spki", format: "pem" }),
 );
 
 export class TokenKeys {

@@ -303,7 +303,7 @@ async function readAt(
   const { size } = await file.stat();
   if (position + length > size) return undefined;
   const buffer = Buffer.allocUnsafe(length);
-  for (let filled = 0; filled < length; ) {
+  for (let filled = 0; filled < length;) {
     const { bytesRead } = await file.read(buffer, filled, length - filled, position + filled);
     if (bytesRead === 0) return undefined;
     filled += bytesRead;

@@ -329,7 +329,7 @@ async function keepRevocations(
   const atMs = Math.floor(systemClock.wallMs());
   const revocations = [...ids].map((id) => ({ id, atMs, reason: "kept by a restore" }));
   await apply({ kind: "addRevocations", revocations, unless: undefined });
-  for (let after: string | undefined; ; ) {
+  for (let after: string | undefined; ;) {
     const rows = await metastore.iterate(hostRange(after), maxCommandsPerEntry);
     if (rows.length === 0) return;
     for (const { name, keys } of rows.map(([key, value]) => decode(joinedHost, value, key))) {

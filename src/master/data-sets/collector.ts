@@ -69,7 +69,7 @@ export class GenerationCollector {
       }
     }
     for (const { id: mount, root } of converted) {
-      for (let isLeft = isIdle(root); isLeft; ) {
+      for (let isLeft = isIdle(root); isLeft;) {
         const names = (await namesBelow(reader, root, maxHiddenEntries)).map(({ name }) => name);
         const command = { kind: "dropHiddenEntries", mount, names } as const;
         isLeft = names.length > 0 && (await propose([command], leaderTerm.signal))[0]!.ok;

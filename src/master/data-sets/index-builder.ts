@@ -103,7 +103,7 @@ export class IndexBuilder {
   async #do(mount: MountId, id: number, work: IndexWork, slots: number): Promise<void> {
     const { reader, run, propose, clock, leaderTerm } = this.#options;
     const [{ signal }, key] = [leaderTerm, workKey(work)];
-    for (const retry = new Retry(policies.background, { clock, signal }); !signal.aborted; ) {
+    for (const retry = new Retry(policies.background, { clock, signal }); !signal.aborted;) {
       const build = buildOf(reader, { id: mount });
       if (build?.id !== id || !build.pending.some((each) => workKey(each) === key)) break;
       try {

@@ -121,7 +121,7 @@ async function doSlice(
   signal: AbortSignal,
 ): Promise<FilesDone | string> {
   const policy = { ...policies.background, firstMs: 250, attempts: maxAttempts };
-  for (const retry = new Retry(policy, { clock: options.clock, signal }); ; ) {
+  for (const retry = new Retry(policy, { clock: options.clock, signal }); ;) {
     try {
       return await trySlice(options, run, range, signal);
     } catch (error) {

@@ -30,7 +30,7 @@ export async function nextRange(
   search: { readonly from: number; readonly limit: number; readonly blockSizeBytes: number },
 ): Promise<Range | undefined> {
   const { limit, blockSizeBytes } = search;
-  for (let at = search.from; at < inode.size; ) {
+  for (let at = search.from; at < inode.size;) {
     const page = { from: at, to: inode.size, limit };
     const extents = await extentsOf(reader, inode.id, page);
     const found = firstRange(extents, blockSizeBytes);

@@ -24,7 +24,7 @@ export interface ObsoleteExtentsOptions extends LeaderContext {
 
 /** Deletes obsolete extents with small log entries, so that other requests can interleave. */
 export async function clearObsoleteExtents(context: ObsoleteExtentsOptions): Promise<void> {
-  for (let steps = 0; steps < maxSteps; ) {
+  for (let steps = 0; steps < maxSteps;) {
     const waiting = await clearingsPage(context.reader, pageLimit, ({ inode, generation }) => {
       const file = inodeOf(context.reader, inode);
       if (awaitsUpload(file, generation)) return false;

@@ -85,7 +85,7 @@ export class Reaper {
 
   async #step(): Promise<void> {
     const { signal } = this.#options.leaderTerm;
-    for (let isLeft = true; isLeft && !signal.aborted; ) {
+    for (let isLeft = true; isLeft && !signal.aborted;) {
       // Alternate between unreferenced data (garbage) and deleted directory trees, so that
       // a backlog of one does not delay the other.
       const isGarbageLeft = await this.#reapGarbage();

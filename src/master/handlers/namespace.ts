@@ -305,7 +305,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       await revalidate(parts, directory, undefined, signal);
     }
     const limit = Math.min(Math.max(request.limit, 1), maxPageSize);
-    for (let leaseId: Position | undefined; ; ) {
+    for (let leaseId: Position | undefined; ;) {
       // While the directory is loading, return the entries that have arrived so far.
       const upTo =
         inodeOf(metastore, directory)?.loaded === false
@@ -638,7 +638,7 @@ async function known(
 ): Promise<Found> {
   const willRead = whole?.willRead;
   let untried = whole;
-  for (let asked: UnloadedName | undefined; ; ) {
+  for (let asked: UnloadedName | undefined; ;) {
     const { observer } = await parts.leader(signal);
     const found = find();
     const pending = pendingIn(found);

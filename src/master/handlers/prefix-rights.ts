@@ -70,7 +70,7 @@ async function preserveBelow(parts: MasterParts, after: Inode, signal: AbortSign
   // Prefixes at the top level inherit nothing when they are loaded. They get the mount's defaults.
   const inherits = !after.mountPoint;
   if (inherits) await observer.load(after.id, signal);
-  for (let last: string | undefined; ; ) {
+  for (let last: string | undefined; ;) {
     const page = await namesBelow(metastore, after.id, pageLength, last);
     const directories = page.filter(({ kind }) => kind === "directory").map(({ child }) => child);
     if (inherits) await observer.loadAttributes(directories, signal);

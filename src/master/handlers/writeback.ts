@@ -67,7 +67,7 @@ export function serveWriteback(server: MasterServer, parts: MasterParts): void {
 
   server.handle(masterApi.awaitConditional, async ({ inode }, { signal }) => {
     await confirmedLeader(parts, signal);
-    for (const retry = new Retry(conditionalPoll, { clock: parts.clock, signal }); ; ) {
+    for (const retry = new Retry(conditionalPoll, { clock: parts.clock, signal }); ;) {
       const file = inodeOf(metastore, inode);
       if (file?.conditional === undefined) throw noInode(inode);
       const outcome = file.conditional;

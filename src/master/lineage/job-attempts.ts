@@ -225,7 +225,7 @@ export class JobAttempts {
     const wanted = writeReplicas > 1 ? { wanted: writeReplicas } : {};
     const keeps = await this.#options.keepsPrevious(lineage);
     const attempt = { lineage, epoch, worker, outputs, durationMs, metrics, keeps, ...wanted };
-    for (const retry = new Retry(busyOutput); ; ) {
+    for (const retry = new Retry(busyOutput); ;) {
       const committed = await this.publish({ kind: "commitAttempt", ...attempt, unrecordedCode });
       if (committed.ok) {
         logger.info({ lineage, epoch, worker, durationMs }, "attempt committed");

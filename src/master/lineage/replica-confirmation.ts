@@ -56,7 +56,7 @@ export function replicaConfirmation(
   let waitedMs = 0;
   return async (inode) => {
     const limitMs = workerTimeoutsOf(config.master).workerSuspectMs + marginMs;
-    for (const retry = new Retry(policies.busy); waitedMs < limitMs; ) {
+    for (const retry = new Retry(policies.busy); waitedMs < limitMs;) {
       const workers = await awaitedWorkers(inode);
       if (workers.length === 0) return;
       // Answer the workers' pending heartbeats now, which makes them send their next block reports.

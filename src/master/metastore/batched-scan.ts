@@ -29,7 +29,7 @@ export async function scanNearbyRanges(
     .filter(({ since }) => since !== undefined)
     .sort((a, b) => (a.from < b.from ? -1 : Number(a.from > b.from)));
   const to = sorted.reduce((last, each) => (each.to > last ? each.to : last), "");
-  for (let first = 0; first + stride <= sorted.length; ) {
+  for (let first = 0; first + stride <= sorted.length;) {
     const { since, from } = sorted[first]!;
     const rows = await read({ since, from, to }, maxRows);
     const end = rows.length < maxRows ? to : rows.at(-1)![0];

@@ -1,6 +1,5 @@
 /** Reports the pins and minimum replica counts whose data does not fit in the cache. */
 import { bytesText } from "../../lib/bytes-text.ts";
-import { groupBy } from "../../lib/collections/groups.ts";
 import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Replicator, UnderReplicatedFile } from "../replication/replicator.ts";
@@ -20,14 +19,14 @@ export function findFullCache({
     const bytes = some.flatMap(({ lacks }) => lacks).reduce((sum, each) => sum + each.bytes, 0);
     return `${replicas.isListIncomplete ? "at least " : ""}${bytesText(bytes)}`;
   };
-  return [...groupBy(files, ({ policy }) => policy)].map(([policy, all]) => {
+  return [...Map.groupBy(files, ({ policy }) => policy)].map(([policy, all]) => {
     const ids = new Set(all.flatMap(({ lacks }) => lacks.map(({ worker }) => worker)));
     const named = [...ids].sort((a, b) => a - b).slice(0, maxExamples);
     const more = ids.size > named.length ? ` and ${ids.size - named.length} more` : "";
     const workers =
       ids.size === 1 ? `worker ${named[0]} has` : `workers ${named.join(", ")}${more} have`;
     const subject = policy === "pin" ? "Pinned files" : "Minimum replicas";
-    const roots = [...groupBy(all, ({ setOn }) => setOn)].slice(0, maxExamples);
+    const roots = [...Map.groupBy(all, ({ setOn }) => setOn)].slice(0, maxExamples);
     return newProblem({
       kind: "fullCache",
       count: all.length,

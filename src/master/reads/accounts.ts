@@ -9,7 +9,7 @@ const accountsPerPage = 32;
 
 /** Yields the accounts in the order of their names. */
 export async function* allAccounts(reader: StateReader): AsyncGenerator<Account> {
-  for (let after: string | undefined; ; ) {
+  for (let after: string | undefined; ;) {
     const rows = await reader.iterate(userRange(after), accountsPerPage);
     const accounts = rows.map(([key, value]) => decode(account, value, key));
     yield* accounts;

@@ -113,7 +113,7 @@ export async function* partitionsAfter(
  */
 function commonAncestorOf(reader: StateReader, files: readonly InodeId[]) {
   const path = [];
-  for (let level = files; path.length < maxDepth; ) {
+  for (let level = files; path.length < maxDepth;) {
     if (level.some((id) => inodeOf(reader, id)?.mountPoint)) break;
     const links = level.flatMap((id) => primaryLinkOf(reader, id) ?? []);
     if (links.length < level.length) break;

@@ -71,7 +71,7 @@ export class RangeWalk {
 /** Returns a directory's path relative to an ancestor, with a trailing slash unless it is empty. */
 export function pathBetween(reader: PointReader, ancestor: InodeId, directory: InodeId): string {
   let path = "";
-  for (let at = directory; at !== ancestor; ) {
+  for (let at = directory; at !== ancestor;) {
     const link = primaryLinkOf(reader, at);
     if (link === undefined) break;
     path = `${link.name}/${path}`;

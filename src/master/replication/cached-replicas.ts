@@ -1,5 +1,4 @@
 /** Selects and drops cached replicas. */
-import { groupBy } from "../../lib/collections/groups.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Inode } from "../state/core/model.ts";
 import { isHolder } from "../state/core/queries.ts";
@@ -43,7 +42,7 @@ export async function dropReplicas(
   replicas: readonly CachedReplica[],
   signal: AbortSignal,
 ): Promise<number> {
-  const byWorker = groupBy(replicas, ({ worker }) => worker);
+  const byWorker = Map.groupBy(replicas, ({ worker }) => worker);
   const dropped = await Promise.all(
     [...byWorker].map(async ([worker, all]) => {
       const blockFiles = all.map(({ worker: _, ...blockFile }) => blockFile);

@@ -78,7 +78,7 @@ export async function copyFile(
 ): Promise<void> {
   const { replicas, onProgress, signal } = request;
   let fewestLeft = Infinity;
-  for (const retry = new Retry(copying, { clock: options.clock, signal }); ; ) {
+  for (const retry = new Retry(copying, { clock: options.clock, signal }); ;) {
     const pieces = await piecesOf(inode, request, options);
     if (pieces.length === 0) return;
     let left = pieces.reduce((sum, { bytes, missing }) => sum + bytes * missing, 0);

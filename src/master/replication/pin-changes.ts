@@ -118,7 +118,7 @@ export class PinChanges {
     const { reader } = this.#options;
     if ((inodeOf(reader, root)?.usage?.files ?? 0) > maxWalked) return false;
     const walk = new TreeWalk(reader, root, () => false);
-    for (let seen = 0; seen <= maxWalked; ) {
+    for (let seen = 0; seen <= maxWalked;) {
       const page = await walk.next(namesPerPage);
       if (page === undefined) return true;
       for (const { node } of page.found) if (node.kind === "file") this.#list(node.id);

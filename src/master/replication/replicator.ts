@@ -405,7 +405,7 @@ export class Replicator {
     await this.#loadPinned(inode);
     const walk = new TreeWalk(reader, root, isSkipped);
     let seen = 0;
-    for (let page = await walk.next(namesPerPage); page !== undefined; ) {
+    for (let page = await walk.next(namesPerPage); page !== undefined;) {
       const policies = replicaPolicyOf(reader, page.directory);
       for (const { node: each } of page.found) {
         if (each.kind === "directory") await this.#loadPinned(each);

@@ -103,7 +103,7 @@ export class Attributes {
     if (needed.size === 0) return;
     // A fetch must be repeated if a rename moves the UFS object while it is in flight, or if a
     // prefix's task overtakes that of its parent.
-    for (const retry = new Retry(policies.race); ; ) {
+    for (const retry = new Retry(policies.race); ;) {
       const pending = [...needed].filter(isPending);
       if (pending.length === 0) return;
       if (retry.isLast) {

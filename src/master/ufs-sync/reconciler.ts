@@ -329,7 +329,7 @@ export class Reconciler {
     if (!this.#maySync(run.directory, name)) return "known";
     const { order } = this.#options;
     const request = { only: name, hint: run.hint, withSelf: run.withSelf };
-    for (const retry = new Retry(stalePages, { clock: this.#options.clock, signal }); ; ) {
+    for (const retry = new Retry(stalePages, { clock: this.#options.clock, signal }); ;) {
       const listing = await (run.first && retry.failures === 0
         ? this.#lookUpForReader(run, request, signal)
         : this.#options.lister.list(run.directory, request, signal));

@@ -269,7 +269,7 @@ async function waitWhile(
   inode: InodeId,
   signal: AbortSignal,
 ): Promise<void> {
-  for (const retry = new Retry(hurrying, { clock: scope.clock, signal }); isPending(); ) {
+  for (const retry = new Retry(hurrying, { clock: scope.clock, signal }); isPending();) {
     scope.hurry(inode);
     await retry.pause();
     signal.throwIfAborted();

@@ -109,7 +109,7 @@ export class TreeLoad {
     while (level.length > 0) {
       for (const ids of batchesOf(level.splice(0), atOnce.directories)) {
         await storeRights(ids);
-        for (const left = [...ids]; left.length > 0; ) {
+        for (const left = [...ids]; left.length > 0;) {
           let names = 0;
           const last = left.findIndex(
             (id) => (names += unchanged(id)[0]?.page.entries.length ?? 0) >= atOnce.names,

@@ -247,7 +247,7 @@ export class TreeRefresh {
   ): Promise<boolean> {
     const { reader } = this.#options;
     const entries = entriesByName(listed);
-    for (let after: string | undefined; ; ) {
+    for (let after: string | undefined; ;) {
       await yieldBeforeListing(reader, parent, pageLength);
       const page = await namesBelow(reader, parent, pageLength, after);
       await reader.readAhead(

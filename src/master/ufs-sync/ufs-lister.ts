@@ -1,7 +1,6 @@
 /** Sends the observer's requests to a UFS, through a worker. */
 import { assert } from "../../lib/assert.ts";
 import { sleep } from "../../lib/clock.ts";
-import { groupBy } from "../../lib/collections/groups.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import { isEscaped } from "../../lib/escaped-names.ts";
@@ -302,7 +301,7 @@ export class UfsLister {
   ): Promise<readonly UfsEntry[]> {
     if (mount === undefined || paths.length === 0) return [];
     const task = { ...listTask(mount), skipsRefused: onRefused && paths.length > 1 };
-    const byWorker = groupBy(paths, ({ worker }) => worker);
+    const byWorker = Map.groupBy(paths, ({ worker }) => worker);
     const parts = Array.from(byWorker, async ([worker, own]) => {
       const run = (asked: readonly PathRequest[], on?: WorkerId) =>
         this.#run({ ...task, paths: asked }, signal, { worker: on, timeoutMs: lookupTimeoutMs });

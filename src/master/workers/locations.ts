@@ -266,7 +266,7 @@ export class Locations {
   #split(inode: InodeId): void {
     const firsts = new Map<WriteId, number>();
     const lasts = new Map<WriteId, number>();
-    for (let slot = this.#index.get(inode); slot !== none; ) {
+    for (let slot = this.#index.get(inode); slot !== none;) {
       const next = this.#nextOf(slot);
       const writeId = this.#writeIdAt(slot);
       const last = lasts.get(writeId);
@@ -323,7 +323,7 @@ export class Locations {
    */
   #drop(inode: InodeId, writeId: WriteId, isGone: (slot: number) => boolean): void {
     let before = none;
-    for (let slot = this.#firstOf(inode, writeId); slot !== none; ) {
+    for (let slot = this.#firstOf(inode, writeId); slot !== none;) {
       const next = this.#nextOf(slot);
       if (!isGone(slot)) before = slot;
       else {

@@ -400,7 +400,7 @@ export class MountQueue {
   /** Returns whether `first`, or the next step toward it, can run while `marker` waits. */
   #advancesWithout(first: WritebackOp, marker: WritebackOp): boolean {
     const seen = new Set([marker.id]);
-    for (let op = first; op.markerDepth !== undefined && !this.markerGivesWay(op); ) {
+    for (let op = first; op.markerDepth !== undefined && !this.markerGivesWay(op);) {
       if (seen.has(op.id)) return false;
       seen.add(op.id);
       const [id] = this.#predecessorsOf(op, { withCycles: true });

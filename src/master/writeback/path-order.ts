@@ -171,7 +171,7 @@ export class PathOrder<Id extends number> {
   #nodeOf(path: string): PathNode<Id> {
     const missing: string[] = [];
     let node = this.#nodes.get(path);
-    for (let at: string | undefined = path; node === undefined && at !== undefined; ) {
+    for (let at: string | undefined = path; node === undefined && at !== undefined;) {
       missing.push(at);
       at = at === "" ? undefined : at.slice(0, Math.max(0, at.lastIndexOf("/")));
       node = at === undefined ? undefined : this.#nodes.get(at);

@@ -85,7 +85,7 @@ export class AddressChanges {
     const refused = new Set<string>();
     const before = this.#refused;
     this.#refused = refused;
-    for (let all = moves; ; ) {
+    for (let all = moves; ;) {
       const possible = all.filter((move) => {
         const reason = validateMove(members.active, move, all);
         if (reason === undefined) return true;

@@ -41,9 +41,7 @@ const written = Buffer.from("written");
  * The result of polling another master. `away` is a temporary failure, `refused` a permanent one.
  */
 type PollResult =
-  | Accepted
-  | { readonly kind: "away" }
-  | { readonly kind: "refused"; reason: string };
+  Accepted | { readonly kind: "away" } | { readonly kind: "refused"; reason: string };
 
 /** Whether an empty master waits for a new cluster, or to be added to an existing one. */
 export type StartupMode = "forming" | "joining";

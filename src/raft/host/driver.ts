@@ -300,7 +300,7 @@ export class Driver {
 
   /** Unblocks about `readsPerTurn` waiting reads. The rest are left for the next cycle. */
   #answerReads(): void {
-    for (let count = 0; count < readsPerTurn; ) {
+    for (let count = 0; count < readsPerTurn;) {
       const answer = this.#readResults.shift();
       if (answer === undefined) return;
       const reader = this.#readers.get(answer.id);

@@ -114,7 +114,7 @@ export class LogOverflow {
    * sender, receiver and term.
    */
   async *appendsAfter(match: number): AsyncGenerator<Append, void, undefined> {
-    for (let part = this.#partAfter(match); part !== undefined; ) {
+    for (let part = this.#partAfter(match); part !== undefined;) {
       try {
         for await (const chunk of (await part.spool)?.chunks() ?? []) {
           const bytes = Buffer.from(chunk.buffer, chunk.byteOffset, chunk.length);

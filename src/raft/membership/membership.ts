@@ -19,8 +19,7 @@ import type { Configuration, Index, Term } from "../types.ts";
 
 /** The log position of an accepted change, or the reason for rejection. `Busy` is transient. */
 export type MembersChanged =
-  | { readonly ok: true; readonly index: Index; readonly term: Term }
-  | Rejection;
+  { readonly ok: true; readonly index: Index; readonly term: Term } | Rejection;
 
 /** Begins a change on the leader. */
 export function changeMembers(state: State, change: MemberChange): MembersChanged {

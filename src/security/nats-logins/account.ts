@@ -17,10 +17,10 @@
 import { createHash, createPrivateKey, hkdfSync, randomBytes, sign } from "node:crypto";
 import { encodeAccount, encodeOperator, encodeUser, type User } from "@nats-io/jwt";
 import { type KeyPair, Prefix } from "@nats-io/nkeys";
-import { Codec } from "@nats-io/nkeys/lib/codec.js";
 import { decodeJwt } from "jose/jwt/decode";
 import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
 import type { LoopbackListener } from "../../lib/os/loopback-listener.ts";
+import { publicNkey } from "./nkey.ts";
 
 export interface NatsLogin {
   /** A random id that is part of the NATS subjects of this login's inboxes and streams. */
@@ -152,10 +152,6 @@ function withoutIssueTime(jwt: string, signer: KeyPair): string {
   const claims = JSON.stringify({ ...decodeJwt(jwt), iat: undefined, jti: undefined });
   const signed = `${jwt.split(".")[0]!}.${Buffer.from(claims).toString("base64url")}`;
   return `${signed}.${Buffer.from(signer.sign(Buffer.from(signed))).toString("base64url")}`;
-}
-
-function publicNkey(prefix: Prefix, key: Uint8Array): string {
-  return Buffer.from(Codec.encode(prefix, key)).toString();
 }
 
 /**

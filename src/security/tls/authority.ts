@@ -47,7 +47,7 @@ function loadX509(): typeof X509 {
 
 const newKeys = () => webcrypto.subtle.generateKey(algorithm, true, ["sign", "verify"]);
 const keyText = (key: webcrypto.CryptoKey) =>
-  KeyObject.from(key).export({ type: "pkcs8", format: "pem" }).toString();
+  KeyObject.from(key).export({ type: "pkcs8", format: "pem" });
 const validity = (lifetimeMs: number) => ({
   notBefore: new Date(Date.now() - clockSkewMs),
   notAfter: new Date(Date.now() + lifetimeMs),

@@ -344,7 +344,7 @@ async function finishedCopy(
   operation: string,
   signal: AbortSignal | undefined,
 ) {
-  for (const retry = new Retry(policies.slow); ; ) {
+  for (const retry = new Retry(policies.slow); ;) {
     const found = await request(operation, signal, (options) => blob.getProperties(options));
     const status = found.copyId === copyId ? found.copyStatus : "replaced";
     if (status === "success") return found;

@@ -17,12 +17,12 @@ import { isRetryableStatus } from "../../lib/ufs-failures.ts";
 import { connectionErrorCodes, refuseIfAborted } from "../errors.ts";
 import { flagReader } from "../object-store/options.ts";
 
-type Headers = Record<string, string>;
+type HeaderValues = Record<string, string>;
 type KeyFile = Record<"type" | "client_email" | "private_key" | "private_key_id", string>;
 type Refuse = (reason: string) => WeirError;
 
 /** Returns the headers that authenticate a request. @throws WeirError */
-export type Authorizer = (operation: string, signal?: AbortSignal) => Promise<Headers>;
+export type Authorizer = (operation: string, signal?: AbortSignal) => Promise<HeaderValues>;
 
 /** The global, regional and Private Service Connect endpoints. */
 const googleOrigin = /^https:\/\/storage(\.[a-z\d-]+\.rep|-[a-z\d]+\.p)?\.googleapis\.com$/;
@@ -51,14 +51,16 @@ export async function authorizerFor(
     throw refuse("serviceAccountKey needs TLS, expected an https endpoint or anonymous=true");
   }
   // This package is slow to load, so it is imported only when it is needed.
-  const { Storage } = await import("@google-cloud/storage");
+  const { GoogleAuth, JWT } = await import("google-auth-library");
   await (agentsReplaced ??= replaceAgents());
   return authorizerOf(() => {
     // Objects belong to no project. Without an id, the SDK would run gcloud to find one.
-    const { authClient } = new Storage({ projectId: "-" });
-    if (key === undefined) return authClient;
+    if (key === undefined) return new GoogleAuth({ projectId: "-", scopes });
+    const { client_email: email, private_key: pem, private_key_id: keyId } = key;
     // Sign tokens locally, and for storage alone. Source: AIP-4111, "Self-signed JWT".
-    return Object.assign(authClient.fromJSON(key), { scopes, useJWTAccessWithScope: true });
+    return Object.assign(new JWT({ email, key: pem, keyId, scopes }), {
+      useJWTAccessWithScope: true,
+    });
   });
 }
 
@@ -101,7 +103,7 @@ function authorizerOf(createClient: () => { getRequestHeaders(): Promise<Headers
     const used = client;
     try {
       const headers = await waitAtMost(tokenTimeoutMs, used.getRequestHeaders());
-      if (headers !== undefined) return headers;
+      if (headers !== undefined) return Object.fromEntries(headers);
       throw Object.assign(new Error("No response"), { code: "ETIMEDOUT" });
     } catch (thrown) {
       // A client makes all later calls wait for a request that hangs.
@@ -111,7 +113,7 @@ function authorizerOf(createClient: () => { getRequestHeaders(): Promise<Headers
   };
   return async (operation, signal) => {
     let listener: Disposable | undefined;
-    const headers = await new Promise<Headers>((resolve, reject) => {
+    const headers = await new Promise<HeaderValues>((resolve, reject) => {
       listener = signal && addAbortListener(signal, () => resolve({}));
       headersFor(operation).then(resolve, reject);
     }).finally(() => listener?.[Symbol.dispose]());

@@ -90,7 +90,7 @@ export class HttpClient {
       this.onRequest?.();
       const { statusCode, headers, body } = await this.#agent.request({
         method,
-        signal,
+        signal: signal ?? null,
         origin: url.origin,
         path: url.pathname + url.search,
         headers: {

@@ -154,7 +154,7 @@ class HttpFiles {
     const url = this.#urlOf(path, operation);
     const { signal } = options;
     let { offset, length, fingerprint } = options;
-    for (let retry: Retry | undefined; length > 0; ) {
+    for (let retry: Retry | undefined; length > 0;) {
       let received = 0;
       try {
         const headers = {

@@ -4,7 +4,6 @@
  * cause page faults and full garbage collections. Copying them into pooled buffers costs less.
  */
 import { IncomingMessage } from "node:http";
-import { MessageChannel, type MessagePort } from "node:worker_threads";
 import { pooledBuffer, recycle, retain } from "../../lib/buffer-pool.ts";
 
 const bufferBytes = 1024 * 1024;
@@ -12,9 +11,6 @@ const bufferBytes = 1024 * 1024;
 const maxDelayMs = 25;
 /** Smaller buffers may be part of Node's pool. */
 const minFreedBytes = 16 * 1024;
-const freedAtOnceBytes = 256 * 1024;
-
-let closedPort: MessagePort | undefined;
 
 /**
  * Yields the bytes of `source`, of which `length` are expected, in chunks of up to 1 MiB. The caller
@@ -25,7 +21,7 @@ export async function* largeChunks(
   length: number,
 ): AsyncIterable<Uint8Array> {
   // Other sources may still use their chunks.
-  const discard = source instanceof IncomingMessage ? discarder() : undefined;
+  const ownsChunks = source instanceof IncomingMessage;
   let buffer: Buffer = Buffer.alloc(0);
   let [from, to] = [0, 0];
   let dueMs = performance.now() + maxDelayMs;
@@ -37,7 +33,7 @@ export async function* largeChunks(
   };
   try {
     for await (const chunk of source) {
-      for (let at = 0; at < chunk.length; ) {
+      for (let at = 0; at < chunk.length;) {
         if (to === buffer.length) {
           recycle(buffer);
           buffer = pooledBuffer(Math.min(bufferBytes, Math.max(length, chunk.length - at)));
@@ -50,7 +46,7 @@ export async function* largeChunks(
         at += piece.length;
         if (to === buffer.length) yield take();
       }
-      discard?.(chunk);
+      if (ownsChunks) discard(chunk);
       if (to > from && performance.now() >= dueMs) yield take();
     }
     if (to > from) yield take();
@@ -62,17 +58,7 @@ export async function* largeChunks(
   }
 }
 
-/** Returns a function that frees the HTTP parser's buffers, so that the next ones reuse the memory. */
-function discarder(): (chunk: Uint8Array) => void {
-  const buffers: ArrayBuffer[] = [];
-  let bytes = 0;
-  return ({ buffer, length }) => {
-    if (length < minFreedBytes || length !== buffer.byteLength) return;
-    buffers.push(buffer as ArrayBuffer);
-    if ((bytes += length) < freedAtOnceBytes) return;
-    // Node 20 lacks `ArrayBuffer.transfer`. A closed port detaches buffers too, and discards them.
-    if (closedPort === undefined) (closedPort = new MessageChannel().port1).close();
-    closedPort.postMessage(undefined, buffers.splice(0));
-    bytes = 0;
-  };
+/** Frees a buffer of the HTTP parser, so that the next one reuses the memory. */
+function discard({ buffer, length }: Uint8Array): void {
+  if (length >= minFreedBytes && length === buffer.byteLength) (buffer as ArrayBuffer).transfer(0);
 }

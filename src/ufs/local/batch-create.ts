@@ -9,7 +9,6 @@
 import { link } from "node:fs/promises";
 import pMap from "p-map";
 import { batchesOf } from "../../lib/collections/batches.ts";
-import { groupBy } from "../../lib/collections/groups.ts";
 import { syncPath } from "../../lib/os/file-io.ts";
 import { requirePermit } from "../errors.ts";
 import { splitPath } from "../paths.ts";
@@ -30,7 +29,7 @@ export async function createFiles(
   nameOf: (path: string) => string,
 ): Promise<(string | undefined)[]> {
   const withoutAcls = files.filter((file) => file.attributes.acls?.access === undefined);
-  const directories = groupBy(withoutAcls, ({ path }) => splitPath(path).parent);
+  const directories = Map.groupBy(withoutAcls, ({ path }) => splitPath(path).parent);
   const created = new Map<NewFile, string | undefined>();
   // Process several directories at once if no single directory has enough files to reach the
   // concurrency limit.

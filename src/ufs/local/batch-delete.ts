@@ -1,5 +1,4 @@
 /** Deletes many local files, opening and syncing each directory only once. */
-import { groupBy } from "../../lib/collections/groups.ts";
 import { toWeirError, type WeirError } from "../../lib/errors.ts";
 import type { Anchor } from "./anchor.ts";
 import { requireNoBatchError } from "../batch-delete.ts";
@@ -65,7 +64,7 @@ async function removeAll(
 ): Promise<readonly FileDeleteResult[]> {
   const errors = new Map<FileToRemove, WeirError | "changed">();
   const moved = new Set<string>();
-  const directories = groupBy(files, ({ path }) => splitPath(path).parent);
+  const directories = Map.groupBy(files, ({ path }) => splitPath(path).parent);
   for (const [directory, group] of directories) {
     const removal = changes.changing(directory, async (anchor) => {
       const previous = group.map(({ path }) =>

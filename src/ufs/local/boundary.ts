@@ -56,7 +56,7 @@ export async function resolveRoot(
 async function trustedRealPath(path: string, operation: string): Promise<string> {
   const names = path.split("/");
   let real = "/";
-  for (let links = 0; names.length > 0; ) {
+  for (let links = 0; names.length > 0;) {
     const next = join(real, names.shift()!);
     const host = Buffer.from(next, "latin1");
     const stat = await lstat(host);

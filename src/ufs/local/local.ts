@@ -139,7 +139,7 @@ export class LocalFileSystem implements UnderFileSystem {
         await (await opendir(anchor.self)).close();
         return { entries: [], last: false };
       }
-      for (let { after = "" } = options; ; ) {
+      for (let { after = "" } = options; ;) {
         const { names, last } = await this.#listing.next(path, anchor, {
           ...options,
           after,

@@ -42,7 +42,7 @@ async function call(
   });
   const libc = await loading;
   if (libc === undefined) return "ENOSYS";
-  for (let retry: Retry | undefined; ; ) {
+  for (let retry: Retry | undefined; ;) {
     try {
       return await new Promise((resolve) => {
         libc[name].async(...args, (_: unknown, result: number) => {

@@ -171,7 +171,7 @@ async function* findKeys(
   const sorted = keys.toSorted(compareKeys);
   const prefix = commonPrefix(sorted[0]!, sorted.at(-1)!);
   const wanted = new Set(keys);
-  for (let next = 0; next < sorted.length; ) {
+  for (let next = 0; next < sorted.length;) {
     if (next > 0) await pace?.();
     const range = rangeFrom(sorted[next]!, prefix, 2 * (sorted.length - next));
     const page = await store.list(range, operation, signal).catch(ignoreRefusal);

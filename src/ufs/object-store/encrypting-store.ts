@@ -155,7 +155,7 @@ class EncryptingStore extends ObjectStore {
   }
 
   async #range(key: string, wanted: ReadOptions, operation: string): Promise<Uint8Array> {
-    for (let retry: Retry | undefined; ; ) {
+    for (let retry: Retry | undefined; ;) {
       const idle = new AbortController();
       const timer = setTimeout(() => idle.abort(), idleTimeoutMs);
       const signal = wanted.signal ? AbortSignal.any([wanted.signal, idle.signal]) : idle.signal;

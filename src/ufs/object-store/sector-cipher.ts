@@ -26,7 +26,7 @@ export async function* convertSectors(
   let index = offset / sectorBytes;
   let filled = 0;
   for await (const chunk of chunks) {
-    for (let from = 0; from < chunk.length; ) {
+    for (let from = 0; from < chunk.length;) {
       const piece = chunk.subarray(from, from + sectorBytes - filled);
       sector.set(piece, filled);
       from += piece.length;

@@ -23,21 +23,6 @@ import { ControlledHandler, controlRequests } from "./requests.ts";
 import { serverUrl } from "./role-options.ts";
 import { httpStatusOf, mountRefusal } from "../errors.ts";
 
-/**
- * Suppresses the SDK's warning that future releases will drop this Node version, which is
- * irrelevant to a pinned SDK. The environment is restored after `make` returns.
- */
-export function withoutVersionWarning<T>(make: () => T): T {
-  const { env } = process;
-  const before = env.AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED;
-  env.AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED = before ?? "true";
-  try {
-    return make();
-  } finally {
-    if (before === undefined) delete env.AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED;
-  }
-}
-
 interface ClientSettings {
   readonly bucketOptions?: BucketOptions;
   readonly isTrial?: boolean | undefined;
@@ -88,7 +73,7 @@ export async function clientOf(
     // See requests.ts for what this demands of callers.
     cacheMiddleware: true,
   };
-  const client = withoutVersionWarning(() => new sdk.S3Client(config));
+  const client = new sdk.S3Client(config);
   // It copies every response for a logger that discards it.
   client.middlewareStack.remove("loggerMiddleware");
   // Order matters: middleware that is added first wraps middleware that is added later.

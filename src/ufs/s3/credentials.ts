@@ -12,8 +12,7 @@ type Settings = Pick<S3ClientConfig, "credentials" | "signer">;
 
 /** A key, or the settings of the SDK's default credential chain. */
 type Source =
-  | { readonly credentials: Credentials }
-  | { readonly ignoreCache: true; readonly profile?: string };
+  { readonly credentials: Credentials } | { readonly ignoreCache: true; readonly profile?: string };
 
 const unsigned: Settings = {
   credentials: { accessKeyId: "", secretAccessKey: "" },

@@ -2,7 +2,6 @@
 import { queueOption } from "../../lib/s3-limits.ts";
 import { mountRefusal } from "../errors.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
-import { withoutVersionWarning } from "./client.ts";
 import { connectionsOf } from "./connections.ts";
 import { credentialsOf } from "./credentials.ts";
 import { bucketOptionsOf } from "./options.ts";
@@ -38,7 +37,7 @@ export async function openQueue(
     region: ownRegion ?? options["region"] ?? "us-east-1",
     ...connectionsOf(ca),
   };
-  const client = withoutVersionWarning(() => new SQS(config));
+  const client = new SQS(config);
   return {
     async receive(WaitTimeSeconds, abortSignal) {
       const request = { QueueUrl, WaitTimeSeconds, MaxNumberOfMessages: 10 };

@@ -113,7 +113,7 @@ export class UnionFileSystem implements UnderFileSystem {
     const marker = path !== "" &&
       options.after === undefined &&
       hasMarker !== undefined && { hasMarker };
-    for (let { after } = options; ; ) {
+    for (let { after } = options; ;) {
       const { names, upTo } = await mergedNames(contributing, path, { ...options, after, counts });
       const entries = await Promise.all(
         names.map(async ({ name, shown }) => {
@@ -691,7 +691,7 @@ export class UnionFileSystem implements UnderFileSystem {
     };
     /** The commit markers, which move after everything else, with their kinds. */
     const last = new Map<string, string>();
-    for (let after: string | undefined; ; ) {
+    for (let after: string | undefined; ;) {
       // Moved entries disappear from the listing, so repeat a page until only staying ones are left.
       const page = await this.list(from, { after, limit: movedAtOnce });
       const left = page.entries.filter(({ name }) => !staying.has(name) && !last.has(name));

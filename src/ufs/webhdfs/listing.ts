@@ -19,7 +19,7 @@ export async function entriesAfter<Status extends { readonly pathSuffix: string 
   count: number,
 ): Promise<Status[]> {
   let found: { readonly name: string; readonly status: Status }[] = [];
-  for (let from = ""; ; ) {
+  for (let from = ""; ;) {
     const { statuses, left } = await listBatch(textOf(from));
     const batch = statuses.map((status) => ({ name: latin1Of(status.pathSuffix), status }));
     const wanted = batch.filter(({ name }) => name > after && !name.startsWith(temporaryPrefix));

@@ -177,7 +177,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     const operation = cannot(this, "read", path);
     const { signal } = options;
     let { offset, length, fingerprint } = options;
-    for (let retry: Retry | undefined; length > 0; ) {
+    for (let retry: Retry | undefined; length > 0;) {
       refuseIfAborted(signal, operation);
       let received = 0;
       try {

@@ -129,7 +129,7 @@ export function* stripesOf(
   blockSizeBytes: number,
   { from, to } = { from: 0, to: size },
 ) {
-  for (let at = from; at < to; ) {
+  for (let at = from; at < to;) {
     const offset = at % blockSizeBytes;
     const blockOffset = at - offset;
     const blockLength = Math.min(blockSizeBytes, size - blockOffset);

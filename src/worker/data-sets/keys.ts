@@ -38,7 +38,7 @@ export function bucketKeys({ ufs, untilMs, signal }: Listing): KeySource {
     ufs.listKeys!("", { after, limit, untilMs, signal });
   return {
     async *pagesAfter(after) {
-      for (let from = after; ; ) {
+      for (let from = after; ;) {
         const { keys, last } = await list(from, pageSize);
         if (keys.length > 0) yield { keys, more: !last };
         if (last) return;

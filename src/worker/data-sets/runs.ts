@@ -32,7 +32,7 @@ export function mergedKeys(runs: readonly IndexPart[], read: ReadPart): KeySourc
   return {
     async *pagesAfter(after) {
       const cursors = runs.map((run, i) => ({ run, reader: readers[i]!, page: [] as Entry[] }));
-      for (let last = after; ; ) {
+      for (let last = after; ;) {
         const left = cursors.filter(({ run }) => run.lastKey > last);
         if (left.length === 0) return;
         // All keys up to the least end of a page are known. A run that starts later need not be read yet.

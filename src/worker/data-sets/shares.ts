@@ -180,7 +180,7 @@ export class Shares {
       }
       return results;
     };
-    for (const retry = new Retry(policies.background, { signal }); !signal.aborted; ) {
+    for (const retry = new Retry(policies.background, { signal }); !signal.aborted;) {
       try {
         await this.#markPinned(id);
         // Replaced objects go first, or they would take the space of their successors.

@@ -94,7 +94,7 @@ export class Pins {
     const { blockStore } = this.#options;
     const failures = new FailureLog("the check of pins", this.#options);
     await blockStore.scanned;
-    for (let wasScanned = blockStore.isScanned; !signal.aborted; ) {
+    for (let wasScanned = blockStore.isScanned; !signal.aborted;) {
       // A disk that has hung since startup has returned, with files that no sweep has seen.
       this.#isSweepDue ||= blockStore.isScanned !== wasScanned;
       wasScanned = blockStore.isScanned;

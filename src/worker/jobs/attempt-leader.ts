@@ -45,7 +45,7 @@ export function attemptLeader(
       }
     },
     async *sourceFiles(output) {
-      for (let from = 0; ; ) {
+      for (let from = 0; ;) {
         const request = { lineage, epoch, output, from };
         const { files, last } = await masters.call(masterApi.sourceFiles, request, limits);
         yield* files;

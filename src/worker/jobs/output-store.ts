@@ -161,7 +161,7 @@ async function* chunksOf(output: OpenOutput, signal: AbortSignal): AsyncGenerato
     reading.catch(() => undefined);
     return reading;
   };
-  for (let offset = 0, ahead = read(0); ahead !== undefined; ) {
+  for (let offset = 0, ahead = read(0); ahead !== undefined;) {
     const chunk = await ahead;
     signal.throwIfAborted();
     offset += chunkBytes;
@@ -177,7 +177,7 @@ async function readChunk(
 ): Promise<Buffer> {
   // Asking for one byte beyond the end reveals a file that has grown.
   const wanted = offset + length === size ? length + 1 : length;
-  for (let filled = 0; filled < length; ) {
+  for (let filled = 0; filled < length;) {
     const { bytesRead } = await file.read(buffer, filled, wanted - filled, offset + filled);
     filled += bytesRead;
     if (bytesRead === 0 || filled > length) throw changedOutput(shown);

@@ -116,7 +116,7 @@ export class ChildServer {
   async #supervise(): Promise<void> {
     const { signal } = this.#stopping;
     const timer = setInterval(() => this.#check(), this.#options.checkMs ?? 1000);
-    for (const retry = new Retry(policies.restart, { signal }); ; ) {
+    for (const retry = new Retry(policies.restart, { signal }); ;) {
       const startMs = performance.now();
       await this.#ended;
       if (signal.aborted) break;

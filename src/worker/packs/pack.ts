@@ -230,7 +230,7 @@ export class Pack {
     // The sort is stable, so writes to the same position keep their order and the last one wins.
     writes.sort((a, b) => a.position - b.position);
     await this.#withFile(async (file) => {
-      for (let i = 0; i < writes.length; ) {
+      for (let i = 0; i < writes.length;) {
         const { position } = writes[i]!;
         const adjacent: Uint8Array[] = [];
         for (let end = position; writes[i]?.position === end; i++) {

@@ -34,7 +34,7 @@ export class ObjectPieces {
       const { writeId, blockIndex, length: blockLength } = block;
       const base = { blockFile: { inode: layout.status.inode, writeId }, blockIndex, blockLength };
       const end = block.offset + Math.min(length, range.offset + range.length - fileOffset);
-      for (let offset = block.offset + Math.max(0, range.offset - fileOffset); offset < end; ) {
+      for (let offset = block.offset + Math.max(0, range.offset - fileOffset); offset < end;) {
         const to = Math.min(end, offset - (offset % pieceBytes) + pieceBytes);
         const name = nameOf({ ...base, offset });
         const index = this.#indexes.get(name) ?? this.#pieces.length;

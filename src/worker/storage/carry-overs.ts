@@ -213,7 +213,7 @@ export class CarryOvers {
     for (const range of ranges) {
       const from = Math.max(range.from, stripe) - blockStart;
       const to = wholePages(Math.min(range.to, end) - blockStart);
-      for (let at = Math.ceil(from / pageBytes) * pageBytes; at < to; ) {
+      for (let at = Math.ceil(from / pageBytes) * pageBytes; at < to;) {
         const cached = store.stripes.find(source, at, to);
         const stop = wholePages(cached?.end ?? at);
         const isMissing = stop > at && store.stripes.find(target, at, stop)?.end !== stop;

@@ -43,7 +43,7 @@ export class FileRemovals {
     const done = tried.catch(async () => {
       removal.isHeldUp = true;
       await before?.done;
-      for (let isGone = false; !isGone; ) {
+      for (let isGone = false; !isGone;) {
         await new Promise<void>((resolve) => directory.whenResponsive(resolve));
         isGone = await attempt().then(
           () => true,

@@ -47,7 +47,7 @@ export async function openBatchingSink(
     },
     ...(token && { downstreamToken: () => token }),
     append: async (chunk) => {
-      for (let at = 0; at < chunk.length; ) {
+      for (let at = 0; at < chunk.length;) {
         const part = partOf(chunk, at, at + halfBytes - batch.checksums.length);
         copyBytes(part, buffer, batch.to);
         batch.checksums.add(part);

@@ -36,7 +36,7 @@ export class ThreadedWrite {
     const bytes = this.#buffer.subarray(from, to);
     rememberChunkChecksums(bytes, Uint32Array.from(crcs), sink.length);
     const appendAll = async () => {
-      for (let at = 0; at < bytes.length; ) {
+      for (let at = 0; at < bytes.length;) {
         const max = this.#write.isShared() ? maxTurnBytes : Infinity;
         const piece = partOf(bytes, at, at + max - (sink.length % unitBytes));
         await this.#inTurn(piece.length, () =>

@@ -221,7 +221,7 @@ export class BlockLoader {
     const end = block.offset + block.length;
     const fetches: Fetch[] = [];
     this.#excuse(signal, source);
-    for (let from = block.offset; from < end; ) {
+    for (let from = block.offset; from < end;) {
       const to = Math.min(end, from - (from % stripeBytes) + stripeBytes);
       await this.#lookUp(block, from);
       const { blockStore, peers } = this.#options;
@@ -431,7 +431,7 @@ export class BlockLoader {
     const end = Math.min(block.blockLength, Math.ceil(range.to / pageBytes) * pageBytes);
     const joined: Fetch[] = [];
     const missing: Fetch[] = [];
-    for (let at = range.from - (range.from % pageBytes); at < range.to; ) {
+    for (let at = range.from - (range.from % pageBytes); at < range.to;) {
       const cachedTo = blockStore.stripes.find(block, at, end)?.end ?? at;
       if (cachedTo >= range.to) break;
       if (cachedTo >= at + pageBytes) at = cachedTo - (cachedTo % pageBytes);

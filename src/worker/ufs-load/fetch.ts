@@ -120,7 +120,7 @@ export async function* follow(
 ): AsyncIterable<Uint8Array> {
   fetch.join(signal);
   let buffer = Buffer.alloc(0);
-  for (let at = from; at < to; ) {
+  for (let at = from; at < to;) {
     // A UFS sends small chunks, and each piece costs a message.
     await fetch.until(
       () => fetch.end >= Math.min(to, at + pageBytes) || fetch.state === "over",

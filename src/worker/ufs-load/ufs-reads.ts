@@ -87,7 +87,7 @@ export class UfsReads {
     }
     let got = 0;
     let failure: unknown;
-    for (let { path } = source; ; ) {
+    for (let { path } = source; ;) {
       try {
         this.byMount.of(source.mountId).fetchRequests++;
         for await (const chunk of ufs.read(path, options)) {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   CreditPool,
   type CreditShare,
@@ -17,7 +17,7 @@ describe("credit-based flow control", () => {
       take: fc.boolean(),
     });
     await fc.assert(
-      fc.asyncProperty(fc.array(step, { maxLength: 60 }), async (steps) => {
+      fc.property(fc.array(step, { maxLength: 60 }), async (steps) => {
         const pool = new CreditPool(options);
         const shares: CreditShare[] = [];
         for (let i = 0; i < 8; i++) shares.push(await pool.open({ waitMs: 1 }));

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { WholeMessages } from "../../../src/blocks/nats-connection/whole-messages.ts";
 
 const line = (text: string) => Buffer.from(`${text}\r\n`);
@@ -43,8 +43,8 @@ function endsOf(pieces: readonly Uint8Array[]): number[] {
 }
 
 describe("NATS message framing", () => {
-  it("delivers all bytes, split only at message boundaries, for any read sizes [slow]", () => {
-    fc.assert(
+  it("delivers all bytes, split only at message boundaries, for any read sizes [slow]", async () => {
+    await fc.assert(
       fc.property(fc.array(sent, { maxLength: 8 }), reads, (all, lengths) => {
         const pieces = piecesOf(Buffer.concat(all), lengths);
         assert.ok(Buffer.concat(pieces).equals(Buffer.concat(all)));

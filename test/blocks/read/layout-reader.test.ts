@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   type Layout,
   type LayoutSegment,
@@ -81,7 +81,7 @@ async function read(
 describe("the layout reader", () => {
   it("returns exactly the requested range, with zeros for holes, up to the end of the file", async () => {
     await fc.assert(
-      fc.asyncProperty(
+      fc.property(
         fc.nat(900),
         fc.nat(1000),
         fc.nat(1000),

@@ -1,6 +1,6 @@
 /** Tests parsing and formatting of access control lists (ACLs). */
 import { deepEqual, equal, throws } from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   aclLines,
   parseAclText,
@@ -83,14 +83,14 @@ describe("ACL edits", () => {
     equal(aclLines(withoutEntries(said, access("u:6:-"), false))[3], "mask::rw-");
   });
 
-  it("keep the ACL valid for any added entries", () => {
+  it("keep the ACL valid for any added entries", async () => {
     const entry = fc.record({
       tag: fc.constantFrom("u", "g"),
       id: fc.nat(5),
       permissions: fc.nat(7),
       keepsMask: fc.boolean(),
     });
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(entry, { maxLength: 8 }), (entries) => {
         let list = aclOfMode(0o640);
         for (const { tag, id, permissions, keepsMask } of entries) {

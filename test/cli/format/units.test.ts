@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { parseDuration, parseMode, parseNumber, parseSize } from "../../../src/cli/format/units.ts";
 import { spanText } from "../../../src/lib/units.ts";
 
@@ -22,8 +22,8 @@ describe("numeric arguments", () => {
     for (const text of ["8", "", "-7", "7777777"]) assert.throws(() => parseMode(text), /octal/);
   });
 
-  it("round-trip through formatting and parsing as durations", () => {
-    fc.assert(
+  it("round-trip through formatting and parsing as durations", async () => {
+    await fc.assert(
       fc.property(fc.nat(), (durationMs) => {
         assert.equal(parseDuration(spanText(durationMs)), durationMs);
       }),

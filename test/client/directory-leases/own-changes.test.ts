@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { Listings } from "../../../src/client/metadata/listings.ts";
 import { type ChangeLog, OwnChanges } from "../../../src/client/directory-leases/own-changes.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
@@ -17,7 +17,7 @@ const anyStep = fc.record({
 });
 
 describe("a session's own changes to a leased directory", () => {
-  it("keep the listing exact, and discard it only if responses are reordered", () => {
+  it("keep the listing exact, and discard it only if responses are reordered", async () => {
     const steps = fc.array(anyStep, { minLength: 8, maxLength: 12 });
     const property = fc.property(steps, fc.nat(7), fc.nat(4), (steps, listAfter, listDelay) => {
       const listings = new Listings();
@@ -58,7 +58,7 @@ describe("a session's own changes to a leased directory", () => {
           listings.covered(inode)?.status.version === version,
       );
     });
-    fc.assert(property, { numRuns: 3000 });
+    await fc.assert(property, { numRuns: 3000 });
   });
 
   it("forget a file's attributes after a commit that was partly applied", () => {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { pooledBuffer } from "../../../src/lib/buffer-pool.ts";
 import { Gather } from "../../../src/client/read/gather.ts";
 import { ReadAhead, ReadBudget } from "../../../src/client/read/read-ahead.ts";
@@ -28,14 +28,14 @@ describe("a gathered read", () => {
   it("keeps its bytes while later reads reuse buffers, and then gives the buffers back", async () => {
     const buffers = new Set<ArrayBufferLike>();
     const lengths = fc.array(fc.integer({ min: 1, max: 600_000 }), { maxLength: 10 });
-    const property = fc.asyncProperty(lengths, async (reads) => {
+    const property = fc.property(lengths, async (reads) => {
       const ahead = readAheadOf(buffers);
       const replies = [];
       let offset = 0;
       for (const length of reads) {
         const [reply, gather] = [Buffer.alloc(headerBytes + length), new Gather()];
         const read = ahead.begin(offset, length);
-        for (let done = 0; done < length; ) {
+        for (let done = 0; done < length;) {
           const target = reply.subarray(headerBytes + done);
           done += (await ahead.read(read, target, offset + done, gather)).length;
         }

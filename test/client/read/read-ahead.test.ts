@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { ReadRange } from "../../../src/client/file-system.ts";
 import { ReadAhead, ReadBudget, StreamTable } from "../../../src/client/read/read-ahead.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
@@ -23,7 +23,7 @@ function fileOf(size: number, budget = new ReadBudget(), table?: StreamTable) {
         await nextTurn();
         signal.throwIfAborted();
         if (state.failures-- > 0) throw new WeirError("Unavailable", "Cannot: broken");
-        for (let at = offset; at < offset + length && !state.isLocal; ) {
+        for (let at = offset; at < offset + length && !state.isLocal;) {
           const chunk = pattern
             .subarray(at % pattern.length)
             .subarray(0, Math.min(100_000, offset + length - at));
@@ -38,7 +38,7 @@ function fileOf(size: number, budget = new ReadBudget(), table?: StreamTable) {
   const read = async (offset: number, length: number) => {
     const target = Buffer.allocUnsafe(length);
     const begun = ahead.begin(offset, length);
-    for (let done = 0; done < length; ) {
+    for (let done = 0; done < length;) {
       done += (await ahead.read(begun, target.subarray(done), offset + done)).length;
     }
     return target;
@@ -59,7 +59,7 @@ describe("read-ahead", () => {
       wait: fc.boolean(),
     });
     await fc.assert(
-      fc.asyncProperty(fc.array(step, { maxLength: 40, size: "max" }), async (steps) => {
+      fc.property(fc.array(step, { maxLength: 40, size: "max" }), async (steps) => {
         const budget = new ReadBudget(4 * MiB);
         const { ahead, read } = fileOf(pattern.length, budget);
         const pending: Promise<void>[] = [];

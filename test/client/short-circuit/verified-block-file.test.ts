@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { readSync } from "node:fs";
 import { open, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { LocalBlockFile } from "../../../src/client/short-circuit/local-block-file.ts";
 import {
   maxVerifyAllBytes,
@@ -56,7 +56,7 @@ describe("a verified block file", () => {
     const position = fc.nat(content.length - 1);
     const reads = fc.array(fc.tuple(position, fc.integer({ min: 1, max: 3 * unitBytes })));
     await fc.assert(
-      fc.asyncProperty(position, reads, async (flipped, ranges) => {
+      fc.property(position, reads, async (flipped, ranges) => {
         const { local, failures, flip } = await opened();
         await flip(flipped);
         const unit = flipped - (flipped % unitBytes);

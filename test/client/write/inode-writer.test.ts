@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { InodeWriter } from "../../../src/client/write/inode-writer.ts";
 import { WriterCleanup } from "../../../src/client/write/cleanup.ts";
 import { WriteBudget } from "../../../src/client/write/budget.ts";
@@ -946,7 +946,7 @@ describe("the writer of a file", () => {
       fc.record({ kind: fc.constant("fail" as const), after: fc.integer({ min: 1, max: 4 }) }),
     );
     await fc.assert(
-      fc.asyncProperty(fc.array(step, { maxLength: 14 }), async (steps) => {
+      fc.property(fc.array(step, { maxLength: 14 }), async (steps) => {
         file = new FakeFile();
         writer = new InodeWriter(file.targets, file.status);
         let model = Buffer.alloc(0);

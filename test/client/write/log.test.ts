@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { WriteLog } from "../../../src/client/write/log.ts";
 
 describe("the write log", () => {
-  it("returns appended data from any position until it is dropped", () => {
+  it("returns appended data from any position until it is dropped", async () => {
     const sizes = fc.array(fc.oneof(fc.nat(100), fc.nat(700_000), fc.constant(1 << 20)), {
       maxLength: 12,
     });
-    fc.assert(
+    await fc.assert(
       fc.property(sizes, fc.nat(), fc.nat(), (lengths, seed, dropAt) => {
         const log = new WriteLog();
         const all: Buffer[] = [];
@@ -25,7 +25,7 @@ describe("the write log", () => {
         log.copy(start, copy);
         assert(copy.equals(wanted.subarray(start)));
         const chunks: Uint8Array[] = [];
-        for (let at = start; at < log.end; ) {
+        for (let at = start; at < log.end;) {
           const chunk = log.chunkAt(at, true)!;
           chunks.push(chunk);
           at += chunk.length;

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { extentsOf, PendingExtents } from "../../../src/client/write/pending-extents.ts";
 import type { WriteId } from "../../../src/lib/ids.ts";
 
@@ -10,8 +10,8 @@ const write = fc.record({
 });
 
 describe("pending extents", () => {
-  it("map every byte to its latest write, in pieces that are sorted, disjoint and merged", () => {
-    fc.assert(
+  it("map every byte to its latest write, in pieces that are sorted, disjoint and merged", async () => {
+    await fc.assert(
       fc.property(
         fc.array(write, { maxLength: 30 }),
         fc.nat(80),

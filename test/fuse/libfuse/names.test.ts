@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { parseMountInfo } from "../../../src/lib/os/mount-table.ts";
 import { nameOf, textOf } from "../../../src/fuse/libfuse/names.ts";
 
 const latin1 = (bytes: Uint8Array) => Buffer.from(bytes).toString("latin1");
 
 describe("file names on a mount", () => {
-  it("round-trip for arbitrary bytes", () => {
+  it("round-trip for arbitrary bytes", async () => {
     const bytes = fc.oneof(
       fc.uint8Array({ minLength: 1, maxLength: 20 }),
       fc
@@ -14,7 +14,7 @@ describe("file names on a mount", () => {
         .map((text) => new Uint8Array(Buffer.from(text))),
       fc.constant(Buffer.from("\uF790 \uFFFD")),
     );
-    fc.assert(
+    await fc.assert(
       fc.property(bytes, (value) => {
         const name = latin1(value);
         const text = textOf(name);

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { createHasher, digestText } from "../../../src/gateway/s3/checksums.ts";
 import { multipartChecksum } from "../../../src/gateway/s3/multipart/digests.ts";
 
@@ -12,7 +12,7 @@ describe("the full-object checksum of a multipart upload", () => {
         return { algorithm, value: await digestText(hasher) };
       };
       await fc.assert(
-        fc.asyncProperty(fc.array(fc.uint8Array({ size: "large" })), async (pieces) => {
+        fc.property(fc.array(fc.uint8Array({ size: "large" })), async (pieces) => {
           const parts = await Promise.all(
             pieces.map(async (each) => ({ size: each.length, checksum: await checksumOf(each) })),
           );

@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { formatXml, parseXml } from "../../../src/gateway/s3/xml.ts";
 
 const parse = (text: string) => parseXml(Buffer.from(text), ["Key"]);
 
 describe("S3 XML", () => {
-  it("preserves every key, so that a batch deletes the right objects", () => {
+  it("preserves every key, so that a batch deletes the right objects", async () => {
     const unit = fc.constantFrom(..." \r\n\t<>&\"'01é".split(""), "😀", "&amp;", "&#65;", "]]>");
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(fc.string({ unit }), { minLength: 1 }), (Key) => {
         assert.deepEqual(parse(formatXml({ Delete: { Key } })), { Delete: { Key } });
       }),

@@ -97,7 +97,7 @@ describe("small files written through a mount [needs: fuse] [needs: root]", func
       );
       let count = 0;
       // Some new file is open and has data at every moment.
-      for (let previous; !restart.isDone || previous !== undefined; ) {
+      for (let previous; !restart.isDone || previous !== undefined;) {
         const file = restart.isDone
           ? undefined
           : await open(at(`${mount}/${path}/${count++}`), "wx");

@@ -34,7 +34,7 @@ async function read(client: WeirClient, items: Parameters<Weir["readFiles"]>[0])
 function parseFrames(body: Buffer): Outcome[] {
   const outcomes: Outcome[] = [];
   const earlier: Buffer[] = [];
-  for (let at = 0; at < body.length; ) {
+  for (let at = 0; at < body.length;) {
     const kind = body[at];
     earlier.push(body.subarray(at + 5, (at += 5 + body.readUInt32BE(at + 1))));
     if (kind === 0) outcomes.push(Buffer.concat(earlier.splice(0)));

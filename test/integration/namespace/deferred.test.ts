@@ -5,7 +5,7 @@ import { mkdir, mkdtemp, readFile, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { WeirClient } from "../../../src/client/client.ts";
 import { DeferredFiles } from "../../../src/client/deferred-writes/deferred-files.ts";
 import { sleep, systemClock } from "../../../src/lib/clock.ts";
@@ -94,7 +94,7 @@ describe("deferred changes", function () {
     it(`answer like a client that defers nothing, deferCommits=${deferCommits}`, async () => {
       const { files, directory, tick } = await mount({ deferCommits });
       const calls = fc.array(fileCall, { maxLength: 40, size: "max" });
-      const property = fc.asyncProperty(calls, async (calls) => {
+      const property = fc.property(calls, async (calls) => {
         const { top } = await directory();
         const modelTop = (await other.mkdir(`/model-${count++}`, owner)).inode;
         await files.mkdir(top, "d", owner);

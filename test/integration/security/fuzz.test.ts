@@ -9,7 +9,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { inspect } from "node:util";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { BlockConnection } from "../../../src/blocks/nats-connection/connection.ts";
 import {
   decodeMessage,
@@ -241,7 +241,7 @@ describe(`Fuzzing with seed ${seed}`, () => {
         const own =
           authenticates && port === raftPort ? cluster.credentials("master") : credentials;
         const role = port === worker.port ? "worker" : "master";
-        for (const bytes of cases(hostileStreams)) {
+        for (const bytes of await cases(hostileStreams)) {
           const socket = connectTo(
             { host, port },
             stage === "before TLS" ? undefined : own,
@@ -272,16 +272,18 @@ describe(`Fuzzing with seed ${seed}`, () => {
         | Method<object, unknown>
         | StreamMethod<object, unknown>
       )[]) {
-        const calls = cases(extremeValues(method.request, plausible)).map((generated, index) => {
-          const request = index === 0 ? generated : { ...generated, caller: undefined };
-          // Some methods wait for as long as the request says.
-          const options = { deadlineMs: 500, signal: AbortSignal.timeout(500) };
-          const answer =
-            "item" in method
-              ? client.stream(method, request, options).next()
-              : client.call(method, request, options);
-          return answer.catch(noteFailure([method.name, request]));
-        });
+        const calls = (await cases(extremeValues(method.request, plausible))).map(
+          (generated, index) => {
+            const request = index === 0 ? generated : { ...generated, caller: undefined };
+            // Some methods wait for as long as the request says.
+            const options = { deadlineMs: 500, signal: AbortSignal.timeout(500) };
+            const answer =
+              "item" in method
+                ? client.stream(method, request, options).next()
+                : client.call(method, request, options);
+            return answer.catch(noteFailure([method.name, request]));
+          },
+        );
         await Promise.all(calls);
       }
     }
@@ -345,7 +347,7 @@ describe(`Fuzzing with seed ${seed}`, () => {
     const applied = new Set<string>();
     for (const kind of Object.keys(clientCommands)) {
       const plausible = await ownFiles();
-      const commands = cases(extremeValues(clientCommand, plausible, kind));
+      const commands = await cases(extremeValues(clientCommand, plausible, kind));
       while (commands.length > 0) {
         await Promise.all(
           commands.splice(0, batch).map(async (command) => {
@@ -402,7 +404,7 @@ describe(`Fuzzing with seed ${seed}`, () => {
   }
 
   it("survives malformed and extreme block messages", async () => {
-    for (const payload of cases(hostilePayloads, 4 * runs)) {
+    for (const payload of await cases(hostilePayloads, 4 * runs)) {
       openStream(Buffer.concat([Buffer.of(payload.length >> 8, payload.length), payload])).send(
         payload,
       );
@@ -417,7 +419,7 @@ describe(`Fuzzing with seed ${seed}`, () => {
     };
     for (const [kind, names] of Object.entries(fields)) {
       const streams = [];
-      for (const [values, changed, later] of cases(
+      for (const [values, changed, later] of await cases(
         fc.tuple(extreme(kind), fc.subarray(names, { maxLength: 2 }), flow),
         2 * runs,
       )) {

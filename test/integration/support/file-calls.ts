@@ -1,6 +1,6 @@
 /** Random file system calls on a few paths, for comparing two implementations of `FileSystem`. */
 import { createHash } from "node:crypto";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { FileHandle, FileSystem } from "../../../src/client/file-system.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";

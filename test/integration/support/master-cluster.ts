@@ -287,7 +287,7 @@ export class ListingWorker {
 
   async #beat(master: RpcClient, worker: WorkerId): Promise<void> {
     const { signal } = this.#stopping;
-    for (let sequence = 0; !signal.aborted; ) {
+    for (let sequence = 0; !signal.aborted;) {
       try {
         const reply = await master.call(
           masterApi.heartbeat,
@@ -405,7 +405,7 @@ export class TestSession {
 
   async list(directory: InodeId = rootInodeId): Promise<{ name: string; status: FileStatus }[]> {
     const all: { name: string; status: FileStatus }[] = [];
-    for (let after: string | undefined; ; ) {
+    for (let after: string | undefined; ;) {
       const { entries, more } = await this.connection.call(
         masterApi.list,
         { directory, after, limit: 1000, consistency: "linearizable" },

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { checkBytes } from "../../../jepsen-like/bytes/checker.ts";
 import {
   bytesOf,
@@ -178,8 +178,8 @@ describe("the file content checker", () => {
     assert.equal(wrong(written, operation(whole, failed, [4, 5], lastReader)).length, 1);
   });
 
-  it("accepts correct histories with any unknown outcomes [slow]", () => {
-    fc.assert(
+  it("accepts correct histories with any unknown outcomes [slow]", async () => {
+    await fc.assert(
       fc.property(fc.nat(), (seed) => {
         const { history } = soundRun(seed);
         assert.deepEqual(checkBytes(history), []);
@@ -188,8 +188,8 @@ describe("the file content checker", () => {
     );
   });
 
-  it("finds one lost change among many [slow]", () => {
-    fc.assert(
+  it("finds one lost change among many [slow]", async () => {
+    await fc.assert(
       fc.property(fc.nat(), (seed) => {
         const { history, files } = soundRun(seed);
         const [lost] = [...files].filter(([, content]) => sizeOf(content) > 0);

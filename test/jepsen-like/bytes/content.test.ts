@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   bytesOf,
   type Content,
@@ -15,8 +15,8 @@ const pieces = fc.record({ noise: fc.nat(3), from: fc.nat(2_000_000), length: le
 const contents = fc.array(pieces, { maxLength: 4 });
 
 describe("the content of files in fault runs", () => {
-  it("is the same whether changes are applied to pieces or to raw bytes [slow]", () => {
-    fc.assert(
+  it("is the same whether changes are applied to pieces or to raw bytes [slow]", async () => {
+    await fc.assert(
       fc.property(contents, pieces, fc.nat(1_500_000), (content: Content, piece, at) => {
         const bytes = bytesOf(content);
         assert.equal(bytes.length, sizeOf(content));

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { mountName } from "../../../src/kubernetes/csi/mount-pods.ts";
 import { MountState } from "../../../src/kubernetes/csi/mount-state.ts";
 import type { PublishRequest } from "../../../src/kubernetes/csi/protocol.ts";
@@ -74,10 +74,10 @@ describe("a CSI volume", () => {
     }
   });
 
-  it("lets no path change another setting", () => {
+  it("lets no path change another setting", async () => {
     const expected = configOf();
     const unit = fc.constantFrom('"', "\\", "\n", "}", ",", ": ", "#", "$(A)", "\u2028", "a");
-    fc.assert(
+    await fc.assert(
       fc.property(fc.string({ unit }), (name) => {
         const fuse = { ...expected.fuse, subdirectory: `/${name}` };
         assert.deepEqual(configOf({ volumeContext: { path: `/${name}` } }), { ...expected, fuse });

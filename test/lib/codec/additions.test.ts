@@ -1,6 +1,6 @@
 /** Tests that a schema with additions works with the schema of the release before. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   fieldSince,
   formatNeededBy,
@@ -62,9 +62,9 @@ describe("a schema with additions", () => {
     ]);
   });
 
-  it("is read by the older schema without its new fields", () => {
+  it("is read by the older schema without its new fields", async () => {
     const expected = decode(older, encode(older, plain), "plain");
-    fc.assert(
+    await fc.assert(
       fc.property(anyExtra, (value) => {
         const rows = plain.rows.map((row) => ({ ...row, extra: value }));
         assert.deepEqual(decode(older, encode(newer, { ...plain, rows }), "newer"), expected);
@@ -72,19 +72,19 @@ describe("a schema with additions", () => {
     );
   });
 
-  it("is not read by the older schema if it is cut short in a new field", () => {
+  it("is not read by the older schema if it is cut short in a new field", async () => {
     const last = struct({ id: unsigned(), extra: fieldSince(7, extra) });
-    const whole = encode(last, { id: 1, extra: fc.sample(anyExtra, 1)[0]! });
+    const whole = encode(last, { id: 1, extra: (await fc.sample(anyExtra, { numRuns: 1 }))[0]! });
     for (let length = 0; length < whole.length; length++) {
       const read = () => decode(struct({ id: unsigned() }), whole.subarray(0, length), "cut");
       assert.throws(read, { code: "ProtocolError" });
     }
   });
 
-  it("tells the newest format that a value needs", () => {
+  it("tells the newest format that a value needs", async () => {
     const needs = (changes: Partial<Infer<typeof newer>>) =>
       formatNeededBy(newer, { ...plain, ...changes });
-    const rows = [{ id: 1 }, { id: 2, extra: fc.sample(anyExtra, 1)[0]! }];
+    const rows = [{ id: 1 }, { id: 2, extra: (await fc.sample(anyExtra, { numRuns: 1 }))[0]! }];
     assert.equal(needs({}), 0);
     assert.equal(needs({ action: { kind: "paint", colour: "blue" } }), 6);
     assert.equal(needs({ rows }), 7);

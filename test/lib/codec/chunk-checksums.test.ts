@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { crc32 } from "node:zlib";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { BlockChecksums } from "../../../src/blocks/block-checksums.ts";
 import { checksummedBytes } from "../../../src/lib/codec/crc32.ts";
 import {
@@ -24,11 +24,11 @@ describe("chunk checksums", () => {
     }
   });
 
-  it("are right for any part of a buffer at any position, and for blocks made of such parts", () => {
+  it("are right for any part of a buffer at any position, and for blocks made of such parts", async () => {
     const all = randomBytes(5 * unitBytes);
     const near = fc.tuple(fc.nat(4), fc.oneof(fc.nat(2), fc.nat(unitBytes)));
     const offset = near.map(([units, bytes]) => Math.max(0, units * unitBytes + bytes - 1));
-    fc.assert(
+    await fc.assert(
       fc.property(fc.tuple(offset, offset, offset, offset), (offsets) => {
         const [start = 0, from = 0, to = 0, end = 0] = offsets.toSorted((a, b) => a - b);
         const whole = checksummed(all.subarray(start, end), start);

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { FrameGatherer, FrameReader, frameHeader } from "../../../src/lib/codec/framing.ts";
 
@@ -7,9 +7,9 @@ const framed = (payloads: readonly Uint8Array[]) =>
   Buffer.concat(payloads.flatMap((payload) => [frameHeader(payload), payload]));
 
 describe("framing", () => {
-  it("returns the payloads in order however the stream is cut", () => {
+  it("returns the payloads in order however the stream is cut", async () => {
     const payloads = fc.array(fc.uint8Array({ maxLength: 300 }), { maxLength: 8 });
-    fc.assert(
+    await fc.assert(
       fc.property(payloads, fc.array(fc.integer({ min: 1, max: 64 })), (sent, cuts) => {
         const stream = framed(sent);
         const reader = new FrameReader();
@@ -44,7 +44,7 @@ describe("framing", () => {
     );
   });
 
-  it("gathers the frames of several connections, large ones too, without mixing them [slow]", () => {
+  it("gathers the frames of several connections, large ones too, without mixing them [slow]", async () => {
     const payload = fc.oneof(
       { weight: 9, arbitrary: fc.uint8Array({ maxLength: 300 }) },
       fc.integer({ min: 10_000, max: 80_000 }).map((length) => new Uint8Array(length).fill(length)),
@@ -53,7 +53,7 @@ describe("framing", () => {
     const step = fc.record({ to: fc.nat(2), frame: fc.option(frame, { nil: undefined }) });
     const steps = fc.array(step, { maxLength: 40 });
     const last = [0, 1, 2].map((to) => ({ to, frame: undefined }));
-    fc.assert(
+    await fc.assert(
       fc.property(steps, (todo) => {
         const gatherers = [0, 1, 2].map(() => new FrameGatherer());
         const wanted: string[][] = [[], [], []];

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { pack } from "msgpackr";
 import { countValues } from "../../../src/lib/codec/msgpack-limits.ts";
 
 describe("countValues", () => {
-  it("accepts plain values, and no prefix of them", () => {
+  it("accepts plain values, and no prefix of them", async () => {
     const sized = fc
       .constantFrom(0, 31, 300, 70_000)
       .chain((size) =>
@@ -13,7 +13,7 @@ describe("countValues", () => {
     const values = fc.array(fc.oneof(fc.jsonValue({ maxDepth: 4 }), fc.integer(), sized), {
       maxLength: 3,
     });
-    fc.assert(
+    await fc.assert(
       fc.property(values, (value) => {
         assert(countValues(pack(value)) > value.length);
         assert.throws(() => countValues(pack(value).subarray(0, -1)), RangeError);

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { hasCode } from "../../../src/lib/errors.ts";
 import type { InodeId, WriteId } from "../../../src/lib/ids.ts";
 import { Packr } from "msgpackr";
@@ -122,8 +122,8 @@ const broadValue = fc.record({
 });
 
 describe("schema", () => {
-  it("encodes a decoded value to the same bytes [slow]", () => {
-    fc.assert(
+  it("encodes a decoded value to the same bytes [slow]", async () => {
+    await fc.assert(
       fc.property(broadValue, (value) => {
         const encoded = encode(broad, value);
         assert.deepEqual(encode(broad, decode(broad, encoded, "it")), encoded);
@@ -132,9 +132,9 @@ describe("schema", () => {
     );
   });
 
-  it("answers a corrupt message with a value or a ProtocolError [slow]", () => {
+  it("answers a corrupt message with a value or a ProtocolError [slow]", async () => {
     const damage = fc.tuple(fc.nat(), fc.nat(255), fc.nat(3));
-    fc.assert(
+    await fc.assert(
       fc.property(broadValue, damage, (value, [place, octet, cut]) => {
         const encoded = Buffer.from(encode(broad, value));
         encoded[place % encoded.length] = octet;
@@ -189,16 +189,16 @@ describe("schema", () => {
     }
   });
 
-  it("estimates a value's size from its contents", () => {
-    const short = broad.weigh({ ...fc.sample(broadValue, 1)[0]!, path: "" });
+  it("estimates a value's size from its contents", async () => {
+    const short = broad.weigh({ ...(await fc.sample(broadValue, { numRuns: 1 }))[0]!, path: "" });
     assert.ok(short > 0);
     const names = list(name);
     assert.ok(names.weigh(["a".repeat(1000)]) >= 1000);
     assert.ok(names.weigh(Array.from({ length: 1000 }, () => "a")) >= 8000);
   });
 
-  it("round-trips every value", () => {
-    fc.assert(
+  it("round-trips every value", async () => {
+    await fc.assert(
       fc.property(sampleValue, (value) => {
         const decoded = decode(sample, encode(sample, value), "sample");
         assert.deepEqual({ ...decoded, raw: Buffer.from(decoded.raw) }, value);
@@ -244,8 +244,8 @@ describe("schema", () => {
     );
   });
 
-  it("answers any bytes with a value or a ProtocolError, never another error [slow]", () => {
-    fc.assert(
+  it("answers any bytes with a value or a ProtocolError, never another error [slow]", async () => {
+    await fc.assert(
       fc.property(fc.uint8Array({ maxLength: 200 }), (octets) => {
         try {
           decode(request, octets, "request");

@@ -1,16 +1,16 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { Column } from "../../../src/lib/collections/column.ts";
 import { RowHeap } from "../../../src/lib/collections/row-heap.ts";
 
 describe("row heap", () => {
-  it("orders the rows of several heaps by rank, after any additions and deletions", () => {
+  it("orders the rows of several heaps by rank, after any additions and deletions", async () => {
     const step = fc.record({
       row: fc.nat(40).map((row) => 300 * row),
       rank: fc.option(fc.integer({ min: -20, max: 20 })),
       heap: fc.nat(1),
     });
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(step, { size: "large" }), (steps) => {
         const model = new Map<number, { rank: number; heap: number }>();
         const rankOf = (row: number) => model.get(row)!.rank;

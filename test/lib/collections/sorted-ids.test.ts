@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { SortedIds } from "../../../src/lib/collections/sorted-ids.ts";
 
 describe("SortedIds", () => {
-  it("agrees with a sorted array across many chunks", () => {
+  it("agrees with a sorted array across many chunks", async () => {
     const run = fc.record({ adds: fc.boolean(), from: fc.nat(5000), count: fc.nat(2000) });
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(run, { maxLength: 10 }), (runs) => {
         const [ids, model] = [new SortedIds<number>(), new Set<number>()];
         for (const { adds, from, count } of runs) {

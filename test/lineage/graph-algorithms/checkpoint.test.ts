@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { InodeId, LineageId } from "../../../src/lib/ids.ts";
 import {
   cheapestCut,
@@ -72,8 +72,8 @@ const graphs = fc
   );
 
 describe("estimated recovery time", () => {
-  it("covers the jobs that a plan would run", () => {
-    fc.assert(
+  it("covers the jobs that a plan would run", async () => {
+    await fc.assert(
       fc.property(graphs, (jobs) => {
         const nodes = [...jobs.values()].map(({ id: each, parents }) => ({
           id: each,
@@ -91,8 +91,8 @@ describe("estimated recovery time", () => {
     );
   });
 
-  it("is never less than the time of a greedy schedule", () => {
-    fc.assert(
+  it("is never less than the time of a greedy schedule", async () => {
+    await fc.assert(
       fc.property(graphs, fc.integer({ min: 1, max: 5 }), (jobs, slots) => {
         const recovery = recoveryOf(jobs, [...jobs.keys()].at(-1)!);
         const tookMs = scheduledMs(recovery, slots);
@@ -164,8 +164,8 @@ describe("checkpoint selection", () => {
     assert.equal(survey(recorded(6)).next.length, 1, "and has it cut before");
   });
 
-  it("L7: leaves no recovery beyond the bound, whatever the graph", () => {
-    fc.assert(
+  it("L7: leaves no recovery beyond the bound, whatever the graph", async () => {
+    await fc.assert(
       fc.property(graphs, fc.integer({ min: 1, max: 5 }), (jobs, slots) => {
         const bound = { maxMs: 5000, slots };
         for (let rounds = 0; survey(jobs, bound).beyondBound > 0; rounds++) {
@@ -178,8 +178,8 @@ describe("checkpoint selection", () => {
     );
   });
 
-  it("gives the same result incrementally as in one pass", () => {
-    fc.assert(
+  it("gives the same result incrementally as in one pass", async () => {
+    await fc.assert(
       fc.property(graphs, (jobs) => {
         const options = {
           maxMs: 5000,

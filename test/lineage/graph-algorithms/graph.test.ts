@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { InodeId, LineageId } from "../../../src/lib/ids.ts";
 import {
   buildGraph,
@@ -50,8 +50,8 @@ describe("the lineage graph", () => {
     assert.deepEqual(childrenOf(graph, 1 as LineageId), []);
   });
 
-  it("is the same whatever the order of the records", () => {
-    fc.assert(
+  it("is the same whatever the order of the records", async () => {
+    await fc.assert(
       fc.property(
         fc.uniqueArray(
           fc.record({

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { InodeId, LineageId } from "../../../src/lib/ids.ts";
 import { buildGraph, type LineageNode } from "../../../src/lineage/graph-algorithms/graph.ts";
 import { planRecovery } from "../../../src/lineage/graph-algorithms/plan.ts";
@@ -72,7 +72,7 @@ describe("a recovery plan", () => {
     });
   });
 
-  it("is minimal, as verified by brute force", () => {
+  it("is minimal, as verified by brute force", async () => {
     const lineages = fc.array(
       fc.record({
         inputs: fc.uniqueArray(fc.integer({ min: 0, max: 7 }), { maxLength: 3 }),
@@ -81,7 +81,7 @@ describe("a recovery plan", () => {
       { maxLength: 6 },
     );
     const setOfFiles = fc.uniqueArray(fc.integer({ min: 0, max: 7 }));
-    fc.assert(
+    await fc.assert(
       fc.property(lineages, setOfFiles, setOfFiles, (records, gone, wanted) => {
         // Outputs are unique: the later record owns a file that two claim.
         const nodes = records.map((each, index) =>

@@ -23,7 +23,7 @@ describe("ObsoleteObjects", () => {
   it("lists each object once, in pages", () => {
     const obsolete = upTo(5010);
     const names: string[] = [];
-    for (let after = 10; after < 5010; ) {
+    for (let after = 10; after < 5010;) {
       const page = obsolete.since(after);
       assert.ok(!page.hasGap && page.blockFiles.length < 6000);
       names.push(...page.blockFiles.map(({ inode, writeId }) => `${inode}.${writeId}`));

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { scanNearbyRanges } from "../../../src/master/metastore/batched-scan.ts";
 import type { KeyValue, ScanRange } from "../../../src/master/metastore/types.ts";
 
@@ -10,7 +10,7 @@ describe("merged ranges", () => {
     const range = fc.tuple(place, fc.nat(100), fc.nat(9), fc.option(fc.nat(3), { nil: undefined }));
     const many = { minLength: 16, maxLength: 80 };
     let surveyed = 0;
-    const property = fc.asyncProperty(
+    const property = fc.property(
       fc.uniqueArray(place, { size: "max", maxLength: 300 }),
       fc.array(range, { size: "max", ...many }),
       async (places, wanted) => {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { StateHash } from "../../../src/master/metastore/state-hash.ts";
 
 const latin1 = fc.string({
@@ -9,8 +9,8 @@ const latin1 = fc.string({
 const row = fc.tuple(latin1, fc.uint8Array({ maxLength: 40 }));
 
 describe("state hash", () => {
-  it("is independent of order and of removed rows", () => {
-    fc.assert(
+  it("is independent of order and of removed rows", async () => {
+    await fc.assert(
       fc.property(fc.array(row), fc.array(row), (rows, others) => {
         const [forward, backward] = [new StateHash(), new StateHash()];
         for (const [key, value] of [...rows, ...others]) forward.add(key, value);

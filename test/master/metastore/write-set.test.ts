@@ -1,6 +1,6 @@
 /** Compares a write set with a metastore that receives the same writes directly. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { encode } from "../../../src/lib/codec/schema.ts";
 import { WriteSet } from "../../../src/master/metastore/write-set.ts";
 import type { TransactionalState } from "../../../src/master/state/context/context.ts";
@@ -35,9 +35,9 @@ function run(state: TransactionalState, steps: readonly Step[]): unknown[] {
 }
 
 describe("a write set", () => {
-  it("reads like the metastore, and changes it only when it is applied", () => {
+  it("reads like the metastore, and changes it only when it is applied", async () => {
     const step = fc.tuple(fc.constantFrom(...kinds), fc.constantFrom(...keys));
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(step, { minLength: 20 }), (steps) => {
         const [base, direct] = [initialState(), initialState()];
         const writes = new WriteSet(base);

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { ChangeHints, maxHints } from "../../../src/master/notifications/hints.ts";
@@ -138,7 +138,7 @@ describe("ChangeHints", () => {
     const name = fc.constantFrom("a", "b");
     const kind = fc.constantFrom("put", "delete", "deliver", "forge", "run", "hold", "list");
     let version = 0;
-    const property = fc.asyncProperty(
+    const property = fc.property(
       fc.array(fc.tuple(kind, name), { minLength: 12 }),
       async (steps) => {
         const unsent: string[] = [];

@@ -80,7 +80,7 @@ describe("LayoutBuilder", () => {
     const whole = await layouts.layoutOf(id);
     const segments: Segment[] = [];
     const pages: number[] = [];
-    for (let from: number | undefined = 0; from !== undefined; ) {
+    for (let from: number | undefined = 0; from !== undefined;) {
       const page: FileLayout = await layouts.layoutOf(id, from, undefined, 3);
       segments.push(...page.segments);
       pages.push(page.segments.length);
@@ -273,7 +273,7 @@ describe("LayoutBuilder", () => {
     const whole = await layouts.layoutOf(inode);
     assert.equal(whole.end, undefined);
     const segments: unknown[] = [];
-    for (let at: number | undefined = 0, ends = [25, 65, undefined]; at !== undefined; ) {
+    for (let at: number | undefined = 0, ends = [25, 65, undefined]; at !== undefined;) {
       const page = await layouts.layoutOf(inode, at, 1000, 2);
       segments.push(...page.segments);
       assert.equal(page.end, ends.shift());

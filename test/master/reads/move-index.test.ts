@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import { movedPathsOf, pathInUfs } from "../../../src/master/state/core/queries.ts";
@@ -15,7 +15,7 @@ interface Rename {
 }
 
 describe("MoveIndex", () => {
-  it("answers as a scan of the whole queue does", () => {
+  it("answers as a scan of the whole queue does", async () => {
     const path = fc
       .array(fc.constantFrom("a", "b", "ab"), { minLength: 1, maxLength: 3 })
       .map((names) => names.join("/"));
@@ -46,7 +46,7 @@ describe("MoveIndex", () => {
       assert.deepEqual([...new Set(index.affecting(asked))], affecting);
       assert.equal(index.hasRenames, ops.length > 0);
     });
-    fc.assert(property, { numRuns: 500 });
+    await fc.assert(property, { numRuns: 500 });
   });
 
   it("reads only the renames of the file that is asked for", () => {

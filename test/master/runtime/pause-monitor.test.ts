@@ -23,7 +23,7 @@ describe("Pauses", () => {
    */
   function busyUntil(what: string, isSeen: () => boolean): Promise<unknown> {
     return eventually(what, () => {
-      for (const end = performance.now() + 200; performance.now() < end; );
+      for (const end = performance.now() + 200; performance.now() < end;);
       return isSeen();
     });
   }

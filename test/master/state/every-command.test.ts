@@ -4,7 +4,7 @@
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { seededRandom, systemClock } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { openMetastore } from "../../../src/master/metastore/level-store.ts";
@@ -26,7 +26,7 @@ describe("every command", () => {
   it("preserves invariants, leaves no trace if rejected or retried, and survives crashes [slow]", async function () {
     this.timeout(60_000 + 10_000 * runs);
     await fc.assert(
-      fc.asyncProperty(seeds, seed, async (entries, chance) => {
+      fc.property(seeds, seed, async (entries, chance) => {
         const history = new History();
         for (const entry of entries) history.go(entry);
         await followInMemory(history.machine, chance);

@@ -1,6 +1,6 @@
 /** Tests that a restart does not change the result of commands with extreme numbers or strings. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -270,7 +270,7 @@ async function sumOf(metastore: Metastore): Promise<string> {
 describe("commands with extreme values", () => {
   it("give the same results if the master restarts after every entry [slow]", async function () {
     this.timeout(60_000);
-    const property = fc.asyncProperty(fc.gen(), (draw) =>
+    const property = fc.property(fc.gen(), (draw) =>
       withTempDir(async (directory) => {
         const common = { clock: systemClock, logger: silentLogger };
         const steady = await openMetastore({

@@ -4,7 +4,7 @@
  */
 import assert from "node:assert/strict";
 import { inspect } from "node:util";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type Random, seededRandom } from "../../../src/lib/clock.ts";
 import { formatVersion } from "../../../src/lib/codec/format-version.ts";
 import { decode, encode } from "../../../src/lib/codec/schema.ts";
@@ -38,7 +38,7 @@ function distorted(value: unknown, present: Present, odds: number): unknown {
 }
 
 /** Generates a command with the ids of `fitting`. It may have optional fields that `fitting` lacks. */
-function filled(fitting: Command, present: Present): Command {
+async function filled(fitting: Command, present: Present): Promise<Command> {
   const known = new Map<string, unknown[]>();
   JSON.stringify(fitting, (field, value: unknown) => {
     if (typeof value === "number" || typeof value === "string")
@@ -46,7 +46,7 @@ function filled(fitting: Command, present: Present): Command {
     return value;
   });
   const commands = extremeValues(schema, (field) => known.get(field) ?? [], fitting.kind);
-  return fc.sample(commands, { seed: present.below(2 ** 31), numRuns: 1 })[0]!;
+  return (await fc.sample(commands, { seed: present.below(2 ** 31), numRuns: 1 }))[0]!;
 }
 
 function isWellTyped(command: unknown): command is Command {
@@ -58,7 +58,7 @@ function isWellTyped(command: unknown): command is Command {
   }
 }
 
-function applyHostile({ machine }: History, random: Random, sequence: number): void {
+async function applyHostile({ machine }: History, random: Random, sequence: number) {
   const isClient = random.below(2) === 0;
   const session = isClient ? new Present(machine, random, leader).client() : leader;
   const present = new Present(machine, random, session);
@@ -66,7 +66,7 @@ function applyHostile({ machine }: History, random: Random, sequence: number): v
     Object.values(isClient ? clientMakers : leaderMakers),
   );
   const fitting = make(present);
-  const command = present.once(2) ? filled(fitting, present) : distorted(fitting, present, 6);
+  const command = present.once(2) ? await filled(fitting, present) : distorted(fitting, present, 6);
   if (!isWellTyped(command)) return;
   // A master must stop at a version whose effects it does not know. Only a newer leader proposes one.
   if (command.kind === "raiseClusterVersion" && command.version > formatVersion) return;
@@ -78,15 +78,15 @@ function applyHostile({ machine }: History, random: Random, sequence: number): v
 }
 
 describe("hostile commands", () => {
-  it("never make the state machine throw [slow]", function () {
+  it("never make the state machine throw [slow]", async function () {
     this.timeout(60_000 + 2000 * runs);
-    const property = fc.property(fc.noShrink(fc.noBias(fc.nat())), (seed) => {
+    const property = fc.property(fc.noShrink(fc.noBias(fc.nat())), async (seed) => {
       const [history, random] = [new History(), seededRandom(seed)];
       for (let step = 0; step < 150; step++) {
         history.go(random.below(2 ** 31), false);
-        for (const i of [0, 1]) applyHostile(history, random, 500 + 2 * step + i);
+        for (const i of [0, 1]) await applyHostile(history, random, 500 + 2 * step + i);
       }
     });
-    fc.assert(property, { numRuns: runs });
+    await fc.assert(property, { numRuns: runs });
   });
 });

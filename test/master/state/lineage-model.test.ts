@@ -3,7 +3,7 @@
  * limits.
  */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type InodeId, type LineageId, rootInodeId, type WriteId } from "../../../src/lib/ids.ts";
 import { inodeOf, lineageOf } from "../../../src/master/state/core/queries.ts";
 import { followsModel } from "../../support/follows-model.ts";

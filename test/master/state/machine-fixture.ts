@@ -333,7 +333,7 @@ export function commitCommand(
 /** Returns extents that map file bytes [from, to) to the same block file offsets. */
 export function extentsOver(writeId: WriteId, from: number, to: number): Extent[] {
   const extents: Extent[] = [];
-  for (let at = from; at < to; ) {
+  for (let at = from; at < to;) {
     const blockIndex = Math.floor(at / blockSizeBytes);
     const end = Math.min(to, (blockIndex + 1) * blockSizeBytes);
     const offset = at - blockIndex * blockSizeBytes;

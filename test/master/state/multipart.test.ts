@@ -263,7 +263,7 @@ describe("a multipart upload", function () {
     );
     upload.startJoin();
     const total = firstSize + count - 1;
-    for (let size = 0; size < total; ) {
+    for (let size = 0; size < total;) {
       const step =
         size < firstSize
           ? upload.joinStep(parts, size)

@@ -50,7 +50,7 @@ export class OverwrittenFile {
     const writeId = leased.writeId!;
     const shift = (this.blockFile(writeId)?.size ?? 0) + unnamed - from;
     const extents: Extent[] = [];
-    for (let fileOffset = from; fileOffset < to; ) {
+    for (let fileOffset = from; fileOffset < to;) {
       const offset = (fileOffset + shift) % blockSizeBytes;
       const blockIndex = (fileOffset + shift - offset) / blockSizeBytes;
       const length = Math.min(to - fileOffset, blockSizeBytes - offset);

@@ -1,6 +1,6 @@
 /** Tests the trash in the state machine. The fixture checks the invariants after each entry. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { decode } from "../../../src/lib/codec/schema.ts";
 import { rootInodeId, rootMountId } from "../../../src/lib/ids.ts";
 import { isVisible } from "../../../src/master/state/access/visibility.ts";
@@ -286,7 +286,7 @@ describe("The trash", () => {
     );
   });
 
-  it("can restore every item after any mix of links, renames, overwrites and deletions", () => {
+  it("can restore every item after any mix of links, renames, overwrites and deletions", async () => {
     let closes: ReturnType<typeof overwrite>[] = [];
     const isTrashed = (path: string) => items().some((item) => item.path === path);
     const actions: ((a: string, b: string, n: number) => unknown)[] = [
@@ -321,7 +321,7 @@ describe("The trash", () => {
       assert.equal(keptUsageOf(machine.state, rootInodeId), undefined);
       assert.equal(mountOf(machine.state, rootMountId)!.kept, undefined);
     });
-    fc.assert(property, { numRuns: Number(process.env["WEIR_MODEL_RUNS"] ?? 20) });
+    await fc.assert(property, { numRuns: Number(process.env["WEIR_MODEL_RUNS"] ?? 20) });
   });
 
   it("admits only users whom the former parents admitted, and still admit", () => {

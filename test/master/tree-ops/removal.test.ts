@@ -1,6 +1,6 @@
 /** Compares recursive removal with `rm -r` under POSIX permissions. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type InodeId, rootInodeId, type TreeOpId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { TreeOps } from "../../../src/master/tree-ops/runner.ts";
@@ -124,7 +124,7 @@ describe("a tree that a user removes", () => {
     const root = { isAnns: false, mode: 0o777 };
     let trees = 0;
     await fc.assert(
-      fc.asyncProperty(directory, async (tree) => {
+      fc.property(directory, async (tree) => {
         const at = `t${String(trees++)}`;
         make(`/${at}`, tree);
         const id = remove(at);

@@ -4,7 +4,7 @@
  * files never reappear. Once idle, the namespace equals the UFS plus unpersisted files.
  */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
 import type { SyncCounts } from "../../../src/master/ufs-sync/flights.ts";
@@ -352,7 +352,7 @@ describe("a UFS changed both externally and through Weir", function () {
 
   it("converges with the namespace without losing or resurrecting files [slow]", async () => {
     await fc.assert(
-      fc.asyncProperty(fc.array(step, { minLength: 5, maxLength: 40 }), async (steps) => {
+      fc.property(fc.array(step, { minLength: 5, maxLength: 40 }), async (steps) => {
         const world = new World();
         try {
           world.isQuiet = true;

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { InodeId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import { WorkerRegistry } from "../../../src/master/workers/registry.ts";
@@ -34,8 +34,8 @@ interface Copy {
 }
 
 describe("Locations", () => {
-  it("match a reference list for reports in any order [slow]", () => {
-    fc.assert(
+  it("match a reference list for reports in any order [slow]", async () => {
+    await fc.assert(
       fc.property(
         fc.array(step, { maxLength: 60 }),
         fc.integer({ min: 0, max: 35 }),

@@ -1,6 +1,6 @@
 /** Checks that bytes never become readable in the UFS to a user who could never read them in Weir. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
@@ -165,7 +165,7 @@ class History {
 describe("delayed write-back", () => {
   for (const store of ["file system", "bucket"]) {
     it(`shows nobody bytes in a ${store} that Weir never showed them`, async () => {
-      const property = fc.asyncProperty(steps, async (all) => {
+      const property = fc.property(steps, async (all) => {
         const history = new History();
         try {
           await history.start(store === "bucket");

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { PathOrder } from "../../../src/master/writeback/path-order.ts";
 
 const path = fc
@@ -39,8 +39,8 @@ function free(held: ReadonlyMap<number, readonly string[]>): number[] {
 }
 
 describe("PathOrder", () => {
-  it("starts exactly the operations with no predecessor on the same, ancestor or descendant path", () => {
-    fc.assert(
+  it("starts exactly the operations with no predecessor on the same, ancestor or descendant path", async () => {
+    await fc.assert(
       fc.property(fc.array(step, { maxLength: 60, size: "max" }), (steps) => {
         const order = new PathOrder();
         const held = new Map<number, readonly string[]>();

@@ -1,7 +1,7 @@
 /** Checks when rewritten files and commit markers reach the UFS, relative to other changes. */
 import assert from "node:assert/strict";
 import { posix } from "node:path";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { markerDepthOf } from "../../../src/lib/commit-markers.ts";
 import { type ErrorCode, WeirError } from "../../../src/lib/errors.ts";
@@ -247,7 +247,7 @@ describe("the order of write-back", () => {
     world.execute = async (task, run) => {
       if (task.kind === "writebackOp" && task.action.kind === "persist") {
         const isFiller = task.action.path.startsWith("filler/");
-        for (const end = round + 60; isFiller && round < end; ) await world.steps.next();
+        for (const end = round + 60; isFiller && round < end;) await world.steps.next();
       }
       return run();
     };
@@ -768,7 +768,7 @@ describe("a checkpoint that is removed before each save", () => {
             const isSlow = task.action.path.startsWith("filler/") === (load === "a backlog");
             // Either way, a save is stored after about 2.5 periods. The workers have 16 slots.
             const rounds = 2.5 * period * (load === "a backlog" ? 16 / 100 : 1);
-            for (const end = round + rounds; isSlow && round < end; ) await world.steps.next();
+            for (const end = round + rounds; isSlow && round < end;) await world.steps.next();
           }
           return run();
         };
@@ -1072,7 +1072,7 @@ describe("commit markers in random histories", () => {
 
   for (const store of ["file system", "bucket"]) {
     it(`reach a ${store} after the data that was queued before them`, async () => {
-      const property = fc.asyncProperty(steps, async (all) => {
+      const property = fc.property(steps, async (all) => {
         const files = new Files(store === "bucket");
         try {
           await check(all, files);

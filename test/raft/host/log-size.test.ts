@@ -1,15 +1,15 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { LogSize } from "../../../src/raft/host/log-size.ts";
 import type { Index } from "../../../src/raft/types.ts";
 
 describe("raft host: log size", () => {
-  it("retains little more than requested, and never passes the limit or moves backwards", () => {
+  it("retains little more than requested, and never passes the limit or moves backwards", async () => {
     const dirtyBytes = 1600;
     const sizes = fc.array(fc.record({ bytes: fc.nat(400), limit: fc.nat(300) }), {
       maxLength: 200,
     });
-    fc.assert(
+    await fc.assert(
       fc.property(sizes, (entries) => {
         const weight = new LogSize(dirtyBytes);
         const all: number[] = [];

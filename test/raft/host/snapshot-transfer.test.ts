@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readFile, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { Clock } from "../../../src/lib/clock.ts";
 import { type ErrorCode, WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -272,7 +272,7 @@ describe("a snapshot's transfer", function () {
 
   it("is atomic under disconnects, corruption and restarts, and completes once they stop [slow]", async () => {
     await fc.assert(
-      fc.asyncProperty(fc.array(attempt, { maxLength: 8 }), refusals, (attempts, refusal) =>
+      fc.property(fc.array(attempt, { maxLength: 8 }), refusals, (attempts, refusal) =>
         withTempDir(async (directory) => {
           const transfers = new Transfers(directory);
           transfers.refusal = refusal;

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { hasCode } from "../../../src/lib/errors.ts";
 import {
   decodeConfiguration,
@@ -39,8 +39,8 @@ const placed = (index: number): Entry => ({
 });
 
 describe("raft configuration", () => {
-  it("round-trips through a canonical encoding", () => {
-    fc.assert(
+  it("round-trips through a canonical encoding", async () => {
+    await fc.assert(
       fc.property(configuration, (value) => {
         const bytes = encodeConfiguration(value);
         assert.deepEqual(decodeConfiguration(bytes), { ...value });
@@ -74,12 +74,12 @@ describe("raft configuration", () => {
     }
   });
 
-  it("that is active is the last one that the log holds, through appends, truncations and compactions", () => {
+  it("that is active is the last one that the log holds, through appends, truncations and compactions", async () => {
     const step = fc.record({
       kind: fc.constantFrom("append", "append", "truncate", "settle", "reset"),
       at: fc.nat(20),
     });
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(step, { maxLength: 40 }), (steps) => {
         const history = new ConfigurationHistory(numbered(0));
         let base = 0;

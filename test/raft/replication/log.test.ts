@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { Log } from "../../../src/raft/replication/log.ts";
 import type { Entry, Index, Term } from "../../../src/raft/types.ts";
 import { entry } from "../support/core-cluster.ts";
@@ -16,12 +16,12 @@ function varied(index: number, term: number): Entry {
 }
 
 describe("raft log", () => {
-  it("behaves as a plain list does, through appends, truncations and compactions [slow]", () => {
+  it("behaves as a plain list does, through appends, truncations and compactions [slow]", async () => {
     const step = fc.record({
       kind: fc.constantFrom("append", "append", "append", "truncate", "compact"),
       amount: fc.nat(40),
     });
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
         const log = new Log(start, []);
         let base = 0;

@@ -118,7 +118,7 @@ export class CoreCluster {
 
   /** Carries out outputs until there are none. */
   settle(): void {
-    for (let isBusy = true; isBusy; ) {
+    for (let isBusy = true; isBusy;) {
       isBusy = false;
       for (const [id, core] of this.cores) {
         const output = core.take();

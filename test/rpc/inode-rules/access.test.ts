@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   callerOfUser,
   chmodMode,
@@ -171,8 +171,8 @@ describe("access", () => {
     gid,
   });
 
-  it("matches the standard for any ACL and caller", () => {
-    fc.assert(
+  it("matches the standard for any ACL and caller", async () => {
+    await fc.assert(
       fc.property(caller, list, id, id, wanted, (who, acl, uid, gid, asked) => {
         const node = inode(modeOfAcl(acl, 0), uid, gid);
         const expected = plainAnswer(who, node, asked, acl);
@@ -182,9 +182,9 @@ describe("access", () => {
     );
   });
 
-  it("is the same for a mode and its equivalent ACL", () => {
+  it("is the same for a mode and its equivalent ACL", async () => {
     const mode = fc.integer({ min: 0, max: 0o7777 });
-    fc.assert(
+    await fc.assert(
       fc.property(caller, mode, id, id, wanted, (who, bitsOf, uid, gid, asked) => {
         const node = inode(bitsOf, uid, gid);
         const value = bits(asked.join(""));

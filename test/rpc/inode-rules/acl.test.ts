@@ -1,6 +1,6 @@
 /** Tests the kernel's binary ACL format and the interaction of ACLs with modes. */
 import { deepEqual, equal, match } from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   type Acl,
   validateAcl,
@@ -54,11 +54,13 @@ describe("access control lists", () => {
     deepEqual(decodeAcl(encodeAcl(list)), { acl: list });
   });
 
-  it("round-trip through their binary form", () => {
-    fc.assert(fc.property(acl, (list) => deepEqual(decodeAcl(encodeAcl(list)), { acl: list })));
+  it("round-trip through their binary form", async () => {
+    await fc.assert(
+      fc.property(acl, (list) => deepEqual(decodeAcl(encodeAcl(list)), { acl: list })),
+    );
   });
 
-  it("are parsed or rejected without throwing, for any bytes", () => {
+  it("are parsed or rejected without throwing, for any bytes", async () => {
     const damaged = fc
       .tuple(acl, fc.nat(), fc.integer({ min: 0, max: 255 }))
       .map(([list, at, byte]) => {
@@ -66,7 +68,7 @@ describe("access control lists", () => {
         encoded[at % encoded.length] = byte;
         return encoded;
       });
-    fc.assert(
+    await fc.assert(
       fc.property(fc.oneof(damaged, fc.uint8Array({ maxLength: 100 })), (encoded) => {
         const decoded = decodeAcl(encoded);
         if ("fault" in decoded) return;
@@ -115,8 +117,8 @@ describe("access control lists", () => {
     equal(validateAcl([owner, ...users.slice(1), ...list.slice(-3)]), undefined);
   });
 
-  it("of three entries are just the mode", () => {
-    fc.assert(
+  it("of three entries are just the mode", async () => {
+    await fc.assert(
       fc.property(fc.integer({ min: 0, max: 0o7777 }), (mode) => {
         equal(isEquivalentToMode(aclOfMode(mode)), true);
         equal(modeOfAcl(aclOfMode(mode), mode), mode);
@@ -138,8 +140,8 @@ describe("access control lists", () => {
     deepEqual(changed.slice(1, 3), list.slice(1, 3));
   });
 
-  it("are inherited, limited by the creation mode", () => {
-    fc.assert(
+  it("are inherited, limited by the creation mode", async () => {
+    await fc.assert(
       fc.property(acl, fc.integer({ min: 0, max: 0o7777 }), (defaults, wanted) => {
         const made = inheritedAcl(defaults, wanted);
         equal(made.mode & ~wanted, 0, "nothing that was not asked for");

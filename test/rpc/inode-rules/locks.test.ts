@@ -1,6 +1,6 @@
 /** Compares lock lists with a model that tracks each owner's lock on each byte. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { SessionId } from "../../../src/lib/ids.ts";
 import {
   endless,
@@ -25,8 +25,8 @@ const step = fc.record({
 });
 
 describe("byte-range locks", () => {
-  it("match a per-byte model and merge adjacent ranges of the same type", () => {
-    fc.assert(
+  it("match a per-byte model and merge adjacent ranges of the same type", async () => {
+    await fc.assert(
       fc.property(fc.array(step, { maxLength: 40 }), (steps) => {
         let held: readonly FileLock[] = [];
         /** By family and owner: 0 nothing, 1 to read, 2 to write. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   changedMode,
   validateModeChange,
@@ -73,13 +73,13 @@ describe("changes of permission bits", () => {
     }
   });
 
-  it("stay within twelve bits and are idempotent unless they copy bits", () => {
+  it("stay within twelve bits and are idempotent unless they copy bits", async () => {
     const part = fc.tuple(
       fc.constantFrom("", "u", "g", "o", "ug", "a", "uo"),
       fc.constantFrom("+", "-", "="),
       fc.constantFrom("", "r", "w", "x", "X", "s", "t", "rw", "rwx", "rX", "xst"),
     );
-    fc.assert(
+    await fc.assert(
       fc.property(
         part,
         fc.integer({ min: 0, max: 0o7777 }),

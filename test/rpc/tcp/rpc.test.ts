@@ -393,7 +393,7 @@ describe("RPC server under hostile input", () => {
         socket.destroy();
         resolve(answers);
       };
-      socket.on("data", (chunk) => {
+      socket.on("data", (chunk: Buffer) => {
         answers.push(...reader.push(chunk));
         if (answers.length >= wanted) done();
       });

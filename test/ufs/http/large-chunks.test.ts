@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { createServer, get, type IncomingMessage } from "node:http";
 import type { AddressInfo } from "node:net";
 import { Readable } from "node:stream";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { recycle } from "../../../src/lib/buffer-pool.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import { largeChunks } from "../../../src/ufs/http/large-chunks.ts";
@@ -21,7 +21,7 @@ describe("the large chunks of a download", () => {
   it("have the source's bytes, whatever length was expected", async () => {
     const sizes = fc.array(fc.nat(MiB + 1000), { maxLength: 3 });
     await fc.assert(
-      fc.asyncProperty(sizes, fc.nat(4 * MiB), async (lengths, expected) => {
+      fc.property(sizes, fc.nat(4 * MiB), async (lengths, expected) => {
         let at = 0;
         const pieces = lengths.map((length) => content.subarray(at, (at += length)));
         const got = await all(largeChunks(Readable.from(pieces), expected));

@@ -3,7 +3,7 @@ import { execFileSync } from "node:child_process";
 import * as fs from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { mayAccess } from "../../../src/rpc/inode-rules/access.ts";
 import {
   defaultAclName,
@@ -174,7 +174,7 @@ describe("POSIX ACLs of a local UFS", () => {
     }
   });
 
-  it("never allow less than the mode that replaces them", () => {
+  it("never allow less than the mode that replaces them", async () => {
     const bits = fc.array(fc.nat(7), { minLength: 6, maxLength: 6 });
     const callers = fc.record({ uid: fc.nat(3), gid: fc.constant(9), groups: fc.subarray([1, 2]) });
     const property = fc.property(bits, callers, fc.nat(7), (p, caller, wanted) => {
@@ -183,6 +183,6 @@ describe("POSIX ACLs of a local UFS", () => {
       const plain = { ...inode, mode: modeWithoutAcl(any, inode.mode) };
       return mayAccess(caller, inode, wanted, any) || !mayAccess(caller, plain, wanted);
     });
-    fc.assert(property, { numRuns: 2000 });
+    await fc.assert(property, { numRuns: 2000 });
   });
 });

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { hasCode } from "../../../src/lib/errors.ts";
 import {
   digestOf,
@@ -49,8 +49,8 @@ const leadsTo = (parsed: ParsedName, wanted: string): boolean =>
     : wanted.startsWith(parsed.head) && parsed.digest === digestOf(wanted);
 
 describe("file names for S3 keys", () => {
-  it("are valid, reversible and unique [slow]", () => {
-    fc.assert(
+  it("are valid, reversible and unique [slow]", async () => {
+    await fc.assert(
       fc.property(part, part, (a, b) => {
         for (const [shown, isObject] of [
           [nameOf(a), false],
@@ -70,8 +70,8 @@ describe("file names for S3 keys", () => {
     );
   });
 
-  it("preserve their bytes, including invalid UTF-8 [slow]", () => {
-    fc.assert(
+  it("preserve their bytes, including invalid UTF-8 [slow]", async () => {
+    await fc.assert(
       fc.property(name, (each) => {
         assert.equal(nameOf(partOf(each)), each);
         assert.equal(partOf(each).includes("/"), false);

@@ -6,7 +6,7 @@ describe("retry delays", () => {
   async function pauses(errorType: string, random: () => number, retryAfterHint?: Date) {
     const retries = new Retries(random);
     const found: number[] = [];
-    for (let token = await retries.acquireInitialRetryToken(); ; ) {
+    for (let token = await retries.acquireInitialRetryToken(); ;) {
       const hint = retryAfterHint === undefined ? {} : { retryAfterHint };
       try {
         token = await retries.refreshRetryTokenForRetry(token, { errorType, ...hint });

@@ -3,7 +3,7 @@ import { randomBytes, randomUUID } from "node:crypto";
 import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { S3 } from "@aws-sdk/client-s3";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { InodeId, LineageId } from "../../../src/lib/ids.ts";
 import { keptPath, logPath, stagingPath, unlinkedPath } from "../../../src/lib/reserved-names.ts";
 import { sectorBytes } from "../../../src/ufs/object-store/sector-cipher.ts";
@@ -109,7 +109,7 @@ describe("hidden objects in a bucket [needs: s3]", function () {
       .tuple(fc.nat(3), fc.integer({ min: -18, max: 18 }))
       .map(([sectors, bytes]) => Math.abs(sectors * sectorBytes + bytes));
     await fc.assert(
-      fc.asyncProperty(nearSector, nearSector, nearSector, async (size, offset, length) => {
+      fc.property(nearSector, nearSector, nearSector, async (size, offset, length) => {
         const bytes = randomBytes(size);
         await put(ufs, `${kept}/4`, bytes);
         const found = await buffer(ufs.read(`${kept}/4`, { offset, length }));

@@ -668,7 +668,7 @@ describe("a bucket as UFS [needs: s3]", function () {
       const directories = [""];
       for (let path = directories.pop(); path !== undefined; path = directories.pop()) {
         let after: string | undefined;
-        for (let last = false; !last; ) {
+        for (let last = false; !last;) {
           const page = await ufs.list(path, { after, limit });
           const looks = page.entries.map(async ({ name, kind }) => {
             const below: string = path === "" ? name : `${path}/${name}`;

@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import { CreateBucketCommand, S3Client } from "@aws-sdk/client-s3";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import type { WritebackOpId } from "../../../src/lib/ids.ts";
 import { exchangePath } from "../../../src/lib/reserved-names.ts";
@@ -549,7 +549,7 @@ describe("a union UFS", () => {
         { maxLength: 8 },
       );
       await fc.assert(
-        fc.asyncProperty(
+        fc.property(
           seeds,
           fc.array(step, { minLength: 1, maxLength: 12 }),
           fc.constantFrom(["hot", "cold", "archive"], ["archive", "cold", "hot"]),

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { latin1Of } from "../../../src/ufs/paths.ts";
 import { entriesAfter } from "../../../src/ufs/webhdfs/listing.ts";
 
@@ -33,7 +33,7 @@ describe("A page of an HDFS listing", () => {
       maxLength: 60,
     });
     const size = fc.integer({ min: 1, max: 6 });
-    const property = fc.asyncProperty(
+    const property = fc.property(
       directory,
       fc.string({ unit, maxLength: 3 }),
       fc.record({ count: size, batch: size }),

@@ -4,7 +4,7 @@ import { chmod, mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { randomUUID } from "node:crypto";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { IndexReader, indexCache, Spans } from "../../../src/data-sets/index-reader.ts";
 import { bisect } from "../../../src/lib/collections/sorted-ids.ts";
 import type { MountId } from "../../../src/lib/ids.ts";
@@ -141,7 +141,7 @@ describe("the build of an index", function () {
       );
       assert.deepEqual(listed.keys, rowsOf(wanted));
     };
-    await fc.assert(fc.asyncProperty(groups, fc.constantFrom(1, 1e6), check), { numRuns: 6 });
+    await fc.assert(fc.property(groups, fc.constantFrom(1, 1e6), check), { numRuns: 6 });
   });
 
   it("walks a local directory, and resumes the walk in each part", async () => {

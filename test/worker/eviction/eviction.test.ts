@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   chooseDemotions,
   chooseVictims,
@@ -15,8 +15,8 @@ const candidate = fc.record({
 });
 
 describe("eviction", () => {
-  it("skips data that is dirty, leased or being written, and frees enough or nothing", () => {
-    fc.assert(
+  it("skips data that is dirty, leased or being written, and frees enough or nothing", async () => {
+    await fc.assert(
       fc.property(fc.array(candidate), fc.nat(500), (candidates, needed) => {
         const victims = chooseVictims(candidates, needed);
         const evictable = candidates.filter(isEvictable);
@@ -35,9 +35,9 @@ describe("eviction", () => {
     );
   });
 
-  it("evicts pinned data only as a last resort for required space", () => {
+  it("evicts pinned data only as a last resort for required space", async () => {
     const pinnable = fc.record({ bytes: fc.nat(100), dirty: fc.boolean(), pinned: fc.boolean() });
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(pinnable), fc.nat(500), fc.boolean(), (all, needed, giveWay) => {
         const candidates = all.map((each) => ({ ...each, leases: 0, writers: 0 }));
         const isPinned = (each: (typeof candidates)[number]) => each.pinned;
@@ -52,8 +52,8 @@ describe("eviction", () => {
     );
   });
 
-  it("frees only eligible data, from the high watermark down to the low one and no further", () => {
-    fc.assert(
+  it("frees only eligible data, from the high watermark down to the low one and no further", async () => {
+    await fc.assert(
       fc.property(
         fc.array(fc.record({ candidate, canLeave: fc.boolean() })),
         fc.nat(1000),

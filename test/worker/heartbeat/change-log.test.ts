@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { ChangeLog } from "../../../src/worker/heartbeat/change-log.ts";
 import { blockFileOf } from "../tools.ts";
 
@@ -20,7 +20,7 @@ describe("change log", () => {
     assert.equal(visits, 55);
   });
 
-  it("brings a reader up to date however its pages interleave with changes", () => {
+  it("brings a reader up to date however its pages interleave with changes", async () => {
     const step = fc.record({
       row: fc.nat(9),
       // Many repeats spread the changes over several chunks of the log.
@@ -30,7 +30,7 @@ describe("change log", () => {
       lost: fc.boolean(),
     });
     const steps = fc.array(step, { size: "medium" });
-    fc.assert(
+    await fc.assert(
       fc.property(steps, fc.integer({ min: 1, max: 3 }), (all, limit) => {
         const inodes = new Map<number, number>();
         let lastInode = 0;

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { maxPackedBytes } from "../../../src/worker/storage/block-file.ts";
 import { blockFileOf } from "../tools.ts";
@@ -25,7 +25,7 @@ const round = fc.record({
 describe("packs, compared with a model", () => {
   it("keep content, dirty state and accounting through races and restarts [slow]", async () => {
     const rounds = fc.array(round, { minLength: 4, maxLength: 10 });
-    const property = fc.asyncProperty(rounds, (all) =>
+    const property = fc.property(rounds, (all) =>
       World.with(["MEM", "SSD"], async (world) => {
         const model: Model = new Map();
         for (const { steps, restart } of all) {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type BlockFileId, blockFileName } from "../../../src/blocks/types.ts";
 import type { BlockFile } from "../../../src/worker/storage/block-file.ts";
 import { IdRows } from "../../../src/worker/storage/id-rows.ts";
@@ -14,11 +14,11 @@ describe("the block file index", () => {
     assert.ok(cached <= 150 && recovered <= 150, `${cached} and ${recovered} bytes`);
   });
 
-  it("finds every id after any additions and deletions", () => {
+  it("finds every id after any additions and deletions", async () => {
     const id = fc
       .tuple(fc.nat(30), fc.constantFrom(1, 2 ** 50), fc.constantFrom(undefined, 0, 2 ** 40))
       .map(([inode, writeId, stripe]) => ({ ...blockFileOf(inode, writeId), stripe }));
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(id, { size: "large" }), (ids: BlockFileId[]) => {
         const rows = new IdRows();
         const model = new Map<string, number>();

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { stat } from "node:fs/promises";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { pageBytes, stripesIn } from "../../../src/blocks/pages.ts";
 import type { BlockFileId } from "../../../src/blocks/types.ts";
 import { maxJoinedBytes } from "../../../src/rpc/protocol/bulk-reads.ts";
@@ -89,7 +89,7 @@ describe("carry-overs", function () {
     const edit = fc.record({ at: offset, length, truncates: fc.boolean(), waits: fc.boolean() });
     const kind = fc.constantFrom("stripes", "blockFile" as const);
     let inode = 0;
-    const check = fc.asyncProperty(
+    const check = fc.property(
       offset,
       kind,
       fc.array(edit, { minLength: 1, maxLength: 4 }),

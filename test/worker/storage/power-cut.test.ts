@@ -6,7 +6,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { mkdir, readdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type Random, seededRandom } from "../../../src/lib/clock.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import {
@@ -143,7 +143,7 @@ describe("power cut", () => {
         await blockStore.close();
       }
     };
-    await fc.assert(fc.asyncProperty(steps, fc.nat(), life), { numRuns: 60 });
+    await fc.assert(fc.property(steps, fc.nat(), life), { numRuns: 60 });
   });
 
   it("does not resurrect retracted bytes, and preserves earlier synced data", async () => {

@@ -84,7 +84,7 @@ async function signIn(masters: MasterConnection, { stderr }: CliContext) {
   const begun = await masters.callPublic(publicApi.beginDeviceLogin, {}, deadlineMs);
   stderr.write(`Open ${begun.url}\nin any browser, and confirm the code ${begun.userCode}\n`);
   let { intervalMs } = begun;
-  for (const endMs = performance.now() + begun.lifetimeMs; performance.now() < endMs; ) {
+  for (const endMs = performance.now() + begun.lifetimeMs; performance.now() < endMs;) {
     await sleep(intervalMs);
     try {
       const polled = await masters.callPublic(publicApi.finishDeviceLogin, begun, deadlineMs);

@@ -6,7 +6,7 @@ import { createHash, randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
-import parseRange from "range-parser";
+import { parse as parseRange } from "range-parser";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { sleep } from "../../../lib/clock.ts";
 import { durationText } from "../../../lib/units.ts";
@@ -78,8 +78,8 @@ class ThrottledServer {
     if (url !== `/${fileName}`) return response.writeHead(404).end();
     const size = this.#content.length;
     if (method === "HEAD") return response.writeHead(200, { "content-length": size }).end();
-    const ranges = parseRange(size, headers.range ?? "bytes=0-");
-    if (typeof ranges === "number") return response.writeHead(416).end();
+    const { ranges } = parseRange(size, headers.range ?? "bytes=0-");
+    if (ranges.length === 0) return response.writeHead(416).end();
     const { start, end } = ranges[0]!;
     response.writeHead(206, { "content-range": `bytes ${start}-${end}/${size}` });
     for (let offset = start; offset <= end && !response.destroyed; offset += chunkBytes) {

@@ -2,7 +2,6 @@
 import { inflateSync } from "node:zlib";
 import { createTwoFilesPatch, FILE_HEADERS_ONLY } from "diff";
 import pMap from "p-map";
-import { groupBy } from "../../../lib/collections/groups.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import type { Metrics, RunInfo } from "../../../rpc/protocol/lineage/history.ts";
 import { changedCode, type CodeFile } from "../../../rpc/protocol/lineage/job-code.ts";
@@ -79,7 +78,7 @@ export async function compareRuns(
     );
   // Several jobs may share a script or an input.
   const byPath = <T extends { path: string }>(files: T[]) =>
-    [...groupBy(files, ({ path }) => path).values()].map((same) => same[0]!);
+    [...Map.groupBy(files, ({ path }) => path).values()].map((same) => same[0]!);
   const [before, after] = declaredParameters([from, to]);
   const declared = compareValues(before!, after!).filter(isChanged);
   return {

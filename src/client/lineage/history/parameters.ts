@@ -1,5 +1,4 @@
 /** Merges the parameters of runs with those of their upstream runs, and sorts runs. */
-import { groupBy } from "../../../lib/collections/groups.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Metrics, RunInfo } from "../../../rpc/protocol/lineage/history.ts";
 import { labelOf, type TracedRun } from "./upstream.ts";
@@ -54,7 +53,7 @@ export function parametersOf(
       isLoop ? { item: labelOf(runs[i]!).replace(/^[^@]*@/, ""), ...declared } : declared,
   );
   const uses = runs.flatMap((run, row) => [...run.ancestors, run].map((owner) => ({ row, owner })));
-  for (const job of groupBy(uses, ({ owner }) => owner.job).values()) {
+  for (const job of Map.groupBy(uses, ({ owner }) => owner.job).values()) {
     // Oldest first, so that a new run does not change the labels.
     job.sort((a, b) => a.owner.id - b.owner.id);
     const owners = job.map(({ owner }) => owner);

@@ -33,7 +33,7 @@ export async function trace(paths: Paths, runs: readonly RunInfo[]): Promise<Tra
     for (const [i, { run }] of links.entries()) known.set(run, found[i]!.run);
     return found.flatMap(({ run }) => run ?? []);
   };
-  for (let level = runs; level.length > 0; ) {
+  for (let level = runs; level.length > 0;) {
     const links = new Map(level.flatMap(({ upstream }) => upstream).map((to) => [to.run, to]));
     // The master reads a job's history once for each request that names the job.
     const wanted = [...links.values()].filter(({ run }) => !known.has(run));

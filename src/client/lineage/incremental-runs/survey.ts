@@ -77,7 +77,7 @@ export async function survey(
     job.parents = [...parents];
     return job.parents;
   };
-  for (let level = [...found]; level.length > 0; ) {
+  for (let level = [...found]; level.length > 0;) {
     const parents = new Set((await pMap(level, inspect, { concurrency })).flat());
     level = [...parents].filter((job) => !found.has(job));
     for (const job of level) found.add(job);

@@ -145,7 +145,7 @@ export class JobLogs {
     from: LogPosition,
     { follow, signal }: ReadLogOptions,
   ): AsyncGenerator<LogEntry> {
-    for (let position = from; ; ) {
+    for (let position = from; ;) {
       const page = await this.page(position, { signal }).catch(async (error: unknown) => {
         // A follower outlasts the loss of the job's worker, as the job does, but not the masters'.
         if (follow !== true || !hasCode(error, "Unavailable")) throw error;

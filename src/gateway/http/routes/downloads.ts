@@ -4,7 +4,7 @@
  */
 import type { OutgoingHttpHeaders } from "node:http";
 import { posix } from "node:path";
-import contentDisposition from "content-disposition";
+import { create as contentDisposition } from "content-disposition";
 import type { FastifyReply } from "fastify";
 import type { FileHandle } from "../../../client/file-system.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
@@ -90,7 +90,7 @@ async function download(reply: FastifyReply, query: ReadQuery, logger: Logger): 
   const { client } = reply.request;
   const lazy = reply.request.method === "HEAD";
   // Start again if the file is replaced before its first byte is read.
-  for (const retry = new Retry(policies.costlyRace); !reply.sent; ) {
+  for (const retry = new Retry(policies.costlyRace); !reply.sent;) {
     const file =
       inode === undefined
         ? await client.openSnapshot(fromApiPath(path), {

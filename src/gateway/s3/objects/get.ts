@@ -50,7 +50,7 @@ async function getObject(request: S3Request): Promise<S3Reply | undefined> {
   const withParts = query.has("partNumber");
   const willRead = withParts ? undefined : willReadOf(request);
   const options = { withLayout, withProperties: true, withParts, willRead };
-  for (let retry: Retry | undefined; ; ) {
+  for (let retry: Retry | undefined; ;) {
     try {
       const object = await requireObject(request, options);
       return await respond(request, asMatched(object, request.headers));

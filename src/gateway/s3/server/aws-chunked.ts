@@ -32,7 +32,7 @@ export class ChunkDecoder {
    */
   push(input: Buffer): Buffer[] {
     const pieces: Buffer[] = [];
-    for (let offset = 0; offset < input.length; ) {
+    for (let offset = 0; offset < input.length;) {
       if (this.#remaining > 0) {
         const piece = input.subarray(offset, offset + this.#remaining);
         this.#sha256?.update(piece);

@@ -10,11 +10,7 @@ import { WeirError } from "../../../lib/errors.ts";
 import { type ClusterState, planRollout, unhealthyReason } from "./plan.ts";
 
 type WaitReason =
-  | "Upgrading"
-  | "UnsupportedVersion"
-  | "Blocked"
-  | "OperatorTooOld"
-  | "ReadyToFinalize";
+  "Upgrading" | "UnsupportedVersion" | "Blocked" | "OperatorTooOld" | "ReadyToFinalize";
 
 export type FinalizationStep =
   | { readonly kind: "unknown" }

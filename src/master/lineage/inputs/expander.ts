@@ -83,7 +83,7 @@ export class InputExpander {
    */
   async expand(id: LineageId, upstream: Upstream): Promise<void> {
     const { reader, leaderTerm } = this.#options;
-    for (const retry = new Retry(relisting); ; ) {
+    for (const retry = new Retry(relisting); ;) {
       const record = lineageOf(reader, id);
       if (record?.committed !== false || record.running !== undefined) return;
       const view = this.#viewOf(callerOf(reader, record), leaderTerm.signal);
@@ -188,7 +188,7 @@ export class InputExpander {
   }
 
   async #listComputed(view: NamespaceView, id: LineageId, record: Lineage, upstream: Upstream) {
-    for (const retry = new Retry(policies.costlyRace); ; ) {
+    for (const retry = new Retry(policies.costlyRace); ;) {
       const { files, producers, unrun, absent } = await listInputs(view, id, record);
       for (const [producer, { path }] of producers) {
         // A job may wait only for jobs recorded before it (smaller ids), so that two jobs can never
@@ -242,7 +242,7 @@ export class InputExpander {
 
   async #untilPersisted(file: InputFile, limit: AbortSignal): Promise<void> {
     const { reader } = this.#options;
-    for (const retry = new Retry(policies.localPoll); ; ) {
+    for (const retry = new Retry(policies.localPoll); ;) {
       const inode = this.#unchanged(file);
       if (isPersisted(inode)) return;
       const error = writebackErrorOf(reader, inode);
@@ -273,7 +273,7 @@ export class InputExpander {
   /** Proposes commands, waiting while the leader is busy. Returns the last `manifest`. */
   async #propose(lineage: LineageId, commands: readonly Command[]): Promise<number | undefined> {
     const { propose, leaderTerm } = this.#options;
-    for (const retry = new Retry(policies.busy); ; ) {
+    for (const retry = new Retry(policies.busy); ;) {
       const results = await propose(commands, leaderTerm.signal).catch(undefinedOn("Busy"));
       const result = results?.find(({ ok }) => !ok) ?? results?.at(-1);
       if (result === undefined) await this.#pause(retry);

@@ -29,7 +29,6 @@ import {
 } from "../../state/lineage/inputs.ts";
 import type { TaskDispatcher } from "../../workers/task-dispatcher.ts";
 import { unpersistedJobOf } from "../checkpoints/unpersisted-jobs.ts";
-import { groupBy } from "../../../lib/collections/groups.ts";
 import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 
 const sliceMs = 10;
@@ -181,7 +180,7 @@ export class InputVersions {
       const all = inputPageOf(reader, record, page).flatMap(
         (each) => fileToPin(reader, each) ?? [],
       );
-      for (const [mountId, ofMount] of groupBy(all, (file) => file.mountId)) {
+      for (const [mountId, ofMount] of Map.groupBy(all, (file) => file.mountId)) {
         for (const files of batchesOf(ofMount, inputPageFiles)) {
           if (!skipped.has(mountId)) yield { page, mountId, files };
         }

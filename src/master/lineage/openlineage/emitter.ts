@@ -88,7 +88,7 @@ export class OpenLineageEmitter {
   /** Posts an event, with retries. Returns the reason if it was not accepted. */
   async #deliver(body: Buffer): Promise<string | undefined> {
     const { clock, leaderTerm } = this.#options;
-    for (const retry = new Retry(delivery, { clock, signal: leaderTerm.signal }); ; ) {
+    for (const retry = new Retry(delivery, { clock, signal: leaderTerm.signal }); ;) {
       const status = await this.#post(body).catch(
         (thrown: unknown) => proxyFailureIn(thrown) ?? "no response",
       );

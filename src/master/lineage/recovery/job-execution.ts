@@ -81,7 +81,7 @@ export class JobExecution {
     let persistentErrors = 0;
     /** The worker of the previous attempt. */
     let avoid: WorkerId | undefined;
-    for (const retry = new Retry(policies.restart); ; ) {
+    for (const retry = new Retry(policies.restart); ;) {
       const record = this.#parts.recordOf(id);
       if (record.state === "failed") throw await this.#failedBefore(id, record);
       const slot =

@@ -338,7 +338,7 @@ export class RecoveryService {
     };
     const seenRuns = new Set<JobRun>();
     let wasDone = false;
-    for (const retry = new Retry(policies.restart); ; ) {
+    for (const retry = new Retry(policies.restart); ;) {
       const runs = await wait(this.#runsFor(targets, viewer));
       if (runs === undefined) {
         return { jobs: [...seenRuns].filter(({ result }) => result === "done").length };

@@ -82,7 +82,7 @@ export class SortedKeys {
   /** Like `range`, in descending order. */
   *backwards(from: string, to: string): Generator<string> {
     this.#takeAdded();
-    for (let before = to; before > from; ) {
+    for (let before = to; before > from;) {
       const { low, keys } = this.#pieces[this.#leafBefore(before)]!;
       for (let i = lowerBound(keys, before) - 1; i >= 0; i--) {
         const key = keys[i]!;

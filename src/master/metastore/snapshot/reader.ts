@@ -40,7 +40,7 @@ function readAhead(cursor: number, chunks: Generator<Uint8Array, void>): Reading
 function respond(cursor: number, range: KeyRange): void {
   const { chunks, ahead } = readings.get(cursor) ?? readAhead(cursor, chunksOf(range));
   const chunk = ahead.kind === "chunk" ? ahead.chunk : undefined;
-  port.postMessage(ahead, chunk && [chunk.buffer as ArrayBuffer]);
+  port.postMessage(ahead, chunk ? [chunk.buffer as ArrayBuffer] : []);
   readings.set(cursor, readAhead(cursor, chunks));
 }
 

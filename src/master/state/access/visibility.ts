@@ -22,7 +22,7 @@ import { draftOf } from "../core/file-states.ts";
 
 /** Returns whether the user may search the directory and all its ancestors up to the root. */
 export function mayTraverse(reader: PointReader, user: Caller, directory: InodeId): boolean {
-  for (let id: InodeId | undefined = directory; id !== undefined; ) {
+  for (let id: InodeId | undefined = directory; id !== undefined;) {
     const inode = inodeOf(reader, id);
     if (inode === undefined || !may(reader, user, inode, permission.execute)) return false;
     if (id === rootInodeId) return true;

@@ -23,7 +23,7 @@
  * 5. A file with a delegation has no waiters, and no locks of other sessions.
  */
 import { backoffMs } from "../../../lib/retry/retry.ts";
-import { addToGroup, addToSet, groupBy } from "../../../lib/collections/groups.ts";
+import { addToGroup, addToSet } from "../../../lib/collections/groups.ts";
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { Failure } from "../../../rpc/protocol/command-result.ts";
@@ -239,7 +239,7 @@ function waitsOf({ held, waiting }: Locks): WaitsOfFile {
 }
 
 function byOwner(locks: readonly FileLock[]): Map<string, readonly FileLock[]> {
-  return groupBy(locks, nameOfOwner);
+  return Map.groupBy(locks, nameOfOwner);
 }
 
 /**
@@ -360,7 +360,7 @@ function settle(
   let { waiting } = requested;
   // Repeat, because granting a downgrade to a shared lock may unblock earlier waiters. A chain of
   // downgrades takes many passes, so only the first and the last check those that no holder blocks.
-  for (let [from, isThorough] = [0, true]; ; ) {
+  for (let [from, isThorough] = [0, true]; ;) {
     const end = free.length;
     const left: Waiter[] = [];
     /** The earlier waiters, except those that only the lock limit blocks. */

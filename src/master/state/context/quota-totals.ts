@@ -59,7 +59,7 @@ export class QuotaTotals {
   /** Returns the directories with a quota at or above `directory`, nearest first. */
   limitsOf(directory: InodeId): InodeId[] {
     const limits: InodeId[] = [];
-    for (let at: InodeId | undefined = directory; at !== undefined; ) {
+    for (let at: InodeId | undefined = directory; at !== undefined;) {
       const limit = this.#limitOf(at);
       if (limit === undefined) break;
       limits.push(limit);
@@ -71,7 +71,7 @@ export class QuotaTotals {
   #limitOf(directory: InodeId): InodeId | undefined {
     const path: InodeId[] = [];
     let found: InodeId | undefined;
-    for (let at: InodeId | undefined = directory; at !== undefined; ) {
+    for (let at: InodeId | undefined = directory; at !== undefined;) {
       if (this.#nearest.has(at)) {
         found = this.#nearest.get(at);
         break;

@@ -217,7 +217,7 @@ export class UsageLedger {
   /** Adds usage to a directory and its ancestors. Does nothing if the directory was deleted. */
   #propagate(directory: InodeId, usage: Usage): void {
     if (inodeOf(this.#state, directory) === undefined) return;
-    for (let at: InodeId | undefined = directory; at !== undefined; ) {
+    for (let at: InodeId | undefined = directory; at !== undefined;) {
       accumulate(sumOf(this.#totals, at), usage, 1);
       this.#carried.push({ directory: at, usage });
       at = primaryLinkOf(this.#state, at)?.parent;

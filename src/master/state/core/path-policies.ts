@@ -71,7 +71,7 @@ export function nearest<K extends PolicyKey>(
   const found = new Map<K, { policy: PathPolicy; inode: InodeId }>();
   let wanted = 0;
   for (const key of keys) wanted += bitOf(key);
-  for (let at: InodeId | undefined = from; at !== undefined && wanted !== 0; ) {
+  for (let at: InodeId | undefined = from; at !== undefined && wanted !== 0;) {
     const inode = inodeOf(reader, at);
     if (inode === undefined) break;
     if (((inode.policies ?? 0) & wanted) !== 0) {

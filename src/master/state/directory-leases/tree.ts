@@ -67,7 +67,7 @@ export function marksOn(reader: PointReader, directory: InodeId): UserMark[] {
 
 /** Marks a directory that has a node, and its ancestors. */
 export function putMark(state: StateWriter, directory: InodeId, mark: UserMark): void {
-  for (let id: InodeId | undefined = directory; id !== undefined; ) {
+  for (let id: InodeId | undefined = directory; id !== undefined;) {
     const key = usersBelowKey(id);
     if ((marks.get(state, key, mark.user)?.after ?? -1) >= mark.after) return;
     marks.put(state, key, mark.user, mark);
@@ -98,7 +98,7 @@ export function* leasedIn(reader: PointReader, root: InodeId, which: LeaseClass)
 
 /** Stores a directory's counts, and updates those ancestors whose classes change. */
 export function putCounts(state: StateWriter, directory: InodeId, counts: LeaseCounts): void {
-  for (let id: InodeId | undefined = directory; id !== undefined; ) {
+  for (let id: InodeId | undefined = directory; id !== undefined;) {
     const at: InodeId = id;
     const old = state.read(leaseNode, leaseNodeKey(at));
     const node: LeaseNode = old ?? {

@@ -102,7 +102,7 @@ export function replacedByKey(
   const found: Extent[] = [];
   for (const { from, to } of coveredBy(added)) {
     const last = found.at(-1);
-    for (let at = Math.max(from, last ? endOf(last) : 0); at < Math.min(to, inode.size); ) {
+    for (let at = Math.max(from, last ? endOf(last) : 0); at < Math.min(to, inode.size);) {
       const key = extentKey(inode, at);
       const value = found.length < keyReadLimit ? reader.get(key) : undefined;
       if (value === undefined) return undefined;

@@ -2,7 +2,6 @@
  * Groups a job's history into the runs that users see. A version that only copied an earlier result
  * is no experiment of its own, so it is shown as part of the run that computed the result.
  */
-import { groupBy } from "../../../lib/collections/groups.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import type { RunInfo, RunLink, VersionHistory } from "../../../rpc/protocol/lineage/history.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -75,7 +74,7 @@ export class Experiments {
       if (record?.committed !== true || record.history?.run === undefined) return [];
       return { id, record, original: originalOf(reader, id, record), result: resultOf(record) };
     });
-    this.#runs = groupBy(this.#versions, ({ original }) => original);
+    this.#runs = Map.groupBy(this.#versions, ({ original }) => original);
   }
 
   get owner(): Lineage["owner"] | undefined {

@@ -72,7 +72,7 @@ export function raiseAncestorHeights(context: Context, child: Inode, link: Link)
   if ((inodeOf(context.state, link.parent)!.height ?? 0) >= reach) return;
   const deepest = (context.depths.of(link.parent) ?? 0) + reach;
   height += Math.ceil(deepest / stepBytes) * stepBytes - deepest;
-  for (let up: Link | undefined = link; up !== undefined; ) {
+  for (let up: Link | undefined = link; up !== undefined;) {
     height += depthOfName(up.name);
     const above = inodeOf(context.state, up.parent)!;
     // Stop at the first ancestor whose bound is already large enough. A parent's bound always

@@ -41,7 +41,7 @@ export function* pathSteps(
   const followsLast = follow || path.endsWith("/");
   const rest = namesOf(path);
   let at: Found = lookup(reader, start, ".", "superuser");
-  for (let links = 0; at.found && rest.length > 0; ) {
+  for (let links = 0; at.found && rest.length > 0;) {
     const above: Inode = at.inode;
     const name = rest.pop()!;
     const isAncestor = rest.length > 0 || path.endsWith("/");

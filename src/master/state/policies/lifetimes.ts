@@ -31,7 +31,7 @@ export interface Lifetime {
 export function lifetimeIn(reader: PointReader, directory: InodeId): Lifetime | undefined {
   const below = inodeOf(reader, directory);
   let movedAt: Timestamp | undefined;
-  for (let at: InodeId | undefined = directory; at !== undefined; ) {
+  for (let at: InodeId | undefined = directory; at !== undefined;) {
     const inode = inodeOf(reader, at);
     if (inode === undefined || below === undefined) return undefined;
     const ttl = ownPolicy(reader, inode)?.ttl;

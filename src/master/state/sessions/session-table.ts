@@ -138,7 +138,7 @@ function responseOf(state: PointReader, request: Request): CachedResponse | unde
 /** Deletes the response rows that lie entirely below `prunedBelow`. */
 function prune(state: StateWriter, session: Session, id: SessionId, prunedBelow: number): void {
   const end = Math.min(prunedBelow, nextResponsesRow(session.prunedBelow + sequenceWindow - 1));
-  for (let first = session.prunedBelow; nextResponsesRow(first) <= end; ) {
+  for (let first = session.prunedBelow; nextResponsesRow(first) <= end;) {
     const key = responsesKey(id, first);
     for (const { sequence, results } of state.read(storedResponses, key) ?? []) {
       if (results.length === 0) state.delete(resultKey(id, sequence));

@@ -73,7 +73,7 @@ export async function listWriteback(
     const start = { mountId: mount.id, op: 0 as WritebackOpId };
     let next: WritebackCursor = after?.mountId === mount.id ? after : start;
     const entryOf = entriesOf(sources, mount, request);
-    for (let ops: WritebackOp[] | undefined; ops === undefined || ops.length === pageLength; ) {
+    for (let ops: WritebackOp[] | undefined; ops === undefined || ops.length === pageLength;) {
       const range = { after: next.op, limit: pageLength };
       ops = await pendingWritebackOpsPage(sources.reader, mount.id, range);
       for (const op of ops) {
@@ -176,7 +176,7 @@ function entriesOf(
     const path = id && pathOf(reader, id);
     if (id === undefined || path === undefined || !isWithin(path, topPath)) return undefined;
     // Every directory from `top` down must be listable, or the path would reveal a name in it.
-    for (let at = id; at !== top!.id; ) {
+    for (let at = id; at !== top!.id;) {
       const parent = primaryLinkOf(reader, at)?.parent;
       if (!mayList(parent)) return undefined;
       at = parent!;

@@ -178,7 +178,7 @@ export class SnapshotSender {
     let tookMs = 0;
     for await (const append of overflow.appendsAfter(from)) {
       const beganMs = clock.monotonicMs();
-      for (let dueMs = 0; ; ) {
+      for (let dueMs = 0; ;) {
         const match = matchOf(to);
         const nowMs = clock.monotonicMs();
         if (match === undefined || this.#isStopped || nowMs >= beganMs + stallTimeoutMs) return;

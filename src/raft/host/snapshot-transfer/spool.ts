@@ -67,7 +67,7 @@ export class SnapshotSpool {
    * @throws WeirError `Corrupt` on a checksum mismatch or truncated file
    */
   async *chunks(): AsyncGenerator<Uint8Array, void, undefined> {
-    for (let at = 0; at < this.#bytes; ) {
+    for (let at = 0; at < this.#bytes;) {
       const header = await this.#read(at, frameHeaderBytes);
       const chunk = await this.#read(at + frameHeaderBytes, header.readUInt32BE(0));
       if (crc32(chunk) !== header.readUInt32BE(4)) throw this.#damaged(at);
@@ -85,7 +85,7 @@ export class SnapshotSpool {
   async #read(at: number, length: number): Promise<Buffer> {
     if (at + length > this.#bytes) throw this.#damaged(at);
     const buffer = Buffer.allocUnsafe(length);
-    for (let filled = 0; filled < length; ) {
+    for (let filled = 0; filled < length;) {
       const { bytesRead } = await this.#file.read(buffer, filled, length - filled, at + filled);
       if (bytesRead === 0) throw this.#damaged(at);
       filled += bytesRead;

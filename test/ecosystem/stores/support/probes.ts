@@ -42,7 +42,7 @@ export async function exercise(ufs: UnderFileSystem): Promise<void> {
   await ufs.mkdir("d", { mode: 0o750, uid: 7007 });
   for (const name of ["#1", "#2", "a-1", "a-2", "a-3", "a/f"]) await put(ufs, `d/${name}`, name);
   const names: string[] = [];
-  for (let after: string | undefined, last = false; !last; ) {
+  for (let after: string | undefined, last = false; !last;) {
     const page = await ufs.list("d", { after, limit: 1 });
     names.push(...page.entries.map(({ name }) => name));
     ({ after, last } = page);

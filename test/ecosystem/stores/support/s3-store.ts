@@ -66,7 +66,7 @@ async function removeVersions(client: S3, Bucket: string, Key: string): Promise<
 async function needlessMarkers(client: S3, Bucket: string): Promise<string[]> {
   const surplus = new Map<string, number>();
   const count = (key: string, step: number) => surplus.set(key, (surplus.get(key) ?? 0) + step);
-  for (let cursor = {}; ; ) {
+  for (let cursor = {}; ;) {
     const page = await client.listObjectVersions({ Bucket, ...cursor });
     for (const { Key } of page.Versions ?? []) count(Key!, -1);
     for (const { Key } of page.DeleteMarkers ?? []) count(Key!, 1);

@@ -140,7 +140,7 @@ describe("The lineage routes", function () {
     assert.ok(newest.nodes.flatMap(({ parents }) => parents).every((id) => ids.includes(id)));
 
     const found: string[] = [];
-    for (let after: string | undefined = "0"; after !== undefined; ) {
+    for (let after: string | undefined = "0"; after !== undefined;) {
       const page: schemas.LineageJobPage = await api.ok(
         `GET /lineage/jobs?label=to=/7-20&after=${after}`,
       );

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { fromText } from "../../../../src/client/path-names.ts";
 import type { Directories, Entry } from "../../../../src/gateway/s3/listing/directory-cursor.ts";
 import { type KeyQuery, listKeys } from "../../../../src/gateway/s3/listing/key-walk.ts";
@@ -91,10 +91,10 @@ const listings = keySets.chain((keys) => {
 describe("S3 key walk", () => {
   it("returns the pages of a sorted flat bucket, for any prefix, delimiter and marker", () =>
     fc.assert(
-      fc.asyncProperty(listings, async ({ keys, query, pageSize }) => {
+      fc.property(listings, async ({ keys, query, pageSize }) => {
         const tree = new Tree(keys, pageSize);
         const expected = modelOf(keys, query);
-        for (let { after } = query; ; ) {
+        for (let { after } = query; ;) {
           const page = await listKeys(tree, { ...query, after });
           const listed = page.keys.map(({ key, object }) => [key, object !== undefined]);
           assert.deepEqual(listed, expected.splice(0, query.limit));

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { hash } from "node:crypto";
 import { buffer } from "node:stream/consumers";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { createHasher } from "../../../../src/gateway/s3/checksums.ts";
 import { S3Error } from "../../../../src/gateway/s3/errors.ts";
 import { checksumAlgorithmOf, verifiedBody } from "../../../../src/gateway/s3/server/body.ts";
@@ -26,7 +26,7 @@ async function read(headers: Record<string, string>, ...packets: string[]): Prom
 describe("the body of an S3 request", () => {
   it("is decoded wherever the network splits it", () =>
     fc.assert(
-      fc.asyncProperty(chunkLists, fc.integer({ min: 1, max: 50 }), async (chunks, size) => {
+      fc.property(chunkLists, fc.integer({ min: 1, max: 50 }), async (chunks, size) => {
         const packets = encode(chunks).match(new RegExp(`[^]{1,${size}}`, "g"))!;
         assert.equal(await read(streaming, ...packets), chunks.join(""));
       }),

@@ -196,7 +196,7 @@ describe("S3 multipart uploads", function () {
     }
     const query = { Bucket: "listed", Prefix: "p/", Delimiter: "/", MaxUploads: 1 };
     const listed = [];
-    for (let page: sdk.ListMultipartUploadsOutput = {}; page.IsTruncated !== false; ) {
+    for (let page: sdk.ListMultipartUploadsOutput = {}; page.IsTruncated !== false;) {
       const markers = { KeyMarker: page.NextKeyMarker, UploadIdMarker: page.NextUploadIdMarker };
       page = await world.s3.send(new sdk.ListMultipartUploadsCommand({ ...query, ...markers }));
       listed.push(page.Uploads?.[0]?.UploadId ?? page.CommonPrefixes?.[0]?.Prefix);

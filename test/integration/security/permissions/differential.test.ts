@@ -11,7 +11,7 @@ import assert from "node:assert/strict";
 import { chmod, chown, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { basename, join } from "node:path";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { WeirClient } from "../../../../src/client/client.ts";
 import type { FileHandle } from "../../../../src/client/file-system.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
@@ -163,7 +163,7 @@ describe("Permissions through Weir and in a direct twin [needs: root]", function
   });
 
   it("lets nobody do more", async () => {
-    const property = fc.asyncProperty(histories, async ({ rootMode, setup, rounds }) => {
+    const property = fc.property(histories, async ({ rootMode, setup, rounds }) => {
       const ufs = await mkdtemp(join(directory, "ufs-"));
       const root = `/${basename(ufs)}`;
       await chown(ufs, 0, team);

@@ -1,5 +1,5 @@
 /** Generates the operations of the permissions differential test. */
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { encodeAcl } from "../../../../src/rpc/inode-rules/acl.ts";
 import type { Caller } from "../../../../src/rpc/protocol/namespace.ts";
 

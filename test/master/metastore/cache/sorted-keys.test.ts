@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { KeysByKind, SortedKeys } from "../../../../src/master/metastore/cache/sorted-keys.ts";
 
 describe("sorted keys", () => {
-  it("reads ranges like a sorted set, however adding and reading alternate [slow]", () => {
+  it("reads ranges like a sorted set, however adding and reading alternate [slow]", async () => {
     const key = fc.integer({ min: 0, max: 9000 }).map((n) => n.toString(36));
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.array(fc.tuple(fc.array(key, { maxLength: 2000, size: "max" }), key, key), {
           maxLength: 6,

@@ -6,7 +6,7 @@ import { cp, mkdir, readdir, readFile, rm, truncate, writeFile } from "node:fs/p
 import { syncBuiltinESMExports } from "node:module";
 import { join } from "node:path";
 import { mock } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { Level } from "level";
 import { seededRandom, systemClock } from "../../../../src/lib/clock.ts";
 import { hasCode } from "../../../../src/lib/errors.ts";
@@ -70,7 +70,7 @@ describe("the entries of a checkpoint", function () {
 
   it("match LevelDB at checkpoint time despite compactions [slow]", () =>
     fc.assert(
-      fc.asyncProperty(
+      fc.property(
         fc.array(batch, { minLength: 5, maxLength: 40, size: "max" }),
         key,
         key,
@@ -300,7 +300,7 @@ describe("a state that is shipped as files", function () {
           await metastore.flush();
         }
       })();
-      for (let index = 0; index < 200; ) {
+      for (let index = 0; index < 200;) {
         const snapshot = await metastore.snapshot();
         ({ index } = snapshot);
         const values = (await all(snapshot.rows())).flat().map(([, value]) => value[0]!);

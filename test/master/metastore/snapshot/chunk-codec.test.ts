@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   ChunkWriter,
   decodeChunk,
@@ -13,8 +13,8 @@ const latin1 = fc.string({
 const row = fc.tuple(latin1, fc.uint8Array({ maxLength: 40 }));
 
 describe("chunks of a snapshot", () => {
-  it("round-trip", () => {
-    fc.assert(
+  it("round-trip", async () => {
+    await fc.assert(
       fc.property(fc.array(row), (rows) => {
         const back = decodeChunk(encodeChunk(rows));
         assert.deepEqual(back, rows);

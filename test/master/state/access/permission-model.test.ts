@@ -1,6 +1,6 @@
 /** Checks commands from several users on random trees against a reference model of permissions. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { ErrorCode } from "../../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
 import { ufsMayHold } from "../../../../src/master/state/writeback/queue-rows.ts";
@@ -364,7 +364,7 @@ describe("permissions", () => {
     this.timeout(60_000);
     const steps = fc.array(step, { minLength: 1, maxLength: 60 });
     await fc.assert(
-      fc.asyncProperty(steps, async (run) => {
+      fc.property(steps, async (run) => {
         const machine = Machine.make();
         const tree = new Tree((directory) => ufsMayHold(machine.inode(directory)));
         machine.done({ ...commandOf(tree, chmodRoot, 0) });

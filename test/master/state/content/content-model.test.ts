@@ -1,6 +1,6 @@
 /** Checks file content against a byte array under random writes, truncates and persists. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type {
   InodeId,
   SessionId,
@@ -288,7 +288,7 @@ class World {
     let size = this.bytes.length;
     let end = 0;
     for (const { at, length } of [...ranges].sort((a, b) => a.at - b.at)) {
-      for (let fileOffset = Math.max(at, end); fileOffset < at + length; ) {
+      for (let fileOffset = Math.max(at, end); fileOffset < at + length;) {
         const place = blockFile.length;
         const offset = place % blockSizeBytes;
         const part = Math.min(at + length - fileOffset, blockSizeBytes - offset);
@@ -330,7 +330,7 @@ class World {
     this.blockFiles.set(writeId, blockFile);
     const extents: Extent[] = [];
     const to = 2800 - over;
-    for (let fileOffset = over; fileOffset < to; ) {
+    for (let fileOffset = over; fileOffset < to;) {
       const place = blockFile.length;
       const offset = place % blockSizeBytes;
       const length = Math.min(to - fileOffset, blockSizeBytes - offset);
@@ -574,7 +574,7 @@ describe("content", () => {
     this.timeout(120_000);
     const work = fc.array(step, { maxLength: 25 });
     await fc.assert(
-      fc.asyncProperty(fc.nat(350), work, async (size, steps) => {
+      fc.property(fc.nat(350), work, async (size, steps) => {
         const world = new World(size);
         world.machine.isAskedTwice = true;
         const byVersion = new Map<number, string>();
@@ -607,8 +607,8 @@ describe("content", () => {
     );
   });
 
-  it("is eventually persisted in full [slow]", () => {
-    fc.assert(
+  it("is eventually persisted in full [slow]", async () => {
+    await fc.assert(
       fc.property(fc.nat(350), fc.array(step, { maxLength: 15 }), (size, steps) => {
         const world = new World(size);
         for (const each of steps) world.do(each);
@@ -627,9 +627,9 @@ describe("content", () => {
     );
   });
 
-  it("leaves nothing behind once the file is gone [slow]", function () {
+  it("leaves nothing behind once the file is gone [slow]", async function () {
     this.timeout(120_000);
-    fc.assert(
+    await fc.assert(
       fc.property(fc.nat(350), fc.array(step, { maxLength: 15 }), (size, steps) => {
         const world = new World(size);
         const { machine, session } = world;

@@ -1,6 +1,6 @@
 /** Checks holders and lost files against a reference model. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type InodeId, rootInodeId, type WorkerId, type WriteId } from "../../../../src/lib/ids.ts";
 import { blockFileOf, workerOf } from "../../../../src/master/state/core/queries.ts";
 import { followsModel } from "../../../support/follows-model.ts";

@@ -1,6 +1,6 @@
 /** Tests the holders of unpersisted data as workers join, leave and lose replicas. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { InodeId, WorkerId, WriteId } from "../../../../src/lib/ids.ts";
 import { firstIdOf } from "../../../../src/master/state/core/keys.ts";
 import {
@@ -145,14 +145,14 @@ describe("new holders", () => {
     );
   });
 
-  it("never cause the last replica to be dropped [slow]", () => {
+  it("never cause the last replica to be dropped [slow]", async () => {
     const worker = fc.nat(3);
     const step = fc.oneof(
       fc.record({ kind: fc.constantFrom("lose", "return", "wipe"), worker }),
       fc.record({ kind: fc.constantFrom("copy", "keep"), worker }),
       fc.record({ kind: fc.constant("report"), worker }),
     );
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
         const world = new World();
         for (const { kind, worker: of } of steps) world[kind](of);

@@ -1,6 +1,6 @@
 /** Checks sessions, write leases, recalls and holds against a reference model. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   type InodeId,
   type Position,

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { InodeId, WriteId } from "../../../../src/lib/ids.ts";
 import {
   edgeKey,
@@ -17,8 +17,8 @@ import {
 const id = fc.oneof(fc.maxSafeNat(), fc.nat(300));
 
 describe("keys", () => {
-  it("sort like the ids in them, at all sizes", () => {
-    fc.assert(
+  it("sort like the ids in them, at all sizes", async () => {
+    await fc.assert(
       fc.property(id, id, id, fc.nat(3), (inode, a, b, generation) => {
         const of = { id: inode as InodeId, cleared: { generation } };
         const [first, second] = [extentKey(of, a), extentKey(of, b)];
@@ -28,12 +28,12 @@ describe("keys", () => {
     );
   });
 
-  it("of one directory, and no others, lie in its range", () => {
+  it("of one directory, and no others, lie in its range", async () => {
     const name = fc.string({
       unit: fc.integer({ min: 1, max: 255 }).map((c) => String.fromCharCode(c)),
       minLength: 1,
     });
-    fc.assert(
+    await fc.assert(
       fc.property(id, id, name, (a, b, child) => {
         const { from, to } = edgeRange(a as InodeId);
         const key = edgeKey(b as InodeId, child);
@@ -43,8 +43,8 @@ describe("keys", () => {
     );
   });
 
-  it("of garbage are read back, found by their time, and told from other keys", () => {
-    fc.assert(
+  it("of garbage are read back, found by their time, and told from other keys", async () => {
+    await fc.assert(
       fc.property(id, id, id, id, (retiredAtMs, inode, writeId, until) => {
         const garbage = { retiredAtMs, inode: inode as InodeId, writeId: writeId as WriteId };
         const key = garbageKey(garbage);

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { batchesOf } from "../../../../src/lib/collections/batches.ts";
 import { type InodeId, rootInodeId, type SessionId } from "../../../../src/lib/ids.ts";
 import { leaseSummaryKey, userHoldingsKey } from "../../../../src/master/state/core/keys.ts";
@@ -344,7 +344,7 @@ describe("many directory leases", () => {
     assert.deepEqual([close(recalled), close(late)], [false, true]);
   });
 
-  it("are found in a subtree after any grants, releases, moves and removals", () => {
+  it("are found in a subtree after any grants, releases, moves and removals", async () => {
     const place = fc.nat(11);
     const step = fc.tuple(fc.constantFrom("lease", "lease", "move", "end", "remove"), place, place);
     const check = (steps: (readonly [string, number, number])[]) => {
@@ -389,7 +389,7 @@ describe("many directory leases", () => {
       machine.done({ kind: "endDirectoryLeases", session });
       assert.deepEqual(machine.state.entries("dir"), []);
     };
-    fc.assert(fc.property(fc.array(step, { minLength: 10, maxLength: 40 }), check), {
+    await fc.assert(fc.property(fc.array(step, { minLength: 10, maxLength: 40 }), check), {
       numRuns: 40,
     });
   });

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { Inode } from "../../../../src/master/state/core/model.ts";
 import { aclOf, defaultAclOf } from "../../../../src/master/state/core/queries.ts";
 import { mayAccess, setGroupId } from "../../../../src/rpc/inode-rules/access.ts";
@@ -117,7 +117,7 @@ describe("the copy of a kept output", function () {
 
   it("grants nothing that the kept or the present entry denies", () =>
     fc.assert(
-      fc.asyncProperty(rights, rights, async (kept, present) => {
+      fc.property(rights, rights, async (kept, present) => {
         const { before, replaced, copies } = await checkOut(kept, present);
         for (const [i, copy] of copies.entries()) {
           const both = [before[i]!, replaced[i]!];
@@ -142,7 +142,7 @@ describe("the copy of a kept output", function () {
 
   it("has the kept rights if the present ones are the same, or the path is free", () =>
     fc.assert(
-      fc.asyncProperty(rights, fc.boolean(), async (kept, isRemoved) => {
+      fc.property(rights, fc.boolean(), async (kept, isRemoved) => {
         const { before, copies } = await checkOut(kept, isRemoved ? "removed" : kept);
         assert.deepEqual(copies, before);
       }),

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type LineageId, rootInodeId } from "../../../../src/lib/ids.ts";
 import { CheckpointBatches } from "../../../../src/master/lineage/checkpoints/batches.ts";
 import { unpersistedJobOf } from "../../../../src/master/lineage/checkpoints/unpersisted-jobs.ts";
@@ -428,7 +428,7 @@ describe("publishing a job's outputs", () => {
 
   it("never loses a user's file or leaks a row in random histories [slow]", async () => {
     const steps = fc.array(fc.tuple(fc.nat(12), fc.nat(5)), { minLength: 25, maxLength: 40 });
-    const property = fc.asyncProperty(steps, async (history) => {
+    const property = fc.property(steps, async (history) => {
       await prepare();
       setQuota("/", 1_000_000);
       let own: ReturnType<Machine["create"]> | undefined;

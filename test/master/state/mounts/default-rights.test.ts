@@ -47,7 +47,7 @@ describe("the default rights of a mount", () => {
   }
 
   function finish(treeOp: TreeOpId): void {
-    for (let open; (open = machine.openTreeDirectories()[0]); ) step(treeOp, open.directory);
+    for (let open; (open = machine.openTreeDirectories()[0]);) step(treeOp, open.directory);
   }
 
   const update = (...change: Parameters<typeof updateCommand>) =>

@@ -1,6 +1,6 @@
 /** Checks mount options, access and UFS overlap against a reference model. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type InodeId, type MountId, rootInodeId } from "../../../../src/lib/ids.ts";
 import { mountOf } from "../../../../src/master/state/core/queries.ts";
 import { followsModel } from "../../../support/follows-model.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   type InodeId,
   type MountId,
@@ -529,7 +529,7 @@ describe("the mount table", () => {
     });
   });
 
-  it("agrees with a plain table through any mounts, updates and unmounts [slow]", () => {
+  it("agrees with a plain table through any mounts, updates and unmounts [slow]", async () => {
     const stores = ["file:///a", "file:///a/b", "file:///c", "s3://b", "s3://b/p"];
     const name = fc.constantFrom("m1", "m2", "m3");
     const flag = fc.option(fc.boolean(), { nil: undefined });
@@ -554,7 +554,7 @@ describe("the mount table", () => {
     );
     const overlap = (a: string, b: string) =>
       `${a}/`.startsWith(`${b}/`) || `${b}/`.startsWith(`${a}/`);
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(step, { maxLength: 25 }), (steps) => {
         machine = Machine.make();
         const table = new Map<

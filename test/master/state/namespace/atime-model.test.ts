@@ -2,7 +2,7 @@
  * Checks access times against a model, with late and batched reports and deleted files.
  */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
 import { timestampAt } from "../../../../src/rpc/inode-rules/relatime.ts";
 import type { Timestamp } from "../../../../src/rpc/protocol/namespace.ts";

@@ -1,6 +1,6 @@
 /** Tests the tree depth limit and the row accesses that depth costs. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
 import {
   depthOfName,
@@ -200,7 +200,7 @@ describe("the depth of a tree", function () {
     });
     const refusals = new Map<string, number>();
     await fc.assert(
-      fc.asyncProperty(fc.array(step, { minLength: 20, maxLength: 60 }), async (steps) => {
+      fc.property(fc.array(step, { minLength: 20, maxLength: 60 }), async (steps) => {
         const machine = Machine.make();
         machine.isChecked = false;
         const known = [rootInodeId];

@@ -1,6 +1,6 @@
 /** Tests rename(2) with RENAME_EXCHANGE and its write-back. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { isExchangePath } from "../../../../src/lib/reserved-names.ts";
 import { rootInodeId } from "../../../../src/lib/ids.ts";
 import { decode } from "../../../../src/lib/codec/schema.ts";
@@ -188,8 +188,8 @@ describe("write-back of an exchange", () => {
     return { machine, store, root: "/m" };
   }
 
-  it("puts each object under its new name despite retries and interruptions [slow]", () => {
-    fc.assert(
+  it("puts each object under its new name despite retries and interruptions [slow]", async () => {
+    await fc.assert(
       fc.property(
         fc.array(pair, { minLength: 1, maxLength: 4 }),
         fc.array(fc.record({ repeats: fc.nat(2), settles: fc.boolean() }), { maxLength: 12 }),

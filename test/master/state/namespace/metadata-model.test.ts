@@ -3,7 +3,7 @@
  * retries.
  */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { ErrorCode } from "../../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId, type SessionId } from "../../../../src/lib/ids.ts";
 import { xattrOf } from "../../../../src/master/state/core/queries.ts";
@@ -277,7 +277,7 @@ describe("metadata of inodes", () => {
       maxLength: 40,
     });
     await fc.assert(
-      fc.asyncProperty(steps, async (run) => {
+      fc.property(steps, async (run) => {
         const machine = Machine.make();
         const model = new Model();
         const session: SessionId = machine.openSession();

@@ -1,6 +1,6 @@
 /** Tests POSIX timestamp updates and the relatime rule. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
 import type { Inode } from "../../../../src/master/state/core/model.ts";
 import { accessAclName, aclOfMode, encodeAcl } from "../../../../src/rpc/inode-rules/acl.ts";
@@ -311,12 +311,12 @@ describe("access times", () => {
     machine.refused("InvalidArgument", touch(...many));
   });
 
-  it("follow relatime for any sequence of reads", () => {
+  it("follow relatime for any sequence of reads", async () => {
     const time = fc.record({
       sec: fc.integer({ min: 0, max: 200_000 }),
       nsec: fc.nat(999_999_999),
     });
-    fc.assert(
+    await fc.assert(
       fc.property(time, time, time, time, (atime, mtime, ctime, now) => {
         const nanos = ({ sec, nsec }: Timestamp) => BigInt(sec) * 1_000_000_000n + BigInt(nsec);
         const wanted =

@@ -1,6 +1,6 @@
 /** Tests path policies: permissions, inheritance and their effect on new files. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
 import { effectiveOf } from "../../../../src/master/state/core/path-policies.ts";
 import { treeOf } from "../../../../src/master/state/core/queries.ts";
@@ -172,7 +172,7 @@ describe("policies on paths", () => {
 });
 
 describe("effective policies", () => {
-  it("match a naive ancestor walk under random changes [slow]", function () {
+  it("match a naive ancestor walk under random changes [slow]", async function () {
     this.timeout(180_000);
     const place = fc.constantFrom("/a", "/b", "/a/c", "/b/d");
     const key = fc.constantFrom("writeReplicas", "ttl");
@@ -186,7 +186,7 @@ describe("effective policies", () => {
       fc.record({ kind: fc.constant("clear"), at: place, keys: fc.array(key, { maxLength: 2 }) }),
       fc.record({ kind: fc.constant("move"), at: place, to: fc.constantFrom("/", "/a", "/b") }),
     );
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(step, { maxLength: 30 }), (steps) => {
         const machine = Machine.make();
         const session = machine.openSession();

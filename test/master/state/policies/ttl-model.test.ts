@@ -2,7 +2,7 @@
  * Checks TTL expiry against a reference model, with files in use, policy changes and clock jumps.
  */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { InodeId } from "../../../../src/lib/ids.ts";
 import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import { followsModel } from "../../../support/follows-model.ts";

@@ -1,6 +1,6 @@
 /** Tests TTL expiry in the state machine, including protection against a wrong clock. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
 import { effectiveOf } from "../../../../src/master/state/core/path-policies.ts";
 import { clockToleranceMs } from "../../../../src/master/state/policies/ttl.ts";
@@ -225,7 +225,7 @@ describe("a TTL", () => {
     machine.refused("NotDirectory", { ...late, directory: machine.at("/b").id } as Command);
   });
 
-  it("matches a full scan under random changes [slow]", function () {
+  it("matches a full scan under random changes [slow]", async function () {
     this.timeout(60_000);
     const directory = fc.constantFrom("/a", "/b", "/a/c");
     const file = fc.constantFrom("x", "y");
@@ -248,7 +248,7 @@ describe("a TTL", () => {
       file: string;
       changed: number;
     }
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(step, { maxLength: 40 }), (steps) => {
         const machine = begin();
         machine.mkdir("/b");

@@ -1,6 +1,6 @@
 /** Tests directory totals and quotas. The invariant checks verify all totals after every entry. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
 import { decode } from "../../../../src/lib/codec/schema.ts";
 import { inode, removedInodeId } from "../../../../src/master/state/core/model.ts";
@@ -225,7 +225,7 @@ describe("commands of one entry", () => {
     this.timeout(120_000);
     const batches = fc.array(fc.array(step, { minLength: 1, maxLength: 8 }), { maxLength: 12 });
     await fc.assert(
-      fc.asyncProperty(batches, async (all) => {
+      fc.property(batches, async (all) => {
         const [together, apart] = [Machine.make(), Machine.make()];
         for (const batch of all) {
           const commands = batch.flatMap((each) => commandOf(together, each) ?? []);

@@ -1,6 +1,6 @@
 /** Checks byte-range locks and waiter order against a reference model. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { Position } from "../../../../src/lib/ids.ts";
 import { locksOf } from "../../../../src/master/state/content/locks.ts";
 import { followsModel } from "../../../support/follows-model.ts";
@@ -57,7 +57,7 @@ class Model {
       this.waiting = this.waiting.filter((each) => each.owner !== of.owner);
     }
     // A downgrade from exclusive to shared may unblock earlier waiters.
-    for (let count = Infinity; this.waiting.length < count; ) {
+    for (let count = Infinity; this.waiting.length < count;) {
       count = this.waiting.length;
       const left: typeof this.waiting = [];
       for (const each of this.waiting) if (!this.#takes(each, left)) left.push(each);

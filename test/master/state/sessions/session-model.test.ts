@@ -1,6 +1,6 @@
 /** Checks session expiry in cluster time against a reference model. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { SessionId } from "../../../../src/lib/ids.ts";
 import { sessionOf } from "../../../../src/master/state/core/queries.ts";
 import { followsModel } from "../../../support/follows-model.ts";

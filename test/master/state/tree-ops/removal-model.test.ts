@@ -1,6 +1,6 @@
 /** Checks UFS deletes against a reference set, with batched, duplicate and invalid completions. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { rootInodeId, type WritebackOpId } from "../../../../src/lib/ids.ts";
 import { followsModel } from "../../../support/follows-model.ts";
 import { Driver } from "../history/driver.ts";

@@ -1,6 +1,6 @@
 /** Checks the namespace against an in-memory tree, and masters against each other. */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { ErrorCode } from "../../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId, type SessionId } from "../../../../src/lib/ids.ts";
 import { listDirectory } from "../../../../src/master/reads/listings.ts";
@@ -202,7 +202,7 @@ describe("the namespace", () => {
       maxLength: 40,
     });
     await fc.assert(
-      fc.asyncProperty(steps, async (run) => {
+      fc.property(steps, async (run) => {
         const machine = Machine.make();
         const tree = new Tree();
         const session: SessionId = machine.openSession();

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   type DataPolicyId,
   rootInodeId,
@@ -201,8 +201,8 @@ describe("an operation on a tree", () => {
     assert.deepEqual(codes, ["InvalidArgument", "InvalidArgument", "NotFound"]);
   });
 
-  it("visits every inode of a static tree with any step size [slow]", () => {
-    fc.assert(
+  it("visits every inode of a static tree with any step size [slow]", async () => {
+    await fc.assert(
       fc.property(
         fc.array(fc.tuple(fc.nat(30), fc.boolean()), { minLength: 1, maxLength: 40 }),
         fc.array(fc.integer({ min: 1, max: 5 }), { minLength: 1 }),

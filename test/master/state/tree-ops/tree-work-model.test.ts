@@ -3,7 +3,7 @@
  * duplicate steps, cancellation and UFS failures.
  */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { InodeId, TreeOpId } from "../../../../src/lib/ids.ts";
 import { dataPolicyOf, treeOpOf } from "../../../../src/master/state/core/queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";

@@ -3,7 +3,7 @@
  * may be lost or wrongly overwritten, and the UFS must converge to the namespace.
  */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type Random, seededRandom } from "../../../../src/lib/clock.ts";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
 import { decode } from "../../../../src/lib/codec/schema.ts";
@@ -198,9 +198,9 @@ class World {
 }
 
 describe("a rename rejected by the UFS", () => {
-  it("can be discarded, and nothing is lost by it, whatever was queued behind it [slow]", function () {
+  it("can be discarded, and nothing is lost by it, whatever was queued behind it [slow]", async function () {
     this.timeout(120_000);
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.noShrink(fc.nat()),
         fc.array(fc.constantFrom("change", "change", "change", "settle", "decide"), {

@@ -72,7 +72,7 @@ export function joinParts(context: Context, command: CommandOf<"joinParts">): St
       refuse("Lost", `part ${number} was replaced`);
     }
     const part = inodeOf(state, inode)!;
-    for (let at = i === 0 ? command.offset : 0; at < part.size && rows.count < maxCount; ) {
+    for (let at = i === 0 ? command.offset : 0; at < part.size && rows.count < maxCount;) {
       const extent =
         state.read(storedExtent, extentKey(part, at)) ??
         refuse("InvalidArgument", `no extent of part ${number} starts at ${at}`);

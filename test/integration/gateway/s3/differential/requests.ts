@@ -1,5 +1,5 @@
 /** Generates S3 requests as data, so that a failing sequence shrinks and prints. */
-import fc from "fast-check";
+import * as fc from "fast-check";
 
 /**
  * The input of an SDK command, without its bucket. These values are symbolic: the ETag "current",

@@ -3,7 +3,7 @@
  * `WEIR_S3_SEED` and `WEIR_S3_RUNS` to try other sequences.
  */
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { operations } from "../../../../../src/gateway/s3/operations.ts";
 import { smallestPartBytes } from "../../../../../src/ufs/object-store/parts.ts";
 import { s3KeyOf } from "../../../../support/s3-api.ts";
@@ -110,7 +110,7 @@ describe("S3 API over a mounted bucket [needs: s3]", () => {
 
   it("gives the responses and leaves the objects that the bucket itself would", async () => {
     const sequences = fc.array(steps, { maxLength: 120, size: "max" });
-    const property = fc.asyncProperty(populations, sequences, (population, sequence) =>
+    const property = fc.property(populations, sequences, (population, sequence) =>
       compare(population, sequence),
     );
     await fc.assert(property, {
@@ -136,7 +136,7 @@ describe("S3 API over a mounted bucket [needs: s3]", () => {
       maxLength: 30,
     });
     await fc.assert(
-      fc.asyncProperty(populations, sequences, (population, sequence) =>
+      fc.property(populations, sequences, (population, sequence) =>
         compare(population, sequence, { s3, uid }),
       ),
       { seed, numRuns: Math.ceil(numRuns / 4), plugins: [fc.unbiased()], endOnFailure: true },

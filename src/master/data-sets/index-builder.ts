@@ -2,7 +2,6 @@
  * Has workers build and check the indexes of data sets, for one leader term. The unfinished work is in
  * the replicated state, so a lost worker or leader costs only the parts that were being made.
  */
-import { sumAll } from "../../data-sets/totals.ts";
 import { hasCode, toWeirError } from "../../lib/errors.ts";
 import type { MountId } from "../../lib/ids.ts";
 import { FailureLog } from "../../lib/retry/failure-log.ts";
@@ -11,7 +10,7 @@ import { Retry } from "../../lib/retry/retry.ts";
 import { type IndexPart, type IndexWork, workKey } from "../../rpc/protocol/data-sets.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { StateEvent } from "../state/context/context.ts";
-import { buildOf, dataSetsOf, type GenerationOf } from "../state/core/data-sets.ts";
+import { buildOf, builtPartsOf, dataSetsOf, type GenerationOf } from "../state/core/data-sets.ts";
 import type { IndexBuild } from "../state/core/index-rows.ts";
 import { mountOf, mountTargetOf, ufsOwnerOf, workersOf } from "../state/core/queries.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
@@ -138,13 +137,13 @@ export class IndexBuilder {
     const { reader } = this.#options;
     const overlaps = ({ firstKey, lastKey }: IndexPart) =>
       work.kind === "range" && lastKey > work.after && firstKey <= (work.upTo ?? firstKey);
-    const share = Math.floor(sumAll(build.parts).rows * rowsPerPart.ofTotal);
+    const share = Math.floor(build.totals.rows * rowsPerPart.ofTotal);
     return {
       kind: "buildIndex",
       mount: mountTargetOf(mountOf(reader, mount)!),
       work,
       source: build.source,
-      runs: build.runs.filter(overlaps),
+      runs: builtPartsOf(reader, mount, 0, build.sortResults).filter(overlaps),
       splits: build.pending.length < slots,
       maxRows: Math.min(Math.max(share, rowsPerPart.min), rowsPerPart.max),
       omitsPrivate: build.omitsPrivate,

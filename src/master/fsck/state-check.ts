@@ -90,6 +90,7 @@ const keyPrefixes = [
   "generation/",
   "host/",
   "indexbuild/",
+  "indexresult/",
   "inode/",
   "inputgc/",
   "inputpage/",
@@ -210,7 +211,8 @@ export class StateCheck {
     yield passOver(["abandoned/"], (_, key, value) => tables.abandonedWrite(key, value));
     yield passOver(["derivedid/"], (_, key, value) => tables.derivedId(key, value));
     yield passOver(["user/"], (_, key, value) => tables.user(key, value));
-    yield passOver(["generation/", "indexbuild/"], (...row) => tables.indexRow(...row));
+    for (const [table, prefix] of ["generation/", "indexbuild/", "indexresult/"].entries())
+      yield passOver([prefix], (_, key, value) => tables.indexRow(table === 1, key, value));
     tables.endIndexes();
     yield passOver(["host/"], (_, key, value) => tables.host(key, value));
     yield passOver(["sessions/"], (_, key, value) => this.#sessions.countRow(key, value));

@@ -14,7 +14,7 @@ import { joinedHost, storedJoinTokens } from "../../rpc/protocol/hosts.ts";
 import { indexParts, type Totals } from "../../rpc/protocol/data-sets.ts";
 import { revocations } from "../../rpc/protocol/revocations.ts";
 import { sumAll } from "../../data-sets/totals.ts";
-import { indexBuild } from "../state/core/index-rows.ts";
+import { type IndexBuild, indexBuild } from "../state/core/index-rows.ts";
 
 /** Schemas of the `meta/` rows. */
 const metaSchemas: ReadonlyMap<string, Schema<unknown>> = new Map<string, Schema<unknown>>([
@@ -45,6 +45,7 @@ export class TableRows {
   readonly #queued = new Map<MountId, number>();
   /** The rows of indexes, each with the totals of its parts. */
   readonly #indexRows = new Map<string, Totals | undefined>();
+  readonly #builds = new Map<string, IndexBuild | undefined>();
   readonly #policies: DataPolicyId[] = [];
   /** Per UUID, the indexed worker id minus the id in the worker record. Zero if they agree. */
   readonly #uuids = new Map<string, number>();
@@ -75,10 +76,10 @@ export class TableRows {
     if (name !== undefined) this.#checkKey(key, keys.hostKey(name), `host "${name}"`);
   }
 
-  /** Checks the rows of generation/ and indexbuild/ against their data sets. Call `endIndexes` last. */
-  indexRow(table: number, key: string, value: Uint8Array): void {
-    const parts = table === 0 ? recordOf(this.#context, indexParts, key, value) : undefined;
-    if (table === 1) recordOf(this.#context, indexBuild, key, value);
+  /** Checks the row of a generation, a build or a build's result. Call `endIndexes` last. */
+  indexRow(isBuild: boolean, key: string, value: Uint8Array): void {
+    if (isBuild) return void this.#builds.set(key, recordOf(this.#context, indexBuild, key, value));
+    const parts = recordOf(this.#context, indexParts, key, value);
     this.#indexRows.set(key, parts && sumAll(parts));
   }
 
@@ -90,8 +91,14 @@ export class TableRows {
       if ((index === undefined) === (immutable === true))
         report("is only half a data set", "an index if and only if it is immutable");
       if (index === undefined || index.origin !== undefined) continue;
-      if (!rows.delete(keys.indexBuildKey(id)) && index.requested > index.ended)
+      const build = this.#builds.get(keys.indexBuildKey(id));
+      if (!this.#builds.delete(keys.indexBuildKey(id)) && index.requested > index.ended)
         report("has a sync without a build", "a build");
+      for (let number = 0; number < (build?.results ?? 0); number++) {
+        if (rows.delete(keys.indexResultKey(id, number))) continue;
+        report(`lacks result ${number} of its build`, `${build!.results} results`);
+        break;
+      }
       for (const { number, first, rows: count, digest, damage } of index.generations) {
         const subject = `generation ${number} of mount ${id}`;
         if (damage) this.#report("lost", subject, "has a damaged index", "a readable one", root);
@@ -101,9 +108,10 @@ export class TableRows {
           report(`lacks the parts of generation ${number}`, `parts with ${count} rows`);
       }
     }
-    for (const key of rows.keys())
+    for (const key of [...rows.keys(), ...this.#builds.keys()])
       this.#report("mounts", `row ${formatKey(key)}`, "belongs to no data set", "no such row");
     rows.clear();
+    this.#builds.clear();
   }
 
   abandonedWrite(key: string, value: Uint8Array): void {

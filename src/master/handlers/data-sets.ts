@@ -1,5 +1,4 @@
 /** The RPC handlers that grant a client a data set, and that report on its generations. */
-import { sumAll } from "../../data-sets/totals.ts";
 import { sleepOn } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, isDataSetId } from "../../lib/ids.ts";
@@ -130,7 +129,7 @@ export function serveDataSets(server: MasterServer, parts: MasterParts): void {
       }),
       requested,
       ended,
-      build: build && { files: sumAll(build.parts).files, error: indexBuilder.errorOf(build) },
+      build: build && { files: build.totals.files, error: indexBuilder.errorOf(build) },
       error,
       runs: generations.flatMap(({ first }) => {
         const lineage = runs?.get(first);

@@ -4,11 +4,11 @@
  * `immutable`, which forbids changes through Weir.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import { type Generation, hasInode, indexParts } from "../../../rpc/protocol/data-sets.ts";
+import { type Generation, hasInode, type IndexPart, indexParts } from "../../../rpc/protocol/data-sets.ts";
 import type { Actor, FileStatus } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type IndexBuild, indexBuild, type MountIndex } from "./index-rows.ts";
-import { generationKey, indexBuildKey } from "./keys.ts";
+import { generationKey, indexBuildKey, indexResultKey } from "./keys.ts";
 import type { Mount } from "./model.ts";
 import { isDataSetRoot, mountOf, mountsOf } from "./queries.ts";
 
@@ -29,6 +29,12 @@ export function dataSetsOf(reader: PointReader): DataSet[] {
 
 export function buildOf(reader: PointReader, { id }: Pick<Mount, "id">): IndexBuild | undefined {
   return reader.read(indexBuild, indexBuildKey(id));
+}
+
+/** Returns the parts of the results [from, to) of a mount's build. */
+export function builtPartsOf(reader: PointReader, id: MountId, from: number, to: number): IndexPart[] {
+  const results = Array.from({ length: to - from }, (_, i) => indexResultKey(id, from + i));
+  return results.flatMap((key) => reader.read(indexParts, key)!);
 }
 
 /** Finds the generation that has an inode id. */

@@ -8,7 +8,7 @@ import {
   text,
   unsigned,
 } from "../../../lib/codec/schema.ts";
-import { generation, indexParts, indexSource, indexWork } from "../../../rpc/protocol/data-sets.ts";
+import { generation, indexSource, indexWork, totalsFields } from "../../../rpc/protocol/data-sets.ts";
 import { inodeId, mountId } from "../../../rpc/protocol/ids.ts";
 
 export const mountIndex = struct({
@@ -41,9 +41,15 @@ export const indexBuild = struct({
   repairs: optional(struct({ number: unsigned(), untilMs: unsigned() })),
   /** Either pieces of the source, or key ranges. */
   pending: list(indexWork),
-  /** The rows of the source, sorted within each run. */
-  runs: indexParts,
-  parts: indexParts,
+  /**
+   * The number of its `indexresult/` rows. Keeping their parts here would rewrite all of them for each
+   * new one, which is gigabytes for a large build.
+   */
+  results: unsigned(),
+  /** How many of them come first and hold runs: the rows of the source, sorted within each. */
+  sortResults: unsigned(),
+  /** Of the parts of the other results. */
+  totals: struct(totalsFields),
   skipped: unsigned(),
   hasPrivate: boolean,
 });

@@ -332,6 +332,10 @@ export const sessionOfKey = lastIdOf as (key: string) => SessionId;
 export const reservationKey = idKeys(keyById<WriteId>("reserved/"));
 export const generationKey = keyById<InodeId>("generation/");
 export const indexBuildKey = keyById<MountId>("indexbuild/");
+/** Key of the parts that one task of a build has made. Tasks are numbered from 0. */
+export function indexResultKey(mount: MountId, number: number): string {
+  return `indexresult/${id(mount)}/${id(number)}`;
+}
 
 export const abandonedWriteKey = keyById<WriteId>("abandoned/");
 export const abandonedWriteRange = prefixRange("abandoned/");

@@ -10,7 +10,7 @@
  * 2. The files of a generation never change, and no other generation has its inode ids.
  * 3. A data set has a build while a sync has not ended, or a damaged index may be repaired.
  */
-import { sumAll } from "../../../data-sets/totals.ts";
+import { noRows, sumAll } from "../../../data-sets/totals.ts";
 import { isAsOf } from "../../../lib/as-of.ts";
 import { firstDataSetId, type InodeId, type MountId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
@@ -24,6 +24,7 @@ import {
 import { type Context, patchInode, patchMount, refuse, requireAtMost } from "../context/context.ts";
 import {
   buildOf,
+  builtPartsOf,
   type DataSet,
   dataSetsOf,
   type GenerationOf,
@@ -31,7 +32,7 @@ import {
   originOf,
 } from "../core/data-sets.ts";
 import { type IndexBuild, indexBuild, type MountIndex } from "../core/index-rows.ts";
-import { counterKey, generationKey, indexBuildKey } from "../core/keys.ts";
+import { counterKey, generationKey, indexBuildKey, indexResultKey } from "../core/keys.ts";
 import { storedId } from "../core/model.ts";
 import { mountOf, nextId, pathOf } from "../core/queries.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -87,7 +88,7 @@ export function endDataSet(context: Context, { id, index }: DataSet, { force = f
   const named = force ? undefined : index.generations.find(({ name }) => name !== undefined);
   if (named !== undefined)
     refuse("Busy", `its generation "${named.name!}" would be lost; run weir data-set unname first`);
-  state.delete(indexBuildKey(id));
+  deleteBuild(context, id);
   for (const { first } of index.generations) state.delete(generationKey(first));
   patchMount(context, id, { index: undefined });
   context.notes.events.push({ kind: "indexPartsDropped" });
@@ -107,7 +108,7 @@ export function syncDataSet(context: Context, command: CommandOf<"syncDataSet">)
   // A running build may have missed changes. If each request restarted it, a sync every ten minutes would
   // keep a build of an hour from ever ending, so the request waits for the next one.
   const running = buildOf(context.state, mount);
-  if (!hasSource && running !== undefined && running.parts.length + running.runs.length > 0) return;
+  if (!hasSource && running !== undefined && running.results > 0) return;
   if (running !== undefined) context.notes.events.push({ kind: "indexPartsDropped" });
   startNextBuild(context, id);
 }
@@ -138,6 +139,7 @@ function startNextBuild(context: Context, id: MountId): void {
     list: { kind: "list", offset: 0, line: 1, fingerprint: undefined },
     inventory: { kind: "manifest" },
   } as const;
+  deleteBuild(context, id);
   context.state.write(indexBuild, indexBuildKey(id), {
     id: context.position,
     requested: index.requested,
@@ -145,12 +147,20 @@ function startNextBuild(context: Context, id: MountId): void {
     omitsPrivate: damaged ? !damaged.hasPrivate : sharedMode === undefined,
     repairs: damaged && { number: damaged.number, untilMs: damaged.sealedAtMs },
     pending: [source === undefined ? allKeys : start[source.kind]],
-    runs: [],
-    parts: [],
+    results: 0,
+    sortResults: 0,
+    totals: noRows,
     skipped: 0,
     hasPrivate: false,
   });
   context.notes.events.push({ kind: "indexBuildStarted" });
+}
+
+function deleteBuild({ state }: Context, id: MountId): void {
+  const build = buildOf(state, { id });
+  if (build === undefined) return;
+  for (let number = 0; number < build.results; number++) state.delete(indexResultKey(id, number));
+  state.delete(indexBuildKey(id));
 }
 
 function requireBuild(context: Context, { mount, build }: { mount: MountId; build: number }) {
@@ -168,15 +178,16 @@ export function addIndexPart(context: Context, command: CommandOf<"addIndexPart"
   const build = {
     ...before,
     pending: isRange || pending.length > 0 ? pending : [allKeys],
+    results: before.results + 1,
     ...(isRange
-      ? { parts: [...before.parts, ...command.parts] }
-      : { runs: [...before.runs, ...command.parts] }),
+      ? { totals: sumAll([before.totals, ...command.parts]) }
+      : { sortResults: before.results + 1 }),
     skipped: before.skipped + command.skipped,
     hasPrivate: before.hasPrivate || command.hasPrivate,
   };
-  if (build.pending.length > 0)
-    context.state.write(indexBuild, indexBuildKey(command.mount), build);
-  else endBuild(context, command.mount, build, seal(context, command.mount, build));
+  context.state.write(indexParts, indexResultKey(command.mount, before.results), command.parts);
+  context.state.write(indexBuild, indexBuildKey(command.mount), build);
+  if (build.pending.length === 0) endBuild(context, command.mount, build, seal(context, command.mount, build));
 }
 
 export function failIndexBuild(context: Context, command: CommandOf<"failIndexBuild">): void {
@@ -189,7 +200,7 @@ function endBuild(
   build: IndexBuild,
   error: string | undefined,
 ): void {
-  context.state.delete(indexBuildKey(id));
+  deleteBuild(context, id);
   context.notes.events.push({ kind: "indexPartsDropped" });
   const { generations, source, requested } = requireDataSet(context, id).index;
   if (build.repairs === undefined) {
@@ -210,9 +221,9 @@ function seal(context: Context, id: MountId, build: IndexBuild): string | undefi
   const { state, wallTime, position: revision } = context;
   const { root, index } = requireDataSet(context, id);
   const { generations } = index;
-  const parts = build.parts.toSorted((a, b) => (a.firstKey < b.firstKey ? -1 : 1));
-  const { skipped, hasPrivate, source, repairs } = build;
-  const totals = sumAll(parts);
+  const { skipped, hasPrivate, source, repairs, totals } = build;
+  const parts = builtPartsOf(state, id, build.sortResults, build.results);
+  parts.sort((a, b) => (a.firstKey < b.firstKey ? -1 : 1));
   const old = repairs
     ? generations.find(({ number }) => number === repairs.number)
     : generations.at(-1);

@@ -1,0 +1,56 @@
+import assert from "node:assert/strict";
+import { rootInodeId } from "../../../src/lib/ids.ts";
+import { buildOf, dataSetsOf } from "../../../src/master/state/core/data-sets.ts";
+import { workKey } from "../../../src/rpc/protocol/data-sets.ts";
+import { checkRows } from "../../support/check-rows.ts";
+import { Machine } from "./machine-fixture.ts";
+
+describe("the build of an index", () => {
+  let machine: Machine;
+  const dataSet = () => dataSetsOf(machine.state)[0]!;
+  const results = () => machine.state.entries("indexresult/").length;
+
+  /** Records the next task. Returns the bytes of the rows that it has written. */
+  function addPart(isLast = false): number {
+    const { id: mount } = dataSet();
+    const build = buildOf(machine.state, { id: mount })!;
+    const key = `k${String(build.results).padStart(4, "0")}`;
+    const totals = { rows: 1, files: 1, bytes: 5, digest: 1 };
+    const file = { path: key, fingerprint: "f", size: 9, id: "0".repeat(22), footerOffset: 5 };
+    const before = new Map(machine.state.all());
+    machine.done({
+      kind: "addIndexPart",
+      mount,
+      build: build.id,
+      work: workKey(build.pending[0]!),
+      parts: [{ firstKey: key, lastKey: key, ...totals, ...file }],
+      rest: isLast ? [] : [{ kind: "range", after: key, upTo: undefined }],
+      skipped: 0,
+      hasPrivate: false,
+    });
+    const isSame = (name: string, value: Uint8Array) =>
+      Buffer.from(value).equals(before.get(name) ?? Buffer.alloc(0));
+    const written = machine.state.all().filter((row) => !isSame(...row));
+    return written.reduce((sum, [, value]) => sum + value.length, 0);
+  }
+
+  beforeEach(() => {
+    machine = Machine.make();
+    const place = { parent: rootInodeId, name: "set", uri: "file:///set", options: {} };
+    machine.done({ kind: "mount", ...place, readOnly: true, immutable: true });
+  });
+
+  it("writes as much for a late part as for an early one, and leaves only the generation", () => {
+    const sizes = Array.from({ length: 100 }, () => addPart());
+    assert.ok(sizes.at(-1)! < 1.5 * sizes[0]!, sizes.join());
+    assert.deepEqual(checkRows(machine.state.all(), { index: machine.index }), []);
+    addPart(true);
+    assert.deepEqual([dataSet().index.generations[0]!.files, results()], [101, 0]);
+  });
+
+  it("drops its results if it starts again with another source", () => {
+    addPart();
+    machine.done({ kind: "syncDataSet", mount: dataSet().id, source: undefined, listsAll: true });
+    assert.equal(results(), 0);
+  });
+});

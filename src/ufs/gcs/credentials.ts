@@ -9,6 +9,7 @@
  */
 import { createPrivateKey } from "node:crypto";
 import { addAbortListener } from "node:events";
+import type * as Sdk from "google-auth-library";
 import { waitAtMost } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { agentFor } from "../../lib/proxy/agents.ts";
@@ -51,8 +52,8 @@ export async function authorizerFor(
     throw refuse("serviceAccountKey needs TLS, expected an https endpoint or anonymous=true");
   }
   // This package is slow to load, so it is imported only when it is needed.
-  const { GoogleAuth, JWT } = await import("google-auth-library");
-  await (agentsReplaced ??= replaceAgents());
+  const { GoogleAuth, JWT, gaxios } = await import("google-auth-library");
+  replaceAgents(gaxios.Gaxios);
   return authorizerOf(() => {
     // Objects belong to no project. Without an id, the SDK would run gcloud to find one.
     if (key === undefined) return new GoogleAuth({ projectId: "-", scopes });
@@ -64,14 +65,15 @@ export async function authorizerFor(
   });
 }
 
-let agentsReplaced: Promise<void> | undefined;
+let areAgentsReplaced = false;
 
 /**
  * Applies Weir's proxy rules to the SDK, whose own would send instance metadata to the proxy. No
  * option reaches all of its HTTP clients: that of the token exchange is private.
  */
-async function replaceAgents(): Promise<void> {
-  const { prototype } = (await import("gaxios")).Gaxios;
+function replaceAgents({ prototype }: typeof Sdk.gaxios.Gaxios): void {
+  if (areAgentsReplaced) return;
+  areAgentsReplaced = true;
   // oxlint-disable-next-line typescript/unbound-method -- It is called with its `this`.
   const { request } = prototype;
   prototype.request = function <T>(options = {}) {

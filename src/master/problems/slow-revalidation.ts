@@ -57,7 +57,8 @@ export class SlowRevalidation {
     const { reader, clock } = this.#options;
     return [...this.#slow].flatMap(([mountId, { atMs, directory, intervalMs }]) => {
       const mount = mountOf(reader, mountId);
-      if (mount === undefined || clock.monotonicMs() - atMs > shownForMs) return [];
+      if (mount === undefined || mount.immutable === true) return [];
+      if (clock.monotonicMs() - atMs > shownForMs) return [];
       const { from, intervalMs: currentMs } = this.#intervalOf(directory);
       if (currentMs !== intervalMs) return [];
       // A policy inside the mount would override one on its root. Its path may be private.

@@ -1,5 +1,6 @@
 /** Recovery and checkouts that read the versions which a bucket keeps of a job's inputs. */
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import pMap from "p-map";
 import type { LineageId } from "../../src/lib/ids.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
@@ -213,7 +214,8 @@ for (const [name, start] of Object.entries(stores)) {
 
     it("never runs a job on other bytes", async () => {
       const { id } = await oldRun("forged");
-      const headers = { "content-range": "bytes 0-2/3", etag: '"1"' };
+      const etag = `"${createHash("md5").update("old").digest("hex")}"`;
+      const headers = { "content-range": "bytes 0-2/3", etag };
       scene.tap.beforeCall = async ({ query, headers: { range } }) =>
         query.includes("versionId") && range === "bytes=0-2"
           ? { status: 206, code: "", body: "bad", headers }

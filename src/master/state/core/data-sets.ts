@@ -3,8 +3,13 @@
  * in an index, which clients and workers read (data-sets/). It is unrelated to the path policy
  * `immutable`, which forbids changes through Weir.
  */
-import type { InodeId } from "../../../lib/ids.ts";
-import { type Generation, hasInode, type IndexPart, indexParts } from "../../../rpc/protocol/data-sets.ts";
+import type { InodeId, MountId } from "../../../lib/ids.ts";
+import {
+  type Generation,
+  hasInode,
+  type IndexPart,
+  indexParts,
+} from "../../../rpc/protocol/data-sets.ts";
 import type { Actor, FileStatus } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type IndexBuild, indexBuild, type MountIndex } from "./index-rows.ts";
@@ -32,7 +37,12 @@ export function buildOf(reader: PointReader, { id }: Pick<Mount, "id">): IndexBu
 }
 
 /** Returns the parts of the results [from, to) of a mount's build. */
-export function builtPartsOf(reader: PointReader, id: MountId, from: number, to: number): IndexPart[] {
+export function builtPartsOf(
+  reader: PointReader,
+  id: MountId,
+  from: number,
+  to: number,
+): IndexPart[] {
   const results = Array.from({ length: to - from }, (_, i) => indexResultKey(id, from + i));
   return results.flatMap((key) => reader.read(indexParts, key)!);
 }

@@ -8,7 +8,12 @@ import {
   text,
   unsigned,
 } from "../../../lib/codec/schema.ts";
-import { generation, indexSource, indexWork, totalsFields } from "../../../rpc/protocol/data-sets.ts";
+import {
+  generation,
+  indexSource,
+  indexWork,
+  totalsFields,
+} from "../../../rpc/protocol/data-sets.ts";
 import { inodeId, mountId } from "../../../rpc/protocol/ids.ts";
 
 export const mountIndex = struct({

@@ -187,7 +187,8 @@ export function addIndexPart(context: Context, command: CommandOf<"addIndexPart"
   };
   context.state.write(indexParts, indexResultKey(command.mount, before.results), command.parts);
   context.state.write(indexBuild, indexBuildKey(command.mount), build);
-  if (build.pending.length === 0) endBuild(context, command.mount, build, seal(context, command.mount, build));
+  if (build.pending.length === 0)
+    endBuild(context, command.mount, build, seal(context, command.mount, build));
 }
 
 export function failIndexBuild(context: Context, command: CommandOf<"failIndexBuild">): void {

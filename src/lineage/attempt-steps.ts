@@ -9,14 +9,14 @@ import {
   open,
   readdir,
 } from "node:fs/promises";
-import { dirname, join } from "node:path";
+import { dirname, join, resolve } from "node:path";
 import { WeirError } from "../lib/errors.ts";
 import { quoteJobOutput } from "../lib/job-output.ts";
 import { defaultJobPath } from "../rpc/protocol/lineage/job-validation.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
 import { withCopiedPaths, workingDirectoryOf } from "./code-tree.ts";
 import type { JobStart } from "./sandbox/confinement.ts";
-import { hostPath, mountTreeOf, seenPath } from "./sandbox/mount-tree.ts";
+import { hostPath, mountTreeOf, pathBelow, seenPath, treeOf } from "./sandbox/mount-tree.ts";
 import { commandOf, fileVariables } from "./placeholders.ts";
 import { removeTrees } from "./remove-trees.ts";
 import type { JobUser, JobAttempt, JobFile, JobOutcome } from "./runner.ts";
@@ -64,6 +64,18 @@ export function startOf(
   };
 }
 
+/**
+ * Makes the job's program executable if it is an input, since objects in a bucket have no such bit. Call
+ * it while only the worker can enter the job's directories.
+ */
+export async function allowInputAsProgram(attempt: JobAttempt): Promise<void> {
+  const { command, directory, mount } = startOf(attempt);
+  const path = hostPath(resolve(directory, command[0]), mount);
+  if (!command[0].includes("/") || pathBelow(treeOf(attempt.root), path) === undefined) return;
+  const stat = await lstat(path).catch(() => undefined);
+  if (stat?.isFile() === true) await chmod(path, stat.mode | 0o100);
+}
+
 function fileMapPath({ root }: JobAttempt): string {
   return join(root, "files.json");
 }
@@ -98,11 +110,11 @@ export async function prepareDirectory(
   await mkdir(hostPath(startsIn, mount), { recursive: true });
   await writeFileMap(attempt, user);
   if (user === undefined) return;
-  const declared = [...attempt.inputs, ...attempt.outputs].filter((each) => each.isDirectory);
-  const trees = mount === undefined ? declared.map(({ path }) => path) : [mount.tree];
-  for (const tree of trees) await chownTree(Buffer.from(tree), user);
-  const paths = mount === undefined ? ownPaths(attempt, startsIn) : [attempt.directory];
-  for (const path of paths) await chown(path, user.uid, user.gid);
+  await chownTree(Buffer.from(treeOf(attempt.root)), user);
+  // Children come first. Another job of that user could otherwise replace one with a symlink.
+  const { directory } = attempt;
+  for (let at = mount ? directory : startsIn; at.startsWith(directory); at = dirname(at))
+    await chown(at, user.uid, user.gid);
 }
 
 /**
@@ -119,23 +131,23 @@ async function chownTree(tree: Buffer, user: JobUser): Promise<void> {
 
 /**
  * Makes root the owner of a finished job's directories, parents first. Otherwise other processes of
- * the job's user could swap in symlinks while the worker reads the outputs.
+ * the job's user could swap in symlinks while the worker reads the outputs. A directory output keeps
+ * its modes; the worker follows no link in it.
  * @throws WeirError `JobFailed` if a parent directory of an output is a symlink
  */
-export async function reclaimTree(attempt: JobAttempt): Promise<void> {
-  const tree = mountTreeOf(attempt)?.tree;
+export async function reclaimTree({ root, outputs }: JobAttempt): Promise<void> {
   // Keep paths as raw bytes. Decoding would alter a name that is not valid UTF-8, and the job could
   // have planted a symlink under the altered name.
-  const directories = tree === undefined ? [] : [Buffer.from(tree)];
+  const directories = [Buffer.from(treeOf(root))];
+  const skipped = new Set(outputs.map(({ path }) => Buffer.from(path).toString("latin1")));
   for (const directory of directories) {
     await chown(directory, 0, 0);
     await chmod(directory, 0o700);
-    for (const name of await readdir(directory, "buffer")) {
-      const path = Buffer.concat([directory, Buffer.from("/"), name]);
-      const stat = await lstat(path);
-      if (stat.isDirectory()) directories.push(path);
-      if (!stat.isSymbolicLink()) continue;
-      const output = attempt.outputs.find((each) => each.path.startsWith(`${path.toString()}/`));
+    for (const entry of await readdir(directory, { encoding: "latin1", withFileTypes: true })) {
+      const path = Buffer.concat([directory, Buffer.from(`/${entry.name}`, "latin1")]);
+      if (entry.isDirectory() && !skipped.has(path.toString("latin1"))) directories.push(path);
+      if (!entry.isSymbolicLink()) continue;
+      const output = outputs.find((each) => each.path.startsWith(`${path.toString()}/`));
       if (output === undefined) continue;
       const message = `Cannot use the output "${output.path}": its path contains a symbolic link`;
       throw new WeirError("JobFailed", message);
@@ -181,32 +193,14 @@ export async function conclude(attempt: JobAttempt, outcome: JobOutcome): Promis
   return outcome;
 }
 
-export function removeOutputs(attempt: JobAttempt): Promise<void> {
-  const mount = mountTreeOf(attempt);
-  // Remove the job's whole directory tree. Removing outputs by path could follow a symlink that the
-  // job planted.
-  if (mount !== undefined) return removeTrees(mount.tree);
-  return removeTrees(...attempt.outputs.map(({ path }) => path));
+/** Removes the job's whole tree. Removing outputs by path could follow a symlink that it planted. */
+export function removeOutputs({ root }: JobAttempt): Promise<void> {
+  return removeTrees(treeOf(root));
 }
 
 /** Returns the program name to show in messages. */
 export function programOf({ argv, shell }: Job): string {
   return shell === true ? "/bin/sh" : (argv[0] ?? "");
-}
-
-/**
- * Returns the paths to chown to the job's user, children first. If a directory were chowned before
- * its entries, another job of that user could replace one of them with a symlink.
- */
-export function ownPaths(
-  { inputs, outputs, directory }: Pick<JobAttempt, "inputs" | "outputs" | "directory">,
-  startsIn: string,
-): readonly string[] {
-  const paths = new Set([directory]);
-  for (let at = startsIn; at !== directory; at = dirname(at)) paths.add(at);
-  for (const { path } of inputs) paths.add(path).add(dirname(path));
-  for (const { path } of outputs) paths.add(dirname(path));
-  return [...paths].sort((one, other) => other.length - one.length);
 }
 
 async function requireOutput(

@@ -4,7 +4,7 @@
  * keep their path there. This needs no namespaces, so it works with every runner.
  */
 import { createHash } from "node:crypto";
-import { chown, mkdir, realpath, symlink, utimes, writeFile } from "node:fs/promises";
+import { chmod, chown, mkdir, realpath, symlink, utimes, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { inflateSync } from "node:zlib";
 import { WeirError } from "../lib/errors.ts";
@@ -102,7 +102,8 @@ export async function stageCode(
     for (const file of files) {
       const path = hostPath(copyOf(place, file.path), mount);
       await create(dirname(path));
-      await writeFile(path, contentOf(file), { mode: file.isExecutable ? 0o700 : 0o600 });
+      await writeFile(path, contentOf(file));
+      await chmod(path, file.isExecutable ? 0o755 : 0o644);
       await utimes(path, modifiedAt, modifiedAt);
       created.add(path);
     }

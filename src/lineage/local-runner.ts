@@ -73,6 +73,7 @@ export class LocalRunner implements JobRunner {
       // Create the stdout file now. Once the directory belongs to the job's user, that user could
       // plant a symlink at this path.
       if (stdout !== undefined) capture = await createFor(confinement.user, stdout);
+      await capture?.chmod(0o644);
       const start = await this.#startOf(attempt, confinement, isSandboxed ? sandboxTmp : link);
       const startedMs = performance.now();
       const output = new OutputTails(attempt.log);

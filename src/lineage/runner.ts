@@ -32,8 +32,8 @@ export interface JobAttempt {
   /** Files that the job must create and directories that it fills. Their parents already exist. */
   readonly outputs: readonly JobFile[];
   /**
-   * Absolute path of the attempt's existing directory, searchable by all users. It contains the
-   * inputs, the outputs and `directory`.
+   * Absolute path of the attempt's existing directory, searchable by all users. It contains
+   * `directory`, and the inputs and outputs below `treeOf(root)`.
    */
   readonly root: string;
   /** Absolute path of the job's home directory, which must exist. The job starts in or below it. */

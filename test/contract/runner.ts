@@ -43,7 +43,9 @@ export class AttemptDirectory {
       ...of
     }: AttemptOptions = {},
   ): Promise<JobOutcome> {
-    const [from, to, directory] = ["in", "out", "work"].map((each) => join(this.path, each));
+    const [from, to, directory] = ["tree/in", "tree/out", "work"].map((each) =>
+      join(this.path, each),
+    );
     for (const each of [from!, to!, directory!]) await mkdir(each, { recursive: true });
     const paths = inputs.map((_, index) => ({ path: join(from!, `in-${index}`) }));
     for (const [index, { path }] of paths.entries()) await writeFile(path, inputs[index]!);
@@ -59,11 +61,11 @@ export class AttemptDirectory {
   }
 
   output(index: number): Promise<string> {
-    return readFile(join(this.path, "out", `out-${index}`), "utf8");
+    return readFile(join(this.path, "tree/out", `out-${index}`), "utf8");
   }
 
   outputs(): Promise<string[]> {
-    return readdir(join(this.path, "out"));
+    return readdir(join(this.path, "tree/out")).catch(() => []);
   }
 
   /** Reads a file from the job's working directory once it ends with a newline. */
@@ -123,6 +125,14 @@ export function testRunner(name: string, make: () => JobRunner): void {
       const name = await attempt.note("name");
       assert.match(name, /^(\/\.tmp|\/(tmp|dev\/shm)\/weir-job-[0-9a-f]{16})$/);
       await assert.rejects(lstat(name), { code: "ENOENT" });
+    });
+
+    it("gives a job the umask 022, whatever its own", async () => {
+      const before = process.umask(0o077);
+      const options = { outputs: 1, captureStdout: true };
+      await run(shell("umask"), options).finally(() => process.umask(before));
+      const { mode } = await lstat(join(attempt.path, "tree/out/out-0"));
+      assert.deepEqual([await attempt.output(0), mode & 0o777], ["0022\n", 0o644]);
     });
 
     it("passes arguments to the program unchanged", async () => {

@@ -5,7 +5,6 @@ import { chmod, chown, mkdir, readFile, rm, stat, symlink, writeFile } from "nod
 import { join } from "node:path";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
 import { confined, type Confinement } from "../../src/lineage/sandbox/confinement.ts";
-import { ownPaths } from "../../src/lineage/attempt-steps.ts";
 import { LocalRunner } from "../../src/lineage/local-runner.ts";
 import type { JobOutcome } from "../../src/lineage/runner.ts";
 import { AttemptDirectory, type AttemptOptions, testRunner } from "../contract/runner.ts";
@@ -95,25 +94,6 @@ describe("jobs as local processes", () => {
       );
       return thrown.code === "NotPermitted";
     });
-  });
-});
-
-describe("a file handed to a job's user", () => {
-  it("changes owner before its parent directory", () => {
-    const directory = "/scratch/7/work";
-    const files = {
-      inputs: [{ path: "/scratch/7/in/0/x" }, { path: "/scratch/7/in/0/longer" }],
-      outputs: [{ path: "/scratch/7/out/0/y" }],
-    };
-    const paths = ownPaths({ ...files, directory }, `${directory}/build/parts`);
-    assert.deepEqual([...paths].sort(), [
-      ...["/scratch/7/in/0", "/scratch/7/in/0/longer", "/scratch/7/in/0/x", "/scratch/7/out/0"],
-      ...[directory, `${directory}/build`, `${directory}/build/parts`],
-    ]);
-    for (const [place, path] of paths.entries()) {
-      const before = paths.slice(0, place);
-      assert(!before.some((each) => path.startsWith(`${each}/`)), `${path} comes too late`);
-    }
   });
 });
 
@@ -212,7 +192,7 @@ describe("jobs with a user of their own [needs: root]", () => {
     assert.equal(text.match(/No such file/g)?.length, 3, text);
     assert.match(text, /^\/usr\/bin$/m);
     // Only the files that the worker will read belong to the job.
-    assert.equal((await stat(join(attempt.path, "out", "out-0"))).uid, 15_001);
+    assert.equal((await stat(join(attempt.path, "tree/out/out-0"))).uid, 15_001);
   });
 });
 

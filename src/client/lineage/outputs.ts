@@ -26,6 +26,11 @@ export function requireRecordable({ job, inputs, outputs }: JobDefinition): void
   // With a final slash, a directory sorts immediately before the paths below it.
   const sorted = outputs.map((path) => ["", ...splitPath(path), ""].join("/")).sort();
   if (sorted[0] === "/") refuse('output "/" is the root; use a subdirectory');
+  // The job would find such an input in the place of its output.
+  for (const input of inputs.map((path) => ["", ...splitPath(path), ""].join("/"))) {
+    const output = sorted.find((each) => input.startsWith(each));
+    if (output) refuse(`output "${output.slice(0, -1)}" would replace an input of the job`);
+  }
   for (const [i, each] of sorted.slice(1).entries()) {
     if (!each.startsWith(sorted[i]!)) continue;
     const [path, above] = [each.slice(0, -1), sorted[i]!.slice(0, -1)];

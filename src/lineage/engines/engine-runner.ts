@@ -18,6 +18,7 @@ import {
   conclude,
   prepareDirectory,
   programOf,
+  reclaimTree,
   throwIfCancelled,
   removeOutputs,
   startOf,
@@ -26,7 +27,7 @@ import { type Confinement, isListed, requirePermittedProgram } from "../sandbox/
 import { placesOf } from "../find-program.ts";
 import { maxTimerMs, timedOutExitCode, timeoutNote } from "../job-process.ts";
 import { OutputTails } from "../output-tails.ts";
-import type { JobAttempt, JobOutcome, JobRunner } from "../runner.ts";
+import type { JobAttempt, JobOutcome, JobRunner, JobUser } from "../runner.ts";
 import type { Engine, EngineOwner } from "./engine.ts";
 import { Mailbox } from "./mailbox.ts";
 import { nodeCommand, nodeScript, nodeTools, refusals } from "./node-script.ts";
@@ -71,6 +72,7 @@ export class EngineRunner implements JobRunner {
       const end = await this.#runOnEngine(attempt, name, { mailbox, output });
       const exitCode = await this.#exitCodeOf(attempt, end, { mailbox, output });
       const durationMs = Math.round(performance.now() - startedMs);
+      if (exitCode === 0 && this.#otherUserOf(attempt) !== undefined) await reclaimTree(attempt);
       return await conclude(attempt, { exitCode, ...output.texts(), durationMs });
     } catch (error) {
       await removeOutputs(attempt);
@@ -84,7 +86,7 @@ export class EngineRunner implements JobRunner {
   }
 
   async #prepare(attempt: JobAttempt, name: string): Promise<Mailbox> {
-    const { owner, programs, times } = this.#options;
+    const { programs, times } = this.#options;
     const { environment, timeoutMs } = attempt.job;
     const start = startOf(attempt);
     const [program] = start.command;
@@ -104,10 +106,14 @@ export class EngineRunner implements JobRunner {
       shortensTmp,
       stdout: capturePath(attempt),
     });
-    const runsAs = attempt.user ?? owner.user;
-    const user = runsAs.uid === process.getuid?.() ? undefined : runsAs;
+    const user = this.#otherUserOf(attempt);
     await prepareDirectory(attempt, start.directory, user);
     return Mailbox.make(join(attempt.root, name), { script, user });
+  }
+
+  /** Returns the job's user, unless that is the worker's. */
+  #otherUserOf({ user = this.#options.owner.user }: JobAttempt): JobUser | undefined {
+    return user.uid === process.getuid?.() ? undefined : user;
   }
 
   async #runOnEngine(

@@ -120,7 +120,7 @@ guard() {
   # cat dies with the group, so record ends even if an escaped process keeps a stream open.
   {
     {
-      (trap - TERM; exec env -i /bin/sh "$0" run "$1" 2>&4 3>&- 4>&- ${capture})
+      (trap - TERM; umask 022; exec env -i /bin/sh "$0" run "$1" 2>&4 3>&- 4>&- ${capture})
       end "status $?" &
     } | cat >&3
   } 4>&1 | cat

@@ -119,9 +119,6 @@ export function confined(
   root: string,
   { user, view, isUnprivileged = false }: Confinement,
 ): ProcessStart {
-  if (user === undefined && mount === undefined) {
-    return { command, directory, environment: { ...environment, ...variables } };
-  }
   const begin = ["/bin/sh", "-c", beginJob, directory, ...command] as const;
   const run = user === undefined ? begin : asUser(begin, user);
   const own = Object.entries(environment).filter(([name]) => !(name in variables));
@@ -192,9 +189,10 @@ const exportsName = "WEIR_JOB_VARIABLES";
 
 /**
  * Shell script that runs as the job's user. It enters the directory `$0`, sets the job's
- * environment variables and executes the command `$@`.
+ * environment variables and executes the command `$@`. The umask is fixed, because outputs keep
+ * their modes.
  */
-const beginJob = `cd "$0" && eval "$${exportsName}" && unset ${exportsName} && exec "$@"`;
+const beginJob = `umask 022 && cd "$0" && eval "$${exportsName}" && unset ${exportsName} && exec "$@"`;
 
 /**
  * Bind-mounts the tree `$0` at `$1` in a private mount namespace, then runs the remaining

@@ -15,12 +15,17 @@ export interface MountTree {
   readonly point: string;
 }
 
+/** Returns the directory that has an attempt's inputs and outputs, with or without a mount point. */
+export function treeOf(root: string): string {
+  return join(root, "tree");
+}
+
 /** Returns undefined if the job does not use a mount point. */
 export function mountTreeOf({
   job,
   root,
 }: Pick<JobAttempt, "job" | "root">): MountTree | undefined {
-  return job.mount && { tree: join(root, "tree"), point: job.mount.point };
+  return job.mount && { tree: treeOf(root), point: job.mount.point };
 }
 
 /** Returns `path` relative to `directory`: "" if they are equal, undefined if it is outside. */

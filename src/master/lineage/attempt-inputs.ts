@@ -1,5 +1,6 @@
 /** Locates the recorded versions of a job's input files for an attempt. */
 import { batchesOf } from "../../lib/collections/batches.ts";
+import { addCount } from "../../lib/collections/counts.ts";
 import { cachedByWorker } from "../../rpc/protocol/cached-bytes.ts";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
@@ -9,7 +10,7 @@ import type { PointReader } from "../metastore/types.ts";
 import type { Inode, Lineage } from "../state/core/model.ts";
 import { inodeOf, isAsRecorded, lineageOf, may } from "../state/core/queries.ts";
 import { contentHashOf } from "../state/lineage/input-hashes.ts";
-import { boundInputsOf, inputFilesOf } from "../state/lineage/inputs.ts";
+import { attemptInputsOf, boundInputsOf, inputFilesOf } from "../state/lineage/inputs.ts";
 import { shownOutputs, shownPath } from "./attempt-verdict.ts";
 import type { JobAssignment } from "./job-attempts.ts";
 import { extentsPerInput, type RecoverySurvey } from "./recovery/survey.ts";
@@ -81,14 +82,17 @@ export class AttemptInputs {
    * @throws WeirError `Lost` if the job's owner can no longer read a generation
    */
   async declared(record: Lineage): Promise<JobAssignment["inputs"] | undefined> {
-    for (const input of boundInputsOf(record))
-      requireGeneration(this.#options.reader, record, input);
-    const max = extentsPerInput(record);
+    const { reader } = this.#options;
+    const bound = boundInputsOf({ ...record, inputs: attemptInputsOf(reader, record) });
+    for (const input of bound) requireGeneration(reader, record, input);
+    const [max, sizes] = [extentsPerInput(record), sizesOf(reader, record)];
     const inputs = await Promise.all(
-      boundInputsOf(record).map(async ({ kind, indexed, ...file }, input) => ({
+      bound.map(async ({ kind, indexed, ...file }, input) => ({
         path: file.path,
         kind,
         indexed,
+        mode: file.mode,
+        size: sizes.get(input),
         layout: undefined,
         ...((kind ?? indexed) ? undefined : await this.sourceOf(record, { ...file, input }, max)),
       })),
@@ -118,6 +122,16 @@ export class AttemptInputs {
     }
     return [...held.keys()].sort((a, b) => held.get(b)! - held.get(a)! || a - b);
   }
+}
+
+/** Returns the bytes of each declared input. A file that several select counts for the first. */
+function sizesOf(reader: PointReader, record: Lineage): Map<number, number> {
+  const [sizes, paths] = [new Map<number, number>(), new Set<string>()];
+  for (const { input, path, inode, size } of inputFilesOf(reader, record)) {
+    if (!paths.has(path)) addCount(sizes, input, size ?? inodeOf(reader, inode)?.size ?? 0);
+    paths.add(path);
+  }
+  return sizes;
 }
 
 function requireGeneration(reader: PointReader, record: Lineage, { path, indexed }: LineageInput) {

@@ -92,6 +92,8 @@ export const attemptOutput = struct({
    * it.
    */
   staged: appended(text),
+  /** For a declared output: the mode that the job gave it. */
+  mode: appended(unsigned()),
 });
 
 /** A file, directory or symbolic link that a job has created. */
@@ -101,6 +103,8 @@ export const outputEntry = struct({
   kind: word("file", "directory", "symlink"),
   /** For a symbolic link: a relative path that stays inside the output. */
   target: appended(name),
+  /** The mode that the job gave a file or directory. */
+  mode: appended(unsigned()),
 });
 
 /** Directory outputs that contained only their job's files as of log index `index`. */

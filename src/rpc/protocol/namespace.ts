@@ -842,6 +842,8 @@ export const lineageInput = struct({
   ...inputVersionFields,
   /** Set in a data set. `inode` is then its root, and the input has no hash and no manifest. */
   indexed: appended(indexedInput),
+  /** A file's permission bits at the first run. Reruns get them too, because tar and cp copy them. */
+  mode: appended(unsigned()),
 });
 export type LineageInput = Infer<typeof lineageInput>;
 
@@ -941,6 +943,11 @@ export const lineageInfo = struct({
   /** Local modules that the job imported from outside its code snapshot. At most 10. */
   unrecordedCode: appended(list(text)),
   history: appended(versionHistory),
+  /**
+   * The job's runs that cannot be recomputed and are about to lose their outputs, oldest first, and the
+   * time that the first has left. Absent in listings.
+   */
+  expiring: appended(struct({ runs: list(lineageId), leftMs: unsigned() })),
 });
 export type LineageInfo = Infer<typeof lineageInfo>;
 

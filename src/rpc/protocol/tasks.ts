@@ -347,6 +347,10 @@ export const task = union({
         pinned: appended(pinnedObject),
         /** Takes the place of layouts and of `jobInputs` for the files of a data set. */
         indexed: appended(indexedInput),
+        /** A file's permission bits. */
+        mode: appended(unsigned()),
+        /** The bytes of the files that no earlier input selects. Unknown for a data set. */
+        size: appended(unsigned()),
       }),
     ),
     outputs: list(lineageOutput),

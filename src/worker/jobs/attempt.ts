@@ -2,9 +2,9 @@
  * Runs a recorded job once: copies its inputs to local files, runs it, and stores its outputs as
  * dirty block files. The outputs stay invisible until the leader commits this attempt.
  */
-import { statfs } from "node:fs/promises";
 import { join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
+import { allowInputAsProgram } from "../../lineage/attempt-steps.ts";
 import { stageCode } from "../../lineage/code-tree.ts";
 import { unrecordedImports, watchImports } from "../../lineage/unrecorded-code.ts";
 import type { OutputSink } from "../../lineage/runner.ts";
@@ -19,6 +19,7 @@ import { inputTime, stageInputs } from "./stage-inputs.ts";
 import { type JobUsers, userFor } from "./job-user.ts";
 import { baseOf, createJobDirectories } from "./staging-paths.ts";
 import { type JobTreeOptions, runInTree } from "./traced-job.ts";
+import { ScratchSpace } from "./scratch-space.ts";
 import type { ScratchSweeper } from "./scratch-sweeper.ts";
 import { copyOutputs, requireSameOutputs } from "./copy-outputs.ts";
 import { readMetrics } from "./metrics-file.ts";
@@ -56,7 +57,12 @@ export async function runJob(
   try {
     const places = await createJobDirectories(root, task);
     const leader = attemptLeader(options.masters, task, signal);
-    const inputs = await stageInputs(task.inputs, places.inputs, { ...options, leader, signal });
+    const space = new ScratchSpace(root, options.sweeper);
+    const requireSpace = (bytes: number) => space.require(bytes);
+    const sources = { ...options, leader, signal, requireSpace };
+    const inputs = await stageInputs(task.inputs, places.inputs, sources).catch((error: unknown) =>
+      space.rethrow(error),
+    );
     const weirPaths = {
       inputs: task.inputs.map((each) => textOf(baseOf(each))),
       outputs: task.outputs.map((each) => textOf(baseOf(each))),
@@ -71,6 +77,7 @@ export async function runJob(
       log: options.log,
     };
     await stageCode(attempt, await leader.codeFiles(), inputTime);
+    await allowInputAsProgram(attempt);
     const hasChecksums = task.outputs.every(({ hash }) => hash !== undefined);
     const ran =
       job.mount === undefined
@@ -80,7 +87,7 @@ export async function runJob(
     const { exitCode, durationMs } = ran;
     const answer = { kind: "jobDone", taskId, lineage, epoch, exitCode, durationMs } as const;
     if (exitCode !== 0) {
-      await noteFullDisk(root, options.log);
+      await space.noteIfFull(options.log);
       return { ...answer, outputs: undefined };
     }
     const store = new OutputStore(options, epoch, signal);
@@ -91,15 +98,6 @@ export async function runJob(
   } finally {
     await options.sweeper.remove(root, performance.now() - beganMs);
   }
-}
-
-/** Explains a failure in the job's log, because not every program reports a failed write. */
-async function noteFullDisk(root: string, log: OutputSink | undefined): Promise<void> {
-  const disk = await statfs(root).catch(() => undefined);
-  if (disk === undefined) return;
-  const hasInodes = disk.files === 0 || disk.ffree > 0;
-  if (hasInodes && disk.bavail * disk.bsize >= 1024 ** 2) return;
-  log?.write("stderr", Buffer.from("weir: the disk of the worker's scratch directory is full\n"));
 }
 
 /** Stores copies of an earlier run's outputs. No program runs, so nothing needs a sandbox. */
@@ -115,7 +113,9 @@ async function copyRun(
     const job = { ...task.job, mount: undefined };
     const places = { ...(await createJobDirectories(root, { ...task, job })), user: undefined };
     const leader = attemptLeader(options.masters, task, signal);
-    await copyOutputs(places.outputs, { ...options, leader, signal });
+    await copyOutputs(places.outputs, { ...options, leader, signal }).catch((error: unknown) =>
+      new ScratchSpace(root, options.sweeper).rethrow(error),
+    );
     const durationMs = Math.round(performance.now() - beganMs);
     const store = new OutputStore(options, epoch, signal);
     const outputs = await collectOutputs(task.outputs, {

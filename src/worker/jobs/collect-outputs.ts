@@ -64,8 +64,9 @@ async function collectFile(
   const open = () => openOutput(outputs[output]!.path, user, textOf(path));
   // Store the file before comparing its hash with the recorded one. A rerun's output rarely
   // differs, and hashing first would mean reading the file twice.
-  const stored = await store.store(await open(), inode);
-  if (hash === undefined || hash === stored.hash) return stored;
+  const opened = await open();
+  const stored = await store.store(opened, inode);
+  if (hash === undefined || hash === stored.hash) return { ...stored, mode: opened.mode };
   await store.discard(stored);
   const entries = [{ path: "", kind: "file" }] as const;
   const content = { output, entries, open, digests: new Map([["", stored]]) };
@@ -92,7 +93,7 @@ async function collectDirectory(
   };
   const rerun = hash === undefined ? undefined : await digestAll();
   await storeInPages(content, { differs: rerun?.hash !== hash }, collection);
-  return { inode, ...(rerun ?? (await digestAll())), extents: [] };
+  return { inode, ...(rerun ?? (await digestAll())), extents: [], mode: await directory.mode() };
 }
 
 /** Returns a directory's total size, and a hash of all its paths and contents. */

@@ -15,6 +15,8 @@ export interface IndexedSources {
 export interface IndexedFile {
   readonly below: string;
   readonly content: AsyncIterable<Uint8Array> | undefined;
+  readonly size: number;
+  readonly mode: number;
 }
 
 /**
@@ -41,8 +43,13 @@ export function indexedFiles(
     const files: IndexedFile[] = [];
     for await (const entries of selected(index, base, pattern)) {
       for (const entry of entries) {
-        const content = entry.object && contentOf(open.objectOf(await targetOf(entry)), sources);
-        files.push({ below: entry.key.slice(key.length, entry.object ? undefined : -1), content });
+        const target = await targetOf(entry);
+        files.push({
+          below: entry.key.slice(key.length, entry.object ? undefined : -1),
+          content: target.object && contentOf(open.objectOf(target), sources),
+          size: target.object?.size ?? 0,
+          mode: target.object?.kind === "executable" ? 0o755 : 0o644,
+        });
       }
     }
     return files;

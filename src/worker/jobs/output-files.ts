@@ -4,7 +4,7 @@
  * link is followed, and checks apply to open descriptors rather than to paths.
  */
 import { constants } from "node:fs";
-import { type FileHandle, open, opendir, readlink, realpath } from "node:fs/promises";
+import { type FileHandle, lstat, open, opendir, readlink, realpath } from "node:fs/promises";
 import { basename, dirname, join, relative } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import type { JobUser } from "../../lineage/runner.ts";
@@ -19,6 +19,7 @@ const maxPathBytes = 64 * 1024 * 1024;
 export interface OpenOutput {
   readonly file: FileHandle;
   readonly size: number;
+  readonly mode: number;
   /** The Weir path, for messages. */
   readonly shown: string;
 }
@@ -44,12 +45,16 @@ export async function openOutput(
   });
   const stat = await file.stat();
   const isOwn = user === undefined || stat.uid === user.uid;
-  if (stat.isFile() && isOwn) return { file, size: stat.size, shown };
+  if (stat.isFile() && isOwn) return { file, size: stat.size, mode: stat.mode & 0o7777, shown };
   await file.close();
   throw unusableOutput(
     shown,
     isOwn ? "it is not a regular file" : `it belongs to uid ${stat.uid}, not to the job`,
   );
+}
+
+async function modeOf(path: Buffer): Promise<number> {
+  return (await lstat(path)).mode & 0o7777;
 }
 
 /** A directory output. Paths within it are relative byte strings. */
@@ -107,12 +112,20 @@ export class OutputDirectory {
           counts.pathBytes += path.length + (link?.length ?? 0);
           if (counts.pathBytes > maxPathBytes) throw this.#tooLarge("64 MiB of path names");
           if (entry.isDirectory()) directories.push(path);
-          if (link === undefined) entries.push({ path, kind });
-          else entries.push({ path, kind: "symlink", target: this.#targetOf(path, link) });
+          entries.push(
+            link === undefined
+              ? { path, kind, mode: await modeOf(anchor.child(entry.name)) }
+              : { path, kind: "symlink", target: this.#targetOf(path, link) },
+          );
         }
       });
     }
     return entries.sort((one, other) => (one.path < other.path ? -1 : 1));
+  }
+
+  /** Returns the mode of the directory itself. */
+  mode(): Promise<number> {
+    return modeOf(Buffer.from(this.#root, "latin1"));
   }
 
   /** @throws WeirError as `openOutput` */

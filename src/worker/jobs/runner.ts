@@ -7,6 +7,7 @@ import type { Logger } from "../../lib/logger.ts";
 import { readUserFiles, usersOf } from "../../lib/os/user-files.ts";
 import type { Confinement } from "../../lineage/sandbox/confinement.ts";
 import { JobGroups } from "../../lineage/sandbox/job-groups.ts";
+import { treeOf } from "../../lineage/sandbox/mount-tree.ts";
 import { LocalRunner } from "../../lineage/local-runner.ts";
 import { removeTrees } from "../../lineage/remove-trees.ts";
 import type { JobUser, JobRunner } from "../../lineage/runner.ts";
@@ -126,7 +127,7 @@ async function testSandbox(
     // A sandbox has its own path to its files. Local accounts must not reach them, because a job
     // could offer them a setuid program.
     await makeScratch(scratchDir, 0o700);
-    await mkdir(directory, { recursive: true });
+    for (const each of [directory, treeOf(root)]) await mkdir(each, { recursive: true });
     await chmod(root, 0o711);
     const { exitCode, stderrTail } = await new LocalRunner({ confinement })
       .run({ job, inputs: [], outputs: [], root, directory, signal })

@@ -1,6 +1,7 @@
 /** Copies the recorded versions of a job's inputs into its scratch directory. */
-import { type FileHandle, mkdir, open, utimes } from "node:fs/promises";
+import { type FileHandle, open, utimes } from "node:fs/promises";
 import { dirname, join, relative } from "node:path";
+import pMap from "p-map";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { compileGlob } from "../../lib/glob.ts";
 import { writeAll } from "../../lib/os/file-io.ts";
@@ -11,7 +12,7 @@ import { latin1Of, textOf } from "../../ufs/paths.ts";
 import type { RunJobTask } from "../../rpc/protocol/tasks.ts";
 import type { AttemptLeader } from "./attempt-leader.ts";
 import { inLanes } from "./lanes.ts";
-import { baseOf } from "./staging-paths.ts";
+import { baseOf, createDirectory } from "./staging-paths.ts";
 import { type Buckets, readVersion } from "./bucket-versions.ts";
 import type { InputLayout } from "../../rpc/protocol/lineage/job-files.ts";
 import { indexedFiles, type IndexedSources } from "./indexed-inputs.ts";
@@ -23,6 +24,17 @@ import { indexedFiles, type IndexedSources } from "./indexed-inputs.ts";
 export const inputTime = new Date("2000-01-01T00:00:00Z");
 
 type Content = AsyncIterable<Uint8Array>;
+
+/** Without `content`, it is a directory. */
+interface Entry {
+  readonly content: Content | undefined;
+  readonly mode?: number | undefined;
+}
+
+interface Scratch {
+  /** Throws if this many bytes do not fit. */
+  readonly requireSpace: (bytes: number) => Promise<void>;
+}
 
 export interface InputSources {
   readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
@@ -40,7 +52,7 @@ const bytesOf = (path: string) => Buffer.from(path, "latin1");
 export async function stageInputs(
   inputs: RunJobTask["inputs"],
   places: readonly JobFile[],
-  sources: InputSources & IndexedSources & { readonly mounts: Buckets },
+  sources: InputSources & IndexedSources & Scratch & { readonly mounts: Buckets },
 ): Promise<JobFile[]> {
   const roots = places.map(({ path }) => latin1Of(path));
   const directories = new Set(roots.filter((_, input) => places[input]!.isDirectory));
@@ -49,21 +61,31 @@ export async function stageInputs(
     kind === "glob" ? new GlobMatches(path) : undefined,
   );
 
+  const indexed = await pMap(
+    inputs,
+    ({ indexed: input, kind, path }) =>
+      input
+        ? indexedFiles(input, kind === "glob" ? splitGlob(path).pattern : undefined, sources)
+        : [],
+    { concurrency: 1 },
+  );
+  const sized = [...inputs, ...indexed.flat()];
+  await sources.requireSpace(sized.reduce((sum, { size = 0 }) => sum + size, 0));
+
   const contentOf = ({ path, layout, pinned }: Omit<InputLayout, "input">) =>
     pinned ? readVersion(pinned, { ...sources, input: path }) : layout && readAll(layout, sources);
 
   async function* wanted() {
     for (const [input, declared] of inputs.entries()) {
       const content = contentOf(declared);
-      if (content !== undefined) yield { path: roots[input]!, content };
-      if (declared.indexed === undefined) continue;
-      const pattern = declared.kind === "glob" ? splitGlob(declared.path).pattern : undefined;
-      for (const file of await indexedFiles(declared.indexed, pattern, sources)) {
-        if (declared.kind !== undefined) yield* place(input, file.below, file.content);
-        else if (file.content !== undefined) yield { path: roots[input]!, content: file.content };
+      if (content !== undefined) yield { path: roots[input]!, content, mode: declared.mode };
+      for (const file of indexed[input]!) {
+        if (declared.kind !== undefined) yield* place(input, file.below, file);
+        else if (file.content)
+          yield { path: roots[input]!, content: file.content, mode: file.mode };
       }
     }
-    if (!inputs.some(({ kind, indexed }) => kind !== undefined && indexed === undefined)) return;
+    if (!inputs.some((each) => each.kind !== undefined && each.indexed === undefined)) return;
     for await (const entry of sources.leader.inputFiles()) {
       const { input, path: absolute } = entry;
       const content = contentOf(entry);
@@ -73,49 +95,39 @@ export async function stageInputs(
         const reason = "it was recorded as a directory, but is now a file";
         throw new WeirError("JobFailed", `Cannot stage "${textOf(absolute)}": ${reason}`);
       }
-      yield* place(input, below, content);
+      yield* place(input, below, { content, mode: entry.mode });
     }
   }
 
-  /** Adds an entry to a directory or glob input. Without `content`, it is a directory. */
-  async function* place(input: number, below: string, content: Content | undefined) {
+  /** Adds an entry to a directory or glob input. */
+  async function* place(input: number, below: string, { content, mode }: Entry) {
     const path = join(roots[input]!, below);
     globs[input]?.add(below);
     await createDirectory(content === undefined ? path : dirname(path), directories);
     if (content === undefined) return;
     selected[input]!.push(textOf(below));
-    yield { path, content };
+    yield { path, content, mode };
   }
 
-  await inLanes(created(wanted()), ({ file, content }) => fill(file, content));
+  await inLanes(created(wanted()), ({ file, content, mode }) => fill(file, content, mode));
   await inLanes(directories.values(), (path) => utimes(bytesOf(path), inputTime, inputTime));
   return places.map((place, input) =>
     place.isDirectory ? { ...place, files: selected[input]!, glob: globs[input]?.result() } : place,
   );
 }
 
-/** Creates `path` and its ancestors unless they are in `directories`, and adds them to it. */
-async function createDirectory(path: string, directories: Set<string>): Promise<void> {
-  if (directories.has(path)) return;
-  await createDirectory(dirname(path), directories);
-  await mkdir(bytesOf(path), { recursive: true, mode: 0o700 });
-  directories.add(path);
-}
-
 /**
  * Creates the files one at a time. Some file systems list a directory in order of creation, and a
  * job's output may depend on that order.
  */
-async function* created(wanted: AsyncIterable<{ path: string; content: Content }>) {
-  // Skip duplicates. If the job's files are laid out as in the Weir mount, inputs that overlap map
-  // a file to the same local path.
+async function* created(wanted: AsyncIterable<Entry & { path: string; content: Content }>) {
+  // Inputs that overlap map a file to the same local path.
   const seen = new Set<string>();
-  for await (const { path, content } of wanted) {
+  for await (const { path, content, mode = 0o644 } of wanted) {
     if (seen.has(path)) continue;
     seen.add(path);
-    // Make every input executable, because it may be the job's program and may have lost its
-    // execute bit since the job was recorded.
-    yield { file: await open(bytesOf(path), "wx", 0o700), content };
+    // The job's user owns the copy, but may have read the original through its group.
+    yield { file: await open(bytesOf(path), "wx", 0o600), content, mode: mode | 0o400 };
   }
 }
 
@@ -141,13 +153,14 @@ export async function* readAll(layout: FileLayout, { readFile, signal }: InputSo
 }
 
 /** Writes an input's content to `file` and closes it. */
-export async function fill(file: FileHandle, content: Content): Promise<void> {
+export async function fill(file: FileHandle, content: Content, mode?: number): Promise<void> {
   try {
     let size = 0;
     for await (const chunk of content) {
       await writeAll(file, chunk, size);
       size += chunk.length;
     }
+    if (mode !== undefined) await file.chmod(mode);
     await file.utimes(inputTime, inputTime);
   } finally {
     await file.close();

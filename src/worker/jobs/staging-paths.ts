@@ -1,12 +1,16 @@
-/** Lays out a job's scratch directory: one directory per file, or a tree that mirrors the mount. */
+/**
+ * Lays out a job's scratch directory. Its inputs and outputs are in one tree under their Weir paths,
+ * because programs find related files by name, such as an index beside the data.
+ */
+import { createHash } from "node:crypto";
 import { chmod, mkdir, realpath, writeFile } from "node:fs/promises";
-import { basename, dirname, join, relative, resolve } from "node:path";
+import { dirname, join, relative, resolve } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
-import { mountTreeOf } from "../../lineage/sandbox/mount-tree.ts";
+import { treeOf } from "../../lineage/sandbox/mount-tree.ts";
 import type { JobAttempt, JobFile } from "../../lineage/runner.ts";
 import { splitGlob } from "../../rpc/protocol/lineage/inputs.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
-import { validTextOf } from "../../ufs/paths.ts";
+import { latin1Of, validTextOf } from "../../ufs/paths.ts";
 
 /** A declared input or output. */
 interface Declared {
@@ -50,59 +54,50 @@ export async function createJobDirectories(
   root: string,
   recorded: RecordedFiles,
 ): Promise<Omit<JobAttempt, "job" | "signal">> {
-  await createTraversable(root);
-  const directory = join(root, "work");
-  await mkdir(directory, { mode: 0o700 });
-  const mount = mountTreeOf({ job: recorded.job, root });
-  if (mount !== undefined) return { root, directory, ...(await inTree(mount.tree, recorded)) };
-  const inputs = await inSeparateDirectories(join(root, "in"), recorded.inputs);
-  const outputs = await inSeparateDirectories(join(root, "out"), recorded.outputs);
-  return { root, directory, inputs, outputs };
-}
-
-/** Creates a directory that the job can traverse but not modify, regardless of umask. */
-async function createTraversable(path: string): Promise<void> {
-  await mkdir(path, { recursive: true });
-  await chmod(path, 0o711);
+  await mkdir(root, { recursive: true });
+  // The job may traverse this directory, but not modify it.
+  await chmod(root, 0o711);
+  const [directory, tree] = [join(root, "work"), treeOf(root)];
+  for (const each of [directory, tree]) await mkdir(each, { mode: 0o700 });
+  return { root, directory, ...(await inTree(tree, recorded)) };
 }
 
 /**
- * Gives each file its own numbered subdirectory of `side`, the input or output directory. Files
- * keep their base names, because programs may depend on them.
+ * Creates `path` and its ancestors unless they are in `directories`, and adds them to it. All are byte
+ * strings. The mode must not depend on the worker's umask, because cp and tar copy it.
  */
-async function inSeparateDirectories(
-  side: string,
-  files: RecordedFiles["inputs"],
-): Promise<JobFile[]> {
-  await createTraversable(side);
-  const places: JobFile[] = [];
-  for (const [index, declared] of files.entries()) {
-    // Normalize the name, because the client chooses it. A name such as ".." would give the job
-    // ownership of the parent directories.
-    const name = validTextOf(basename(baseOf(declared))) || "file";
-    const place = placeAt(join(side, String(index), name), declared);
-    await mkdir(directoryOf(place), { recursive: true, mode: 0o700 });
-    places.push(place);
-  }
-  return places;
+export async function createDirectory(path: string, directories: Set<string>): Promise<void> {
+  if (directories.has(path)) return;
+  await createDirectory(dirname(path), directories);
+  const bytes = Buffer.from(path, "latin1");
+  await mkdir(bytes, { recursive: true });
+  await chmod(bytes, 0o755);
+  directories.add(path);
+}
+
+/** Returns a Weir path as text, which an argument must be. A name that is not UTF-8 is replaced. */
+function stagedPathOf(path: string, { mount }: Job): string {
+  if (mount !== undefined && validTextOf(path) === undefined)
+    throw new WeirError("InvalidArgument", `Cannot stage "${path}": it is not valid UTF-8`);
+  const standIn = (name: string) =>
+    `file-${createHash("sha256").update(name, "latin1").digest("hex").slice(0, 16)}`;
+  return path.replace(/[^/]+/g, (name) => validTextOf(name) ?? standIn(name));
 }
 
 async function inTree(tree: string, recorded: RecordedFiles): Promise<JobFiles> {
+  const { job } = recorded;
   // Resolving against "/" first keeps ".." from escaping the tree.
   const within = (path: string) => resolve(tree + join("/", path));
-  const placeOf = (declared: Declared) => {
-    const path = baseOf(declared);
-    const text = validTextOf(path);
-    if (text) return placeAt(within(text), declared);
-    throw new WeirError("InvalidArgument", `Cannot stage "${path}": it is not valid UTF-8`);
-  };
+  const placeOf = (declared: Declared) =>
+    placeAt(within(stagedPathOf(baseOf(declared), job)), declared);
   const [inputs, outputs] = [recorded.inputs.map(placeOf), recorded.outputs.map(placeOf)];
-  const above = (files: readonly JobFile[]) => files.map(directoryOf);
-  const others = recorded.job.mount?.directories?.map(within) ?? above(outputs);
-  for (const path of new Set([within(recorded.job.directory ?? ""), ...above(inputs), ...others])) {
-    await mkdir(path, { recursive: true, mode: 0o700 });
-  }
-  for (const path of recorded.job.mount?.trace?.placeholders ?? []) {
+  const start = job.mount === undefined ? [] : [within(job.directory ?? "")];
+  const others = job.mount?.directories?.map(within) ?? outputs.map(directoryOf);
+  // These two keep their modes, even if a forged path names the tree itself.
+  const directories = new Set([latin1Of(tree), latin1Of(dirname(tree))]);
+  for (const path of [...start, ...inputs.map(directoryOf), ...others])
+    await createDirectory(latin1Of(path), directories);
+  for (const path of job.mount?.trace?.placeholders ?? []) {
     const staging = path.endsWith("/")
       ? mkdir(within(path), { recursive: true, mode: 0o700 })
       : writeFile(within(path), "", { mode: 0o600 });

@@ -27,6 +27,7 @@ const noDataSet = () => assert.fail("no input is in a data set");
 /** Every file contains one "x". */
 const sources = {
   signal,
+  requireSpace: () => Promise.resolve(),
   async *readFile() {
     yield Buffer.from("x");
   },

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { chmod, mkdir, readdir, readFile, writeFile } from "node:fs/promises";
+import { chmod, mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { atMountPoint } from "../../../src/client/lineage/lineages.ts";
 import type { Confinement } from "../../../src/lineage/sandbox/confinement.ts";
@@ -12,15 +12,15 @@ const user = { uid: 15_001, gid: 15_002 };
 const view = { paths: ["/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc"], network: false };
 
 /** Runs a script that is staged as the input `/data/tool` and must create `/made/out`. */
-async function run(directory: string, script: string, confinement: Confinement) {
+async function run(directory: string, script: string, confinement: Confinement, hasMount = true) {
   await chmod(directory, 0o711);
   const job = {
-    argv: ["./tool", "{out}"],
+    argv: [hasMount ? "./tool" : "{in}", "{out}"],
     environment: {},
     timeoutMs: 60_000,
     captureStdout: false,
     directory: "data",
-    ...atMountPoint(join(directory, "mnt")),
+    ...(hasMount && atMountPoint(join(directory, "mnt"))),
   };
   const files = { inputs: [{ path: "/../data/tool" }], outputs: [{ path: "/made/out" }] };
   const places = await createJobDirectories(join(directory, "7"), { job, ...files });
@@ -52,27 +52,28 @@ describe("a job with its files at a mount point [needs: root]", function () {
     it(`cannot make the worker ${deed} a file through a symbolic link`, () =>
       withTempDir(async (directory) => {
         await writeFile(join(directory, "out"), "secret");
-        const script = `rmdir ../made && ln -s ${directory} ../made || exit 9; exit ${status}`;
-        const running = run(directory, script, { user, view });
-        if (status === 0) await assert.rejects(running, /its path contains a symbolic link/);
-        else assert.equal((await running).exitCode, status);
-        assert.equal(await readFile(join(directory, "out"), "utf8"), "secret");
+        const script = `rmdir \${1%/*} && ln -s ${directory} \${1%/*} || exit 9; exit ${status}`;
+        for (const hasMount of [true, false]) {
+          const running = run(directory, script, { user, view }, hasMount);
+          if (status === 0) await assert.rejects(running, /its path contains a symbolic link/);
+          else assert.equal((await running).exitCode, status);
+          assert.equal(await readFile(join(directory, "out"), "utf8"), "secret");
+          await rm(join(directory, "7"), { recursive: true });
+        }
       }));
   }
 });
 
 describe("the staging path of a job's file", () => {
-  it("stays in its own directory, whatever the recorded path", () =>
+  it("stays in the job's tree, whatever the recorded path", () =>
     withTempDir(async (root) => {
-      const outputs = [{ path: "/.." }, { path: "." }];
+      const outputs = [{ path: "/../a" }, { path: "./b/../../c" }, { path: "/\xff/d" }];
       const places = await createJobDirectories(root, {
         job: shellJob("true"),
         inputs: [],
         outputs,
       });
-      assert.deepEqual(places.outputs, [
-        { path: `${root}/out/0/file` },
-        { path: `${root}/out/1/file` },
-      ]);
+      const paths = places.outputs.map(({ path }) => path.slice(root.length));
+      assert.match(paths.join(" "), /^\/tree\/a \/tree\/c \/tree\/file-\w+\/d$/);
     }));
 });

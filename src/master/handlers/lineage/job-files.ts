@@ -51,10 +51,10 @@ export function serveJobFiles(server: RpcServer, parts: MasterParts): void {
     const recorded = inputPageOf(metastore, record, page);
     const maxExtents = Math.ceil(layoutPageExtents / recorded.length);
     const files = recorded.map(async (file) => {
-      const { input, path } = file;
+      const { input, path, mode } = file;
       if (file.isDirectory === true) return { input, path, layout: undefined };
       const source = await recovery.inputSource(record, file, maxExtents);
-      if (source !== undefined) return { input, path, ...source };
+      if (source !== undefined) return { input, path, mode, ...source };
       const reason = "it was changed or lost after the job had started";
       throw new WeirError("Stale", `Cannot read the input ${shownPath(file.path)}: ${reason}`);
     });

@@ -30,6 +30,8 @@ export const manifestEntry = struct({
   /** Set for a file once its content has been stored. */
   size: optional(unsigned()),
   hash: optional(text),
+  /** The mode that the job gave the entry. */
+  mode: appended(unsigned()),
 });
 export type ManifestEntry = Infer<typeof manifestEntry>;
 

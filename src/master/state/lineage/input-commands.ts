@@ -32,6 +32,7 @@ import {
   inputGarbage,
   inputPage,
   retainedAmong,
+  withMode,
 } from "./inputs.ts";
 import { isPersisted } from "../core/file-states.ts";
 import type { IndexedInput } from "../../../rpc/protocol/data-sets.ts";
@@ -141,7 +142,7 @@ export function expandInputs(
     producers: [...producers],
     isComplete: isLast,
   };
-  const page = command.files.map((file) => withHash(state, file));
+  const page = command.files.map((file) => withMode(state, withHash(state, file)));
   state.write(inputPage, inputPageKey(manifest, expansion.pages), page);
   countReader(context, files, 1);
   if (isFirst && record.expansion !== undefined) dropLastPage(context, record.expansion);

@@ -30,6 +30,22 @@ export function boundInputsOf({ inputs, history }: Inputs): Lineage["inputs"] {
   return history?.copies === "checkout" || history?.isArchived === true ? [] : inputs;
 }
 
+/** Adds a file's present permission bits. */
+export function withMode<T extends Pick<InputFile, "inode">>(reader: PointReader, file: T): T {
+  const node = inodeOf(reader, file.inode);
+  return node?.kind === "file" ? { ...file, mode: node.mode & 0o777 } : file;
+}
+
+/**
+ * Returns the declared inputs for an attempt. Their modes are fixed by the first run, and not when the
+ * job is recorded, because an input may then be the placeholder of a program that is yet to be built.
+ */
+export function attemptInputsOf(reader: PointReader, record: Lineage): Lineage["inputs"] {
+  const { committed, history, inputs } = record;
+  if (committed || history?.copies === "checkout" || history?.isRerun === true) return inputs;
+  return inputs.map((input) => withMode(reader, input));
+}
+
 /** Returns whether the job has directory or glob inputs. */
 export function hasTreeInputs(record: Inputs): boolean {
   return boundInputsOf(record).some(({ kind, indexed }) => kind !== undefined && !indexed);

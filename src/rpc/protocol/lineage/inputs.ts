@@ -34,6 +34,8 @@ export const inputFile = struct({
   ...inputVersionFields,
   /** The run was archived, so the entry no longer retains its inode. */
   isReleased: appended(boolean),
+  /** As in `lineageInput`. */
+  mode: appended(unsigned()),
 });
 export type InputFile = Infer<typeof inputFile>;
 

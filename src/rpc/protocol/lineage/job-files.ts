@@ -46,6 +46,7 @@ const inputLayout = struct({
   path: name,
   layout: optional(fileLayout),
   pinned: appended(pinnedObject),
+  mode: appended(unsigned()),
 });
 export type InputLayout = Infer<typeof inputLayout>;
 

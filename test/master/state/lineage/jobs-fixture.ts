@@ -38,6 +38,8 @@ function entryOf(name: string) {
 export class Jobs {
   readonly #machine: Machine;
   readonly worker: WorkerId;
+  /** The modes that the next attempts give their files and directories. */
+  modes: { file?: number; directory?: number } = {};
 
   constructor(machine: Machine, worker = machine.worker("jobs")) {
     this.#machine = machine;
@@ -65,9 +67,12 @@ export class Jobs {
     const { committed, outputs: declared } = this.get(lineage);
     const outputs = declared.map(({ inode, kind, hash: known }, output) => {
       const hash = kind === undefined ? content.hash : `${size} ${names.length} ${names[0]}`;
-      if (kind === undefined && (!committed || hash === known)) return { inode, ...content };
+      const mode = this.modes[kind ?? "file"];
+      if (kind === undefined && (!committed || hash === known)) return { inode, ...content, mode };
       let from = 0;
-      for (const entries of batchesOf((kind ? names : [""]).map(entryOf), maxOutputBatch)) {
+      const all = (kind ? names : [""]).map(entryOf);
+      for (const batch of batchesOf(all, maxOutputBatch)) {
+        const entries = batch.map((each) => ({ ...each, mode: this.modes[each.kind] }));
         const stage = { kind: "stageOutputs", lineage, epoch, output, from, entries } as const;
         if (hash !== known) machine.allDone([stage, stage]);
         const page = { output, from, count: entries.length };
@@ -77,7 +82,7 @@ export class Jobs {
         machine.allDone([fill, fill]);
         from += entries.length;
       }
-      return { inode, size, hash, extents: [] };
+      return { inode, size, hash, extents: [], mode };
     });
     return { kind: "commitAttempt", lineage, epoch, worker, outputs, durationMs: 5 };
   }
@@ -114,8 +119,9 @@ export class Jobs {
   }
 
   /** Empties the removed trees and does all background work on outputs. */
-  async cleanUp(clusterTimeMs = 0): Promise<void> {
-    const cleanup = new OutputCleanup(this.#machine.state, { historyRuns: 2, historyAgeMs: 1e9 });
+  async cleanUp(clusterTimeMs = 0, historyBytes = 1e9): Promise<void> {
+    const policy = { historyRuns: 2, historyAgeMs: 1e9, historyBytes };
+    const cleanup = new OutputCleanup(this.#machine.state, policy);
     for (;;) {
       this.#reap();
       const commands = await cleanup.next(clusterTimeMs);

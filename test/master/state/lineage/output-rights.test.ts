@@ -44,7 +44,11 @@ const users = [1, 2, 3, 4].flatMap((uid) =>
 const paths = ["/log", "/out", "/out/d", "/out/d/b"];
 
 /** Returns a copy of the rights at each path: of the first run, of the second, and of a checkout. */
-async function checkOut(kept: Given, present: Given | "removed", placeholderMode?: number) {
+async function checkOut(
+  kept: Given,
+  present: Given | "removed",
+  { placeholderMode, modes = {} }: { placeholderMode?: number; modes?: Jobs["modes"] } = {},
+) {
   const machine = Machine.make();
   machine.isChecked = false;
   const jobs = new Jobs(machine);
@@ -83,11 +87,15 @@ async function checkOut(kept: Given, present: Given | "removed", placeholderMode
       if (defaults && kind === "directory") put(defaultAclName, defaults);
       return describe(machine.at(path));
     });
+  const all = () => paths.map((path) => describe(machine.at(path)));
+  jobs.modes = modes;
   const first = jobs.record(outputs);
   assert.equal(await jobs.run(first, entries), "ok");
+  const created = all();
   const before = set(kept);
   const second = jobs.record(outputs, { replaces: first });
   assert.equal(await jobs.publish({ ...jobs.stage(second, entries, 20), keeps: true }), "ok");
+  const updated = all();
   const replaced = present === "removed" ? [] : set(present);
   for (const path of present === "removed" ? paths.toReversed() : []) {
     const { link, kind } = machine.at(path);
@@ -98,7 +106,7 @@ async function checkOut(kept: Given, present: Given | "removed", placeholderMode
   const checkout = jobs.record(outputs, { replaces: second, checkout: first });
   if (placeholderMode !== undefined) set({ ...plain, mode: placeholderMode }, ["/log", "/out"]);
   assert.equal(await jobs.run(checkout, entries, 10, first), "ok");
-  return { before, replaced, copies: paths.map((path) => describe(machine.at(path))) };
+  return { created, before, updated, replaced, copies: all() };
 }
 type Seen = Awaited<ReturnType<typeof checkOut>>["copies"][number];
 
@@ -112,6 +120,57 @@ function mayUseChild(user: Caller, directory: Seen, wanted: number): boolean {
   return mayAccess(user, child, wanted, directory.defaults ?? aclOfMode(0o700));
 }
 
+/** The owner could have changed the mode, and a program may become executable. */
+function hadAccess(user: Caller, old: Seen, wanted: number, may = mayUse): boolean {
+  if (may !== mayUse) return may(user, old, wanted);
+  const bits = old.kind === "file" ? wanted & 6 : wanted;
+  return user.uid === old.uid || bits === 0 || may(user, old, bits);
+}
+
+describe("the output of a job", function () {
+  this.timeout(120_000);
+  const modesOf = (seen: Seen[]) => seen.map(({ mode }) => mode.toString(8)).join(" ");
+
+  it("has the mode that its job gave it, without setuid and setgid", async () => {
+    const { created } = await checkOut(plain, plain, {
+      modes: { file: 0o6775, directory: 0o3700 },
+    });
+    assert.equal(modesOf(created), "775 1700 1700 775");
+  });
+
+  for (const [old, given, expected] of [
+    [0o644, 0o755, "755"],
+    [0o755, 0o644, "644"],
+    [0o644, 0o600, "600"],
+    [0o640, 0o755, "750"],
+    [0o664, 0o644, "664"],
+    [0o444, 0o666, "644"],
+  ] as const) {
+    it(`gets ${expected} from ${given.toString(8)} in the place of ${old.toString(8)}`, async () => {
+      const { updated } = await checkOut({ ...plain, mode: old }, plain, {
+        modes: { file: given },
+      });
+      assert.equal(modesOf([updated[0]!, updated[3]!]), `${expected} ${expected}`);
+    });
+  }
+
+  it("lets nobody read or write more than the one that it replaces", () => {
+    const modes = fc.record({ file: fc.nat(0o7777), directory: fc.nat(0o7777) });
+    return fc.assert(
+      fc.property(rights, modes, async (old, given) => {
+        const { before, updated } = await checkOut({ ...old, uid: 1 }, plain, { modes: given });
+        for (const [i, node] of updated.entries()) {
+          const gained = (user: Caller) =>
+            [1, 2, 4, 6].some(
+              (bits) => mayUse(user, node, bits) && !hadAccess(user, before[i]!, bits),
+            );
+          assert.deepEqual(users.filter(gained), [], paths[i]);
+        }
+      }),
+    );
+  });
+});
+
 describe("the copy of a kept output", function () {
   this.timeout(120_000);
 
@@ -120,14 +179,15 @@ describe("the copy of a kept output", function () {
       fc.property(rights, rights, async (kept, present) => {
         const { before, replaced, copies } = await checkOut(kept, present);
         for (const [i, copy] of copies.entries()) {
-          const both = [before[i]!, replaced[i]!];
           for (const user of users) {
             // An owner can change the mode. User 1 owns the job.
             if (user.uid === copy.uid && user.uid !== 1 && user.uid !== kept.uid)
               assert.ok(mayUse(user, before[i]!, 4));
             for (const may of [mayUse, mayUseChild]) {
               const gained = [1, 2, 3, 4, 5, 6, 7].filter(
-                (bits) => may(user, copy, bits) && !both.every((each) => may(user, each, bits)),
+                (bits) =>
+                  may(user, copy, bits) &&
+                  !(may(user, before[i]!, bits) && hadAccess(user, replaced[i]!, bits, may)),
               );
               assert.equal(
                 gained.length,
@@ -165,8 +225,13 @@ describe("the copy of a kept output", function () {
     }
   });
 
+  it("is executable again, for those who may read the present file", async () => {
+    const { copies } = await checkOut(plain, { ...plain, mode: 0o440 });
+    assert.deepEqual([copies[0]!.mode, copies[3]!.mode], [0o750, 0o750]);
+  });
+
   it("respects a chmod of its placeholder", async () => {
-    const { copies } = await checkOut(plain, "removed", 0o700);
+    const { copies } = await checkOut(plain, "removed", { placeholderMode: 0o700 });
     assert.deepEqual([copies[0]!.mode, copies[1]!.mode], [0o700, 0o700]);
   });
 });

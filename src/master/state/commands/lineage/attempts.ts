@@ -21,6 +21,7 @@ import { inodeOf, isReachable, isRepeatable, workerOf } from "../../core/queries
 import { persistFile } from "../../writeback/queue.ts";
 import { discard, removeHidden } from "./hidden-outputs.ts";
 import { requireExpanded } from "../../lineage/input-commands.ts";
+import { attemptInputsOf } from "../../lineage/inputs.ts";
 import { releaseOutput } from "../../lineage/output-work.ts";
 import {
   isHiddenOutput,
@@ -76,7 +77,7 @@ export function startAttempt(
   const history = { ...(lineage.history ?? noHistory), inputDigests, source, isRerun };
   putLineage(context, command.lineage, {
     ...lineage,
-    ...(!lineage.committed && { history }),
+    ...(!lineage.committed && { history, inputs: attemptInputsOf(context.state, lineage) }),
     state: "running",
     attempts: trimAttempts(context, lineage),
     running: { epoch, worker, startedMs: context.clusterTimeMs, logPath, startedWallMs },
@@ -119,7 +120,8 @@ export function commitAttempt(context: Context, command: Commit): Failure | unde
   const tag = lineage.committed ? undefined : lineage.history?.tagsReplaced;
   const keeps = command.keeps === true || tag !== undefined;
   for (const each of outputsToPublish(context.state, lineage)) {
-    switchOutput(context, { ...command, keeps }, lineage, each);
+    const { mode } = byInode.get(lineage.outputs[each.index]!.inode)!;
+    switchOutput(context, { ...command, keeps }, lineage, { ...each, mode });
   }
   if (tag !== undefined) tagReplaced(context, lineage, tag);
   const { unrecordedCode } = command;
@@ -148,7 +150,8 @@ function storeFile(
   storeContent(context, file, output, { writeId, worker, wanted, version });
   if (file.nlink === 0) return;
   // A placeholder that has a path is filled in place, so it replaces itself.
-  if (!lineage.committed) inheritRights(context, file.id, isHiddenOutput(file) ? undefined : file);
+  if (!lineage.committed && !isHiddenOutput(file))
+    inheritRights(context, file.id, file, { given: output.mode });
   // If the placeholder was in the UFS or queued for upload, upload the output too.
   const isMeantForUfs = file.persistedVersion > 0 || uploadOpOf(file) !== undefined;
   const isOutdated = !lineage.committed && isMeantForUfs;

@@ -1,9 +1,21 @@
-/** Copies owners, modes and ACLs from a job's old outputs to the new outputs that replace them. */
+/**
+ * Decides the owners, modes and ACLs of a job's outputs.
+ *
+ * Invariants
+ * 1. A new output has the mode that its job gave it, without setuid and setgid.
+ * 2. An output that replaces another lets nobody but its owner read or write more than before. It is
+ *    executable if its job says so, but only for those who may read or execute the old one.
+ */
 import type { InodeId } from "../../../../lib/ids.ts";
-import { permission } from "../../../../rpc/inode-rules/access.ts";
+import { permission, setGroupId } from "../../../../rpc/inode-rules/access.ts";
 import { accessAclName, defaultAclName } from "../../../../rpc/inode-rules/acl.ts";
 import { assuredPermissions, intersectRights } from "../../../../rpc/inode-rules/intersection.ts";
-import { areSameRights, type Rights } from "../../../../rpc/inode-rules/rights.ts";
+import {
+  areSameRights,
+  limitedTo,
+  type Rights,
+  withMode,
+} from "../../../../rpc/inode-rules/rights.ts";
 import type { CommandOf } from "../../../../rpc/protocol/commands.ts";
 import { maxOutputBatch } from "../../../../rpc/protocol/lineage/job-outputs.ts";
 import type { PointReader } from "../../../metastore/types.ts";
@@ -30,9 +42,36 @@ function hasRights(reader: PointReader, node: Inode, rights: Rights): boolean {
   return node.mode === rights.mode && areSameRights(inheritedRights(reader, node), rights);
 }
 
-/** Returns whether `node` has the rights that it would inherit from `old`. */
+/** Returns whether `node`, an entry of a directory output, has the rights to replace `old`. */
 export function hasRightsOf(reader: PointReader, node: Inode, old: Inode): boolean {
-  return hasRights(reader, node, inheritedRights(reader, old));
+  return hasRights(reader, node, rightsFor(reader, node, old));
+}
+
+/** Gives the owner the bits of `mode`, and makes a file executable for its readers as `mode` does. */
+function widened(rights: Rights, mode: number, kind: Inode["kind"]): Rights {
+  const executable = kind === "file" ? mode & (rights.mode >> 2) & 0o011 : 0;
+  const wider = rights.mode | (mode & 0o700) | executable;
+  return wider === rights.mode ? rights : withMode(rights, wider);
+}
+
+/**
+ * Returns the rights of an output that a job has computed.
+ * @param given The mode that the job gave a declared output. That of an entry is in its manifest.
+ */
+function rightsOfResult(reader: PointReader, heir: Inode, old: Inode, given?: number): Rights {
+  const present = inheritedRights(reader, old);
+  const { root, index } = heir.lineage?.part ?? {};
+  const [entry] = index === undefined ? [] : entriesOf(reader, { inode: root! }, index, index + 1);
+  const raw = given ?? entry?.mode;
+  if (raw === undefined) return present;
+  const mode = raw & (heir.kind === "directory" ? 0o1777 : 0o777);
+  const record = lineageOf(reader, heir.lineage!.producer!)!;
+  if (!record.committed && isPlainPlaceholder(old, heir, record))
+    return { ...present, mode: mode | (present.mode & setGroupId) };
+  // The job's umask is not its own choice. Those whom it lets read may thus keep writing, as they
+  // would if the job had overwritten the file.
+  const limit = withMode(present, mode | ((mode & 0o044) >> 1));
+  return widened(limitedTo(present, limit), mode, heir.kind);
 }
 
 /** Returns the rights of the earlier run's inode of which an unpublished output is a copy, if any. */
@@ -80,7 +119,7 @@ function rightsOfCopy(
 ): Rights {
   const record = lineageOf(reader, heir.lineage!.producer!)!;
   if (replaced === undefined || isPlainPlaceholder(replaced, heir, record)) return kept;
-  const present = inheritedRights(reader, replaced);
+  const present = widened(inheritedRights(reader, replaced), kept.mode, heir.kind);
   // An owner can change the mode, and so must be entitled to both the content and the path. The
   // job's owner always is.
   const needed = permission.read | (heir.kind === "directory" ? permission.execute : 0);
@@ -89,24 +128,34 @@ function rightsOfCopy(
   return intersectRights(present, kept, keepsOwner ? present.uid : record.owner.uid);
 }
 
+interface Origin {
+  /** The index of the declared output, if the record does not list the inode yet. */
+  readonly output?: number;
+  /** The mode that the job gave a declared output. */
+  readonly given?: number | undefined;
+}
+
+function rightsFor(reader: PointReader, heir: Inode, replaced?: Inode, origin?: Origin): Rights {
+  const kept = originalRightsOf(reader, heir, origin?.output);
+  return kept
+    ? rightsOfCopy(reader, heir, kept, replaced)
+    : rightsOfResult(reader, heir, replaced ?? heir, origin?.given);
+}
+
 /**
- * Gives an output the owner, mode and ACLs of the one that it replaces. A copy of an earlier run's
- * output grants only the access that the original grants too.
- * @param output The index of the declared output, if the record does not list the inode yet.
+ * Gives an output its rights, given the one that it replaces. A copy of an earlier run's output grants
+ * only the access that the original grants too.
  */
 export function inheritRights(
   context: Context,
   id: InodeId,
   replaced: Inode | undefined,
-  output?: number,
+  origin?: Origin,
 ): void {
   const { state } = context;
   const heir = inodeOf(state, id)!;
-  const kept = originalRightsOf(state, heir, output);
-  const rights = kept
-    ? rightsOfCopy(state, heir, kept, replaced)
-    : replaced && inheritedRights(state, replaced);
-  if (rights === undefined || hasRights(state, heir, rights)) return;
+  const rights = rightsFor(state, heir, replaced, origin);
+  if (hasRights(state, heir, rights)) return;
   const { mode, uid, gid, acls } = rights;
   let node = patchInode(context, id, { mode, uid, gid });
   for (const [name, acl] of [

@@ -69,7 +69,7 @@ export function stageOutputs(context: Context, command: CommandOf<"stageOutputs"
     attach(context, id, inode);
     const old = occupantOf(context.state, place);
     const isReplaced = old?.kind === kind && isOfJob(context.state, id, record, old);
-    inheritRights(context, inode, isReplaced ? old : undefined, index);
+    inheritRights(context, inode, isReplaced ? old : undefined, { output: index });
     output = { ...declared, inode, size: undefined, hash: undefined, files: undefined };
   }
   if (output.kind === "directory") {
@@ -105,7 +105,7 @@ function addEntries(
   const replaced = occupantOf(state, place);
   const declared = record.outputs.findIndex(({ path }) => path === output.path);
   const policy = defaultsBelow(state, replaced?.id ?? place.parent).owner;
-  for (const [i, { path, kind, target }] of entries.entries()) {
+  for (const [i, { path, kind, target, mode }] of entries.entries()) {
     if (kind === "symlink" ? !staysInside(path, target ?? "") : target !== undefined) {
       refuse("InvalidArgument", `the link "${path}" leads out of "${output.path}"`);
     }
@@ -136,9 +136,9 @@ function addEntries(
       old?.kind === kind &&
       old.lineage?.part?.root === replaced?.id &&
       mayReplace(state, record, old);
-    inheritRights(context, inode, isReplaced ? old : undefined, declared);
-    const entry = { path, kind, inode, size: undefined, hash: undefined };
+    const entry = { path, kind, inode, size: undefined, hash: undefined, mode };
     state.add(manifestEntry, outputEntryKey(root, index), entry);
+    inheritRights(context, inode, isReplaced ? old : undefined, { output: declared });
   }
   const [unfilled, unpersistedFiles] = [tree.unfilled + added, tree.unpersistedFiles + added];
   patchTree(context, root, { entries: total, unfilled, unpersistedFiles });

@@ -71,7 +71,7 @@ export function requireUnchanged({ state }: Context, { existing = [] }: Checks):
   }
 }
 
-/** Publishes `output` in the place of the record's output number `index`. */
+/** Publishes `output` in the place of the record's output number `index`. Its job gave it `mode`. */
 export function switchOutput(
   context: Context,
   {
@@ -81,7 +81,7 @@ export function switchOutput(
     existing = [],
   }: Pick<CommandOf<"commitAttempt">, "lineage" | "keeps"> & Checks,
   record: Lineage,
-  { index, output }: { readonly index: number; readonly output: LineageOutput },
+  { index, output, mode }: { index: number; output: LineageOutput; mode?: number | undefined },
 ): void {
   const { state } = context;
   const { path, inode } = output;
@@ -103,6 +103,7 @@ export function switchOutput(
   if (entries.length > 0 && !isExisting && !checked?.some(({ root }) => root === old?.id)) {
     refuse("Busy", `"${path}" changed while it was being replaced`);
   }
+  inheritRights(context, inode, old?.kind === node.kind ? old : undefined, { given: mode });
   if (old !== undefined) {
     if (old.kind === node.kind && isVacant(old)) requireWriteIn(asOwner, old);
     else if (isExisting ? old.kind !== node.kind : !isOfJob(state, id, record, old)) {
@@ -119,7 +120,7 @@ export function switchOutput(
     if (tree !== undefined && tree.changedIndex > checkedIndex) {
       refuse("Busy", `"${path}" changed while it was being replaced`);
     }
-    if (old.kind === node.kind) inherit(context, output, old);
+    if (old.kind === node.kind) inheritPolicy(context, output, old);
     removeSurplus(asOwner, entries);
     const rest = inodeOf(state, old.id)!;
     const isKept = old.lineage?.producer !== id && keepOutput(context, rest, to, keeps === true);
@@ -144,8 +145,7 @@ function isVacant({ loaded, childCount, mountPoint, lineage }: Inode): boolean {
   return loaded && childCount === 0 && !mountPoint && lineage?.producer === undefined;
 }
 
-function inherit(context: Context, { inode, path }: LineageOutput, old: Inode): void {
-  inheritRights(context, inode, old);
+function inheritPolicy(context: Context, { inode, path }: LineageOutput, old: Inode): void {
   const policy = ownPolicy(context.state, old);
   if (policy === undefined) return;
   const node = inodeOf(context.state, inode)!;

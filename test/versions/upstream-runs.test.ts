@@ -114,7 +114,10 @@ describe("A run and the runs that led to it", function () {
 
   it("checks out the upstream runs first, and does nothing the second time", async () => {
     const { stdout, stderr } = await cli("checkout", best!.id);
-    assert.match(stdout, /^Checked out run \d+ of prepare\n.* of train\n.* of evaluate\n$/);
+    assert.match(
+      stdout,
+      /^Checked out run \d+ of prepare \(copied\)\n.* of train .*\n.* of evaluate .*\n$/,
+    );
     assert.doesNotMatch(stderr, /warning/);
     assert.deepEqual(
       [await read("/p/model"), await read("/p/data/rows")],

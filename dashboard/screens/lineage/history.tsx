@@ -249,7 +249,7 @@ function Checkout({ run: { id, upstream } }: { run: LineageRun }) {
         body,
       });
       for (const step of steps)
-        if (step.result === "restored") restored.add(`run ${step.id} of ${step.job}`);
+        if (step.result !== "unchanged") restored.add(`run ${step.id} of ${step.job}`);
       if (!finished) continue;
       lastOutcome.value = { id, restored: [...restored], warnings };
       return;

@@ -100,7 +100,15 @@ export const checkoutResult = z.object({
   finished: z.boolean().describe("False if `waitMs` ran out; repeat the request to continue"),
   run: lineageRun.optional(),
   steps: z
-    .array(z.object({ id: count, job: jobLabel, result: z.enum(["restored", "unchanged"]) }))
+    .array(
+      z.object({
+        id: count,
+        job: jobLabel,
+        result: z
+          .enum(["restored", "recomputed", "unchanged"])
+          .describe("`restored`: copied from its kept outputs"),
+      }),
+    )
     .describe("The runs that are in place so far, in dependency order"),
   warnings: z.array(z.string()).describe("How the files still differ from those of the run"),
 });

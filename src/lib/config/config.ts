@@ -198,10 +198,15 @@ export const configSchema = z
          * its first run is not retried, unless the job sets `attempts`.
          */
         jobAttempts: z.number().int().min(1).max(100).default(3),
-        /** Number of replaced runs per job whose outputs are kept, besides tagged runs. */
+        /** Number of replaced runs per deterministic job whose outputs are kept, besides tagged runs. */
         historyRuns: z.number().int().min(0).max(99).default(3),
         /** Time for which the outputs of a replaced run are kept, unless it is tagged. */
         historyAgeMs: measure(duration, 0).prefault("7d"),
+        /**
+         * Size of the kept outputs of a nondeterministic job. Its oldest untagged runs beyond that are
+         * announced, and removed after `historyAgeMs`.
+         */
+        historyBytes: measure(size, 0).prefault("100GiB"),
         /**
          * Target for the time to recompute a lost job output, estimated from past runs. Files are
          * checkpointed to the UFS to meet it. Keep it at or below `recoveryWaitMs`.

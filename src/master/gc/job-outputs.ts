@@ -6,17 +6,26 @@ import type { Command } from "../../rpc/protocol/commands.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { inodeAtEnd, lineageOfKey, outputWorkRange, supersededRange } from "../state/core/keys.ts";
 import { lineageOf } from "../state/core/queries.ts";
-import { reasonToKeep, versionsOf } from "../state/lineage/outputs.ts";
-import { isBeingCopied, isPresent, keptOutputsOf, tagsOf } from "../state/lineage/runs.ts";
+import { originOf, reasonToKeep, versionsOf } from "../state/lineage/outputs.ts";
+import {
+  isBeingCopied,
+  isIrreplaceable,
+  isPresent,
+  keptOutputsOf,
+  tagsOf,
+} from "../state/lineage/runs.ts";
+import { surplusRunsOf } from "../state/lineage/surplus-runs.ts";
 import type { Lineage } from "../state/core/model.ts";
 import type { LineageId } from "../../lib/ids.ts";
 
 const pageSize = 32;
 
-/** The default limits on the kept outputs of a job's replaced runs. Both apply. */
+/** The default limits on the kept outputs of a job's replaced runs. */
 export interface HistoryPolicy {
   readonly historyRuns: number;
   readonly historyAgeMs: number;
+  /** Runs that cannot be recomputed have only this limit, and stay for `historyAgeMs` beyond it. */
+  readonly historyBytes: number;
 }
 
 export class OutputCleanup {
@@ -27,6 +36,8 @@ export class OutputCleanup {
    * indefinitely, so a search that always began at the first key might never get past them.
    */
   #from = supersededRange.from;
+  /** By job, for one call of `next`, which may look at many runs of each. */
+  readonly #surplus = new Map<LineageId, ReadonlyMap<LineageId, number>>();
 
   constructor(reader: StateReader, policy: HistoryPolicy) {
     this.#reader = reader;
@@ -40,6 +51,7 @@ export class OutputCleanup {
     const commands = work.map(([key]): Command => ({ kind: "stepOutputs", root: inodeAtEnd(key) }));
     const page = await reader.iterate({ ...supersededRange, from: this.#from }, pageSize);
     this.#from = page[pageSize - 1]?.[0] ?? supersededRange.from;
+    this.#surplus.clear();
     for (const [key] of page) {
       const lineage = lineageOfKey(key);
       const record = lineageOf(reader, lineage);
@@ -52,12 +64,11 @@ export class OutputCleanup {
   #stepFor(id: LineageId, record: Lineage, nowMs: number) {
     const reader = this.#reader;
     const isTagged = tagsOf(record).length > 0;
-    if (isTagged && record.outputs.some((output) => isPresent(reader, id, output)))
-      return undefined;
+    // An output that the next version no longer declares is still at its path, and counts as kept.
+    const hasOutputs = record.outputs.some((output) => isPresent(reader, id, output));
+    if (hasOutputs && (isTagged || !this.#isExpired(id, record, nowMs))) return undefined;
     if (isBeingCopied(reader, id, record)) return undefined;
-    if (keptOutputsOf(reader, record).length > 0) {
-      return !isTagged && this.#isExpired(id, record, nowMs) ? "expireRun" : undefined;
-    }
+    if (keptOutputsOf(reader, record).length > 0) return isTagged ? undefined : "expireRun";
     if (reasonToKeep(reader, id, record) !== undefined) return undefined;
     if (record.history?.run === undefined) return "deleteLineage";
     return record.running === undefined ? "archiveRun" : undefined;
@@ -69,12 +80,18 @@ export class OutputCleanup {
     const run = record.history?.run;
     if (current === undefined || run === undefined) return true;
     const { historyRuns, historyAgeMs } = this.#policy;
-    const { keepRuns = historyRuns, keepMs = historyAgeMs } = lineageOf(reader, current)!.job;
+    const isUnique = isIrreplaceable(reader, record);
+    if (isUnique && nowMs - this.#surplusSinceMs(id, record) >= historyAgeMs) return true;
+    const {
+      keepRuns = isUnique ? Infinity : historyRuns,
+      keepMs = isUnique ? Infinity : historyAgeMs,
+    } = lineageOf(reader, current)!.job;
     const { source, original = id } = record.history!;
     // A copy has proved that its source was whole, and one kept set of these outputs is enough.
     const copied = source && lineageOf(reader, source);
     const isSame = copied && (copied.history?.original ?? source) === original;
     if (isSame && keptOutputsOf(reader, copied).length === copied.outputs.length) return true;
+    if (keepRuns === Infinity && keepMs === Infinity) return false;
     // Both limits count from the last time that these outputs, or a copy of them, were replaced.
     let { replacedAtMs = nowMs } = run;
     const newer = new Set<LineageId>();
@@ -88,6 +105,16 @@ export class OutputCleanup {
     }
     newer.delete(lineageOf(reader, current)!.history?.original ?? current);
     return nowMs - replacedAtMs >= keepMs || newer.size >= keepRuns;
+  }
+
+  /** Returns Infinity if the run is within the limits. */
+  #surplusSinceMs(id: LineageId, record: Lineage): number {
+    const job = originOf(id, record);
+    const surplus =
+      this.#surplus.get(job) ??
+      surplusRunsOf(this.#reader, { id, record }, this.#policy.historyBytes);
+    this.#surplus.set(job, surplus);
+    return surplus.get(id) ?? Infinity;
   }
 
   #isTagged(id: LineageId): boolean {

@@ -30,6 +30,7 @@ jobs:
     metrics: /p/metrics.json
     run: [sh, train.sh]
     deterministic: false
+    keepRuns: 3
 `;
 const script = `echo train >> $TALLY
 (cat $WEIR_IN_0/d/a; date +%N) > $WEIR_OUT_0

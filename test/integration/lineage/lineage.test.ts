@@ -139,11 +139,6 @@ describe("Recorded jobs", function () {
       await writeFile(file, `jobs:\n${jobs}`);
       return (await weir(cluster.configPath, "lineage", "apply", file)).stderr;
     };
-    const other = "  up: { in: /in, out: /elsewhere, run: [cp, '{in}', '{out}'] }\n";
-    assert.match(
-      await refused(other),
-      /^Cannot record "up": .*lineage \d+ is named "up" and produces "\/up"/,
-    );
     const fine = "  fine: { out: /fine, run: date > $WEIR_OUT_0 }\n";
     const wrong = "  wrong: { in: [/fine, /nowhere], out: /wrong, run: [cat, '{in}'] }\n";
     assert.match(await refused(fine + wrong), /^Cannot record "wrong": .*nowhere/);

@@ -187,7 +187,6 @@ describe("Incremental runs", function () {
       (await api.ok<LineageStatus>("GET /lineage/status?path=/rest")).jobs[0]!.stale,
       false,
     );
-    await api.fails("409 AlreadyExists", "POST /lineage/jobs", { ...job, outputs: ["/other"] });
 
     const edit = {
       job: job.name,

@@ -32,7 +32,7 @@ describe("garbage collection", () => {
       machine.done({ kind: "deleteTree", parent: rootInodeId, name: "many" });
       let [busyMs, taken] = [0, 0];
       new Reaper({
-        history: { historyRuns: 0, historyAgeMs: 0 },
+        history: { historyRuns: 0, historyAgeMs: 0, historyBytes: 0 },
         reader: machine.state,
         leaderTerm,
         clock,
@@ -74,7 +74,7 @@ describe("Housekeeping", () => {
     const leadership = { clusterTimeMs: () => machine.clusterTimeMs };
     const { state: reader } = machine;
     new Reaper({
-      history: { historyRuns: 0, historyAgeMs: 0 },
+      history: { historyRuns: 0, historyAgeMs: 0, historyBytes: 0 },
       reader,
       propose,
       leadership,

@@ -1,8 +1,10 @@
 /** `weir lineage log`, `diff`, `checkout` and `tag`: the earlier runs of a job. */
 import { InvalidArgumentError } from "commander";
 import { checkoutOf, diffOf, taggedOf } from "../../../api/history.ts";
+import { jobOf } from "../../../api/lineage.ts";
 import type { LineageRun, RunDiff } from "../../../api/schemas/history.ts";
 import { type RunOrder, sortRuns } from "../../../client/lineage/history/parameters.ts";
+import type { CheckoutOptions } from "../../../client/lineage/history/runs.ts";
 import { labelOf } from "../../../client/lineage/history/upstream.ts";
 import { summariesOf, summaryOf } from "../../../client/lineage/history/summaries.ts";
 import { WeirError } from "../../../lib/errors.ts";
@@ -11,6 +13,7 @@ import { type AddCommand, type CliContext, type CommonOptions, withClient } from
 import { printResult, table } from "../../format/output.ts";
 import { parsePath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
+import { printWarnings } from "./warnings.ts";
 
 /** Limit on the columns for parameters, and on those for metrics. `--json` has them all. */
 const maxColumns = 6;
@@ -43,6 +46,9 @@ export function registerHistory(command: AddCommand, context: CliContext): void 
         printResult(output, runs, () =>
           runs.length === 0 ? "The job has not run yet" : logTable(runs, { ...options, all }),
         );
+        const newest = new Map(found.toReversed().map(({ job, id }) => [job, id]));
+        for (const id of newest.values())
+          printWarnings(context, [jobOf(await client.lineages.get(id))]);
       }),
     );
   command(
@@ -64,13 +70,15 @@ export function registerHistory(command: AddCommand, context: CliContext): void 
     .option("--only", "Leave the upstream jobs as they are")
     .action((run: string, options: ChangeOptions) =>
       withClient(context, options, async (client, output) => {
+        const onRecompute: CheckoutOptions["onRecompute"] = ({ id, job }) =>
+          warn([`the outputs of run ${id} of ${job} are gone, so the job runs again`]);
         const done = await withProgress(context, options, { label: "Restoring" }, () =>
-          client.runs.checkout(run, options),
+          client.runs.checkout(run, { ...options, onRecompute }),
         );
         const lines = done.steps.map(({ id, job, result }) =>
-          result === "restored"
-            ? `Checked out run ${id} of ${job}`
-            : `Run ${id} of ${job} is already in place`,
+          result === "unchanged"
+            ? `Run ${id} of ${job} is already in place`
+            : `Checked out run ${id} of ${job} (${result === "restored" ? "copied" : "recomputed"})`,
         );
         printResult(output, checkoutOf(done), () => printable(lines.join("\n")));
         if (!output.json) warn(done.warnings);

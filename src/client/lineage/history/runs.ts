@@ -29,6 +29,8 @@ export interface CheckoutOptions {
   readonly only?: boolean | undefined;
   /** Stops waiting. The present job's checkout continues, and a repeated call does the rest. */
   readonly signal?: AbortSignal | undefined;
+  /** Called before the job of a run whose outputs are known to be gone runs again. */
+  readonly onRecompute?: ((run: Omit<CheckoutStep, "result">) => void) | undefined;
   /** Called as each run is in place. */
   readonly onStep?: ((step: CheckoutStep) => void) | undefined;
 }
@@ -37,7 +39,8 @@ export interface CheckoutStep {
   readonly id: LineageId;
   /** The job's name, or else the path of its first output. */
   readonly job: string;
-  readonly result: "restored" | "unchanged";
+  /** `restored`: its kept outputs were copied. `recomputed`: they were gone, so its job ran again. */
+  readonly result: "restored" | "recomputed" | "unchanged";
 }
 
 export interface Checkout {
@@ -293,8 +296,12 @@ export class Runs {
       // An interrupted call may have ended before its copy was in the UFS.
       if (isCopy) await this.#persist(newest.id);
       return "unchanged";
-    } else await this.#copy(run.id, newest, options);
-    return "restored";
+    } else {
+      if (run.outputs === "gone" || run.outputs === "partial")
+        options.onRecompute?.({ id: run.id, job: labelOf(run) });
+      await this.#copy(run.id, newest, options);
+    }
+    return (await this.#newest(run.id)).history?.isRerun === true ? "recomputed" : "restored";
   }
 
   /** Describes the inputs that differ from those that a checked-out run read. */
@@ -448,7 +455,7 @@ function checkoutError(
   cause: unknown,
   { run, at, steps }: { run: RunInfo; at: RunInfo; steps: readonly CheckoutStep[] },
 ): unknown {
-  const restored = steps.filter(({ result }) => result === "restored").map(({ id }) => id);
+  const restored = steps.filter(({ result }) => result !== "unchanged").map(({ id }) => id);
   if (hasCode(cause, "Cancelled") || (at === run && restored.length === 0)) return cause;
   const { code, message, outcome } = toWeirError(cause, "Cannot restore it");
   const where =

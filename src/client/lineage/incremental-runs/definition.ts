@@ -1,6 +1,8 @@
 /** Compares a job's definition with a recorded version. */
 import { createHash } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
+import { durationText } from "../../../lib/units.ts";
+import { maxIrreplaceableRuns } from "../../../rpc/protocol/lineage/history.ts";
 import { changedCode } from "../../../rpc/protocol/lineage/job-code.ts";
 import type { Job, LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import { plainPath } from "./producers.ts";
@@ -30,13 +32,22 @@ export interface StaleReason {
   readonly job?: number | undefined;
 }
 
-/** Returns the reasons to doubt that a recorded job is up to date, as Unicode text. */
-export function warningsOf({ unrecordedCode = [] }: LineageInfo): string[] {
-  if (unrecordedCode.length === 0) return [];
+/** Returns what a job's owner should know, as Unicode text. Each continues a sentence about the job. */
+export function warningsOf({ unrecordedCode = [], expiring }: LineageInfo): string[] {
+  const warnings: string[] = [];
   const files = unrecordedCode.map((path) => `"${path}"`).join(", ");
-  return [
-    `imported code that is not recorded, so edits to it go unnoticed: ${files}. Hint: add it with --code, and its directory with --env PYTHONPATH`,
-  ];
+  if (files !== "") {
+    warnings.push(
+      `imported code that is not recorded, so edits to it go unnoticed: ${files}. Hint: add it with --code, and its directory with --env PYTHONPATH`,
+    );
+  }
+  if (expiring !== undefined) {
+    const when = durationText(expiring.leftMs);
+    warnings.push(
+      `keeps more than master.historyBytes or ${maxIrreplaceableRuns} runs, and will lose the outputs of run ${expiring.runs.join(", ")}, the first within ${when}. They cannot be recomputed. Hint: keep a run with weir lineage tag`,
+    );
+  }
+  return warnings;
 }
 
 /** Returns the path of an input or output, with a final slash if it is a directory. */

@@ -8,7 +8,7 @@ import { jobsTimeoutMs, type LineageDefinition, type Lineages } from "../lineage
 import type { Watch } from "../logs/watch.ts";
 import { requireRecordable } from "../outputs.ts";
 import { placeholdersOf } from "../trace-placeholders.ts";
-import { fromText, toText } from "../../path-names.ts";
+import { toText } from "../../path-names.ts";
 import type { Paths } from "../../paths.ts";
 import {
   definitionChanges,
@@ -47,8 +47,9 @@ export class Versions {
   }
 
   /**
-   * Returns the newest version of the caller's job with this name, or else with these outputs.
-   * @throws WeirError `AlreadyExists` if that job seems unrelated, since an update would replace it
+   * Returns the newest version of the caller's job with this name, or else with these outputs. A name
+   * identifies a job whatever its outputs, so that they can be renamed.
+   * @throws WeirError `AlreadyExists` if a job of another name has only some of the outputs
    */
   async find(wanted: JobDefinition): Promise<LineageInfo | undefined> {
     const { name } = wanted;
@@ -59,16 +60,8 @@ export class Versions {
     // A concurrent update has just replaced this job version, so look the job up again.
     if (record === undefined) return this.find(wanted);
     const dropped = record.outputs.filter(({ path }) => !outputs.includes(plainPath(path)));
-    const isNamed = name !== undefined && name === record.name;
-    const holdsResults = record.committed === true || record.replaces !== undefined;
-    if (
-      dropped.length === 0 ||
-      (isNamed && (dropped.length < record.outputs.length || !holdsResults))
-    )
-      return record;
-    const conflict = isNamed
-      ? `is named "${fromText(name)}" and produces "${dropped[0]!.path}". Hint: choose another name`
-      : `produces one of its outputs, and also "${dropped[0]!.path}". Hint: choose other outputs`;
+    if (dropped.length === 0 || (name !== undefined && name === record.name)) return record;
+    const conflict = `produces one of its outputs, and also "${dropped[0]!.path}". Hint: choose other outputs`;
     throw new WeirError(
       "AlreadyExists",
       `Cannot record the job: lineage ${lineage} ${conflict}, or remove that job with weir lineage rm`,

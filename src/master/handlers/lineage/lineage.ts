@@ -6,6 +6,7 @@ import { validateJobPaths } from "../../../rpc/protocol/lineage/job-validation.t
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { Actor, LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import { inodeOf, lineageInfoOf, lineageOf, may } from "../../state/core/queries.ts";
+import { surplusRunsOf } from "../../state/lineage/surplus-runs.ts";
 import { graphOf, maxNodes, nodeOf } from "../../lineage/graph.ts";
 import { type Inspection, jobStatuses, newestJobs } from "../../lineage/job-statuses.ts";
 import { lossImpactOf } from "../../lineage/recovery/loss-impact.ts";
@@ -19,7 +20,13 @@ import {
   withRedactedError,
 } from "../../lineage/visibility.ts";
 import { lineagesPage } from "../../reads/listings.ts";
-import { confirmedLeader, type MasterParts, type MasterServer, readBarrier } from "../context.ts";
+import {
+  confirmedLeader,
+  type MasterParts,
+  type MasterServer,
+  nowMsOf,
+  readBarrier,
+} from "../context.ts";
 import { serveJobLogs } from "./job-logs.ts";
 import { serveHistory } from "./history.ts";
 import { serveJobLookup } from "./job-lookup.ts";
@@ -43,8 +50,18 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
   serveHistory(server, parts, time);
   serveJobLookup(server, parts, time);
 
-  const infoOf = (id: LineageId, viewer: Viewer): LineageInfo =>
-    lineageInfoOf(id, visibleLineage(metastore, viewer, id));
+  const infoOf = (id: LineageId, viewer: Viewer): LineageInfo => {
+    const record = visibleLineage(metastore, viewer, id);
+    const { historyBytes, historyAgeMs } = parts.config.master;
+    const surplus = surplusRunsOf(metastore, { id, record }, historyBytes);
+    const [sinceMs] = surplus.values();
+    if (sinceMs === undefined) return lineageInfoOf(id, record);
+    const leftMs = Math.max(0, Math.floor(sinceMs + historyAgeMs - nowMsOf(parts)));
+    const runs = [...surplus.keys()].map(
+      (run) => lineageOf(metastore, run)!.history!.original ?? run,
+    );
+    return { ...lineageInfoOf(id, record), expiring: { runs: [...new Set(runs)], leftMs } };
+  };
 
   const requireRecoverable = (inode: InodeId, caller: Actor): void => {
     const node = inodeOf(metastore, inode);

@@ -34,6 +34,11 @@ export function keptOutputsOf(reader: PointReader, { outputs }: Lineage): Inode[
   return outputs.map(({ inode }) => inodeOf(reader, inode)).filter(isKept);
 }
 
+/** Returns whether a run has kept outputs that its job could not compute again. */
+export function isIrreplaceable(reader: PointReader, record: Lineage): boolean {
+  return record.job.deterministic === false && keptOutputsOf(reader, record).length > 0;
+}
+
 /** Returns whether an output is kept or still has a path. Does not look inside a directory. */
 export function isPresent(reader: PointReader, id: LineageId, { inode }: LineageOutput): boolean {
   const node = inodeOf(reader, inode);

@@ -16,6 +16,8 @@ import { lineageId } from "../ids.ts";
 
 /** A job's history has at most this many runs without a tag, and as many with one. */
 export const maxRuns = 100;
+/** Below `maxRuns`, so that the owner is warned before the history drops such a run. */
+export const maxIrreplaceableRuns = 80;
 export const maxTagsPerRun = 16;
 /** A run can be upstream of this many tags. */
 export const maxHoldsPerRun = 1000;

@@ -131,7 +131,7 @@ class Cluster {
       clock: new SteppingClock(),
       logger: silentLogger,
       jobAttempts: 3,
-      history: { historyRuns: 0, historyAgeMs: 0 },
+      history: { historyRuns: 0, historyAgeMs: 0, historyBytes: 0 },
     });
     return this.service;
   }

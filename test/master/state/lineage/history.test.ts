@@ -8,6 +8,7 @@ import { runTagKey } from "../../../../src/master/state/core/keys.ts";
 import { inodeOf, lineageOf } from "../../../../src/master/state/core/queries.ts";
 import { Experiments } from "../../../../src/master/state/lineage/experiments.ts";
 import { runsOf } from "../../../../src/master/state/lineage/runs.ts";
+import { surplusRunsOf } from "../../../../src/master/state/lineage/surplus-runs.ts";
 import { maxRuns } from "../../../../src/rpc/protocol/lineage/history.ts";
 import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import { checkRows } from "../../../support/check-rows.ts";
@@ -22,8 +23,9 @@ describe("the history of a job", () => {
   const outputs = ["out/", "log"];
 
   /** Runs the job's next version. The fixture's policy keeps two replaced runs. */
-  const next = async (keeps = true) => {
-    const id = jobs.record(outputs, { replaces: ids.at(-1) });
+  const next = async (keeps = true, settings = {}) => {
+    const job = { ...recording([]).job, ...settings };
+    const id = jobs.record(outputs, { replaces: ids.at(-1), job });
     const commit = jobs.stage(id, ["a", "d/", "d/b"], 10 + ids.length);
     assert.equal(await jobs.publish({ ...commit, keeps }), "ok");
     ids.push(id);
@@ -57,6 +59,46 @@ describe("the history of a job", () => {
     jobs = new Jobs(machine);
     ids = [];
     await next();
+  });
+
+  describe("with results that cannot be recomputed", () => {
+    const ageMs = 1e9;
+    const sweep = async (count: number, settings = {}) => {
+      for (let i = 0; i < count; i++) await next(true, { deterministic: false, ...settings });
+    };
+    const surplus = (bytes: number) => [
+      ...surplusRunsOf(machine.state, { id: ids[0]!, record: jobs.get(ids[0]!) }, bytes).keys(),
+    ];
+
+    it("keeps them all, however old", async () => {
+      await sweep(5);
+      await jobs.cleanUp(10 * ageMs);
+      assert.deepEqual(states(), ["gone", "kept", "kept", "kept", "kept", "current"]);
+    });
+
+    it("announces the oldest untagged ones beyond its size, and removes them later", async () => {
+      await sweep(5);
+      machine.done(tag(ids[1]!, "best"));
+      // The runs have 22, 24, 26 and 28 bytes.
+      assert.deepEqual([surplus(78), surplus(77), surplus(53)], [[], [ids[2]], ids.slice(2, 4)]);
+      await jobs.cleanUp(ageMs / 2, 77);
+      assert.deepEqual(states().slice(1, 5), ["kept", "kept", "kept", "kept"]);
+      await jobs.cleanUp(2 * ageMs, 77);
+      assert.deepEqual(states().slice(1, 5), ["kept", "gone", "kept", "kept"]);
+    });
+
+    it("obeys a count that the user has set", async () => {
+      await sweep(4, { keepRuns: 1 });
+      await jobs.cleanUp(10 * ageMs);
+      assert.deepEqual(states().slice(1), ["gone", "gone", "kept", "current"]);
+    });
+
+    it("drops other runs first when it is full", async () => {
+      machine.isChecked = false;
+      await sweep(1);
+      for (let i = 0; i < maxRuns + 2; i++) await next(i === 0);
+      assert.deepEqual(states().slice(0, 3), [undefined, "kept", undefined]);
+    });
   });
   afterEach(() => assert.deepEqual(damage(), []));
 

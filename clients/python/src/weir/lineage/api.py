@@ -235,8 +235,10 @@ class Lineage:
         """
         for answer in self._poll(f"{run_route(run)}/checkout", {"force": force, "only": only}):
             for step in answer["steps"]:
-                if step["result"] == "restored" and not self.quiet:
-                    print(f"Checked out run {step['id']} of {step['job']!r}", file=sys.stderr)
+                how = {"restored": "copied", "recomputed": "recomputed"}.get(step["result"])
+                if how and not self.quiet:
+                    text = f"Checked out run {step['id']} of {step['job']!r} ({how})"
+                    print(text, file=sys.stderr)
         for text in answer["warnings"]:
             warnings.warn(text, stacklevel=2)
         return run_of(answer["run"])

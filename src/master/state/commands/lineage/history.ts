@@ -40,6 +40,7 @@ import { originOf, reasonToKeep, versionsOf } from "../../lineage/outputs.ts";
 import { patchLineage, requireLineage, requireLive } from "../../lineage/records.ts";
 import {
   isBeingCopied,
+  isIrreplaceable,
   isKept,
   keptOutputsOf,
   runByTag,
@@ -136,7 +137,8 @@ export function addRun(
     const { isArchived, original } = lineageOf(state, each)!.history!;
     return isArchived === true && original !== undefined && earlier.includes(original);
   };
-  const order = [...new Set([...untagged.filter(isSpent), ...untagged])];
+  const others = untagged.filter((each) => !isIrreplaceable(state, lineageOf(state, each)!));
+  const order = [...new Set([...untagged.filter(isSpent), ...others, ...untagged])];
   for (const each of order.slice(0, 1 - maxRuns)) dropRun(context, each);
 }
 

@@ -10,7 +10,8 @@ import { withTempDir } from "../../support/temp-dir.ts";
 import { configOfUser } from "../../support/users.ts";
 
 const timeoutMs = 600_000;
-const jvmOptions = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC";
+// Without native access, every JVM warns when Hadoop looks for its native library.
+const jvmOptions = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC --enable-native-access=ALL-UNNAMED";
 
 describe("The Hadoop file system [needs: maven]", function () {
   this.timeout(timeoutMs);

@@ -32,7 +32,7 @@ public final class WeirException extends IOException {
 
   static boolean hasCode(IOException error, String... codes) {
     Throwable own = error instanceof WeirException ? error : error.getCause();
-    return own instanceof WeirException && List.of(codes).contains(((WeirException) own).code);
+    return own instanceof WeirException weir && List.of(codes).contains(weir.code);
   }
 
   boolean isTransient() {
@@ -43,30 +43,22 @@ public final class WeirException extends IOException {
   IOException toHadoop(Request request) {
     String message = request.subject + ": " + getMessage();
     boolean isRead = request.method.equals("GET");
-    IOException error;
-    switch (code) {
-      case "NotFound":
-        error = new FileNotFoundException(message);
-        break;
-      case "NotDirectory":
-        error =
-            isRead ? new FileNotFoundException(message) : new ParentNotDirectoryException(message);
-        break;
-      case "AlreadyExists":
-      case "IsDirectory":
-        error =
-            isRead ? new FileNotFoundException(message) : new FileAlreadyExistsException(message);
-        break;
-      case "Unauthenticated":
-        error = new AccessControlException(message + " (see fs.weir.token)");
-        break;
-      case "PermissionDenied":
-      case "NotPermitted":
-      case "ReadOnly":
-        error = new AccessControlException(message);
-        break;
-      default:
-        return new WeirException(code, message, isOutcomeUnknown, getCause());
+    IOException error =
+        switch (code) {
+          case "NotFound" -> new FileNotFoundException(message);
+          case "NotDirectory" ->
+              isRead
+                  ? new FileNotFoundException(message)
+                  : new ParentNotDirectoryException(message);
+          case "AlreadyExists", "IsDirectory" ->
+              isRead ? new FileNotFoundException(message) : new FileAlreadyExistsException(message);
+          case "Unauthenticated" -> new AccessControlException(message + " (see fs.weir.token)");
+          case "PermissionDenied", "NotPermitted", "ReadOnly" ->
+              new AccessControlException(message);
+          default -> null;
+        };
+    if (error == null) {
+      return new WeirException(code, message, isOutcomeUnknown, getCause());
     }
     error.initCause(this);
     return error;

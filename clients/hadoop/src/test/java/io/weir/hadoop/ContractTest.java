@@ -20,132 +20,148 @@ import org.apache.hadoop.fs.contract.AbstractContractStreamIOStatisticsTest;
 import org.apache.hadoop.fs.contract.AbstractContractUnbufferTest;
 import org.apache.hadoop.fs.contract.AbstractContractVectoredReadTest;
 import org.apache.hadoop.fs.contract.AbstractFSContract;
-import org.junit.experimental.runners.Enclosed;
-import org.junit.runner.RunWith;
+import org.junit.jupiter.api.Nested;
 
 /** Runs the contract tests from hadoop-common, unchanged. */
-@RunWith(Enclosed.class)
 public class ContractTest {
-  public static class Append extends AbstractContractAppendTest {
+  @Nested
+  class Append extends AbstractContractAppendTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class BulkDelete extends AbstractContractBulkDeleteTest {
+  @Nested
+  class BulkDelete extends AbstractContractBulkDeleteTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class ContentSummary extends AbstractContractContentSummaryTest {
+  @Nested
+  class ContentSummary extends AbstractContractContentSummaryTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class CopyFromLocal extends AbstractContractCopyFromLocalTest {
+  @Nested
+  class CopyFromLocal extends AbstractContractCopyFromLocalTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class Create extends AbstractContractCreateTest {
+  @Nested
+  class Create extends AbstractContractCreateTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class Delete extends AbstractContractDeleteTest {
+  @Nested
+  class Delete extends AbstractContractDeleteTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class Etag extends AbstractContractEtagTest {
+  @Nested
+  class Etag extends AbstractContractEtagTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class GetEnclosingRoot extends AbstractContractGetEnclosingRoot {
+  @Nested
+  class GetEnclosingRoot extends AbstractContractGetEnclosingRoot {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class GetFileStatus extends AbstractContractGetFileStatusTest {
+  @Nested
+  class GetFileStatus extends AbstractContractGetFileStatusTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class Mkdir extends AbstractContractMkdirTest {
+  @Nested
+  class Mkdir extends AbstractContractMkdirTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class Open extends AbstractContractOpenTest {
+  @Nested
+  class Open extends AbstractContractOpenTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class Rename extends AbstractContractRenameTest {
+  @Nested
+  class Rename extends AbstractContractRenameTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class RootDirectory extends AbstractContractRootDirectoryTest {
+  @Nested
+  class RootDirectory extends AbstractContractRootDirectoryTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class Seek extends AbstractContractSeekTest {
+  @Nested
+  class Seek extends AbstractContractSeekTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class SetTimes extends AbstractContractSetTimesTest {
+  @Nested
+  class SetTimes extends AbstractContractSetTimesTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class StreamIOStatistics extends AbstractContractStreamIOStatisticsTest {
+  @Nested
+  class StreamIOStatistics extends AbstractContractStreamIOStatisticsTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class Unbuffer extends AbstractContractUnbufferTest {
+  @Nested
+  class Unbuffer extends AbstractContractUnbufferTest {
     @Override
     protected AbstractFSContract createContract(Configuration conf) {
       return new WeirContract(conf);
     }
   }
 
-  public static class VectoredRead extends AbstractContractVectoredReadTest {
+  @Nested
+  class VectoredRead extends AbstractContractVectoredReadTest {
     public VectoredRead(String bufferType) {
       super(bufferType);
     }

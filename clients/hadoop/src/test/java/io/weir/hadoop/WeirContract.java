@@ -1,6 +1,6 @@
 package io.weir.hadoop;
 
-import static org.junit.Assert.assertTrue;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.util.List;
 import org.apache.hadoop.conf.Configuration;
@@ -40,8 +40,8 @@ final class WeirContract extends AbstractBondedFSContract implements ContractOpt
   /** Protects the cluster of a user who runs {@code mvn package} with $WEIR_ENDPOINT set. */
   static void requireDisposableCluster() {
     assertTrue(
-        "These tests delete all files. Hint: npm run test:full hadoop, or mvn -DskipTests",
-        Boolean.getBoolean("weir.cluster.disposable"));
+        Boolean.getBoolean("weir.cluster.disposable"),
+        "These tests delete all files. Hint: npm run test:full hadoop, or mvn -DskipTests");
   }
 
   @Override

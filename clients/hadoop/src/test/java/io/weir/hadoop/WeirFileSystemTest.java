@@ -1,9 +1,9 @@
 package io.weir.hadoop;
 
-import static org.junit.Assert.assertArrayEquals;
-import static org.junit.Assert.assertEquals;
-import static org.junit.Assert.assertThrows;
-import static org.junit.Assert.assertTrue;
+import static org.junit.jupiter.api.Assertions.assertArrayEquals;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.FileNotFoundException;
 import java.io.IOException;
@@ -25,9 +25,9 @@ import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.io.IOUtils;
 import org.apache.hadoop.security.AccessControlException;
 import org.apache.hadoop.security.UserGroupInformation;
-import org.junit.After;
-import org.junit.Before;
-import org.junit.Test;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
 
 /** Tests faults, concurrent writers and other behaviour that Hadoop's contract leaves open. */
 public class WeirFileSystemTest {
@@ -41,7 +41,7 @@ public class WeirFileSystemTest {
   private FaultyProxy proxy;
   private FileSystem fs;
 
-  @Before
+  @BeforeEach
   public void connect() throws IOException {
     WeirContract.requireDisposableCluster();
     new Random(1).nextBytes(data);
@@ -54,7 +54,7 @@ public class WeirFileSystemTest {
     fs = FileSystem.newInstance(directory.toUri(), conf);
   }
 
-  @After
+  @AfterEach
   public void disconnect() {
     IOUtils.closeStreams(fs, proxy);
   }

@@ -14,25 +14,14 @@ export function startHdfs(
 ): Promise<AnnouncingServer> {
   classPath ??= resolveClassPath();
   const source = join(import.meta.dirname, "MiniHdfs.java");
-  // The JAXB release that WebHDFS uses defines classes by reflection.
-  const opens = "--add-opens=java.base/java.lang=ALL-UNNAMED";
-  const command = [
-    "java",
-    ...jvmOptions,
-    opens,
-    "-cp",
-    classPath,
-    source,
-    String(datanodes),
-    limits,
-  ];
+  const command = ["java", ...jvmOptions, "-cp", classPath, source, String(datanodes), limits];
   return startServer(command, /WebHDFS: (\S+)\n/, { HADOOP_USER_NAME: "hdfs" });
 }
 
 function resolveClassPath(): string {
   process.stderr.write("Resolving Hadoop's minicluster with Maven …\n");
   const file = join(import.meta.dirname, "target/classpath");
-  const goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath";
+  const goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath";
   execFileSync("mvn", ["--batch-mode", "--quiet", goal, `-Dmdep.outputFile=${file}`], {
     env: { MAVEN_OPTS: jvmOptions.join(" "), ...process.env },
     cwd: import.meta.dirname,

@@ -9,7 +9,7 @@ import tempfile
 
 from kfp import dsl, local
 
-stage = dsl.component(base_image="python:3.11", install_kfp_package=False)
+stage = dsl.component(base_image="python:3.15", install_kfp_package=False)
 
 
 @stage

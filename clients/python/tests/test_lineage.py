@@ -176,7 +176,9 @@ def test_runs_and_recovers_a_function_in_a_users_own_environment(volatile_cluste
     token = volatile_cluster.cli("token", "create", "ann").strip()
     fs.client.request("POST", "/files/mkdir", json={"path": "/ann", "mode": "0777"})
     with tempfile.TemporaryDirectory(dir="/tmp") as home:
-        subprocess.check_call(["/usr/bin/python3", "-m", "venv", "--without-pip", f"{home}/venv"])
+        # A version manager may reach the interpreter through a link in root's home.
+        python = os.path.realpath(sys.executable)
+        subprocess.check_call([python, "-m", "venv", "--without-pip", f"{home}/venv"])
         [packages] = Path(home).glob("venv/lib/*/site-packages")
         (packages / "installed.py").write_text("x = 1")
         (packages / "client.pth").write_text("\n".join(sys.path))

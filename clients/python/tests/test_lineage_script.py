@@ -11,7 +11,7 @@ from fractions import Fraction
 
 import pytest
 
-from weir import WeirError
+from weir import In, WeirError
 from weir.lineage.graph import Graph, Node
 from weir.lineage.script import Definition, Script
 
@@ -52,6 +52,27 @@ def test_ignores_comments_positions_and_hash_seeds(tmp_path):
         return subprocess.check_output([sys.executable, tmp_path / f"{seed}.py"], env=env)
 
     assert text(1) == text(2, comment="# note\n") != text(3, factor=3)
+
+
+def test_captures_lazy_imports_that_have_not_been_used(tmp_path):
+    (tmp_path / "main.py").write_text(
+        "lazy import xml.dom.minidom\nlazy from fractions import Fraction\n"
+        "from weir.lineage.script import Definition, Script\n"
+        "def f(): print(xml.dom.minidom.parseString('<a/>').firstChild.tagName, Fraction(2, 4))\n"
+        "print(Script(Definition(f), (), {}).text)"
+    )
+    text = subprocess.check_output([sys.executable, tmp_path / "main.py"])
+    assert subprocess.check_output([sys.executable, "-I", "-c", text]) == b"a 1/2\n"
+
+
+def test_finds_inputs_in_a_frozen_dictionary():
+    def show(files):
+        print(type(files).__name__, files["a"])
+
+    script = Script(Definition(show), [frozendict(a=In("/a"))], {})
+    assert script.inputs == ["/a"]
+    command = [sys.executable, "-I", "-c", script.text]
+    assert subprocess.check_output(command, env={"WEIR_IN_0": "/in"}) == b"frozendict /in\n"
 
 
 class Settings:

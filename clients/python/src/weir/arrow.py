@@ -3,6 +3,8 @@
 from glob import has_magic
 from typing import Any
 
+lazy import pyarrow.dataset
+
 from weir.errors import WeirError
 from weir.filesystem import WeirFileSystem
 
@@ -21,8 +23,6 @@ def dataset(path: str, *, storage_options: dict[str, Any] | None = None, **optio
     Raises:
         FileNotFoundError: The path does not exist, or the glob matches nothing.
     """
-    import pyarrow.dataset
-
     fs = WeirFileSystem(**(storage_options or {}))
     source = fs._strip_protocol(path)
     if has_magic(source) and not fs.exists(source):

@@ -41,7 +41,7 @@ class Range(NamedTuple):
     end: int = _MAX_OFFSET
 
     @classmethod
-    def of(cls, path: str, start: int | None, end: int | None) -> "Range":
+    def of(cls, path: str, start: int | None, end: int | None) -> Range:
         """Accepts the bounds of a slice, including NumPy's integers and `sys.maxsize`."""
         bounds = start or 0, _MAX_OFFSET if end is None else end
         return cls(path, *(max(-_MAX_OFFSET, min(int(at), _MAX_OFFSET)) for at in bounds))

@@ -148,7 +148,7 @@ class Client:
             error.outcome = "unknown"
         raise error
 
-    def _connect(self, *, refresh: bool = False) -> "_Gateways":
+    def _connect(self, *, refresh: bool = False) -> _Gateways:
         # There is no lock, which a fork could copy while it is held. A race wastes one pool.
         gateways = self._gateways
         if (
@@ -258,7 +258,7 @@ def _error_of(response: Response, endpoint: str) -> WeirError:
     try:
         problem = response.json()
         error = WeirError(problem["code"], problem["detail"], problem["outcome"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         # A proxy's 404 does not mean that a file is missing.
         code = "Unavailable" if response.status in _RETRIED_STATUSES else "ProtocolError"
         reason = f"it answered {response.status} {response.reason}"

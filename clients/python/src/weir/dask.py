@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from itertools import product
 from operator import getitem
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlsplit
 from uuid import uuid4
 
@@ -20,12 +20,11 @@ from dask.base import annotate
 from dask.delayed import Delayed, delayed
 from dask.highlevelgraph import HighLevelGraph, MaterializedLayer
 from dask.task_spec import DataNode, Task, TaskRef
+lazy import zarr
+lazy from dask.array.core import Array, normalize_chunks, slices_from_chunks
 
 from weir.filesystem import WeirFileSystem
 from weir.threads import map_concurrently
-
-if TYPE_CHECKING:
-    from dask.array.core import Array
 
 StorageOptions = Mapping[str, Any] | None
 
@@ -96,15 +95,12 @@ def map_files(
     return tasks
 
 
-def from_zarr(url: str, *, strict: bool = False, storage_options: StorageOptions = None) -> "Array":
+def from_zarr(url: str, *, strict: bool = False, storage_options: StorageOptions = None) -> Array:
     """Opens a zarr array like `dask.array.from_zarr`, and reads each chunk or shard near its file.
 
     Sets Dask's `optimization.fuse.active` to False unless you have set it, because that
     optimization discards placement. `strict` is as for `map_files`.
     """
-    import zarr
-    from dask.array.core import Array, normalize_chunks, slices_from_chunks
-
     url = f"weir://{WeirFileSystem._strip_protocol(url)}"
     array = zarr.open_array(url, mode="r", storage_options=dict(storage_options or {}))
     chunks = normalize_chunks(array.shards or array.chunks, array.shape)

@@ -210,7 +210,7 @@ def _exists_trusted(path: Path) -> bool:
 def _is_running(state: Path) -> bool:
     try:
         os.kill(json.loads((state / "run" / "supervisor.pid").read_text())["pid"], 0)
-    except (FileNotFoundError, ProcessLookupError, ValueError):
+    except FileNotFoundError, ProcessLookupError, ValueError:
         return False
     return True
 

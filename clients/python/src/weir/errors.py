@@ -49,7 +49,7 @@ class WeirError(OSError):
         outcome: "unknown" if a change may have taken effect, otherwise "notApplied".
     """
 
-    def __new__(cls, code: str, message: str, outcome: Outcome = "notApplied") -> "WeirError":
+    def __new__(cls, code: str, message: str, outcome: Outcome = "notApplied") -> WeirError:
         return OSError.__new__(_class_for(_ERRNO.get(code, errno.EIO)))
 
     def __init__(self, code: str, message: str, outcome: Outcome = "notApplied") -> None:

@@ -4,6 +4,9 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass
 
+# In a notebook without widgets, this import warns.
+lazy from tqdm.auto import tqdm
+
 from weir.client import Client
 from weir.errors import WeirError
 from weir.paths import StrPath, namespace_path
@@ -36,9 +39,6 @@ def load(
 
     Raises `WeirError` if a file fails to load, or with the code "Cancelled" if someone cancels.
     """
-    # In a notebook without widgets, this import warns.
-    from tqdm.auto import tqdm
-
     client = client or Client()
     path = namespace_path(path, client)
     options = {"pattern": pattern, "replicas": replicas, "bytesPerSecond": bytes_per_second}

@@ -47,7 +47,7 @@ class Reader:
             self._seeks_mount = False
         return self._mount
 
-    def open(self, path: str, will_read: range | None = None) -> "Version":
+    def open(self, path: str, will_read: range | None = None) -> Version:
         """Returns the current version of a file. The caller closes it."""
         params = {"path": path}
         hint = _range_header(will_read) if will_read else {}

@@ -76,7 +76,7 @@ class EphemeralCluster:
     def __exit__(self, *_: object) -> None:
         self.stop()
 
-    def spawn(self, *arguments: str, **options: Any) -> "subprocess.Popen[str]":
+    def spawn(self, *arguments: str, **options: Any) -> subprocess.Popen[str]:
         """Starts `weir ARGUMENTS` as the cluster's owner. `options` are those of `Popen`."""
         # Inherited WEIR_ variables could point at the data of a real cluster.
         env = {name: value for name, value in os.environ.items() if not name.startswith("WEIR_")}

@@ -2,13 +2,9 @@
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 
-def map_concurrently(function: Callable[[T], R], items: Sequence[T], limit: int) -> list[R]:
+def map_concurrently[T, R](function: Callable[[T], R], items: Sequence[T], limit: int) -> list[R]:
     """Returns the results in order. The first error cancels the calls that have not started."""
     if min(len(items), limit) <= 1:
         return [function(item) for item in items]

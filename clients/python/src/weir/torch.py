@@ -14,21 +14,20 @@ from os import PathLike
 from queue import Empty, SimpleQueue
 from random import Random
 from threading import Thread
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from weir.data_sets import FileList
 from weir.filesystem import WeirFileSystem
 from weir.mount_hints import MountHints
 from weir.paths import NamespacePaths, StrPath
 
-T = TypeVar("T")
 SamplePaths = StrPath | Iterable[StrPath]
 
 _REQUESTS_AT_ONCE = 3
 _SAMPLES_PER_REQUEST = 128
 
 
-class PrefetchSampler(Generic[T]):
+class PrefetchSampler[T]:
     """Wraps a sampler or a batch sampler, and has Weir cache the files of the next samples.
 
     The first failure to prefetch is logged as a warning. Other attributes are the sampler's.
@@ -219,7 +218,7 @@ class LocalSampler:
         return iter(order)
 
 
-def _take(indices: "array[int]", count: int) -> "array[int]":
+def _take(indices: array[int], count: int) -> array[int]:
     """Removes up to `count` items from the end, and returns them."""
     start = max(0, len(indices) - count)
     taken = indices[start:]

@@ -9,7 +9,7 @@ from copy import copy
 from dataclasses import replace
 from functools import partial, update_wrapper
 from pathlib import Path
-from typing import Any, Generic, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import Any, Self, Unpack, overload
 from urllib.parse import quote
 
 from weir.client import Client
@@ -44,8 +44,6 @@ from weir.paths import StrPath, namespace_path
 
 Command = str | Sequence[StrPath]
 JobReference = Job | int | str
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 class Lineage:
@@ -94,14 +92,14 @@ class Lineage:
         return self._run_new(self.record(command, inputs=inputs, outputs=outputs, **options))
 
     @overload
-    def job(
+    def job[**P, R](
         self, function: Callable[P, R], /, **options: Unpack[JobOptions]
-    ) -> "JobFunction[P, R]": ...
+    ) -> JobFunction[P, R]: ...
 
     @overload
-    def job(
+    def job[**P, R](
         self, /, **options: Unpack[JobOptions]
-    ) -> "Callable[[Callable[P, R]], JobFunction[P, R]]": ...
+    ) -> Callable[[Callable[P, R]], JobFunction[P, R]]: ...
 
     def job(self, function: Any = None, /, **options: Unpack[JobOptions]) -> Any:
         """Decorates a function so that its calls can be recorded. See `JobFunction`."""
@@ -300,7 +298,7 @@ class Lineage:
                 return
 
 
-class JobFunction(Definition, Generic[P, R]):
+class JobFunction[**P, R](Definition):
     """A function that can run as a job. Calling it directly runs it here, as before.
 
     In a job, each `In` and `Out` argument becomes a local `pathlib.Path`, or a sorted list of them

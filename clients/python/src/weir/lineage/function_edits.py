@@ -48,7 +48,7 @@ def _definitions(file: str | None, name: str) -> list[ast.FunctionDef]:
             return [parse_function(source_of(vars(sys.modules["__main__"])[name]))]
         nodes = ast.walk(ast.parse(Path(file).read_bytes()))
         return [node for node in nodes if isinstance(node, ast.FunctionDef) and node.name == name]
-    except (KeyError, OSError, SyntaxError, WeirError):
+    except KeyError, OSError, SyntaxError, WeirError:
         return []
 
 

@@ -5,11 +5,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 from urllib.parse import quote
 
-if TYPE_CHECKING:
-    import pandas
+lazy import pandas
 
 Outputs = Literal["current", "kept", "partial", "gone"]
 Value = float | bool | str
@@ -54,7 +53,7 @@ class Run:
 class Runs(list[Run]):
     """A list of runs. A notebook shows it as a table if pandas is installed."""
 
-    def to_pandas(self) -> "pandas.DataFrame":
+    def to_pandas(self) -> pandas.DataFrame:
         """Returns a data frame with a row for each run, indexed by its id.
 
         The columns are `finished`, `duration`, `outputs` and `tags`, then the metrics, and then the
@@ -64,8 +63,6 @@ class Runs(list[Run]):
         Raises:
             ImportError: pandas is not installed.
         """
-        import pandas
-
         fixed = ("finished", "duration", "outputs", "tags")
         columns: dict[str, list[Any]] = {key: [getattr(run, key) for run in self] for key in fixed}
         for part in ("metrics", "params"):

@@ -14,7 +14,7 @@ def load(key: str) -> list[str]:
     """Returns the entries that are stored under a key."""
     try:
         return os.fsdecode(_file_of(key).read_bytes()).split("\0")[:-1]
-    except (OSError, RuntimeError):
+    except OSError, RuntimeError:
         return []
 
 

@@ -17,7 +17,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from glob import has_magic
-from types import FunctionType, ModuleType
+from types import FunctionType, LazyImportType, ModuleType
 from typing import Any
 
 from fsspec.spec import AbstractFileSystem
@@ -30,12 +30,13 @@ from weir.errors import WeirError
 SOURCE_LINES = "WEIR_SOURCE_LINES"
 
 _FUTURE = "from __future__ import annotations"
+# The hook keeps its own copy of `__file__`, which Python deletes before it calls the hook.
 _PRELUDE = """\
 import os as _os, pathlib as _pathlib, pickle as _pickle, sys as _sys
 def _matches(index):
     rest = _sys.argv[_sys.argv.index(f"--in{index}") + 1:]
     return sorted(map(_pathlib.Path, rest[:rest.index("--")]))
-def _excepthook(kind, error, trace):
+def _excepthook(kind, error, trace, script=globals().get("__file__", "<string>")):
     import json, re, traceback
     files = json.loads(_os.environ.get("WEIR_SOURCE_LINES", "{}"))
     def place(match):
@@ -44,7 +45,7 @@ def _excepthook(kind, error, trace):
                 return f'File "{file}", line {lines[match[1]]}'
         return match[0]
     text = "".join(traceback.format_exception(kind, error, trace.tb_next or trace))
-    _sys.stderr.write(re.sub(f'File "{re.escape(__file__)}", line ([0-9]+)', place, text))
+    _sys.stderr.write(re.sub(f'File "{re.escape(script)}", line ([0-9]+)', place, text))
 _sys.excepthook = _excepthook"""
 
 
@@ -131,9 +132,10 @@ class Script:
             return f"[{items}]" if kind is list else f"({items})"
         if kind in (set, frozenset):
             return f"{kind.__name__}([{', '.join(sorted(map(self._expression, value)))}])"
-        if kind is dict:
+        if kind in (dict, frozendict):
             pairs = (f"{self._expression(k)}: {self._expression(v)}" for k, v in value.items())
-            return f"{{{', '.join(pairs)}}}"
+            display = f"{{{', '.join(pairs)}}}"
+            return display if kind is dict else f"frozendict({display})"
         if value is os.environ:
             # A copy would store the caller's secrets with the job.
             return "_os.environ"
@@ -201,6 +203,9 @@ class Script:
             raise _refusal(f'"{node.name}" cannot run alone', error.msg) from error
         for name in sorted((set(_global_names(table)) & scope.keys()) - {"__name__", "__file__"}):
             value = scope[name]
+            # A name from a lazy import is a placeholder until the module's own code uses it.
+            if isinstance(value, LazyImportType):
+                value = value.resolve()
             if isinstance(value, ModuleType):
                 self._imports.update(_submodules(node, name, value))
                 statement = f"import {value.__name__} as {name}"
@@ -257,7 +262,7 @@ def source_of(function: Callable[..., object]) -> str:
         is_found = parse_function(source).name == plain.__code__.co_name
     except WeirError:
         raise
-    except (OSError, SyntaxError):
+    except OSError, SyntaxError:
         is_found = False
     if not is_found:
         hint = "define it in a file or notebook, and reload the file after editing it"

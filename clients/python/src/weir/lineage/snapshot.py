@@ -189,7 +189,7 @@ def _imports(source: bytes) -> Iterator[tuple[int, str]]:
     """Yields each imported name with its number of leading dots."""
     try:
         tree = ast.parse(source)
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return  # The job reports the error.
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):

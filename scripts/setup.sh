@@ -10,24 +10,25 @@
 #     --tools           add common programs that tests and benchmarks call, such as Python and curl
 #     --etcd            add etcd, the baseline of the metadata benchmarks
 #     --programs        add the programs that are tested on a mount
-#     --venv            add Python with virtual environments
-#     --maven           add a JDK and Maven
+#     --venv            require Python 3.15 with virtual environments
+#     --maven           require JDK 25 and Maven 3.10
 #     --netns           add the tools for network namespaces and partitions
 #     --prometheus      add Prometheus and promtool
 #     --browser         add Chromium, unless CHROMIUM names an executable
-#     --torch           add PyTorch, unless WEIR_TEST_TORCH_PYTHON names a Python that has it
+#     --torch           the same as --venv, because torch-python.sh installs PyTorch on first use
+#     --dlio            add the PyTorch of Debian's Python, on which the DLIO benchmark runs
 #     --slurm, --dask   add that job engine
 #     --docker          add debootstrap, and a Docker engine unless one responds
 #     --container-node  add the container runtime and network tools of a Kubernetes node
 set -u
 cd "$(dirname "$0")/.." || exit 1
 want_fuse=yes want_s3=no want_programs=no want_netns=no want_slurm=no want_dask=no
-want_prometheus=no want_browser=no want_venv=no want_torch=no want_maven=no
+want_prometheus=no want_browser=no want_venv=no want_dlio=no want_maven=no
 want_docker=no want_container_node=no want_tools=no want_etcd=no
 for argument in "$@"; do
   case $argument in
     --no-fuse) want_fuse=no ;;
-    --venv) want_venv=yes ;;
+    --venv | --torch) want_venv=yes ;;
     --maven) want_maven=yes ;;
     --tools) want_tools=yes ;;
     --etcd) want_etcd=yes ;;
@@ -40,7 +41,7 @@ for argument in "$@"; do
     --dask) want_dask=yes ;;
     --docker) want_docker=yes ;;
     --container-node) want_container_node=yes ;;
-    --torch) want_torch=yes ;;
+    --dlio) want_dlio=yes ;;
   esac
 done
 PATH=$PATH:/usr/sbin:/sbin
@@ -129,17 +130,10 @@ missing_packages() {
     command -v gcc >/dev/null 2>&1 || echo gcc
     [ -e /usr/include/stdio.h ] || echo libc6-dev
   fi
-  if [ "$want_venv" = yes ]; then
-    python3 -c 'import ensurepip' >/dev/null 2>&1 || echo python3-venv
-  fi
   if [ "$want_netns" = yes ]; then
     command -v ip >/dev/null 2>&1 || echo iproute2
     command -v nft >/dev/null 2>&1 || echo nftables
     command -v mkfs.ext4 >/dev/null 2>&1 || echo e2fsprogs
-  fi
-  if [ "$want_maven" = yes ]; then
-    command -v javac >/dev/null 2>&1 || echo default-jdk-headless
-    command -v mvn >/dev/null 2>&1 || echo maven
   fi
   if [ "$want_prometheus" = yes ]; then
     command -v prometheus >/dev/null 2>&1 || echo prometheus
@@ -155,7 +149,8 @@ missing_packages() {
   if [ "$want_dask" = yes ]; then
     [ -d /usr/lib/python3/dist-packages/distributed ] || echo python3-distributed
   fi
-  if [ "$want_torch" = yes ] && [ -z "${WEIR_TEST_TORCH_PYTHON:-}" ]; then
+  if [ "$want_dlio" = yes ]; then
+    /usr/bin/python3 -c 'import ensurepip' >/dev/null 2>&1 || echo python3-venv
     [ -d /usr/lib/python3/dist-packages/torch ] || echo python3-torch
     [ -d /usr/lib/python3/dist-packages/PIL ] || echo python3-pil
   fi
@@ -178,8 +173,6 @@ purpose_of() {
   case $1 in
     nats-server) echo "carries block bytes between workers and clients" ;;
     keyutils) echo "keeps sandboxed jobs from the worker's kernel keys" ;;
-    python3-venv) echo "installs the Python packages that tests use" ;;
-    default-jdk-headless | maven) echo "builds and runs the Java programs that tests use" ;;
     fuse3) echo "mounts file systems (fusermount)" ;;
     libfuse2) echo "libfuse.so.2, used by the fuse-native package" ;;
     curl | git | make | openssl | perl | procps | python3) echo "called by tests and benchmarks" ;;
@@ -193,7 +186,7 @@ purpose_of() {
     strace) echo "sees which files a program opens (weir run --trace)" ;;
     iproute2 | nftables | e2fsprogs) echo "simulates hosts, disks and partitions in fault tests" ;;
     munge | slurmctld | slurmd | python3-distributed) echo "runs jobs in the Slurm and Dask tests" ;;
-    python3-torch | python3-pil) echo "used by the PyTorch example" ;;
+    python3-venv | python3-torch | python3-pil) echo "used by the DLIO benchmark" ;;
     docker.io | debootstrap) echo "builds and runs images in tests" ;;
     container* | runc | iptables | socat | tini | busybox-static)
       echo "part of the Kubernetes test cluster" ;;
@@ -255,6 +248,27 @@ for package in $missing; do
   complain "Missing: $name: $(purpose_of "$package"). Install it with:  sudo apt-get install $package"
   failed=yes
 done
+
+# --- Python and Java, which must be newer than Debian's ---
+# require NAME VERSION SOURCE COMMAND...: checks the first version that the command prints.
+require() {
+  name=$1 expected=$2 source=$3
+  shift 3
+  # The version must start a word, because Debian's Maven prints colour codes.
+  found=$("$@" 2>/dev/null | grep -oE '(^| )[0-9]+(\.[0-9]+)*' | head -n 1 | tr -d ' ')
+  if [ -z "$found" ] || ! printf '%s\n' "$expected" "$found" | sort -CV; then
+    complain "Missing: $name $expected or newer, found ${found:-none}. Install it from $source, and put its $1 first in PATH"
+    failed=yes
+  fi
+}
+if [ "$want_venv" = yes ]; then
+  require "Python with venv" 3.15 https://www.python.org \
+    python3 -c 'import ensurepip, sys; print(sys.version)'
+fi
+if [ "$want_maven" = yes ]; then
+  require JDK 25 https://adoptium.net javac --version
+  require Maven 3.10 https://maven.apache.org mvn --batch-mode --version
+fi
 
 if [ "$failed" = no ] && lacks_fuse_binding; then
   echo "Compiling fuse-native …"

@@ -9,7 +9,7 @@ venv=$(realpath node_modules/.cache)/dlio-$(sha256sum <$requirements | cut -c 1-
 (
   flock 9
   [ ! -e "$venv/installed.stamp" ] || exit 0
-  sh scripts/setup.sh --torch --venv
+  sh scripts/setup.sh --dlio
   echo "Installing DLIO …"
   /usr/bin/python3 -m venv --clear --system-site-packages "$venv"
   "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile --no-deps -r $requirements

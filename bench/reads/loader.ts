@@ -29,7 +29,7 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
   const { set, reads, summary } = wholeFiles(sample.set, options.files ?? sample.reads.length);
   const files = reads.map(({ file }) => file);
   const job = { ...loader, ...set, files, keys: files.map((file) => keyOf(set, file)) };
-  const packages = installedPackages();
+  const installation = install();
   const bucket = await SyntheticBucket.start(distance);
 
   const measure = async ({ way, system, rates }: typeof plain, home: string) => {
@@ -42,7 +42,7 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
       const attached = await reader.attach(bucket, name);
       const root = way.startsWith("batch") ? `weir://${name}` : attached;
       bucket.takeCounts();
-      const rate = files.length / (await epochSeconds({ ...job, way, root }, { home, packages }));
+      const rate = files.length / (await epochSeconds({ ...job, way, root }, home, installation));
       rates.push(rate);
       const counts = JSON.stringify(await settledCounts(bucket));
       process.stderr.write(`${way}-${system}: ${shown(rate)} files/s, ${counts}\n`);
@@ -67,21 +67,29 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
 }
 
 /** Returns the directory that has the Python client and its dependencies. */
-function installedPackages(): string {
+interface Installation {
+  /** The interpreter that has PyTorch. */
+  readonly python: string;
+  /** The directory that has the client and its dependencies. */
+  readonly packages: string;
+}
+
+function install(): Installation {
+  const sh = (...args: string[]) =>
+    execFileSync("sh", args, { stdio: ["ignore", "pipe", "inherit"], encoding: "utf8" }).trim();
   const program = "import site; print(site.getsitepackages()[0])";
-  return execFileSync("sh", ["scripts/python.sh", "python", "-c", program], {
-    stdio: ["ignore", "pipe", "inherit"],
-    encoding: "utf8",
-  }).trim();
+  return {
+    python: sh("scripts/torch-python.sh"),
+    packages: sh("scripts/python.sh", "python", "-c", program),
+  };
 }
 
 /** Runs loader.py in `home`, where it finds the cluster. */
-async function epochSeconds(job: object, { home, packages }: { home: string; packages: string }) {
-  // PyTorch's CPU build belongs to another interpreter, which borrows these pure Python packages.
+async function epochSeconds(job: object, home: string, { python, packages }: Installation) {
+  // PyTorch belongs to another interpreter, which borrows these pure Python packages.
   for (const name of ["weir", "fsspec", "urllib3", "yaml"]) {
     await symlink(join(packages, name), join(home, name));
   }
-  const python = process.env["WEIR_TEST_TORCH_PYTHON"] || "/usr/bin/python3";
   const inherited = Object.entries(process.env).filter(([name]) => !name.startsWith("WEIR_"));
   const running = promisify(execFile)(
     python,

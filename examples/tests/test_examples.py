@@ -47,15 +47,18 @@ def test_notebook_finds_the_marker_and_survives_a_lost_worker(s3_variables, tmp_
     assert sum("image/png" in data for data in shown) == 2
 
 
+@pytest.fixture(scope="session")
+def torch_python():
+    return run("sh", EXAMPLES.parent / "scripts/torch-python.sh").strip()
+
+
 @pytest.fixture
-def run_with_torch(weir_cluster, tmp_path):
-    # The CPU build belongs to another interpreter, because PyPI has only the much larger CUDA
-    # build. That interpreter borrows the client and its dependencies, which are pure Python.
+def run_with_torch(weir_cluster, torch_python, tmp_path):
+    # PyTorch's interpreter borrows the client and its dependencies, which are pure Python.
     for name in ("weir", "fsspec", "tqdm", "urllib3", "yaml"):
         (tmp_path / name).symlink_to(import_module(name).__path__[0])
-    python = os.environ.get("WEIR_TEST_TORCH_PYTHON") or "/usr/bin/python3"
     env = os.environ | {"PYTHONPATH": str(tmp_path), "OMP_NUM_THREADS": "1"}
-    return lambda *arguments: run(python, *arguments, env=env)
+    return lambda *arguments: run(torch_python, *arguments, env=env)
 
 
 def test_pytorch_loaders_prefetch_and_read_in_batches(run_with_torch, weir_path):
@@ -75,11 +78,12 @@ print(int(sum(batch.sum() for batch in DataLoader(torch.arange(100), 10, num_wor
 """
 
 
-def test_pytorch_loads_data_with_workers_in_a_job(weir_cluster, weir_fs, weir_path, tmp_path):
+def test_pytorch_loads_data_with_workers_in_a_job(
+    weir_cluster, weir_fs, weir_path, tmp_path, torch_python
+):
     (tmp_path / "load.py").write_text(LOADER)
-    python = os.environ.get("WEIR_TEST_TORCH_PYTHON") or "/usr/bin/python3"
     output = ["--out", f"{weir_path}/sum", "--stdout"]
-    weir_cluster.cli("run", *output, "--", python, str(tmp_path / "load.py"))
+    weir_cluster.cli("run", *output, "--", torch_python, str(tmp_path / "load.py"))
     assert weir_fs.cat_file(f"{weir_path}/sum") == b"4950\n"
 
 

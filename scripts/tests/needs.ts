@@ -108,16 +108,13 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
       "fish",
     ]),
   venv: () =>
-    spawnSync("python3", ["-c", "import ensurepip"], { stdio: "ignore" }).status === 0
-      ? undefined
-      : { problem: "python3 has no venv module", hint: "sudo apt-get install python3-venv" },
+    withVersion("Python with venv", "3.15", "python3", [
+      "-c",
+      "import ensurepip, sys; print(sys.version)",
+    ]),
   maven: () =>
-    hasProgram("mvn") && hasProgram("javac")
-      ? undefined
-      : {
-          problem: "Maven or the JDK is missing",
-          hint: "sudo apt-get install --no-install-recommends maven default-jdk-headless",
-        },
+    withVersion("JDK", "25", "javac", ["--version"]) ??
+    withVersion("Maven", "3.10", "mvn", ["--batch-mode", "--version"]),
   s3: () => withPackages(["radosgw", "ceph-mon", "ceph-osd"]),
   netns: () =>
     spawnSync("unshare", ["--net", "true"], { stdio: "ignore" }).status === 0
@@ -137,14 +134,8 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
           problem: "/usr/bin/python3 has no Dask",
           hint: "sudo apt-get install --no-install-recommends python3-distributed",
         },
-  torch: () =>
-    process.env["WEIR_TEST_TORCH_PYTHON"] ||
-    ["torch", "PIL"].every((name) => existsSync(`/usr/lib/python3/dist-packages/${name}`))
-      ? undefined
-      : {
-          problem: "/usr/bin/python3 has no PyTorch or no Pillow",
-          hint: "sudo apt-get install --no-install-recommends python3-torch python3-pil",
-        },
+  // scripts/torch-python.sh installs it. This need lets a run leave out that large download.
+  torch: () => probes.venv(),
   docker: () => probes.root(),
   kubernetes: () =>
     process.env["WEIR_TEST_KUBECONFIG"] ||
@@ -162,6 +153,25 @@ function withPackages(packages: readonly string[]): Omit<UnmetNeed, "need"> | un
   if (missing.length === 0) return undefined;
   const hint = `sudo apt-get install --no-install-recommends ${missing.join(" ")}`;
   return { problem: `${missing.join(", ")} missing`, hint };
+}
+
+/** Checks the first version that a program prints. */
+function withVersion(
+  name: string,
+  expected: string,
+  program: string,
+  args: readonly string[],
+): Omit<UnmetNeed, "need"> | undefined {
+  const { status, stdout } = spawnSync(program, args, { encoding: "utf8" });
+  // The version must start a word, because Debian's Maven prints colour codes.
+  const found = status === 0 ? /(?<=^| )\d+(\.\d+)*/.exec(stdout)?.[0] : undefined;
+  if (found !== undefined && found.localeCompare(expected, "en", { numeric: true }) >= 0) {
+    return undefined;
+  }
+  return {
+    problem: `expected ${name} ${expected} or newer, found ${found ?? "none"}`,
+    hint: `install it, and put its ${program} first in PATH`,
+  };
 }
 
 function hasProgram(program: string): boolean {

@@ -25,8 +25,8 @@ export async function run(words: readonly string[], input = ""): Promise<string>
 
 /** Compiles a C file. @throws Error with installation advice if there is no compiler */
 export async function compile(source: string, options: readonly string[]): Promise<void> {
-  await run(["gcc", "-O2", ...options, source]).catch((cause: unknown) => {
+  await run(["gcc", "-std=gnu23", "-O2", ...options, source]).catch((cause: unknown) => {
     const { message } = cause as Error;
-    throw new Error(`${message}. Hint: apt-get install gcc libc6-dev`, { cause });
+    throw new Error(`${message}. Hint: install GCC 16 and libc6-dev`, { cause });
   });
 }

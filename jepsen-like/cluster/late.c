@@ -18,7 +18,8 @@
 #include <time.h>
 
 /* Maximum size of a segmentation-offload frame, including the kernel's header. */
-enum { most_bytes = 65536 + 64, most_held = 8192 };
+constexpr int most_bytes = 65536 + 64;
+constexpr int most_held = 8192;
 
 struct frame {
   int64_t due_ns;
@@ -44,7 +45,7 @@ static void hold(struct frame *frame) {
   }
 }
 
-static struct frame *take_first(void) {
+static struct frame *take_first() {
   struct frame *first = held[1];
   held[1] = held[count--];
   for (int at = 1, next; (next = 2 * at) <= count; at = next) {
@@ -55,13 +56,13 @@ static struct frame *take_first(void) {
   return first;
 }
 
-static int64_t now_ns(void) {
+static int64_t now_ns() {
   struct timespec now;
   clock_gettime(CLOCK_MONOTONIC, &now);
   return now.tv_sec * 1000000000LL + now.tv_nsec;
 }
 
-static void fail(const char *what) {
+[[noreturn]] static void fail(const char *what) {
   perror(what);
   exit(1);
 }
@@ -105,13 +106,13 @@ int main(int argc, char **argv) {
     int64_t left_ns = count > 0 ? held[1]->due_ns - now_ns() : 1000000000;
     if (left_ns < 0) left_ns = 0;
     struct timespec left = {left_ns / 1000000000, left_ns % 1000000000};
-    if (ppoll(polled, 2, &left, NULL) < 0) fail("ppoll");
+    if (ppoll(polled, 2, &left, nullptr) < 0) fail("ppoll");
     for (int i = 0; i < 2; i++) {
       if ((polled[i].revents & POLLIN) == 0) continue;
       ssize_t size = recv(files[i], bytes, sizeof bytes, 0);
       if (size <= 0 || count == most_held) continue;
       struct frame *frame = malloc(sizeof *frame + size);
-      if (frame == NULL) fail("malloc");
+      if (frame == nullptr) fail("malloc");
       frame->due_ns = now_ns() + least_ns + random() % (most_ns - least_ns + 1);
       frame->to = files[1 - i];
       frame->size = size;

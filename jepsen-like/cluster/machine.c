@@ -37,22 +37,22 @@ static volatile const struct machine *machine = &as_it_is;
 
 static int (*real_clock_gettime)(clockid_t, struct timespec *);
 
-__attribute__((constructor)) static void begin(void) {
+[[gnu::constructor]] static void begin() {
   const char *path = getenv("WEIR_JEPSEN_MACHINE");
-  int file = path == NULL ? -1 : open(path, O_RDONLY | O_CLOEXEC);
+  int file = path == nullptr ? -1 : open(path, O_RDONLY | O_CLOEXEC);
   if (file < 0) return;
-  void *mapped = mmap(NULL, sizeof *machine, PROT_READ, MAP_SHARED, file, 0);
+  void *mapped = mmap(nullptr, sizeof *machine, PROT_READ, MAP_SHARED, file, 0);
   if (mapped != MAP_FAILED) machine = mapped;
   close(file);
 }
 
-static volatile const struct state *present(void) {
+static volatile const struct state *present() {
   return &machine->states[machine->present & 1];
 }
 
 /* Clocks */
 
-static const int64_t second_ns = 1000000000;
+constexpr int64_t second_ns = 1000000000;
 
 static int64_t ns_of(const struct timespec *time) {
   return time->tv_sec * second_ns + time->tv_nsec;
@@ -60,9 +60,9 @@ static int64_t ns_of(const struct timespec *time) {
 
 int clock_gettime(clockid_t clock, struct timespec *now) {
   /* Other libraries' constructors may read the clock before ours has run. */
-  if (real_clock_gettime == NULL) real_clock_gettime = dlsym(RTLD_NEXT, "clock_gettime");
+  if (real_clock_gettime == nullptr) real_clock_gettime = dlsym(RTLD_NEXT, "clock_gettime");
   int status = real_clock_gettime(clock, now);
-  int is_cpu_time = clock == CLOCK_PROCESS_CPUTIME_ID || clock == CLOCK_THREAD_CPUTIME_ID;
+  bool is_cpu_time = clock == CLOCK_PROCESS_CPUTIME_ID || clock == CLOCK_THREAD_CPUTIME_ID;
   if (status != 0 || is_cpu_time || clock < 0) return status;
   volatile const struct state *state = present();
   int64_t ns = ns_of(now) + state->gained_ns;
@@ -77,8 +77,7 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
   return 0;
 }
 
-int gettimeofday(struct timeval *restrict now, void *restrict zone) {
-  (void)zone;
+int gettimeofday(struct timeval *restrict now, void *restrict) {
   struct timespec exact;
   int status = clock_gettime(CLOCK_REALTIME, &exact);
   now->tv_sec = exact.tv_sec;
@@ -89,13 +88,13 @@ int gettimeofday(struct timeval *restrict now, void *restrict zone) {
 time_t time(time_t *now) {
   struct timespec exact;
   clock_gettime(CLOCK_REALTIME, &exact);
-  if (now != NULL) *now = exact.tv_sec;
+  if (now != nullptr) *now = exact.tv_sec;
   return exact.tv_sec;
 }
 
 /* Disk: delays both explicit syncs and synchronous writes. */
 
-static void wait_for_disk(void) {
+static void wait_for_disk() {
   int64_t ms = present()->sync_delay_ms;
   struct timespec left = {ms / 1000, ms % 1000 * 1000000};
   while (ms > 0 && nanosleep(&left, &left) != 0) continue;
@@ -109,19 +108,19 @@ static void wait_if_synchronous(int file) {
 
 /* Returns the corruption to apply, which is 0 except for the first write to a snapshot. */
 static int64_t damage_of(int file) {
-  static int is_done;
+  static bool is_done;
   int64_t damage = present()->snapshot_damage;
   if (damage == 0 || is_done) return 0;
   char link[32], path[4096] = "";
   snprintf(link, sizeof link, "/proc/self/fd/%d", file);
-  if (readlink(link, path, sizeof path - 1) < 0 || strstr(path, "/snapshot.part") == NULL) return 0;
-  is_done = 1;
+  if (readlink(link, path, sizeof path - 1) < 0 || strstr(path, "/snapshot.part") == nullptr) return 0;
+  is_done = true;
   return damage;
 }
 
 #define REAL(name) \
-  static __typeof__(name) *real; \
-  if (real == NULL) real = (__typeof__(name) *)dlsym(RTLD_NEXT, #name)
+  static typeof(name) *real; \
+  if (real == nullptr) real = (typeof(name) *)dlsym(RTLD_NEXT, #name)
 
 int fsync(int file) {
   REAL(fsync);

@@ -24,6 +24,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: ./.github/actions/toolchains
       - run: sh scripts/setup.sh --npm-only
       - name: Check that the tag names this version, and that its format is frozen
         if: github.ref_type == 'tag'

@@ -37,6 +37,7 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - uses: ./.github/actions/toolchains
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: npm test
       - run: npm test -- ${{ matrix.suites }}
@@ -64,6 +65,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: ./.github/actions/toolchains
       - name: Start a cluster with kind, because the suite's own needs cgroup v1
         if: matrix.suite == 'kubernetes'
         run: |

@@ -1,6 +1,8 @@
-import static org.junit.Assert.*;
+import static org.junit.jupiter.api.Assertions.*;
+import static org.junit.platform.engine.discovery.DiscoverySelectors.selectClass;
 
 import java.io.IOException;
+import java.io.PrintWriter;
 import java.net.HttpURLConnection;
 import java.net.URI;
 import java.util.*;
@@ -10,10 +12,11 @@ import org.apache.hadoop.fs.*;
 import org.apache.hadoop.mapreduce.TaskAttemptID;
 import org.apache.hadoop.mapreduce.lib.output.PathOutputCommitterFactory;
 import org.apache.hadoop.mapreduce.task.TaskAttemptContextImpl;
-import org.junit.Test;
-import org.junit.function.ThrowingRunnable;
-import org.junit.internal.TextListener;
-import org.junit.runner.JUnitCore;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
+import org.junit.platform.launcher.core.LauncherDiscoveryRequestBuilder;
+import org.junit.platform.launcher.core.LauncherFactory;
+import org.junit.platform.launcher.listeners.SummaryGeneratingListener;
 
 /** Tests the mounts that routes.test.ts makes. The arguments are Hadoop properties. */
 public class Routes {
@@ -32,9 +35,14 @@ public class Routes {
     direct = connect(BUCKET);
     routed = connect(BUCKET, ROUTED);
     keyless = connect(BUCKET, ROUTED, NO_KEY);
-    var junit = new JUnitCore();
-    junit.addListener(new TextListener(System.out));
-    System.exit(junit.run(Routes.class).wasSuccessful() ? 0 : 1);
+    var request = LauncherDiscoveryRequestBuilder.request().selectors(selectClass(Routes.class));
+    var listener = new SummaryGeneratingListener();
+    LauncherFactory.create().execute(request.build(), listener);
+    var summary = listener.getSummary();
+    var out = new PrintWriter(System.out);
+    summary.printFailuresTo(out);
+    summary.printTo(out);
+    System.exit(summary.getTestsSucceededCount() > 0 && summary.getTotalFailureCount() == 0 ? 0 : 1);
   }
 
   @Test
@@ -46,8 +54,8 @@ public class Routes {
             + "rename e/f e/f,rename a e/e,rename e/f new/f,list e/e,delete e,purge e,purge e,"
             + "delete new/f,list new,delete new";
     for (String step : script.split(",")) {
-      assertEquals(step, outcome(direct, "/plain/", step), outcome(keyless, "/rw/same/", step));
-      assertEquals(step, tree(direct, "/plain"), tree(direct, "/rw/same"));
+      assertEquals(outcome(direct, "/plain/", step), outcome(keyless, "/rw/same/", step), step);
+      assertEquals(tree(direct, "/plain"), tree(direct, "/rw/same"), step);
     }
   }
 
@@ -127,7 +135,7 @@ public class Routes {
       var stat = URI.create(System.getenv("WEIR_ENDPOINT") + route).toURL().openConnection();
       stat.setRequestProperty("Authorization", "Bearer " + System.getenv("ADMIN_TOKEN"));
       String info = new String(stat.getInputStream().readAllBytes());
-      assertTrue(info, info.contains("\"mode\":\"" + each.getValue()));
+      assertTrue(info.contains("\"mode\":\"" + each.getValue()), info);
     }
     assertTrue(routed.delete(at("/rw/closed"), true));
   }
@@ -222,7 +230,7 @@ public class Routes {
     }
   }
 
-  static void assertRefused(String reason, ThrowingRunnable call) {
+  static void assertRefused(String reason, Executable call) {
     IOException error = assertThrows(IOException.class, call);
     if (!error.getMessage().contains(reason)) {
       throw new AssertionError("Expected an error with \"" + reason + "\"", error);

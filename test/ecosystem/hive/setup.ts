@@ -12,7 +12,7 @@ export async function installSpark(directory: string) {
   const spark = await sparkEnvironment(join(directory, "spark"));
   const env = { ...process.env, ...spark };
   const list = join(directory, "classpath");
-  const goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath";
+  const goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath";
   const args = ["-B", "-q", "-f", import.meta.dirname, goal, `-Dmdep.outputFile=${list}`];
   execFileSync("mvn", args, { env, stdio: "inherit" });
   return {

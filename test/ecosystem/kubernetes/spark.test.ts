@@ -11,7 +11,7 @@ import { installWeir, smallValues } from "./support/release.ts";
 
 const guide = "guides/spark-kubernetes.md";
 const template = "deploy/spark/pod-template.yaml";
-const sparkImage = process.env["WEIR_TEST_SPARK_IMAGE"] ?? "apache/spark:4.0.1";
+const sparkImage = process.env["WEIR_TEST_SPARK_IMAGE"] ?? "apache/spark:4.3.0";
 
 /** Fits the job on a small node, keeps the executor's pod, and makes any failed task fatal. */
 const sparkDefaults = `

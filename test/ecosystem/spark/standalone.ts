@@ -43,11 +43,12 @@ export async function sparkEnvironment(directory: string): Promise<Environment> 
  * their jars. Unlike Spark, Maven uses configured mirrors.
  */
 export function fetchHadoopAws(): string[] {
-  const goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:get";
-  execFileSync("mvn", ["-B", "-q", goal, "-Dartifact=org.apache.hadoop:hadoop-aws:3.4.1"]);
+  const goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:get";
+  execFileSync("mvn", ["-B", "-q", goal, "-Dartifact=org.apache.hadoop:hadoop-aws:3.5.0"]);
   return [
-    "org/apache/hadoop/hadoop-aws/3.4.1/hadoop-aws-3.4.1.jar",
-    "software/amazon/awssdk/bundle/2.24.6/bundle-2.24.6.jar",
+    "org/apache/hadoop/hadoop-aws/3.5.0/hadoop-aws-3.5.0.jar",
+    "software/amazon/awssdk/bundle/2.35.4/bundle-2.35.4.jar",
+    "software/amazon/s3/analyticsaccelerator/analyticsaccelerator-s3/1.3.1/analyticsaccelerator-s3-1.3.1.jar",
   ].map((jar) => join(homedir(), ".m2/repository", jar));
 }
 

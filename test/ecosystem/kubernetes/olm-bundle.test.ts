@@ -29,7 +29,7 @@ const validator = join(import.meta.dirname, "bundle-validator");
 /** The validators import much of Kubernetes, which compiles far faster without optimization. */
 const flags = ["-gcflags=all=-N -l -dwarf=false", "-gcflags=std="];
 const findingsOf = (bundle: string) =>
-  run(["sh", "scripts/kubernetes/go.sh", "-C", validator, "run", ...flags, ".", bundle]);
+  run(["sh", "scripts/go.sh", "-C", validator, "run", ...flags, ".", bundle]);
 
 describe("The OLM bundle [needs: kubernetes]", function () {
   const system = useNamespace(this, "olm");

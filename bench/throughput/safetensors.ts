@@ -17,7 +17,8 @@ import { logged, medians, row } from "./figures.ts";
 import type { Part } from "./part.ts";
 
 const run = promisify(execFile);
-const packages = ["python=3.11.9", "numpy=2.2.6", "safetensors=0.7.0"];
+// conda-forge has no safetensors for Python 3.15.
+const packages = ["python=3.14.8", "numpy=2.5.5", "safetensors=0.7.0"];
 const patterns = ["replicas", "tensors", "slices"];
 
 export async function modelLoads({ home, sizeMib, runs, systems }: Part): Promise<Figure[]> {

@@ -4,7 +4,7 @@
 set -eu
 cd "$(dirname "$0")"
 name=bench-workday-$(sha256sum <requirements.txt | cut -c 1-8)
-prefix=$(sh ../../scripts/conda.sh "$name" python=3.11.9 pip=24.2 rsync=3.3.0)
+prefix=$(sh ../../scripts/conda.sh "$name" python=3.15.1 pip=26.2.1 rsync=3.4.4)
 pip() { "$prefix/bin/python" -m pip --quiet --disable-pip-version-check "$@" -r requirements.txt >&2; }
 if [ ! -e "$prefix/wheels.stamp" ]; then
   pip download --only-binary=:all: --dest "$prefix/wheels"

@@ -6,6 +6,7 @@ import { startGateway } from "../../support/gateway.ts";
 import { GuideShell, runScript } from "../guide-shell.ts";
 
 const packages = [
+  // These builds cannot be installed together with a newer Python.
   "python=3.12",
   "awscli=2.36.47",
   "boto3=1.43.107",

@@ -92,6 +92,8 @@ def read(root):
 
 
 if __name__ == "__main__":
+    # Workers from the default fork server would still be starting during the measurement.
+    multiprocessing.set_start_method("fork")
     verbs = {verb.__name__: verb for verb in (dataset, epoch, create, large, read)}
     if len(sys.argv) != 3 or sys.argv[1] not in verbs:
         sys.exit(__doc__)

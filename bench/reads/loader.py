@@ -50,6 +50,8 @@ began = perf_counter()
 way, _, prefetches = job["way"].partition("-")
 dataset = {"plain": Plain, "mount": Mounted, "batch": lambda: Batched(paths)}[way]()
 sampler = PrefetchSampler(RandomSampler(paths), paths) if prefetches else RandomSampler(paths)
-loader = DataLoader(dataset, job["batchSize"], sampler=sampler, num_workers=job["workers"])
+# With Python's default start method, each worker would run this script again.
+workers = {"num_workers": job["workers"], "multiprocessing_context": "fork"}
+loader = DataLoader(dataset, job["batchSize"], sampler=sampler, **workers)
 assert sorted(index for batch in loader for index in batch.tolist()) == list(range(len(paths)))
 print(perf_counter() - began)

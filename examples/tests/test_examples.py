@@ -74,7 +74,8 @@ LOADER = """
 import torch
 from torch.utils.data import DataLoader
 
-print(int(sum(batch.sum() for batch in DataLoader(torch.arange(100), 10, num_workers=2))))
+if __name__ == "__main__":
+    print(int(sum(batch.sum() for batch in DataLoader(torch.arange(100), 10, num_workers=2))))
 """
 
 

@@ -8,7 +8,7 @@ import { pathWord } from "../../../rpc/protocol/lineage/job-code.ts";
 import { isScriptName, kindAt } from "./local-files.ts";
 
 const pythonImport =
-  /(?:^|[;:])[ \t]*(?:from[ \t]+(\.*)([\w.]*)[ \t]+)?import\b *(\([^)]*|[^\n;]*)/gm;
+  /(?:^|[;:])[ \t]*(?:lazy[ \t]+)?(?:from[ \t]+(\.*)([\w.]*)[ \t]+)?import\b *(\([^)]*|[^\n;]*)/gm;
 
 /**
  * Returns the modules that a Python script imports, or the scripts that another kind of script

@@ -17,7 +17,7 @@ describe("a code snapshot", () => {
   beforeEach(async () => {
     cwd = await mkdtemp(join(tmpdir(), "weir-code-"));
     await writeFiles(cwd, {
-      "main.py": "import os, util as u\nfrom pkg import (\n  a,  # first (of one)\n)\n",
+      "main.py": "import os, util as u\nlazy from pkg import (\n  a,  # first (of one)\n)\n",
       "pkg/a.py": "def f():\n    from .b import c\n",
       "util.py": "",
       "unused.py": "",

@@ -108,7 +108,8 @@ export class WebHdfs {
     operation: string,
     signal?: AbortSignal,
   ): Promise<{ readonly statuses: readonly FileStatus[]; readonly left: number }> {
-    const query = { op: "LISTSTATUS_BATCH", startAfter: after === "" ? undefined : after };
+    // Hadoop 3.5 ignores the documented spelling, startAfter.
+    const query = { op: "LISTSTATUS_BATCH", startafter: after === "" ? undefined : after };
     const { DirectoryListing } = (await this.#call("GET", path, query, operation, signal)) as {
       DirectoryListing: {
         partialListing: { FileStatuses: { FileStatus: readonly FileStatus[] } };
@@ -116,6 +117,12 @@ export class WebHdfs {
       };
     };
     const statuses = DirectoryListing.partialListing.FileStatuses.FileStatus;
+    // The caller would otherwise ask for the same page for ever.
+    if (statuses.some(({ pathSuffix }) => after !== "" && pathSuffix === after))
+      throw new WeirError(
+        "ProtocolError",
+        `${operation}: the server repeats a page of the listing`,
+      );
     return { statuses, left: DirectoryListing.remainingEntries };
   }
 

@@ -2,6 +2,7 @@
 import { execFileSync } from "node:child_process";
 import { join } from "node:path";
 import { type Bucket, Storage } from "@google-cloud/storage";
+import { PassThroughClient } from "google-auth-library";
 import { freePorts } from "../../../src/cli/start/ports.ts";
 import { startServer } from "./announcing-server.ts";
 
@@ -17,8 +18,8 @@ export async function startFakeGcs(): Promise<FakeGcs> {
   const command = [install(), "-scheme=http", "-backend=memory", "-host=127.0.0.1"];
   const [port] = await freePorts(1);
   const server = await startServer([...command, `-port=${port}`], /started at ([^"]+)"/);
-  // With an endpoint and a project, the SDK looks for no credentials.
-  const storage = new Storage({ apiEndpoint: server.address, projectId: "test" });
+  const anonymous = { projectId: "test", authClient: new PassThroughClient() };
+  const storage = new Storage({ apiEndpoint: server.address, ...anonymous });
   return {
     options: { endpoint: server.address, anonymous: "true" },
     createBucket: async (name) => (await storage.createBucket(name))[0],

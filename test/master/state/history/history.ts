@@ -12,6 +12,8 @@ import { MemoryMetastore } from "../../../support/fakes/memory-metastore.ts";
 import { leader, Machine, requestOf } from "../machine-fixture.ts";
 import { Jobs } from "../lineage/jobs-fixture.ts";
 import { union } from "../union-fixture.ts";
+import { buildOf, dataSetsOf } from "../../../../src/master/state/core/data-sets.ts";
+import { workKey } from "../../../../src/rpc/protocol/data-sets.ts";
 import { clientMakers } from "./client-commands.ts";
 import { leaderMakers } from "./leader-commands.ts";
 import { type Makers, Present } from "./present.ts";
@@ -103,6 +105,24 @@ export class History {
     this.machine.done({ kind: "ufsDone", op, fingerprint: "print", error: undefined, stored });
     this.machine.done({ kind: "unlink", parent: inode, name: "saved", held: false });
     this.machine.create("/bin/saved");
+    // Likewise for a data set with a replaced generation.
+    const place = { parent: rootInodeId, name: "set", uri: "file:///set", options: {} };
+    this.machine.done({ kind: "mount", ...place, readOnly: true, immutable: true });
+    const { id: mount } = dataSetsOf(this.machine.state)[0]!;
+    for (const rows of [1, 2]) {
+      this.machine.done({ kind: "syncDataSet", mount, source: undefined, listsAll: false });
+      const { id: build, pending } = buildOf(this.machine.state, { id: mount })!;
+      const file = { path: "part", fingerprint: "f", size: 9, id: "0".repeat(22), footerOffset: 5 };
+      const part = { firstKey: "a", lastKey: "b", rows, files: rows, bytes: 5, digest: 1, ...file };
+      const done = { parts: [part], rest: [], skipped: 0, hasPrivate: false };
+      this.machine.done({
+        kind: "addIndexPart",
+        mount,
+        build,
+        work: workKey(pending[0]!),
+        ...done,
+      });
+    }
     for (const [i, entry] of this.machine.entries.entries()) {
       applyTo(this.#clean, i + 1, entry);
     }

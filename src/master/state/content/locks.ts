@@ -385,9 +385,13 @@ function settle(
       free.push(...had);
       context.notes.changes.endedWait(waiter.position, own.session);
     }
+    // One thread waits behind a writer while another thread of its process is granted a later request.
+    // The owner now holds a lock, so the first may pass the queue.
+    const mayPass = ({ lock, blocker }: Waiter) => blocker === undefined && held.hasOwner(lock);
+    const isStable = free.length === end && !(left.length < waiting.length && left.some(mayPass));
     waiting = left;
-    if (isThorough && free.length === end) break;
-    [from, isThorough] = [end, free.length === end];
+    if (isThorough && isStable) break;
+    [from, isThorough] = [end, isStable];
   }
   const { delegation } = locksOf(context.state, inode);
   put(context, inode, { held: held.all, waiting, delegation });

@@ -130,6 +130,19 @@ function rangeOf({ from, length }: { readonly from: number; readonly length: num
 }
 
 describe("locks on a file", () => {
+  it("let a waiter pass the queue once its owner is granted another range", () => {
+    const model = new Model();
+    const lock = (who: number, from: number, isExclusive: boolean) =>
+      model.apply({ kind: "lock", owner: who, from, length: 1, isExclusive, waits: true });
+    lock(0, 0, false);
+    lock(2, 0, true);
+    lock(0, 2, true);
+    lock(1, 0, false);
+    lock(1, 2, false);
+    model.apply({ kind: "unlock", owner: 0, from: 2, length: 1 });
+    model.check();
+  });
+
   it("are granted, queued and rejected as in a reference model [slow]", async () => {
     await followsModel(step, () => new Model());
   });

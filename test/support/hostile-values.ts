@@ -47,7 +47,7 @@ export function extremeValues<T>(
   plausible: Plausible,
   kind?: string,
 ): fc.Arbitrary<T> {
-  return fc.iterator(fc.noBias(fc.nat())).map((numbers) => {
+  return fc.iterator(fc.noBias(fc.nat()), { minLength: Infinity }).map((numbers) => {
     const pick = <V>(values: readonly V[]) =>
       values[(numbers.next().value as number) % values.length]!;
     let repair = (_value: unknown) => {};

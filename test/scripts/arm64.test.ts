@@ -57,7 +57,7 @@ describe("native dependencies on arm64", () => {
     );
   }).timeout(120_000);
 
-  // The arm64 package of msgpackr-extract 3.0.4 has binaries only for musl.
+  // Some arm64 packages of msgpackr-extract have binaries only for musl.
   it("fall back to JavaScript in msgpackr if its addon does not load", () => {
     const script = `process.dlopen = () => { throw new Error("no binary"); };
       const { pack, unpack, isNativeAccelerationEnabled } = require("msgpackr");

@@ -64,13 +64,13 @@ describe("scripts/setup.sh", () => {
     withTempDir(async (directory) => {
       const missing = runSetup(directory, { programs: {} });
       assert.equal(missing.status, 1);
-      assert.match(missing.stderr, /Node\.js is missing, expected 20\.19 or newer/);
+      assert.match(missing.stderr, /Node\.js is missing, expected 26 or newer/);
       for (const version of ["20.19.0", "25.9.0"]) {
         writeFileSync(join(directory, "bin", "node"), `#!/bin/sh\necho ${version}\n`, {
           mode: 0o755,
         });
         const old = runSetup(directory, { programs: {} });
-        assert.match(old.stderr, new RegExp(`Node\\.js is ${version}, expected 20\\.19 or newer`));
+        assert.match(old.stderr, new RegExp(`Node\\.js is ${version}, expected 26 or newer`));
       }
     }));
 

@@ -53,7 +53,7 @@ describe("the test runner", () => {
     const env = { ...process.env, WEIR_TEST_WITHOUT: "netns" };
     const { stdout, status } = spawnSync(process.execPath, args, { encoding: "utf8", env });
     assert.match(stdout, /WITHOUT=netns: faults \d.*other than 0: faults \d.*nightly.*examples 1/s);
-    assert.ok(stdout.endsWith("\n0 passed, 0 failed, 12 skipped\n"), stdout);
+    assert.ok(stdout.endsWith("\n0 passed, 0 failed, 13 skipped\n"), stdout);
     assert.equal(status, 1);
   });
 

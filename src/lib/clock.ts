@@ -23,7 +23,8 @@ export const systemClock: Clock = {
   monotonicMs: () => performance.now(),
   wallMs: () => Date.now(),
   after: (delayMs, callback, unref) => {
-    const timer = setTimeout(callback, delayMs);
+    // Callers pass the time until a deadline, and Node warns of a negative delay.
+    const timer = setTimeout(callback, Math.max(0, delayMs));
     if (unref !== undefined) timer.unref();
     return () => clearTimeout(timer);
   },

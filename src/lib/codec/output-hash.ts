@@ -15,5 +15,5 @@ const load = createRequire(import.meta.url);
 export function createOutputHash(): OutputHash {
   // Loaded on first use, because most processes hash no outputs.
   const { Blake3Hasher } = load("@napi-rs/blake-hash") as typeof Native;
-  return new Blake3Hasher();
+  return new Blake3Hasher() as OutputHash;
 }

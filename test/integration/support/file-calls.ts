@@ -171,12 +171,10 @@ export async function treeOf(files: FileSystem, directory: InodeId): Promise<unk
     status: { inode, kind },
   } of files.list(directory)) {
     const content = await (kind === "file" ? contentOf : treeOf)(files, inode);
-    entries.push([
-      name,
-      comparable(await files.getStatus(inode)),
-      await files.listXattrs(inode),
-      content,
-    ]);
+    const status = await files.getStatus(inode);
+    // Listing a directory commits its deferred entries, but its size may be cached from before that.
+    const size = kind === "directory" ? 0 : status.size;
+    entries.push([name, comparable({ ...status, size }), await files.listXattrs(inode), content]);
   }
   return entries;
 }

@@ -72,7 +72,7 @@ export function describeMountContract(target: () => Target): void {
     const { uri, options } = target();
     return withCluster({ uri, options }, async (client, ufs) => {
       // As a key, "a.b" comes before the files of "a". As a name in a listing, it comes after "a".
-      const files = ["a.b", "a/b/é f", "a/c", "a0"];
+      const files = ["a.b", "a/b/\xc3\xa9 f", "a/c", "a0"];
       for (const file of files) await put(ufs, `set/${file}`, file);
       await client.mounts.add("/set", `${uri}/set`, { options, immutable: true });
       await client.dataSets.wait("/set");

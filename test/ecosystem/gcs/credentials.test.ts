@@ -152,7 +152,7 @@ describe("The credentials of a Google Cloud Storage mount", function () {
 
   it("gets and renews default credentials, and tells an outage from a refusal", async () => {
     const authorize = await authorizerFor("https://storage.googleapis.com", {}, mountRefusal(uri));
-    assert.deepEqual(await authorize(""), { Authorization: "Bearer ya29.worker" });
+    assert.deepEqual(await authorize(""), { authorization: "Bearer ya29.worker" });
     tokenStatus = 403;
     await assert.rejects(authorize(""), { code: "PermissionDenied", message: /serviceAccountKey/ });
     tokenStatus = 503;

@@ -82,7 +82,8 @@ describe("a data set with an index [needs: fuse] [needs: root]", function () {
     const read = () => world.read(name, epoch, { uid: 1234 });
     await assert.rejects(read(), /Permission/);
     await world.command("fs", "update-mount", `/${name}`, "--shared");
-    await read();
+    // The kernel keeps the private mode for a second.
+    await eventually("the new mode", () => read().catch(() => undefined));
     await world.command("fs", "update-mount", `/${name}`, "--private");
     await assert.rejects(read(), /Permission/);
   });

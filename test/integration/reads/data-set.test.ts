@@ -8,6 +8,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
+import { eventually } from "../../support/eventually.ts";
 import type { ControlledProcess } from "../../support/local-cluster.ts";
 import { wholeFiles } from "../../support/read-costs/cases.ts";
 import { contentOf, keyOf } from "../../support/servers/synthetic-bucket.ts";

@@ -45,6 +45,7 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
     "ufs",
     "lineage",
     "data-sets",
+    "fuse/kernel/read-only.ts",
   ],
   lineage: ["lib", "rpc", "kubernetes/client.ts"],
   client: ["lib", "security", "metrics", "rpc", "blocks", "data-sets"],

@@ -14,7 +14,8 @@ import { WeirError } from "../lib/errors.ts";
 import { quoteJobOutput } from "../lib/job-output.ts";
 import { defaultJobPath } from "../rpc/protocol/lineage/job-validation.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
-import { withCopiedPaths, workingDirectoryOf } from "./code-tree.ts";
+import { codePathsOf, withCopiedPaths, workingDirectoryOf } from "./code-tree.ts";
+import { placesOf } from "./find-program.ts";
 import type { JobStart } from "./sandbox/confinement.ts";
 import { hostPath, mountTreeOf, pathBelow, seenPath, treeOf } from "./sandbox/mount-tree.ts";
 import { commandOf, fileVariables } from "./placeholders.ts";
@@ -62,6 +63,24 @@ export function startOf(
     },
     searchPath: environment.PATH,
   };
+}
+
+/** Returns the host paths at which the job's program may be. */
+export function programPathsOf(attempt: JobAttempt): string[] {
+  const start = startOf(attempt);
+  return placesOf(start.command[0], start).map((path) => hostPath(path, start.mount));
+}
+
+/** Returns the host paths of a job's outputs, code and working directory, and of what it was traced to make. */
+export function writtenPathsOf(attempt: JobAttempt): string[] {
+  const { job, root, outputs } = attempt;
+  const { made = [], placeholders = [] } = job.mount?.trace ?? {};
+  const seen = [workingDirectoryOf(attempt), ...codePathsOf(attempt)];
+  return [
+    ...outputs.map(({ path }) => path),
+    ...seen.map((path) => hostPath(path, mountTreeOf(attempt))),
+    ...[...made, ...placeholders].map((path) => join(treeOf(root), path)),
+  ];
 }
 
 /**

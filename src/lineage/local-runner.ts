@@ -75,6 +75,7 @@ export class LocalRunner implements JobRunner {
       if (stdout !== undefined) capture = await createFor(confinement.user, stdout);
       await capture?.chmod(0o644);
       const start = await this.#startOf(attempt, confinement, isSandboxed ? sandboxTmp : link);
+      await attempt.inputMounts?.attach();
       const startedMs = performance.now();
       const output = new OutputTails(attempt.log);
       const options = { killGraceMs: this.#killGraceMs, output, stdout: capture?.fd };
@@ -96,6 +97,7 @@ export class LocalRunner implements JobRunner {
       if (link !== undefined) await rm(link, { force: true }).catch(() => undefined);
       await capture?.close();
       await group?.remove();
+      await attempt.inputMounts?.detach();
     }
     if (confinement.user !== undefined && outcome.exitCode === 0) await reclaimTree(attempt);
     return conclude(attempt, outcome);

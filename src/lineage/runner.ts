@@ -10,7 +10,7 @@ export interface JobFile {
   /** Absolute host path. For a glob, the directory above its first wildcard. */
   readonly path: string;
   readonly isDirectory?: boolean;
-  /** The files of a directory or glob input, relative to `path`. */
+  /** The copied files of a directory or glob input outside data sets, relative to `path`. */
   readonly files?: readonly string[];
   /** A glob input's pattern and its sorted matches, relative to `path`. */
   readonly glob?: { readonly pattern: string; readonly matches: readonly string[] } | undefined;
@@ -24,11 +24,20 @@ export interface OutputSink {
   skip?(stream: OutputStream, size: number): void;
 }
 
+/** Inputs that a job reads in place. Without the mounts, their paths have empty files and directories. */
+export interface InputMounts {
+  attach(): Promise<void>;
+  /** Must be called after `attach`, even if that has failed. */
+  detach(): Promise<void>;
+}
+
 export interface JobAttempt {
   readonly job: Job;
   /** The user to run the job as. Default: the runner's user. */
   readonly user?: JobUser | undefined;
   readonly inputs: readonly JobFile[];
+  /** Only for a runner with `showsMount`, which must not access them itself. */
+  readonly inputMounts?: InputMounts | undefined;
   /** Files that the job must create and directories that it fills. Their parents already exist. */
   readonly outputs: readonly JobFile[];
   /**
@@ -62,7 +71,7 @@ export interface JobOutcome {
 }
 
 export interface JobRunner {
-  /** Whether the runner can present a job's files under a mount point path (see mount-tree.ts). */
+  /** Whether jobs run on this host, and so can have a mount point (mount-tree.ts) and mounted inputs. */
   readonly showsMount?: boolean;
   /**
    * Resolves when the job and all of its child processes have exited.

@@ -13,6 +13,7 @@ import type { Logger } from "../lib/logger.ts";
 import { currentBootId } from "../lib/os/boot-id.ts";
 import { discountingStarvation } from "../lib/os/cpu-starvation.ts";
 import { stateDirOf } from "../lib/config/worker-state-dir.ts";
+import { unmountReadOnlyBelow } from "../fuse/kernel/read-only.ts";
 import { removeTrees } from "../lineage/remove-trees.ts";
 import { decryptedOptions } from "../rpc/protocol/credentials.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
@@ -40,7 +41,7 @@ import { watchFreeSpace, openTiers } from "./tiers/tiers.ts";
 import { WorkerHeartbeat } from "./heartbeat/heartbeat.ts";
 import { workerUuid } from "./identity.ts";
 import { holeBytesOf } from "./read/layout-pages.ts";
-import { type LayoutSourceOptions, readRangeOf, readWholeFile } from "./read/layout-source.ts";
+import { type LayoutSourceOptions, readFileRange, readWholeFile } from "./read/layout-source.ts";
 import { type OwnRunner, openRunner } from "./jobs/runner.ts";
 import { existsInNamespace } from "./jobs/traced-job.ts";
 import { BlockLeases } from "./short-circuit/leases.ts";
@@ -170,9 +171,11 @@ export async function startWorker(
   // what interrupted jobs left there.
   const scratchDir = join(own.scratchDir, `worker-${uuid}`);
   // A job on an external engine may still be writing, which must not keep the worker from starting.
-  await removeTrees(scratchDir).catch((error: unknown) =>
-    logger.warn({ error: String(error) }, "cannot remove the files of interrupted jobs"),
-  );
+  await unmountReadOnlyBelow(scratchDir)
+    .then(() => removeTrees(scratchDir))
+    .catch((error: unknown) =>
+      logger.warn({ error: String(error) }, "cannot remove the files of interrupted jobs"),
+    );
 
   const audit = new AuditLog(
     config.security.audit,
@@ -365,6 +368,7 @@ export async function startWorker(
     jobUser,
     isolationProblem,
     jobMountPoint,
+    mountInputs: own.mountInputs,
     scratchDir,
     sweeper,
     masters,
@@ -372,7 +376,7 @@ export async function startWorker(
     readFile: (layout, ...rest) => readWholeFile(layout, sources, ...rest),
     existsInNamespace: (...args) => existsInNamespace(masters, ...args),
     holeBytesOf: (layout, signal) => holeBytesOf(layout, sources.ask, signal),
-    readRange: (layout, range, signal) => readRangeOf(layout, range, sources, signal),
+    readRange: (layout, range, signal) => readFileRange(layout, range, sources, signal),
     client,
     mounts,
     jobs: own.jobs,

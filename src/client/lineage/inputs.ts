@@ -2,7 +2,7 @@
 import { posix } from "node:path";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { compileGlob } from "../../lib/glob.ts";
-import { maxInputFiles, splitGlob } from "../../rpc/protocol/lineage/inputs.ts";
+import { splitGlob } from "../../rpc/protocol/lineage/inputs.ts";
 import type { FileStatus, LineageInput } from "../../rpc/protocol/namespace.ts";
 import type { Paths } from "../paths.ts";
 import { digestOf } from "../../data-sets/selection.ts";
@@ -55,15 +55,10 @@ function declareIndexed(
     const { index, first, access } = snapshot;
     const base = isDataSetId(inode) ? await snapshot.entryOf(inode) : undefined;
     const pattern = kind === "glob" ? splitGlob(path).pattern : undefined;
-    const { rows, files, digest } = await digestOf(index, base, pattern);
+    const { rows, digest } = await digestOf(index, base, pattern);
     const operation = `Cannot use the input ${quoted(path)}`;
     if (rows === 0 && kind === "glob")
       throw new WeirError("NotFound", `${operation}: no file or directory matches it`);
-    if (files > maxInputFiles)
-      throw new WeirError(
-        "TooLarge",
-        `${operation}: a job reads at most ${maxInputFiles} files; split the job`,
-      );
     const indexed = { first, key: base?.key ?? "", digest };
     return { path, inode: access.root.inode, version: 0, kind, indexed };
   });

@@ -98,7 +98,7 @@ async function removeStaging(staging: string, logger: Logger): Promise<void> {
 
 /** Returns the device number of the new mount. */
 async function mountDevice(device: Device, options: AttachOptions): Promise<string | undefined> {
-  const { mountPoint, allowOther, allSquash, flags, source } = options;
+  const { mountPoint, allowOther, allSquash, flags } = options;
   const settings = [
     // With `all_squash`, turn off the kernel's permission checks. They would use the caller's own
     // uid, but every call runs as the token's user.
@@ -110,6 +110,20 @@ async function mountDevice(device: Device, options: AttachOptions): Promise<stri
     ...(allowOther || allSquash ? ["allow_other"] : []),
     ...flags,
   ];
+  await mountDescriptor(device, settings, options);
+  return (await mountedAt(mountPoint))?.device;
+}
+
+/** Mounts `device` with these FUSE options, on a directory unless `isFile`. @throws WeirError `Unavailable` */
+export async function mountDescriptor(
+  device: Device,
+  settings: readonly string[],
+  options: Pick<AttachOptions, "mountPoint" | "source"> & {
+    readonly descriptor?: number | undefined;
+    readonly isFile?: boolean;
+  },
+): Promise<void> {
+  const { mountPoint, source, isFile = false } = options;
   // Each program gets its descriptor as number 3.
   if (needsFusermount()) {
     const all = [...settings, `fsname=${source.replace(/[\\,]/g, "\\$&")}`];
@@ -118,10 +132,15 @@ async function mountDevice(device: Device, options: AttachOptions): Promise<stri
       runProgram([program, "-o", all.join(), "--"], mountPoint, [socket]),
     );
   } else {
-    const all = ["fd=3", "rootmode=40000", "user_id=0", "group_id=0", ...settings];
+    const all = [
+      "fd=3",
+      `rootmode=${isFile ? 100000 : 40000}`,
+      "user_id=0",
+      "group_id=0",
+      ...settings,
+    ];
     await runMount(["-t", "fuse", "-o", all.join(), source], mountPoint, [device.descriptor]);
   }
-  return (await mountedAt(mountPoint))?.device;
 }
 
 function runMount(args: string[], mountPoint: string, passed: number[] = []): Promise<void> {

@@ -306,6 +306,11 @@ export const configSchema = z
         /** Directory for the temporary files of jobs. */
         scratchDir: z.string().startsWith("/").default("/var/tmp/weir"),
         /**
+         * Whether jobs read data sets and large inputs through read-only FUSE mounts, if the worker
+         * can mount. Otherwise they get copies in `scratchDir`.
+         */
+        mountInputs: z.boolean().default(true),
+        /**
          * User name or uid that admins' jobs run as, in the sandbox. By default they run as the
          * worker, unsandboxed. Other jobs always run in the sandbox, as the user who recorded them.
          */

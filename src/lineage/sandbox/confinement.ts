@@ -199,7 +199,7 @@ const beginJob = `umask 022 && cd "$0" && eval "$${exportsName}" && unset ${expo
  * arguments. Works even if a dead or inaccessible mount is at `$1`.
  */
 const showTree =
-  'mkdir -p "$1" 2>/dev/null; mount --no-canonicalize --bind "$0" "$1" && shift && exec "$@"';
+  'mkdir -p "$1" 2>/dev/null; mount --no-canonicalize --rbind "$0" "$1" && shift && exec "$@"';
 
 /** Shell script that moves itself into the cgroup `$0` and then executes the command `$@`. */
 const joinGroup = 'echo 0 > "$0/cgroup.procs" && exec "$@"';
@@ -251,9 +251,10 @@ chmod 1777 "$new/dev/shm"
 mount -t proc -o hidepid=2 weir "$new/proc"
 (cd /dev && cp -a null zero full random urandom fd stdin stdout stderr "$new/dev")
 mount --bind "$0" "$new$0"
+mount --rbind "$0/tree" "$new$0/tree"
 if [ -n "$tree" ]; then
   mkdir -p "$new$point"
-  mount --bind "$tree" "$new$point"
+  mount --rbind "$tree" "$new$point"
 fi
 while [ "$1" != -- ]; do
   if cd -P "$1" && [ "$PWD" = "$1" ] && [ "$(stat -c %u .)" = "$uid" ] &&

@@ -1,6 +1,6 @@
 /**
  * Supports jobs that expect their files under a mount point. The files are placed in a scratch
- * directory, which is bind-mounted at that point for the job only. A real Weir mount would show
+ * directory, which is bind-mounted at that point for the job only. An ordinary Weir mount would show
  * current inputs instead of the recorded versions, and would expose partial outputs.
  */
 import { join, relative } from "node:path";

@@ -1,6 +1,5 @@
 /** Locates the recorded versions of a job's input files for an attempt. */
 import { batchesOf } from "../../lib/collections/batches.ts";
-import { addCount } from "../../lib/collections/counts.ts";
 import { cachedByWorker } from "../../rpc/protocol/cached-bytes.ts";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
@@ -85,14 +84,13 @@ export class AttemptInputs {
     const { reader } = this.#options;
     const bound = boundInputsOf({ ...record, inputs: attemptInputsOf(reader, record) });
     for (const input of bound) requireGeneration(reader, record, input);
-    const [max, sizes] = [extentsPerInput(record), sizesOf(reader, record)];
+    const max = extentsPerInput(record);
     const inputs = await Promise.all(
       bound.map(async ({ kind, indexed, ...file }, input) => ({
         path: file.path,
         kind,
         indexed,
         mode: file.mode,
-        size: sizes.get(input),
         layout: undefined,
         ...((kind ?? indexed) ? undefined : await this.sourceOf(record, { ...file, input }, max)),
       })),
@@ -122,16 +120,6 @@ export class AttemptInputs {
     }
     return [...held.keys()].sort((a, b) => held.get(b)! - held.get(a)! || a - b);
   }
-}
-
-/** Returns the bytes of each declared input. A file that several select counts for the first. */
-function sizesOf(reader: PointReader, record: Lineage): Map<number, number> {
-  const [sizes, paths] = [new Map<number, number>(), new Set<string>()];
-  for (const { input, path, inode, size } of inputFilesOf(reader, record)) {
-    if (!paths.has(path)) addCount(sizes, input, size ?? inodeOf(reader, inode)?.size ?? 0);
-    paths.add(path);
-  }
-  return sizes;
 }
 
 function requireGeneration(reader: PointReader, record: Lineage, { path, indexed }: LineageInput) {

@@ -349,8 +349,6 @@ export const task = union({
         indexed: appended(indexedInput),
         /** A file's permission bits. */
         mode: appended(unsigned()),
-        /** The bytes of the files that no earlier input selects. Unknown for a data set. */
-        size: appended(unsigned()),
       }),
     ),
     outputs: list(lineageOutput),

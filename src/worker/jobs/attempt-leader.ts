@@ -18,8 +18,8 @@ import type { RunJobTask } from "../../rpc/protocol/tasks.ts";
 const deadlineMs = 60_000;
 
 export interface AttemptLeader {
-  /** Yields the files of all directory and glob inputs. */
-  inputFiles(): AsyncIterable<InputLayout>;
+  /** Locates the inputs that are single files (page 0), or those of the directories and globs. */
+  inputPage(page: number): Promise<{ files: readonly InputLayout[]; last: boolean }>;
   /**
    * Fetches the job's code files. Their content is left out of the task message to keep it small.
    */
@@ -37,13 +37,7 @@ export function attemptLeader(
 ): AttemptLeader {
   const limits = { deadlineMs, idempotent: true, signal };
   return {
-    async *inputFiles() {
-      for (let page = 1; ; page++) {
-        const reply = await masters.call(masterApi.jobInputs, { lineage, epoch, page }, limits);
-        yield* reply.files;
-        if (reply.last) return;
-      }
-    },
+    inputPage: (page) => masters.call(masterApi.jobInputs, { lineage, epoch, page }, limits),
     async *sourceFiles(output) {
       for (let from = 0; ;) {
         const request = { lineage, epoch, output, from };

@@ -1,5 +1,5 @@
 /**
- * Runs a recorded job once: copies its inputs to local files, runs it, and stores its outputs as
+ * Runs a recorded job once: provides its inputs as local files, runs it, and stores its outputs as
  * dirty block files. The outputs stay invisible until the leader commits this attempt.
  */
 import { join } from "node:path";
@@ -9,7 +9,7 @@ import { stageCode } from "../../lineage/code-tree.ts";
 import { unrecordedImports, watchImports } from "../../lineage/unrecorded-code.ts";
 import type { OutputSink } from "../../lineage/runner.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
-import type { FileLayout, Job } from "../../rpc/protocol/namespace.ts";
+import type { Job } from "../../rpc/protocol/namespace.ts";
 import type { RunJobTask, TaskResult } from "../../rpc/protocol/tasks.ts";
 import { textOf } from "../../ufs/paths.ts";
 import { attemptLeader } from "./attempt-leader.ts";
@@ -23,20 +23,25 @@ import { ScratchSpace } from "./scratch-space.ts";
 import type { ScratchSweeper } from "./scratch-sweeper.ts";
 import { copyOutputs, requireSameOutputs } from "./copy-outputs.ts";
 import { readMetrics } from "./metrics-file.ts";
-import type { Buckets } from "./bucket-versions.ts";
+import type { InputSources } from "./inputs/input-reader.ts";
+import type { Logger } from "../../lib/logger.ts";
 import type { Generations } from "../data-sets/generations.ts";
 
-export interface JobOptions extends JobTreeOptions, JobUsers, OutputStorage {
+export interface JobOptions
+  extends JobTreeOptions,
+    JobUsers,
+    OutputStorage,
+    Omit<InputSources, "leader" | "signal"> {
   readonly masters: Pick<MasterConnection, "call">;
   /** The path under which this worker can show a job its files as if Weir were mounted there. */
   readonly jobMountPoint?: string | undefined;
   /** Parent of the per-attempt directories. */
   readonly scratchDir: string;
   readonly sweeper: ScratchSweeper;
-  readonly mounts: Buckets;
+  readonly mountInputs: boolean;
+  readonly logger: Logger;
   readonly log?: OutputSink | undefined;
   readonly generations: Pick<Generations, "with" | "read" | "select">;
-  readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
 }
 
 /**
@@ -54,35 +59,43 @@ export async function runJob(
   requireMountPoint(job, options);
   const root = join(options.scratchDir, String(task.epoch));
   const beganMs = performance.now();
+  const ended = new AbortController();
   try {
     const places = await createJobDirectories(root, task);
     const leader = attemptLeader(options.masters, task, signal);
     const space = new ScratchSpace(root, options.sweeper);
     const requireSpace = (bytes: number) => space.require(bytes);
-    const sources = { ...options, leader, signal, requireSpace };
-    const inputs = await stageInputs(task.inputs, places.inputs, sources).catch((error: unknown) =>
-      space.rethrow(error),
-    );
     const weirPaths = {
       inputs: task.inputs.map((each) => textOf(baseOf(each))),
       outputs: task.outputs.map((each) => textOf(baseOf(each))),
     };
-    const attempt = {
+    const reads = new AbortController();
+    const unstaged = {
       job: await watchImports({ job, root, user }),
       user,
       ...places,
-      inputs,
       weirPaths,
-      signal,
+      signal: AbortSignal.any([signal, reads.signal]),
       log: options.log,
     };
+    const staged = await stageInputs(task.inputs, unstaged, {
+      ...options,
+      leader,
+      signal: AbortSignal.any([unstaged.signal, ended.signal]),
+      requireSpace,
+      mountProblem: mountProblemOf(options),
+      onFailure: (error) => reads.abort(error),
+    }).catch((error: unknown) => space.rethrow(error));
+    const attempt = { ...unstaged, ...staged };
     await stageCode(attempt, await leader.codeFiles(), inputTime);
     await allowInputAsProgram(attempt);
     const hasChecksums = task.outputs.every(({ hash }) => hash !== undefined);
-    const ran =
+    const running =
       job.mount === undefined
-        ? await options.runner.run(attempt)
-        : await runInTree(attempt, { ...options, owner, hasChecksums });
+        ? options.runner.run(attempt)
+        : runInTree(attempt, { ...options, owner, hasChecksums });
+    // A failed read of an input cancels the program, and is the real cause.
+    const ran = await running.finally(() => reads.signal.throwIfAborted());
     const { taskId, lineage, epoch } = task;
     const { exitCode, durationMs } = ran;
     const answer = { kind: "jobDone", taskId, lineage, epoch, exitCode, durationMs } as const;
@@ -96,8 +109,14 @@ export async function runJob(
     const outputs = await collectOutputs(task.outputs, collection);
     return { ...answer, unrecordedCode, outputs, metrics: await readMetrics(task, attempt) };
   } finally {
+    ended.abort(new WeirError("Cancelled", "The job has ended"));
     await options.sweeper.remove(root, performance.now() - beganMs);
   }
+}
+
+function mountProblemOf({ runner, mountInputs }: JobOptions): string | undefined {
+  if (runner.showsMount !== true) return "the job runs on another host";
+  return mountInputs ? undefined : "worker.mountInputs is off";
 }
 
 /** Stores copies of an earlier run's outputs. No program runs, so nothing needs a sandbox. */

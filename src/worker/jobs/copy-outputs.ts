@@ -7,10 +7,11 @@ import type { RunJobTask } from "../../rpc/protocol/tasks.ts";
 import { joinPath, latin1Of, textOf } from "../../ufs/paths.ts";
 import type { AttemptLeader } from "./attempt-leader.ts";
 import { inLanes } from "./lanes.ts";
-import { fill, type InputSources, readAll } from "./stage-inputs.ts";
+import { type FileSources, readAll } from "./inputs/input-reader.ts";
+import { fill } from "./stage-inputs.ts";
 
-interface Sources extends InputSources {
-  readonly leader: Pick<AttemptLeader, "inputFiles" | "sourceFiles">;
+interface Sources extends FileSources {
+  readonly leader: Pick<AttemptLeader, "sourceFiles">;
 }
 
 /** Writes the earlier run's outputs to the local paths at which the job would create its own. */

@@ -3,12 +3,12 @@ import { createOutputHash } from "../../lib/codec/output-hash.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import { inLanes } from "./lanes.ts";
-import type { InputSources } from "./stage-inputs.ts";
+import type { FileSources } from "./inputs/input-reader.ts";
 
 /** A file that cannot be read, for example because it has changed, gets no hash. */
 export async function hashFiles(
   { taskId, files }: Extract<Task, { kind: "hashFiles" }>,
-  { readFile, logger }: Pick<InputSources, "readFile"> & { readonly logger: Logger },
+  { readFile, logger }: Pick<FileSources, "readFile"> & { readonly logger: Logger },
   signal: AbortSignal,
 ): Promise<TaskResult> {
   const hashes = files.map((): string | undefined => undefined);

@@ -1,21 +1,25 @@
-/** Copies the recorded versions of a job's inputs into its scratch directory. */
+/**
+ * Gives a job the recorded versions of its inputs. Small ones are copied into its scratch directory. Large
+ * ones get empty stand-ins there, on which they are mounted while the program runs.
+ */
 import { type FileHandle, open, utimes } from "node:fs/promises";
 import { dirname, join, relative } from "node:path";
-import pMap from "p-map";
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { bytesText } from "../../lib/bytes-text.ts";
+import { WeirError } from "../../lib/errors.ts";
 import { compileGlob } from "../../lib/glob.ts";
+import type { Logger } from "../../lib/logger.ts";
 import { writeAll } from "../../lib/os/file-io.ts";
-import type { JobFile } from "../../lineage/runner.ts";
+import { programPathsOf, writtenPathsOf } from "../../lineage/attempt-steps.ts";
+import type { JobAttempt, JobFile } from "../../lineage/runner.ts";
+import { pathBelow, treeOf } from "../../lineage/sandbox/mount-tree.ts";
 import { splitGlob } from "../../rpc/protocol/lineage/inputs.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
-import { latin1Of, textOf } from "../../ufs/paths.ts";
 import type { RunJobTask } from "../../rpc/protocol/tasks.ts";
-import type { AttemptLeader } from "./attempt-leader.ts";
+import { joinPath, latin1Of, textOf } from "../../ufs/paths.ts";
+import { largeParts, minMountedBytes, MountedInputs } from "./inputs/input-mounts.ts";
+import { type Content, InputReader, type InputSources } from "./inputs/input-reader.ts";
+import { type InputNode, InputTree } from "./inputs/input-tree.ts";
 import { inLanes } from "./lanes.ts";
 import { baseOf, createDirectory } from "./staging-paths.ts";
-import { type Buckets, readVersion } from "./bucket-versions.ts";
-import type { InputLayout } from "../../rpc/protocol/lineage/job-files.ts";
-import { indexedFiles, type IndexedSources } from "./indexed-inputs.ts";
 
 /**
  * Fixed mtime for all job inputs. Programs such as gzip and tar copy it into their output, which
@@ -23,137 +27,142 @@ import { indexedFiles, type IndexedSources } from "./indexed-inputs.ts";
  */
 export const inputTime = new Date("2000-01-01T00:00:00Z");
 
-type Content = AsyncIterable<Uint8Array>;
-
-/** Without `content`, it is a directory. */
-interface Entry {
-  readonly content: Content | undefined;
-  readonly mode?: number | undefined;
-}
-
-interface Scratch {
+export interface Staging extends InputSources {
   /** Throws if this many bytes do not fit. */
   readonly requireSpace: (bytes: number) => Promise<void>;
-}
-
-export interface InputSources {
-  readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
-  readonly leader: Pick<AttemptLeader, "inputFiles">;
-  readonly signal: AbortSignal;
+  /** Why this worker's jobs cannot read their inputs in place, if that is known without trying. */
+  readonly mountProblem: string | undefined;
+  /** Called if a read through a mount fails, which must end the attempt. */
+  readonly onFailure: (error: unknown) => void;
+  readonly logger: Logger;
 }
 
 /** Host paths in this file are byte strings, because a name need not be valid UTF-8. */
 const bytesOf = (path: string) => Buffer.from(path, "latin1");
 
 /**
- * Copies each declared input to its local path in `places`, and returns `places` with the copied
- * files added. Even on failure, waits until all writes have stopped.
+ * Puts each declared input at its path in `attempt.inputs`. Returns those with their files, and the
+ * mounts for the runner to make. Even on failure, waits until all writes have stopped.
  */
 export async function stageInputs(
-  inputs: RunJobTask["inputs"],
-  places: readonly JobFile[],
-  sources: InputSources & IndexedSources & Scratch & { readonly mounts: Buckets },
-): Promise<JobFile[]> {
-  const roots = places.map(({ path }) => latin1Of(path));
-  const directories = new Set(roots.filter((_, input) => places[input]!.isDirectory));
-  const selected = inputs.map((): string[] => []);
-  const globs = inputs.map(({ kind, path }) =>
-    kind === "glob" ? new GlobMatches(path) : undefined,
-  );
+  declared: RunJobTask["inputs"],
+  attempt: JobAttempt,
+  staging: Staging,
+): Promise<Pick<JobAttempt, "inputs" | "inputMounts">> {
+  const [directory, reader] = [treeOf(attempt.root), new InputReader(staging)];
+  const tree = new InputTree(reader);
+  const inTree = (paths: readonly string[]) =>
+    paths.flatMap((path) => pathBelow(directory, path) ?? []).map(latin1Of);
+  const roots = inTree(attempt.inputs.map(({ path }) => path));
+  const listed = await listInputs(declared, { tree, roots, ...staging });
+  const inputs = attempt.inputs.map((place, input) => ({ ...place, ...listed[input] }));
 
-  const indexed = await pMap(
-    inputs,
-    ({ indexed: input, kind, path }) =>
-      input
-        ? indexedFiles(input, kind === "glob" ? splitGlob(path).pattern : undefined, sources)
-        : [],
-    { concurrency: 1 },
-  );
-  const sized = [...inputs, ...indexed.flat()];
-  await sources.requireSpace(sized.reduce((sum, { size = 0 }) => sum + size, 0));
-
-  const contentOf = ({ path, layout, pinned }: Omit<InputLayout, "input">) =>
-    pinned ? readVersion(pinned, { ...sources, input: path }) : layout && readAll(layout, sources);
-
-  async function* wanted() {
-    for (const [input, declared] of inputs.entries()) {
-      const content = contentOf(declared);
-      if (content !== undefined) yield { path: roots[input]!, content, mode: declared.mode };
-      for (const file of indexed[input]!) {
-        if (declared.kind !== undefined) yield* place(input, file.below, file);
-        else if (file.content)
-          yield { path: roots[input]!, content: file.content, mode: file.mode };
-      }
-    }
-    if (!inputs.some((each) => each.kind !== undefined && each.indexed === undefined)) return;
-    for await (const entry of sources.leader.inputFiles()) {
-      const { input, path: absolute } = entry;
-      const content = contentOf(entry);
-      // Resolving against "/" first keeps ".." from escaping the directory.
-      const below = join("/", relative(baseOf(inputs[input]!), absolute)).slice(1);
-      if (below === "") {
-        const reason = "it was recorded as a directory, but is now a file";
-        throw new WeirError("JobFailed", `Cannot stage "${textOf(absolute)}": ${reason}`);
-      }
-      yield* place(input, below, { content, mode: entry.mode });
-    }
+  const { bytes, parts } = await largeParts(tree, {
+    inputs: new Set(roots),
+    written: withAncestors(inTree(writtenPathsOf(attempt))),
+    program: withAncestors(inTree(programPathsOf({ ...attempt, inputs }))),
+  });
+  const owner = attempt.user ?? { uid: process.getuid!(), gid: process.getgid!() };
+  const mounts = new MountedInputs(tree, parts, { ...staging, directory, owner, time: inputTime });
+  const problem =
+    parts.length === 0 ? undefined : (staging.mountProblem ?? (await mounts.problem()));
+  if (problem !== undefined && bytes >= minMountedBytes) {
+    const note = `weir: copying ${bytesText(bytes)} of inputs instead of mounting them: ${problem}\n`;
+    attempt.log?.write("stderr", Buffer.from(note));
   }
+  const mounted = new Map(problem === undefined ? parts.map((part) => [part.path, part]) : []);
+  await staging.requireSpace(mounted.values().reduce((left, part) => left - part.bytes, bytes));
 
-  /** Adds an entry to a directory or glob input. */
-  async function* place(input: number, below: string, { content, mode }: Entry) {
-    const path = join(roots[input]!, below);
-    globs[input]?.add(below);
-    await createDirectory(content === undefined ? path : dirname(path), directories);
-    if (content === undefined) return;
-    selected[input]!.push(textOf(below));
-    yield { path, content, mode };
+  const top = latin1Of(directory);
+  const directories = new Set([top]);
+  const copied = new Set<string>();
+  /**
+   * Creates the files one at a time. Some file systems list a directory in order of creation, and a
+   * job's output may depend on that order.
+   */
+  async function* create(node: InputNode, path: string): AsyncGenerator<() => Promise<void>> {
+    const [at, isMounted] = [join(top, path), mounted.has(path)];
+    if (node.kind === "file") {
+      const file = await open(bytesOf(at), "wx", 0o600);
+      copied.add(path);
+      yield () => fill(file, isMounted ? [] : reader.readWhole(node.content!), node.mode);
+      return;
+    }
+    await createDirectory(at, directories);
+    if (isMounted) return;
+    for await (const child of tree.childrenOf(node))
+      yield* create(child, joinPath(path, child.name));
   }
-
-  await inLanes(created(wanted()), ({ file, content, mode }) => fill(file, content, mode));
+  await inLanes(create(tree.root, ""), (write) => write());
   await inLanes(directories.values(), (path) => utimes(bytesOf(path), inputTime, inputTime));
-  return places.map((place, input) =>
-    place.isDirectory ? { ...place, files: selected[input]!, glob: globs[input]?.result() } : place,
-  );
+  return {
+    inputs: inputs.map(({ files, ...place }, input) => {
+      const isCopied = (file: string) => copied.has(joinPath(roots[input]!, file));
+      return files === undefined ? place : { ...place, files: files.filter(isCopied).map(textOf) };
+    }),
+    inputMounts: mounted.size === 0 ? undefined : mounts,
+  };
 }
 
 /**
- * Creates the files one at a time. Some file systems list a directory in order of creation, and a
- * job's output may depend on that order.
+ * Adds the declared inputs to `tree`, each at its path in `roots`. Returns the files, in latin1, and the
+ * matches of each directory or glob.
  */
-async function* created(wanted: AsyncIterable<Entry & { path: string; content: Content }>) {
-  // Inputs that overlap map a file to the same local path.
-  const seen = new Set<string>();
-  for await (const { path, content, mode = 0o644 } of wanted) {
-    if (seen.has(path)) continue;
-    seen.add(path);
-    // The job's user owns the copy, but may have read the original through its group.
-    yield { file: await open(bytesOf(path), "wx", 0o600), content, mode: mode | 0o400 };
+async function listInputs(
+  declared: RunJobTask["inputs"],
+  { tree, roots, leader }: Pick<Staging, "leader"> & { tree: InputTree; roots: readonly string[] },
+): Promise<Pick<JobFile, "files" | "glob">[]> {
+  const files = declared.map((): string[] => []);
+  const globs = declared.map(({ kind, path }) =>
+    kind === "glob" ? new GlobMatches(path) : undefined,
+  );
+  for (const [input, { kind, indexed, ...file }] of declared.entries()) {
+    const [root, glob] = [roots[input]!, globs[input]];
+    if (kind !== undefined) tree.addDirectory(root);
+    if (indexed !== undefined) {
+      for (const match of await tree.addIndexed(root, indexed, glob?.pattern)) glob!.add(match);
+    } else if (kind === undefined) tree.addFile(root, { ...file, page: 0 });
   }
-}
-
-/** Yields a file's content, once the first chunk is requested. */
-export async function* readAll(layout: FileLayout, { readFile, signal }: InputSources): Content {
-  signal.throwIfAborted();
-  let size = 0;
-  try {
-    for await (const chunk of readFile(layout, signal)) {
-      size += chunk.length;
-      yield chunk;
+  let isDone = !declared.some(({ kind, indexed }) => kind !== undefined && indexed === undefined);
+  for (let page = 1; !isDone; page++) {
+    const reply = await leader.inputPage(page);
+    isDone = reply.last;
+    for (const { input, ...entry } of reply.files) {
+      // Resolving against "/" first keeps ".." from escaping the directory.
+      const below = join("/", relative(baseOf(declared[input]!), entry.path)).slice(1);
+      if (below === "") {
+        const reason = "it was recorded as a directory, but is now a file";
+        throw new WeirError("JobFailed", `Cannot stage "${textOf(entry.path)}": ${reason}`);
+      }
+      globs[input]?.add(below);
+      const path = joinPath(roots[input]!, below);
+      if ((entry.layout ?? entry.pinned) === undefined) tree.addDirectory(path);
+      else {
+        tree.addFile(path, { ...entry, page });
+        files[input]!.push(below);
+      }
     }
-  } catch (error) {
-    // A deleted object is no outage. Another attempt needs the leader to sync the file first.
-    const { cause } = error as Error;
-    throw hasCode(error, "Unavailable") && hasCode(cause, "NotFound") ? cause : error;
   }
-  if (size === layout.status.size) return;
-  throw new WeirError(
-    "Corrupt",
-    `Cannot stage inode ${layout.status.inode}: got ${size} bytes, expected ${layout.status.size}`,
+  return declared.map(({ kind }, input) =>
+    kind === undefined ? {} : { files: files[input]!, glob: globs[input]?.result() },
   );
 }
 
+function withAncestors(paths: readonly string[]): Set<string> {
+  const all = new Set<string>();
+  for (const path of paths) {
+    all.add("");
+    for (let at = path; at !== "." && !all.has(at); at = dirname(at)) all.add(at);
+  }
+  return all;
+}
+
 /** Writes an input's content to `file` and closes it. */
-export async function fill(file: FileHandle, content: Content, mode?: number): Promise<void> {
+export async function fill(
+  file: FileHandle,
+  content: Content | readonly [],
+  mode?: number,
+): Promise<void> {
   try {
     let size = 0;
     for await (const chunk of content) {
@@ -172,14 +181,14 @@ export async function fill(file: FileHandle, content: Content, mode?: number): P
  * the glob matches the file itself or a directory above it.
  */
 class GlobMatches {
-  readonly #pattern: string;
+  readonly pattern: string;
   readonly #isMatch: (path: string) => boolean;
   readonly #tested = new Set(["."]);
   readonly #matches: string[] = [];
 
   constructor(glob: string) {
-    this.#pattern = splitGlob(glob).pattern;
-    this.#isMatch = compileGlob(this.#pattern, { isOfPaths: true });
+    this.pattern = splitGlob(glob).pattern;
+    this.#isMatch = compileGlob(this.pattern, { isOfPaths: true });
   }
 
   /** Adds the file if it matches, or else its nearest ancestor that does. */
@@ -193,6 +202,6 @@ class GlobMatches {
   }
 
   result(): JobFile["glob"] {
-    return { pattern: textOf(this.#pattern), matches: this.#matches.sort().map(textOf) };
+    return { pattern: textOf(this.pattern), matches: this.#matches.sort().map(textOf) };
   }
 }

@@ -44,19 +44,8 @@ export async function* layoutPages(
   const going = AbortSignal.any([signal, ending.signal]);
   const pageAfter = async (before: FileLayout | undefined) => {
     if (before?.end === undefined) return undefined;
-    const { inode, version, size } = first.status;
-    const offset = before.end;
-    const page = await ask(
-      { inode, offset, length: size - offset, max: layoutPageExtents, version },
-      going,
-    );
-    if (page.status.version !== version) {
-      const reason = `its version changed from ${version} to ${page.status.version}`;
-      throw new WeirError("Stale", `Cannot finish reading inode ${inode}: ${reason}`);
-    }
-    // Use the first page's UFS location for every page. If the file has been deleted in the
-    // meantime, later pages may no longer have that location.
-    return { ...page, ufs: first.ufs };
+    const length = first.status.size - before.end;
+    return laterPage(first, { offset: before.end, length }, ask, going);
   };
   let last: Promise<FileLayout | undefined> = Promise.resolve(first);
   const ahead: (typeof last)[] = [];
@@ -78,6 +67,27 @@ export async function* layoutPages(
   } finally {
     ending.abort(new WeirError("Cancelled", "The rest of the layout is no longer needed"));
   }
+}
+
+/**
+ * Returns a page of the same version as `first`, which begins with `range` and may end within it.
+ * @throws WeirError `Stale` if the file's version has changed
+ */
+export async function laterPage(
+  first: FileLayout,
+  range: { readonly offset: number; readonly length: number },
+  ask: AskForLayout,
+  signal: AbortSignal,
+): Promise<FileLayout> {
+  const { inode, version } = first.status;
+  const page = await ask({ inode, ...range, max: layoutPageExtents, version }, signal);
+  if (page.status.version !== version) {
+    const reason = `its version changed from ${version} to ${page.status.version}`;
+    throw new WeirError("Stale", `Cannot finish reading inode ${inode}: ${reason}`);
+  }
+  // Use the first page's UFS location for every page. If the file has been deleted in the
+  // meantime, later pages may no longer have that location.
+  return { ...page, ufs: first.ufs };
 }
 
 /** Returns the total size of a file's holes. */

@@ -9,7 +9,7 @@ import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId, WriteId } from "../../lib/ids.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
-import { type AskForLayout, layoutPages } from "./layout-pages.ts";
+import { type AskForLayout, laterPage, layoutPages } from "./layout-pages.ts";
 import type { Others } from "../ufs-load/block-loader.ts";
 import { ObjectPieces, type Outcome, pieceBytes } from "./object-pieces.ts";
 import { shareEventLoop } from "../../lib/event-loop.ts";
@@ -112,6 +112,24 @@ async function* coalesce(source: AsyncIterable<Uint8Array>): AsyncIterable<Uint8
     if (!isSmall) yield piece;
   }
   if (small.length > 0) yield Buffer.concat(small);
+}
+
+/** Reads any range of a file, given the first page of its layout. @throws WeirError as `readWholeFile` */
+export async function* readFileRange(
+  first: FileLayout,
+  range: { readonly offset: number; readonly length: number },
+  options: LayoutSourceOptions,
+  signal: AbortSignal,
+): AsyncIterable<Uint8Array> {
+  for (let { offset, length } = range; length > 0;) {
+    const isCovered = offset < (first.end ?? Infinity);
+    const page = isCovered
+      ? first
+      : await laterPage(first, { offset, length }, options.ask, signal);
+    const covered = Math.min(length, (page.end ?? Infinity) - offset);
+    yield* readRangeOf(page, { offset, length: covered }, options, signal);
+    [offset, length] = [offset + covered, length - covered];
+  }
 }
 
 /** Reads a range that `layout` covers. */

@@ -33,6 +33,7 @@ import { replacedParents } from "../writeback/replaced-directories.ts";
 import type { EarlyReads } from "../ufs-load/early-reads.ts";
 import type { UfsMounts } from "./ufs-mounts.ts";
 import { type FileSources, WritebackExecutor } from "../writeback/executor.ts";
+import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { Attempt } from "./task-table.ts";
 import { parseUfsUri } from "../../lib/ufs-uri.ts";
 import { joinPath } from "../../ufs/paths.ts";
@@ -247,12 +248,12 @@ export class TaskExecutor {
     };
   }
 
-  async *#readJobInput(...args: Parameters<JobOptions["readFile"]>): AsyncIterable<Uint8Array> {
-    const [{ ufs, status }] = args;
+  /** Counts a job's read of an input. */
+  async *#counted({ ufs, status }: FileLayout, content: AsyncIterable<Uint8Array>) {
     const mountId =
       status.persistence === "persisted" && status.size > 0 ? ufs?.mountId : undefined;
     if (mountId !== undefined) this.byMount.of(mountId).readRequests++;
-    for await (const chunk of this.#options.readFile(...args)) {
+    for await (const chunk of content) {
       this.jobInputBytes += chunk.length;
       if (mountId !== undefined) this.byMount.of(mountId).readBytes += chunk.length;
       yield chunk;
@@ -270,8 +271,13 @@ export class TaskExecutor {
     try {
       signal.throwIfAborted();
       this.#jobsRun += 1;
-      const readFile = this.#readJobInput.bind(this);
-      const run = (log?: OutputSink) => runJob(task, { ...this.#options, readFile, log }, signal);
+      const { readFile, readRange } = this.#options;
+      const options: JobOptions = {
+        ...this.#options,
+        readFile: (...call) => this.#counted(call[0], readFile(...call)),
+        readRange: (...call) => this.#counted(call[0], readRange(...call)),
+      };
+      const run = (log?: OutputSink) => runJob(task, { ...options, log }, signal);
       return await (task.logPath === undefined ? run() : logs.record(task.logPath, run));
     } finally {
       const next = this.#waitingJobs.shift();

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# A job whose input is larger than the scratch space fails soon, and the message says where space is missing.
+# A job whose input must be copied, and is larger than the scratch space, fails soon, and the message says where space is missing.
 . "$(dirname "$0")/../lib.sh"
+echo "worker: { mountInputs: false }" >weir.yaml
 start; head -c 40M /dev/zero >mnt/large
 for each in .weir/worker-?; do mkdir -p $each/jobs; mount -t tmpfs -o size=16m,mode=711 tmpfs $each/jobs || exit 2; done
 trap 'umount -l "$work"/.weir/worker-?/jobs; finish' EXIT

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { chmod } from "node:fs/promises";
 import { join } from "node:path";
 import { atMountPoint } from "../../../src/client/lineage/lineages.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
 import { LocalRunner } from "../../../src/lineage/local-runner.ts";
 import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
 import { OutputDirectory } from "../../../src/worker/jobs/output-files.ts";
@@ -33,10 +34,15 @@ const sources = {
   },
   mounts: { get: () => assert.fail("no input is an old version") },
   generations: { with: noDataSet, read: noDataSet },
+  readRange: () => assert.fail("no input is large"),
+  onFailure: () => assert.fail("no input is large"),
+  mountProblem: undefined,
+  logger: silentLogger,
   leader: {
-    async *inputFiles() {
+    inputPage() {
       const layout = { status: { size: 1 } } as FileLayout;
-      yield* selected.flatMap((paths, input) => paths.map((path) => ({ input, path, layout })));
+      const files = selected.flatMap((all, input) => all.map((path) => ({ input, path, layout })));
+      return Promise.resolve({ files, last: true });
     },
   },
 };
@@ -54,8 +60,8 @@ for (const hasMount of [false, true]) {
         outputs: [{ path: "/parts/", kind: "directory" } as const],
       };
       const places = await createJobDirectories(join(directory, "7"), recorded);
-      const inputs = await stageInputs(declared, places.inputs, sources);
-      const attempt = { ...places, job: recorded.job, inputs, signal };
+      const unstaged = { ...places, job: recorded.job, signal };
+      const attempt = { ...unstaged, ...(await stageInputs(declared, unstaged, sources)) };
       const owner = { ...user, groups: [], isAdmin: false };
       const options = { runner, owner, hasChecksums: false, existsInNamespace: async () => false };
       const ran = await (hasMount ? runInTree(attempt, options) : runner.run(attempt));

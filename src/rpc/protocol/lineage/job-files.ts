@@ -62,7 +62,7 @@ export type SourceFile = Infer<typeof sourceFile>;
 export type StoredFile = Infer<typeof attemptOutput>;
 
 export const jobFileMethods = {
-  /** Lists the recorded files of the directory and glob inputs. Pages count from 1. */
+  /** Locates the recorded input files. Those of directory and glob inputs begin at page 1. */
   jobInputs: method(
     "jobInputs",
     struct({ ...attempt, page: unsigned() }),

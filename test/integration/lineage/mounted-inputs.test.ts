@@ -1,0 +1,156 @@
+/** Jobs that read data sets and large inputs in place, on a real cluster with a counting bucket. */
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { chmod, mkdir, readFile, symlink, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { mountTable } from "../../../src/lib/os/mount-table.ts";
+import { minMountedBytes } from "../../../src/worker/jobs/inputs/input-mounts.ts";
+import { eventually } from "../../support/eventually.ts";
+import { configOfUser } from "../../support/users.ts";
+import { CountedCluster } from "../reads/counted-cluster.ts";
+import { weirIn } from "../support/weir-command.ts";
+
+describe("a job's inputs in place [needs: root] [needs: fuse]", function () {
+  this.timeout(300_000);
+  const counted = new CountedCluster({ latencyMs: 0, workers: 1 });
+  const onMount = (...path: string[]) => join(counted.cluster.directory, "mnt", ...path);
+  const jobMounts = () =>
+    mountTable().filter(
+      ({ type, mountPoint }) =>
+        type === "fuse.weir-tree" && mountPoint.startsWith(counted.cluster.directory),
+    );
+  let outputs = 0;
+
+  /** Starts `weir run` with a shell command that prints its result. */
+  async function start(inputs: string[], script: string, { uid = 0, flags = [] as string[] } = {}) {
+    const { token } = uid === 0 ? {} : (await configOfUser(counted.cluster, { uid })).security;
+    const output = `/out/${outputs++}`;
+    const args = [...inputs.flatMap((path) => ["--in", path]), "--out", output, "--stdout"];
+    const result = await weirIn({ environment: token ? { WEIR_TOKEN: token } : {} }, [
+      ...["run", "--config", counted.cluster.configPath, ...args, ...flags],
+      ...["--shell", `set -e; ${script}`],
+    ]);
+    return { ...result, output };
+  }
+
+  async function run(...call: Parameters<typeof start>): Promise<string> {
+    const { status, stderr, output } = await start(...call);
+    assert.equal(status, 0, stderr);
+    assert.deepEqual(jobMounts(), []);
+    return readFile(onMount(output), "utf8");
+  }
+
+  async function runProgram(args: string): Promise<void> {
+    const config = ["--config", counted.cluster.configPath];
+    const { status, stderr } = await weirIn({}, ["run", ...config, ...args.split(" ")]);
+    assert.equal(status, 0, stderr);
+  }
+
+  /** Mounts a new local directory with these files. */
+  async function mountLocal(name: string, files: Record<string, string | Buffer>, flag: string) {
+    const directory = join(counted.cluster.directory, name);
+    for (const [path, content] of Object.entries(files)) {
+      await mkdir(join(directory, path, ".."), { recursive: true });
+      if (String(content).startsWith("->")) await symlink(content.slice(2), join(directory, path));
+      else await writeFile(join(directory, path), content, { mode: 0o755 });
+    }
+    await counted.command("fs", "mount", `/${name}`, `file://${directory}`, flag);
+    return directory;
+  }
+
+  before(async () => {
+    await mkdir(onMount("out"));
+    await chmod(onMount("out"), 0o777);
+  });
+
+  it("fetches only what it reads, and a million files cost as many log entries as a thousand", async () => {
+    const costs = [];
+    // The first job also creates the directory of the logs.
+    for (const files of [1000, 1000, 1_000_000]) {
+      const name = await counted.attach(
+        { files, perDirectory: 1000, fileBytes: 64 },
+        "--immutable",
+      );
+      await counted.command("fs", "persist", "--wait", "/out");
+      const script = "ls {in} | wc -l; cat {in}/d0000000/f00000000? | wc -c";
+      const work = async () => {
+        const printed = await run([`/${name}`], script, { flags: ["--checkpoint", "lazy"] });
+        assert.equal(printed, `${files / 1000}\n640\n`);
+        return counted.takeCounts();
+      };
+      const { get, requests, entries } = await counted.costsOf(work);
+      assert.deepEqual({ get, requests }, { get: 10, requests: 10 });
+      costs.push(entries);
+    }
+    assert.equal(costs[2], costs[1]);
+  });
+
+  it("lists each of many entries once, and scans a large object with few requests", async () => {
+    const many = await counted.attach(
+      { files: 3001, perDirectory: 3001, fileBytes: 1 },
+      "--immutable",
+    );
+    assert.equal(await run([`/${many}`], "ls -f {in}/* | sort | uniq -u | wc -l"), "3003\n");
+    const large = await counted.attach(
+      { files: 1, perDirectory: 1, fileBytes: 2 ** 26 },
+      "--immutable",
+    );
+    const printed = await run([`/${large}`], "cat {in}/*/* | sha256sum");
+    const { get } = await counted.takeCounts();
+    assert.ok(get <= 48, `${get} requests`);
+    const file = onMount(large, "d0000000/f000000000");
+    assert.equal(await run([], `sha256sum < ${file}`), printed);
+  });
+
+  it("shows a sandboxed job only the selected files of a data set, and runs a program in one", async () => {
+    const files = { "a/1.csv": "1", "a/2.txt": "2", "a/3.csv/x": "3", "a/4.csv": "->2.txt" };
+    await mountLocal("set", { ...files, "b/tool": "#!/bin/sh\necho ran" }, "--immutable");
+    await counted.command("fs", "update-mount", "/set", "--shared");
+    const script =
+      'cd "${WEIR_IN_0%/*}/.."; find . -type f -user 15001 | sort; cat a/4.csv a/3.csv/x';
+    const printed = await run(["/set/a/*.csv"], script, { uid: 15_001 });
+    assert.equal(printed, "./a/1.csv\n./a/3.csv/x\n./a/4.csv\n23");
+    await runProgram("--in /set/b/tool --in /set --out /ran --stdout -- {in:0}");
+    assert.equal(await readFile(onMount("ran"), "utf8"), "ran\n");
+  });
+
+  it("keeps a large file beside its index and its output, and archives it as it would a copy", async () => {
+    await mkdir(onMount("g/deep"), { recursive: true });
+    await chmod(onMount("g"), 0o777);
+    await writeFile(onMount("g/deep/x.bam"), randomBytes(minMountedBytes));
+    await writeFile(onMount("g/deep/x.bam.bai"), "index");
+    const kinds = "stat -f -c %T {in} | cut -c-4 | grep -c fuse; cat {in:0}.bai; echo > {in:0}.tmp";
+    const pair = ["/g/deep/x.bam", "/g/deep/x.bam.bai"];
+    assert.equal(await run(pair, kinds, { uid: 15_001 }), "1\nindex");
+    const archive = "cd {in:0}; tar c --sort=name . | sha256sum";
+    const copy = 'cp -a {in:0} "$HOME/copy"; cd "$HOME/copy"; tar c --sort=name . | sha256sum';
+    const [mounted, copied] = (await run(["/g"], `${archive}; ${copy}`)).split("\n");
+    assert.equal(mounted, copied);
+    await runProgram("--in /g --out /g/size --stdout -- stat -f -c %T {in} {in}/deep");
+    assert.match(await readFile(onMount("g/size"), "utf8"), /^(?!fuse).*\nfuse/);
+  });
+
+  it("unmounts an input whose directory the job has replaced with a link", async () => {
+    const script = 'd=$(dirname {in}); mv "$d" "$d.moved"; ln -s /proc "$d"; echo moved';
+    assert.equal(await run(["/g/deep/x.bam"], script, { uid: 15_001 }), "moved\n");
+  });
+
+  for (const flag of ["--read-only", "--immutable"]) {
+    it(`records no run that ignores the failed read of a replaced input of a mount with ${flag}`, async () => {
+      const name = `changing${flag}`;
+      const directory = await mountLocal(name, { large: randomBytes(minMountedBytes) }, flag);
+      const gate = join(directory, "..", `${name}.gate`);
+      const script = `until [ -e ${gate} ]; do sleep 0.1; done; cat {in} | wc -c`;
+      const running = start([`/${name}/large`], script);
+      await eventually("the input is mounted", () => jobMounts().length === 1);
+      await counted.command("fs", "free", `/${name}`);
+      await writeFile(join(directory, "large"), randomBytes(minMountedBytes + 1));
+      await writeFile(gate, "");
+      const { status, stderr, output } = await running;
+      assert.notEqual(status, 0);
+      assert.match(stderr, /large.*(has changed|is at version 2)/);
+      await assert.rejects(readFile(onMount(output)), { code: "ENOENT" });
+      assert.deepEqual(jobMounts(), []);
+    });
+  }
+});

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 from importlib import import_module
@@ -86,6 +87,30 @@ def test_pytorch_loads_data_with_workers_in_a_job(
     output = ["--out", f"{weir_path}/sum", "--stdout"]
     weir_cluster.cli("run", *output, "--", torch_python, str(tmp_path / "load.py"))
     assert weir_fs.cat_file(f"{weir_path}/sum") == b"4950\n"
+
+
+def test_sweep_resumes_keeps_a_failure_and_restores_the_best_model(torch_python, tmp_path):
+    home = shutil.copytree(EXAMPLES / "sweep", tmp_path / "sweep")
+    script = "".join(re.findall(r"```sh\n(.*?)```", (home / "README.md").read_text(), re.DOTALL))
+    (tmp_path / "weir").symlink_to(EXAMPLES.parent / "dist/programs/cli/main.js")
+    programs = Path(torch_python).parent
+    env = {name: value for name, value in os.environ.items() if not name.startswith("WEIR_")}
+    env |= {"PATH": f"{tmp_path}:{programs}:{env['PATH']}", "VIRTUAL_ENV": str(programs.parent)}
+    try:
+        output = run("bash", "-ec", script, cwd=home, env=env)
+    finally:
+        subprocess.run(["weir", "stop"], cwd=home, env=env, capture_output=True)
+        shutil.rmtree(home / "images", ignore_errors=True)
+    first = (home / "first.log").read_text()
+    assert re.search(r"resuming after epoch [1-9]", first)
+    assert "read 6000 files" in first
+    assert "copying" not in first
+    assert re.findall(r"rate (\S+) failed", output) == ["1000000"]
+    assert "the loss is not finite" in (home / "failure/log.txt").read_text()
+    assert json.loads((home / "failure/work/diverged.json").read_text())["rate"] == 1e6
+    # The last run has learned almost nothing.
+    assert json.loads((home / "metrics.json").read_text())["accuracy"] > 0.7
+    assert (home / "model.pt").stat().st_size > 10_000
 
 
 def test_kubeflow_stages_pass_data_through_weir(weir_fs, tmp_path):

@@ -313,6 +313,16 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     await assert.rejects(readAs(1234, at("rights/open/f")), /Permission denied/);
   });
 
+  it("refuses default modes, which would not protect its files", async () => {
+    const name = await bucketSet({ files: 1, perDirectory: 1, fileBytes: 1 });
+    const options = { ...bucket.mountOptions, fileMode: "0600" };
+    const add = (more: object) => admin.mounts.add("/modes", `s3://${name}`, { options, ...more });
+    await assert.rejects(add({ immutable: true, shared: true }), /has no fileMode/);
+    await refuses(/no directoryMode/, "fs", "update-mount", `/${name}`, "-o", "directoryMode=0750");
+    await add({ readOnly: true });
+    await admin.mounts.update("/modes", { immutable: true });
+  });
+
   it("is closed to a read-only token when a directory above is, or the token is revoked", async () => {
     await admin.users.add({ name: "reader", role: "read-only", uid: 7, gid: 7, groups: [] });
     const { id, token } = await admin.users.createToken("reader");

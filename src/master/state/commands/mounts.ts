@@ -182,6 +182,7 @@ export function mount(context: Context, command: CommandOf<"mount">): ResultOf<"
     : ufsSpecOfCommand(command);
   if (shown === undefined) requireValid(validateLayers(spec));
   const immutable = requireReadOnlyIf(shown ? true : command.immutable, spec);
+  if (immutable) requireNoNewModes(spec, undefined);
   if (command.source !== undefined && (!immutable || shown))
     refuse("InvalidArgument", "only a new data set is built from a list or an inventory");
   requireInTree(context, parent.id);
@@ -281,6 +282,24 @@ function requireReadOnlyIf(immutable: boolean | undefined, spec: UfsSpec): true 
 }
 
 /**
+ * Rejects default modes for a data set. They would seem to protect files that sharing opens to all. A
+ * converted mount may keep those that it had `before`.
+ */
+function requireNoNewModes(spec: UfsSpec, before: UfsSpec | undefined): void {
+  const all = [
+    [spec.options, before?.options],
+    ...(spec.layers ?? []).map(({ name, options }) => [
+      options,
+      before?.layers?.find((each) => each.name === name)?.options,
+    ]),
+  ];
+  const hint = "to admit only a group, mount it below a directory that only this group may enter";
+  for (const name of ["fileMode", "directoryMode"])
+    if (all.some(([now, old]) => now?.[name] !== undefined && now[name] !== old?.[name]))
+      refuse("InvalidArgument", `a data set is private or shared, and has no ${name}; ${hint}`);
+}
+
+/**
  * Returns the rights of a mount root whose UFS stores none. Permission to create entries in the
  * parent, the covered directory among them, must not become permission to write to the UFS.
  */
@@ -327,6 +346,7 @@ export function updateMount(
     validateSameTime(mount, spec) ?? validateLayers(spec) ?? validateEncryption(mount, spec),
   );
   const immutable = requireReadOnlyIf(command.immutable ?? mount.immutable, spec);
+  if (immutable) requireNoNewModes(spec, mount);
   if (spec.readOnly && !mount.readOnly) requireNoPendingWrites(context, mount);
   if (command.overlap !== true && widensAccess(spec, mount)) {
     requireNoOverlap(context, spec, mount.id);

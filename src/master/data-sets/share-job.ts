@@ -162,15 +162,17 @@ async function trySlice(
     placement === first!.placement && workers === live.length;
   if (first === undefined || !results.every(isAgreed))
     throw new WeirError("Unavailable", "no worker is live, or the workers keep changing");
-  const total = (key: "failed" | "movedBytes") => results.reduce((sum, each) => sum + each[key], 0);
   const { matched, matchedBytes } = first;
-  const failed = Math.min(matched, total("failed"));
-  const failures = results.flatMap((each) => each.failures).slice(0, Math.min(failed, maxFailures));
+  const failed = new Set(results.flatMap((each) => each.failed)).size;
+  const byDetail = new Map(
+    results.flatMap(({ failures }) => failures.map((each) => [each.detail, each])),
+  );
+  const failures = [...byDetail.values()].slice(0, Math.min(failed, maxFailures));
   return {
     matched,
     matchedBytes,
     done: matched - failed,
-    movedBytes: total("movedBytes"),
+    movedBytes: results.reduce((sum, each) => sum + each.movedBytes, 0),
     failed,
     failures: failures.map((each) => ({ inode: directory, ...each })),
     cached: results.map(({ worker, ownBytes }) => ({ worker, bytes: ownBytes })),

@@ -683,7 +683,8 @@ export const taskResult = union({
     /** The size of this worker's share, and how much of that it has loaded or freed. */
     ownBytes: unsigned(),
     movedBytes: unsigned(),
-    failed: unsigned(),
+    /** The write ids of the objects that failed. One with several stripes or replicas can fail on several workers. */
+    failed: list(unsigned()),
     failures: list(struct({ code: text, detail: text })),
   },
   /** One error code per object of `checkVersions`; absent if it is readable. */

@@ -97,10 +97,11 @@ export class Shares {
   /** Runs a `share` task. */
   async run(task: ShareTask, signal: AbortSignal): Promise<TaskResult> {
     await this.#options.list.refresh({ deadlineMs: listDeadlineMs, signal });
+    const failed: number[] = [];
     const done = await this.#options.generations.with(task.range.from, signal, (generation) =>
-      this.#process(generation, task, signal),
+      this.#process(generation, task, signal, ({ blockFile }) => failed.push(blockFile.writeId)),
     );
-    return { kind: "shareDone", taskId: task.taskId, ...done };
+    return { kind: "shareDone", taskId: task.taskId, ...done, failed };
   }
 
   /** Follows the pins, and drops the objects of data sets that are gone. Never rejects. */
@@ -260,7 +261,12 @@ export class Shares {
     }
   }
 
-  async #process(open: OpenGeneration, work: Work, signal: AbortSignal) {
+  async #process(
+    open: OpenGeneration,
+    work: Work,
+    signal: AbortSignal,
+    onFailed?: (object: StoredObject) => void,
+  ) {
     const { blockStore, loader } = this.#options;
     const failures: { code: string; detail: string }[] = [];
     const done = {
@@ -269,7 +275,6 @@ export class Shares {
       matchedBytes: 0,
       ownBytes: 0,
       movedBytes: 0,
-      failed: 0,
       failures,
     };
     if (work.replicas === 0) {
@@ -314,7 +319,7 @@ export class Shares {
         signal.throwIfAborted();
         if (failed.has(object)) return;
         failed.add(object);
-        done.failed++;
+        onFailed?.(object);
         const { code, message } = toWeirError(thrown, "Cannot load it");
         const reason = hasCode(thrown, "Stale", "NotFound")
           ? "it has changed since the data set was indexed"

@@ -201,6 +201,21 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     assert.equal(await read(at("changed/f")), "new content");
   });
 
+  it("counts a file once that several workers fail to load", async () => {
+    await localSet("failing", ["a", "b", "c"]);
+    await fs.writeFile(inUfs("failing/b"), "new content");
+    const { stdout, stderr } = await weir(
+      cluster.configPath,
+      "fs",
+      "load",
+      "--replicas",
+      "2",
+      "/failing",
+    );
+    assert.match(stdout + stderr, /2 files done.* 1 failed/);
+    assert.equal((stdout + stderr).match(/"b"/g)!.length, 1);
+  });
+
   it("keeps a generation while it is named, mounted or open, and then removes its index", async () => {
     await localSet("kept", ["1"]);
     const { id } = await admin.mounts.get("/kept");

@@ -35,10 +35,12 @@ export class TreeOps {
   async startDataJob(path: string, job: DataJob): Promise<TreeOpInfo> {
     if (job.pattern !== undefined) compileGlob(job.pattern, { isOfPaths: true });
     const status = await this.#paths.stat(path);
-    const { root: inode = status.inode, range } = isIndexed(status)
-      ? await rangeAt(this.#paths, status.inode)
-      : {};
-    const command = { kind: "startDataJob", inode, job: { ...job, range } } as const;
+    const {
+      root: inode = status.inode,
+      range,
+      below,
+    } = isIndexed(status) ? await rangeAt(this.#paths, status.inode) : {};
+    const command = { kind: "startDataJob", inode, job: { ...job, range, below } } as const;
     const { treeOp } = await this.#paths.execute(command, `Cannot ${job.what} "${path}"`);
     return await this.get(treeOp);
   }

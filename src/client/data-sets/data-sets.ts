@@ -244,6 +244,6 @@ export function rangeAt({ grants, masters }: Paths, inode: InodeId) {
       baseLength,
       bytes,
     };
-    return { root: access.root.inode, range };
+    return { root: access.root.inode, range, below: entry?.key.replace(/\/$/, "") };
   });
 }

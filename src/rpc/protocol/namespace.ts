@@ -136,6 +136,8 @@ export const dataJob = struct({
   replicas: appended(unsigned()),
   /** The part of a data set that the job covers. The job's inode is then the data set's root. */
   range: appended(indexRange),
+  /** The path of that part, relative to the data set's root. It is only shown. */
+  below: appended(name),
 });
 export type DataJob = Infer<typeof dataJob>;
 

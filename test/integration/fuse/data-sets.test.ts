@@ -201,6 +201,12 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     assert.equal(await read(at("changed/f")), "new content");
   });
 
+  it("shows the directory for which a data job was started", async () => {
+    await localSet("partly", ["d/f", "g"]);
+    await command("fs", "load", "/partly/d");
+    assert.match(await command("data-jobs", "ls"), /\/partly\/d +load/);
+  });
+
   it("counts a file once that several workers fail to load", async () => {
     await localSet("failing", ["a", "b", "c"]);
     await fs.writeFile(inUfs("failing/b"), "new content");

@@ -10,7 +10,10 @@ import { clockOf, inodeUsageOf, pathOf } from "../core/queries.ts";
 
 export function treeOpInfoOf(reader: PointReader, id: TreeOpId, treeOp: TreeOp): TreeOpInfo {
   const { root, ...shown } = treeOp;
-  return { id, path: pathOf(reader, root), ...shown, ...estimateOf(reader, treeOp) };
+  const top = pathOf(reader, root);
+  const below = treeOp.work.kind === "data" ? treeOp.work.job.below : undefined;
+  const path = top === undefined || below === undefined ? top : `${top}/${below}`;
+  return { id, path, ...shown, ...estimateOf(reader, treeOp) };
 }
 
 type Estimate = Pick<TreeOpInfo, "leftMs" | "totalBytes">;

@@ -1,5 +1,6 @@
 """Tests the file list of a data set, and the sampler that follows its cache."""
 
+import math
 import pickle
 
 import pytest
@@ -45,7 +46,7 @@ def test_gives_ranks_equal_shares_that_are_as_local_as_possible(monkeypatch):
     files, owners = FileList("/images/train"), ["a"] * 30 + ["b"] * 6 + ["idle"] * 4
     monkeypatch.setattr(files, "hosts", lambda: iter(owners))
     hosts = ["a", "b", "a"]
-    samplers = [LocalSampler(files, hosts, rank) for rank in range(3)]
+    samplers = [LocalSampler(files, hosts, rank, drop_last=True) for rank in range(3)]
     shares = [list(each) for each in samplers]
     assert [len(each) for each in shares] == [13] * 3
     assert len(set().union(*shares)) == 39
@@ -54,3 +55,12 @@ def test_gives_ranks_equal_shares_that_are_as_local_as_possible(monkeypatch):
     samplers[0].set_epoch(1)
     assert list(samplers[0]) != shares[0]
     assert sorted(samplers[0]) == sorted(shares[0])
+
+
+@pytest.mark.parametrize("ranks", [3, 7, 40, 100])
+def test_gives_every_file_to_a_rank(ranks):
+    files = FileList("/images/train")
+    hosts = [next(files.hosts()) or "", *["other"] * (ranks - 1)]
+    shares = [list(LocalSampler(files, hosts, rank)) for rank in range(ranks)]
+    assert {len(each) for each in shares} == {math.ceil(40 / ranks)}
+    assert set().union(*shares) == set(range(40))

@@ -175,7 +175,7 @@ class _Requests:
 class LocalSampler:
     """Like `DistributedSampler`, but gives each rank the files that its own host caches.
 
-    All ranks get equally many files, and no file twice; fewer than `len(hosts)` are left out. A
+    All ranks get equally many files, for which fewer than `len(hosts)` files are repeated. A
     host that caches more than its ranks' share passes the surplus to the others. A rank keeps its
     files, and `set_epoch` changes only their order, so batches mix less than in a global shuffle.
 
@@ -184,9 +184,18 @@ class LocalSampler:
         hosts: The host of each rank, as `weir workers ls` shows it.
         rank: This process's index in `hosts`.
         seed: Must be equal on all ranks.
+        drop_last: Leave files out instead of repeating some. They are the same in every epoch.
     """
 
-    def __init__(self, files: FileList, hosts: Sequence[str], rank: int, *, seed: int = 0) -> None:
+    def __init__(
+        self,
+        files: FileList,
+        hosts: Sequence[str],
+        rank: int,
+        *,
+        seed: int = 0,
+        drop_last: bool = False,
+    ) -> None:
         if not 0 <= rank < len(hosts):
             raise ValueError(f"Cannot sample for rank {rank}: expected 0 to {len(hosts) - 1}")
         self._seed = seed
@@ -198,9 +207,11 @@ class LocalSampler:
         random = Random(seed)
         for indices in cached.values():
             random.shuffle(indices)
-        share = len(files) // len(hosts)
+        share = (len(files) + (0 if drop_last else len(hosts) - 1)) // len(hosts)
         taken = [_take(cached[host], share) for host in hosts]
-        surplus = array("q", (index for indices in cached.values() for index in indices))
+        surplus = array("q", (i % len(files) for i in range(share * len(hosts) - len(files))))
+        for indices in cached.values():
+            surplus += indices
         for indices in taken[: rank + 1]:
             indices += _take(surplus, share - len(indices))
         self._indices = taken[rank]

@@ -14,6 +14,7 @@ class FileList(Sequence[str]):
 
     The list keeps its generation, so a sync does not shift it. It holds no paths itself: an index
     costs one request, and iteration one for 10,000 files. For a few million, use `list(files)`.
+    Its paths open the current generation. To read another, list a mount of that one.
 
     Args:
         path: "weir://a", "/a" or a path on the cluster's local mount. All paths begin with it.

@@ -1,6 +1,7 @@
 /** The ways to find the keys of a data set in its UFS. All yield them in byte order. */
 import { sharedLength } from "../../data-sets/page.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
+import { hasCode } from "../../lib/errors.ts";
 import type { ListedKey, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 
@@ -104,13 +105,32 @@ export function withoutHidden(source: KeySource): KeySource {
 export function walkedKeys(listing: Listing): KeySource {
   return {
     async *pagesAfter(after) {
-      for await (const key of walk(listing, "", after)) yield { keys: [key], more: false };
+      const top = await keysIn(listing, "");
+      for await (const key of walk(listing, top, after)) yield { keys: [key], more: false };
     },
     splitPoints: () => Promise.resolve([]),
   };
 }
 
-async function* walk(listing: Listing, directory: string, after: string): AsyncGenerator<Key> {
+async function* walk(listing: Listing, keys: readonly Key[], after: string): AsyncGenerator<Key> {
+  for (const each of keys) {
+    const { key, shown, isPrivate } = each;
+    const isEntered = key.endsWith("/") && shown === key && (key > after || after.startsWith(key));
+    const below = !isEntered
+      ? []
+      : await keysIn(listing, key).catch((error: unknown) => {
+          // Such as `lost+found` without root. If no mode explains a denial, the credentials may be at fault.
+          if (isPrivate === true && hasCode(error, "PermissionDenied")) return undefined;
+          throw error;
+        });
+    if (key > after)
+      yield below === undefined ? { ...each, shown: directoryOf(key.slice(0, -1)) } : each;
+    if (below?.length) yield* walk(listing, below, after);
+  }
+}
+
+/** Returns the entries of a directory in the order of their keys. */
+async function keysIn(listing: Listing, directory: string): Promise<Key[]> {
   const { ufs, signal } = listing;
   const keys: Key[] = [];
   const pages = pagesOf(
@@ -119,12 +139,11 @@ async function* walk(listing: Listing, directory: string, after: string): AsyncG
   );
   for await (const { entries } of pages)
     for (const entry of entries) keys.push(keyOf(listing, directory + entry.name, entry));
-  for (const each of keys.sort((a, b) => (a.key < b.key ? -1 : 1))) {
-    if (each.key > after) yield each;
-    const isEntered = each.key.endsWith("/") && each.shown === each.key;
-    if (isEntered && (each.key > after || after.startsWith(each.key)))
-      yield* walk(listing, each.key, after);
-  }
+  return keys.sort((a, b) => (a.key < b.key ? -1 : 1));
+}
+
+function directoryOf(path: string): string {
+  return path.slice(0, path.lastIndexOf("/") + 1);
 }
 
 /** Describes a path for an index. Devices, pipes and omitted private entries are not shown. */
@@ -138,7 +157,7 @@ export function keyOf({ hasModes, omitsPrivate }: Listing, path: string, stat: U
   const isShown = ["file", "directory", "symlink"].includes(kind) && !(isPrivate && omitsPrivate);
   return {
     key,
-    shown: isShown ? key : path.slice(0, path.lastIndexOf("/") + 1),
+    shown: isShown ? key : directoryOf(path),
     size: target?.length ?? size,
     mtimeSec: mtime.sec,
     fingerprint: target ?? stat.fingerprint,

@@ -7,6 +7,7 @@ import { randomUUID } from "node:crypto";
 import * as fc from "fast-check";
 import { IndexReader, indexCache, Spans } from "../../../src/data-sets/index-reader.ts";
 import { bisect } from "../../../src/lib/collections/sorted-ids.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
 import type { MountId } from "../../../src/lib/ids.ts";
 import type { IndexPart, IndexWork } from "../../../src/rpc/protocol/data-sets.ts";
 import type { MountTarget } from "../../../src/rpc/protocol/tasks.ts";
@@ -164,6 +165,21 @@ describe("the build of an index", function () {
       const { keys, skipped, hasPrivate } = await buildLocal({ list, omitsPrivate: true });
       assert.deepEqual([keys, skipped, hasPrivate], [["open/", "open/f"], 2, false]);
     }
+  });
+
+  it("leaves out a private directory that the worker may not list, but no other", async () => {
+    await create(["a", "lost+found/f", "z"]);
+    const ufs = await open("data");
+    const list = async (path: string, options: ListOptions) => {
+      if (path === "lost+found") throw new WeirError("PermissionDenied", "Cannot list it");
+      return ufs.list(path, options);
+    };
+    const walk = () =>
+      build(`file://${directory}/data`, { list } as UnderFileSystem, { maxRows: 1 });
+    await assert.rejects(walk(), { code: "PermissionDenied" });
+    await chmod(join(directory, "data", "lost+found"), 0o700);
+    const { keys, skipped, hasPrivate } = await walk().finally(() => ufs.close());
+    assert.deepEqual([keys, skipped, hasPrivate], [["a", "z"], 1, false]);
   });
 
   it("accepts a list as programs write it, and names the line of a bad one", async () => {

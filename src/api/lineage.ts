@@ -26,6 +26,7 @@ export function jobOf(lineage: LineageInfo): LineageJob {
     restoredFrom: lineage.history?.original ?? lineage.history?.source,
     shell: job.shell ?? false,
     deterministic: job.deterministic ?? true,
+    resumable: job.resumable ?? false,
     labels: job.labels ?? {},
     ...describeCode(job.code),
     superseded: lineage.isSuperseded === true,

@@ -48,6 +48,7 @@ import type { InodeUpdate } from "./metadata/inode-updates.ts";
 import type { InodeClient } from "./inode-client.ts";
 import { Runs } from "./lineage/history/runs.ts";
 import { Lineages } from "./lineage/lineages.ts";
+import { FailedRuns } from "./lineage/logs/failed-runs.ts";
 import { JobLogs } from "./lineage/logs/job-logs.ts";
 import { Jobs } from "./lineage/incremental-runs/jobs.ts";
 import { Mounts } from "./admin/mounts.ts";
@@ -103,6 +104,7 @@ export class WeirClient {
   readonly lineages: Lineages;
   readonly jobs: Jobs;
   readonly jobLogs: JobLogs;
+  readonly failedRuns: FailedRuns;
   readonly runs: Runs;
   readonly users: Users;
   readonly multipart: MultipartUploads;
@@ -130,6 +132,7 @@ export class WeirClient {
     this.runs = new Runs(paths, this.lineages);
     this.jobs = new Jobs(paths, this.lineages);
     this.jobLogs = new JobLogs(paths);
+    this.failedRuns = new FailedRuns(paths, this.lineages, this.jobLogs);
     this.removals = new KeyRemovals(paths);
     this.barriers = new UfsBarriers(paths);
     this.trash = new Trash(paths);

@@ -28,6 +28,8 @@ import type { FileRange } from "./batch/resolver.ts";
 import { WeirClient, type WriteFileOptions } from "./client.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
 import { atMountPoint } from "./lineage/lineages.ts";
+import { failedRunOf } from "../api/failed-runs.ts";
+import type { FailedRunInfo } from "../api/schemas/failed-runs.ts";
 import type { LogEntry, ReadLogOptions } from "./lineage/logs/job-logs.ts";
 import { type Watch, withWatch } from "./lineage/logs/watch.ts";
 import type { FileHandle, RenameOptions } from "./file-system.ts";
@@ -62,7 +64,15 @@ import type { RunDifferences } from "./lineage/history/diff.ts";
 import { type RunOrder, sortRuns } from "./lineage/history/parameters.ts";
 import type { Checkout } from "./lineage/history/runs.ts";
 import { type RunSummary, summariesOf, summaryOf } from "./lineage/history/summaries.ts";
-export type { JobFreshness, LogEntry, Problem, ReadLogOptions, RecoveryWait, ReproStep };
+export type {
+  FailedRunInfo,
+  JobFreshness,
+  LogEntry,
+  Problem,
+  ReadLogOptions,
+  RecoveryWait,
+  ReproStep,
+};
 
 export type { FileRange, ListedFile };
 
@@ -135,6 +145,8 @@ export interface JobOptions {
   readonly labels?: Readonly<Record<string, string>> | undefined;
   /** If false, outputs are persisted immediately and never recomputed. Default: true. */
   readonly deterministic?: boolean | undefined;
+  /** Give the job a directory, WEIR_CHECKPOINT_DIR, that its next attempt finds. Default: false. */
+  readonly resumable?: boolean | undefined;
   /** `lazy` leaves intermediate outputs unpersisted while recovery is fast. Default: `eager`. */
   readonly checkpoint?: "eager" | "lazy" | undefined;
   /** Attempts of a program that fails, 1 to 100. Default: 1. A lost worker does not count. */
@@ -645,7 +657,23 @@ export class Weir {
    * @throws WeirError `NotFound`; `Unavailable` without a live worker
    */
   async *lineageLogs(lineage: number | string, options?: ReadLogOptions): AsyncGenerator<LogEntry> {
-    yield* this.#client.jobLogs.read(await this.#client.jobs.resolve(lineage), options);
+    const { failedRuns, jobs } = this.#client;
+    yield* failedRuns.readLog(lineage, options ?? {}, () => jobs.resolve(lineage));
+  }
+
+  /**
+   * Describes the newest failed attempt of the job with this id or name, and its kept files.
+   * @param options.attempt The id of an earlier attempt.
+   * @param options.save A local directory into which to copy the files, and the log as `log.txt`.
+   * @throws WeirError `NotFound` if none is kept; `Unavailable` without a live worker
+   */
+  async lineageFailure(
+    lineage: number | string,
+    options: { readonly attempt?: number; readonly save?: string } = {},
+  ): Promise<FailedRunInfo> {
+    const run = await this.#client.failedRuns.get(lineage, options.attempt);
+    if (options.save !== undefined) await this.#client.failedRuns.save(run, options.save);
+    return failedRunOf(run);
   }
 
   /** Yields the recorded jobs that have all of `labels` (default: every job), ordered by id. */
@@ -752,7 +780,10 @@ export class Weir {
     lineage: number | string,
     options: { readonly cascade?: boolean } = {},
   ): Promise<readonly number[]> {
-    return this.#client.lineages.delete(await this.#client.jobs.resolve(lineage), options);
+    const { failedRuns, jobs, lineages } = this.#client;
+    return failedRuns.remove(lineage, async () =>
+      lineages.delete(await jobs.resolve(lineage), options),
+    );
   }
 
   /**

@@ -107,7 +107,7 @@ export function isStagingPath(path: string): boolean {
   return staged.test(path);
 }
 
-/** Directory in the root mount's UFS for the logs of jobs. */
+/** Directory in the root mount's UFS for the logs and the saved files of jobs. */
 export const logsDirectory = `${temporaryPrefix}logs`;
 
 /** Returns the UFS path of the log of one attempt. */
@@ -115,9 +115,32 @@ export function logPath(lineage: LineageId, uuid: string, clusterId: string): st
   return `${logsDirectory}/${lineage}-${uuid}.${clusterId}`;
 }
 
-const logged = new RegExp(`^${logsDirectory.replaceAll(".", "\\.")}/\\d+-[0-9a-f-]{36}${owner}`);
+export type SavedSet = "checkpoint" | "failure";
 
-/** Returns whether a mount-relative UFS path names a log in `logsDirectory`. */
+/** Returns the UFS path of the index of an attempt's saved files, or of one of their objects. */
+export function savedPath(log: string, set: SavedSet, object?: number): string {
+  const index = log.replace(/-[0-9a-f-]{36}/, `$&-${set}`);
+  return object === undefined ? index : savedObjectPath(index, object);
+}
+
+export function savedObjectPath(index: string, object: number): string {
+  return index.replace(/-(checkpoint|failure)/, `$&-${object}`);
+}
+
+/** Given the path of a saved object, returns that of its index. Returns other paths unchanged. */
+export function savedIndexPath(path: string): string {
+  return path.replace(/(-(?:checkpoint|failure))-\d+/, "$1");
+}
+
+export function isSavedPath(path: string): boolean {
+  return logged.exec(path)?.[1] !== undefined;
+}
+
+const logged = new RegExp(
+  `^${logsDirectory.replaceAll(".", "\\.")}/\\d+-[0-9a-f-]{36}(-(?:checkpoint|failure)(?:-\\d+)?)?${owner}`,
+);
+
+/** Returns whether a mount-relative UFS path names a log or a saved file in `logsDirectory`. */
 export function isLogPath(path: string): boolean {
   return logged.test(path);
 }

@@ -59,6 +59,7 @@ export function startOf(
     environment,
     variables: {
       ...fileVariables(files),
+      ...(attempt.checkpointDirectory && { WEIR_CHECKPOINT_DIR: attempt.checkpointDirectory }),
       ...(attempt.weirPaths && { WEIR_JOB_FILES: fileMapPath(attempt) }),
     },
     searchPath: environment.PATH,
@@ -140,7 +141,7 @@ export async function prepareDirectory(
  * Changes the owner of a directory tree. The root comes last, so that the new owner cannot enter
  * the tree until all of it has been processed. Paths are bytes, because names need not be UTF-8.
  */
-async function chownTree(tree: Buffer, user: JobUser): Promise<void> {
+export async function chownTree(tree: Buffer, user: JobUser): Promise<void> {
   for (const entry of await readdir(tree, { encoding: "latin1", withFileTypes: true })) {
     const path = Buffer.concat([tree, Buffer.from(`/${entry.name}`, "latin1")]);
     await (entry.isDirectory() ? chownTree(path, user) : lchown(path, user.uid, user.gid));
@@ -201,7 +202,7 @@ export async function createFor(user: JobUser | undefined, path: string): Promis
  */
 export async function conclude(attempt: JobAttempt, outcome: JobOutcome): Promise<JobOutcome> {
   if (outcome.exitCode !== 0 || attempt.signal.aborted) {
-    await removeOutputs(attempt);
+    await removeOutputs(attempt, outcome.exitCode);
     // Report a cancellation even if the exit status is 0, because a terminated program may exit
     // with 0 without having finished.
     throwIfCancelled(attempt);
@@ -213,8 +214,13 @@ export async function conclude(attempt: JobAttempt, outcome: JobOutcome): Promis
 }
 
 /** Removes the job's whole tree. Removing outputs by path could follow a symlink that it planted. */
-export function removeOutputs({ root }: JobAttempt): Promise<void> {
-  return removeTrees(treeOf(root));
+export async function removeOutputs(
+  attempt: JobAttempt,
+  exitCode?: number,
+  error?: unknown,
+): Promise<void> {
+  await attempt.onFailure?.(exitCode, error);
+  await removeTrees(treeOf(attempt.root));
 }
 
 /** Returns the program name to show in messages. */

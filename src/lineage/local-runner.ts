@@ -37,6 +37,8 @@ import { rerunOptions } from "./trace/strace-log.ts";
 import { findStrace } from "./trace/traced-run.ts";
 
 const tooLongHint = "; its arguments are too long, so pass a directory instead of its files";
+/** The time that a resumable job has for a last checkpoint after SIGTERM. */
+const checkpointGraceMs = 30_000;
 
 export interface LocalRunnerOptions {
   /** Delay between SIGTERM and SIGKILL. */
@@ -78,7 +80,8 @@ export class LocalRunner implements JobRunner {
       await attempt.inputMounts?.attach();
       const startedMs = performance.now();
       const output = new OutputTails(attempt.log);
-      const options = { killGraceMs: this.#killGraceMs, output, stdout: capture?.fd };
+      const killGraceMs = job.resumable === true ? checkpointGraceMs : this.#killGraceMs;
+      const options = { killGraceMs, output, stdout: capture?.fd };
       const ended = await runProcess(group === undefined ? start : inGroup(start, group.path), {
         ...options,
         user: confinement.user,

@@ -53,6 +53,14 @@ export interface JobAttempt {
   readonly traceLog?: string;
   /** Receives standard error, and standard output unless it is captured as a job output. */
   readonly log?: OutputSink | undefined;
+  /** A directory below `root` that belongs to the job's user. It becomes WEIR_CHECKPOINT_DIR. */
+  readonly checkpointDirectory?: string | undefined;
+  /**
+   * Called when the job has failed or was cancelled, before its files are removed. `exitCode` is
+   * undefined if it is unknown, and `error` is the runner's own. It may be called twice, and must not
+   * reject.
+   */
+  readonly onFailure?: (exitCode: number | undefined, error?: unknown) => Promise<void>;
   /** Terminates the job and all of its child processes. */
   readonly signal: AbortSignal;
 }

@@ -48,6 +48,7 @@ import { BlockLeases } from "./short-circuit/leases.ts";
 import { discardSavedBlockFiles, restoreSaved, saveIdentity } from "./tiers/saved-memory.ts";
 import { serveDiagnostics } from "../diagnostics/service.ts";
 import { TrafficReporter } from "../rpc/traffic-reporter.ts";
+import { SavedStore } from "./jobs/saved-files/store.ts";
 import { ScratchSweeper } from "./jobs/scratch-sweeper.ts";
 import { scrub } from "./integrity/scrubber.ts";
 import { persistDirtyData, secureDirtyData } from "./shutdown.ts";
@@ -361,6 +362,7 @@ export async function startWorker(
     earlyReads: loader.earlyReads,
     queues,
     logs,
+    saved: new SavedStore(() => mounts.get(rootMountId)),
     blockStore,
     writers,
     loader,
@@ -578,7 +580,10 @@ export async function startWorker(
     prepareStop: async (signal) => {
       const parts = { blockStore, writers, masters, logger };
       if (id !== undefined && !signal.aborted) {
-        await persistDirtyData(parts, { worker: id, timeoutMs: own.shutdownTimeoutMs, signal });
+        const limits = { timeoutMs: own.shutdownTimeoutMs, signal };
+        const preempted = executor.preemption.stop(limits);
+        await persistDirtyData(parts, { worker: id, ...limits });
+        await preempted;
       }
       // Stop background work and heartbeats first, so that nothing else moves or releases block
       // files while the dirty ones are saved to disk.

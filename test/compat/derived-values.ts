@@ -31,6 +31,7 @@ const keyArguments: Readonly<Record<string, unknown[]>> = {
   extentKey: [{ id: 1, cleared: { generation: 2 } }, 3],
   garbageKey: [{ retiredAtMs: 1, ...blockFile }],
   jobNameKey: [{ uid: 1, isAdmin: false }, "name"],
+  keptAttemptsKey: [{ uid: 1, isAdmin: false, path: "/out" }],
   runTagKey: [{ uid: 1, isAdmin: false }, "tag"],
   uploadNameKey: [1, 2, { key: "key", id: 3 }],
   workerUuidKey: ["uuid"],

@@ -17,12 +17,13 @@
 #' @param deterministic Whether each run writes the same bytes. If not, outputs are never recomputed.
 #' @param timeout_seconds The time limit of one run. By default there is none.
 #' @param force Whether to replace existing files at the output paths that differ from the result.
+#' @param resumable Whether the job gets a directory, `WEIR_CHECKPOINT_DIR`, that its next attempt finds.
 #' @return A list with the job's `id` and the `action`: `"recorded"`, `"updated"` or `"unchanged"`.
 #'   If the job fails, the error contains the end of its output.
 #' @export
 weir_run <- function(command, inputs = character(), outputs, name = NULL, code = character(),
                      env = character(), deterministic = TRUE, timeout_seconds = NULL, force = FALSE,
-                     client = weir_connect()) {
+                     resumable = FALSE, client = weir_connect()) {
   scripts <- command[grepl("\\.[Rr]$", command) & file.exists(command)]
   code <- unique(c(scripts, code))
   if (identical(command[[1]], "Rscript") && !"PATH" %in% names(env)) {
@@ -37,6 +38,7 @@ weir_run <- function(command, inputs = character(), outputs, name = NULL, code =
     workingDirectory = if (length(code) > 0) code_path("."),
     environment = if (length(env) > 0) as.list(env),
     deterministic = deterministic,
+    resumable = resumable,
     force = force,
     timeoutMs = if (!is.null(timeout_seconds)) round(timeout_seconds * 1000)
   ))

@@ -14,6 +14,7 @@ weir_run(
   deterministic = TRUE,
   timeout_seconds = NULL,
   force = FALSE,
+  resumable = FALSE,
   client = weir_connect()
 )
 }
@@ -38,6 +39,8 @@ prefers this session's R installation, if the worker has it.}
 \item{timeout_seconds}{The time limit of one run. By default there is none.}
 
 \item{force}{Whether to replace existing files at the output paths that differ from the result.}
+
+\item{resumable}{Whether the job gets a directory, \code{WEIR_CHECKPOINT_DIR}, that its next attempt finds.}
 
 \item{client}{The result of \code{\link[=weir_connect]{weir_connect()}}.}
 }

@@ -61,6 +61,7 @@ const settings = {
     .describe("Directory under which the job sees its inputs and outputs at their Weir paths"),
   labels: textMap.default({}),
   deterministic: z.boolean().default(true).describe("If false, outputs are never recomputed"),
+  resumable: z.boolean().default(false).describe("Save $WEIR_CHECKPOINT_DIR for the next attempt"),
   checkpoint: z
     .enum(["eager", "lazy"])
     .default("eager")

@@ -198,6 +198,12 @@ export const configSchema = z
          * its first run is not retried, unless the job sets `attempts`.
          */
         jobAttempts: z.number().int().min(1).max(100).default(3),
+        /** Time for which the log and files of a failed run, or an unused checkpoint directory, are kept. */
+        failedRunAgeMs: measure(duration, 1000).prefault("7d"),
+        /** Size of the files that are kept of one failed attempt, apart from its checkpoint directory. */
+        failedRunBytes: measure(size, 0).prefault("1GiB"),
+        /** Size up to which the checkpoint directory of a resumable job is saved. */
+        checkpointDirBytes: measure(size, 0).prefault("100GiB"),
         /** Number of replaced runs per deterministic job whose outputs are kept, besides tagged runs. */
         historyRuns: z.number().int().min(0).max(99).default(3),
         /** Time for which the outputs of a replaced run are kept, unless it is tagged. */

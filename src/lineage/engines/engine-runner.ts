@@ -75,7 +75,8 @@ export class EngineRunner implements JobRunner {
       if (exitCode === 0 && this.#otherUserOf(attempt) !== undefined) await reclaimTree(attempt);
       return await conclude(attempt, { exitCode, ...output.texts(), durationMs });
     } catch (error) {
-      await removeOutputs(attempt);
+      const end = (await mailbox.report().catch(() => undefined))?.end;
+      await removeOutputs(attempt, typeof end === "number" ? end : undefined, error);
       throwIfCancelled(attempt);
       throw error;
     }

@@ -115,6 +115,8 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   lineageGraph: viewers,
   jobStatuses: viewers,
   jobLog: viewers,
+  keptAttempts: viewers,
+  readSaved: viewers,
   watchedAttempts: viewers,
   recoveries: viewers,
   recoveryPlan: viewers,
@@ -186,6 +188,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   handOff: workers,
   mountTargets: workers,
   jobCode: workers,
+  keepCheckpoint: workers,
 
   pollHost: joinedHosts,
   renewCertificate: joinedHosts,

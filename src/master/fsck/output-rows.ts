@@ -1,6 +1,7 @@
 /** Checks output manifests, job versions, names, runs and tags against the lineage records. Pure. */
 import { addCount } from "../../lib/collections/counts.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import { keptAttempts } from "../../rpc/protocol/lineage/saved-files.ts";
 import {
   firstIdOf,
   jobNameKey,
@@ -27,6 +28,7 @@ export const outputTables = [
   "jobVersions/",
   "jobName/",
   "runTag/",
+  "keptAttempts/",
   "superseded/",
   "outputWork/",
   "outputTree/",
@@ -72,6 +74,9 @@ export class OutputRows {
       }
       case "runTag/":
         this.#add(`${formatKey(key)} of run ${recordOf(context, storedId, key, value)}`, 1);
+        break;
+      case "keptAttempts/":
+        recordOf(context, keptAttempts, key, value);
         break;
       case "jobName/":
         this.#add(`${formatKey(key)} of job ${recordOf(context, storedId, key, value)}`, 1);

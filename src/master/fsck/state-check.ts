@@ -96,6 +96,7 @@ const keyPrefixes = [
   "inputpage/",
   "jobName/",
   "jobVersions/",
+  "keptAttempts/",
   "keptUsage/",
   "lease/",
   "lineage/",

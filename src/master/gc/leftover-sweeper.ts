@@ -25,19 +25,28 @@ import {
   logsDirectory,
   notesDirectory,
   renamesDirectory,
+  savedIndexPath,
+  savedPath,
   stagingDirectory,
   unlinkedDirectory,
   uploaderOf,
   uploadsDirectory,
 } from "../../lib/reserved-names.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
+import { keptAttempts } from "../../rpc/protocol/lineage/saved-files.ts";
 import { type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
 import type { StateEvent } from "../state/context/context.ts";
 import { isInodeUnused } from "../state/extents/block-files.ts";
 import { prefixRange } from "../metastore/types.ts";
 import { keysOf } from "../reads/listings.ts";
 import { type LeaderContext, repeatWhileLeading } from "../runtime/leader-loop.ts";
-import { allStagingRange, baseKey, garbageRange, inodeKey } from "../state/core/keys.ts";
+import {
+  allKeptAttemptsRange,
+  allStagingRange,
+  baseKey,
+  garbageRange,
+  inodeKey,
+} from "../state/core/keys.ts";
 import {
   type Inode,
   inode as inodeSchema,
@@ -56,6 +65,7 @@ import {
   nextId,
   ufsOwnerOf,
 } from "../state/core/queries.ts";
+import { pathsOf } from "../state/lineage/kept-attempts.ts";
 import { logPathsOf } from "../state/lineage/records.ts";
 import { isRefreshable } from "../state/commands/namespace/load.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
@@ -298,12 +308,23 @@ export class LeftoverSweeper {
     return { unused, busy: [] };
   }
 
-  #judgeLogs(candidates: readonly string[]): Verdict {
-    const unused = this.#ownOf(candidates).filter((name) => {
-      const record = lineageOf(this.#options.reader, Number.parseInt(name, 10) as LineageId);
-      return !logPathsOf(record).includes(`${logsDirectory}/${name}`);
+  /** Records are read first, because an attempt is kept in the command that ends it. */
+  async #judgeLogs(candidates: readonly string[]): Promise<Verdict> {
+    const { reader } = this.#options;
+    const pathOf = (name: string) => savedIndexPath(`${logsDirectory}/${name}`);
+    const unreferenced = this.#ownOf(candidates).filter((name) => {
+      const record = lineageOf(reader, Number.parseInt(name, 10) as LineageId);
+      const log = record?.running?.logPath;
+      const saving = log ? [savedPath(log, "checkpoint"), savedPath(log, "failure")] : [];
+      return ![...logPathsOf(record), ...saving].includes(pathOf(name));
     });
-    return { unused, busy: [] };
+    if (unreferenced.length === 0) return keepAll;
+    const unused = new Set(unreferenced.map(pathOf));
+    for await (const [key, value] of keysOf(reader, allKeptAttemptsRange)) {
+      const { attempts } = decode(keptAttempts, value, key);
+      for (const path of attempts.flatMap(pathsOf)) unused.delete(path);
+    }
+    return { unused: unreferenced.filter((name) => unused.has(pathOf(name))), busy: [] };
   }
 
   /** A running build writes its parts before their rows, so all files of its data set stay. */

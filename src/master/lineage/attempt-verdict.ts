@@ -4,6 +4,7 @@
 import { type ErrorCode, knownCode } from "../../lib/errors.ts";
 import type { LineageId } from "../../lib/ids.ts";
 import { beforeJobOutput } from "../../lib/job-output.ts";
+import { shellWord } from "../../lib/shell-word.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { stagedOutputOf } from "../state/lineage/outputs.ts";
@@ -145,7 +146,9 @@ export function failureOf(id: LineageId, record: Lineage, quotation = ""): strin
   const operation = `Cannot rebuild ${shownOutputs(record)}`;
   if (record.diverged === undefined || record.diverged.epoch !== last?.epoch) {
     const times = record.failures === 1 ? "" : ` ${record.failures} times, the last time`;
-    return `${operation}: its job failed${times}: ${error}${quotation}`;
+    const command = `weir lineage show ${shellWord(record.name ?? String(id))} --failed --save DIR`;
+    const hint = last?.logPath === undefined ? "" : `. Hint: ${command} fetches its log and files`;
+    return `${operation}: its job failed${times}: ${error}${hint}${quotation}`;
   }
   const differing = shownOutputs({ outputs: record.diverged.outputs.map(({ output }) => output) });
   const result = `${operation}: its job created ${differing} with different content than the original run`;

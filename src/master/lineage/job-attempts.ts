@@ -9,7 +9,7 @@
  *    own block files, and the state machine rejects its late result.
  * 3. Deleting a lineage or abandoning an update also cancels its running attempt on the worker.
  */
-import { randomUUID } from "node:crypto";
+import { createHash, randomUUID } from "node:crypto";
 import type { Clock } from "../../lib/clock.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId, WriteId } from "../../lib/ids.ts";
@@ -133,7 +133,8 @@ export class JobAttempts {
     const copies = source?.outputs.map(({ hash = "" }) => hash);
     // A copy runs no program, so it has no log.
     const logPath = copies ? undefined : logPathOf(id, randomUUID(), ufsOwnerOf(reader));
-    const started = await propose({ kind: "startAttempt", lineage: id, worker, logPath, ...plan });
+    const start = { lineage: id, worker, logPath, resumeKey: resumeKeyOf(id, record, plan) };
+    const started = await propose({ kind: "startAttempt", ...start, ...plan });
     if (!started.ok) {
       logger.warn({ lineage: id, ...started }, "an attempt was not started");
       return new WeirError("Unavailable", started.detail);
@@ -257,6 +258,15 @@ export class JobAttempts {
     const details = { error, exitCode, blameless, durationMs, final };
     await propose({ kind: "failAttempt", lineage: id, epoch, ...details });
   }
+}
+
+/** Returns a hash of everything that a resumable job's checkpoint depends on. */
+function resumeKeyOf(id: LineageId, { job, history }: Lineage, plan: AttemptPlan) {
+  if (job.resumable !== true) return undefined;
+  const inputs = plan.inputDigests ?? history?.inputDigests;
+  const isKnown = history?.recipe !== undefined && inputs !== undefined;
+  const parts = isKnown && history.copies !== "checkout" ? [history.recipe, ...inputs] : [id];
+  return createHash("sha256").update(parts.join("\n")).digest("base64url");
 }
 
 function faultOf({ code, message: error }: WeirError): Fault {

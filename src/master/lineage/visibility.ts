@@ -29,7 +29,10 @@ export function viewerOf(principal: Principal, caller: Actor): Viewer {
   return hasRole(principal, "admin") ? "admin" : "nobody";
 }
 
-export function maySee(viewer: Viewer, job: { readonly owner: JobOwner } | undefined): boolean {
+export function maySee(
+  viewer: Viewer,
+  job: { readonly owner: Pick<JobOwner, "uid" | "isAdmin"> } | undefined,
+): boolean {
   if (job === undefined || viewer === "nobody") return false;
   return viewer === "admin" || ownsJob(viewer, job.owner);
 }

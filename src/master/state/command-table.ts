@@ -31,6 +31,7 @@ import {
   unlock,
 } from "./content/locks.ts";
 import { dropInputs, expandInputs } from "./lineage/input-commands.ts";
+import { dropAttempts, keepCheckpoint } from "./lineage/kept-attempts.ts";
 import { recordHashes } from "./lineage/input-hashes.ts";
 import { deleteDataPolicy, runDataPolicy, setDataPolicy } from "./tree-ops/data-policies.ts";
 import * as attempts from "./commands/lineage/attempts.ts";
@@ -312,6 +313,7 @@ const clientTable: Table<ClientCommand["kind"]> = {
   }),
   configureLineage: describe(configureLineage, users, "noInodes", "noQuota", "noScan"),
   tagRun: describe(tagRun, users, "noInodes", "noQuota", "noScan"),
+  dropAttempts: describe(dropAttempts, users, "noInodes", "noQuota", "noScan"),
   deleteLineage: describe(deleteLineage, users, "noInodes", "noQuota", "noScan"),
 
   // Administration
@@ -425,6 +427,7 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
     "quota",
     scan.commitAttempt,
   ),
+  keepCheckpoint: describe(keepCheckpoint, "leader", "noInodes", "noQuota", "noScan"),
   failAttempt: describe(attempts.failAttempt, "leader", "noInodes", "noQuota", "noScan"),
   expireRun: describe(expireRun, "leader", "noInodes", "noQuota", "noScan"),
   archiveRun: describe(archiveRun, "leader", "noInodes", "noQuota", "noScan"),

@@ -312,9 +312,13 @@ export class TaskDispatcher {
       if (assigned.worker !== worker || !which(assigned)) continue;
       this.#assigned.delete(taskId);
       const { queued } = assigned;
-      const isRead = ["listDirectory", "listTree", "readProperties", "readLog"].includes(
-        queued.task.kind,
-      );
+      const isRead = [
+        "listDirectory",
+        "listTree",
+        "readProperties",
+        "readLog",
+        "readSaved",
+      ].includes(queued.task.kind);
       if (isRead && queued.placement.only === undefined) {
         this.#queue.unshift(queued);
         this.#planRound();
@@ -507,7 +511,7 @@ export function requestsOfBatch(count: number): number {
 }
 
 function urgentRequestsOf(task: Task): number {
-  if (["findCached", "readLog", "pollQueues"].includes(task.kind)) return 0;
+  if (["findCached", "readLog", "readSaved", "pollQueues"].includes(task.kind)) return 0;
   if (task.kind === "loadObjects") return requestsOfBatch(task.objects.length);
   if (task.kind !== "listDirectory") return requestsPerListing;
   return task.only === undefined ? requestsOfBatch(task.paths?.length ?? Infinity) : 1;

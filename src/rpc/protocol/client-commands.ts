@@ -22,6 +22,7 @@ import { localDisks } from "./disks.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
 import { leaseMode, leaseRelease } from "./directory-leases.ts";
 import { fileLock, lockRange, requestedLock } from "../inode-rules/locks.ts";
+import { jobPlace } from "./lineage/saved-files.ts";
 import { multipartCommands, uploadCompletion } from "./multipart.ts";
 import {
   dataJob,
@@ -579,6 +580,8 @@ export const clientCommands = {
   tagRun: { lineage: lineageId, tag: text, isRemoved: boolean },
   /** Deletes a recorded job. Fails with `NotEmpty` if it is still needed to recompute a file. */
   deleteLineage: { lineage: lineageId },
+  /** Drops failed attempts and checkpoints of a job, with their files. */
+  dropAttempts: { place: jobPlace, epochs: list(writeId) },
 
   /**
    * Lets a new process take over the session. Ends the old process's write leases, so that their

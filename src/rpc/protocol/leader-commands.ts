@@ -448,7 +448,11 @@ export const leaderCommands = {
     inputDigests: appended(list(text)),
     source: appended(lineageId),
     isRerun: appended(boolean),
+    /** For a resumable job. See `keptAttempt`. */
+    resumeKey: appended(text),
   }),
+  /** Makes a running attempt's checkpoint directory the one that later attempts restore. */
+  keepCheckpoint: { lineage: lineageId, epoch: writeId },
   /**
    * Creates hidden inodes for the entries of a declared output, starting at manifest index `from`.
    * Paths are relative, and parents come first. For a file, `entries` is ignored. Idempotent.

@@ -1,6 +1,7 @@
 /** The RPC methods of a master. Only the leader accepts writes; others respond with `NotLeader`. */
 import { jobFileMethods } from "./lineage/job-files.ts";
 import { jobLogMethods } from "./lineage/job-logs.ts";
+import { savedFileMethods } from "./lineage/saved-files.ts";
 import { multipartMethods } from "./multipart.ts";
 import { processApi } from "./process-api.ts";
 import { sessionMethods } from "./master/sessions.ts";
@@ -39,4 +40,5 @@ export const masterApi = {
   ...processApi,
   ...jobFileMethods,
   ...jobLogMethods,
+  ...savedFileMethods,
 } as const;

@@ -748,6 +748,8 @@ export const job = struct({
   labels: appended(textMap),
   /** If false, the outputs are persisted immediately and are never replaced by a rerun. */
   deterministic: appended(boolean),
+  /** Gives the job a directory, WEIR_CHECKPOINT_DIR, that is saved for its next attempt. */
+  resumable: appended(boolean),
   /**
    * `eager` (the default) replicates and eventually persists every output. `lazy` relies on reruns,
    * and persists only the outputs that bound the recovery time, that no job reads, or that many read.
@@ -821,7 +823,7 @@ export type JobOwner = Infer<typeof jobOwner>;
  * Returns whether this non-admin user recorded the job. A job recorded by an admin never matches,
  * even if the uids are equal.
  */
-export function ownsJob(user: Actor, owner: JobOwner): boolean {
+export function ownsJob(user: Actor, owner: Pick<JobOwner, "uid" | "isAdmin">): boolean {
   return user === "superuser" ? owner.isAdmin : !owner.isAdmin && owner.uid === user.uid;
 }
 

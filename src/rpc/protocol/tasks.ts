@@ -38,6 +38,7 @@ import { cpuStarvation, retriedOp } from "./problems.ts";
 import { toDisk } from "./durability.ts";
 import { blockFileId, inodeId, lineageId, mountId, workerId, writeId } from "./ids.ts";
 import { logPageFields } from "./lineage/job-logs.ts";
+import { savedPageFields, savingOrder } from "./lineage/saved-files.ts";
 import { clientProperties } from "../../lib/object-properties.ts";
 import { resources } from "../../lib/ufs-rate-limits.ts";
 import { bucketVersion, pinnedObject } from "./lineage/bucket-versions.ts";
@@ -359,6 +360,8 @@ export const task = union({
     resume: appended(boolean),
     /** Where to store the attempt's log in the root mount's UFS. */
     logPath: appended(name),
+    /** Absent without a log. The files are saved beside the log. */
+    saving: appended(savingOrder),
     /** Copy an earlier run's outputs, which have these hashes, instead of running the job. */
     copies: appended(list(text)),
   },
@@ -367,6 +370,10 @@ export const task = union({
    * Without `offset`, reads the end of each stream.
    */
   readLog: { taskId: unsigned(), path: name, offset: optional(unsigned()) },
+  /** Reads a page of an attempt's saved object or index from the root mount's UFS. */
+  readSaved: { taskId: unsigned(), path: name, offset: unsigned() },
+  /** Deletes the index at `path` of an attempt's saved files, and the objects that it lists. */
+  dropSaved: { taskId: unsigned(), path: name },
   /**
    * Deletes block files that no file references, or evicts cached replicas that a user has freed.
    */
@@ -631,6 +638,7 @@ export const taskResult = union({
     metrics: appended(text),
   },
   log: { taskId: unsigned(), ...logPageFields },
+  saved: { taskId: unsigned(), ...savedPageFields },
   staged: { taskId: unsigned(), fingerprint: text },
   polled: { taskId: unsigned(), failures: list(struct({ mountId, uri: text, reason: text })) },
   freeSpace: { taskId: unsigned(), bytes: unsigned() },

@@ -7,7 +7,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { allowInputAsProgram } from "../../lineage/attempt-steps.ts";
 import { stageCode } from "../../lineage/code-tree.ts";
 import { unrecordedImports, watchImports } from "../../lineage/unrecorded-code.ts";
-import type { OutputSink } from "../../lineage/runner.ts";
+import type { JobAttempt, OutputSink } from "../../lineage/runner.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
 import type { RunJobTask, TaskResult } from "../../rpc/protocol/tasks.ts";
@@ -22,6 +22,7 @@ import { type JobTreeOptions, runInTree } from "./traced-job.ts";
 import { ScratchSpace } from "./scratch-space.ts";
 import type { ScratchSweeper } from "./scratch-sweeper.ts";
 import { copyOutputs, requireSameOutputs } from "./copy-outputs.ts";
+import { type SavingOptions, withSavedFiles } from "./saved-files/attempt-files.ts";
 import { readMetrics } from "./metrics-file.ts";
 import type { InputSources } from "./inputs/input-reader.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -31,6 +32,7 @@ export interface JobOptions
   extends JobTreeOptions,
     JobUsers,
     OutputStorage,
+    SavingOptions,
     Omit<InputSources, "leader" | "signal"> {
   readonly masters: Pick<MasterConnection, "call">;
   /** The path under which this worker can show a job its files as if Weir were mounted there. */
@@ -90,10 +92,11 @@ export async function runJob(
     await stageCode(attempt, await leader.codeFiles(), inputTime);
     await allowInputAsProgram(attempt);
     const hasChecksums = task.outputs.every(({ hash }) => hash !== undefined);
-    const running =
+    const run = (saving: JobAttempt) =>
       job.mount === undefined
-        ? options.runner.run(attempt)
-        : runInTree(attempt, { ...options, owner, hasChecksums });
+        ? options.runner.run(saving)
+        : runInTree(saving, { ...options, owner, hasChecksums });
+    const running = withSavedFiles({ task, attempt, space }, options, run);
     // A failed read of an input cancels the program, and is the real cause.
     const ran = await running.finally(() => reads.signal.throwIfAborted());
     const { taskId, lineage, epoch } = task;

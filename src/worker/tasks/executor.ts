@@ -26,6 +26,7 @@ import { MountCounters } from "../../rpc/mount-counters.ts";
 import { copyBlockFile, type CopyOptions } from "./replicate-task.ts";
 import { type JobOptions, runJob } from "../jobs/attempt.ts";
 import { hashFiles } from "../jobs/hash-files.ts";
+import { Preemption } from "../jobs/saved-files/preemption.ts";
 import type { LogStore } from "../jobs/log-store.ts";
 import { deleteStaging, stage } from "../writeback/staging-tasks.ts";
 import { performBatch } from "../writeback/batch.ts";
@@ -63,6 +64,7 @@ export class TaskExecutor {
   jobInputBytes = 0;
   /** The reads of persisted files by jobs that are not reported yet. */
   readonly byMount = new MountCounters();
+  readonly preemption = new Preemption();
   readonly #options: TaskOptions;
   readonly #loads: ObjectLoads;
   readonly #waitingJobs: (() => void)[] = [];
@@ -184,7 +186,7 @@ export class TaskExecutor {
       case "freeSpace":
         return { kind: "freeSpace", taskId, bytes: await freeBytesOf(task.uri) };
       case "runJob":
-        return this.#runJob(task, signal);
+        return this.preemption.run(task, signal, (ends) => this.#runJob(task, ends));
       case "hashFiles":
         return hashFiles(task, this.#options, signal);
       case "findVersions":
@@ -197,6 +199,13 @@ export class TaskExecutor {
           taskId,
           ...(await this.#options.logs.read(task.path, task.offset, signal)),
         };
+      case "readSaved": {
+        const page = await this.#options.saved.page(task.path, task.offset, signal);
+        return { kind: "saved", taskId, ...page };
+      }
+      case "dropSaved":
+        await this.#options.saved.drop(task.path, signal);
+        return { kind: "dropped", taskId };
       case "findCached":
         return findCached(task, this.#options.blockStore);
       case "dropBlockFiles":

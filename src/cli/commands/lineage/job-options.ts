@@ -29,6 +29,7 @@ export interface JobOptions extends CommonOptions {
   readonly mountPoint?: string;
   readonly label?: Record<string, string>;
   readonly nondeterministic?: true;
+  readonly resumable?: true;
   readonly attempts?: number;
   readonly cpus?: number;
   readonly memory?: number;
@@ -89,6 +90,10 @@ export function withJobOptions(command: Command): Command {
         "Replicate and persist all outputs (eager, the default), or rely on recomputing them (lazy)",
       ).choices(["eager", "lazy"]),
     )
+    .option(
+      "--resumable",
+      "Give the job a directory, $WEIR_CHECKPOINT_DIR, that is saved while it runs and restored for its next attempt",
+    )
     .option("--attempts <count>", "Attempts of a program that fails (default: 1)", integerUpTo(100))
     .option("--cpus <count>", "CPU limit, such as 0.5", parseCpus)
     .option("--memory <size>", "Memory limit, such as 2GiB", parseSize);
@@ -143,6 +148,7 @@ export function jobOf(argv: readonly string[], options: JobOptions): Job {
     attempts,
     memoryBytes: memory,
     checkpoint: options.checkpoint,
+    resumable: options.resumable,
     keepRuns: options.keepRuns,
     keepMs: options.keepFor,
     ...atMountPoint(mountPoint),

@@ -28,7 +28,8 @@ import { collectPairs } from "../mounts/ufs-options.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { persistingTask } from "../../progress/tasks.ts";
 import { jobsTask } from "./job-progress.ts";
-import { registerJobLogs } from "./logs.ts";
+import { parseEpoch, registerJobLogs } from "./logs.ts";
+import { showFailedRun, withFailureHint } from "./failed-run.ts";
 
 export function registerLineage(program: Command, context: CliContext): void {
   const lineage = addGroup(
@@ -64,7 +65,13 @@ export function registerLineage(program: Command, context: CliContext): void {
   command(
     "show <job>",
     "Show a recorded job with its attempts, or the files that it read or produced",
-    ["show 1", "show split --files", "show split --inputs", "show split --diverged --save ./rerun"],
+    [
+      "show 1",
+      "show split --files",
+      "show split --inputs",
+      "show split --diverged --save ./rerun",
+      "show train --failed --save ./failed",
+    ],
   )
     .option("--files", "List the output files, with their sizes and hashes")
     .addOption(
@@ -74,10 +81,25 @@ export function registerLineage(program: Command, context: CliContext): void {
       ).conflicts(["files", "diverged", "save"]),
     )
     .option("--diverged", "List the files of a rerun whose result differed from the original")
+    .addOption(
+      new Option(
+        "--failed",
+        "Show the last failed run with its partial outputs, working files and checkpoint directory",
+      ).conflicts(["files", "inputs", "diverged"]),
+    )
+    .addOption(
+      new Option("--attempt <epoch>", "Show an earlier failed attempt")
+        .argParser(parseEpoch)
+        .implies({ failed: true }),
+    )
     .option("--save <dir>", "List the files, and copy them into this local directory")
     .action((job: string, options: FilesOptions) =>
       withClient(context, options, async (client, output) => {
-        const id = await client.runs.resolve(job);
+        if (options.failed === true)
+          return showFailedRun({ client, context, output }, job, options);
+        const id = await client.runs.resolve(job).catch(async (error: unknown) => {
+          throw await withFailureHint(client, job, error);
+        });
         if (options.inputs === true) await listInputs({ client, context, output }, id);
         else if ((options.files ?? options.diverged ?? options.save) === undefined) {
           const found = await client.lineages.get(id);
@@ -115,22 +137,35 @@ export function registerLineage(program: Command, context: CliContext): void {
   command(
     "rm <job>",
     "Remove a recorded job with its history, or one earlier run; the current outputs remain as ordinary files",
-    ["rm 1", "rm 1 --cascade"],
+    ["rm 1", "rm 1 --cascade", "rm train --failed"],
   )
     .option(
       "--cascade",
       "Remove the job even if recovery still needs it: persist its outputs, and remove the jobs that read its deleted or unproduced outputs",
     )
-    .action((job: string, options: CommonOptions & { readonly cascade?: true }) =>
-      withClient(context, options, async (client, output) => {
-        const id = await client.jobs.resolve(job);
-        const cascade = options.cascade === true;
-        const removed = await withProgress(context, options, { label: "Removing" }, async () => [
-          ...(await client.runs.removeCopies(id)),
-          ...(await client.lineages.delete(id, { cascade })),
-        ]);
-        printResult(output, { ids: removed }, () => `Removed lineage ${removed.join(", ")}`);
-      }),
+    .addOption(
+      new Option(
+        "--failed",
+        "Remove only the job's failed runs and checkpoint directories, so that it starts afresh",
+      ).conflicts("cascade"),
+    )
+    .action(
+      (job: string, options: CommonOptions & { readonly cascade?: true; readonly failed?: true }) =>
+        withClient(context, options, async (client, output) => {
+          const cascade = options.cascade === true;
+          const removeRecord = async () => {
+            const id = await client.jobs.resolve(job);
+            return [
+              ...(await client.runs.removeCopies(id)),
+              ...(await client.lineages.delete(id, { cascade })),
+            ];
+          };
+          const removed = await withProgress(context, options, { label: "Removing" }, () =>
+            client.failedRuns.remove(job, options.failed ? undefined : removeRecord),
+          );
+          const what = options.failed ? "the failed runs of lineage" : "lineage";
+          printResult(output, { ids: removed }, () => `Removed ${what} ${removed.join(", ")}`);
+        }),
     );
 }
 
@@ -267,6 +302,7 @@ function jobRows(job: Job): (readonly [string, string | number])[] {
     rows.push(["code", `${path} (sha256 ${hash.slice(0, 12)})`]);
   for (const [key, value] of Object.entries(labels)) rows.push(["label", `${key}=${value}`]);
   if (deterministic === false) rows.push(["outputs", "nondeterministic: never recomputed"]);
+  if (job.resumable === true) rows.push(["resumable", "from $WEIR_CHECKPOINT_DIR"]);
   if (job.checkpoint === "lazy") rows.push(["checkpoint", "lazy"]);
   if (attempts !== undefined) rows.push(["attempts", `${attempts} at most`]);
   if (cpuMillis !== undefined) rows.push(["processors", `${cpuMillis / 1000} at most`]);

@@ -43,7 +43,8 @@ export function registerJobLogs(command: AddCommand, context: CliContext): void 
         const prefix = ({ timeMs }: PrintedEntry) =>
           options.timestamps ? `${new Date(timeMs).toISOString()} ` : "";
         const text = new LogText({ prefix, redraws: context.stdout.isTTY === true });
-        for await (const entry of client.jobLogs.read(await client.runs.resolve(job), options)) {
+        const entries = client.failedRuns.readLog(job, options, () => client.runs.resolve(job));
+        for await (const entry of entries) {
           await writeStdout(context, options.json ? `${JSON.stringify(entry)}\n` : text.add(entry));
         }
         await writeStdout(context, text.end());
@@ -51,7 +52,7 @@ export function registerJobLogs(command: AddCommand, context: CliContext): void 
     );
 }
 
-function parseEpoch(text: string): number {
+export function parseEpoch(text: string): number {
   if (/^[1-9]\d{0,14}$/.test(text)) return Number(text);
   throw new InvalidArgumentError("Expected an EPOCH of weir lineage show.");
 }

@@ -26,6 +26,8 @@ export interface FilesOptions extends CommonOptions {
   readonly files?: true;
   readonly inputs?: true;
   readonly diverged?: true;
+  readonly failed?: true;
+  readonly attempt?: number;
   readonly save?: string;
 }
 

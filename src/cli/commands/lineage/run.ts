@@ -26,7 +26,7 @@ export function registerRun(program: Command, context: CliContext): void {
       new Option(
         "--trace",
         "Detect inputs and outputs by first running the program on this machine's FUSE mount",
-      ).conflicts(["out", "metrics", "stdout", "nondeterministic", "recordOnly"]),
+      ).conflicts(["out", "metrics", "stdout", "nondeterministic", "resumable", "recordOnly"]),
     )
     .option("--record-only", "Record or update the job without running it");
   const defining = command.options.map((each) => each.attributeName());
@@ -40,7 +40,8 @@ export function registerRun(program: Command, context: CliContext): void {
     .addHelpText(
       "after",
       `
-{in}, {out}, {in:N}, {out:N} expand to the paths of the inputs and outputs. If the job fails, nothing is recorded.
+{in}, {out}, {in:N}, {out:N} expand to the paths of the inputs and outputs.
+If the job fails, its output paths stay as they were, and weir lineage show --failed has its files.
 Repeating the command runs the job again only if its inputs, code or options have changed.
 
 Examples:

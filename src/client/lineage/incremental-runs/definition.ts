@@ -116,7 +116,7 @@ function parametersOf({ inputs, outputs, job }: JobDefinition): Record<string, u
     "working directory": usesDirectory ? code?.directory : undefined,
     "mount point": mountOf(mount),
     ...prefixed("variable", variables),
-    ...prefixed("setting", { ...others, deterministic }),
+    ...prefixed("setting", { ...others, deterministic, resumable: job.resumable || undefined }),
   };
 }
 

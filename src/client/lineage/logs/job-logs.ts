@@ -5,6 +5,7 @@ import { hasCode } from "../../../lib/errors.ts";
 import type { LineageId, WriteId } from "../../../lib/ids.ts";
 import { plainText } from "../../../lib/job-output.ts";
 import type { OutputStream, WatchPosition } from "../../../rpc/protocol/lineage/job-logs.ts";
+import type { JobPlace } from "../../../rpc/protocol/lineage/saved-files.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import { toText } from "../../path-names.ts";
@@ -29,6 +30,8 @@ export interface LogPosition {
   readonly epoch: WriteId;
   /** Bytes of output before this position. */
   readonly offset: number;
+  /** Set for a kept attempt, whose lineage may be gone. */
+  readonly place?: JobPlace | undefined;
 }
 
 export interface EntryPage<Position> {
@@ -75,7 +78,7 @@ export class JobLogs {
   ): Promise<EntryPage<LogPosition> & { readonly isFinished: boolean }> {
     const { chunks, more, hasEnded, name, path } = await this.#paths.read(
       masterApi.jobLog,
-      { ...from, watch },
+      { place: undefined, ...from, watch },
       signal,
     );
     const source = { job: from.lineage, label: labelOf(name ?? toText(path)), attempt: from.epoch };
@@ -98,12 +101,17 @@ export class JobLogs {
    * Yields a job's log. A slow consumer does not delay the job, but may skip output.
    * @throws WeirError as `page`; the reason of `signal`
    */
-  async *read(lineage: LineageId, options: ReadLogOptions = {}): AsyncGenerator<LogEntry> {
+  async *read(
+    lineage: LineageId,
+    options: ReadLogOptions = {},
+    place?: JobPlace,
+  ): AsyncGenerator<LogEntry> {
     const { follow = false, attempt, signal } = options;
     let epoch =
       (attempt as WriteId | undefined) ??
       (await this.#info(lineage, signal)).attempts.at(-1)?.epoch;
-    if (epoch !== undefined) yield* this.#readAttempt({ lineage, epoch, offset: 0 }, options);
+    if (epoch !== undefined)
+      yield* this.#readAttempt({ lineage, epoch, offset: 0, place }, options);
     while (follow && attempt === undefined) {
       const { attempts, state } = await this.#info(lineage, signal);
       const next = attempts.find((each) => each.epoch > (epoch ?? 0));

@@ -157,7 +157,9 @@ export function lineageRoutes(api: Api): void {
       response: { 200: schemas.affectedJobs },
     }),
     async ({ client, params, query }) => ({
-      ids: [...(await client.lineages.delete(await client.jobs.resolve(params.id), query))],
+      ids: await client.failedRuns.remove(params.id, async () =>
+        client.lineages.delete(await client.jobs.resolve(params.id), query),
+      ),
     }),
   );
 }

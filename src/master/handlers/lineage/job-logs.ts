@@ -8,14 +8,17 @@ import type { PointReader } from "../../metastore/types.ts";
 import type { Lineage } from "../../state/core/model.ts";
 import { lineageOf } from "../../state/core/queries.ts";
 import { confirmedLeader, type MasterParts, type MasterServer } from "../context.ts";
+import { visibleAttempt } from "./saved-files.ts";
 
 export function serveJobLogs(server: MasterServer, parts: MasterParts): void {
   server.handle(masterApi.jobLog, async (request, { signal, principal }) => {
-    const { lineage, epoch, offset, watch, caller } = request;
+    const { lineage, epoch, offset, watch, place, caller } = request;
     const viewer = viewerOf(principal, caller);
     const { jobLogs, watches } = await confirmedLeader(parts, signal);
+    const kept = place && visibleAttempt(parts.metastore, viewer, { place, epoch });
     // A watch has only attempts that its viewer may see.
     const source =
+      (kept && { ...kept, path: place.path }) ??
       (watch === undefined ? undefined : watches.sourceOf(viewer, watch, epoch)) ??
       sourceOf(parts.metastore, visibleLineage(parts.metastore, viewer, lineage), epoch);
     if (source === undefined) {

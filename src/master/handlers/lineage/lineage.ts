@@ -28,6 +28,7 @@ import {
   readBarrier,
 } from "../context.ts";
 import { serveJobLogs } from "./job-logs.ts";
+import { serveSavedFiles } from "./saved-files.ts";
 import { serveHistory } from "./history.ts";
 import { serveJobLookup } from "./job-lookup.ts";
 import { serveLineageOutputs } from "./outputs.ts";
@@ -46,6 +47,7 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
 
   serveLineageOutputs(server, parts);
   serveJobLogs(server, parts);
+  serveSavedFiles(server, parts);
   const time = new TimeSlice(parts.clock, inspectionSliceMs);
   serveHistory(server, parts, time);
   serveJobLookup(server, parts, time);

@@ -1,15 +1,17 @@
 /**
- * Reads and deletes the logs of job attempts through workers (worker/jobs/log-store.ts). The leader
- * only relays a page at a time, and the replicated state has only each log's path.
+ * Reads and deletes the logs and saved files of job attempts through workers (worker/jobs/). The
+ * leader only relays a page at a time, and the replicated state has only each log's path.
  *
  * Invariant: a log that came with a backup is never deleted, as the original cluster may need it.
  */
 import { lru } from "../../../lib/collections/lru.ts";
 import { WeirError } from "../../../lib/errors.ts";
-import { type LineageId, rootMountId } from "../../../lib/ids.ts";
+import { rootMountId } from "../../../lib/ids.ts";
 import { plainText, quoteJobOutput } from "../../../lib/job-output.ts";
-import { isOwnedBy } from "../../../lib/reserved-names.ts";
+import { isOwnedBy, isSavedPath, savedPath } from "../../../lib/reserved-names.ts";
+import { Slots } from "../../../lib/slots.ts";
 import type { LogPage, OutputStream } from "../../../rpc/protocol/lineage/job-logs.ts";
+import type { TaskResult } from "../../../rpc/protocol/tasks.ts";
 import type { LineageAttempt } from "../../../rpc/protocol/namespace.ts";
 import { type MountTimers, withMountTimeout } from "../../rate-limits/mount-timeout.ts";
 import type { LeaderContext } from "../../runtime/leader-loop.ts";
@@ -22,9 +24,11 @@ import {
   ufsOwnerOf,
   workersOf,
 } from "../../state/core/queries.ts";
-import { logPathsOf } from "../../state/lineage/records.ts";
+import { pathsOf } from "../../state/lineage/kept-attempts.ts";
+import { jobPlaceOf, keptAttemptsOf, logPathsOf } from "../../state/lineage/records.ts";
 import { failureOf } from "../../ufs-sync/ufs-lister.ts";
-import type { TaskDispatcher } from "../../workers/task-dispatcher.ts";
+import type { NewTask, TaskDispatcher } from "../../workers/task-dispatcher.ts";
+import type { JobAssignment } from "../job-attempts.ts";
 
 export interface JobLogsOptions
   extends Pick<LeaderContext, "reader" | "leaderTerm" | "logger">,
@@ -38,12 +42,15 @@ const quotedCharacters = { stderr: 8192, stdout: 500 };
 /** Logs beyond this backlog are left to the sweep for leftovers. */
 const maxPendingDeletes = 100_000;
 const deletesAtOnce = 4;
+/** Pages of saved files are large, and a worker's batch of task results must fit in one message. */
+const savedPagesAtOnce = 4;
 
 export class JobLogs {
   readonly #options: JobLogsOptions;
   /** By log path. Every read of a failed job's output asks for the quotation again. */
   readonly #quotations = lru<string, string>(256);
   readonly #unused: string[] = [];
+  readonly #savedReads = new Slots(savedPagesAtOnce);
   #deleterCount = 0;
 
   constructor(options: JobLogsOptions) {
@@ -59,21 +66,41 @@ export class JobLogs {
     offset: number | undefined,
     signal: AbortSignal,
   ): Promise<LogPage> {
-    const { reader, run } = this.#options;
     if (path === undefined) return { chunks: [], more: false };
     const operation = "Cannot read the job's log";
+    const task = { kind: "readLog", path, offset } as const;
+    const result = await this.#ask(task, { operation, prefer: [worker] }, signal);
+    if (result.kind !== "log") throw failureOf(result, operation);
+    return { chunks: result.chunks, more: result.more };
+  }
+
+  /** Returns a page of an attempt's saved object or index. @throws WeirError as `read` */
+  async readSaved(path: string, offset: number, signal: AbortSignal) {
+    const operation = "Cannot read the job's files";
+    let result!: TaskResult;
+    await this.#savedReads.run(async () => {
+      const task = { kind: "readSaved", path, offset } as const;
+      result = await this.#ask(task, { operation, prefer: [] }, signal);
+    });
+    if (result.kind !== "saved") throw failureOf(result, operation);
+    return { bytes: result.bytes, more: result.more };
+  }
+
+  async #ask(
+    task: NewTask,
+    { operation, prefer }: { operation: string; prefer: LineageAttempt["worker"][] },
+    signal: AbortSignal,
+  ): Promise<TaskResult> {
+    const { reader, run } = this.#options;
     if (!workersOf(reader).some(({ state }) => state === "live"))
       throw new WeirError("Unavailable", `${operation}: no worker is live`);
-    const task = { kind: "readLog", path, offset } as const;
     const timeout = { mount: rootMountId, timeoutMs: readTimeoutMs };
-    const result = await withMountTimeout(this.#options, timeout, signal, (limit) =>
-      run(task, { prefer: [worker], urgent: true }, limit).catch((cause: unknown) => {
+    return withMountTimeout(this.#options, timeout, signal, (limit) =>
+      run(task, { prefer, urgent: true }, limit).catch((cause: unknown) => {
         if (!limit.aborted || signal.aborted) throw cause;
         throw new WeirError("Unavailable", `${operation}: no worker or UFS answers`, { cause });
       }),
     );
-    if (result.kind !== "log") throw failureOf(result, operation);
-    return { chunks: result.chunks, more: result.more };
   }
 
   /** Quotes the end of the last attempt's output. Returns "" if there is none or it is unreadable. */
@@ -96,10 +123,13 @@ export class JobLogs {
     for (const event of events) if (event.kind === "logsDropped") this.#delete(event.paths);
   }
 
-  /** Deletes a log that a worker may have stored after its lineage was deleted. */
-  attemptEnded(lineage: LineageId, path: string | undefined): void {
-    const kept = logPathsOf(lineageOf(this.#options.reader, lineage));
-    if (path !== undefined && !kept.includes(path)) this.#delete([path]);
+  /** Deletes the log and the files that a worker may have stored after its lineage was deleted. */
+  attemptEnded(attempt: Omit<JobAssignment, "worker">): void {
+    const { reader } = this.#options;
+    const { lineage, logPath } = attempt;
+    if (logPath === undefined || logPathsOf(lineageOf(reader, lineage)).includes(logPath)) return;
+    const kept = keptAttemptsOf(reader, jobPlaceOf(attempt)).flatMap(pathsOf);
+    this.#delete([logPath, savedPath(logPath, "failure")].filter((path) => !kept.includes(path)));
   }
 
   #delete(paths: readonly string[]): void {
@@ -115,8 +145,11 @@ export class JobLogs {
     while (this.#unused.length > 0 && !leaderTerm.signal.aborted) {
       const path = this.#unused.pop()!;
       const mount = mountTargetOf(mountOf(reader, rootMountId)!);
-      await run({ kind: "deleteStaging", mount, path }, { urgent: false }, leaderTerm.signal).catch(
-        (error: unknown) => logger.debug({ path, error: String(error) }, "cannot delete a log"),
+      const task: NewTask = isSavedPath(path)
+        ? { kind: "dropSaved", path }
+        : { kind: "deleteStaging", mount, path };
+      await run(task, { urgent: false }, leaderTerm.signal).catch((error: unknown) =>
+        logger.debug({ path, error: String(error) }, "cannot delete a log"),
       );
     }
     this.#deleterCount--;

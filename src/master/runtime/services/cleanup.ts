@@ -6,6 +6,7 @@ import { reclaimEarly } from "../../gc/early-reclaim.ts";
 import { LeftoverSweeper } from "../../gc/leftover-sweeper.ts";
 import { startMultipartExpiry } from "../../gc/multipart-expiry.ts";
 import { graceMs, Reaper } from "../../gc/reaper.ts";
+import { startAttemptExpiry } from "../../gc/attempt-expiry.ts";
 import { startTrashExpiry } from "../../gc/trash-expiry.ts";
 import { TtlExpiry } from "../../gc/ttl-expiry.ts";
 import { isAbsent } from "../../workers/process-probe.ts";
@@ -58,6 +59,7 @@ export function startCleanup(
   });
   startMultipartExpiry(shared, () => clusterTimeMs() - config.master.multipartExpiryMs);
   startTrashExpiry(shared, clusterTimeMs);
+  startAttemptExpiry(shared, { ageMs: config.master.failedRunAgeMs, clusterTimeMs });
   new Reaper({
     ...shared,
     history: config.master,

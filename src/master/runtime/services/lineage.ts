@@ -1,6 +1,7 @@
 /** Starts the services that run lineage jobs, recompute lost files and take checkpoints. */
 import { sleepOn } from "../../../lib/clock.ts";
-import type { InodeId, WorkerId } from "../../../lib/ids.ts";
+import type { InodeId, LineageId, WorkerId } from "../../../lib/ids.ts";
+import { savedPath } from "../../../lib/reserved-names.ts";
 import { silentAfterMs } from "../../../rpc/protocol/worker-silence.ts";
 import type { LeaseRecalls } from "../../directory-leases/recalls.ts";
 import { Checkpoints } from "../../lineage/checkpoints/checkpoints.ts";
@@ -14,7 +15,8 @@ import { OpenLineageEmitter } from "../../lineage/openlineage/emitter.ts";
 import { RecoveryService } from "../../lineage/recovery/recovery.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import type { Replicator } from "../../replication/replicator.ts";
-import { acceptsNewReplicas, workersOf } from "../../state/core/queries.ts";
+import { acceptsNewReplicas, lineageOf, workersOf } from "../../state/core/queries.ts";
+import { checkpointOf } from "../../state/lineage/kept-attempts.ts";
 import type { UfsObserver } from "../../ufs-sync/observer.ts";
 import type { WorkerRegistry } from "../../workers/registry.ts";
 import type { WritebackQueue } from "../../writeback/queue.ts";
@@ -79,11 +81,11 @@ export function startLineage(
     runJob: async ({ worker, ...assignment }, cancel) => {
       watches.started(assignment.lineage);
       const result = await dispatcher.run(
-        { kind: "runJob", ...assignment },
+        { kind: "runJob", ...assignment, saving: savingOrderOf(context, assignment.lineage) },
         { only: worker, urgent: false, cancel },
         leaderTerm.signal,
       );
-      jobLogs.attemptEnded(assignment.lineage, assignment.logPath);
+      jobLogs.attemptEnded(assignment);
       return result;
     },
     quoteLog: (record) => jobLogs.quote(record),
@@ -115,6 +117,16 @@ export function startLineage(
   });
   void recovery.takeOver();
   return { versions, inputs, checkpoints, jobLogs, watches, recovery };
+}
+
+function savingOrderOf({ shared: { config, reader } }: ServiceContext, id: LineageId) {
+  const record = lineageOf(reader, id);
+  const source = record?.resumeKey === undefined ? undefined : checkpointOf(reader, record);
+  return {
+    failureBytes: config.master.failedRunBytes,
+    checkpointBytes: config.master.checkpointDirBytes,
+    resumesFrom: source && savedPath(source.logPath, "checkpoint"),
+  };
 }
 
 /** After a master restart, waits until `worker` sends a heartbeat (true) or is lost (false). */

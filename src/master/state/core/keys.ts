@@ -516,6 +516,15 @@ export function runHoldRange(owner: { uid: number; isAdmin: boolean }, tag: stri
 export const supersededKey = keyById<LineageId>("superseded/");
 export const supersededRange = prefixRange("superseded/");
 
+/** Key of a job's kept attempts. `path` is that of its first output. */
+export function keptAttemptsKey(place: { uid: number; isAdmin: boolean; path: string }): string {
+  return `keptAttempts/${id(place.isAdmin ? 0 : place.uid)}/${place.path}`;
+}
+export function keptAttemptsRange(owner: { uid: number; isAdmin: boolean }): KeyRange {
+  return prefixRange(keptAttemptsKey({ ...owner, path: "" }));
+}
+export const allKeptAttemptsRange = prefixRange("keptAttempts/");
+
 export const outputTreeKey = keyById<InodeId>("outputTree/");
 export function outputEntryKey(root: InodeId, index: number): string {
   return `outputEntry/${id(root)}/${id(index)}`;

@@ -957,6 +957,8 @@ export const lineage = struct({
   /** Local modules that the job imported from outside its code snapshot. At most 10. */
   unrecordedCode: appended(list(text)),
   history: appended(versionHistory),
+  /** Selects the checkpoint of a resumable job, as of its last attempt. See `keptAttempt`. */
+  resumeKey: appended(text),
 });
 export type Lineage = Infer<typeof lineage>;
 

@@ -7,9 +7,21 @@
  *    name of the current version, because the update may be deleted.
  */
 import type { LineageId, WriteId } from "../../../lib/ids.ts";
+import {
+  type JobPlace,
+  type KeptAttempt,
+  keptAttempts,
+} from "../../../rpc/protocol/lineage/saved-files.ts";
 import { type LineageAttempt, ownsJob } from "../../../rpc/protocol/namespace.ts";
+import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../context/context.ts";
-import { jobNameKey, jobVersionsKey, lineageKey, supersededKey } from "../core/keys.ts";
+import {
+  jobNameKey,
+  jobVersionsKey,
+  keptAttemptsKey,
+  lineageKey,
+  supersededKey,
+} from "../core/keys.ts";
 import { type Lineage, lineage, presence, storedId } from "../core/model.ts";
 import { lineageOf } from "../core/queries.ts";
 import { type JobVersions, jobVersions } from "../core/output-rows.ts";
@@ -50,16 +62,32 @@ export function logPathsOf(record: Lineage | undefined): string[] {
   return [...(record?.attempts ?? []), record?.running].flatMap((each) => each?.logPath ?? []);
 }
 
-/** Asks the leader to delete logs. If it fails to, the sweep for leftovers finds them. */
-export function dropLogs(context: Context, paths: readonly string[]): void {
+export function jobPlaceOf({ owner, outputs }: Pick<Lineage, "owner" | "outputs">): JobPlace {
+  return { uid: owner.uid, isAdmin: owner.isAdmin, path: outputs[0]?.path ?? "" };
+}
+
+export function keptAttemptsOf(reader: PointReader, place: JobPlace): readonly KeptAttempt[] {
+  return reader.read(keptAttempts, keptAttemptsKey(place))?.attempts ?? [];
+}
+
+/**
+ * Asks the leader to delete logs of a job, except those of kept attempts. If it fails to, the sweep
+ * for leftovers finds them.
+ */
+export function dropLogs(context: Context, record: Lineage, logs: readonly string[]): void {
+  if (logs.length === 0) return;
+  const kept = keptAttemptsOf(context.state, jobPlaceOf(record));
+  const paths = logs.filter((path) => !kept.some(({ logPath }) => logPath === path));
   if (paths.length > 0) context.notes.events.push({ kind: "logsDropped", paths });
 }
 
 /** Returns the attempts that stay in the history when another one starts, and drops the others. */
-export function trimAttempts(context: Context, { attempts }: Lineage): Lineage["attempts"] {
+export function trimAttempts(context: Context, record: Lineage): Lineage["attempts"] {
+  const { attempts } = record;
   const count = Math.max(0, attempts.length + 1 - maxAttemptHistory);
   dropLogs(
     context,
+    record,
     attempts.slice(0, count).flatMap(({ logPath }) => logPath ?? []),
   );
   return attempts.slice(count);

@@ -14,6 +14,7 @@ import {
 import { method } from "../../tcp/method.ts";
 import { lineageId, writeId } from "../ids.ts";
 import { optionalCaller } from "../master/fields.ts";
+import { jobPlace } from "./saved-files.ts";
 
 /** Output of one stream. It ends with a line, unless that line is long or stays unfinished. */
 export const logChunk = struct({
@@ -54,6 +55,8 @@ export const jobLogMethods = {
       offset: unsigned(),
       /** Lets a watch read to the end after a failed run has been deleted. */
       watch: optional(text),
+      /** Finds the log of a kept attempt, whose lineage may have been deleted. */
+      place: optional(jobPlace),
       caller: optionalCaller,
     }),
     struct({

@@ -517,7 +517,7 @@ describe("the recovery of lost files", () => {
     cluster.behaviour = async (assignment) => exited(assignment, 137, "no such column\n");
     const failure = rejected(
       "JobFailed",
-      /"\/a".*failed 3 times.*status 137; its standard error ended with: no such column$/,
+      /"\/a".*failed 3 times.*status 137\. Hint: .*; its standard error ended with: no such column$/,
     );
     await assert.rejects(cluster.recover("/a"), failure);
     assert.equal(cluster.ran.length, 3);
@@ -572,7 +572,7 @@ describe("the recovery of lost files", () => {
     cluster.behaviour = async (assignment) => exited(assignment, 2, "broken");
     await assert.rejects(
       cluster.recover("/c"),
-      rejected("JobFailed", /status 2; its standard error ended with: broken/),
+      rejected("JobFailed", /status 2\. Hint: .*; its standard error ended with: broken/),
     );
     assert.deepEqual(new Set(cluster.order()), new Set([first]));
   });

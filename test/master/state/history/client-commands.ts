@@ -1,4 +1,5 @@
 /** Generates random client commands for the current state. */
+import { keptAttempts } from "../../../../src/rpc/protocol/lineage/saved-files.ts";
 import type { InodeId, WriteId } from "../../../../src/lib/ids.ts";
 import { firstIdOf, nameOfXattr } from "../../../../src/master/state/core/keys.ts";
 import { locksOf } from "../../../../src/master/state/content/locks.ts";
@@ -610,6 +611,12 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     attempts: undefined,
     checkpoint: "lazy",
   }),
+  dropAttempts: (present) => {
+    const rows = present.records("keptAttempts/", keptAttempts);
+    const none = { place: { uid: 0, isAdmin: true, path: "/" }, attempts: [] };
+    const { place, attempts } = rows.length === 0 ? none : present.one(rows);
+    return { kind: "dropAttempts", place, epochs: attempts.slice(0, 1).map(({ epoch }) => epoch) };
+  },
   deleteLineage: (present) => ({ kind: "deleteLineage", lineage: present.lineage().id }),
 };
 

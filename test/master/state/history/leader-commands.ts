@@ -341,7 +341,13 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     kind: "startAttempt",
     lineage: present.lineage(({ running }) => running === undefined).id,
     worker: present.id(present.workers()),
+    logPath: present.once(2) ? "log" : undefined,
+    resumeKey: present.once(2) ? "key" : undefined,
   }),
+  keepCheckpoint: (present) => {
+    const { id, of } = present.lineage(({ running }) => running !== undefined);
+    return { kind: "keepCheckpoint", lineage: id, epoch: of?.running?.epoch ?? (1 as WriteId) };
+  },
   commitAttempt: (present) => {
     const { id, of } = present.lineage(({ running }) => running !== undefined);
     const epoch = of?.running?.epoch ?? (1 as WriteId);

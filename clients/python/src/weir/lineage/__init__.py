@@ -4,12 +4,13 @@ from weir.lineage.api import JobFunction, Lineage
 from weir.lineage.graph import Graph, Node
 from weir.lineage.history import Diff, Run, Runs, Upstream
 from weir.lineage.options import JobOptions
-from weir.lineage.results import Attempt, Job, JobStatus, Reason, Status, Step
+from weir.lineage.results import Attempt, Failure, Job, JobStatus, Reason, Status, Step
 from weir.lineage.script import In, Out
 
 __all__ = [
     "Attempt",
     "Diff",
+    "Failure",
     "Graph",
     "In",
     "Job",

@@ -1,6 +1,7 @@
 """Records, runs and inspects jobs through the REST API."""
 
 import os
+import shutil
 import sys
 import warnings
 from collections.abc import Callable, Iterator, Sequence
@@ -11,6 +12,8 @@ from functools import partial, update_wrapper
 from pathlib import Path
 from typing import Any, Self, Unpack, overload
 from urllib.parse import quote
+
+from urllib3 import BaseHTTPResponse
 
 from weir.client import Client
 from weir.errors import WeirError
@@ -30,11 +33,13 @@ from weir.lineage.options import JobOptions, Paths, job_settings, listed
 from weir.lineage.output import live_output, text_of
 from weir.lineage.results import (
     Attempt,
+    Failure,
     Job,
     JobStatus,
     Status,
     Step,
     attempt_of,
+    failure_of,
     job_of,
     summary_of,
 )
@@ -87,7 +92,7 @@ class Lineage:
     ) -> Job:
         """Like `record`, but also runs the job unless it is up to date, and waits for it.
 
-        If the job fails, nothing is recorded, and the output paths are left as they were.
+        If the job fails, the output paths are left as they were, and `failure` has its files.
         """
         return self._run_new(self.record(command, inputs=inputs, outputs=outputs, **options))
 
@@ -129,16 +134,54 @@ class Lineage:
 
     def logs(self, job: JobReference, *, attempt: int | None = None) -> str:
         """Returns what a job has printed so far, in its newest attempt or the one with this id."""
-        # A name could select a newer version between two pages.
-        route = f"{_route(self.get(job))}/logs"
         params: dict[str, object] = {"attempt": attempt}
         texts: list[str] = []
         while True:
-            page = self.client.request("GET", route, params=params)
+            page = self.client.request("GET", f"{_route(job)}/logs", params=params)
             texts += map(text_of, page["entries"])
             if not page["more"]:
                 return "".join(texts)
             params["after"] = page["next"]
+            # A name could select a newer version between two pages.
+            job = page["entries"][0]["job"]
+
+    def failure(
+        self, job: JobReference, *, attempt: int | None = None, save: StrPath | None = None
+    ) -> Failure:
+        """Returns a job's newest failed attempt, or the one with this id.
+
+        Args:
+            save: A local directory into which to copy its files, and its log as "log.txt". Raises
+                `FileExistsError` instead of replacing a file.
+        """
+        body = self.client.request("GET", f"{_route(job)}/failure", params={"attempt": attempt})
+        failure = failure_of(body)
+        if save is None:
+            return failure
+        Path(save).mkdir(mode=0o700, parents=True, exist_ok=True)
+        with Path(save, "log.txt").open("x") as log:
+            log.write(self.logs(failure.job, attempt=failure.attempt))
+        # Links come last, so that nothing is written through one.
+        for each in sorted(body["files"], key=lambda each: "target" in each):
+            path = Path(save, os.path.normpath(f"/{each['path']}").lstrip("/"))
+            path.parent.mkdir(parents=True, exist_ok=True)
+            if "target" in each:
+                path.symlink_to(each["target"])
+            else:
+                self._save_file(failure, each["path"], path)
+                path.chmod(each["mode"] & 0o755)
+        return failure
+
+    def _save_file(self, failure: Failure, name: str, path: Path) -> None:
+        with path.open("xb") as file:
+
+            def receive(response: BaseHTTPResponse) -> None:
+                file.seek(0)
+                shutil.copyfileobj(response, file)
+
+            params = {"attempt": failure.attempt, "path": name}
+            route = f"{_route(failure.job)}/failure/content"
+            self.client.send("GET", route, params=params, receive=receive)
 
     def status(self, path: StrPath | None = None, *, job: JobReference | None = None) -> Status:
         """Reports why jobs are stale: all jobs, or those that a path or job depends on.

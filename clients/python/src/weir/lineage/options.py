@@ -20,6 +20,7 @@ class JobOptions(TypedDict, total=False):
         labels: For `weir lineage ls --label`.
         stdout: Write standard output to the first output.
         deterministic: If false, outputs are persisted immediately and never recomputed.
+        resumable: Give the job a directory, `$WEIR_CHECKPOINT_DIR`, that its next attempt finds.
         checkpoint: "eager" (default) replicates and persists outputs; "lazy" relies on reruns.
         timeout: Seconds after which an attempt fails. Default: no limit.
         attempts: How often to try a program that fails. Default: 1. A lost worker does not count.
@@ -38,6 +39,7 @@ class JobOptions(TypedDict, total=False):
     labels: Mapping[str, str]
     stdout: bool
     deterministic: bool
+    resumable: bool
     checkpoint: Literal["eager", "lazy"]
     timeout: float
     attempts: int
@@ -72,6 +74,7 @@ def job_settings(options: JobOptions, snapshot: Snapshot) -> dict[str, object]:
         "labels": dict(options.get("labels", {})),
         "captureStdout": options.get("stdout"),
         "deterministic": options.get("deterministic"),
+        "resumable": options.get("resumable"),
         "checkpoint": options.get("checkpoint"),
         "timeoutMs": _thousandths(options.get("timeout")),
         "maxAttempts": options.get("attempts"),

@@ -36,6 +36,22 @@ class Attempt:
 
 
 @dataclass(frozen=True)
+class Failure:
+    """A failed attempt. `files` maps the relative paths of its kept files to their sizes in bytes.
+
+    Attributes:
+        omitted: At least so many files exceeded the limits, and were not kept.
+    """
+
+    job: int
+    attempt: int
+    exit_code: int | None
+    error: str
+    files: dict[str, int]
+    omitted: int
+
+
+@dataclass(frozen=True)
 class Reason:
     """Why a job is stale."""
 
@@ -106,6 +122,12 @@ def job_of(body: Any) -> Job:
 def attempt_of(body: Any) -> Attempt:
     started = datetime.fromtimestamp(body["startedMs"] / 1000, UTC)
     return Attempt(body["id"], body["worker"], body["state"], started, body.get("error"))
+
+
+def failure_of(body: Any) -> Failure:
+    files = {each["path"]: each["size"] for each in body["files"]}
+    about = body["job"], body["attempt"], body.get("exitCode"), body["error"]
+    return Failure(*about, files, body["omittedFiles"])
 
 
 def summary_of(body: Any) -> tuple[int, str | None, str, tuple[Reason, ...]]:

@@ -22,6 +22,7 @@ import { persistFile } from "../../writeback/queue.ts";
 import { discard, removeHidden } from "./hidden-outputs.ts";
 import { requireExpanded } from "../../lineage/input-commands.ts";
 import { attemptInputsOf } from "../../lineage/inputs.ts";
+import { dropCheckpoint, keepFailure } from "../../lineage/kept-attempts.ts";
 import { releaseOutput } from "../../lineage/output-work.ts";
 import {
   isHiddenOutput,
@@ -79,6 +80,7 @@ export function startAttempt(
     ...lineage,
     ...(!lineage.committed && { history, inputs: attemptInputsOf(context.state, lineage) }),
     state: "running",
+    resumeKey: command.resumeKey,
     attempts: trimAttempts(context, lineage),
     running: { epoch, worker, startedMs: context.clusterTimeMs, logPath, startedWallMs },
   });
@@ -130,6 +132,7 @@ export function commitAttempt(context: Context, command: Commit): Failure | unde
     setVersions(context, id, { current: id, pending: undefined });
   }
   if (!lineage.committed) addRun(context, command);
+  if (lineage.resumeKey !== undefined) dropCheckpoint(context, lineage);
   return undefined;
 }
 
@@ -282,6 +285,8 @@ function requireAllOutputs(
 export function failAttempt(context: Context, command: CommandOf<"failAttempt">): void {
   const lineage = requireAttempt(context, command.lineage, command.epoch);
   const { durationMs, exitCode, error } = command;
+  const failure = command.blameless ? undefined : { error, exitCode, durationMs };
+  keepFailure(context, { id: command.lineage, record: lineage }, failure);
   const failed = ended(discard(context, command.lineage, lineage, "staged"), {
     durationMs,
     exitCode,

@@ -285,7 +285,7 @@ export function deleteLineage(context: Context, command: CommandOf<"deleteLineag
     for (const output of lineage.outputs) releaseOutput(context, id, output);
   releaseInputs(context, lineage);
   releaseCode(context, lineage);
-  dropLogs(context, logPathsOf(lineage));
+  dropLogs(context, lineage, logPathsOf(lineage));
   context.state.delete(supersededKey(id));
   context.state.delete(lineageKey(id));
   context.notes.events.push({ kind: "lineageChanged", lineage: id });

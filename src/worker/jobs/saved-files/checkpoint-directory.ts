@@ -1,0 +1,324 @@
+/**
+ * Restores the checkpoint directory of a resumable job, and saves it while the job runs.
+ *
+ * A save uploads the changed files as new objects, replaces the index, and then deletes the objects
+ * that the index no longer lists. An interruption at any point leaves a whole checkpoint.
+ *
+ * A file that the job is writing is *busy*, and is never saved. A save normally waits until the
+ * directory is quiet, because the files of a checkpoint belong together. Some never are: a job may
+ * keep a log open there, or write a checkpoint every second. After `settleMs`, the complete files are
+ * therefore saved anyway. A busy file that replaces a saved one holds them back for `replaceMs`, or
+ * a new model could be saved with an old optimizer state.
+ *
+ * Invariants
+ * 1. An attempt writes and deletes only objects of its own, so a late one harms no other.
+ * 2. One save runs at a time.
+ */
+import { type FileHandle, mkdir } from "node:fs/promises";
+import pMap from "p-map";
+import { bytesText } from "../../../lib/bytes-text.ts";
+import { timeoutSignal } from "../../../lib/clock.ts";
+import { hasCode, toWeirError, undefinedOn, WeirError } from "../../../lib/errors.ts";
+import { type HasWriter, writerTestFor } from "../../../lib/os/open-writers.ts";
+import { chownTree } from "../../../lineage/attempt-steps.ts";
+import { timedOutExitCode } from "../../../lineage/job-process.ts";
+import { removeTrees } from "../../../lineage/remove-trees.ts";
+import type { JobAttempt } from "../../../lineage/runner.ts";
+import { writeEntries } from "../../../lineage/saved-entries.ts";
+import type { SavedEntry } from "../../../rpc/protocol/lineage/saved-files.ts";
+import type { ScratchSpace } from "../scratch-space.ts";
+import { contentOf, type FoundEntry, JobDirectory, maxEntries } from "./job-directory.ts";
+import { objectsAtOnce, type SavedStore } from "./store.ts";
+
+const settleMs = 5000;
+const replaceMs = 120_000;
+/** So many changed files are opened before a save, so that the job may replace them during it. */
+const maxHeldFiles = 256;
+const restoreAttempts = 3;
+const publishTimeoutMs = 60_000;
+const cleanUpTimeoutMs = 10_000;
+
+export interface CheckpointOptions extends Pick<JobAttempt, "root" | "user"> {
+  readonly path: string;
+  readonly store: SavedStore;
+  /** The UFS path of this attempt's index. */
+  readonly index: string;
+  readonly maxBytes: number;
+  /** Tells the leader of a save. Returns false if no later attempt will use it. */
+  readonly keep: (signal: AbortSignal) => Promise<boolean>;
+  /** Adds a line to the job's log. */
+  readonly note: (text: string) => void;
+}
+
+interface Saved {
+  readonly entry: SavedEntry;
+  /** The stamp of the local entry that has this content. */
+  readonly stamp: string | undefined;
+  /** The index to which the object belongs: this attempt's, or the restored one. */
+  readonly index: string;
+}
+
+/** An entry that differs from its saved version. */
+interface Change {
+  readonly stamp: string;
+  /** When it was first seen with this stamp. */
+  readonly sinceMs: number;
+  readonly busySinceMs: number | undefined;
+}
+
+/** How the job has ended. `exitCode` is undefined if that is unknown. */
+interface JobEnd {
+  readonly exitCode: number | undefined;
+}
+
+export class CheckpointDirectory {
+  readonly #options: CheckpointOptions;
+  readonly #directory: JobDirectory;
+  readonly #hasWriter: HasWriter;
+  #saved = new Map<string, Saved>();
+  #changes = new Map<string, Change>();
+  /** The stamps of the complete entries at the last look, and since when a save has been due. */
+  #last = { stamps: "", dueSinceMs: undefined as number | undefined };
+  /** The objects of this attempt that may exist. */
+  readonly #objects = new Set<number>();
+  #objectCount = 0;
+  /** `unpublished`: the index or the leader may not know of `#saved` yet. */
+  #state: "published" | "unpublished" | "unwanted" = "published";
+  #problem: string | undefined;
+
+  private constructor(options: CheckpointOptions, directory: JobDirectory, hasWriter: HasWriter) {
+    this.#options = options;
+    this.#directory = directory;
+    this.#hasWriter = hasWriter;
+  }
+
+  /**
+   * Creates the directory with the files of the set `from`, and gives it to the job's user.
+   * @throws WeirError if the UFS fails, or as `ScratchSpace`
+   */
+  static async create(
+    options: CheckpointOptions,
+    source: { from: string | undefined; space: ScratchSpace; signal: AbortSignal },
+  ): Promise<CheckpointDirectory> {
+    const { path, root, user } = options;
+    await mkdir(path, { mode: 0o700 });
+    const directory = await JobDirectory.at(path, root, user);
+    const created = new CheckpointDirectory(options, directory, await writerTestFor(path));
+    const { from, space, signal } = source;
+    const entries = from === undefined ? [] : await created.#restore(from, space, signal);
+    if (user !== undefined) await chownTree(Buffer.from(path), user);
+    const stamps = new Map((await directory.list()).found.map((it) => [it.entry.path, it.stamp]));
+    for (const entry of entries)
+      created.#saved.set(entry.path, { entry, stamp: stamps.get(entry.path), index: from! });
+    return created;
+  }
+
+  /** Saves the directory if it has changed and is ready. With `end`, does not wait. Never rejects. */
+  async save(signal: AbortSignal, end?: JobEnd): Promise<void> {
+    try {
+      if (this.#state === "unpublished") await this.#publish();
+      if (this.#state !== "unwanted") await this.#saveChanges(signal, end);
+    } catch (error) {
+      // `Stale` means that the job has changed a file meanwhile.
+      if (hasCode(error, "Stale") || (signal.aborted && end === undefined)) return;
+      const { code, message } = toWeirError(error, "Cannot save");
+      // The message of a UFS may name its paths and accounts.
+      const reason = code === "TooLarge" ? message : `the UFS or the leader failed (${code})`;
+      if (reason !== this.#problem) this.#options.note(`cannot save the checkpoint: ${reason}`);
+      this.#problem = reason;
+    }
+  }
+
+  async #restore(from: string, space: ScratchSpace, signal: AbortSignal) {
+    const { store, path, note } = this.#options;
+    // A worker that was taken for lost may still be replacing the set, so a failed read is repeated.
+    for (let i = 0; i < restoreAttempts; i++) {
+      try {
+        const { entries } = (await store.readIndex(from, signal)) ?? {};
+        if (entries === undefined) break;
+        await space.require(sizeOf(entries));
+        await writeEntries(path, entries, (entry) => store.read(from, entry, signal));
+        note(`restored the checkpoint (${summaryOf(entries)})`);
+        return entries;
+      } catch (error) {
+        if (!hasCode(error, "NotFound", "Stale", "Corrupt")) await space.rethrow(error);
+        await removeTrees(path);
+        await mkdir(path, { mode: 0o700 });
+      }
+    }
+    note("cannot restore the checkpoint: it is missing or damaged in the UFS; starting without it");
+    return [];
+  }
+
+  async #saveChanges(signal: AbortSignal, end: JobEnd | undefined): Promise<void> {
+    const { found, isComplete } = await this.#directory.list();
+    if (!isComplete)
+      throw new WeirError("TooLarge", `it has over ${maxEntries} entries, or too long a path`);
+    const held = new Map<FoundEntry, FileHandle>();
+    try {
+      const busy = await this.#findBusy(found, held, end);
+      if (!this.#isDue(found, busy, end)) return;
+      const wanted = found.flatMap((each) =>
+        busy.has(each) ? (this.#savedFile(each)?.entry ?? []) : each.entry,
+      );
+      if (sizeOf(wanted) > this.#options.maxBytes) {
+        const limit = `${bytesText(this.#options.maxBytes)} (master.checkpointDirBytes)`;
+        throw new WeirError("TooLarge", `it is larger than ${limit}`);
+      }
+      await this.#upload(found, { busy, held }, signal);
+    } finally {
+      await Promise.all([...held.values()].map((file) => file.close()));
+    }
+    this.#last.dueSinceMs = undefined;
+    await this.#publish();
+  }
+
+  /** Returns the files that may be incomplete. Adds open changed files to `held`. */
+  async #findBusy(
+    found: readonly FoundEntry[],
+    held: Map<FoundEntry, FileHandle>,
+    end: JobEnd | undefined,
+  ): Promise<Set<FoundEntry>> {
+    const [busy, changes] = [new Set<FoundEntry>(), new Map<string, Change>()];
+    const nowMs = performance.now();
+    for (const each of found) {
+      const { entry, stamp, stat } = each;
+      if (entry.kind !== "file" || this.#saved.get(entry.path)?.stamp === stamp) continue;
+      const before = this.#changes.get(entry.path);
+      const isSame = before?.stamp === stamp;
+      const sinceMs = isSame ? before.sinceMs : nowMs;
+      const file = await this.#directory.open(each);
+      const hasWriter = file === undefined || this.#hasWriter(file.fd);
+      if (file !== undefined && held.size < maxHeldFiles) held.set(each, file);
+      else await file?.close();
+      // A rename, which publishes a finished file, changes the ctime but not the mtime.
+      const isRenamed = stat.ctimeNs > stat.mtimeNs;
+      let isBusy = hasWriter ?? (!isRenamed && nowMs - sinceMs < settleMs);
+      // The job's end has closed all files, including those that it was in the middle of.
+      if (end !== undefined && hasWriter !== true && !isRenamed) {
+        const wasBusy = before?.busySinceMs !== undefined;
+        if (hasExited(end)) isBusy = wasBusy && hasWriter !== undefined;
+        else isBusy = wasBusy || !isSame;
+      }
+      if (isBusy) busy.add(each);
+      const busySinceMs = isBusy ? (before?.busySinceMs ?? nowMs) : undefined;
+      changes.set(entry.path, { stamp, sinceMs, busySinceMs });
+    }
+    this.#changes = changes;
+    return busy;
+  }
+
+  #isDue(found: readonly FoundEntry[], busy: ReadonlySet<FoundEntry>, end: JobEnd | undefined) {
+    const nowMs = performance.now();
+    const complete = found.filter((each) => !busy.has(each));
+    const paths = new Set(found.map(({ entry }) => entry.path));
+    const hasRemoved = this.#saved.keys().some((path) => !paths.has(path));
+    const differs =
+      hasRemoved ||
+      complete.some(({ entry, stamp }) => this.#saved.get(entry.path)?.stamp !== stamp);
+    const stamps = complete.map(({ entry, stamp }) => `${entry.path}\0${stamp}`).join("\0");
+    const isQuiet = busy.size === 0 && stamps === this.#last.stamps;
+    const dueSinceMs = differs ? (this.#last.dueSinceMs ?? nowMs) : undefined;
+    this.#last = { stamps, dueSinceMs };
+    if (dueSinceMs === undefined) return false;
+    // A job may also remove its old checkpoint before it has written the new one.
+    const isReplacing = (each: FoundEntry) =>
+      (hasRemoved || this.#savedFile(each) !== undefined) &&
+      nowMs - this.#changes.get(each.entry.path)!.busySinceMs! < replaceMs;
+    if (busy.values().some(isReplacing)) return false;
+    return isQuiet || end !== undefined || nowMs - dueSinceMs >= settleMs;
+  }
+
+  #savedFile({ entry }: FoundEntry): Saved | undefined {
+    const saved = this.#saved.get(entry.path);
+    return saved?.entry.kind === "file" ? saved : undefined;
+  }
+
+  /** Stores the files that this attempt has not stored yet, and updates `#saved` if all succeed. */
+  async #upload(
+    found: readonly FoundEntry[],
+    { busy, held }: { busy: ReadonlySet<FoundEntry>; held: ReadonlyMap<FoundEntry, FileHandle> },
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { store, index } = this.#options;
+    const write = (entry: SavedEntry, content: AsyncIterable<Uint8Array>) => {
+      const object = entry.size === 0 ? undefined : this.#objectCount++;
+      if (object !== undefined) this.#objects.add(object);
+      return store.write(index, { ...entry, object }, content, signal);
+    };
+    const save = async (each: FoundEntry): Promise<Saved | undefined> => {
+      const { entry, stamp } = each;
+      if (entry.kind !== "file") return { entry, stamp, index };
+      const old = this.#savedFile(each);
+      if (old?.index === index && (busy.has(each) || old.stamp === stamp)) return old;
+      if (busy.has(each)) {
+        if (old === undefined) return undefined;
+        const copying = write(old.entry, store.read(old.index, old.entry, signal));
+        const copy = await copying.catch(undefinedOn("NotFound", "Corrupt"));
+        return copy && { ...old, entry: copy, index };
+      }
+      const file = held.get(each) ?? (await this.#directory.open(each));
+      if (file === undefined) throw new WeirError("Stale", "Cannot save a file: it has changed");
+      try {
+        return { entry: await write(entry, contentOf(file, each)), stamp, index };
+      } finally {
+        if (!held.has(each)) await file.close();
+      }
+    };
+    // Objects of failed saves go first, so that they cannot pile up.
+    await this.#deleteUnused(signal);
+    const errors: unknown[] = [];
+    const trySave = async (each: FoundEntry) =>
+      errors.length > 0 ? undefined : save(each).catch((error: unknown) => void errors.push(error));
+    const saved = await pMap(found, trySave, { concurrency: objectsAtOnce });
+    if (errors.length > 0) {
+      await this.#deleteUnused(timeoutSignal(cleanUpTimeoutMs));
+      throw errors[0];
+    }
+    this.#saved = new Map(saved.flatMap((each) => (each ? [[each.entry.path, each]] : [])));
+    this.#state = "unpublished";
+  }
+
+  /** The job's end does not interrupt it, because nothing would refer to the uploaded objects. */
+  async #publish(): Promise<void> {
+    const signal = timeoutSignal(publishTimeoutMs);
+    const { store, index, keep, note } = this.#options;
+    const entries = [...this.#saved.values()].map(({ entry }) => entry);
+    await store.writeIndex(index, { entries, omitted: 0 }, signal);
+    if (!(await keep(signal))) return this.#discard();
+    [this.#state, this.#problem] = ["published", undefined];
+    note(`saved the checkpoint (${summaryOf(entries)})`);
+    await this.#deleteUnused(signal);
+  }
+
+  /** Deletes all that this attempt has saved. The sweep for leftovers covers a failure. */
+  async #discard(): Promise<void> {
+    const { store, index } = this.#options;
+    [this.#state, this.#saved] = ["unwanted", new Map()];
+    const signal = timeoutSignal(cleanUpTimeoutMs);
+    await store.drop(index, signal).catch(() => undefined);
+    await this.#deleteUnused(signal).catch(() => undefined);
+  }
+
+  async #deleteUnused(signal: AbortSignal): Promise<void> {
+    const { store, index } = this.#options;
+    const own = this.#saved.values().filter((each) => each.index === index);
+    const unused = this.#objects.difference(new Set(own.map(({ entry }) => entry.object)));
+    if (unused.size > 0) await store.delete(index, unused, signal);
+    for (const object of unused) this.#objects.delete(object);
+  }
+}
+
+/** Returns whether the program chose its end, rather than a signal or the loss of its node. */
+function hasExited({ exitCode }: JobEnd): boolean {
+  return exitCode !== undefined && exitCode < 128 && exitCode !== timedOutExitCode;
+}
+
+function sizeOf(entries: readonly SavedEntry[]): number {
+  return entries.reduce((sum, { size }) => sum + size, 0);
+}
+
+function summaryOf(entries: readonly SavedEntry[]): string {
+  const count = entries.filter(({ kind }) => kind === "file").length;
+  return `${count} ${count === 1 ? "file" : "files"}, ${bytesText(sizeOf(entries))}`;
+}

@@ -86,6 +86,22 @@ def test_a_failed_run_leaves_nothing(lineage, weir_fs, weir_path, name):
     assert weir_fs.ls(weir_path) == []
 
 
+def test_fetches_the_files_of_a_failed_run(lineage, weir_path, tmp_path):
+    name = Path(weir_path).name
+    script = "echo oops; echo 1 > $WEIR_CHECKPOINT_DIR/step; echo x > dump; ln -s dump last; exit 2"
+    with pytest.raises(WeirError, match="--failed"):
+        lineage.run(script, outputs=f"{weir_path}/model", name=name, resumable=True)
+    assert lineage.logs(name).startswith("oops\n")
+    failure = lineage.failure(name, save=tmp_path)
+    assert failure.exit_code == 2
+    assert failure.files == {"checkpoint/step": 2, "work/dump": 2, "work/last": 0}
+    assert (tmp_path / "work/last").read_text() == "x\n"
+    assert (tmp_path / "log.txt").read_text().startswith("oops\n")
+    lineage.remove(name)
+    with pytest.raises(WeirError, match="Cannot find"):
+        lineage.failure(name)
+
+
 def test_replaces_an_existing_file_only_with_force(lineage, weir_fs, weir_path):
     path = f"{weir_path}/a file"
     weir_fs.pipe(path, b"mine\n")

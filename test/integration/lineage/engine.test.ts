@@ -7,6 +7,7 @@ import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { type LocalCluster, withCluster } from "../../support/local-cluster.ts";
 import { SlurmCluster } from "../../support/servers/slurm-cluster.ts";
+import { shellJob } from "../../support/shell-job.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
 const job = { argv: ["sort", "{in}"], environment: {}, timeoutMs: 60_000, captureStdout: true };
@@ -27,7 +28,7 @@ describe("A cluster with an engine [needs: slurm] [needs: root]", function () {
   });
   after(() => slurm.stop());
 
-  it("recomputes a lost output on the engine, and runs jobs on directories", () =>
+  it("recomputes a lost output on the engine, runs jobs on directories, and resumes one", () =>
     withTempDir(async (directory) => {
       const own = join(directory, "worker-1");
       await mkdir(own);
@@ -68,6 +69,30 @@ describe("A cluster with an engine [needs: slurm] [needs: root]", function () {
             await client.lineages.run(await client.lineages.record({ ...files, job: copy }));
           }
           assert.equal(await text(client.readFile("/two/one/in")), "b\na\n");
+        });
+
+        await withClient(cluster, async (client) => {
+          const script = `cd "$WEIR_CHECKPOINT_DIR"; [ ! -e step ] || exec cat step
+            trap 'echo preempted >step; exit 1' TERM; echo ready >&2; sleep 60 & wait`;
+          const resumable = shellJob(script, { resumable: true });
+          const id = await client.lineages.record({
+            inputs: [],
+            outputs: ["/resumed"],
+            job: resumable,
+          });
+          const running = client.lineages.run(id);
+          for await (const { text } of client.jobLogs.read(id, { follow: true }))
+            if (text.includes("ready")) break;
+          await slurm.ask("scancel", "--user=nobody");
+          await running;
+          assert.equal(await text(client.readFile("/resumed")), "preempted\n");
+
+          const failing = { inputs: [], outputs: ["/failed"], job: shellJob("echo half; exit 1") };
+          await assert.rejects(client.jobs.run({ ...failing, name: "failing" }), {
+            code: "JobFailed",
+          });
+          const [file] = (await client.failedRuns.get("failing")).files;
+          assert.equal(await text(client.failedRuns.read(file!)), "half\n");
         });
       });
     }));

@@ -173,6 +173,7 @@ export function obey(task: Task): TaskResult {
       return { kind: "ufsDone", taskId, op: task.op, fingerprint: `print ${String(task.op)}` };
     case "stage":
       return { kind: "staged", taskId, fingerprint: "staged" };
+    case "dropSaved":
     case "deleteStaging":
     case "dropBlockFiles":
       return { kind: "dropped", taskId };
@@ -184,6 +185,8 @@ export function obey(task: Task): TaskResult {
       return { kind: "cached", taskId, found: [] };
     case "readProperties":
       return { kind: "properties", taskId, found: undefined };
+    case "readSaved":
+      return { kind: "saved", taskId, bytes: undefined, more: false };
     case "readLog":
       return { kind: "log", taskId, chunks: [], more: false };
     case "sweep":

@@ -215,7 +215,10 @@ export class CheckpointDirectory {
     const hasRemoved = this.#saved.keys().some((path) => !paths.has(path));
     const differs =
       hasRemoved ||
-      complete.some(({ entry, stamp }) => this.#saved.get(entry.path)?.stamp !== stamp);
+      complete.some(
+        ({ entry, stamp }) =>
+          entry.kind !== "directory" && this.#saved.get(entry.path)?.stamp !== stamp,
+      );
     const stamps = complete.map(({ entry, stamp }) => `${entry.path}\0${stamp}`).join("\0");
     const isQuiet = busy.size === 0 && stamps === this.#last.stamps;
     const dueSinceMs = differs ? (this.#last.dueSinceMs ?? nowMs) : undefined;

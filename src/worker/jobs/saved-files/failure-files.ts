@@ -1,5 +1,5 @@
 /** Saves the files that a failed job has made, so that its owner can examine them. */
-import { dirname, join, relative } from "node:path";
+import { basename, dirname, join, relative } from "node:path";
 import pMap from "p-map";
 import { timeoutSignal } from "../../../lib/clock.ts";
 import { workingDirectoryOf } from "../../../lineage/code-tree.ts";
@@ -66,12 +66,12 @@ async function candidatesOf(attempt: JobAttempt) {
   const inTree = (path: string) => ({ path, name: join("outputs", relative(tree, path)) });
   // An input may be a mount of any size, so it is never entered. Outputs may lie inside it.
   const inputPaths = new Set(inputs.map(({ path }) => latin1Of(path)));
-  const isInInput = (path: string) =>
-    inputs.some((each) => each.isDirectory && pathBelow(each.path, path) !== undefined);
+  const isInInput = (path: string): boolean =>
+    path.length >= tree.length && (inputPaths.has(latin1Of(path)) || isInInput(dirname(path)));
   const roots: { path: string; name: string; only?: string }[] = [
     ...outputs
       .filter(({ path }) => isInInput(path))
-      .map(({ path }) => ({ ...inTree(dirname(path)), only: latin1Of(path) })),
+      .map(({ path }) => ({ ...inTree(dirname(path)), only: latin1Of(basename(path)) })),
     ...(inputPaths.has(latin1Of(tree)) ? [] : [inTree(tree)]),
     ...(pathBelow(home, start) === undefined ? [] : [{ path: start, name: "work" }]),
     ...(start === home ? [] : [{ path: home, name: "home" }]),
@@ -81,11 +81,9 @@ async function candidatesOf(attempt: JobAttempt) {
   for (const { path: top, name, only } of roots) {
     const directory = await JobDirectory.at(top, root, user);
     const [hostTop, hostStart] = [latin1Of(top), latin1Of(start)];
-    const listing = await directory.list((path) => {
-      const host = join(hostTop, path);
-      if (inputPaths.has(host) || host === hostStart) return true;
-      return only !== undefined && pathBelow(only, host) === undefined;
-    });
+    const skips = (path: string) =>
+      inputPaths.has(join(hostTop, path)) || join(hostTop, path) === hostStart;
+    const listing = await directory.list({ skips, only });
     for (const found of listing.found) {
       const { kind, mtimeMs, path: below } = found.entry;
       const path = joinPath(latin1Of(name), below);

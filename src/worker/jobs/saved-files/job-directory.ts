@@ -46,17 +46,24 @@ export class JobDirectory {
   /**
    * Returns the files, directories and links that stay inside, parents first. Leaves out all other
    * entries and those that cannot be read. An entry for which `skips` is true is not even looked at.
-   * `isComplete` is false if the limits were exceeded.
+   * With `only`, lists just that child and its tree. `isComplete` is false beyond the limits.
    */
-  async list(skips: (path: string) => boolean = () => false) {
+  async list({
+    skips,
+    only,
+  }: {
+    skips?: (path: string) => boolean;
+    only?: string | undefined;
+  } = {}) {
     const found: FoundEntry[] = [];
     const directories = [""];
     let [count, isComplete] = [0, true];
     for (const directory of directories) {
       await this.#within(directory, async (anchor) => {
-        for await (const name of namesIn(anchor)) {
+        const names = directory === "" && only !== undefined ? [only] : namesIn(anchor);
+        for await (const name of names) {
           const path = joinPath(directory, name);
-          if (skips(path)) continue;
+          if (skips?.(path) === true) continue;
           if (++count > maxEntries || path.length > maxPathBytes) {
             isComplete = false;
             return;

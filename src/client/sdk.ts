@@ -28,8 +28,7 @@ import type { FileRange } from "./batch/resolver.ts";
 import { WeirClient, type WriteFileOptions } from "./client.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
 import { atMountPoint } from "./lineage/lineages.ts";
-import { failedRunOf } from "../api/failed-runs.ts";
-import type { FailedRunInfo } from "../api/schemas/failed-runs.ts";
+import { type FailureSummary, summaryOfFailure } from "./lineage/logs/failed-runs.ts";
 import type { LogEntry, ReadLogOptions } from "./lineage/logs/job-logs.ts";
 import { type Watch, withWatch } from "./lineage/logs/watch.ts";
 import type { FileHandle, RenameOptions } from "./file-system.ts";
@@ -65,7 +64,7 @@ import { type RunOrder, sortRuns } from "./lineage/history/parameters.ts";
 import type { Checkout } from "./lineage/history/runs.ts";
 import { type RunSummary, summariesOf, summaryOf } from "./lineage/history/summaries.ts";
 export type {
-  FailedRunInfo,
+  FailureSummary,
   JobFreshness,
   LogEntry,
   Problem,
@@ -670,10 +669,10 @@ export class Weir {
   async lineageFailure(
     lineage: number | string,
     options: { readonly attempt?: number; readonly save?: string } = {},
-  ): Promise<FailedRunInfo> {
+  ): Promise<FailureSummary> {
     const run = await this.#client.failedRuns.get(lineage, options.attempt);
     if (options.save !== undefined) await this.#client.failedRuns.save(run, options.save);
-    return failedRunOf(run);
+    return summaryOfFailure(run);
   }
 
   /** Yields the recorded jobs that have all of `labels` (default: every job), ordered by id. */

@@ -1,5 +1,6 @@
 /** Checkpoint directories and the files of failed runs, on a cluster of real processes. */
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { existsSync } from "node:fs";
 import { chmod, mkdtemp, readdir, readFile, readlink, rm, stat, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -12,9 +13,11 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { logsDirectory } from "../../../src/lib/reserved-names.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../support/eventually.ts";
-import { LocalCluster, type LocalClusterOptions } from "../../support/local-cluster.ts";
+import { LocalCluster } from "../../support/local-cluster.ts";
+import { s3Server } from "../../support/servers/s3-server.ts";
 import { shellJob } from "../../support/shell-job.ts";
 import { configOfUser } from "../../support/users.ts";
+import { newBucket } from "../../versions/versioned-bucket.ts";
 import { weir, weirIn, weirJson } from "../support/weir-command.ts";
 
 let directory: string;
@@ -44,11 +47,11 @@ const waitFor = (gate: string) =>
   `until [ -e ${directory}/${gate} ]; do [ -d ${directory} ] || exit; sleep 0.1; done`;
 const open = (gate: string) => writeFile(join(directory, gate), "");
 
-function useCluster(master: NonNullable<LocalClusterOptions["overrides"]>[string]): void {
+function useCluster(settings: () => object | Promise<object>): void {
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-saved-"));
     await chmod(directory, 0o755);
-    const overrides = { master: { workerTimeoutMs: 5000, ...master } };
+    const overrides = { master: { workerTimeoutMs: 5000, ...(await settings()) } };
     cluster = await LocalCluster.start({ directory, masters: 1, workers: 1, overrides });
     client = await connect(cluster.config);
     await client.setAttributes("/", { mode: 0o1777 });
@@ -62,7 +65,7 @@ function useCluster(master: NonNullable<LocalClusterOptions["overrides"]>[string
 
 describe("The files that jobs save", function () {
   this.timeout(120_000);
-  useCluster({ failedRunBytes: "4MiB", checkpointDirBytes: "8MiB" });
+  useCluster(() => ({ failedRunBytes: "4MiB", checkpointDirBytes: "8MiB" }));
 
   it("let a job resume after the loss of its worker, and go when it succeeds", async () => {
     const script = `
@@ -235,7 +238,7 @@ describe("The files that jobs save", function () {
 
 describe("The files of a failed run", function () {
   this.timeout(120_000);
-  useCluster({ failedRunAgeMs: "15s", leftoverAgeMs: "1s" });
+  useCluster(() => ({ failedRunAgeMs: "15s", leftoverAgeMs: "1s" }));
 
   it("outlast the sweep for leftovers, and expire", async () => {
     await run("old", "echo log; echo a >file; echo b >$D/file; exit 1", "--resumable");
@@ -248,5 +251,27 @@ describe("The files of a failed run", function () {
     assert.deepEqual(await stored(/./), kept);
     await eventually("their expiry", async () => (await stored(/./)).length === 0, 60_000);
     assert.match((await cli("lineage", "show", "old", "--failed")).stderr, /failedRunAgeMs/);
+  });
+});
+
+describe("Saved files in a bucket [needs: s3]", function () {
+  this.timeout(240_000);
+  useCluster(async () => {
+    const { uri, options } = await newBucket(await s3Server(), { isVersioned: false });
+    return { rootUri: uri, rootOptions: options };
+  });
+
+  it("are restored and fetched whole", async () => {
+    const script = `[ ! -e $D/sum ] || { cd $D; sha256sum -c sum >{out}; exit; }
+      head -c 40000000 /dev/urandom >$D/model; cd $D; sha256sum model >sum; exit 1`;
+    await run("bucket", script, "--resumable");
+    const saved = join(directory, "saved");
+    assert.deepEqual(pathsOf(await failure("bucket", "--save", saved)), [
+      "checkpoint/model",
+      "checkpoint/sum",
+    ]);
+    execFileSync("sha256sum", ["-c", "sum"], { cwd: join(saved, "checkpoint") });
+    assert.equal((await run("bucket", script, "--resumable")).status, 0);
+    assert.equal(await text(client.readFile("/bucket")), "model: OK\n");
   });
 });

@@ -7,7 +7,7 @@ import { decode } from "../../../lib/codec/schema.ts";
 import { hasCode, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { LineageId, WriteId } from "../../../lib/ids.ts";
 import type { SavedSet } from "../../../lib/reserved-names.ts";
-import { verified, writeEntries } from "../../../lineage/saved-entries.ts";
+import { verified, writeEntries } from "../../../rpc/saved-entries.ts";
 import {
   type JobPlace,
   type KeptAttempt,
@@ -16,7 +16,7 @@ import {
   savedPageBytes,
 } from "../../../rpc/protocol/lineage/saved-files.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import { fromText } from "../../path-names.ts";
+import { fromText, toText } from "../../path-names.ts";
 import type { Paths } from "../../paths.ts";
 import type { Lineages } from "../lineages.ts";
 import type { JobLogs, LogEntry, ReadLogOptions } from "./job-logs.ts";
@@ -37,6 +37,23 @@ export interface FailedRun extends Kept {
   readonly files: readonly FailedFile[];
   /** How many files were not kept, at least. */
   readonly omitted: number;
+}
+
+/** A failed attempt, for users. */
+export interface FailureSummary {
+  /** The id that the job's version had. */
+  readonly job: number;
+  readonly name: string | undefined;
+  readonly attempt: number;
+  /** In milliseconds since 1970. */
+  readonly startedMs: number;
+  readonly durationMs: number;
+  readonly exitCode: number | undefined;
+  readonly error: string;
+  /** Paths begin with `outputs`, `work`, `home` or `checkpoint`. Only a link has a `target`. */
+  readonly files: { path: string; size: number; mode: number; target: string | undefined }[];
+  /** At least so many files exceeded the limits, and were not kept. */
+  readonly omittedFiles: number;
 }
 
 interface Kept extends KeptAttempt {
@@ -154,7 +171,7 @@ export class FailedRuns {
     job: JobReference,
     removeRecord?: () => Promise<readonly LineageId[]>,
   ): Promise<LineageId[]> {
-    let missing: unknown;
+    let missing: WeirError | undefined;
     const removed = await removeRecord?.().catch((error: unknown) => {
       if (!hasCode(error, "NotFound")) throw error;
       missing = error;
@@ -208,6 +225,27 @@ export class FailedRuns {
       .map((entry): FailedFile => ({ ...entry, path: prefix + entry.path, source }));
     return { files, omitted };
   }
+}
+
+/** `textOf` decodes a path. */
+export function summaryOfFailure(run: FailedRun, textOf = toText): FailureSummary {
+  const { error, exitCode, durationMs } = run.failure;
+  return {
+    job: run.lineage,
+    name: run.name,
+    attempt: run.epoch,
+    startedMs: run.startedWallMs,
+    durationMs,
+    exitCode,
+    error,
+    files: run.files.map(({ path, size, mode, target }) => ({
+      path: textOf(path),
+      size,
+      mode,
+      target: target && textOf(target),
+    })),
+    omittedFiles: run.omitted,
+  };
 }
 
 function idOf(job: JobReference): LineageId | undefined {

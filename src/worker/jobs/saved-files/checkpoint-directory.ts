@@ -24,7 +24,7 @@ import { chownTree } from "../../../lineage/attempt-steps.ts";
 import { timedOutExitCode } from "../../../lineage/job-process.ts";
 import { removeTrees } from "../../../lineage/remove-trees.ts";
 import type { JobAttempt } from "../../../lineage/runner.ts";
-import { writeEntries } from "../../../lineage/saved-entries.ts";
+import { writeEntries } from "../../../rpc/saved-entries.ts";
 import type { SavedEntry } from "../../../rpc/protocol/lineage/saved-files.ts";
 import type { ScratchSpace } from "../scratch-space.ts";
 import { contentOf, type FoundEntry, JobDirectory, maxEntries } from "./job-directory.ts";
@@ -297,7 +297,8 @@ export class CheckpointDirectory {
   /** Deletes all that this attempt has saved. The sweep for leftovers covers a failure. */
   async #discard(): Promise<void> {
     const { store, index } = this.#options;
-    [this.#state, this.#saved] = ["unwanted", new Map()];
+    this.#state = "unwanted";
+    this.#saved.clear();
     const signal = timeoutSignal(cleanUpTimeoutMs);
     await store.drop(index, signal).catch(() => undefined);
     await this.#deleteUnused(signal).catch(() => undefined);

@@ -8,7 +8,7 @@ import { hasCode, undefinedOn } from "../../../lib/errors.ts";
 import { savedObjectPath } from "../../../lib/reserved-names.ts";
 import { policies } from "../../../lib/retry/policies.ts";
 import { withRetries } from "../../../lib/retry/retry.ts";
-import { verified } from "../../../lineage/saved-entries.ts";
+import { verified } from "../../../rpc/saved-entries.ts";
 import {
   type SavedEntry,
   type SavedIndex,

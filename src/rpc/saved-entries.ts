@@ -6,8 +6,8 @@ import { pipeline } from "node:stream/promises";
 import { crc32 } from "node:zlib";
 import pMap from "p-map";
 import { WeirError } from "../lib/errors.ts";
-import { staysInside } from "../rpc/protocol/lineage/job-outputs.ts";
-import type { SavedEntry } from "../rpc/protocol/lineage/saved-files.ts";
+import { staysInside } from "./protocol/lineage/job-outputs.ts";
+import type { SavedEntry } from "./protocol/lineage/saved-files.ts";
 
 const concurrency = 8;
 

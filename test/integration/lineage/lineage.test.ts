@@ -351,7 +351,7 @@ describe("Recorded jobs", function () {
       assert.match(await said("cat now"), /wrote no file/);
       assert.match(
         await said("echo no >&2; exit 3"),
-        /status 3\. Hint: .*; its standard error ended with: no/,
+        /status 3; its standard error ended with: no/,
       );
       assert.deepEqual(await readdir(mounted("/project")), ["now"]);
       assert.match(await contentOf("/project/now"), /^at\d+\n$/);

@@ -12,8 +12,10 @@ import type { Config } from "../../../src/lib/config/config.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { logsDirectory } from "../../../src/lib/reserved-names.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
+import { GuideShell } from "../../ecosystem/guide-shell.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
+import { followSection } from "../../support/page-commands.ts";
 import { s3Server } from "../../support/servers/s3-server.ts";
 import { shellJob } from "../../support/shell-job.ts";
 import { configOfUser } from "../../support/users.ts";
@@ -196,6 +198,32 @@ describe("The files that jobs save", function () {
     const found = await failure("large");
     assert.deepEqual([pathsOf(found), found.omittedFiles], [["work/small"], 1]);
     assert.match((await cli("lineage", "show", "large")).stderr, /has only failed runs/);
+  });
+
+  it("work as the guide says", async () => {
+    const shell = new GuideShell("lineage.md", cluster, {});
+    const follow = (heading: string) =>
+      followSection("guides/lineage.md", heading, (script) => shell.run(script));
+    assert.match(await follow("Failures"), /^nan$/m);
+    assert.match(await follow("Long jobs resume"), /^resumed after step 1$/m);
+  });
+
+  it("include what a sandboxed job writes when its worker is stopped [needs: root]", async () => {
+    const ann = await connect(await configOfUser(cluster, { uid: 15_001 }));
+    try {
+      const script = `cd $WEIR_CHECKPOINT_DIR; [ ! -e last ] || exec cat last
+        trap 'sleep 3; echo final >last; exit 1' TERM; echo ready >&2; sleep 100 & wait`;
+      const job = shellJob(script, { resumable: true });
+      const id = await ann.lineages.record({ inputs: [], outputs: ["/sandboxed"], job });
+      const running = ann.lineages.run(id);
+      await logged(String(id), /ready/);
+      await cluster.workers[0]!.stop();
+      await cluster.replaceWorkers();
+      await running;
+      assert.equal(await text(ann.readFile("/sandboxed")), "final\n");
+    } finally {
+      await ann.close();
+    }
   });
 
   it("are private, and include nothing that the job could not read [needs: root]", async () => {

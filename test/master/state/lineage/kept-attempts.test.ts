@@ -17,7 +17,7 @@ describe("the kept attempts of a job", () => {
   };
   const keep = (epoch: WriteId) => ({ kind: "keepCheckpoint", lineage, epoch }) as const;
   const fail = (epoch: WriteId, blameless = false) => {
-    const end = { exitCode: 1, error: "failed", durationMs: 1, blameless };
+    const end = { exitCode: 1, error: "failed", durationMs: 1, blameless, final: false };
     machine.done({ kind: "failAttempt", lineage, epoch, ...end });
   };
   const source = () => checkpointOf(machine.state, jobs.get(lineage))?.epoch;

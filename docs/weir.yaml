@@ -124,6 +124,11 @@ worker:
   # jobPrograms: [/usr/bin/sort, /opt/tools/*]
   # Parent cgroup (v2) for jobs with resource limits. Created if permitted.
   jobCgroup: /sys/fs/cgroup/weir
+  # The GPUs that this worker assigns to jobs, each with its `id` for CUDA_VISIBLE_DEVICES and its
+  # `device` node. Default: the NVIDIA GPUs that the worker can use.
+  # jobGpus: [{ id: GPU-8932f937-d72c-4106-c12f-20bd9faed9f6, device: /dev/nvidia0 }]
+  # Other device nodes that a sandboxed job with GPUs gets, if they exist.
+  jobGpuControlDevices: [/dev/nvidiactl, /dev/nvidia-uvm, /dev/nvidia-uvm-tools]
   # Runs jobs on Slurm, Dask or Kubernetes nodes that share `scratchDir` with the worker. By default
   # the worker runs jobs itself.
   # engine: { kind: slurm, options: [--partition=short] }

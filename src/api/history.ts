@@ -27,6 +27,7 @@ export function diffOf(found: RunDifferences, { showsEnvironment = false } = {})
     upstream: [...found.upstream],
     code: [...found.code],
     parameters: [...found.parameters, ...variables],
+    packages: [...found.packages],
     inputs: files(found.inputs),
     outputs: files(found.outputs),
     metrics: [...found.metrics],

@@ -3,6 +3,7 @@ import { warningsOf } from "../client/lineage/incremental-runs/definition.ts";
 import type * as runs from "../client/lineage/incremental-runs/jobs.ts";
 import { plainText } from "../lib/job-output.ts";
 import type { JobCode } from "../rpc/protocol/lineage/job-code.ts";
+import { packagesOf } from "../rpc/protocol/lineage/job-runtime.ts";
 import type { JobStatus } from "../rpc/protocol/lineage/status.ts";
 import type { LineageInfo, LineageNode, LineageOutput } from "../rpc/protocol/namespace.ts";
 import { pick } from "./fields.ts";
@@ -17,11 +18,14 @@ import type {
 import type { LineageStatus, ReproResult } from "./schemas/repro.ts";
 
 export function jobOf(lineage: LineageInfo): LineageJob {
-  const { job, owner, inputs, outputs } = lineage;
+  const { job, owner, inputs, outputs, runtime } = lineage;
   return {
     ...pick(lineage, "id", "name", "state", "failures", "replaces", "replacedBy"),
     ...pick(job, "timeoutMs", "captureStdout", "directory", "cpuMillis", "memoryBytes"),
     ...pick(job, "params", "keepRuns", "keepMs"),
+    ...pick(job, "gpus", "partition", "image"),
+    ranInImage: runtime?.image,
+    packages: runtime?.packages === undefined ? undefined : packagesOf(runtime),
     metrics: job.metrics && toApiPath(job.metrics),
     restoredFrom: lineage.history?.original ?? lineage.history?.source,
     shell: job.shell ?? false,

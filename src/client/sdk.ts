@@ -154,6 +154,12 @@ export interface JobOptions {
   readonly cpuMillis?: number | undefined;
   /** Memory limit for all of the job's processes, in bytes. Default: no limit of its own. */
   readonly memoryBytes?: number | undefined;
+  /** GPUs that the job has to itself, 0 to 64. Default: none. */
+  readonly gpus?: number | undefined;
+  /** A Slurm partition in `worker.engine.partitions`. Changing it does not make the job stale. */
+  readonly partition?: string | undefined;
+  /** A container image that `worker.engine.images` allows. Default: `worker.engine.image`. */
+  readonly image?: string | undefined;
   /** A JSON or YAML output whose values are stored with each run. It is added to the outputs. */
   readonly metrics?: string | undefined;
   /** Values that describe the definition in the job's history. */

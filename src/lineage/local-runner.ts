@@ -9,6 +9,12 @@
 import { type FileHandle, rm } from "node:fs/promises";
 import { WeirError } from "../lib/errors.ts";
 import {
+  noResources,
+  requireResources,
+  type ResourceOffer,
+} from "../rpc/protocol/lineage/job-resources.ts";
+import { pythonPrefixOf } from "../rpc/protocol/lineage/job-runtime.ts";
+import {
   capturePath,
   conclude,
   createFor,
@@ -26,12 +32,15 @@ import {
   requirePermittedProgram,
 } from "./sandbox/confinement.ts";
 import { findProgram } from "./find-program.ts";
+import { type GpuLease, GpuPool } from "./gpus.ts";
+import { installedPackages } from "./installed-packages.ts";
 import { locateHidden } from "./sandbox/hidden-paths.ts";
 import { hasLimits, type JobGroup, type JobGroups } from "./sandbox/job-groups.ts";
+import { listAs } from "./sandbox/look-up.ts";
 import { type ProcessStart, runProcess } from "./job-process.ts";
 import { OutputTails } from "./output-tails.ts";
 import { environmentsOf } from "./sandbox/python-environment.ts";
-import type { JobAttempt, JobOutcome, JobRunner } from "./runner.ts";
+import type { JobAttempt, JobOutcome, JobRunner, JobUser } from "./runner.ts";
 import { linkTo, sandboxTmp } from "./temporary-directory.ts";
 import { rerunOptions } from "./trace/strace-log.ts";
 import { findStrace } from "./trace/traced-run.ts";
@@ -46,10 +55,14 @@ export interface LocalRunnerOptions {
   readonly confinement?: Confinement;
   /** Enforces CPU and memory limits. Without it, jobs that have limits are rejected. */
   readonly groups?: JobGroups;
+  /** Default: no GPUs. */
+  readonly gpus?: GpuPool;
 }
 
 export class LocalRunner implements JobRunner {
   readonly showsMount: boolean = true;
+  readonly offer: ResourceOffer;
+  readonly #gpus: GpuPool;
   readonly #killGraceMs: number;
   readonly #confinement: Confinement;
   readonly #groups: JobGroups | undefined;
@@ -58,12 +71,34 @@ export class LocalRunner implements JobRunner {
     this.#killGraceMs = options.killGraceMs ?? 2000;
     this.#confinement = options.confinement ?? {};
     this.#groups = options.groups;
+    this.#gpus = options.gpus ?? new GpuPool();
+    this.offer = { ...noResources, gpus: this.#gpus.size };
+  }
+
+  async packagesIn(prefix: string, user: JobUser | undefined): Promise<string | undefined> {
+    const { view } = this.#confinement;
+    if (user === undefined || view === undefined) return installedPackages(prefix);
+    const environments = await environmentsOf({ prefix }, user, view);
+    const seen = { ...(await locateHidden(view)), environments };
+    return installedPackages(prefix, (path) => listAs(path, user, seen));
   }
 
   async run(attempt: JobAttempt): Promise<JobOutcome> {
+    const { job, signal, log } = attempt;
+    requireResources(this.offer, job);
+    const onWait = () => log?.write("stderr", Buffer.from("weir: waiting for GPUs on this host\n"));
+    const gpus = await this.#gpus.take(job.gpus ?? 0, { signal, onWait });
+    try {
+      throwIfCancelled(attempt);
+      return await this.#run(attempt, gpus!);
+    } finally {
+      gpus?.release();
+    }
+  }
+
+  async #run(attempt: JobAttempt, gpus: GpuLease): Promise<JobOutcome> {
     const { job, signal } = attempt;
     const program = programOf(job);
-    throwIfCancelled(attempt);
     const stdout = capturePath(attempt);
     const confinement = await this.#confinementOf(attempt);
     const group = await this.#groupFor(attempt);
@@ -76,7 +111,8 @@ export class LocalRunner implements JobRunner {
       // plant a symlink at this path.
       if (stdout !== undefined) capture = await createFor(confinement.user, stdout);
       await capture?.chmod(0o644);
-      const start = await this.#startOf(attempt, confinement, isSandboxed ? sandboxTmp : link);
+      const tmp = isSandboxed ? sandboxTmp : link;
+      const start = await this.#startOf(attempt, confinement, { tmp, gpus });
       await attempt.inputMounts?.attach();
       const startedMs = performance.now();
       const output = new OutputTails(attempt.log);
@@ -111,7 +147,10 @@ export class LocalRunner implements JobRunner {
     const { programs, view } = this.#confinement;
     const isUnprivileged = process.getuid?.() !== 0;
     if (user === undefined || view === undefined) return { programs, user, isUnprivileged };
-    const environments = await environmentsOf(attempt, user, view);
+    const { job, root } = attempt;
+    const mounts = job.mount === undefined ? [root] : [root, job.mount.point];
+    const prefix = pythonPrefixOf(job.environment);
+    const environments = await environmentsOf({ prefix, mounts }, user, view);
     return {
       programs,
       user,
@@ -124,7 +163,7 @@ export class LocalRunner implements JobRunner {
   async #startOf(
     attempt: JobAttempt,
     confinement: Confinement,
-    tmp: string | undefined,
+    { tmp, gpus }: { tmp: string | undefined; gpus: GpuLease },
   ): Promise<ProcessStart> {
     const start = startOf(attempt, tmp);
     const [program, ...args] = start.command;
@@ -138,7 +177,12 @@ export class LocalRunner implements JobRunner {
       await (await createFor(confinement.user, attempt.traceLog)).close();
       command = [await findStrace(), ...rerunOptions, "-o", attempt.traceLog, "--", ...command];
     }
-    return confined({ ...start, command }, attempt.root, confinement);
+    const variables = { ...start.variables, ...gpus.variables };
+    return confined(
+      { ...start, command, variables, devices: gpus.devices },
+      attempt.root,
+      confinement,
+    );
   }
 
   async #groupFor({ job }: JobAttempt): Promise<JobGroup | undefined> {

@@ -3,6 +3,7 @@
  * creates and removes the attempt's directory, and stores the outputs in Weir.
  */
 import type { OutputStream } from "../rpc/protocol/lineage/job-logs.ts";
+import type { ResourceOffer } from "../rpc/protocol/lineage/job-resources.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
 
 /** A declared input or output on the machine that runs the job. */
@@ -81,11 +82,18 @@ export interface JobOutcome {
 export interface JobRunner {
   /** Whether jobs run on this host, and so can have a mount point (mount-tree.ts) and mounted inputs. */
   readonly showsMount?: boolean;
+  /** The GPUs, partitions and images that jobs may ask for. Default: none. */
+  readonly offer?: ResourceOffer;
+  /**
+   * Returns the packages that a job of `user` finds in the Python environment at `prefix`, as JSON.
+   * Returns undefined if there is none, or if the worker does not see the same files as its jobs.
+   */
+  packagesIn?(prefix: string, user: JobUser | undefined): Promise<string | undefined>;
   /**
    * Resolves when the job and all of its child processes have exited.
    * @throws WeirError `JobFailed` if the program cannot start or omits an output; `InvalidArgument`
    *   for an unmatched placeholder; `Cancelled` if aborted; `NotPermitted` for a forbidden program;
-   *   `NotSupported` for unenforceable limits
+   *   `NotSupported` for unenforceable limits, or resources beyond `offer`
    */
   run(attempt: JobAttempt): Promise<JobOutcome>;
   /** Releases resources held between runs. */

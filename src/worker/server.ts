@@ -453,6 +453,7 @@ export async function startWorker(
     jobSlots: own.jobs ? own.jobSlots : 0,
     limitsJobs,
     isolatesJobs: isolationProblem === undefined,
+    jobResources: runner.offer,
     jobMountPoint,
     metricsUrl: monitor?.url,
     unhealthy: () => mounts.unhealthy(),

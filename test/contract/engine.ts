@@ -74,7 +74,7 @@ export function testEngine(name: string, engine: () => Engine): void {
     "runs a job as its user in a clean environment, and kills leftover processes",
     withAttempt(async (attempt) => {
       const text =
-        "exec 9>lock; flock 9; trap '' TERM; sleep 99 & echo $(id -u; id -G; env | cut -d= -f1 | sort)";
+        "exec 9>lock; flock 9; trap '' TERM; sleep 99 & echo $(id -u; id -G; env | grep -v ^CUDA_VISIBLE_DEVICES=$ | cut -d= -f1 | sort)";
       await attempt.run(runnerOn(engine()), [text], {
         shell: true,
         outputs: 1,

@@ -18,12 +18,18 @@
 #' @param timeout_seconds The time limit of one run. By default there is none.
 #' @param force Whether to replace existing files at the output paths that differ from the result.
 #' @param resumable Whether the job gets a directory, `WEIR_CHECKPOINT_DIR`, that its next attempt finds.
+#' @param cpus A limit in cores.
+#' @param memory_bytes A limit on the memory of all the job's processes.
+#' @param gpus The number of GPUs that the job has to itself. By default it has none.
+#' @param partition A Slurm partition that the admin allows.
+#' @param image A container image that the admin allows, for jobs on Kubernetes.
 #' @return A list with the job's `id` and the `action`: `"recorded"`, `"updated"` or `"unchanged"`.
 #'   If the job fails, the error contains the end of its output.
 #' @export
 weir_run <- function(command, inputs = character(), outputs, name = NULL, code = character(),
                      env = character(), deterministic = TRUE, timeout_seconds = NULL, force = FALSE,
-                     resumable = FALSE, client = weir_connect()) {
+                     resumable = FALSE, cpus = NULL, memory_bytes = NULL, gpus = NULL,
+                     partition = NULL, image = NULL, client = weir_connect()) {
   scripts <- command[grepl("\\.[Rr]$", command) & file.exists(command)]
   code <- unique(c(scripts, code))
   if (identical(command[[1]], "Rscript") && !"PATH" %in% names(env)) {
@@ -40,6 +46,11 @@ weir_run <- function(command, inputs = character(), outputs, name = NULL, code =
     deterministic = deterministic,
     resumable = resumable,
     force = force,
+    cpuMillis = if (!is.null(cpus)) round(cpus * 1000),
+    memoryBytes = memory_bytes,
+    gpus = gpus,
+    partition = partition,
+    image = image,
     timeoutMs = if (!is.null(timeout_seconds)) round(timeout_seconds * 1000)
   ))
   query <- list(discard = if (job$action != "unchanged") "true")

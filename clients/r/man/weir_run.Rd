@@ -15,6 +15,11 @@ weir_run(
   timeout_seconds = NULL,
   force = FALSE,
   resumable = FALSE,
+  cpus = NULL,
+  memory_bytes = NULL,
+  gpus = NULL,
+  partition = NULL,
+  image = NULL,
   client = weir_connect()
 )
 }
@@ -41,6 +46,16 @@ prefers this session's R installation, if the worker has it.}
 \item{force}{Whether to replace existing files at the output paths that differ from the result.}
 
 \item{resumable}{Whether the job gets a directory, \code{WEIR_CHECKPOINT_DIR}, that its next attempt finds.}
+
+\item{cpus}{A limit in cores.}
+
+\item{memory_bytes}{A limit on the memory of all the job's processes.}
+
+\item{gpus}{The number of GPUs that the job has to itself. By default it has none.}
+
+\item{partition}{A Slurm partition that the admin allows.}
+
+\item{image}{A container image that the admin allows, for jobs on Kubernetes.}
 
 \item{client}{The result of \code{\link[=weir_connect]{weir_connect()}}.}
 }

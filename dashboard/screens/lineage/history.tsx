@@ -297,13 +297,13 @@ function Comparison({ from, to, onClose }: { from: number; to: number; onClose: 
   return (
     <Dialog wide title={`Changes from run ${from} to run ${to}`} onClose={onClose}>
       <Loaded resource={diff}>
-        {({ upstream, metrics, parameters, code, inputs, outputs }) => (
+        {({ upstream, metrics, parameters, packages, code, inputs, outputs }) => (
           <div class="stack comparison">
-            {[upstream, metrics, parameters, code, inputs, outputs].flat().length === 0 && (
-              <p class="muted">The runs do not differ.</p>
-            )}
+            {[upstream, metrics, parameters, packages, code, inputs, outputs].flat().length ===
+              0 && <p class="muted">The runs do not differ.</p>}
             {values("Metric", metrics)}
             {values("Parameter", parameters)}
+            {values("Package", packages)}
             {values(
               "Upstream job",
               upstream.map(({ name, from, to }) => ({

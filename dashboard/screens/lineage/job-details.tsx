@@ -8,7 +8,7 @@ import { Facts } from "../../components/layout.tsx";
 import { Name } from "../../components/names.tsx";
 import { Loaded, Notice } from "../../components/status.tsx";
 import { api } from "../../lib/api.ts";
-import { formatDuration, plural } from "../../lib/format.ts";
+import { formatBytes, formatDuration, plural } from "../../lib/format.ts";
 import { printable } from "../../lib/names.ts";
 import { useApi } from "../../lib/poll.ts";
 import { href } from "../../lib/router.ts";
@@ -94,6 +94,11 @@ export function JobDetails({
                 "Working directory": rest.workingDirectory && <Name text={rest.workingDirectory} />,
                 Owner: uid === undefined ? "admin" : `uid ${uid}`,
                 Timeout: timeoutMs === undefined ? "None" : formatDuration(timeoutMs),
+                CPUs: rest.cpuMillis && rest.cpuMillis / 1000,
+                Memory: rest.memoryBytes && formatBytes(rest.memoryBytes),
+                GPUs: rest.gpus || undefined,
+                Partition: rest.partition,
+                Image: rest.image ?? rest.ranInImage,
                 Recomputable: deterministic ? undefined : "No, it is nondeterministic",
                 Labels:
                   Object.entries(labels)
@@ -104,6 +109,7 @@ export function JobDetails({
             <FileGroup title="Inputs" files={inputs} />
             <FileGroup title="Outputs" files={outputs} />
             <Code files={rest.code} />
+            <Packages versions={rest.packages} />
             <Attempts key={id} job={id} name={rest.name} />
           </>
         )}
@@ -139,6 +145,17 @@ function Code({ files }: { files: LineageJob["code"] }) {
         </div>
       ))}
     </Group>
+  );
+}
+
+function Packages({ versions = {} }: { versions: LineageJob["packages"] }) {
+  const all = Object.entries(versions).map((pair) => pair.join(" "));
+  if (all.length === 0) return null;
+  return (
+    <details>
+      <summary>Ran with {plural(all.length, "package")}</summary>
+      <pre>{all.join("\n")}</pre>
+    </details>
   );
 }
 

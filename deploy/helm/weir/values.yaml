@@ -196,6 +196,8 @@ jobs:
   engine: local
   # The image with the jobs' programs. Default: Weir's image.
   image: ""
+  # Other images that a job may choose with --image, or patterns such as example.com/ml/*.
+  images: []
   # A volume for the files of running jobs, which workers and jobs share. Choose it like
   # root.volume. ReadWriteOnce works only if Kubernetes has one node.
   volume:

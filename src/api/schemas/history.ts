@@ -83,6 +83,9 @@ export const runDiff = z.object({
   parameters: z
     .array(z.object({ name: z.string(), from: z.string().optional(), to: z.string().optional() }))
     .describe("The values of environment variables may be secrets and are not shown"),
+  packages: z
+    .array(z.object({ name: z.string(), from: z.string().optional(), to: z.string().optional() }))
+    .describe("The versions of the packages that differ in the job's Python environment"),
   inputs: z.array(fileChange),
   outputs: z.array(fileChange),
   metrics: z.array(

@@ -1,6 +1,6 @@
 /** Schemas for recorded jobs, their graph and the recovery of lost files. */
 import * as z from "zod";
-import { maxJobTimeoutMs, maxWatchLength } from "../../lib/job-limits.ts";
+import { maxJobGpus, maxJobTimeoutMs, maxWatchLength } from "../../lib/job-limits.ts";
 import { queryFlag, apiPath } from "./common.ts";
 import { count, epochMs, nextCursor, pageLimit, shownPath, textMap, totalBytes } from "./fields.ts";
 
@@ -83,6 +83,9 @@ const settings = {
     .int()
     .min(2 ** 20)
     .optional(),
+  gpus: z.int().min(0).max(maxJobGpus).optional().describe("GPUs that the job has to itself"),
+  partition: z.string().optional().describe("A Slurm partition that the admin allows"),
+  image: z.string().optional().describe("A container image that the admin allows"),
 };
 
 export const force = z
@@ -135,6 +138,10 @@ export const lineageJob = z.object({
   ),
   ...recordedCode,
   ...settings,
+  ranInImage: z.string().optional().describe("The image of its run. Absent in listings."),
+  packages: textMap
+    .optional()
+    .describe("The versions in its Python environment when it ran. Absent in listings."),
   environmentNames: z.array(z.string()).describe("The values may be secrets and are not shown"),
   uid: count.optional().describe("The user who recorded it; absent for an admin"),
   failures: count.describe("Failed attempts since the last success"),

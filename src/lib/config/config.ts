@@ -350,6 +350,28 @@ export const configSchema = z
         /** Parent cgroup (v2) for jobs with resource limits. Created if permitted. */
         jobCgroup: z.string().startsWith("/").default("/sys/fs/cgroup/weir"),
         /**
+         * The GPUs that this worker assigns to jobs, each with its `id` for CUDA_VISIBLE_DEVICES and
+         * its `device` node. Default: the NVIDIA GPUs that the worker can use.
+         */
+        jobGpus: z
+          .array(
+            z.strictObject({
+              /** The GPU's UUID, from `nvidia-smi -L`. */
+              id: z.string().regex(/^[\w/-]+$/, "expected the UUID of a GPU, from nvidia-smi -L"),
+              /** Its device node, such as `/dev/nvidia0`. */
+              device: z.string().startsWith("/"),
+            }),
+          )
+          .refine(
+            (gpus) => new Set(gpus.map(({ id }) => id)).size === gpus.length,
+            "expected each GPU only once",
+          )
+          .optional(),
+        /** Other device nodes that a sandboxed job with GPUs gets, if they exist. */
+        jobGpuControlDevices: z
+          .array(z.string().startsWith("/"))
+          .default(["/dev/nvidiactl", "/dev/nvidia-uvm", "/dev/nvidia-uvm-tools"]),
+        /**
          * Runs jobs on Slurm, Dask or Kubernetes nodes that share `scratchDir` with the worker. By
          * default the worker runs jobs itself.
          */

@@ -1,5 +1,6 @@
 /** Schema of `worker.engine`, the external scheduler that runs a worker's lineage jobs. */
 import * as z from "zod";
+import { partitionName } from "../job-limits.ts";
 import { duration } from "../units.ts";
 import { measure } from "./measure.ts";
 
@@ -29,6 +30,8 @@ const slurm = z.strictObject({
   options: z
     .array(z.string().regex(/^--[a-z-]+(=|$)/, "expected --option or --option=value"))
     .default([]),
+  /** Partitions that a job may choose with `--partition`, besides the one in `options`. */
+  partitions: z.array(z.string().regex(partitionName, "expected one partition's name")).default([]),
 });
 
 const dask = z.strictObject({
@@ -49,8 +52,20 @@ const kubernetes = z.strictObject({
   /** Runs each job as a Kubernetes Job. */
   kind: z.literal("kubernetes"),
   ...common,
-  /** Container image with the programs that jobs run. */
+  /** Container image of the jobs that do not choose one. */
   image: z.string("expected the image that has the programs of the jobs").regex(/^\S+$/),
+  /**
+   * Other images that a job may choose with `--image`. In a pattern such as `example.com/ml/*`, `*`
+   * matches within a path component, and `**` across components.
+   */
+  images: z
+    .array(z.string().regex(/^[\w.:/@*-]{1,512}$/, "expected an image, or a pattern with *"))
+    .default([]),
+  /** The extended resource that `--gpus` requests. Such jobs also tolerate a taint with this key. */
+  gpuResource: z
+    .string()
+    .regex(/^[a-z0-9.-]+\/[\w.-]+$/, "expected a resource such as nvidia.com/gpu")
+    .default("nvidia.com/gpu"),
   /** PersistentVolumeClaim whose root the worker mounts at `worker.scratchDir`. */
   claim: z
     .string("expected the PersistentVolumeClaim that is mounted at worker.scratchDir")

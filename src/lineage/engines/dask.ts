@@ -3,12 +3,14 @@
  * deleting a lease file that the job's wrapper script watches (see mailbox.ts).
  */
 import { WeirError } from "../../lib/errors.ts";
+import { noResources } from "../../rpc/protocol/lineage/job-resources.ts";
 import { hasLimits } from "../sandbox/job-groups.ts";
 import { DaskClient, type DaskSettings } from "./dask-client.ts";
 import type { Engine, EngineJob, EngineOwner, EngineState } from "./engine.ts";
 
 export class Dask implements Engine {
   readonly title = "Dask";
+  readonly offer = { ...noResources, engine: "dask" };
   readonly #settings: DaskSettings;
   readonly #owner: EngineOwner;
   /**

@@ -13,6 +13,7 @@ import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { requireResources, type ResourceOffer } from "../../rpc/protocol/lineage/job-resources.ts";
 import {
   capturePath,
   conclude,
@@ -25,6 +26,7 @@ import {
 } from "../attempt-steps.ts";
 import { type Confinement, isListed, requirePermittedProgram } from "../sandbox/confinement.ts";
 import { placesOf } from "../find-program.ts";
+import { installedPackages } from "../installed-packages.ts";
 import { maxTimerMs, timedOutExitCode, timeoutNote } from "../job-process.ts";
 import { OutputTails } from "../output-tails.ts";
 import type { JobAttempt, JobOutcome, JobRunner, JobUser } from "../runner.ts";
@@ -50,10 +52,17 @@ interface NodeLink {
 const killedExitCode = 137;
 
 export class EngineRunner implements JobRunner {
+  readonly offer: ResourceOffer;
   readonly #options: EngineRunnerOptions;
 
   constructor(options: EngineRunnerOptions) {
     this.#options = options;
+    this.offer = options.engine.offer;
+  }
+
+  /** A pod has the files of its image. Other engines run only admins' jobs, so nothing is hidden. */
+  async packagesIn(prefix: string): Promise<string | undefined> {
+    return this.offer.defaultImage === undefined ? installedPackages(prefix) : undefined;
   }
 
   /**
@@ -64,6 +73,7 @@ export class EngineRunner implements JobRunner {
    */
   async run(attempt: JobAttempt): Promise<JobOutcome> {
     throwIfCancelled(attempt);
+    requireResources(this.offer, attempt.job);
     const name = `${this.#options.owner.name}-${randomBytes(6).toString("hex")}`;
     const mailbox = await this.#prepare(attempt, name);
     const startedMs = performance.now();
@@ -87,7 +97,7 @@ export class EngineRunner implements JobRunner {
   }
 
   async #prepare(attempt: JobAttempt, name: string): Promise<Mailbox> {
-    const { programs, times } = this.#options;
+    const { engine, programs, times } = this.#options;
     const { environment, timeoutMs } = attempt.job;
     const start = startOf(attempt);
     const [program] = start.command;
@@ -105,6 +115,7 @@ export class EngineRunner implements JobRunner {
       places,
       timeoutMs,
       shortensTmp,
+      inherited: engine.nodeVariablesOf?.(attempt.job),
       stdout: capturePath(attempt),
     });
     const user = this.#otherUserOf(attempt);

@@ -2,6 +2,8 @@
  * Interface to external schedulers: Slurm, Dask and Kubernetes. An engine runs plain commands and
  * knows nothing about lineage. Each instance manages the jobs of one worker only.
  */
+import type { JobResources, ResourceOffer } from "../../rpc/protocol/lineage/job-resources.ts";
+import type { Job } from "../../rpc/protocol/namespace.ts";
 import type { JobLimits } from "../sandbox/job-groups.ts";
 import type { JobUser } from "../runner.ts";
 
@@ -15,7 +17,8 @@ export interface EngineJob {
    * The user to run the job as. Default: `EngineOwner.user`. Only Kubernetes supports other users.
    */
   readonly user?: JobUser;
-  readonly limits: JobLimits;
+  /** The resources must be within the engine's `offer`. */
+  readonly limits: JobLimits & JobResources;
   /** Run time after which the engine may kill the job. Exceeds the job's timeout, if it has one. */
   readonly lifetimeMs: number | undefined;
 }
@@ -41,6 +44,9 @@ export type EngineState =
 export interface Engine {
   /** Display name. */
   readonly title: string;
+  readonly offer: ResourceOffer;
+  /** Returns the variables that the job gets from its node, in place of its own values. */
+  nodeVariablesOf?(job: Job): readonly string[];
   /** Checks the settings and removes leftover jobs. Reports whether limits can be enforced. */
   open(): Promise<{ readonly limitsJobs: boolean }>;
   /**

@@ -7,6 +7,8 @@
 import { join, relative } from "node:path";
 import type { V1Job, V1Pod } from "@kubernetes/client-node";
 import type { EngineConfig } from "../../lib/config/engine-config.ts";
+import type { ResourceOffer } from "../../rpc/protocol/lineage/job-resources.ts";
+import type { Job } from "../../rpc/protocol/namespace.ts";
 import type { Engine, EngineJob, EngineOwner, EngineState } from "./engine.ts";
 import { callApi } from "./kubernetes-api.ts";
 
@@ -26,12 +28,20 @@ const containerName = "job";
 
 export class Kubernetes implements Engine {
   readonly title = "Kubernetes";
+  readonly offer: ResourceOffer;
   readonly #settings: KubernetesSettings;
   readonly #owner: EngineOwner;
 
   constructor(settings: KubernetesSettings, owner: EngineOwner) {
     this.#settings = settings;
     this.#owner = owner;
+    const { image: defaultImage, images } = settings;
+    this.offer = { engine: "kubernetes", gpus: undefined, partitions: [], defaultImage, images };
+  }
+
+  /** Some device plugins mount the driver's libraries where only the image's variable finds them. */
+  nodeVariablesOf({ gpus = 0, environment }: Job): readonly string[] {
+    return gpus === 0 || "LD_LIBRARY_PATH" in environment ? [] : ["LD_LIBRARY_PATH"];
   }
 
   async open(): Promise<{ limitsJobs: boolean }> {
@@ -121,20 +131,24 @@ function because({ reason, message }: Reasoned = {}): string {
 }
 
 function manifestOf(job: EngineJob, settings: KubernetesSettings, owner: EngineOwner): V1Job {
-  const { image, claim, claimDir, queueTimeoutMs, heartbeatTimeoutMs } = settings;
+  const { gpuResource, claim, claimDir, queueTimeoutMs, heartbeatTimeoutMs } = settings;
   const { name, command, root, lifetimeMs, user = owner.user } = job;
-  const { cpuMillis, memoryBytes } = job.limits;
+  const { cpuMillis, memoryBytes, gpus = 0, image = settings.image } = job.limits;
+  const taints = new Set([...settings.toleratedTaints, ...(gpus === 0 ? [] : [gpuResource])]);
   const labels = { ...settings.labels, [ownerLabel]: owner.name, [jobLabel]: name };
   const container = {
     name: containerName,
     image,
     // Escape `$`, because the kubelet expands $(NAME) and $$.
     command: command.map((word) => word.split("$").join("$$")),
+    // CUDA images set this to "all", for which NVIDIA's runtime adds GPUs that were not requested.
+    env: gpus === 0 ? [{ name: "NVIDIA_VISIBLE_DEVICES", value: "void" }] : [],
     volumeMounts: [{ name: "scratch", mountPath: root, subPath: relative(claimDir, root) }],
     resources: {
       limits: {
         ...(cpuMillis === undefined ? {} : { cpu: `${cpuMillis}m` }),
         ...(memoryBytes === undefined ? {} : { memory: String(memoryBytes) }),
+        ...(gpus === 0 ? {} : { [gpuResource]: String(gpus) }),
       },
     },
     securityContext: {
@@ -150,7 +164,7 @@ function manifestOf(job: EngineJob, settings: KubernetesSettings, owner: EngineO
     containers: [container],
     volumes: [{ name: "scratch", persistentVolumeClaim: { claimName: claim } }],
     nodeSelector: settings.nodeSelector,
-    tolerations: settings.toleratedTaints.map((key) => ({ key, operator: "Exists" })),
+    tolerations: [...taints].map((key) => ({ key, operator: "Exists" })),
     imagePullSecrets: settings.pullSecrets.map((secret) => ({ name: secret })),
     restartPolicy: "Never",
     automountServiceAccountToken: false,

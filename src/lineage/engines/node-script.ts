@@ -48,6 +48,8 @@ export interface NodeOrder extends NodeTimes {
   readonly stdout: string | undefined;
   /** Replace TMPDIR by a short link on the node, if one can be made. */
   readonly shortensTmp?: boolean;
+  /** The names of variables that the job gets from the node, and cannot set itself. */
+  readonly inherited?: readonly string[] | undefined;
   /** Undefined for no limit. */
   readonly timeoutMs: number | undefined;
 }
@@ -72,6 +74,9 @@ export function nodeScript(order: NodeOrder): string {
   const tmp = quoted(environment["TMPDIR"] ?? directory);
   const links =
     order.shortensTmp === true ? linkDirectories.map((each) => `${each}/${newLinkName()}`) : [];
+  const { inherited = [] } = order;
+  const passed = inherited.map((name) => `\${${name}+"${name}=$${name}"} `).join("");
+  const own = Object.entries({ ...environment, ...variables });
   const script = `
 supervise() {
   cd "\${0%/*}" && [ -w report ] || exit ${refusals.notShared}
@@ -120,7 +125,7 @@ guard() {
   # cat dies with the group, so record ends even if an escaped process keeps a stream open.
   {
     {
-      (trap - TERM; umask 022; exec env -i /bin/sh "$0" run "$1" 2>&4 3>&- 4>&- ${capture})
+      (trap - TERM; umask 022; exec env -i ${passed}/bin/sh "$0" run "$1" 2>&4 3>&- 4>&- ${capture})
       end "status $?" &
     } | cat >&3
   } 4>&1 | cat
@@ -150,7 +155,7 @@ hold_lease() {
 run() {
   cd ${quoted(directory)} || exit
   unset OLDPWD
-${exportsOf(Object.entries({ ...environment, ...variables }))}
+${exportsOf(own.filter(([name]) => !inherited.includes(name)))}
   for weir_link in ${links.join(" ")} ''; do
     [ -n "$weir_link" ] && [ "$weir_link" -ef ${tmp} ] && TMPDIR=$weir_link
   done

@@ -8,6 +8,7 @@ import { execFile } from "node:child_process";
 import { existsSync } from "node:fs";
 import type { EngineConfig } from "../../lib/config/engine-config.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
+import { noResources, type ResourceOffer } from "../../rpc/protocol/lineage/job-resources.ts";
 import { quoted } from "../sandbox/confinement.ts";
 import { hasLimits, type JobLimits } from "../sandbox/job-groups.ts";
 import {
@@ -18,16 +19,34 @@ import {
   type EngineState,
 } from "./engine.ts";
 
-type SlurmSettings = Pick<EngineConfig<"slurm">, "configFile" | "options">;
+type SlurmSettings = Pick<EngineConfig<"slurm">, "configFile" | "options" | "partitions">;
+
+/** The variables in which Slurm names a job's GPUs, for NVIDIA, AMD, Intel and OpenCL. */
+const gpuVariables = [
+  "CUDA_VISIBLE_DEVICES",
+  "ROCR_VISIBLE_DEVICES",
+  "ZE_AFFINITY_MASK",
+  "GPU_DEVICE_ORDINAL",
+];
+/** Without ConstrainDevices, a job that was given no GPU would otherwise use those of others. */
+const hideOtherGpus = 'export CUDA_VISIBLE_DEVICES="$CUDA_VISIBLE_DEVICES"';
 
 export class Slurm implements Engine {
   readonly title = "Slurm";
+  readonly offer: ResourceOffer;
   readonly #settings: SlurmSettings;
   readonly #owner: EngineOwner;
 
   constructor(settings: SlurmSettings, owner: EngineOwner) {
     this.#settings = settings;
     this.#owner = owner;
+    const usual = settings.options.findLast((each) => each.startsWith("--partition="));
+    const partitions = [...(usual?.split("=")[1]!.split(",") ?? []), ...settings.partitions];
+    this.offer = { ...noResources, engine: "slurm", gpus: undefined, partitions };
+  }
+
+  nodeVariablesOf(): readonly string[] {
+    return gpuVariables;
   }
 
   async open(): Promise<{ limitsJobs: boolean }> {
@@ -52,14 +71,21 @@ export class Slurm implements Engine {
   }
 
   async submit({ name, command, limits, lifetimeMs }: EngineJob): Promise<void> {
+    const { gpus = 0, partition } = limits;
+    const requests = [
+      // Unlike `--gpus`, this works with every select plugin.
+      ...(gpus === 0 ? [] : [`--gres=gpu:${gpus}`]),
+      ...(partition === undefined ? [] : [`--partition=${partition}`]),
+    ];
     const args = [
       // In sbatch, later options override earlier ones. This order lets the operator's options
       // override the time limit, but none of the options below.
       ...(lifetimeMs === undefined ? [] : [`--time=${Math.ceil(lifetimeMs / 60_000)}`]),
       ...this.#settings.options,
+      ...requests,
       ...(hasLimits(limits) ? limitOptions(limits, await this.#config()) : []),
       ...[`--job-name=${name}`, "--nodes=1", "--ntasks=1", "--no-requeue", "--chdir=/"],
-      ...["--output=/dev/null", `--wrap=exec ${command.map(quoted).join(" ")}`],
+      ...["--output=/dev/null", `--wrap=${hideOtherGpus}; exec ${command.map(quoted).join(" ")}`],
     ];
     try {
       // Report a rejection as `ConfigInvalid`, so that a full queue is not blamed on the job.
@@ -68,7 +94,10 @@ export class Slurm implements Engine {
       // sbatch exits with 1 both when it rejects a job and when Slurm is down. This call tells the
       // two apart by throwing `Unavailable` if Slurm is down.
       await this.#config();
-      throw rejection;
+      if (requests.length === 0) throw rejection;
+      const { code, message } = rejection as WeirError;
+      const request = `the job asked for ${requests.join(" ")}, so compare that with sinfo -o "%P %G"`;
+      throw new WeirError(code, `${message}. Hint: ${request}`, { cause: rejection });
     }
   }
 

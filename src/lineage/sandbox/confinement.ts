@@ -50,6 +50,8 @@ export interface FoundProgram {
 export interface JobStart extends ProcessStart {
   readonly variables: Readonly<Record<string, string>>;
   readonly mount?: MountTree | undefined;
+  /** The device nodes of the job's GPUs and of their driver. */
+  readonly devices?: readonly string[];
 }
 
 /** Variables that make any program load additional code. */
@@ -115,7 +117,7 @@ const endWithParent = "--pdeathsig=KILL";
  * Wraps a job's command in its sandbox. `root` is the scratch directory for this run of the job.
  */
 export function confined(
-  { command, directory, environment, variables, mount }: JobStart,
+  { command, directory, environment, variables, mount, devices = [] }: JobStart,
   root: string,
   { user, view, isUnprivileged = false }: Confinement,
 ): ProcessStart {
@@ -126,7 +128,7 @@ export function confined(
     command:
       user === undefined || view === undefined
         ? withMount(run, mount, isUnprivileged)
-        : inView(run, { root, mount, user }, view),
+        : inView(run, { root, mount, user, devices }, view),
     directory: "/",
     environment: { ...variables, PATH: systemPath, [exportsName]: exportsOf(own) },
   };
@@ -160,13 +162,35 @@ function withMount(
 
 function inView(
   command: readonly string[],
-  { root, mount, user }: { root: string; mount: MountTree | undefined; user: JobUser },
+  {
+    root,
+    mount,
+    user,
+    devices,
+  }: { root: string; mount: MountTree | undefined; user: JobUser; devices: readonly string[] },
   view: JobView,
 ): ProcessStart["command"] {
-  const paths = view.network ? [...view.paths, resolverPath] : view.paths;
+  // CUDA reads the state of its driver and the PCI topology from /sys.
+  const paths = [
+    ...view.paths,
+    ...(view.network ? [resolverPath] : []),
+    ...(devices.length > 0 ? ["/sys"] : []),
+  ];
   const shown = [mount?.tree ?? "", mount?.point ?? "", ...paths, "--", ...(view.hidden ?? [])];
   const owned = [String(user.uid), asUser([], user).join(" "), ...(view.environments ?? [])];
-  const narrowed = ["/bin/sh", "-c", narrowView, root, ...shown, "--", ...owned, "--", ...command];
+  const narrowed = [
+    "/bin/sh",
+    "-c",
+    narrowView,
+    root,
+    ...shown,
+    "--",
+    ...owned,
+    "--",
+    ...devices,
+    "--",
+    ...command,
+  ];
   return inNamespaces(narrowed, view);
 }
 
@@ -207,7 +231,8 @@ const joinGroup = 'echo 0 > "$0/cgroup.procs" && exec "$@"';
 /**
  * Builds the chroot, as root in new mount and PID namespaces. Arguments: the attempt's directory
  * (`$0`), a tree and its mount point (or empty strings), visible paths, `--`, hidden paths, `--`,
- * the job's uid, a command prefix that switches to it, Python environments, `--` and the command.
+ * the job's uid, a command prefix that switches to it, Python environments, `--`, device nodes,
+ * `--` and the command. A device's copy is open to all, because only the job can reach it.
  * The shell remains as PID 1, because a job with that PID would ignore unhandled signals.
  *
  * An environment is checked and mounted as ".", because its owner could replace its path with a
@@ -265,6 +290,16 @@ while [ "$1" != -- ]; do
   else
     echo "weir: $1 is not a Python environment of user $uid, or its path has a symbolic link" >&2
     exit 1
+  fi
+  shift
+done
+shift
+while [ "$1" != -- ]; do
+  case $1 in /dev/*) node=$new$1 ;; *) node=$new/dev/\${1##*/} ;; esac
+  if [ -e "$1" ]; then
+    mkdir -p "\${node%/*}"
+    cp -RL --remove-destination "$1" "$node"
+    chmod 666 "$node"
   fi
   shift
 done

@@ -9,6 +9,7 @@ import { join } from "node:path";
 import { promisify } from "node:util";
 import { asUser, isInView, type JobView, systemPath } from "./confinement.ts";
 import { pathBelow } from "./mount-tree.ts";
+import { namesIn } from "../installed-packages.ts";
 import type { JobUser } from "../runner.ts";
 
 /** Linux's O_PATH, which opens any kind of file without side effects, and O_NOFOLLOW. */
@@ -25,11 +26,27 @@ export interface FoundFile {
  * Follows an absolute path and its symbolic links. Returns undefined alike if the file is missing,
  * if the path leaves `view`, or if `user` may not search one of its directories.
  */
-export async function lookUp(
+export function lookUp(path: string, user: JobUser, view: JobView): Promise<FoundFile | undefined> {
+  return follow(path, { user, view }, async (file, realPath) => ({
+    realPath,
+    stats: await file.stat(),
+  }));
+}
+
+/** Returns the names in a directory. Returns undefined as `lookUp`, or if `user` may not read it. */
+export function listAs(path: string, user: JobUser, view: JobView): Promise<string[] | undefined> {
+  return follow(path, { user, view }, async (directory, realPath) => {
+    if (!isInView(realPath, view)) return undefined;
+    await requireAccess(directory, user, "-r");
+    return namesIn(pathOf(directory));
+  });
+}
+
+async function follow<T>(
   path: string,
-  user: JobUser,
-  view: JobView,
-): Promise<FoundFile | undefined> {
+  { user, view }: { user: JobUser; view: JobView },
+  use: (file: FileHandle, realPath: string) => Promise<T>,
+): Promise<T | undefined> {
   const roots = [...view.paths, ...(view.environments ?? [])];
   const names = namesOf(path);
   let realPath = "/";
@@ -40,7 +57,7 @@ export async function lookUp(
       const next = name === "/" ? name : join(realPath, name);
       const leadsToView = roots.some((root) => pathBelow(next, root) !== undefined);
       if (count === maxNames || !(leadsToView || isInView(next, view))) return undefined;
-      if (isInView(realPath, view)) await requireSearchable(file, user);
+      if (isInView(realPath, view)) await requireAccess(file, user, "-x");
       const entry = name === "/" ? name : `${pathOf(file)}/${name}`;
       const target = await readlink(entry).catch(() => undefined);
       if (target === undefined) {
@@ -49,7 +66,7 @@ export async function lookUp(
         await parent.close();
       } else names.unshift(...(target.startsWith("/") ? ["/"] : []), ...namesOf(target));
     }
-    return { realPath, stats: await file.stat() };
+    return await use(file, realPath);
   } catch {
     return undefined;
   } finally {
@@ -60,10 +77,15 @@ export async function lookUp(
 const namesOf = (path: string) => path.split("/").filter((name) => name !== "");
 const pathOf = ({ fd }: FileHandle) => `/proc/self/fd/${fd}`;
 
-async function requireSearchable(directory: FileHandle, user: JobUser): Promise<void> {
+async function requireAccess(
+  directory: FileHandle,
+  user: JobUser,
+  test: "-r" | "-x",
+): Promise<void> {
   const { mode, uid } = await directory.stat();
-  if (uid === user.uid || (mode & 0o011) === 0o011) return;
+  const bits = test === "-r" ? 0o044 : 0o011;
+  if (uid === user.uid || (mode & bits) === bits) return;
   // Ask the kernel, because an ACL may grant the access.
-  const [program, ...args] = asUser(["test", "-x", "."], user);
+  const [program, ...args] = asUser(["test", test, "."], user);
   await promisify(execFile)(program, args, { cwd: pathOf(directory), env: { PATH: systemPath } });
 }

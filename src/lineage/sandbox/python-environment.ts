@@ -9,19 +9,19 @@ import { dirname, join } from "node:path";
 import type { JobView } from "./confinement.ts";
 import { lookUp } from "./look-up.ts";
 import { pathBelow } from "./mount-tree.ts";
-import type { JobAttempt, JobUser } from "../runner.ts";
+import type { JobUser } from "../runner.ts";
 
 /**
  * Returns the job's environment and the Python installation on which it is based, if they belong to
  * `user` and are not visible yet. `view.hidden` has host paths, which they must not overlap.
+ * Nor may they overlap `mounts`, the other paths that the sandbox mounts for the job.
  */
 export async function environmentsOf(
-  { job, root }: JobAttempt,
+  { prefix, mounts = [] }: { prefix: string | undefined; mounts?: readonly string[] },
   user: JobUser,
   view: JobView,
 ): Promise<string[]> {
-  const prefix = job.environment["VIRTUAL_ENV"] ?? job.environment["CONDA_PREFIX"];
-  if (prefix?.startsWith("/") !== true) return [];
+  if (prefix === undefined) return [];
   const hidden = await Promise.all(
     (view.hidden ?? []).map((path) => realpath(path).catch(() => path)),
   );
@@ -31,7 +31,7 @@ export async function environmentsOf(
   // link to test whether a host path exists.
   const base = python === undefined ? [] : [dirname(dirname(python.realPath))];
   // Creating a mount point below another mount could follow a link that the user controls.
-  const mounted = [...view.paths, "/proc", root, ...(job.mount ? [job.mount.point] : [])];
+  const mounted = [...view.paths, "/proc", ...mounts];
   const found: string[] = [];
   for (const path of new Set([join(prefix, "."), ...base])) {
     const overlaps = (other: string) =>

@@ -5,6 +5,7 @@ import { type ErrorCode, knownCode } from "../../lib/errors.ts";
 import type { LineageId } from "../../lib/ids.ts";
 import { beforeJobOutput } from "../../lib/job-output.ts";
 import { shellWord } from "../../lib/shell-word.ts";
+import type { JobRuntime } from "../../rpc/protocol/lineage/job-runtime.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { stagedOutputOf } from "../state/lineage/outputs.ts";
@@ -60,6 +61,7 @@ export interface AttemptOutput {
   readonly unrecordedCode?: readonly string[] | undefined;
   readonly durationMs: number;
   readonly metrics: string | undefined;
+  readonly runtime?: JobRuntime | undefined;
 }
 
 /**
@@ -113,8 +115,8 @@ export function evaluateAttempt(
       );
     }
   }
-  const { unrecordedCode, metrics } = result;
-  return { ok: true, outputs: outputs ?? [], unrecordedCode, metrics, durationMs };
+  const { unrecordedCode, metrics, runtime } = result;
+  return { ok: true, outputs: outputs ?? [], unrecordedCode, metrics, runtime, durationMs };
 }
 
 /** Decodes a byte-string path as UTF-8 and quotes it for display. */

@@ -52,6 +52,8 @@ export interface JobAssignment {
   readonly logPath?: string | undefined;
   /** The hashes of the earlier outputs that the worker copies instead of running the job. */
   readonly copies?: readonly string[] | undefined;
+  /** For a rerun: the image in which the outputs were first computed. */
+  readonly formerImage?: string | undefined;
 }
 
 export interface JobAttemptsOptions extends Pick<PublishingOptions, "loadAttributes"> {
@@ -189,7 +191,9 @@ export class JobAttempts {
     let fault: Fault;
     try {
       const assignment = { lineage, epoch, job, owner, outputs, worker, ...details };
-      const result = await runJob(assignment, cancel.signal);
+      const first = sourceOf(reader, lineageOf(reader, lineage)!) ?? record;
+      const formerImage = first.runtime?.image;
+      const result = await runJob({ ...assignment, formerImage }, cancel.signal);
       const now = lineageOf(reader, lineage) ?? record;
       const verdict = evaluateAttempt(result, now, sourceOf(reader, now));
       const end = verdict.ok ? await this.#commit(started, verdict) : verdict.fault;
@@ -219,7 +223,7 @@ export class JobAttempts {
   /** Publishes the job's outputs. */
   async #commit(
     { id: lineage, record, epoch, worker }: Started,
-    { outputs, durationMs, metrics, unrecordedCode }: AttemptOutput,
+    { outputs, durationMs, metrics, unrecordedCode, runtime }: AttemptOutput,
   ): Promise<"committed" | "failed" | Fault> {
     const { logger, reader, writeReplicasFor, pause } = this.#options;
     const writeReplicas = writeReplicasFor(lineage, durationMs);
@@ -227,7 +231,12 @@ export class JobAttempts {
     const keeps = await this.#options.keepsPrevious(lineage);
     const attempt = { lineage, epoch, worker, outputs, durationMs, metrics, keeps, ...wanted };
     for (const retry = new Retry(busyOutput); ;) {
-      const committed = await this.publish({ kind: "commitAttempt", ...attempt, unrecordedCode });
+      const committed = await this.publish({
+        kind: "commitAttempt",
+        ...attempt,
+        unrecordedCode,
+        runtime,
+      });
       if (committed.ok) {
         logger.info({ lineage, epoch, worker, durationMs }, "attempt committed");
         return "committed";

@@ -5,12 +5,19 @@
  * 1. A worker gets no more jobs than it has slots, apart from jobs started by previous leaders.
  * 2. Jobs with a waiting reader go first. Otherwise the order is first come, first served.
  * 3. If another worker is free, a job waits at most `preferenceMs` for one that caches its inputs.
- * 4. A job that needs resource limits or isolation goes to a worker that lacks them (and will
- *    reject the job) only if no capable worker is expected.
+ * 4. A job that needs limits, isolation, GPUs, a partition or an image goes to a worker that lacks
+ *    them (and will reject the job) only if no capable worker is expected.
+ * 5. A worker's jobs have no more GPUs than it has. A job that waits for GPUs holds the free ones of
+ *    one worker, or a stream of smaller jobs would starve it.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { oncePerIteration } from "../../lib/event-loop.ts";
 import type { WorkerId } from "../../lib/ids.ts";
+import {
+  noResources,
+  type ResourceOffer,
+  shortfallOf,
+} from "../../rpc/protocol/lineage/job-resources.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { abortError } from "../runtime/signals.ts";
@@ -24,6 +31,7 @@ export interface JobHost {
   readonly limitsJobs: boolean;
   /** Whether the worker can run ordinary users' jobs. */
   readonly isolatesJobs: boolean;
+  readonly offer?: ResourceOffer | undefined;
   /**
    * The path at which this worker can mount a job's inputs and outputs. It is "" if none is set,
    * and undefined if the worker does not support such mounts.
@@ -70,6 +78,7 @@ export class JobScheduler {
   readonly #leaderTerm: Pick<LeaderTerm, "signal">;
   #waiting: Waiting[] = [];
   readonly #running = new Map<WorkerId, number>();
+  readonly #usedGpus = new Map<WorkerId, number>();
   /** The last time that any worker accepted jobs. */
   #servedMs = Number.NEGATIVE_INFINITY;
   #cancelTimer: () => void = () => undefined;
@@ -109,9 +118,10 @@ export class JobScheduler {
     });
   }
 
-  /** Counts a job against a worker's concurrency limit, such as a job already running there. */
-  occupy(worker: WorkerId): JobSlot {
+  /** Counts a job against a worker's slots and GPUs, such as a job already running there. */
+  occupy(worker: WorkerId, gpus = 0): JobSlot {
     this.#running.set(worker, (this.#running.get(worker) ?? 0) + 1);
+    this.#usedGpus.set(worker, (this.#usedGpus.get(worker) ?? 0) + gpus);
     let isFree = false;
     return {
       worker,
@@ -119,6 +129,7 @@ export class JobScheduler {
         if (isFree) return;
         isFree = true;
         this.#running.set(worker, this.#running.get(worker)! - 1);
+        this.#usedGpus.set(worker, this.#usedGpus.get(worker)! - gpus);
         this.#planRound();
       },
     };
@@ -132,7 +143,8 @@ export class JobScheduler {
   #round(): void {
     const nowMs = this.#clock.monotonicMs();
     const workers = this.#hosts().map((host): Capacity => {
-      return { ...host, free: host.slots - (this.#running.get(host.id) ?? 0) };
+      const freeGpus = gpusOf(host) - (this.#usedGpus.get(host.id) ?? 0);
+      return { ...host, freeGpus, free: host.slots - (this.#running.get(host.id) ?? 0) };
     });
     if (workers.length > 0) this.#servedMs = nowMs;
     const inOrder = [
@@ -145,11 +157,17 @@ export class JobScheduler {
       const waitedMs = nowMs - each.sinceMs;
       const hasCapable = workers.some((worker) => isCapable(worker, each.request));
       if (!hasCapable && waitedMs < hostWaitMs && this.#expectsWorkerFor(each.request)) continue;
-      const candidate = chooseWorker(each.request, workers, waitedMs < preferenceMs);
+      const eligible = eligibleWorkers(workers, each.request);
+      // A job that will be rejected does not wait for GPUs.
+      const gpus = hasCapable ? (each.request.job.gpus ?? 0) : 0;
+      const ready = eligible.filter(({ freeGpus }) => gpus === 0 || freeGpus >= gpus);
+      const candidate = chooseWorker(each.request, ready, waitedMs < preferenceMs);
+      const holder = candidate ?? bestOf(eligible, ({ freeGpus }) => freeGpus)[0];
+      if (holder !== undefined) holder.freeGpus -= gpus;
       if (candidate !== undefined) candidate.free--;
       else if (nowMs - Math.max(each.sinceMs, this.#servedMs) < hostWaitMs) continue;
       served.add(each);
-      each.resolve(candidate && this.occupy(candidate.id));
+      each.resolve(candidate && this.occupy(candidate.id, gpus));
     }
     this.#waiting = this.#waiting.filter((each) => !served.has(each));
     // Also run on a timer: no event signals a new worker or the end of `preferenceMs`.
@@ -161,14 +179,27 @@ export class JobScheduler {
 
 interface Capacity extends JobHost {
   free: number;
+  freeGpus: number;
 }
 
-/** Returns whether a worker can provide the limits and the isolation that a job needs. */
+/** An engine queues jobs for GPUs itself, so its worker counts as having any number. */
+function gpusOf({ offer = noResources }: JobHost): number {
+  return offer.gpus ?? Infinity;
+}
+
+/** Returns the workers with the highest score. */
+function bestOf(workers: readonly Capacity[], scoreOf: (worker: Capacity) => number): Capacity[] {
+  const best = Math.max(...workers.map(scoreOf));
+  return workers.filter((worker) => scoreOf(worker) === best);
+}
+
+/** Returns whether a worker can provide the limits, isolation and resources that a job needs. */
 export function isCapable(
-  { limitsJobs, isolatesJobs }: Pick<JobHost, "limitsJobs" | "isolatesJobs">,
+  { limitsJobs, isolatesJobs, offer }: Pick<JobHost, "limitsJobs" | "isolatesJobs" | "offer">,
   { job, needsIsolation = false }: JobNeeds,
 ): boolean {
   const needsLimits = (job.cpuMillis ?? job.memoryBytes) !== undefined;
+  if (shortfallOf(offer ?? noResources, job) !== undefined) return false;
   return (limitsJobs || !needsLimits) && (isolatesJobs || !needsIsolation);
 }
 
@@ -182,18 +213,22 @@ function eligibleWorkers(
     if (job.mount !== undefined && job.mount.point !== worker.mountPoint) return false;
     return isCapable(worker, request);
   });
-  // If none qualifies, use any worker so that it rejects the job with a clear error.
-  return fitting.length > 0 ? fitting : workers;
+  if (fitting.length > 0) return fitting;
+  // If none qualifies, a worker rejects the job. The closest match can say what is allowed.
+  if (job.partition !== undefined)
+    return bestOf(workers, ({ offer }) => Number(offer?.engine === "slurm"));
+  if (job.image !== undefined)
+    return bestOf(workers, ({ offer }) => Number(offer?.engine === "kubernetes"));
+  return job.gpus === undefined ? workers : bestOf(workers, gpusOf);
 }
 
 /** Returns the worker that should run the job now, if any. */
 function chooseWorker(
   request: JobSlotRequest,
-  workers: readonly Capacity[],
+  eligible: readonly Capacity[],
   mayWait: boolean,
 ): Capacity | undefined {
   const { prefer, avoid } = request;
-  const eligible = eligibleWorkers(workers, request);
   const open = eligible.filter(({ free }) => free > 0);
   for (const worker of prefer) {
     const preferred = open.find(({ id }) => id === worker);

@@ -254,10 +254,11 @@ export class WorkerRegistry {
     return jobs ? jobSlots : 0;
   }
 
-  /** Returns whether the worker can enforce resource limits on jobs, and isolate them. */
-  jobAbilities(worker: WorkerId): { limitsJobs: boolean; isolatesJobs: boolean } {
-    const { limitsJobs = false, isolatesJobs = false } = this.#reports.get(worker)?.latest ?? {};
-    return { limitsJobs, isolatesJobs };
+  /** Returns whether the worker can limit and isolate jobs, and the resources that it offers them. */
+  jobAbilities(worker: WorkerId) {
+    const latest = this.#reports.get(worker)?.latest;
+    const { limitsJobs = false, isolatesJobs = false, jobResources } = latest ?? {};
+    return { limitsJobs, isolatesJobs, ...(jobResources && { offer: jobResources }) };
   }
 
   /** Returns the path at which the worker's jobs see the Weir namespace. */

@@ -575,6 +575,7 @@ export const clientCommands = {
     checkpoint: word("eager", "lazy"),
     keepRuns: appended(unsigned()),
     keepMs: appended(unsigned()),
+    partition: appended(text),
   },
   /** Adds or removes a tag of a run. Tags are unique among the runs of an owner. */
   tagRun: { lineage: lineageId, tag: text, isRemoved: boolean },

@@ -29,6 +29,7 @@ import { resealing, revocations } from "./revocations.ts";
 import { bucketVersion } from "./lineage/bucket-versions.ts";
 import { build } from "../../lib/codec/format-version.ts";
 import { indexedFields } from "./data-sets.ts";
+import { jobRuntime } from "./lineage/job-runtime.ts";
 
 /** One entry of a UFS directory listing. */
 export const ufsEntry = struct({
@@ -497,6 +498,7 @@ export const leaderCommands = {
     metrics: appended(text),
     /** Keep the replaced outputs even if their run has no tag. */
     keeps: appended(boolean),
+    runtime: appended(jobRuntime),
   },
   failAttempt: {
     lineage: lineageId,

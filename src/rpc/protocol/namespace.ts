@@ -23,6 +23,7 @@ import { modeChange } from "../inode-rules/mode-change.ts";
 import { lineageId, inodeId, mountId, workerId, writeId } from "./ids.ts";
 import { versionHistory } from "./lineage/history.ts";
 import { jobCode } from "./lineage/job-code.ts";
+import { jobRuntime } from "./lineage/job-runtime.ts";
 import { blockToken } from "../../security/block-tokens.ts";
 import { inputVersionFields } from "./lineage/bucket-versions.ts";
 import { indexedInput, indexRange } from "./data-sets.ts";
@@ -803,6 +804,12 @@ export const job = struct({
   keepRuns: appended(unsigned()),
   /** How long a replaced run keeps its outputs. Default: `master.historyAgeMs`. */
   keepMs: appended(unsigned()),
+  /** The number of GPUs that the job has to itself. Default: none. */
+  gpus: appended(unsigned()),
+  /** A Slurm partition that the admin allows. It does not affect the job's result. */
+  partition: appended(text),
+  /** A container image that the admin allows. Default: `worker.engine.image`. */
+  image: appended(text),
 });
 export type Job = Infer<typeof job>;
 
@@ -952,6 +959,8 @@ export const lineageInfo = struct({
    * time that the first has left. Absent in listings.
    */
   expiring: appended(struct({ runs: list(lineageId), leftMs: unsigned() })),
+  /** The image and packages with which the outputs were computed. Absent in listings. */
+  runtime: appended(jobRuntime),
 });
 export type LineageInfo = Infer<typeof lineageInfo>;
 

@@ -39,6 +39,8 @@ import { toDisk } from "./durability.ts";
 import { blockFileId, inodeId, lineageId, mountId, workerId, writeId } from "./ids.ts";
 import { logPageFields } from "./lineage/job-logs.ts";
 import { savedPageFields, savingOrder } from "./lineage/saved-files.ts";
+import { resourceOffer } from "./lineage/job-resources.ts";
+import { jobRuntime } from "./lineage/job-runtime.ts";
 import { clientProperties } from "../../lib/object-properties.ts";
 import { resources } from "../../lib/ufs-rate-limits.ts";
 import { bucketVersion, pinnedObject } from "./lineage/bucket-versions.ts";
@@ -364,6 +366,8 @@ export const task = union({
     saving: appended(savingOrder),
     /** Copy an earlier run's outputs, which have these hashes, instead of running the job. */
     copies: appended(list(text)),
+    /** For a rerun: the image in which the outputs were first computed. */
+    formerImage: appended(text),
   },
   /**
    * Reads a page of a job's log from the worker's memory, or else from the root mount's UFS.
@@ -515,6 +519,8 @@ export const task = union({
   },
   /** Tests whether versions can still be read. */
   checkVersions: { taskId: unsigned(), objects: list(pinnedObject) },
+  /** Lists the packages in the Python environment at `prefix`, as a job of `owner` would see it. */
+  listPackages: { taskId: unsigned(), prefix: text, owner: jobOwner },
 });
 export type Task = Infer<typeof task>;
 export type RunJobTask = Extract<Task, { kind: "runJob" }>;
@@ -636,7 +642,10 @@ export const taskResult = union({
     unrecordedCode: appended(list(text)),
     /** The values in the job's metrics file, as JSON. */
     metrics: appended(text),
+    runtime: appended(jobRuntime),
   },
+  /** `Packages` as JSON, or nothing if there is no such environment. */
+  packages: { taskId: unsigned(), packages: optional(text) },
   log: { taskId: unsigned(), ...logPageFields },
   saved: { taskId: unsigned(), ...savedPageFields },
   staged: { taskId: unsigned(), fingerprint: text },
@@ -828,6 +837,7 @@ export const heartbeat = struct({
   capacityBytes: appended(unsigned()),
   /** The error code with which the audit log cannot be written. */
   auditFailure: appended(text),
+  jobResources: appended(resourceOffer),
 });
 
 /** The fields that name a rate limit. */

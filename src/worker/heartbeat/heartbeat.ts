@@ -20,6 +20,7 @@ import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import type { RpcClient } from "../../rpc/tcp/client.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { ResourceOffer } from "../../rpc/protocol/lineage/job-resources.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import {
   type HeartbeatReply,
@@ -63,6 +64,7 @@ export interface HeartbeatOptions {
   readonly limitsJobs: boolean;
   /** Whether the worker can run ordinary users' jobs. */
   readonly isolatesJobs?: boolean;
+  readonly jobResources?: ResourceOffer | undefined;
   readonly metricsUrl?: string | undefined;
   /** The mount point under which this worker can show jobs their input and output files, if any. */
   readonly jobMountPoint?: string | undefined;
@@ -338,6 +340,7 @@ export class WorkerHeartbeat {
             jobSlots: this.#options.jobSlots,
             limitsJobs: this.#options.limitsJobs,
             isolatesJobs: this.#options.isolatesJobs,
+            jobResources: this.#options.jobResources,
             jobMountPoint: this.#options.jobMountPoint ?? "",
             metricsUrl: this.#options.metricsUrl,
             obsoleteAfter: this.#orphans.obsoleteAfter,

@@ -26,6 +26,7 @@ import { type SavingOptions, withSavedFiles } from "./saved-files/attempt-files.
 import { readMetrics } from "./metrics-file.ts";
 import type { InputSources } from "./inputs/input-reader.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { runtimeOf } from "./runtime.ts";
 import type { Generations } from "../data-sets/generations.ts";
 
 export interface JobOptions
@@ -59,6 +60,7 @@ export async function runJob(
   const { job, owner } = task;
   const user = userFor(owner, options);
   requireMountPoint(job, options);
+  const runtime = await runtimeOf(task, options);
   const root = join(options.scratchDir, String(task.epoch));
   const beganMs = performance.now();
   const ended = new AbortController();
@@ -73,7 +75,7 @@ export async function runJob(
     };
     const reads = new AbortController();
     const unstaged = {
-      job: await watchImports({ job, root, user }),
+      job: await watchImports({ job: { ...job, image: runtime.image }, root, user }),
       user,
       ...places,
       weirPaths,
@@ -110,7 +112,8 @@ export async function runJob(
     const collection = { ...attempt, store, leader, durationMs };
     const unrecordedCode = await unrecordedImports(root);
     const outputs = await collectOutputs(task.outputs, collection);
-    return { ...answer, unrecordedCode, outputs, metrics: await readMetrics(task, attempt) };
+    const metrics = await readMetrics(task, attempt);
+    return { ...answer, unrecordedCode, outputs, metrics, runtime };
   } finally {
     ended.abort(new WeirError("Cancelled", "The job has ended"));
     await options.sweeper.remove(root, performance.now() - beganMs);

@@ -1,5 +1,5 @@
 /** Chooses the job runner from the worker's settings and the isolation that the host supports. */
-import { chmod, lstat, mkdir } from "node:fs/promises";
+import { chmod, lstat, mkdir, stat } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -8,6 +8,7 @@ import { readUserFiles, usersOf } from "../../lib/os/user-files.ts";
 import type { Confinement } from "../../lineage/sandbox/confinement.ts";
 import { JobGroups } from "../../lineage/sandbox/job-groups.ts";
 import { treeOf } from "../../lineage/sandbox/mount-tree.ts";
+import { detectGpus, GpuPool } from "../../lineage/gpus.ts";
 import { LocalRunner } from "../../lineage/local-runner.ts";
 import { removeTrees } from "../../lineage/remove-trees.ts";
 import type { JobUser, JobRunner } from "../../lineage/runner.ts";
@@ -16,7 +17,16 @@ import type { JobUsers } from "./job-user.ts";
 
 type JobSettings = Pick<
   Config["worker"],
-  "jobs" | "jobUser" | "jobPaths" | "jobNetwork" | "jobPrograms" | "jobCgroup" | "engine"
+  | "jobs"
+  | "jobSlots"
+  | "jobUser"
+  | "jobPaths"
+  | "jobNetwork"
+  | "jobPrograms"
+  | "jobCgroup"
+  | "jobGpus"
+  | "jobGpuControlDevices"
+  | "engine"
 >;
 
 export interface OwnRunner extends JobUsers {
@@ -68,8 +78,20 @@ export async function openRunner(
     logger.info({ reason: isolationProblem }, "this worker runs only admins' jobs");
   }
   const groups = await JobGroups.open(settings.jobCgroup, basename(scratchDir));
-  const runner = new LocalRunner({ groups, confinement: { programs, view } });
+  const gpus = await openGpus(settings, logger);
+  const runner = new LocalRunner({ groups, gpus, confinement: { programs, view } });
   return { runner, jobUser, isolationProblem, limitsJobs: groups.canEnforceLimits };
+}
+
+/** A missing device does not keep the worker from starting, because its data may be needed. */
+async function openGpus(settings: JobSettings, logger: Logger): Promise<GpuPool> {
+  const gpus = [];
+  for (const gpu of settings.jobGpus ?? (await detectGpus(process.env["CUDA_VISIBLE_DEVICES"]))) {
+    if (await stat(gpu.device).catch(() => undefined)) gpus.push(gpu);
+    else logger.warn(gpu, "a GPU in worker.jobGpus has no device node, so jobs do not get it");
+  }
+  if (gpus.length > 0) logger.info({ gpus, jobSlots: settings.jobSlots }, "jobs can use GPUs");
+  return new GpuPool(gpus, settings.jobGpuControlDevices);
 }
 
 /**

@@ -27,6 +27,7 @@ import { copyBlockFile, type CopyOptions } from "./replicate-task.ts";
 import { type JobOptions, runJob } from "../jobs/attempt.ts";
 import { hashFiles } from "../jobs/hash-files.ts";
 import { Preemption } from "../jobs/saved-files/preemption.ts";
+import { listPackages } from "../jobs/runtime.ts";
 import type { LogStore } from "../jobs/log-store.ts";
 import { deleteStaging, stage } from "../writeback/staging-tasks.ts";
 import { performBatch } from "../writeback/batch.ts";
@@ -187,6 +188,8 @@ export class TaskExecutor {
         return { kind: "freeSpace", taskId, bytes: await freeBytesOf(task.uri) };
       case "runJob":
         return this.preemption.run(task, signal, (ends) => this.#runJob(task, ends));
+      case "listPackages":
+        return listPackages(task, this.#options);
       case "hashFiles":
         return hashFiles(task, this.#options, signal);
       case "findVersions":

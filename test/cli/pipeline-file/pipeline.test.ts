@@ -56,6 +56,9 @@ jobs:
     attempts: 5
     cpus: 1.5
     memory: 2GiB
+    gpus: 2
+    partition: long
+    image: ml/torch:3
 `);
     assert.deepEqual(
       jobs.map(({ name, inputs, outputs }) => [name, inputs, outputs]),
@@ -75,6 +78,9 @@ jobs:
       attempts: 5,
       cpuMillis: 1500,
       memoryBytes: 2 ** 31,
+      gpus: 2,
+      partition: "long",
+      image: "ml/torch:3",
       checkpoint: undefined,
       metrics: undefined,
       params: undefined,

@@ -33,7 +33,12 @@ describe("A cluster with an engine [needs: slurm] [needs: root]", function () {
       const own = join(directory, "worker-1");
       await mkdir(own);
       for (const path of [directory, own]) await chmod(path, 0o711);
-      const engine = { kind: "slurm", configFile: slurm.configFile };
+      const engine = {
+        kind: "slurm",
+        configFile: slurm.configFile,
+        options: ["--partition=main"],
+        partitions: ["long"],
+      };
       const overrides = {
         worker: { engine, jobUser: "nobody", jobNetwork: true },
       };
@@ -93,6 +98,25 @@ describe("A cluster with an engine [needs: slurm] [needs: root]", function () {
           });
           const [file] = (await client.failedRuns.get("failing")).files;
           assert.equal(await text(client.failedRuns.read(file!)), "half\n");
+        });
+
+        await withClient(cluster, async (client) => {
+          const argv = ["printenv", "CUDA_VISIBLE_DEVICES"];
+          const on = (partition: string) =>
+            client.jobs.run({
+              inputs: [],
+              outputs: ["/gpus"],
+              job: { ...job, argv, gpus: 2, partition },
+            });
+          await assert.rejects(on("private"), /allowed partitions are "main", "long"/);
+          await assert.rejects(on("long --uid=0"), /expected one name/);
+          const { id } = await on("long");
+          assert.equal(await text(client.readFile("/gpus")), "0,1\n");
+          const requests = ["--noheader", "--states=all", "--partition=long", "--format=%b"];
+          assert.match(await slurm.ask("squeue", ...requests), /^gres.gpu:2$/);
+          // The partition does not affect the result.
+          assert.equal((await on("main")).id, id);
+          assert.equal((await client.lineages.get(id)).job.partition, "main");
         });
       });
     }));

@@ -37,6 +37,10 @@ describe("jobs on Dask [needs: dask] [needs: root]", function () {
   it(
     "rejects resource limits and a missing Python",
     withAttempt(async (attempt) => {
+      await assert.rejects(attempt.run(runnerOn(dask), ["true"], { gpus: 1 }), {
+        code: "NotSupported",
+        message: /Dask does not assign devices/,
+      });
       await assert.rejects(attempt.run(runnerOn(dask), ["true"], { cpuMillis: 1000 }), {
         code: "NotSupported",
       });

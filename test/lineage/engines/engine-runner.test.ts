@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import type { Engine } from "../../../src/lineage/engines/engine.ts";
 import type { EngineRunnerOptions } from "../../../src/lineage/engines/engine-runner.ts";
+import { noResources } from "../../../src/rpc/protocol/lineage/job-resources.ts";
 import { nodeCommand, refusals } from "../../../src/lineage/engines/node-script.ts";
 import { runnerOn, times, withAttempt } from "../../contract/engine.ts";
 
@@ -17,6 +18,7 @@ function blockingEngine(runCount = 1): Engine {
   let exitCode: number;
   return {
     title: "the test",
+    offer: noResources,
     open: () => Promise.resolve({ limitsJobs: false }),
     submit: ({ command }) => {
       for (let run = 0; run < runCount; run++) exitCode = statusOf(command);

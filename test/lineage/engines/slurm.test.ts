@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { writeFile } from "node:fs/promises";
+import { join } from "node:path";
 import { limitOptions, stateIn } from "../../../src/lineage/engines/slurm.ts";
 import {
   engineWith,
@@ -8,6 +10,7 @@ import {
   untilGone,
   withAttempt,
 } from "../../contract/engine.ts";
+import { AttemptDirectory } from "../../contract/runner.ts";
 import { SlurmCluster } from "../../support/servers/slurm-cluster.ts";
 
 describe("jobs on Slurm [needs: slurm] [needs: root]", function () {
@@ -61,6 +64,23 @@ describe("jobs on Slurm [needs: slurm] [needs: root]", function () {
       await assert.rejects(limited, { code: "NotSupported", message: /ConstrainRAMSpace=yes/ });
     }),
   );
+
+  it("gives jobs distinct GPUs, and none to a job that asks for none", async () => {
+    const runner = runnerOn(slurm());
+    const seenBy = async (gpus: number) => {
+      const attempt = await AttemptDirectory.make();
+      const options = { gpus, environment: { CUDA_VISIBLE_DEVICES: "0" } };
+      const outcome = attempt.run(runner, ["printenv", "CUDA_VISIBLE_DEVICES"], options);
+      return (await outcome.finally(() => attempt.remove())).stdoutTail;
+    };
+    await withAttempt(async (attempt) => {
+      const { outcome } = await startLongJob(attempt, runner, { gpus: 1 });
+      assert.deepEqual([await seenBy(2), await seenBy(0)], ["1,2\n", "\n"]);
+      await assert.rejects(seenBy(4), { message: /not available.*asked for --gres=gpu:4/ });
+      await writeFile(join(attempt.path, "work/go"), "");
+      assert.equal((await outcome).exitCode, 0);
+    })();
+  });
 
   // A suite, so that it comes after all others: the node stays down.
   describe("whose node goes down", () => {

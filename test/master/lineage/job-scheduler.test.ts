@@ -7,6 +7,7 @@ import {
   type JobSlot,
   type JobSlotRequest,
 } from "../../../src/master/lineage/job-scheduler.ts";
+import { noResources } from "../../../src/rpc/protocol/lineage/job-resources.ts";
 import type { Job } from "../../../src/rpc/protocol/namespace.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
 
@@ -131,6 +132,31 @@ describe("the job scheduler", () => {
     take("a", { prefer: [one], needsIsolation: true });
     await turn();
     assert.deepEqual(workers(), [three]);
+  });
+
+  it("counts GPUs, and does not let small jobs starve a large one", async () => {
+    hosts.push({ id: three, slots: 8, ...able, offer: { ...noResources, gpus: 4 } });
+    const resumed = scheduler.occupy(three, 2);
+    for (const [name, gpus] of Object.entries({ a: 1, large: 3, small: 1, plain: 0 }))
+      take(name, { job: { ...job, gpus } });
+    await turn();
+    assert.deepEqual(names(), ["a", "plain"]);
+    resumed.free();
+    await turn();
+    assert.deepEqual(names(), ["a", "plain", "large"]);
+    given[0]!.slot!.free();
+    await turn();
+    assert.deepEqual(workers(), [three, three, three, three]);
+  });
+
+  it("lets the closest match reject a job that no worker can run", async () => {
+    hosts[1] = { ...hosts[1]!, offer: { ...noResources, gpus: 2 } };
+    hosts.push({ id: three, slots: 1, ...able, offer: { ...noResources, engine: "slurm" } });
+    scheduler.occupy(two, 2);
+    take("a", { prefer: [one], job: { ...job, gpus: 3 } });
+    take("b", { prefer: [one], job: { ...job, partition: "other" } });
+    await turn();
+    assert.deepEqual(workers(), [two, three]);
   });
 
   it("waits 30 s for an absent worker that can enforce the limits", async () => {

@@ -187,6 +187,8 @@ export function obey(task: Task): TaskResult {
       return { kind: "properties", taskId, found: undefined };
     case "readSaved":
       return { kind: "saved", taskId, bytes: undefined, more: false };
+    case "listPackages":
+      return { kind: "packages", taskId, packages: undefined };
     case "readLog":
       return { kind: "log", taskId, chunks: [], more: false };
     case "sweep":

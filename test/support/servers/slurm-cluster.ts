@@ -48,6 +48,9 @@ export class SlurmCluster {
   async #start(): Promise<void> {
     const directory = this.#directory;
     await writeFile(this.configFile, configOf(directory, await freePorts(2)));
+    // Slurm counts only GPUs that have a device node. These stand-ins are copies of /dev/null.
+    for (const i of [0, 1, 2]) await this.ask("mknod", join(directory, `gpu${i}`), "c", "1", "3");
+    await writeFile(join(directory, "gres.conf"), `Name=gpu File=${directory}/gpu[0-2]\n`);
     await writeFile(join(directory, "munge.key-file"), randomBytes(32), { mode: 0o600 });
     // The job user submits the jobs and must be able to read the configuration.
     for (const path of [directory, this.configFile]) await chmod(path, 0o755);
@@ -107,8 +110,11 @@ SlurmctldPort=${controllerPort}
 SlurmdPort=${nodePort}
 CommunicationParameters=NoCtldInAddrAny,NoInAddrAny
 KillWait=1
-NodeName=localhost NodeAddr=127.0.0.1 CPUs=8 RealMemory=1024
+GresTypes=gpu
+NodeName=localhost NodeAddr=127.0.0.1 CPUs=8 RealMemory=1024 Gres=gpu:3
 PartitionName=main Nodes=localhost Default=YES
+PartitionName=long Nodes=localhost
+PartitionName=private Nodes=localhost
 `;
 }
 

@@ -173,6 +173,7 @@ export function diffText({
   upstream,
   code,
   parameters,
+  packages,
   inputs,
   outputs,
   metrics,
@@ -195,6 +196,10 @@ export function diffText({
     ...section(
       ["PARAMETER", ...runs],
       parameters.map((each) => [each.name, valueText(each.from), valueText(each.to)]),
+    ),
+    ...section(
+      ["PACKAGE", ...runs],
+      packages.map((each) => [each.name, valueText(each.from), valueText(each.to)]),
     ),
     ...section(
       ["METRIC", ...runs, "CHANGE"],

@@ -3,7 +3,7 @@ import { type Command, InvalidArgumentError, Option } from "commander";
 import { withMetrics } from "../../../client/lineage/incremental-runs/definition.ts";
 import { atMountPoint, type LineageDefinition } from "../../../client/lineage/lineages.ts";
 import { WeirError } from "../../../lib/errors.ts";
-import { maxJobTimeoutMs } from "../../../lib/job-limits.ts";
+import { maxJobGpus, maxJobTimeoutMs } from "../../../lib/job-limits.ts";
 import type { Job } from "../../../rpc/protocol/namespace.ts";
 import { type CliContext, type CommonOptions, configOf } from "../../context.ts";
 import { parsePath } from "../../paths.ts";
@@ -33,6 +33,9 @@ export interface JobOptions extends CommonOptions {
   readonly attempts?: number;
   readonly cpus?: number;
   readonly memory?: number;
+  readonly gpus?: number;
+  readonly partition?: string;
+  readonly image?: string;
 }
 
 const collect = (text: string, before: readonly string[] = []) => [...before, text];
@@ -96,7 +99,10 @@ export function withJobOptions(command: Command): Command {
     )
     .option("--attempts <count>", "Attempts of a program that fails (default: 1)", integerUpTo(100))
     .option("--cpus <count>", "CPU limit, such as 0.5", parseCpus)
-    .option("--memory <size>", "Memory limit, such as 2GiB", parseSize);
+    .option("--memory <size>", "Memory limit, such as 2GiB", parseSize)
+    .option("--gpus <count>", "GPUs that the job has to itself (default: none)", parseGpus)
+    .option("--partition <name>", "Slurm partition, among those that the admin allows")
+    .option("--image <image>", "Container image on Kubernetes, among those that the admin allows");
 }
 
 /**
@@ -147,6 +153,9 @@ export function jobOf(argv: readonly string[], options: JobOptions): Job {
     labels: label,
     attempts,
     memoryBytes: memory,
+    gpus: options.gpus,
+    partition: options.partition,
+    image: options.image,
     checkpoint: options.checkpoint,
     resumable: options.resumable,
     keepRuns: options.keepRuns,
@@ -166,6 +175,11 @@ function parseTimeout(text: string): number {
 function parseKeepRuns(text: string): number {
   if (/^\d{1,2}$/.test(text)) return Number(text);
   throw new InvalidArgumentError("expected a number from 0 to 99");
+}
+
+function parseGpus(text: string): number {
+  if (/^\d+$/.test(text) && Number(text) <= maxJobGpus) return Number(text);
+  throw new InvalidArgumentError(`expected a whole number of GPUs from 0 to ${maxJobGpus}`);
 }
 
 function parseCpus(text: string): number {

@@ -6,6 +6,7 @@ import { declaredPath, warningsOf } from "../../../client/lineage/incremental-ru
 import { undefinedOn, WeirError } from "../../../lib/errors.ts";
 import { plainText } from "../../../lib/job-output.ts";
 import type { Job, LineageInfo, RecoveryBound } from "../../../rpc/protocol/namespace.ts";
+import { packagesOf } from "../../../rpc/protocol/lineage/job-runtime.ts";
 import {
   type CliContext,
   type CommonOptions,
@@ -229,6 +230,7 @@ export function lineageSheet(
     ["owner", lineage.owner.isAdmin ? "admin" : `uid ${lineage.owner.uid}`],
     ["job", lineage.job.argv.join(" ")],
     ...jobRows(lineage.job),
+    ...runtimeRows(lineage),
     ...lineage.inputs.map(({ path, kind, version, versionId }) => {
       const id = versionId === undefined ? "" : `, version id ${versionId}`;
       return ["input", `${showPath(path)} (${kind ?? `version ${version}`}${id})`] as const;
@@ -307,6 +309,18 @@ function jobRows(job: Job): (readonly [string, string | number])[] {
   if (attempts !== undefined) rows.push(["attempts", `${attempts} at most`]);
   if (cpuMillis !== undefined) rows.push(["processors", `${cpuMillis / 1000} at most`]);
   if (memoryBytes !== undefined) rows.push(["memory", `${bytesText(memoryBytes)} at most`]);
+  if (job.gpus) rows.push(["gpus", job.gpus]);
+  if (job.partition !== undefined) rows.push(["partition", job.partition]);
+  return rows;
+}
+
+/** Returns display rows for the job's image and packages. The packages share one row. */
+function runtimeRows({ job, runtime }: LineageInfo): (readonly [string, string])[] {
+  const rows: (readonly [string, string])[] = [];
+  const image = job.image ?? (runtime?.image && `${runtime.image} (the default when it ran)`);
+  if (image !== undefined) rows.push(["image", image]);
+  const packages = Object.entries(packagesOf(runtime)).map((pair) => pair.join(" "));
+  if (packages.length > 0) rows.push(["packages", packages.join(", ")]);
   return rows;
 }
 

@@ -5,6 +5,7 @@ import pMap from "p-map";
 import type { LineageId } from "../../../lib/ids.ts";
 import type { Metrics, RunInfo } from "../../../rpc/protocol/lineage/history.ts";
 import { changedCode, type CodeFile } from "../../../rpc/protocol/lineage/job-code.ts";
+import { packagesOf } from "../../../rpc/protocol/lineage/job-runtime.ts";
 import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import { declaredParameters, qualified } from "./parameters.ts";
 import { labelOf, type TracedRun } from "./upstream.ts";
@@ -27,6 +28,8 @@ export interface RunDifferences {
   readonly parameters: readonly Difference<string>[];
   /** Variables, named `env.NAME`. The values may be secrets. */
   readonly environment: readonly Difference<string>[];
+  /** The versions of the packages in the Python environment. */
+  readonly packages: readonly Difference<string>[];
   readonly inputs: readonly { path: string; change: Change }[];
   readonly outputs: readonly { path: string; change: Change }[];
   /** All metrics, including those that are equal. */
@@ -95,6 +98,7 @@ export async function compareRuns(
       ...named(({ settings }) => settings),
     ],
     environment: named(({ environment }) => environment),
+    packages: named(({ packages }) => packages),
     inputs: byPath(parts.flatMap(({ inputs }) => inputs)),
     outputs: byPath(parts.flatMap(({ outputs }) => outputs)),
     metrics: named(({ metrics }) => metrics),
@@ -133,6 +137,7 @@ function differencesOf(from: Side, to: Side, endMs: number) {
       };
     }),
     settings: changed(settingsOf),
+    packages: changed(({ runtime }) => packagesOf(runtime)),
     environment: changed(({ job }) => ({ ...job.environment, WEIR_SOURCE_LINES: "" })).map(
       (each) => ({ ...each, name: `env.${each.name}` }),
     ),
@@ -149,12 +154,13 @@ function changeOf(before: unknown, after: unknown): Change {
   return after === undefined ? "removed" : "modified";
 }
 
-function settingsOf({ job }: LineageInfo): Record<string, string> {
+function settingsOf({ job, runtime }: LineageInfo): Record<string, string> {
   const { argv, shell, directory, cpuMillis, memoryBytes, deterministic } = job;
   const words = argv.map((each) =>
     shell !== true && /\s|^$/.test(each) ? JSON.stringify(each) : each,
   );
-  const settings = { command: words.join(" "), directory, cpuMillis, memoryBytes, deterministic };
+  const resources = { cpuMillis, memoryBytes, gpus: job.gpus, image: runtime?.image };
+  const settings = { command: words.join(" "), directory, ...resources, deterministic };
   return Object.fromEntries(
     Object.entries(settings).flatMap(([key, value]) =>
       value === undefined || value === true ? [] : [[key, String(value)] as const],

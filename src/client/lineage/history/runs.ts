@@ -398,8 +398,8 @@ export class Runs {
   ) {
     const { outputs, job } = definitionOf(await this.#lineages.get(checkout));
     // The job keeps its present settings, which do not affect its result.
-    const { labels, timeoutMs, attempts, checkpoint, keepRuns, keepMs } = newest.job;
-    const settings = { labels, timeoutMs, attempts, checkpoint, keepRuns, keepMs };
+    const { labels, timeoutMs, attempts, checkpoint, keepRuns, keepMs, partition } = newest.job;
+    const settings = { labels, timeoutMs, attempts, checkpoint, keepRuns, keepMs, partition };
     const definition = { inputs: [], outputs, job: { ...job, ...settings }, replaces: newest.id };
     const id = await this.#lineages.record({
       ...definition,

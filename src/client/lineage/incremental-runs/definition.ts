@@ -95,7 +95,15 @@ export function withMetrics(outputs: readonly string[], metrics: string | undefi
 /** Returns the settings that cannot affect a job's result, with defaults filled in. */
 export function settingsOf({ name, job }: Pick<JobDefinition, "name" | "job">) {
   const { labels, timeoutMs, attempts, checkpoint = "eager", keepRuns, keepMs } = job;
-  return { name, labels: { ...labels }, timeoutMs, attempts, checkpoint, keepRuns, keepMs };
+  const retention = { checkpoint, keepRuns, keepMs };
+  return {
+    name,
+    labels: { ...labels },
+    timeoutMs,
+    attempts,
+    partition: job.partition,
+    ...retention,
+  };
 }
 
 /**
@@ -116,7 +124,12 @@ function parametersOf({ inputs, outputs, job }: JobDefinition): Record<string, u
     "working directory": usesDirectory ? code?.directory : undefined,
     "mount point": mountOf(mount),
     ...prefixed("variable", variables),
-    ...prefixed("setting", { ...others, deterministic, resumable: job.resumable || undefined }),
+    ...prefixed("setting", {
+      ...others,
+      gpus: job.gpus || undefined,
+      deterministic,
+      resumable: job.resumable || undefined,
+    }),
   };
 }
 

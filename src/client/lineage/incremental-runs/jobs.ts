@@ -239,7 +239,10 @@ export class Jobs {
     const ran = await versions.run(id, wanted, signal, watch);
     const done = await lineages.get(ran).catch(undefinedOn("NotFound"));
     const result = done?.history?.source === undefined ? "ran" : "reused";
-    return { ...step, id: ran, warnings: done ? warningsOf(done) : [], result };
+    // A reused result may be older than the present packages.
+    const copied = result === "reused" && done?.runtime && (await versions.inspect(done, wanted));
+    const warnings = copied ? copied.warnings : done && warningsOf(done);
+    return { ...step, id: ran, warnings: warnings ?? [], result };
   }
 }
 

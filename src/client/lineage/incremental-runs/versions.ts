@@ -220,7 +220,7 @@ export class Versions {
           ...fileReasons("output", await this.#paths.read(masterApi.outputChanges, request)),
         );
       }
-      const warnings = warningsOf(record);
+      const warnings = [...warningsOf(record), ...(inputs.runtimeChanges ?? [])];
       if (inputs.ufsError !== undefined) {
         warnings.push(
           `was compared with cached metadata, because the UFS could not be read (${inputs.ufsError})`,

@@ -57,12 +57,13 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
     const { historyBytes, historyAgeMs } = parts.config.master;
     const surplus = surplusRunsOf(metastore, { id, record }, historyBytes);
     const [sinceMs] = surplus.values();
-    if (sinceMs === undefined) return lineageInfoOf(id, record);
+    const info = { ...lineageInfoOf(id, record), runtime: record.runtime };
+    if (sinceMs === undefined) return info;
     const leftMs = Math.max(0, Math.floor(sinceMs + historyAgeMs - nowMsOf(parts)));
     const runs = [...surplus.keys()].map(
       (run) => lineageOf(metastore, run)!.history!.original ?? run,
     );
-    return { ...lineageInfoOf(id, record), expiring: { runs: [...new Set(runs)], leftMs } };
+    return { ...info, expiring: { runs: [...new Set(runs)], leftMs } };
   };
 
   const requireRecoverable = (inode: InodeId, caller: Actor): void => {
@@ -129,11 +130,13 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
   server.handle(masterApi.inputChanges, async (request, { signal, principal }) => {
     const { lineage, caller, maxAgeMs } = request;
     const viewer = viewerOf(principal, caller);
-    const { inputs } = await confirmedLeader(parts, signal);
-    infoOf(lineage, viewer);
-    const found = await inputs.changes(lineage, caller, signal, maxAgeMs);
+    const { inputs, runtimes } = await confirmedLeader(parts, signal);
+    const [runtimeChanges, found] = await Promise.all([
+      runtimes.of(visibleLineage(metastore, viewer, lineage), maxAgeMs),
+      inputs.changes(lineage, caller, signal, maxAgeMs),
+    ]);
     const producers = found.producers.filter((id) => maySee(viewer, lineageOf(metastore, id)));
-    return { ...found, producers };
+    return { ...found, producers, runtimeChanges };
   });
 
   server.handle(masterApi.syncInputs, async ({ paths, caller }, { signal }) => {

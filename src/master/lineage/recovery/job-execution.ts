@@ -3,6 +3,7 @@ import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
 import type { LineageId, WorkerId } from "../../../lib/ids.ts";
 import { policies } from "../../../lib/retry/policies.ts";
 import { Retry } from "../../../lib/retry/retry.ts";
+import type { Job } from "../../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import type { Lineage } from "../../state/core/model.ts";
 import { hasTreeInputs } from "../../state/lineage/inputs.ts";
@@ -84,10 +85,12 @@ export class JobExecution {
     for (const retry = new Retry(policies.restart); ;) {
       const record = this.#parts.recordOf(id);
       if (record.state === "failed") throw await this.#failedBefore(id, record);
+      const job = await this.#needsOf(id, record, checkout);
+      const wishes = { job, avoid, isRead: () => own().isRead };
       const slot =
         record.running === undefined
-          ? await this.#slotFor(checkout?.replay ?? record, { avoid, isRead: () => own().isRead })
-          : this.#parts.scheduler.occupy(record.running.worker);
+          ? await this.#slotFor(checkout?.replay ?? record, wishes)
+          : this.#parts.scheduler.occupy(record.running.worker, job.gpus);
       if (typeof slot === "string") return slot;
       const end = await this.#attempt(id, slot.worker, checkout).finally(() => slot.free());
       if (end === "inputsGone") return end;
@@ -139,9 +142,20 @@ export class JobExecution {
     return undefined;
   }
 
+  /** Returns the job to schedule. Copying earlier outputs must not wait for a GPU. */
+  async #needsOf(id: LineageId, record: Lineage, checkout: Checkout | undefined): Promise<Job> {
+    const { job, committed, running, history } = record;
+    if (committed || (job.gpus ?? job.partition ?? job.image) === undefined) return job;
+    let isCopy: boolean;
+    if (running !== undefined) isCopy = history?.source !== undefined && history.isRerun !== true;
+    else if (checkout !== undefined) isCopy = checkout.replay === undefined;
+    else isCopy = (await this.#parts.reuse.plan(id, record)).source !== undefined;
+    return isCopy ? { ...job, gpus: undefined, partition: undefined, image: undefined } : job;
+  }
+
   async #slotFor(
     record: Lineage,
-    options: Pick<JobSlotRequest, "avoid" | "isRead">,
+    options: Pick<JobSlotRequest, "job" | "avoid" | "isRead">,
   ): Promise<JobSlot | "inputsGone" | "noWorker"> {
     // The job's list of input files (its manifest) is incomplete while it is being listed again.
     // End this run; the next run lists the inputs again.
@@ -149,7 +163,7 @@ export class JobExecution {
     const holders = await this.#parts.attemptInputs.holders(record);
     if (holders === undefined) return "inputsGone";
     const prefer = holders.filter((worker) => worker !== options.avoid);
-    const request = { ...options, prefer, job: record.job, needsIsolation: !record.owner.isAdmin };
+    const request = { ...options, prefer, needsIsolation: !record.owner.isAdmin };
     return (await this.#parts.scheduler.take(request)) ?? "noWorker";
   }
 

@@ -9,6 +9,7 @@ import { InputExpander } from "../../lineage/inputs/expander.ts";
 import { InputHasher } from "../../lineage/inputs/hasher.ts";
 import { InputVersions } from "../../lineage/inputs/versions.ts";
 import { isCapable, type JobHost } from "../../lineage/job-scheduler.ts";
+import { RuntimeChanges } from "../../lineage/runtime-changes.ts";
 import { JobLogs } from "../../lineage/logs/job-logs.ts";
 import { Watches } from "../../lineage/logs/watches.ts";
 import { OpenLineageEmitter } from "../../lineage/openlineage/emitter.ts";
@@ -38,6 +39,7 @@ export interface LineageServices {
   readonly checkpoints: Checkpoints;
   readonly jobLogs: JobLogs;
   readonly watches: Watches;
+  readonly runtimes: RuntimeChanges;
   readonly recovery: RecoveryService;
 }
 
@@ -74,6 +76,7 @@ export function startLineage(
   const openLineage = settings && new OpenLineageEmitter({ ...shared, settings });
   const jobLogs = new JobLogs(shared);
   const watches = new Watches(shared);
+  const runtimes = new RuntimeChanges({ ...shared, hosts: () => jobHosts(reader, registry) });
   const recovery = new RecoveryService({
     ...shared,
     onEvent: (type, attempt) => openLineage?.emit(type, attempt),
@@ -116,7 +119,7 @@ export function startLineage(
     history: config.master,
   });
   void recovery.takeOver();
-  return { versions, inputs, checkpoints, jobLogs, watches, recovery };
+  return { versions, inputs, checkpoints, jobLogs, watches, runtimes, recovery };
 }
 
 function savingOrderOf({ shared: { config, reader } }: ServiceContext, id: LineageId) {

@@ -70,6 +70,7 @@ import { mountTarget } from "../../../rpc/protocol/tasks.ts";
 import { sessionHold, storedToken, user } from "../../../rpc/protocol/users.ts";
 import { clientProperties } from "../../../lib/object-properties.ts";
 import { versionHistory } from "../../../rpc/protocol/lineage/history.ts";
+import { jobRuntime } from "../../../rpc/protocol/lineage/job-runtime.ts";
 import { build } from "../../../lib/codec/format-version.ts";
 import { termStart } from "../../../rpc/protocol/cluster-history.ts";
 import { type InodeLineage, inodeLineage } from "./inode-lineage.ts";
@@ -959,6 +960,8 @@ export const lineage = struct({
   history: appended(versionHistory),
   /** Selects the checkpoint of a resumable job, as of its last attempt. See `keptAttempt`. */
   resumeKey: appended(text),
+  /** The image and packages with which the outputs were first computed. */
+  runtime: appended(jobRuntime),
 });
 export type Lineage = Infer<typeof lineage>;
 

@@ -49,6 +49,8 @@ export const inputChanges = struct({
   producers: list(lineageId),
   /** Why the UFS could not be asked. Cached metadata was compared instead. */
   ufsError: appended(text),
+  /** Warnings about the job's image and packages. Each continues a sentence about the job. */
+  runtimeChanges: appended(list(text)),
 });
 export type InputChanges = Infer<typeof inputChanges>;
 

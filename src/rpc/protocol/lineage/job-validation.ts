@@ -2,6 +2,7 @@
 import { quoted } from "../../../lib/truncate-text.ts";
 import { maxRuns } from "./history.ts";
 import { validateCode } from "./job-code.ts";
+import { validateResources } from "./job-resources.ts";
 import type { Job } from "../namespace.ts";
 
 /** PATH of jobs that do not set their own. */
@@ -52,6 +53,7 @@ export function validateJob({
   keepRuns = 0,
   cpuMillis = minCpuMillis,
   memoryBytes = minMemoryBytes,
+  ...resources
 }: Job): string | undefined {
   if (directory !== undefined && !isBelow(directory)) {
     return `the directory of the job is "${directory}", expected a relative path without "..", such as "build/parts"`;
@@ -68,6 +70,8 @@ export function validateJob({
   if (memoryBytes < minMemoryBytes) {
     return `the job's memory limit is ${memoryBytes} bytes, expected 1 MiB or more`;
   }
+  const resourceError = validateResources(resources);
+  if (resourceError !== undefined) return resourceError;
   const codeError = code && validateCode(code);
   if (codeError !== undefined) return codeError;
   const keys = Object.keys(labels ?? {});

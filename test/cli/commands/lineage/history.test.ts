@@ -18,7 +18,7 @@ describe("The text of weir lineage log and diff", () => {
     };
     const log = logTable([{ ...run, params: values, metrics: values, outputs: "kept" }]);
     const changes = [{ name: escape, from: "a", to: escape }];
-    const files = { code: [], inputs: [], outputs: [], upstream: [] };
+    const files = { code: [], inputs: [], outputs: [], upstream: [], packages: [] };
     const diff = diffText({ from: 1, to: 2, ...files, parameters: changes, metrics: changes });
     for (const text of [log, diff]) assert.equal(text.split("?[2J").length, 5);
   });

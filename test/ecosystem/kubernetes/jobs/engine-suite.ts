@@ -149,6 +149,36 @@ describe("the Kubernetes engine", () => {
     assert.deepEqual([tolerations?.[0]?.key, imagePullSecrets?.[0]?.name], ["gpu", "hub"]);
   });
 
+  it("requests GPUs and the job's image, and says that no node has them", async () => {
+    const engine = kubernetes();
+    const [name, limits] = [`${owner.name}-gpus`, { gpus: 2, image: "example.com/ml/torch:3" }];
+    await engine.submit({ name, command: ["true"], root: "/scratch/a", limits, lifetimeMs: 0 });
+    await until("the scheduler's explanation", async () => {
+      const state = await engine.stateOf(name);
+      return state.kind === "inFlight" && state.detail.includes("Insufficient nvidia.com/gpu");
+    });
+    const { containers, tolerations } = (await thePod()).spec!;
+    await engine.remove(name);
+    assert.deepEqual(containers[0]!.resources?.limits, { "nvidia.com/gpu": "2" });
+    assert.deepEqual(
+      [containers[0]!.image, tolerations?.[0]?.key],
+      [limits.image, "nvidia.com/gpu"],
+    );
+  });
+
+  it(
+    "runs a job in the image that it chooses, if that is allowed",
+    withAttempt(async (attempt) => {
+      const image = usual.image!;
+      const runner = runnerOn(kubernetes({ image: "example.com/missing", images: [image] }));
+      await assert.rejects(attempt.run(runner, ["true"], { image: "other" }), {
+        code: "NotSupported",
+        message: /allowed images are "example.com\/missing", /,
+      });
+      assert.equal((await attempt.run(runner, ["true"], { image })).exitCode, 0);
+    }),
+  );
+
   it(
     "gives hints for a missing or wrong volume",
     withAttempt(async (attempt) => {

@@ -99,6 +99,7 @@ class Diff:
         code: A unified diff for each changed file, or None if it is binary or large.
         parameters: Both values of each changed parameter; None for environment variables.
         metrics: Both values of every metric; None where a run lacks it.
+        packages: Both versions of each changed package; None where a run lacks it.
     """
 
     before: int
@@ -109,6 +110,7 @@ class Diff:
     outputs: dict[str, Change]
     metrics: dict[str, tuple[Value | None, Value | None]]
     upstream: dict[str, tuple[int | None, int | None]]
+    packages: dict[str, tuple[str | None, str | None]]
 
 
 RunReference = Run | int | str
@@ -141,12 +143,14 @@ def run_of(body: Any) -> Run:
 
 
 def diff_of(body: Any) -> Diff:
-    parameters, metrics, upstream = (
+    parameters, metrics, upstream, packages = (
         {each["name"]: (each.get("from"), each.get("to")) for each in body[key]}
-        for key in ("parameters", "metrics", "upstream")
+        for key in ("parameters", "metrics", "upstream", "packages")
     )
     inputs, outputs = (
         {each["path"]: each["change"] for each in body[key]} for key in ("inputs", "outputs")
     )
     code = {each["path"]: each.get("patch") for each in body["code"]}
-    return Diff(body["from"], body["to"], code, parameters, inputs, outputs, metrics, upstream)
+    return Diff(
+        body["from"], body["to"], code, parameters, inputs, outputs, metrics, upstream, packages
+    )

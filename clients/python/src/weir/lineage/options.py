@@ -31,6 +31,9 @@ class JobOptions(TypedDict, total=False):
         keep_for: Seconds for which they keep them. Default: `master.historyAgeMs`.
         cpus: A limit in cores.
         memory: A limit in bytes.
+        gpus: GPUs that the job has to itself. Default: none.
+        partition: A Slurm partition that the admin allows.
+        image: A container image that the admin allows, for jobs on Kubernetes.
     """
 
     name: str
@@ -50,6 +53,9 @@ class JobOptions(TypedDict, total=False):
     keep_for: float
     cpus: float
     memory: int
+    gpus: int
+    partition: str
+    image: str
 
 
 def listed(paths: Paths) -> list[StrPath]:
@@ -85,6 +91,9 @@ def job_settings(options: JobOptions, snapshot: Snapshot) -> dict[str, object]:
         "keepMs": _thousandths(options.get("keep_for")),
         "cpuMillis": _thousandths(options.get("cpus")),
         "memoryBytes": options.get("memory"),
+        "gpus": options.get("gpus"),
+        "partition": options.get("partition"),
+        "image": options.get("image"),
     }
     return {key: value for key, value in settings.items() if value is not None}
 

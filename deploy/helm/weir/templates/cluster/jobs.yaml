@@ -16,6 +16,7 @@ worker:
   engine:
     kind: kubernetes
     image: {{ .Values.jobs.image | default (include "weir.image" .) | quote }}
+    images: {{ .Values.jobs.images | default list | toJson }}
     pullSecrets: {{ .Values.image.pullSecrets | default list | toJson }}
     claim: {{ include "weir.jobsClaim" . }}
     labels: {{ include "weir.jobLabels" . }}
@@ -68,6 +69,8 @@ spec:
 {{- end }}
 {{- else if and .Values.cluster.enabled .Values.jobs.image }}
 {{- fail "jobs.image needs jobs.engine=kubernetes" }}
+{{- else if and .Values.cluster.enabled .Values.jobs.images }}
+{{- fail "jobs.images needs jobs.engine=kubernetes" }}
 {{- else if hasKey (.Values.config.worker | default dict) "engine" }}
 {{- if eq (.Values.config.worker.engine.kind | default "kubernetes") "kubernetes" }}
 {{- fail "config.worker.engine needs jobs.engine=kubernetes" }}

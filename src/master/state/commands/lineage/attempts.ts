@@ -127,7 +127,9 @@ export function commitAttempt(context: Context, command: Commit): Failure | unde
   }
   if (tag !== undefined) tagReplaced(context, lineage, tag);
   const { unrecordedCode } = command;
-  finish(context, id, ended({ ...lineage, unrecordedCode }, { durationMs, exitCode: 0 }), results);
+  const { runtime } = lineage.committed ? lineage : command;
+  const ran = { ...lineage, unrecordedCode, runtime };
+  finish(context, id, ended(ran, { durationMs, exitCode: 0 }), results);
   if (versionsOf(context.state, id, lineage)?.pending === id) {
     setVersions(context, id, { current: id, pending: undefined });
   }

@@ -127,8 +127,9 @@ export function addRun(
     ...provenance,
     run: { ...run, finishedAtMs: times.finishedAtMs, durationMs: times.durationMs },
   });
-  // The warning applies to a copy as much as to the run that made the outputs.
-  if (source) patchLineage(context, id, { unrecordedCode: source.unrecordedCode });
+  // These apply to a copy as much as to the run that made the outputs.
+  if (source)
+    patchLineage(context, id, { unrecordedCode: source.unrecordedCode, runtime: source.runtime });
   setRuns(context, id, [...earlier, id]);
   if (earlier.length < maxRuns) return;
   const untagged = earlier.filter((each) => tagsOf(lineageOf(state, each)!).length === 0);

@@ -138,7 +138,8 @@ export function configureLineage(context: Context, command: CommandOf<"configure
   const { lineage: id, name, labels, timeoutMs, attempts, checkpoint, keepRuns, keepMs } = command;
   const record = requireLineage(context, id);
   requireLive(id, record);
-  const job = { ...record.job, labels, timeoutMs, attempts, checkpoint, keepRuns, keepMs };
+  const settings = { labels, timeoutMs, attempts, checkpoint, keepRuns, keepMs };
+  const job = { ...record.job, ...settings, partition: command.partition };
   requireValid(validateJob(job));
   if (record.name !== undefined) context.state.delete(jobNameKey(record.owner, record.name));
   putLineage(context, id, { ...record, name, job });

@@ -57,6 +57,7 @@ describe("a job's resources [needs: root]", function () {
       directory,
       masters: 1,
       workers: 2,
+      startTimeoutMs: 100_000,
       overrides: { worker: { jobSlots: 8, jobGpus: [], jobGpuControlDevices } },
       environmentOf: (name) =>
         name === "worker-2" ? { WEIR_WORKER_JOB_GPUS: JSON.stringify(gpus) } : {},

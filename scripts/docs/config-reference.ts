@@ -17,7 +17,11 @@ interface Schema {
 }
 
 /** The constants that declare the element schemas of lists. */
-const elementConstants: Record<string, string> = { masters: "masterAddress", tiers: "tier" };
+const elementConstants: Record<string, string> = {
+  masters: "masterAddress",
+  tiers: "tier",
+  jobGpus: "gpu",
+};
 /** The constants that declare sections in files of their own. */
 const sectionConstants: Record<string, string> = {
   "worker.nats": "natsSchema",

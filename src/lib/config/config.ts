@@ -66,6 +66,13 @@ function isPattern(text: string): boolean {
   }
 }
 
+const gpu = z.strictObject({
+  /** The GPU's UUID, from `nvidia-smi -L`. */
+  id: z.string().regex(/^[\w/-]+$/, "expected the UUID of a GPU, from nvidia-smi -L"),
+  /** Its device node, such as `/dev/nvidia0`. */
+  device: z.string().startsWith("/"),
+});
+
 export const configSchema = z
   .strictObject({
     /** Name of the cluster. Use the same name on all masters, workers and clients. */
@@ -354,14 +361,7 @@ export const configSchema = z
          * its `device` node. Default: the NVIDIA GPUs that the worker can use.
          */
         jobGpus: z
-          .array(
-            z.strictObject({
-              /** The GPU's UUID, from `nvidia-smi -L`. */
-              id: z.string().regex(/^[\w/-]+$/, "expected the UUID of a GPU, from nvidia-smi -L"),
-              /** Its device node, such as `/dev/nvidia0`. */
-              device: z.string().startsWith("/"),
-            }),
-          )
+          .array(gpu)
           .refine(
             (gpus) => new Set(gpus.map(({ id }) => id)).size === gpus.length,
             "expected each GPU only once",

@@ -53,7 +53,7 @@ describe("a job's image", () => {
   async function imageOf(image?: string, formerImage?: string) {
     const task = { job: shellJob("true", { image }), formerImage } as RunJobTask;
     const runner = runnerOn(engineWith(settings));
-    return (await runtimeOf(task, { runner, isolationProblem: undefined })).image;
+    return (await runtimeOf(task, { runner, isolationProblem: undefined }))?.image;
   }
 
   it("is one that the admin allows", async () => {

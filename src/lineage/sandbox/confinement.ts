@@ -178,19 +178,8 @@ function inView(
   ];
   const shown = [mount?.tree ?? "", mount?.point ?? "", ...paths, "--", ...(view.hidden ?? [])];
   const owned = [String(user.uid), asUser([], user).join(" "), ...(view.environments ?? [])];
-  const narrowed = [
-    "/bin/sh",
-    "-c",
-    narrowView,
-    root,
-    ...shown,
-    "--",
-    ...owned,
-    "--",
-    ...devices,
-    "--",
-    ...command,
-  ];
+  const lists = [shown, owned, devices].flatMap((list) => [...list, "--"]);
+  const narrowed = ["/bin/sh", "-c", narrowView, root, ...lists, ...command];
   return inNamespaces(narrowed, view);
 }
 

@@ -75,7 +75,7 @@ export async function runJob(
     };
     const reads = new AbortController();
     const unstaged = {
-      job: await watchImports({ job: { ...job, image: runtime.image }, root, user }),
+      job: await watchImports({ job: { ...job, image: runtime?.image }, root, user }),
       user,
       ...places,
       weirPaths,

@@ -15,15 +15,15 @@ interface RuntimeOptions extends JobUsers {
 }
 
 /**
- * Returns the image and packages of an attempt that is about to start. A rerun gets the image of
- * the original run, unless the admin has withdrawn it. The default may then still give the same
- * outputs, which their hashes decide.
+ * Returns the image and packages of an attempt that is about to start, if it has either. A rerun
+ * gets the image of the original run, unless the admin has withdrawn it. The default may then still
+ * give the same outputs, which their hashes decide.
  * @throws WeirError `NotSupported` if this worker lacks a resource that the job names
  */
 export async function runtimeOf(
   { job, owner, formerImage }: RunJobTask,
   options: RuntimeOptions,
-): Promise<JobRuntime> {
+): Promise<JobRuntime | undefined> {
   const { runner, log } = options;
   const { offer = noResources } = runner;
   requireResources(offer, job);
@@ -34,17 +34,23 @@ export async function runtimeOf(
     log?.write("stderr", Buffer.from(note));
   }
   const prefix = pythonPrefixOf(job.environment);
-  return {
-    image,
-    packages: prefix && (await runner.packagesIn?.(prefix, userFor(owner, options))),
-  };
+  const packages = prefix && (await runner.packagesIn?.(prefix, userFor(owner, options)));
+  return (image ?? packages) === undefined ? undefined : { image, packages };
 }
+
+/** Repeated requests for a directory that hangs would otherwise use up the I/O threads. */
+const listingsInFlight = new Map<string, Promise<string | undefined>>();
 
 /** @throws WeirError `NotPermitted` if this worker cannot run the owner's jobs */
 export async function listPackages(
   { taskId, prefix, owner }: Extract<Task, { kind: "listPackages" }>,
   options: RuntimeOptions,
 ): Promise<TaskResult> {
-  const packages = await options.runner.packagesIn?.(prefix, userFor(owner, options));
+  const user = userFor(owner, options);
+  const key = JSON.stringify([user, prefix]);
+  const list = async () => options.runner.packagesIn?.(prefix, user);
+  const listing = listingsInFlight.get(key) ?? list().finally(() => listingsInFlight.delete(key));
+  listingsInFlight.set(key, listing);
+  const packages = await listing;
   return { kind: "packages", taskId, packages };
 }

@@ -185,6 +185,7 @@ describe("the chart's values [needs: kubernetes]", function () {
     "config.client.writeType=FAST": /MUST_CACHE/,
     "config.worker.jobSlot=1": /jobSlot'? (is )?not allowed/,
     "config.worker.engine.nodeSelector.pool=a": /needs jobs.engine/,
+    "jobs.images={a}": /jobs.images needs jobs.engine/,
     "config.worker.zone=a": /needs worker.zoneFromNode=false/,
     "config.worker.nats.port=1": /the chart sets it/,
     "worker.sharedNats.name=relay": /url/,

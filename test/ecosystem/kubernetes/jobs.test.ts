@@ -60,6 +60,12 @@ describe("lineage jobs of a Helm release [needs: kubernetes]", function () {
     assert.equal(await release.weir("fs", "cat", "/parts/deep/sorted"), "a\nb\n");
   });
 
+  it("record their image, and may choose only those that the chart allows", async () => {
+    assert((await release.weir("lineage", "show", "sort")).includes(`${image()} (the default`));
+    const refused = release.weir("run", "--image=other", "--out=/no", "--stdout", "--", "true");
+    await assert.rejects(refused, /allowed images are ".*", "example.com\/ml\/\*"/);
+  });
+
   it("are under the network policy, and are retried if their pod is deleted", async () => {
     const { spec } = await namespace.get<V1NetworkPolicy>("networkpolicy/weir-jobs");
     assert.deepEqual(spec, {

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import type { JobLogPage, OutputPage } from "../../../../src/api/schemas/job-logs.ts";
 import type * as schemas from "../../../../src/api/schemas/lineage.ts";
+import type { LineageId } from "../../../../src/lib/ids.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { AdminApi } from "./admin-api.ts";
 
@@ -90,6 +91,18 @@ describe("The lineage routes", function () {
     const rest = await api.ok<OutputPage>(`GET /lineage/output?watch=w&after=${next}`);
     assert.deepEqual([rest.entries, rest.more], [[], false]);
     await api.fails("400 InvalidArgument", "GET /lineage/output?watch=w&after=1");
+  });
+
+  it("record a job's resources", async () => {
+    const resources = { gpus: 2, partition: "long", image: "ml/torch:3" };
+    const job = { argv: ["true"], outputs: ["/resources"], ...resources };
+    const { id, ...shown } = await record(job);
+    assert.partialDeepStrictEqual(shown, resources);
+    await api.fails("400 InvalidArgument", "POST /lineage/jobs", { ...job, partition: "a b" });
+    assert.equal((await record({ ...job, partition: "short" })).id, id);
+    const updated = await record({ ...job, image: "ml/torch:4" });
+    assert.notEqual(updated.id, id);
+    for (const each of [updated.id, id]) await api.client.lineages.delete(each as LineageId);
   });
 
   it("stop waiting for a long job, and show its log but not its environment", async () => {

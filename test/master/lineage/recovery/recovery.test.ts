@@ -313,6 +313,22 @@ describe("the recovery of lost files", () => {
     cluster.machine.done(commitCommand(content), session);
   };
 
+  it("asks every rerun for the image of the first run", async () => {
+    cluster.behaviour = async (assignment) => {
+      const runtime = { image: `base:${cluster.ran.length}`, packages: undefined };
+      return { ...done(assignment), runtime } as TaskResult;
+    };
+    await cluster.service.run(cluster.record([], ["/a"]), never);
+    for (let i = 0; i < 2; i++) {
+      await cluster.loseHolders("/a");
+      await cluster.recover("/a");
+    }
+    assert.deepEqual(
+      cluster.ran.map(({ formerImage }) => formerImage),
+      [undefined, "base:1", "base:1"],
+    );
+  });
+
   it("runs dependencies first and publishes the outputs", async () => {
     const ids = await chain();
     for (const id of ids) assert.equal(cluster.lineage(id).state, "done");

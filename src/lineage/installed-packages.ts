@@ -44,7 +44,7 @@ export async function installedPackages(
   const add = (names: readonly string[] = [], pattern: RegExp) => {
     for (const each of names.toSorted()) {
       const [, name, version] = pattern.exec(each) ?? [];
-      if (name !== undefined) found.set(name.toLowerCase().replace(/[-_.]+/g, "-"), version!);
+      if (name !== undefined) found.set(name.toLowerCase().replace(/(?<!^)[-_.]+/g, "-"), version!);
     }
   };
   if (pythons.length > 0) found.set("python", pythons.at(-1)!.slice("python".length));

@@ -21,6 +21,7 @@ def test_lists_compares_tags_and_checks_out_runs(volatile_cluster, tmp_path, mon
         ("kept", {"score": 1}),
     ]
     assert lineage.diff(first.id).metrics == {"score": (1, 2)}
+    assert lineage.diff(first.id).packages == {}
     assert lineage.tag(runs[1], "first").tags == ("first",)
     assert lineage.checkout("first").id == first.id
     assert fs.cat_file("/h/model") == b"1\n"

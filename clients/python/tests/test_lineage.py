@@ -202,6 +202,19 @@ def test_snapshots_declared_code_without_hidden_files(lineage, fs):
     assert fs.cat_file("/e/list") == b"b\n"
 
 
+@pytest.mark.parametrize(
+    ("resources", "reason"),
+    [({"gpus": 64}, "64 GPUs"), ({"partition": "a"}, "Slurm"), ({"image": "a"}, "Kubernetes")],
+)
+def test_asks_for_resources(lineage, resources, reason):
+    @lineage.job(**resources)
+    def write(target):
+        target.write_text("")
+
+    with pytest.raises(WeirError, match=reason):
+        write.run(Out("/resources"))
+
+
 def test_reports_a_traceback_and_keeps_the_old_output(lineage, fs):
     @lineage.job(attempts=1)
     def invert(target, number):

@@ -40,7 +40,9 @@ export async function callApi<T>(
   } catch (cause) {
     const operation = `Cannot use Kubernetes at "${server}" (worker.engine)`;
     const { code, message } = kubernetesError(cause, operation);
-    const hint = certificateErrorCode.test(String((cause as { code?: unknown }).code))
+    // The library uses fetch, which wraps the error of the connection.
+    const failure = (cause as { cause?: { code?: unknown } }).cause;
+    const hint = certificateErrorCode.test(String(failure?.code))
       ? "its ca.crt in worker.engine.accountDir"
       : hints[code];
     throw hint === undefined || code === temporary

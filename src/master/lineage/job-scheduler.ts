@@ -11,6 +11,7 @@
  *    one worker, or a stream of smaller jobs would starve it.
  */
 import type { Clock } from "../../lib/clock.ts";
+import { WeirError } from "../../lib/errors.ts";
 import { oncePerIteration } from "../../lib/event-loop.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import {
@@ -52,6 +53,8 @@ export interface JobSlotRequest extends JobNeeds {
   readonly avoid: WorkerId | undefined;
   /** Returns whether a reader is waiting for the job's outputs. */
   readonly isRead: () => boolean;
+  /** Returns whether the job was deleted or replaced. It must then stop holding GPUs. */
+  readonly isAbandoned?: () => boolean;
 }
 
 /** A reserved job slot on a worker. The caller must free it. */
@@ -109,7 +112,7 @@ export class JobScheduler {
   /**
    * Waits until a worker can run one more job, and reserves that capacity. Returns undefined if no
    * worker has accepted jobs for `hostWaitMs`.
-   * @throws WeirError `NotLeader` when the leader term ends
+   * @throws WeirError `NotLeader` when the leader term ends; `NotFound` if the job is abandoned
    */
   take(request: JobSlotRequest): Promise<JobSlot | undefined> {
     return new Promise((resolve, reject) => {
@@ -154,6 +157,11 @@ export class JobScheduler {
     const served = new Set<Waiting>();
     for (const each of inOrder) {
       if (workers.length > 0 && workers.every(({ free }) => free <= 0)) break;
+      if (each.request.job.gpus && each.request.isAbandoned?.() === true) {
+        served.add(each);
+        each.reject(new WeirError("NotFound", "Cannot run the job: it was deleted or replaced"));
+        continue;
+      }
       const waitedMs = nowMs - each.sinceMs;
       const hasCapable = workers.some((worker) => isCapable(worker, each.request));
       if (!hasCapable && waitedMs < hostWaitMs && this.#expectsWorkerFor(each.request)) continue;

@@ -88,6 +88,25 @@ describe("a job's resources [needs: root]", function () {
     assert.equal(await read("/waiting"), "GPU-0,GPU-1\n");
   });
 
+  it("are not held for a waiting job that was replaced or deleted", async () => {
+    const first = await hold(1);
+    const definition = (gpus: number) => ({
+      inputs: [],
+      outputs: ["/greedy"],
+      job: shellJob("true", { gpus }),
+    });
+    for (const isDeleted of [true, false]) {
+      const { id } = await client.jobs.submit(definition(3));
+      const ended = assert.rejects(client.lineages.run(id), { code: "NotFound" });
+      const isQueued = async () => (await client.lineages.conditions([id])).get(id) === "queued";
+      await eventually("the job to be queued", isQueued);
+      if (isDeleted) await client.lineages.delete(id);
+      await client.jobs.run(definition(isDeleted ? 1 : 2));
+      await ended;
+    }
+    await first.end();
+  });
+
   it("are the only GPUs in the sandbox", async () => {
     const first = await hold(1);
     const script = "echo $CUDA_VISIBLE_DEVICES /dev/gpu*; cat /dev/gpu* 2>&- | head -c 3 | wc -c";

@@ -6,6 +6,7 @@ import { Retry } from "../../../lib/retry/retry.ts";
 import type { Job } from "../../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import type { Lineage } from "../../state/core/model.ts";
+import { lineageOf } from "../../state/core/queries.ts";
 import { hasTreeInputs } from "../../state/lineage/inputs.ts";
 import type { AttemptInputs } from "../attempt-inputs.ts";
 import type { Upstream } from "../inputs/expander.ts";
@@ -86,7 +87,12 @@ export class JobExecution {
       const record = this.#parts.recordOf(id);
       if (record.state === "failed") throw await this.#failedBefore(id, record);
       const job = await this.#needsOf(id, record, checkout);
-      const wishes = { job, avoid, isRead: () => own().isRead };
+      const wishes = {
+        job,
+        avoid,
+        isRead: () => own().isRead,
+        isAbandoned: () => this.#isAbandoned(id),
+      };
       const slot =
         record.running === undefined
           ? await this.#slotFor(checkout?.replay ?? record, wishes)
@@ -142,6 +148,11 @@ export class JobExecution {
     return undefined;
   }
 
+  #isAbandoned(id: LineageId): boolean {
+    const record = lineageOf(this.#options.reader, id);
+    return record === undefined || (!record.committed && record.isSuperseded === true);
+  }
+
   /** Returns the job to schedule. Copying earlier outputs must not wait for a GPU. */
   async #needsOf(id: LineageId, record: Lineage, checkout: Checkout | undefined): Promise<Job> {
     const { job, committed, running, history } = record;
@@ -155,7 +166,7 @@ export class JobExecution {
 
   async #slotFor(
     record: Lineage,
-    options: Pick<JobSlotRequest, "job" | "avoid" | "isRead">,
+    options: Pick<JobSlotRequest, "job" | "avoid" | "isRead" | "isAbandoned">,
   ): Promise<JobSlot | "inputsGone" | "noWorker"> {
     // The job's list of input files (its manifest) is incomplete while it is being listed again.
     // End this run; the next run lists the inputs again.

@@ -38,7 +38,7 @@ export async function reproWithProgress(
   client: WeirClient,
   selection: ReproOptions,
 ): Promise<ReproStep[]> {
-  const task = { label: "Running", unit: "jobs" };
+  const task = { label: "Running", unit: "finished jobs" };
   const steps = await withProgress(context, options, task, (progress) => {
     let done = 0;
     progress.update({ done });

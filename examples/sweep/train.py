@@ -3,13 +3,14 @@
 import json
 import os
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import torch
 from torch import nn
 
-EPOCHS, BATCH_SIZE, SHARDS_PER_CLASS, IMAGES_PER_SHARD = 12, 32, 10, 50
+TRAINING_S, BATCH_SIZE, SHARDS_PER_CLASS, IMAGES_PER_SHARD = 15, 32, 10, 50
 
 images_path, model_path, metrics_path = map(Path, sys.argv[1:4])
 rate = float(sys.argv[4])
@@ -43,15 +44,16 @@ model = nn.Sequential(
 optimizer = torch.optim.SGD(model.parameters(), lr=rate)
 
 checkpoint = Path(os.environ["WEIR_CHECKPOINT_DIR"], "last.pt")
-done = 0
+epoch, spent_s = 0, 0.0
 if checkpoint.exists():
     state = torch.load(checkpoint)
     model.load_state_dict(state["model"])
     optimizer.load_state_dict(state["optimizer"])
-    done = state["epoch"]
-    print(f"resuming after epoch {done}")
+    epoch, spent_s = state["epoch"], state["spent_s"]
+    print(f"resuming after epoch {epoch}")
 
-for epoch in range(done + 1, EPOCHS + 1):
+while spent_s < TRAINING_S:
+    epoch, began_s = epoch + 1, time.monotonic()
     for batch in torch.randperm(len(images)).split(BATCH_SIZE):
         loss = nn.functional.cross_entropy(model(images[batch]), labels[batch])
         if not loss.isfinite():
@@ -62,8 +64,9 @@ for epoch in range(done + 1, EPOCHS + 1):
         loss.backward()
         optimizer.step()
     print(f"epoch {epoch}: loss {loss:.3f}")
-    state = {"model": model.state_dict(), "optimizer": optimizer.state_dict(), "epoch": epoch}
-    torch.save(state, checkpoint.with_suffix(".tmp"))
+    spent_s += time.monotonic() - began_s
+    state = {"model": model.state_dict(), "optimizer": optimizer.state_dict()}
+    torch.save(state | {"epoch": epoch, "spent_s": spent_s}, checkpoint.with_suffix(".tmp"))
     checkpoint.with_suffix(".tmp").replace(checkpoint)
 
 with torch.no_grad():

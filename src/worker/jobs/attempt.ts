@@ -24,6 +24,7 @@ import type { ScratchSweeper } from "./scratch-sweeper.ts";
 import { copyOutputs, requireSameOutputs } from "./copy-outputs.ts";
 import { type SavingOptions, withSavedFiles } from "./saved-files/attempt-files.ts";
 import { readMetrics } from "./metrics-file.ts";
+import { noteIfReadOnly } from "./inputs/input-mounts.ts";
 import type { InputSources } from "./inputs/input-reader.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { runtimeOf } from "./runtime.ts";
@@ -106,6 +107,7 @@ export async function runJob(
     const answer = { kind: "jobDone", taskId, lineage, epoch, exitCode, durationMs } as const;
     if (exitCode !== 0) {
       await space.noteIfFull(options.log);
+      if (attempt.inputMounts !== undefined) noteIfReadOnly(ran, options.log);
       return { ...answer, outputs: undefined };
     }
     const store = new OutputStore(options, epoch, signal);

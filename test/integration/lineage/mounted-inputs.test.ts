@@ -126,8 +126,22 @@ describe("a job's inputs in place [needs: root] [needs: fuse]", function () {
     const copy = 'cp -a {in:0} "$HOME/copy"; cd "$HOME/copy"; tar c --sort=name . | sha256sum';
     const [mounted, copied] = (await run(["/g"], `${archive}; ${copy}`)).split("\n");
     assert.equal(mounted, copied);
-    await runProgram("--in /g --out /g/size --stdout -- stat -f -c %T {in} {in}/deep");
+    await runProgram("--in /g --out /g/size --stdout -- stat -f -c %T {in} {in}/deep/x.bam");
     assert.match(await readFile(onMount("g/size"), "utf8"), /^(?!fuse).*\nfuse/);
+  });
+
+  it("lets a program write beside a large file of a directory, and says why it cannot remove one", async () => {
+    const script = "cd {in}; echo index > x.bam.fai; cat x.bam.fai; stat -f -c %T x.bam | cut -c-4";
+    assert.equal(await run(["/g/deep"], script, { uid: 15_001 }), "index\nfuse\n");
+    const { stderr } = await start(["/g/deep"], "rm {in}/x.bam");
+    assert.match(stderr, /weir: .* are mounted read-only/);
+  });
+
+  it("mounts a directory as a whole if its small files add up", async () => {
+    await mkdir(onMount("halves"));
+    for (const name of ["a", "b"])
+      await writeFile(onMount("halves", name), Buffer.alloc(minMountedBytes / 2));
+    assert.match(await run(["/halves"], "stat -f -c %T {in}"), /^fuse/);
   });
 
   it("unmounts an input whose directory the job has replaced with a link", async () => {

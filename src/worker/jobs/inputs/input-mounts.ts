@@ -14,7 +14,7 @@ import {
   unmountReadOnlyBelow,
 } from "../../../fuse/kernel/read-only.ts";
 import { toWeirError } from "../../../lib/errors.ts";
-import type { InputMounts } from "../../../lineage/runner.ts";
+import type { InputMounts, JobOutcome, OutputSink } from "../../../lineage/runner.ts";
 import { joinPath, textOf, validTextOf } from "../../../ufs/paths.ts";
 import type { InputNode, InputTree } from "./input-tree.ts";
 
@@ -22,6 +22,8 @@ import type { InputNode, InputTree } from "./input-tree.ts";
 export const minMountedBytes = 32 * 2 ** 20;
 /** Each mount takes a process to make, a descriptor and a buffer. */
 const maxMounts = 128;
+/** A directory with more large entries than this is mounted as a whole. */
+const maxMountsInDirectory = 16;
 
 /** A file or directory of the tree. Paths are relative to its root, in latin1. */
 export interface Part {
@@ -42,7 +44,21 @@ export interface PartsOptions {
 /** Returns the bytes of all inputs, and the parts that are worth a mount, the largest first. */
 export async function largeParts(
   tree: InputTree,
+  options: PartsOptions,
+): Promise<{ bytes: number; parts: Part[] }> {
+  let found = await partsOf(tree, options, maxMountsInDirectory);
+  if (found.parts.length > maxMounts) found = await partsOf(tree, options, 0);
+  return { ...found, parts: found.parts.sort((a, b) => b.bytes - a.bytes).slice(0, maxMounts) };
+}
+
+/**
+ * A directory stays writable if it has at most `maxInside` parts and little else, because programs put
+ * indexes, locks and journals beside the files that they read.
+ */
+async function partsOf(
+  tree: InputTree,
   { inputs, written, program }: PartsOptions,
+  maxInside: number,
 ): Promise<{ bytes: number; parts: Part[] }> {
   const parts: Part[] = [];
   /** `isWhole` tells whether all of the node can be mounted. */
@@ -61,13 +77,23 @@ export async function largeParts(
         isWhole &&= below.isWhole;
       }
     }
-    const isLarge = indexed !== undefined || bytes >= minMountedBytes;
+    const inside = parts.slice(before);
+    const copiedBytes = inside.reduce((left, part) => left - part.bytes, bytes);
+    const isLarge =
+      indexed !== undefined || copiedBytes >= minMountedBytes || inside.length > maxInside;
     if (isInput && isWhole && isLarge && validTextOf(path) !== undefined)
       parts.splice(before, Infinity, { path, node, bytes });
     return { bytes, isWhole };
   };
   const { bytes } = await visit(tree.root, "", false);
-  return { bytes, parts: parts.sort((a, b) => b.bytes - a.bytes).slice(0, maxMounts) };
+  return { bytes, parts };
+}
+
+/** Explains a failure that a write to a mounted input may have caused. Programs rarely say more than the errno. */
+export function noteIfReadOnly({ stderrTail }: JobOutcome, log: OutputSink | undefined): void {
+  if (!/read-?only|resource busy|cross-device|unable to open database/i.test(stderrTail)) return;
+  const note = `weir: data sets and inputs of at least ${minMountedBytes / 2 ** 20} MiB are mounted read-only. To change, move or remove one, copy it to the working directory first\n`;
+  log?.write("stderr", Buffer.from(note));
 }
 
 export interface MountsOptions extends Pick<ReadOnlyOptions, "owner" | "time" | "logger"> {

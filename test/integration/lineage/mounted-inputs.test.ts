@@ -114,6 +114,15 @@ describe("a job's inputs in place [needs: root] [needs: fuse]", function () {
     assert.equal(await readFile(onMount("ran"), "utf8"), "ran\n");
   });
 
+  it("follows a data set's links to directories, and leaves out those that dangle or loop", async () => {
+    const links = { latest: "->v2", gone: "->nothing", "v2/d/up": "->..", self: "->self" };
+    await mountLocal("linked", { "v2/d/f": "x", ...links }, "--immutable");
+    const script =
+      "cd {in}; find . -type f | sort; cd latest/d; ls ../../v2/d; basename $(dirname $(pwd -P))";
+    assert.equal(await run(["/linked"], script), "./latest/d/f\n./v2/d/f\nf\nlatest\n");
+    assert.equal(await run(["/linked/*"], "for each in {in}; do cat $each/d/f; done"), "xx");
+  });
+
   it("keeps a large file beside its index and its output, and archives it as it would a copy", async () => {
     await mkdir(onMount("g/deep"), { recursive: true });
     await chmod(onMount("g"), 0o777);

@@ -5,11 +5,13 @@
  * Declared files, the entries of the manifest and the matches of globs are nodes in memory. A directory
  * of a data set is a single node whatever its size: the entries below it come from the index, and have
  * their inode ids.
+ *
+ * As in other inputs, a symbolic link appears as its target, and is left out if it dangles or loops.
  */
 import type { Entry } from "../../../data-sets/index-reader.ts";
 import { resolveIn, selected } from "../../../data-sets/selection.ts";
 import type { ReadOnlyTree, TreeEntry, TreeStatus } from "../../../fuse/kernel/read-only.ts";
-import { undefinedOn, WeirError } from "../../../lib/errors.ts";
+import { hasCode, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import { type InodeId, isDataSetId } from "../../../lib/ids.ts";
 import type { IndexedInput } from "../../../rpc/protocol/data-sets.ts";
 import { maxInputFiles } from "../../../rpc/protocol/lineage/inputs.ts";
@@ -23,7 +25,12 @@ export interface InputNode extends TreeStatus {
   /** Empty for a file, and for a directory of a data set. */
   readonly children: InputNode[];
   content?: InputContent;
-  indexed?: Pick<IndexedInput, "first" | "key">;
+  indexed?: IndexedDirectory;
+}
+
+interface IndexedDirectory extends Pick<IndexedInput, "first" | "key"> {
+  /** The keys of the symbolic links that led to it. */
+  readonly links: readonly string[];
 }
 
 type File = Pick<TreeStatus, "size" | "mode"> & { readonly content: InputContent };
@@ -68,8 +75,11 @@ export class InputTree implements ReadOnlyTree {
       const base = key === "" ? undefined : await open.index.find(key);
       if (key !== "" && base === undefined) throw unusable(key, "its generation does not have it");
       const add = async (at: string, entry: Entry | undefined) => {
-        if (entry?.object) this.#add(at, await fileOf(open, entry));
-        else this.addDirectory(at).indexed = { first, key: entry?.key ?? "" };
+        const target = await targetOf(open, entry, []);
+        if (target === undefined) return false;
+        if ("content" in target) this.#add(at, target);
+        else this.addDirectory(at).indexed = target;
+        return true;
       };
       const matches: string[] = [];
       if (pattern === undefined) return add(path, base).then(() => matches);
@@ -79,11 +89,10 @@ export class InputTree implements ReadOnlyTree {
           if (parent !== undefined && entry.key.startsWith(parent)) continue;
           parent = entry.object ? undefined : entry.key;
           const match = entry.key.slice(key.length, entry.object ? undefined : -1);
-          if (matches.push(match) > maxInputFiles) {
+          if ((await add(joinPath(path, match), entry)) && matches.push(match) > maxInputFiles) {
             const reason = `it has more than ${maxInputFiles} matches; make its directory the input`;
             throw unusable(key + pattern, reason);
           }
-          await add(joinPath(path, match), entry);
         }
       }
       return matches;
@@ -110,25 +119,34 @@ export class InputTree implements ReadOnlyTree {
   }
 
   /** Returns the total size of the files in a directory of a data set. */
-  async bytesBelow({ first, key }: NonNullable<InputNode["indexed"]>): Promise<number> {
+  async bytesBelow({ first, key }: IndexedDirectory): Promise<number> {
     return (await this.#reader.inGeneration(first, ({ index }) => index.totalsBelow(key))).bytes;
   }
 
-  /** @throws WeirError `JobFailed` for a symbolic link that leads to no file of its data set */
+  /** Takes the id of a node that `lookUp` has returned. */
   async status(id: number): Promise<InputNode> {
     if (!isDataSetId(id as InodeId)) return this.#nodes[id - firstId]!;
     const first = this.#generations.find((each) => each <= id)!;
-    return this.#reader.inGeneration(first, async (open) =>
-      nodeOf(open, await open.index.entryAt(id - first)),
+    return this.#reader.inGeneration(
+      first,
+      async (open) => (await nodeOf(open, await open.index.entryAt(id - first), []))!,
     );
   }
 
+  /** @throws WeirError `JobFailed` for a symbolic link that leaves its data set */
   async lookUp(parent: number, name: string): Promise<InputNode | undefined> {
-    const { indexed } = await this.status(parent);
-    if (indexed === undefined) return this.#byName.get(`${parent}/${name}`);
-    return this.#reader.inGeneration(indexed.first, async (open) => {
+    const [{ indexed }, key] = [await this.status(parent), `${parent}/${name}`];
+    if (indexed === undefined) return this.#byName.get(key);
+    const node = await this.#reader.inGeneration(indexed.first, async (open) => {
       const entry = await open.index.lookUp(indexed.key + name);
-      return entry && nodeOf(open, entry);
+      return entry && nodeOf(open, entry, indexed.links);
+    });
+    if (!node?.indexed?.links.length) return node;
+    // The kernel allows a directory only one name, so one behind a link needs an id of its own.
+    return this.#byName.getOrInsertComputed(key, () => {
+      const alias = { ...node, id: firstId + this.#nodes.length };
+      this.#nodes.push(alias);
+      return alias;
     });
   }
 
@@ -138,14 +156,31 @@ export class InputTree implements ReadOnlyTree {
       const from = after === undefined ? 0 : (this.#nodes[after - firstId]?.rank ?? Infinity) + 1;
       return children.slice(from, from + limit);
     }
-    const { first, key } = indexed;
-    return this.#reader.inGeneration(first, async ({ index }) => {
+    const { first, key, links } = indexed;
+    return this.#reader.inGeneration(first, async (open) => {
+      const { index } = open;
       const position = after === undefined ? undefined : after - first;
       // A program can seek to any position in a directory.
       if (position !== undefined && (position < 0 || position >= index.totals.rows)) return [];
-      const last = position === undefined ? "" : treeEntryOf(first, await index.entryAt(position));
-      const entries = await index.children(key, last && last.name, limit);
-      return entries.map((entry) => treeEntryOf(first, entry));
+      let last = position === undefined ? undefined : await index.entryAt(position);
+      const listed: TreeEntry[] = [];
+      do {
+        const entries = await index.children(key, last ? treeEntryOf(first, last).name : "", limit);
+        for (const entry of entries) {
+          const own = treeEntryOf(first, entry);
+          // A link that leaves the data set fails only the job that uses it.
+          const shown =
+            entry.object?.kind === "symlink"
+              ? await nodeOf(open, entry, links).catch((error: unknown) => {
+                  if (hasCode(error, "JobFailed")) return own;
+                  throw error;
+                })
+              : own;
+          if (shown !== undefined) listed.push(shown);
+        }
+        last = entries.at(-1);
+      } while (listed.length === 0 && last !== undefined);
+      return listed;
     });
   }
 
@@ -153,7 +188,7 @@ export class InputTree implements ReadOnlyTree {
   async *childrenOf({ id }: TreeEntry): AsyncGenerator<InputNode> {
     for (let after: number | undefined; ;) {
       const entries = await this.list(id, after, 1000);
-      for (const entry of entries) yield await this.status(entry.id);
+      for (const { name } of entries) yield (await this.lookUp(id, name))!;
       after = entries.at(-1)?.id;
       if (after === undefined) return;
     }
@@ -171,27 +206,45 @@ function treeEntryOf(first: InodeId, { key, object, position }: Entry): TreeEntr
   return { id: first + position, name, kind: object ? "file" : "directory" };
 }
 
-async function nodeOf(open: OpenGeneration, entry: Entry): Promise<InputNode> {
-  const { first } = open;
-  const own = entry.object
-    ? await fileOf(open, entry)
-    : { ...directory, indexed: { first, key: entry.key } };
-  return { ...own, ...treeEntryOf(first, entry), rank: 0, children: [] };
+async function nodeOf(
+  open: OpenGeneration,
+  entry: Entry,
+  links: readonly string[],
+): Promise<InputNode | undefined> {
+  const target = await targetOf(open, entry, links);
+  if (target === undefined) return undefined;
+  const own = "content" in target ? target : { ...directory, indexed: target };
+  return { ...treeEntryOf(open.first, entry), ...own, rank: 0, children: [] };
 }
 
-/** As in other inputs, a symbolic link appears as its target. */
-async function fileOf(open: OpenGeneration, entry: Entry): Promise<File> {
-  let target: Entry | undefined = entry;
-  if (entry.object!.kind === "symlink") {
-    const found = await resolveIn(open.index, entry.key, { follow: true, shown: entry.key }).catch(
-      undefinedOn("NotFound"),
-    );
-    target = found && "entry" in found ? found.entry : undefined;
+/**
+ * Returns what a job sees at an entry, which is undefined for the root.
+ * @param links The keys of the symbolic links that led to the entry's directory
+ */
+async function targetOf(
+  open: OpenGeneration,
+  entry: Entry | undefined,
+  links: readonly string[],
+): Promise<File | IndexedDirectory | undefined> {
+  if (entry?.object === undefined) return { first: open.first, key: entry?.key ?? "", links };
+  const { key, object } = entry;
+  if (object.kind !== "symlink") {
+    const mode = object.kind === "executable" ? 0o755 : 0o644;
+    return { size: object.size, mode, content: open.objectOf(entry) };
   }
-  if (target?.object === undefined)
-    throw unusable(entry.key, "it is a symbolic link that leads to no file of the data set");
-  const { size, kind } = target.object;
-  return { size, mode: kind === "executable" ? 0o755 : 0o644, content: open.objectOf(target) };
+  const found = await resolveIn(open.index, key, { follow: true, shown: key }).catch(
+    undefinedOn("NotFound", "NotDirectory", "InvalidArgument"),
+  );
+  if (found === undefined) return undefined;
+  if ("outside" in found)
+    throw unusable(
+      key,
+      "it is a symbolic link that leaves the data set; use a relative link within it",
+    );
+  const followed = [...links, key];
+  const isLoop =
+    !found.entry?.object && followed.some((link) => link.startsWith(found.entry?.key ?? ""));
+  return isLoop ? undefined : targetOf(open, found.entry, followed);
 }
 
 function unusable(key: string, reason: string): WeirError {

@@ -84,15 +84,22 @@ export async function* selected(
 /**
  * Returns the totals of what `selected` yields. Their digest is equal in two generations if those files
  * have the same versions. Without a pattern, this reads two pages, however many files there are.
+ *
+ * If a symbolic link may lead out of the selection, the digest includes that of the whole generation.
+ * Following each link would be exact, but a directory can consist of millions of them.
  */
 export async function digestOf(
   index: IndexReader,
   base: Entry | undefined,
   pattern: string | undefined,
 ): Promise<Totals> {
-  if (pattern === undefined) return index.rangeOf(base);
-  let totals = noRows;
-  for await (const entries of selected(index, base, pattern))
-    for (const entry of entries) totals = sum(totals, totalsOf(entry));
-  return totals;
+  let totals: Totals = pattern === undefined ? await index.rangeOf(base) : noRows;
+  let leadsOut = totals.upLinks > 0;
+  if (pattern !== undefined) {
+    for await (const entries of selected(index, base, pattern)) {
+      for (const entry of entries) totals = sum(totals, totalsOf(entry));
+      leadsOut ||= entries.some(({ object }) => object?.kind === "symlink");
+    }
+  }
+  return leadsOut ? sum(totals, { ...noRows, digest: index.totals.digest }) : totals;
 }

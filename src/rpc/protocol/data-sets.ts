@@ -19,6 +19,8 @@ export const totalsFields = {
   /** The rows that are not directories, and their total size. */
   files: unsigned(),
   bytes: unsigned(),
+  /** The symbolic links with ".." in their targets. No other can lead to a file outside its directory. */
+  upLinks: unsigned(),
   /** The sum of the rows' hashes, modulo 2^48. It does not depend on how the rows are divided. */
   digest: unsigned(),
 };

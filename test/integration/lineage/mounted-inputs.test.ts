@@ -123,6 +123,27 @@ describe("a job's inputs in place [needs: root] [needs: fuse]", function () {
     assert.equal(await run(["/linked/*"], "for each in {in}; do cat $each/d/f; done"), "xx");
   });
 
+  it("is stale once a sync has changed a file of a data set that it reads through a link", async () => {
+    const files = {
+      "all/1": "old",
+      "all/2.csv": "->1",
+      "train/1": "->../all/1",
+      "plain/1": "same",
+    };
+    const directory = await mountLocal("farm", files, "--immutable");
+    await runProgram("--in /farm/train --out /farmed/directory --stdout -- cat {in}/1");
+    await runProgram("--in /farm/all/*.csv --out /farmed/glob --stdout -- cat {in}");
+    await runProgram("--in /farm/plain --out /farmed/plain --stdout -- cat {in}/1");
+    await writeFile(join(directory, "all/1"), "newer");
+    await counted.command("fs", "sync", "/farm");
+    for (const [name, stale] of Object.entries({ directory: 1, glob: 1, plain: 0 })) {
+      const config = ["--config", counted.cluster.configPath];
+      const { stdout, stderr } = await weirIn({}, ["repro", ...config, `/farmed/${name}`]);
+      assert.match(stdout, new RegExp(`${stale} jobs? ran`), stderr);
+    }
+    assert.equal(await readFile(onMount("farmed/directory"), "utf8"), "newer");
+  });
+
   it("keeps a large file beside its index and its output, and archives it as it would a copy", async () => {
     await mkdir(onMount("g/deep"), { recursive: true });
     await chmod(onMount("g"), 0o777);

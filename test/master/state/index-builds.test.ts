@@ -15,7 +15,7 @@ describe("the build of an index", () => {
     const { id: mount } = dataSet();
     const build = buildOf(machine.state, { id: mount })!;
     const key = `k${String(build.results).padStart(4, "0")}`;
-    const totals = { rows: 1, files: 1, bytes: 5, digest: 1 };
+    const totals = { rows: 1, files: 1, bytes: 5, upLinks: 0, digest: 1 };
     const file = { path: key, fingerprint: "f", size: 9, id: "0".repeat(22), footerOffset: 5 };
     const before = new Map(machine.state.all());
     machine.done({

@@ -113,7 +113,16 @@ export class History {
       this.machine.done({ kind: "syncDataSet", mount, source: undefined, listsAll: false });
       const { id: build, pending } = buildOf(this.machine.state, { id: mount })!;
       const file = { path: "part", fingerprint: "f", size: 9, id: "0".repeat(22), footerOffset: 5 };
-      const part = { firstKey: "a", lastKey: "b", rows, files: rows, bytes: 5, digest: 1, ...file };
+      const part = {
+        firstKey: "a",
+        lastKey: "b",
+        rows,
+        files: rows,
+        bytes: 5,
+        upLinks: 0,
+        digest: 1,
+        ...file,
+      };
       const done = { parts: [part], rest: [], skipped: 0, hasPrivate: false };
       this.machine.done({
         kind: "addIndexPart",

@@ -282,7 +282,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   }),
   addIndexPart: (present) => {
     const { id: mount, build } = dataSetOf(present);
-    const totals = { rows: 2, files: 1, bytes: 5, digest: present.below(3) };
+    const totals = { rows: 2, files: 1, bytes: 5, upLinks: 0, digest: present.below(3) };
     const file = { path: "part", fingerprint: "f", size: 9, id: "0".repeat(22), footerOffset: 5 };
     return {
       kind: "addIndexPart",

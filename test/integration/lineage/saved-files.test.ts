@@ -109,7 +109,9 @@ describe("The files that jobs save", function () {
     const running = run("torn", script, "--resumable");
     await logged("torn", /saved the checkpoint/);
     await open("tear");
-    assert.equal((await running).status, 0);
+    const { status, stderr } = await running;
+    assert.equal(status, 0);
+    assert.match(stderr, /not saving the checkpoint: the job has not finished writing "model"/);
     assert.equal(await text(client.readFile("/torn")), "whole\n");
   });
 

@@ -20,6 +20,7 @@ import { bytesText } from "../../../lib/bytes-text.ts";
 import { timeoutSignal } from "../../../lib/clock.ts";
 import { hasCode, toWeirError, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import { type HasWriter, writerTestFor } from "../../../lib/os/open-writers.ts";
+import { quoted } from "../../../lib/truncate-text.ts";
 import { chownTree } from "../../../lineage/attempt-steps.ts";
 import { timedOutExitCode } from "../../../lineage/job-process.ts";
 import { removeTrees } from "../../../lineage/remove-trees.ts";
@@ -124,9 +125,14 @@ export class CheckpointDirectory {
       const { code, message } = toWeirError(error, "Cannot save");
       // The message of a UFS may name its paths and accounts.
       const reason = code === "TooLarge" ? message : `the UFS or the leader failed (${code})`;
-      if (reason !== this.#problem) this.#options.note(`cannot save the checkpoint: ${reason}`);
-      this.#problem = reason;
+      this.#report(`cannot save the checkpoint: ${reason}`);
     }
+  }
+
+  /** Notes a problem once, until another one or a save follows. */
+  #report(problem: string): void {
+    if (problem !== this.#problem) this.#options.note(problem);
+    this.#problem = problem;
   }
 
   async #restore(from: string, space: ScratchSpace, signal: AbortSignal) {
@@ -228,7 +234,13 @@ export class CheckpointDirectory {
     const isReplacing = (each: FoundEntry) =>
       (hasRemoved || this.#savedFile(each) !== undefined) &&
       nowMs - this.#changes.get(each.entry.path)!.busySinceMs! < replaceMs;
-    if (busy.values().some(isReplacing)) return false;
+    const replacing = busy.values().find(isReplacing);
+    if (replacing !== undefined) {
+      if (end !== undefined) this.#report(`not saving the checkpoint: ${unfinished(replacing)}`);
+      else if (nowMs - dueSinceMs >= settleMs)
+        this.#report(`waiting to save the checkpoint: ${unfinished(replacing)}`);
+      return false;
+    }
     return isQuiet || end !== undefined || nowMs - dueSinceMs >= settleMs;
   }
 
@@ -316,6 +328,10 @@ export class CheckpointDirectory {
 /** Returns whether the program chose its end, rather than a signal or the loss of its node. */
 function hasExited({ exitCode }: JobEnd): boolean {
   return exitCode !== undefined && exitCode < 128 && exitCode !== timedOutExitCode;
+}
+
+function unfinished({ entry }: FoundEntry): string {
+  return `the job has not finished writing ${quoted(entry.path)}`;
 }
 
 function sizeOf(entries: readonly SavedEntry[]): number {

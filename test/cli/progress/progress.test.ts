@@ -1,6 +1,9 @@
 import assert from "node:assert/strict";
+import { jobsTask } from "../../../src/cli/commands/lineage/job-progress.ts";
 import { Estimator } from "../../../src/cli/progress/estimate.ts";
 import { printNotice, Progress, type Task } from "../../../src/cli/progress/progress.ts";
+import type { WeirClient } from "../../../src/client/client.ts";
+import type { LineageId } from "../../../src/lib/ids.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
 
 function begin({ isTTY = false, json = false, environment = {} }, task: Partial<Task> = {}) {
@@ -34,6 +37,21 @@ describe("progress reports", () => {
       await turn();
     }
     assert.deepEqual(written, ["Copying: 50.0 MB of 1.00 GB (5%), 10.0 MB/s, ETA 1:35\n"]);
+  });
+
+  it("count the update of a job, although its old output needs no recomputing", async () => {
+    const lineages = {
+      get: async () => ({ outputs: [{ path: "/out" }] }),
+      plan: async () => [],
+      bound: async () => ({ slots: 1 }),
+    };
+    const task = jobsTask("Running", { lineages } as unknown as WeirClient, 1 as LineageId);
+    const { written, clock } = begin({}, task);
+    for (let second = 0; second < 6; second++) {
+      clock.advance(1000);
+      await turn();
+    }
+    assert.deepEqual(written, ["Running: 0 of 1 jobs (0%), 0:05 elapsed\n"]);
   });
 
   it("are JSON with --json, even on a terminal, and follow a growing backlog", () => {

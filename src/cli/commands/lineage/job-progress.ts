@@ -13,6 +13,8 @@ import { type LiveOptions, withLiveOutput } from "./logs.ts";
  * first output. If all those jobs have run before, their past durations give the remaining time.
  */
 export function jobsTask(label: string, client: WeirClient, goal: string | LineageId): Task {
+  // The plan omits an update, because the old outputs are intact meanwhile.
+  const minJobs = typeof goal === "string" ? 0 : 1;
   let jobs = 0;
   let changedMs = 0;
   let slots: number | undefined;
@@ -20,7 +22,7 @@ export function jobsTask(label: string, client: WeirClient, goal: string | Linea
     if (typeof goal !== "string") goal = (await client.lineages.get(goal)).outputs[0]!.path;
     const steps = await client.lineages.plan(goal);
     if (steps.length !== jobs) [jobs, changedMs] = [steps.length, performance.now()];
-    progress.remaining(jobs);
+    progress.remaining(Math.max(jobs, minJobs));
     const { totalMs, longestChainMs, unknown } = estimateOf(steps);
     if (unknown > 0) return;
     slots ||= (await client.lineages.bound()).slots;

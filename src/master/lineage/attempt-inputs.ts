@@ -160,6 +160,6 @@ function requireSameInput(
   if (producer?.owner.isAdmin === isAdmin && (isAdmin || producer.owner.uid === uid)) return;
   throw new WeirError(
     "Lost",
-    `Cannot rebuild ${shownOutputs(record)}: its input ${shownPath(path)} was replaced. Hint: to use the new content, run weir lineage invalidate`,
+    `Cannot rebuild ${shownOutputs(record)}: its input ${shownPath(path)} was replaced. Hint: to use the new content, repeat weir run or run weir repro`,
   );
 }

@@ -265,7 +265,7 @@ chmod 1777 "$new/dev/shm"
 mount -t proc -o hidepid=2 weir "$new/proc"
 (cd /dev && cp -a null zero full random urandom fd stdin stdout stderr "$new/dev")
 mount --bind "$0" "$new$0"
-mount --rbind "$0/tree" "$new$0/tree"
+[ ! -d "$0/tree" ] || mount --rbind "$0/tree" "$new$0/tree"
 if [ -n "$tree" ]; then
   mkdir -p "$new$point"
   mount --rbind "$tree" "$new$point"

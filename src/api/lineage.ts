@@ -31,6 +31,7 @@ export function jobOf(lineage: LineageInfo): LineageJob {
     shell: job.shell ?? false,
     deterministic: job.deterministic ?? true,
     resumable: job.resumable ?? false,
+    copyInputs: job.copyInputs ?? false,
     labels: job.labels ?? {},
     ...describeCode(job.code),
     superseded: lineage.isSuperseded === true,

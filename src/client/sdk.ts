@@ -146,6 +146,8 @@ export interface JobOptions {
   readonly deterministic?: boolean | undefined;
   /** Give the job a directory, WEIR_CHECKPOINT_DIR, that its next attempt finds. Default: false. */
   readonly resumable?: boolean | undefined;
+  /** Copy large inputs too, for a program that changes or removes them. Default: false. */
+  readonly copyInputs?: boolean | undefined;
   /** `lazy` leaves intermediate outputs unpersisted while recovery is fast. Default: `eager`. */
   readonly checkpoint?: "eager" | "lazy" | undefined;
   /** Attempts of a program that fails, 1 to 100. Default: 1. A lost worker does not count. */

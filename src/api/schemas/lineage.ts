@@ -62,6 +62,10 @@ const settings = {
   labels: textMap.default({}),
   deterministic: z.boolean().default(true).describe("If false, outputs are never recomputed"),
   resumable: z.boolean().default(false).describe("Save $WEIR_CHECKPOINT_DIR for the next attempt"),
+  copyInputs: z
+    .boolean()
+    .default(false)
+    .describe("Copy large inputs too, so that the job can change them"),
   checkpoint: z
     .enum(["eager", "lazy"])
     .default("eager")

@@ -751,6 +751,8 @@ export const job = struct({
   deterministic: appended(boolean),
   /** Gives the job a directory, WEIR_CHECKPOINT_DIR, that is saved for its next attempt. */
   resumable: appended(boolean),
+  /** Only directories of data sets are mounted. The job may change its copies of all other inputs. */
+  copyInputs: appended(boolean),
   /**
    * `eager` (the default) replicates and eventually persists every output. `lazy` relies on reruns,
    * and persists only the outputs that bound the recovery time, that no job reads, or that many read.

@@ -57,11 +57,12 @@ export async function stageInputs(
   const listed = await listInputs(declared, { tree, roots, ...staging });
   const inputs = attempt.inputs.map((place, input) => ({ ...place, ...listed[input] }));
 
-  const { bytes, parts } = await largeParts(tree, {
+  const { bytes, parts: large } = await largeParts(tree, {
     inputs: new Set(roots),
     written: withAncestors(inTree(writtenPathsOf(attempt))),
     program: withAncestors(inTree(programPathsOf({ ...attempt, inputs }))),
   });
+  const parts = large.filter(({ node }) => attempt.job.copyInputs !== true || node.indexed);
   const owner = attempt.user ?? { uid: process.getuid!(), gid: process.getgid!() };
   const mounts = new MountedInputs(tree, parts, { ...staging, directory, owner, time: inputTime });
   const problem =

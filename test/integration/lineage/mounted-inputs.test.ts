@@ -174,6 +174,12 @@ describe("a job's inputs in place [needs: root] [needs: fuse]", function () {
     assert.match(await run(["/halves"], "stat -f -c %T {in}"), /^fuse/);
   });
 
+  it("tells a job that removes a large input to ask for copies, and then lets it", async () => {
+    const [inputs, script] = [["/g/deep/x.bam"], "rm {in}; echo removed"];
+    assert.match((await start(inputs, script)).stderr, /use --copy-inputs/);
+    assert.equal(await run(inputs, script, { flags: ["--copy-inputs"] }), "removed\n");
+  });
+
   it("unmounts an input whose directory the job has replaced with a link", async () => {
     const script = 'd=$(dirname {in}); mv "$d" "$d.moved"; ln -s /proc "$d"; echo moved';
     assert.equal(await run(["/g/deep/x.bam"], script, { uid: 15_001 }), "moved\n");

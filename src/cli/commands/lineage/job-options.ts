@@ -30,6 +30,7 @@ export interface JobOptions extends CommonOptions {
   readonly label?: Record<string, string>;
   readonly nondeterministic?: true;
   readonly resumable?: true;
+  readonly copyInputs?: true;
   readonly attempts?: number;
   readonly cpus?: number;
   readonly memory?: number;
@@ -97,6 +98,7 @@ export function withJobOptions(command: Command): Command {
       "--resumable",
       "Give the job a directory, $WEIR_CHECKPOINT_DIR, that is saved while it runs and restored for its next attempt",
     )
+    .option("--copy-inputs", "Copy large inputs too, for a program that changes or removes them")
     .option("--attempts <count>", "Attempts of a program that fails (default: 1)", integerUpTo(100))
     .option("--cpus <count>", "CPU limit, such as 0.5", parseCpus)
     .option("--memory <size>", "Memory limit, such as 2GiB", parseSize)
@@ -158,6 +160,7 @@ export function jobOf(argv: readonly string[], options: JobOptions): Job {
     image: options.image,
     checkpoint: options.checkpoint,
     resumable: options.resumable,
+    copyInputs: options.copyInputs,
     keepRuns: options.keepRuns,
     keepMs: options.keepFor,
     ...atMountPoint(mountPoint),

@@ -305,6 +305,7 @@ function jobRows(job: Job): (readonly [string, string | number])[] {
   for (const [key, value] of Object.entries(labels)) rows.push(["label", `${key}=${value}`]);
   if (deterministic === false) rows.push(["outputs", "nondeterministic: never recomputed"]);
   if (job.resumable === true) rows.push(["resumable", "from $WEIR_CHECKPOINT_DIR"]);
+  if (job.copyInputs === true) rows.push(["large inputs", "copied"]);
   if (job.checkpoint === "lazy") rows.push(["checkpoint", "lazy"]);
   if (attempts !== undefined) rows.push(["attempts", `${attempts} at most`]);
   if (cpuMillis !== undefined) rows.push(["processors", `${cpuMillis / 1000} at most`]);

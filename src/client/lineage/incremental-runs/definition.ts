@@ -129,6 +129,7 @@ function parametersOf({ inputs, outputs, job }: JobDefinition): Record<string, u
       gpus: job.gpus || undefined,
       deterministic,
       resumable: job.resumable || undefined,
+      copyInputs: job.copyInputs || undefined,
     }),
   };
 }

@@ -92,7 +92,7 @@ async function partsOf(
 /** Explains a failure that a write to a mounted input may have caused. Programs rarely say more than the errno. */
 export function noteIfReadOnly({ stderrTail }: JobOutcome, log: OutputSink | undefined): void {
   if (!/read-?only|resource busy|cross-device|unable to open database/i.test(stderrTail)) return;
-  const note = `weir: data sets and inputs of at least ${minMountedBytes / 2 ** 20} MiB are mounted read-only. To change, move or remove one, copy it to the working directory first\n`;
+  const note = `weir: data sets and inputs of at least ${minMountedBytes / 2 ** 20} MiB are mounted read-only. To change, move or remove a large input, use --copy-inputs\n`;
   log?.write("stderr", Buffer.from(note));
 }
 

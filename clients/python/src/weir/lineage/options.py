@@ -21,6 +21,7 @@ class JobOptions(TypedDict, total=False):
         stdout: Write standard output to the first output.
         deterministic: If false, outputs are persisted immediately and never recomputed.
         resumable: Give the job a directory, `$WEIR_CHECKPOINT_DIR`, that its next attempt finds.
+        copy_inputs: Copy large inputs too, for a program that changes or removes them.
         checkpoint: "eager" (default) replicates and persists outputs; "lazy" relies on reruns.
         timeout: Seconds after which an attempt fails. Default: no limit.
         attempts: How often to try a program that fails. Default: 1. A lost worker does not count.
@@ -43,6 +44,7 @@ class JobOptions(TypedDict, total=False):
     stdout: bool
     deterministic: bool
     resumable: bool
+    copy_inputs: bool
     checkpoint: Literal["eager", "lazy"]
     timeout: float
     attempts: int
@@ -81,6 +83,7 @@ def job_settings(options: JobOptions, snapshot: Snapshot) -> dict[str, object]:
         "captureStdout": options.get("stdout"),
         "deterministic": options.get("deterministic"),
         "resumable": options.get("resumable"),
+        "copyInputs": options.get("copy_inputs"),
         "checkpoint": options.get("checkpoint"),
         "timeoutMs": _thousandths(options.get("timeout")),
         "maxAttempts": options.get("attempts"),

@@ -81,13 +81,17 @@ export class Grants {
     return undefined;
   }
 
-  /** Returns the generation of an entry, or the current one for a root. @throws as `grantOf` */
+  /**
+   * Returns the generation of an entry, or the current one for a root.
+   * @throws as `grantOf`, but WeirError `Stale` for an entry of a removed generation
+   */
   async snapshotOf(masters: MasterConnection, inode: InodeId): Promise<Snapshot> {
-    let grant = await this.grantOf(masters, inode);
+    const onError = isDataSetId(inode) ? throwAsStale : undefined;
+    let grant = await this.grantOf(masters, inode).catch(onError);
     const find = () =>
       isDataSetId(inode) ? this.#generationOf(inode) : this.#generations.get(grant.current);
     let found = find();
-    if (found === undefined) grant = await this.#request(masters, inode);
+    if (found === undefined) grant = await this.#request(masters, inode).catch(onError);
     found ??= find()!;
     const { first, revision, hasPrivate } = found.generation;
     // Another user of this mount may have fetched the generation.
@@ -233,8 +237,9 @@ export class Grants {
     const isSame = (grant: Grant) =>
       grant.token?.owner === token.owner && grant.token.dataSet === token.dataSet;
     const grant = this.#grants.find(isSame);
-    if (grant !== undefined) return (await this.#request(grant.masters, grant.root.inode)).token!;
-    throw new WeirError("Unauthenticated", "Cannot renew the block token: its grant has ended");
+    if (grant === undefined)
+      throw new WeirError("Unauthenticated", "Cannot renew the block token: its grant has ended");
+    return (await this.#request(grant.masters, grant.root.inode).catch(throwAsStale)).token!;
   }
 
   #generationOf(inode: InodeId) {
@@ -303,6 +308,17 @@ export class Grants {
       return grant;
     }
   }
+}
+
+/**
+ * A data set becomes an ordinary mount while the kernel still has the names of its directories. A program
+ * then opens a file by its path, and the kernel looks in a directory of the removed generation. ENOENT
+ * would reach the program, although the file exists. After ESTALE, the kernel resolves the path again.
+ */
+function throwAsStale(error: unknown): never {
+  if (!hasCode(error, "NotFound")) throw error;
+  const text = "Cannot use a file of a data set: its generation was removed; open its path again";
+  throw new WeirError("Stale", text, { cause: error });
 }
 
 function keyOf({ caller }: MasterConnection, inode: InodeId): string {

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import * as fs from "node:fs/promises";
-import { tmpdir } from "node:os";
+import { constants, tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -98,7 +98,8 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     bucket = await SyntheticBucket.start();
     const overrides = {
       security: { blockTokenLifetimeMs: tokenLifetimeMs },
-      master: { retiredGraceMs: graceMs },
+      // Any other mount is revalidated on each access.
+      master: { retiredGraceMs: graceMs, syncIntervalMs: 0 },
     };
     cluster = await LocalCluster.start({ directory: home, masters: 1, overrides });
     admin = await WeirClient.connect({ config: cluster.config, logger, name: "test" });
@@ -115,10 +116,9 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     await fs.rm(home, { recursive: true, force: true });
   });
 
-  /** Mounts a bucket, with a sync interval that would revalidate any other mount on each access. */
   async function bucketSet(set: Parameters<SyntheticBucket["add"]>[0]): Promise<string> {
     const name = bucket.add(set);
-    const options = { ...bucket.mountOptions, syncIntervalMs: "0" };
+    const options = bucket.mountOptions;
     await admin.mounts.add(`/${name}`, `s3://${name}`, { immutable: true, options });
     return name;
   }
@@ -344,6 +344,32 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     await admin.mounts.update("/modes", { immutable: true });
   });
 
+  it("takes an owner if it is shared, and refuses one that would have no effect", async () => {
+    const name = bucket.add({ files: 1, perDirectory: 1, fileBytes: 1 });
+    const options = { ...bucket.mountOptions, uid: "1234" };
+    const add = (shared: boolean) =>
+      admin.mounts.add("/owned", `s3://${name}`, { options, immutable: true, shared });
+    await assert.rejects(add(false), /uid would have no effect/);
+    await add(true);
+    await command("fs", "update-mount", "/owned", "-o", "gid=99");
+    const [entry] = await fs.readdir(at("owned"));
+    const { uid, gid } = await admin.stat(`/owned/${entry!}`);
+    assert.deepEqual([uid, gid], [1234, 99]);
+    const other = await bucketSet({ files: 1, perDirectory: 1, fileBytes: 1 });
+    await refuses(/gid would have no effect/, "fs", "update-mount", `/${other}`, "-o", "gid=99");
+  });
+
+  it("refuses a sync interval, and policies that concern writes", async () => {
+    await localSet("policies", ["f"]);
+    const update = ["fs", "update-mount", "/policies", "-o", "syncIntervalMs=1000"];
+    await refuses(/changes only by weir fs sync/, ...update);
+    const set = ["policy", "set", "/policies"];
+    await refuses(/changes only by weir fs sync/, ...set, "--sync-interval", "1min");
+    await refuses(/is never written/, ...set, "--quota-bytes", "1GiB");
+    await refuses(/is never written/, ...set, "--write-type", "THROUGH");
+    await command(...set, "--read-type", "NO_CACHE");
+  });
+
   it("is closed to a read-only token when a directory above is, or the token is revoked", async () => {
     await admin.users.add({ name: "reader", role: "read-only", uid: 7, gid: 7, groups: [] });
     const { id, token } = await admin.users.createToken("reader");
@@ -404,6 +430,21 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     await command("fsck");
     await admin.mounts.remove("/switched");
     await eventually("the unmount", () => fails(read(at("switched/d/f"))));
+  });
+
+  it("keeps its paths while it becomes an ordinary mount, and makes open files stale", async () => {
+    await localSet("ending", ["d/a", "d/b", "d/c"]);
+    await read(at("ending/d/a"));
+    const opened = await fs.open(at("ending/d/b"));
+    try {
+      // The kernel still has the generation's `d`, and looks up `c` in it.
+      await admin.mounts.update("/ending", { immutable: false });
+      assert.equal(await read(at("ending/d/c")), "d/c");
+      await sleep(tokenLifetimeMs);
+      await assert.rejects(opened.readFile(), { errno: -constants.errno.ESTALE });
+    } finally {
+      await opened.close();
+    }
   });
 
   it("cannot be made of a mount with files that its UFS lacks", async () => {

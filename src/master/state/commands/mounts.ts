@@ -85,6 +85,7 @@ import {
 import { validateSameTime } from "../core/as-of.ts";
 import { noteDefaultRights } from "../mounts/default-rights.ts";
 import { applyDefaults, topLayerOf, withRootOptions } from "../tree-ops/mount-defaults.ts";
+import { requireEffectiveOptions } from "../mounts/data-set-settings.ts";
 import { disksWith } from "../mounts/disks.ts";
 import { privateMode } from "../mounts/private-mounts.ts";
 import { moveToRemoved } from "./removal/trees.ts";
@@ -182,7 +183,6 @@ export function mount(context: Context, command: CommandOf<"mount">): ResultOf<"
     : ufsSpecOfCommand(command);
   if (shown === undefined) requireValid(validateLayers(spec));
   const immutable = requireReadOnlyIf(shown ? true : command.immutable, spec);
-  if (immutable) requireNoNewModes(spec, undefined);
   if (command.source !== undefined && (!immutable || shown))
     refuse("InvalidArgument", "only a new data set is built from a list or an inventory");
   requireInTree(context, parent.id);
@@ -235,6 +235,7 @@ export function mount(context: Context, command: CommandOf<"mount">): ResultOf<"
     adoptRights(context, root.id, rights);
     setBaseRights(context, root, { link: name, rights, index: context.index });
   } else if (takesOptions && !isPrivate) noteDefaultRights(context, root, topLayerOf(spec));
+  if (immutable) requireEffectiveOptions(context, id, undefined);
   return { ...statusResult(context, root.id), mount: id };
 }
 
@@ -279,24 +280,6 @@ function requireReadOnlyIf(immutable: boolean | undefined, spec: UfsSpec): true 
   if (immutable !== true) return undefined;
   if (!spec.readOnly) refuse("InvalidArgument", "an immutable mount cannot be writable");
   return true;
-}
-
-/**
- * Rejects default modes for a data set. They would seem to protect files that sharing opens to all. A
- * converted mount may keep those that it had `before`.
- */
-function requireNoNewModes(spec: UfsSpec, before: UfsSpec | undefined): void {
-  const all = [
-    [spec.options, before?.options],
-    ...(spec.layers ?? []).map(({ name, options }) => [
-      options,
-      before?.layers?.find((each) => each.name === name)?.options,
-    ]),
-  ];
-  const hint = "to admit only a group, mount it below a directory that only this group may enter";
-  for (const name of ["fileMode", "directoryMode"])
-    if (all.some(([now, old]) => now?.[name] !== undefined && now[name] !== old?.[name]))
-      refuse("InvalidArgument", `a data set is private or shared, and has no ${name}; ${hint}`);
 }
 
 /**
@@ -346,7 +329,6 @@ export function updateMount(
     validateSameTime(mount, spec) ?? validateLayers(spec) ?? validateEncryption(mount, spec),
   );
   const immutable = requireReadOnlyIf(command.immutable ?? mount.immutable, spec);
-  if (immutable) requireNoNewModes(spec, mount);
   if (spec.readOnly && !mount.readOnly) requireNoPendingWrites(context, mount);
   if (command.overlap !== true && widensAccess(spec, mount)) {
     requireNoOverlap(context, spec, mount.id);
@@ -372,6 +354,7 @@ export function updateMount(
   }
   if (immutable) reconsiderDataSet(context, mount.id);
   const treeOp = applyDefaults(context, mount);
+  if (immutable) requireEffectiveOptions(context, mount.id, mount);
   context.notes.events.push({ kind: "mountUpdated", mount: mount.id });
   return { ...statusResult(context, mount.root), ...(treeOp !== undefined && { treeOp }) };
 }

@@ -23,6 +23,7 @@ import { requireOwner, requireSuperuser } from "../access/permissions.ts";
 import { putPolicy } from "../policies/policy-rows.ts";
 import { maxTrashSeconds } from "../../../rpc/protocol/trash.ts";
 import { isDataSetRoot } from "../core/queries.ts";
+import { requireEffectivePolicy } from "../mounts/data-set-settings.ts";
 
 /** Policy keys that only the superuser may set, because they affect other users. */
 const superuserKeys: ReadonlySet<PolicyKey> = new Set(["quota", "owner", "pin", "immutable"]);
@@ -41,8 +42,7 @@ export function setPathPolicy(context: Context, command: CommandOf<"setPathPolic
   }
   requireValid(validationErrorOf(inode, command.policy));
   if (requested.ttl?.action === "delete") requireWritableMount(context, inode);
-  if (requested.ttl !== undefined && isDataSetRoot(context.state, inode))
-    refuse("InvalidArgument", "the files of a data set have no TTL; evict them with weir fs free");
+  if (isDataSetRoot(context.state, inode)) requireEffectivePolicy(requested);
   const policy: Record<string, unknown> = { ...(ownPolicy(context.state, inode) ?? noPolicy) };
   for (const key of policyKeys) {
     if (command.policy[key] !== undefined) policy[key] = command.policy[key];

@@ -29,7 +29,7 @@ export class ListLoads {
 
   /** Counts a range, unless loading it would evict other data of the load. Then returns false. */
   claim(loadId: string, range: BatchRange): boolean {
-    const { space, stripes, tiers, dirtyBytes } = this.#blockStore;
+    const { space, tiers, dirtyBytes } = this.#blockStore;
     const { blockFile, blockIndex, offset, length } = range;
     // Pinned data has a limit of its own.
     if (space.pinned.has(blockFile.inode)) return true;
@@ -40,8 +40,9 @@ export class ListLoads {
     const capacityBytes = tiers
       .filter(({ isInService }) => isInService)
       .reduce((sum, tier) => sum + space.watermarksOf(tier).highBytes, 0);
-    if (load.bytes + length > capacityBytes - space.pinnedBytes - dirtyBytes)
-      return stripes.find(range, offset, offset + length)?.end === offset + length;
+    // A range that is cached already is no exception. The ranges before it fill the cache, so those that
+    // are still loading will evict it, or another that has been reported as loaded.
+    if (load.bytes + length > capacityBytes - space.pinnedBytes - dirtyBytes) return false;
     load.bytes += length;
     load.ranges.add(key);
     return true;

@@ -15,11 +15,18 @@ read_all() { # through the client library and through FUSE, without a download
   expect "$((2 * 56 * 2097152)) bytes, $before MiB" "$(cat copy/* mnt/d/set/1/* | wc -c) bytes, $(reported) MiB"
 }
 
-weir fs load --from-list list /d/set --json >loaded 2>failures
-expect "1 60 40" "$? $(jq .files loaded) $(grep -c '"NoSpace"' failures)" || exit 1
+overfill() { # LIST. Its parts are sent concurrently, so which files fit can differ between runs.
+  weir fs load --from-list $1 /d/set --json >loaded 2>failures
+  expect "1 60 40" "$? $(jq .files loaded) $(grep -c '"NoSpace"' failures)" || return 1
+  grep -o '"path":"[^"]*' failures | cut -d/ -f4- >refused
+}
+overfill list || exit 1
 # The first MiB of a refused file came with its attributes. A second run finds all that was loaded.
-weir fs load --from-list list /d/set >/dev/null 2>&1
+grep -vxFf refused list | weir fs load --from-list - /d/set || exit 1
 (($(reported) <= 160)) || { echo "fetched $(fetched) MiB for the list"; exit 1; }
+# A cached file does not count as loaded if the files before it are about to evict it.
+{ cat refused; grep -vxFf refused list; } >reordered
+overfill reordered || exit 1
 free_all
 # Names that repeat take their space once.
 for i in $(seq 10); do head -10 list; done | weir fs load --from-list - /d/set || exit 1

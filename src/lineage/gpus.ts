@@ -4,7 +4,8 @@
  * Invariant: a GPU belongs to at most one job, even among several workers on one host. Each GPU has
  * a lock, which is a socket in the abstract namespace. The kernel releases it if the worker dies.
  */
-import { createHash } from "node:crypto";
+import { hash } from "node:crypto";
+import { readFileSync, readlinkSync } from "node:fs";
 import { open, readdir, readFile } from "node:fs/promises";
 import { createServer, type Server } from "node:net";
 import { join } from "node:path";
@@ -68,9 +69,17 @@ export class GpuPool {
     return this.#gpus.length;
   }
 
+  /** Returns a key for each GPU. Two workers have the same key exactly if they use the same lock. */
+  keys(): string[] {
+    if (this.size === 0) return [];
+    const boot = readFileSync("/proc/sys/kernel/random/boot_id", "utf8");
+    const scope = boot + readlinkSync("/proc/self/ns/net");
+    return this.#gpus.map((gpu) => hash("sha256", scope + lockOf(gpu), "base64url").slice(0, 16));
+  }
+
   /**
    * Assigns `count` GPUs, at most `size`. The leader sends a job only when enough are free, but a
-   * cancelled job may still be ending, or another worker's job may have them. This then waits.
+   * cancelled job may still be ending, or a job of another cluster may have them. This then waits.
    * Returns undefined if `signal` aborts first.
    */
   async take(
@@ -110,14 +119,17 @@ export class GpuPool {
   }
 }
 
+function lockOf({ id, device }: Gpu): string {
+  return `\0weir-gpu-${hash("sha256", `${id}\0${device}`)}`;
+}
+
 /** Returns undefined if the GPU is in use. */
-function tryLock({ id, device }: Gpu): Promise<Server | undefined> {
-  const name = createHash("sha256").update(`${id}\0${device}`).digest("hex");
+function tryLock(gpu: Gpu): Promise<Server | undefined> {
   return new Promise((resolve, reject) => {
     const server = createServer((socket) => socket.destroy()).unref();
     server.on("error", (error: NodeJS.ErrnoException) =>
       error.code === "EADDRINUSE" ? resolve(undefined) : reject(error),
     );
-    server.listen(`\0weir-gpu-${name}`, () => resolve(server));
+    server.listen(lockOf(gpu), () => resolve(server));
   });
 }

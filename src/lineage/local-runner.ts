@@ -72,7 +72,7 @@ export class LocalRunner implements JobRunner {
     this.#confinement = options.confinement ?? {};
     this.#groups = options.groups;
     this.#gpus = options.gpus ?? new GpuPool();
-    this.offer = { ...noResources, gpus: this.#gpus.size };
+    this.offer = { ...noResources, gpus: this.#gpus.keys() };
   }
 
   async packagesIn(prefix: string, user: JobUser | undefined): Promise<string | undefined> {

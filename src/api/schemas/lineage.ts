@@ -255,6 +255,7 @@ const node = step.extend({
     .array(z.object({ path: shownPath, kind: z.enum(["file", "directory", "glob"]) }))
     .describe("The first eight inputs that none of the caller's jobs produces"),
   sourceCount: count.describe("The number of all such inputs"),
+  waitsFor: z.string().optional().describe("Why a queued job is not running"),
 });
 export type GraphNode = z.infer<typeof node>;
 

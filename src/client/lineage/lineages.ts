@@ -252,6 +252,12 @@ export class Lineages {
     return this.#paths.read(masterApi.jobStatuses, { inode, lineage, limit });
   }
 
+  /** Returns why a job is not running, if it is queued. The text continues "The job waits for". */
+  async waitOf(id: LineageId): Promise<string | undefined> {
+    const request = { ids: [id], inode: undefined, lineage: undefined, limit: 1 };
+    return (await this.#paths.read(masterApi.jobStatuses, request)).jobs[0]?.waitsFor;
+  }
+
   /** Returns the live condition of those of the jobs that exist and are not superseded. */
   async conditions(all: readonly LineageId[]): Promise<Map<LineageId, JobStatus["condition"]>> {
     const found = new Map<LineageId, JobStatus["condition"]>();

@@ -21,6 +21,8 @@ export interface JobRun {
   isRead: boolean;
   /** The error that interrupted the last attempt through no fault of the job. */
   interruption: WeirError | undefined;
+  /** Why no attempt is running, if none is. Continues "The job waits for". */
+  waitsFor: string;
 }
 
 /** Errors that may clear with time or on another worker. Others are reported to the caller. */

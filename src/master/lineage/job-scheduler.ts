@@ -5,19 +5,22 @@
  * 1. A worker gets no more jobs than it has slots, apart from jobs started by previous leaders.
  * 2. Jobs with a waiting reader go first. Otherwise the order is first come, first served.
  * 3. If another worker is free, a job waits at most `preferenceMs` for one that caches its inputs.
- * 4. A job that needs limits, isolation, GPUs, a partition or an image goes to a worker that lacks
- *    them (and will reject the job) only if no capable worker is expected.
- * 5. A worker's jobs have no more GPUs than it has. A job that waits for GPUs holds the free ones of
- *    one worker, or a stream of smaller jobs would starve it.
+ * 4. A job that needs limits or isolation goes to a worker that lacks them (and will reject the job)
+ *    only if no capable worker is expected. If GPUs, a partition or an image are lacking, the job is
+ *    refused instead, even while all slots are busy.
+ * 5. Jobs have no more GPUs than exist, even if several workers share them. A job that waits for GPUs
+ *    holds the free ones of one worker, or a stream of smaller jobs would starve it.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { oncePerIteration } from "../../lib/event-loop.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import {
+  gpuCountOf,
   noResources,
   type ResourceOffer,
   shortfallOf,
+  shortfallOfAll,
 } from "../../rpc/protocol/lineage/job-resources.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
@@ -55,6 +58,8 @@ export interface JobSlotRequest extends JobNeeds {
   readonly isRead: () => boolean;
   /** Returns whether the job was deleted or replaced. It must then stop holding GPUs. */
   readonly isAbandoned?: () => boolean;
+  /** Called whenever the job is passed over. `reason` continues "The job waits for". */
+  readonly onWait?: (reason: string) => void;
 }
 
 /** A reserved job slot on a worker. The caller must free it. */
@@ -66,13 +71,16 @@ export interface JobSlot {
 interface Waiting {
   readonly request: JobSlotRequest;
   readonly sinceMs: number;
+  /** Since when no reachable worker has been capable of running the job, if that is so. */
+  unservableMs?: number | undefined;
   resolve(slot: JobSlot | undefined): void;
   reject(error: Error): void;
 }
 
 const preferenceMs = 1000;
-/** How long a job waits when no worker accepts jobs. */
+/** How long a job waits when no worker accepts jobs, or when the capable ones are down. */
 const hostWaitMs = 30_000;
+const freeSlot = "a free job slot (worker.jobSlots)";
 
 export class JobScheduler {
   readonly #hosts: () => readonly JobHost[];
@@ -82,6 +90,8 @@ export class JobScheduler {
   #waiting: Waiting[] = [];
   readonly #running = new Map<WorkerId, number>();
   readonly #usedGpus = new Map<WorkerId, number>();
+  /** The keys of each worker's GPUs. They stay while it drains or is silent, as its jobs do. */
+  readonly #gpuKeys = new Map<WorkerId, readonly string[]>();
   /** The last time that any worker accepted jobs. */
   #servedMs = Number.NEGATIVE_INFINITY;
   #cancelTimer: () => void = () => undefined;
@@ -112,7 +122,8 @@ export class JobScheduler {
   /**
    * Waits until a worker can run one more job, and reserves that capacity. Returns undefined if no
    * worker has accepted jobs for `hostWaitMs`.
-   * @throws WeirError `NotLeader` when the leader term ends; `NotFound` if the job is abandoned
+   * @throws WeirError `NotLeader` when the leader term ends; `NotFound` if the job is abandoned;
+   *   `NotSupported`, with the reason as its message, if no worker has the resources that it names
    */
   take(request: JobSlotRequest): Promise<JobSlot | undefined> {
     return new Promise((resolve, reject) => {
@@ -145,54 +156,110 @@ export class JobScheduler {
 
   #round(): void {
     const nowMs = this.#clock.monotonicMs();
-    const workers = this.#hosts().map((host): Capacity => {
-      const freeGpus = gpusOf(host) - (this.#usedGpus.get(host.id) ?? 0);
-      return { ...host, freeGpus, free: host.slots - (this.#running.get(host.id) ?? 0) };
-    });
+    const workers = this.#capacities();
     if (workers.length > 0) this.#servedMs = nowMs;
     const inOrder = [
       ...this.#waiting.filter(({ request }) => request.isRead()),
       ...this.#waiting.filter(({ request }) => !request.isRead()),
     ];
-    const served = new Set<Waiting>();
-    for (const each of inOrder) {
-      if (workers.length > 0 && workers.every(({ free }) => free <= 0)) break;
-      if (each.request.job.gpus && each.request.isAbandoned?.() === true) {
-        served.add(each);
-        each.reject(new WeirError("NotFound", "Cannot run the job: it was deleted or replaced"));
-        continue;
-      }
-      const waitedMs = nowMs - each.sinceMs;
-      const hasCapable = workers.some((worker) => isCapable(worker, each.request));
-      if (!hasCapable && waitedMs < hostWaitMs && this.#expectsWorkerFor(each.request)) continue;
-      const eligible = eligibleWorkers(workers, each.request);
-      // A job that will be rejected does not wait for GPUs.
-      const gpus = hasCapable ? (each.request.job.gpus ?? 0) : 0;
-      const ready = eligible.filter(({ freeGpus }) => gpus === 0 || freeGpus >= gpus);
-      const candidate = chooseWorker(each.request, ready, waitedMs < preferenceMs);
-      const holder = candidate ?? bestOf(eligible, ({ freeGpus }) => freeGpus)[0];
-      if (holder !== undefined) holder.freeGpus -= gpus;
-      if (candidate !== undefined) candidate.free--;
-      else if (nowMs - Math.max(each.sinceMs, this.#servedMs) < hostWaitMs) continue;
-      served.add(each);
-      each.resolve(candidate && this.occupy(candidate.id, gpus));
-    }
+    const served = new Set(inOrder.filter((each) => this.#serve(each, workers, nowMs)));
     this.#waiting = this.#waiting.filter((each) => !served.has(each));
     // Also run on a timer: no event signals a new worker or the end of `preferenceMs`.
     this.#cancelTimer();
     if (this.#waiting.length === 0) return;
     this.#cancelTimer = this.#clock.after(preferenceMs, () => this.#planRound());
   }
+
+  #capacities(): Capacity[] {
+    const workers = this.#hosts().map((host): Capacity => {
+      const { id, slots, offer = noResources } = host;
+      this.#gpuKeys.set(id, offer.gpus ?? []);
+      const free = slots - (this.#running.get(id) ?? 0);
+      return { ...host, offer, free, freeGpus: gpuCountOf(offer), isHeld: false };
+    });
+    for (const [id, count] of this.#usedGpus) takeGpus(workers, this.#gpuKeys.get(id), count);
+    return workers;
+  }
+
+  /** Gives a job its slot, refuses it, or tells it why it waits. Returns whether its wait is over. */
+  #serve(waiting: Waiting, workers: readonly Capacity[], nowMs: number): boolean {
+    const { request, sinceMs } = waiting;
+    const { job } = request;
+    const waitFor = (reason: string) => {
+      request.onWait?.(reason);
+      return false;
+    };
+    const isFull = workers.length > 0 && workers.every(({ free }) => free <= 0);
+    if (isFull && (job.gpus ?? job.partition ?? job.image) === undefined) return waitFor(freeSlot);
+    if (job.gpus && request.isAbandoned?.() === true) {
+      waiting.reject(new WeirError("NotFound", "Cannot run the job: it was deleted or replaced"));
+      return true;
+    }
+    const hasCapable = workers.some((worker) => isCapable(worker, request));
+    // Count from the outage. A job may have been queued for hours when its worker restarts.
+    waiting.unservableMs = hasCapable ? undefined : (waiting.unservableMs ?? nowMs);
+    if (waiting.unservableMs !== undefined) {
+      if (nowMs - waiting.unservableMs < hostWaitMs && this.#expectsWorkerFor(request))
+        return waitFor("a worker that can run it to come back");
+      const offers = workers.map(({ offer }) => offer);
+      const shortfall = shortfallOfAll(offers, job);
+      if (shortfall !== undefined) {
+        waiting.reject(new WeirError("NotSupported", shortfall));
+        return true;
+      }
+    }
+    if (workers.length === 0) {
+      if (nowMs - Math.max(sinceMs, this.#servedMs) < hostWaitMs)
+        return waitFor("a live worker that takes jobs");
+      waiting.resolve(undefined);
+      return true;
+    }
+    const eligible = eligibleWorkers(workers, request);
+    // A job that will be rejected does not wait for GPUs.
+    const gpus = hasCapable ? (job.gpus ?? 0) : 0;
+    const ready = eligible.filter(({ freeGpus }) => gpus === 0 || freeGpus >= gpus);
+    const candidate = chooseWorker(request, ready, nowMs - sinceMs < preferenceMs);
+    const holder = candidate ?? bestOf(eligible, ({ freeGpus }) => freeGpus)[0]!;
+    const turn = holder.isHeld ? ", after earlier jobs" : "";
+    const sharing = takeGpus(workers, holder.offer.gpus, gpus);
+    if (candidate !== undefined) {
+      candidate.free--;
+      waiting.resolve(this.occupy(candidate.id, gpus));
+      return true;
+    }
+    if (ready.length > 0) return waitFor(freeSlot);
+    // A worker that shares only some of the GPUs might give a later job just those.
+    for (const each of sharing) [each.freeGpus, each.isHeld] = [Math.min(0, each.freeGpus), true];
+    return waitFor(`${gpus} free ${gpus === 1 ? "GPU" : "GPUs"} on one worker${turn}`);
+  }
 }
 
 interface Capacity extends JobHost {
+  readonly offer: ResourceOffer;
   free: number;
   freeGpus: number;
+  /** Whether an earlier job waits for this worker's GPUs. */
+  isHeld: boolean;
 }
 
-/** An engine queues jobs for GPUs itself, so its worker counts as having any number. */
-function gpusOf({ offer = noResources }: JobHost): number {
-  return offer.gpus ?? Infinity;
+/**
+ * Counts `count` of the GPUs `keys` as taken on every worker that has some of them, and returns
+ * those workers. Workers choose the devices themselves, so this assumes the shared ones go first.
+ */
+function takeGpus(
+  workers: readonly Capacity[],
+  keys: readonly string[] | undefined,
+  count: number,
+): Capacity[] {
+  if (count === 0) return [];
+  const among = new Set(keys);
+  const sharing: Capacity[] = [];
+  for (const worker of workers) {
+    const shared = worker.offer.gpus?.filter((key) => among.has(key)).length ?? 0;
+    worker.freeGpus -= Math.min(count, shared);
+    if (shared > 0) sharing.push(worker);
+  }
+  return sharing;
 }
 
 /** Returns the workers with the highest score. */
@@ -222,12 +289,8 @@ function eligibleWorkers(
     return isCapable(worker, request);
   });
   if (fitting.length > 0) return fitting;
-  // If none qualifies, a worker rejects the job. The closest match can say what is allowed.
-  if (job.partition !== undefined)
-    return bestOf(workers, ({ offer }) => Number(offer?.engine === "slurm"));
-  if (job.image !== undefined)
-    return bestOf(workers, ({ offer }) => Number(offer?.engine === "kubernetes"));
-  return job.gpus === undefined ? workers : bestOf(workers, gpusOf);
+  // If none qualifies, a worker that has the job's resources rejects it and says what else it lacks.
+  return workers.filter(({ offer }) => shortfallOf(offer, job) === undefined);
 }
 
 /** Returns the worker that should run the job now, if any. */

@@ -56,11 +56,13 @@ export async function jobStatuses(
     if (jobs.length === limit) return { jobs: sorted(jobs), more: true };
     const node = nodeOf(reader, viewer, id, record);
     const sources = sourcesOf(reader, record, node.parents);
+    const condition = await conditionOf(inspection, id, record);
     jobs.push({
       node,
       sources: sources.slice(0, maxSources),
       sourceCount: sources.length,
-      condition: await conditionOf(inspection, id, record),
+      condition,
+      waitsFor: condition === "queued" ? inspection.recovery.waitOf(id) : undefined,
       // Truncation may split a surrogate pair. Converting to UTF-8 and back makes the string valid.
       command: Buffer.from(record.job.argv.join(" ").slice(0, maxCommandLength)).toString(),
       worker: (record.running ?? record.attempts.at(-1))?.worker,

@@ -15,6 +15,7 @@ const [one, two, three] = [1, 2, 3] as WorkerId[] as [WorkerId, WorkerId, Worker
 
 const job: Job = { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false };
 const able = { limitsJobs: false, isolatesJobs: false };
+const withGpus = (keys: string) => ({ ...noResources, gpus: keys.split("") });
 
 describe("the job scheduler", () => {
   let clock: ManualClock;
@@ -24,6 +25,8 @@ describe("the job scheduler", () => {
   let scheduler: JobScheduler;
   /** Slots in the order in which they were given. */
   let given: { name: string; slot: JobSlot | undefined }[];
+  /** Why each job last had to wait, or was refused. */
+  let reasons: Record<string, string>;
 
   beforeEach(() => {
     clock = new ManualClock();
@@ -37,15 +40,17 @@ describe("the job scheduler", () => {
       leaderTerm,
     });
     given = [];
+    reasons = {};
   });
   afterEach(() => leaderTerm.abort(new WeirError("NotLeader", "Another leads")));
 
   function take(name: string, overrides: Partial<JobSlotRequest> = {}): void {
     const plain = { prefer: [], avoid: undefined, isRead: () => false };
-    const wish = { ...plain, job, ...overrides };
+    const onWait = (reason: string) => (reasons[name] = reason);
+    const wish = { ...plain, job, onWait, ...overrides };
     scheduler.take(wish).then(
       (slot) => given.push({ name, slot }),
-      () => undefined,
+      ({ code, message }: WeirError) => (reasons[name] = `${code}: ${message}`),
     );
   }
   const workers = () => given.map(({ slot }) => slot?.worker);
@@ -135,7 +140,7 @@ describe("the job scheduler", () => {
   });
 
   it("counts GPUs, and does not let small jobs starve a large one", async () => {
-    hosts.push({ id: three, slots: 8, ...able, offer: { ...noResources, gpus: 4 } });
+    hosts.push({ id: three, slots: 8, ...able, offer: withGpus("abcd") });
     const resumed = scheduler.occupy(three, 2);
     for (const [name, gpus] of Object.entries({ a: 1, large: 3, small: 1, plain: 0 }))
       take(name, { job: { ...job, gpus } });
@@ -149,14 +154,57 @@ describe("the job scheduler", () => {
     assert.deepEqual(workers(), [three, three, three, three]);
   });
 
-  it("lets the closest match reject a job that no worker can run", async () => {
-    hosts[1] = { ...hosts[1]!, offer: { ...noResources, gpus: 2 } };
-    hosts.push({ id: three, slots: 1, ...able, offer: { ...noResources, engine: "slurm" } });
-    scheduler.occupy(two, 2);
-    take("a", { prefer: [one], job: { ...job, gpus: 3 } });
-    take("b", { prefer: [one], job: { ...job, partition: "other" } });
+  it("counts the GPUs that workers share once, and holds them on all of those", async () => {
+    hosts = [
+      { id: one, slots: 8, ...able, offer: withGpus("abc") },
+      { id: two, slots: 8, ...able, offer: withGpus("cd") },
+    ];
+    const running = scheduler.occupy(two, 1);
+    take("large", { job: { ...job, gpus: 3 } });
+    take("small", { job: { ...job, gpus: 1 } });
     await turn();
-    assert.deepEqual(workers(), [two, three]);
+    assert.deepEqual(reasons, {
+      large: "3 free GPUs on one worker",
+      small: "1 free GPU on one worker, after earlier jobs",
+    });
+    running.free();
+    await turn();
+    assert.deepEqual([names(), workers()], [["large", "small"], [one, two]]);
+  });
+
+  it("refuses a job that no worker can run, even while all are busy", async () => {
+    hosts = [
+      { id: one, slots: 1, ...able, offer: { ...noResources, engine: "slurm", partitions: ["p"] } },
+      { id: two, slots: 1, ...able, offer: withGpus("ab") },
+    ];
+    for (const { id } of hosts) scheduler.occupy(id);
+    take("a", { job: { ...job, gpus: 3 } });
+    take("b", { job: { ...job, partition: "other" } });
+    take("c");
+    await turn();
+    assert.match(reasons["a"]!, /^NotSupported: .*more than 2 .*Hint/);
+    assert.match(reasons["b"]!, /^NotSupported: .*allowed partitions are "p"\. Hint/);
+    assert.match(reasons["c"]!, /^a free job slot/);
+  });
+
+  it("keeps a long-queued job while the only worker with GPUs restarts", async () => {
+    hosts.push({ id: three, slots: 8, ...able, offer: withGpus("a") });
+    expectsWorkerFor = true;
+    const running = scheduler.occupy(three, 1);
+    take("a", { job: { ...job, gpus: 1 } });
+    await turn();
+    clock.advance(3_600_000);
+    await turn();
+    const restarting = hosts.pop()!;
+    running.free();
+    await turn();
+    clock.advance(20_000);
+    await turn();
+    assert.equal(reasons["a"], "a worker that can run it to come back");
+    hosts.push(restarting);
+    clock.advance(1000);
+    await turn();
+    assert.deepEqual(workers(), [three]);
   });
 
   it("waits 30 s for an absent worker that can enforce the limits", async () => {

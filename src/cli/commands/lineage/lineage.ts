@@ -110,7 +110,8 @@ export function registerLineage(program: Command, context: CliContext): void {
           const run = traced && summaryOf(traced);
           const value = { ...jobOf(found), ...attemptsOf(found), environment, run };
           const state = output.json ? undefined : (await client.jobs.states([id])).get(id);
-          printResult(output, value, () => lineageSheet(found, state, run));
+          const waitsFor = await client.lineages.waitOf(id);
+          printResult(output, { ...value, waitsFor }, () => lineageSheet(found, state, run, waitsFor));
         } else await listFiles({ client, context, output }, id, options);
       }),
     );
@@ -220,10 +221,12 @@ export function lineageSheet(
   lineage: LineageInfo,
   state: string = lineage.state,
   run?: RunSummary,
+  waitsFor?: string,
 ): string {
   const head = sheet([
     ["lineage", lineage.id],
     ["state", state],
+    ...(waitsFor === undefined ? [] : [["waits for", waitsFor] as const]),
     ...warningsOf(lineage).map((warning) => ["warning", warning] as const),
     ...versionRows(lineage),
     ...(run === undefined ? [] : runRows(run)),

@@ -78,7 +78,9 @@ export class JobExecution {
     const parentResult = await this.#awaitParents(id, parents);
     if (parentResult !== "done") return parentResult;
     const { committed } = this.#parts.recordOf(id);
+    own().waitsFor = "its inputs to be recorded, or persisted to bound the recovery time";
     const checkout = await this.#prepare(id);
+    own().waitsFor = "a worker";
     let blameless = 0;
     let persistentErrors = 0;
     /** The worker of the previous attempt. */
@@ -92,12 +94,21 @@ export class JobExecution {
         avoid,
         isRead: () => own().isRead,
         isAbandoned: () => this.#isAbandoned(id),
+        onWait: (reason: string) => (own().waitsFor = reason),
       };
       const slot =
         record.running === undefined
           ? await this.#slotFor(checkout?.replay ?? record, wishes)
           : this.#parts.scheduler.occupy(record.running.worker, job.gpus);
       if (typeof slot === "string") return slot;
+      if (slot instanceof WeirError) {
+        // A job that has succeeded before had a suitable worker, so its readers keep waiting.
+        own().interruption = slot;
+        if (record.committed) return "interrupted";
+        const operation = `Cannot run the job for ${shownOutputs(record)}`;
+        throw new WeirError("JobFailed", `${operation}: ${slot.message}`, { cause: slot });
+      }
+      own().waitsFor = "its next attempt";
       const end = await this.#attempt(id, slot.worker, checkout).finally(() => slot.free());
       if (end === "inputsGone") return end;
       if (end === "committed") {
@@ -164,10 +175,11 @@ export class JobExecution {
     return isCopy ? { ...job, gpus: undefined, partition: undefined, image: undefined } : job;
   }
 
+  /** Returns an error if no worker has the GPUs, partition or image that the job names. */
   async #slotFor(
     record: Lineage,
-    options: Pick<JobSlotRequest, "job" | "avoid" | "isRead" | "isAbandoned">,
-  ): Promise<JobSlot | "inputsGone" | "noWorker"> {
+    options: Pick<JobSlotRequest, "job" | "avoid" | "isRead" | "isAbandoned" | "onWait">,
+  ): Promise<JobSlot | WeirError | "inputsGone" | "noWorker"> {
     // The job's list of input files (its manifest) is incomplete while it is being listed again.
     // End this run; the next run lists the inputs again.
     if (hasTreeInputs(record) && record.expansion?.isComplete !== true) return "inputsGone";
@@ -175,7 +187,12 @@ export class JobExecution {
     if (holders === undefined) return "inputsGone";
     const prefer = holders.filter((worker) => worker !== options.avoid);
     const request = { ...options, prefer, needsIsolation: !record.owner.isAdmin };
-    return (await this.#parts.scheduler.take(request)) ?? "noWorker";
+    try {
+      return (await this.#parts.scheduler.take(request)) ?? "noWorker";
+    } catch (error) {
+      if (hasCode(error, "NotSupported")) return error;
+      throw error;
+    }
   }
 
   /** Runs the job once on `worker`, or waits for the attempt that a previous leader started. */

@@ -147,6 +147,11 @@ export class RecoveryService {
     return this.#runs.has(lineage);
   }
 
+  /** Returns why a queued job is not running. The text continues "The job waits for". */
+  waitOf(lineage: LineageId): string | undefined {
+    return this.#runs.get(lineage)?.waitsFor;
+  }
+
   /** Returns the jobs that are running, or are queued again after an interruption. */
   attempted(): Set<LineageId> {
     const found = new Set(this.#attempts.running);
@@ -426,7 +431,7 @@ export class RecoveryService {
           this.history.ended(lineage, run.result === "done" ? "done" : shortfall);
         });
       const start = { result: undefined, isRead: false, interruption: undefined };
-      const run: JobRun = { lineage, ended, parents, ...start };
+      const run: JobRun = { lineage, ended, parents, ...start, waitsFor: "its upstream jobs" };
       // Waiters get the error from `ended`. Log it too, because there may be no waiter left.
       ended.catch((thrown: unknown) => {
         if (this.#options.leaderTerm.signal.aborted) return;

@@ -97,9 +97,11 @@ export function startLineage(
     mayResume: (worker) => mayResume(context, worker),
     hosts: () => jobHosts(reader, registry),
     expectsWorkerFor: (needs) =>
-      workersOf(reader).some(
-        ({ id }) =>
-          isCapable(registry.jobAbilities(id), needs) && registry.silentMs(id) < returnTimeoutMs,
+      workersOf(reader).some(({ id, state }) =>
+        // A master that has just started does not know yet what a live worker offers.
+        registry.lastHeardMs(id) === undefined
+          ? state === "live"
+          : isCapable(registry.jobAbilities(id), needs) && registry.silentMs(id) < returnTimeoutMs,
       ),
     expandInputs: (lineage, upstream) => inputs.expand(lineage, upstream),
     compareInputs: (record) => inputs.refresh(record),

@@ -31,6 +31,8 @@ export const jobStatus = struct({
     "deleted",
     "diverged",
   ),
+  /** Why a `queued` job is not running. Continues "The job waits for". */
+  waitsFor: optional(text),
   /** The job's command line, truncated for display. */
   command: text,
   /** The worker of the latest attempt. */

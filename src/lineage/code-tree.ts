@@ -5,14 +5,14 @@
  */
 import { createHash } from "node:crypto";
 import { chmod, chown, mkdir, realpath, symlink, utimes, writeFile } from "node:fs/promises";
-import { dirname, join } from "node:path";
+import { dirname, join, resolve } from "node:path";
 import { inflateSync } from "node:zlib";
 import { WeirError } from "../lib/errors.ts";
-import { type CodeFile, pathWord } from "../rpc/protocol/lineage/job-code.ts";
+import type { CodeFile } from "../rpc/protocol/lineage/job-code.ts";
+import { portablePaths, withNamedCode } from "../rpc/protocol/lineage/job-location.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
 import { hostPath, mountTreeOf, pathBelow } from "./sandbox/mount-tree.ts";
 import type { JobAttempt } from "./runner.ts";
-import { ancestorsOf } from "./trace/directories.ts";
 
 type Place = Pick<JobAttempt, "job" | "root" | "directory">;
 
@@ -27,10 +27,14 @@ function codeOf({ code, mount }: Job): Job["code"] {
   return code?.files.length === 0 && mount === undefined ? undefined : code;
 }
 
-/** Converts a path on the machine that recorded the job to the path that the running job sees. */
-function copyOf({ job: { mount }, directory }: Place, path: string): string {
-  const isOnMount = mount !== undefined && pathBelow(mount.point, path) !== undefined;
-  return isOnMount ? path : join(directory, "code", path, ".");
+/** Returns a function from a path on the machine that recorded the job to the path that the job sees. */
+function copiesOf({ job, directory }: Place): (path: string) => string {
+  const { mount, code } = job;
+  const portable = code?.origin === undefined ? undefined : portablePaths(job, code);
+  return (path) => {
+    if (mount !== undefined && pathBelow(mount.point, path) !== undefined) return path;
+    return join(directory, "code", portable ? resolve(code!.origin!, portable(path)) : path, ".");
+  };
 }
 
 /** Returns the directory in which the job starts, as the job sees it. */
@@ -39,7 +43,7 @@ export function workingDirectoryOf(place: Place): string {
   if (mount !== undefined && directory !== undefined) return join(mount.point, directory);
   const code = codeOf(place.job);
   if (code === undefined) return join(place.directory, directory ?? "");
-  return copyOf(place, join(code.directory, directory ?? ""));
+  return copiesOf(place)(join(code.directory, directory ?? ""));
 }
 
 /**
@@ -48,35 +52,22 @@ export function workingDirectoryOf(place: Place): string {
  */
 export function withCopiedPaths(place: Place): Job {
   const { job } = place;
-  const code = codeOf(job);
-  if (code === undefined) return job;
-  const files = code.files.map(({ path }) => path);
-  const known = new Set([...files, ...code.declared]);
-  const moved = (path: string) => {
-    if (!path.startsWith("/") || !known.has(join(path, "."))) return path;
-    if (job.shell !== true || /^[\w/.+@-]*$/.test(place.directory)) return copyOf(place, path);
+  if (codeOf(job) === undefined) return job;
+  const copyOf = copiesOf(place);
+  const named = (path: string) => {
+    if (job.shell !== true || /^[\w/.+@-]*$/.test(place.directory)) return copyOf(path);
     throw new WeirError(
       "NotSupported",
       `Cannot run the copy of "${path}" from a shell command: worker.scratchDir has special characters; use a relative path`,
     );
   };
-  const rewrite = (text: string) =>
-    moved(text)
-      .replace(/(["'])(\/.*?)\1/g, (_, quote: string, path: string) => quote + moved(path) + quote)
-      .replace(pathWord, moved);
-  const parents = new Set(files.flatMap(ancestorsOf));
-  const searched = (path: string) => (parents.has(join(path, ".")) ? copyOf(place, path) : path);
-  const environment: Record<string, string> = { ...pythonDefaults };
-  for (const [name, value] of Object.entries(job.environment)) {
-    environment[name] =
-      name === "PYTHONPATH" ? value.split(":").map(searched).join(":") : rewrite(value);
-  }
-  return { ...job, argv: job.argv.map(rewrite), environment };
+  const copied = withNamedCode(job, named, copyOf);
+  return { ...copied, environment: { ...pythonDefaults, ...copied.environment } };
 }
 
 /** Returns the paths at which the job sees its code files. */
 export function codePathsOf(place: Place): string[] {
-  return place.job.code?.files.map(({ path }) => copyOf(place, path)) ?? [];
+  return place.job.code?.files.map(({ path }) => path).map(copiesOf(place)) ?? [];
 }
 
 /**
@@ -92,6 +83,9 @@ export async function stageCode(
   if (codeOf(place.job) === undefined) return;
   const { user, directory } = place;
   const mount = mountTreeOf(place);
+  const copyOf = copiesOf(place);
+  // Go by hash, because `files` have other paths if the project has moved during this attempt.
+  const contents = new Map(files.map(({ hash, data }) => [hash, data]));
   const created = new Set<string>();
   const create = async (path: string) => {
     await mkdir(path, { recursive: true });
@@ -99,10 +93,10 @@ export async function stageCode(
   };
   try {
     await create(hostPath(workingDirectoryOf(place), mount));
-    for (const file of files) {
-      const path = hostPath(copyOf(place, file.path), mount);
+    for (const file of place.job.code!.files) {
+      const path = hostPath(copyOf(file.path), mount);
       await create(dirname(path));
-      await writeFile(path, contentOf(file));
+      await writeFile(path, contentOf({ ...file, data: contents.get(file.hash) }));
       await chmod(path, file.isExecutable ? 0o755 : 0o644);
       await utimes(path, modifiedAt, modifiedAt);
       created.add(path);

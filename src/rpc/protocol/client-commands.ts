@@ -22,6 +22,7 @@ import { localDisks } from "./disks.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
 import { leaseMode, leaseRelease } from "./directory-leases.ts";
 import { fileLock, lockRange, requestedLock } from "../inode-rules/locks.ts";
+import { jobMove } from "./lineage/job-location.ts";
 import { jobPlace } from "./lineage/saved-files.ts";
 import { multipartCommands, uploadCompletion } from "./multipart.ts";
 import {
@@ -576,6 +577,8 @@ export const clientCommands = {
     keepRuns: appended(unsigned()),
     keepMs: appended(unsigned()),
     partition: appended(text),
+    /** The new place of the job's project. */
+    move: appended(jobMove),
   },
   /** Adds or removes a tag of a run. Tags are unique among the runs of an owner. */
   tagRun: { lineage: lineageId, tag: text, isRemoved: boolean },

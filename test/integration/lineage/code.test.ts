@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { chmod, mkdtemp, readdir, rm, symlink } from "node:fs/promises";
+import { chmod, mkdtemp, readdir, rename, rm, symlink } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join, relative } from "node:path";
 import { text } from "node:stream/consumers";
@@ -8,6 +8,7 @@ import { WeirClient } from "../../../src/client/client.ts";
 import { withLocalCode } from "../../../src/client/lineage/code-snapshots/snapshot.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { LineageJob } from "../../../src/api/schemas/lineage.ts";
+import type { ReproResult } from "../../../src/api/schemas/repro.ts";
 import type { LineageId } from "../../../src/lib/ids.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 import { writeFiles } from "../../support/local-files.ts";
@@ -58,6 +59,64 @@ describe("a job's code", function () {
     assert.equal(attempts.filter(({ exitCode }) => exitCode === 0).length, 2);
     await again();
     assert.equal(await read("/new/parent/o"), "two\n");
+  });
+
+  it("stays up to date when its project moves, and is followed there", async () => {
+    const [old, moved] = [join(cluster.directory, "old"), join(cluster.directory, "a/new")];
+    const pipeline = (root: string, data = root) => `
+defaults: { stdout: true, checkpoint: lazy }
+jobs:
+  relative: { out: /m/relative, run: sh ../lib/name.sh }
+  absolute: { out: /m/absolute, run: [sh, ${root}/jobs/own.sh] }
+  venv: { out: /m/venv, run: [.venv/bin/tool] }
+  data: { out: /m/data, run: echo ${data}/jobs/data }`;
+    await writeFiles(old, {
+      "lib/name.sh": 'basename "$(dirname "$PWD")"',
+      "jobs/own.sh": "echo own",
+      "jobs/.venv/pyvenv.cfg": "",
+      "jobs/.venv/bin/tool": "#!/bin/sh\necho tool",
+      "jobs/p.yaml": pipeline(old),
+    });
+    await chmod(join(old, "jobs/.venv/bin/tool"), 0o755);
+    const repro = async (root: string, ...words: string[]) => {
+      const args = ["repro", "/m", "-c", cluster.configPath, "--json", ...words];
+      const { stdout, stderr } = await weirIn({ cwd: join(root, "jobs") }, args);
+      assert.equal(stderr, "");
+      const steps = JSON.parse(stdout) as ReproResult["steps"];
+      return steps.flatMap(({ name, result }) =>
+        result === "unchanged" ? [] : `${name} ${result}`,
+      );
+    };
+    assert.equal((await repro(old, "--file=p.yaml")).length, 4);
+    const first = await client.jobs.resolve("relative");
+    await writeFiles(cluster.directory, { "a/other": "" });
+    await rename(old, moved);
+    await writeFiles(moved, { "jobs/p.yaml": pipeline(moved) });
+    // Only a path that is not code is a real part of the command.
+    assert.deepEqual(await repro(moved, "--file=p.yaml"), ["data ran"]);
+
+    await cluster.replaceWorkers();
+    const outputs = ["relative", "absolute", "venv"].map((name) => read(`/m/${name}`));
+    assert.deepEqual(await Promise.all(outputs), ["old\n", "own\n", "tool\n"]);
+
+    await writeFiles(moved, { "lib/name.sh": "echo edited" });
+    assert.deepEqual(await repro(moved), ["relative ran"]);
+    assert.equal(await read("/m/relative"), "edited\n");
+    assert.notEqual(await client.jobs.resolve("relative"), first);
+
+    await rename(moved, old);
+    await writeFiles(old, { "jobs/own.sh": "echo two", "jobs/p.yaml": pipeline(old, moved) });
+    assert.deepEqual(await repro(old, "--file=p.yaml"), ["absolute ran"]);
+    const diff = await weirIn({ cwd: old }, [
+      "lineage",
+      "diff",
+      "absolute",
+      "-c",
+      cluster.configPath,
+    ]);
+    assert.match(diff.stdout, /^-echo own\n.*\n\+echo two$/m);
+    await writeFiles(old, { "jobs/own.sh": "echo own" });
+    assert.deepEqual(await repro(old), ["absolute reused"]);
   });
 
   describe("in the sandbox [needs: root] [needs: programs]", () => {

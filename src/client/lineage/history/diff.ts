@@ -5,6 +5,7 @@ import pMap from "p-map";
 import type { LineageId } from "../../../lib/ids.ts";
 import type { Metrics, RunInfo } from "../../../rpc/protocol/lineage/history.ts";
 import { changedCode, type CodeFile } from "../../../rpc/protocol/lineage/job-code.ts";
+import { moveBetween, movedJob } from "../../../rpc/protocol/lineage/job-location.ts";
 import { packagesOf } from "../../../rpc/protocol/lineage/job-runtime.ts";
 import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import { declaredParameters, qualified } from "./parameters.ts";
@@ -73,7 +74,7 @@ export async function compareRuns(
   const endMs = performance.now() + patchesMs;
   const parts = pairs.flat().map(({ run, before, after }) => ({
     run,
-    ...differencesOf(before, after, endMs),
+    ...differencesOf(alignedWith(before, after), after, endMs),
   }));
   const named = <T>(valuesOf: (part: (typeof parts)[number]) => Difference<T>[]) =>
     parts.flatMap((part) =>
@@ -116,6 +117,13 @@ function isChanged({ from, to }: Difference<unknown>): boolean {
 }
 
 type Side = RunWithCode & Pick<RunInfo, "run">;
+
+/** Returns a run as if its project had been at the place of the run `to`. */
+function alignedWith(run: Side, to: Side): Side {
+  const job = movedJob(run.job, moveBetween(run.job, to.job));
+  const files = run.files.map((file, i) => ({ ...file, path: job.code!.files[i]!.path }));
+  return { ...run, job, files };
+}
 
 function differencesOf(from: Side, to: Side, endMs: number) {
   const changed = <T>(valuesOf: (run: Side) => Readonly<Record<string, T>>) =>

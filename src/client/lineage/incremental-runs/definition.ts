@@ -4,6 +4,11 @@ import { isDeepStrictEqual } from "node:util";
 import { durationText } from "../../../lib/units.ts";
 import { maxIrreplaceableRuns } from "../../../rpc/protocol/lineage/history.ts";
 import { changedCode } from "../../../rpc/protocol/lineage/job-code.ts";
+import {
+  moveBetween,
+  movedJob,
+  withoutLocation,
+} from "../../../rpc/protocol/lineage/job-location.ts";
 import type { Job, LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import { plainPath } from "./producers.ts";
 
@@ -59,14 +64,18 @@ export function definitionOf({ name, inputs, outputs, job }: LineageInfo): JobDe
   return { name, inputs: inputs.map(({ path }) => path), outputs: outputs.map(declaredPath), job };
 }
 
-/** Lists the changes to a job's code and parameters. Omits values, which may be secrets. */
+/**
+ * Lists the changes to a job's code and parameters. Omits values, which may be secrets. A move of the
+ * job's project is not a change.
+ */
 export function definitionChanges(record: LineageInfo, wanted: JobDefinition): StaleReason[] {
-  const before = parametersOf(definitionOf(record));
+  const job = movedJob(record.job, moveBetween(record.job, wanted.job));
+  const before = parametersOf({ ...definitionOf(record), job });
   const after = parametersOf(wanted);
   const parameters = Object.keys({ ...before, ...after })
     .filter((key) => !isDeepStrictEqual(before[key], after[key]))
     .map((key): StaleReason => ({ kind: "parameter", message: `changed ${key}` }));
-  const code = changedCode(record.job.code, wanted.job.code).map(
+  const code = changedCode(job.code, wanted.job.code).map(
     (path): StaleReason => ({ kind: "code", message: `changed code "${path}"`, path }),
   );
   return [...code, ...parameters];
@@ -74,7 +83,7 @@ export function definitionChanges(record: LineageInfo, wanted: JobDefinition): S
 
 /** Returns a hash of everything that determines a job's result, other than its inputs' content. */
 export function recipeOf(definition: JobDefinition): string {
-  const job = { ...definition.job, metrics: undefined };
+  const job = { ...withoutLocation(definition.job), metrics: undefined };
   const parameters = Object.entries(parametersOf({ ...definition, job }));
   const code = job.code?.files.map(({ path, hash, isExecutable }) => [path, hash, isExecutable]);
   const lines = [...parameters.filter(([, value]) => value !== undefined), ...(code ?? [])];

@@ -2,6 +2,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { hasCode, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
+import { moveBetween } from "../../../rpc/protocol/lineage/job-location.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import { jobsTimeoutMs, type LineageDefinition, type Lineages } from "../lineages.ts";
@@ -124,11 +125,15 @@ export class Versions {
     return this.#record(record, { ...wanted, job, existing });
   }
 
-  /** Applies the settings that need no new version. Returns whether any of them changed. */
+  /**
+   * Applies the settings that need no new version, and follows a moved project so that later edits
+   * are found there. Returns whether anything changed.
+   */
   async configure(record: LineageInfo, wanted: JobDefinition): Promise<boolean> {
     const settings = settingsOf({ name: wanted.name ?? record.name, job: wanted.job });
-    if (isDeepStrictEqual(settings, settingsOf(record))) return false;
-    const command = { kind: "configureLineage", lineage: record.id, ...settings } as const;
+    const move = moveBetween(record.job, wanted.job);
+    if (move === undefined && isDeepStrictEqual(settings, settingsOf(record))) return false;
+    const command = { kind: "configureLineage", lineage: record.id, ...settings, move } as const;
     await this.#paths.execute(command, `Cannot update lineage ${record.id}`);
     return true;
   }
@@ -159,9 +164,12 @@ export class Versions {
     const options = { deadlineMs: jobsTimeoutMs, idempotent: true };
     if (request.paths.length > 0)
       await this.#paths.masters.call(masterApi.syncInputs, request, options);
+    // A new version runs in a copy of the project's present directory.
+    const { code } = wanted.job;
+    const job = code?.origin ? { ...wanted.job, code: { ...code, origin: undefined } } : wanted.job;
     try {
       return {
-        id: await this.#lineages.record({ ...wanted, replaces: previous?.id, reuses: true }),
+        id: await this.#lineages.record({ ...wanted, job, replaces: previous?.id, reuses: true }),
         action,
         isReversible,
       };

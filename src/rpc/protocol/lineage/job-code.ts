@@ -39,6 +39,11 @@ export const jobCode = struct({
   /** Absolute paths of the files and directories that were declared as code, as by `--code`. */
   declared: list(text),
   files: list(codeFile),
+  /**
+   * `directory` as this version was recorded, if its project has moved since. The copy keeps that
+   * path, so that a rerun sees the same names as the first run.
+   */
+  origin: appended(text),
 });
 export type JobCode = Infer<typeof jobCode>;
 
@@ -46,14 +51,18 @@ export const codeSizeHint =
   "store large files in Weir and declare them as inputs, and install libraries on the workers";
 
 /** Returns the reason why a snapshot is invalid, or undefined if it is valid. */
-export function validateCode({ directory, declared, files }: JobCode): string | undefined {
+export function validateCode({
+  directory,
+  origin = "/",
+  declared,
+  files,
+}: JobCode): string | undefined {
   if (Math.max(files.length, declared.length) > codeLimits.files) {
     return `the job's code has more than ${codeLimits.files} files; ${codeSizeHint}`;
   }
   const paths = new Set(files.map(({ path }) => path));
-  const malformed = [...(directory === "/" ? [] : [directory]), ...declared, ...paths].find(
-    (path) => !isNormalized(path),
-  );
+  const directories = [directory, origin].filter((path) => path !== "/");
+  const malformed = [...directories, ...declared, ...paths].find((path) => !isNormalized(path));
   if (malformed !== undefined) {
     return `the job's code has the path "${malformed}", expected an absolute path of at most ${codeLimits.pathDepth} names, without "." or ".."`;
   }

@@ -11,6 +11,7 @@
 import type { InodeId, LineageId } from "../../../../lib/ids.ts";
 import { permission } from "../../../../rpc/inode-rules/access.ts";
 import type { CommandOf, ResultOf } from "../../../../rpc/protocol/commands.ts";
+import { movedJob } from "../../../../rpc/protocol/lineage/job-location.ts";
 import {
   validateDefinition,
   validateJob,
@@ -133,13 +134,13 @@ export function recordLineage(
   return { lineage: id };
 }
 
-/** Changes a job's name and settings in place, keeping its outputs. */
+/** Changes a job's name, settings and project directory in place, keeping its outputs. */
 export function configureLineage(context: Context, command: CommandOf<"configureLineage">): void {
   const { lineage: id, name, labels, timeoutMs, attempts, checkpoint, keepRuns, keepMs } = command;
   const record = requireLineage(context, id);
   requireLive(id, record);
   const settings = { labels, timeoutMs, attempts, checkpoint, keepRuns, keepMs };
-  const job = { ...record.job, ...settings, partition: command.partition };
+  const job = { ...movedJob(record.job, command.move), ...settings, partition: command.partition };
   requireValid(validateJob(job));
   if (record.name !== undefined) context.state.delete(jobNameKey(record.owner, record.name));
   putLineage(context, id, { ...record, name, job });

@@ -123,7 +123,16 @@ export function graphOf({
       path: toApiPath(path),
       kind: kind ?? ("file" as const),
     }));
-    return { ...stepOf(node), parents, state: condition, waitsFor: job.waitsFor, command, worker, sources, sourceCount };
+    return {
+      ...stepOf(node),
+      parents,
+      state: condition,
+      waitsFor: job.waitsFor,
+      command,
+      worker,
+      sources,
+      sourceCount,
+    };
   });
   return { nodes, truncated: more };
 }

@@ -8,6 +8,7 @@
  */
 import { type FileHandle, rm } from "node:fs/promises";
 import { WeirError } from "../lib/errors.ts";
+import type { JobPython } from "../rpc/protocol/lineage/job-python.ts";
 import {
   noResources,
   requireResources,
@@ -33,10 +34,10 @@ import {
 } from "./sandbox/confinement.ts";
 import { findProgram } from "./find-program.ts";
 import { type GpuLease, GpuPool } from "./gpus.ts";
-import { installedPackages } from "./installed-packages.ts";
+import { installedPackages, systemPackages } from "./installed-packages.ts";
 import { locateHidden } from "./sandbox/hidden-paths.ts";
 import { hasLimits, type JobGroup, type JobGroups } from "./sandbox/job-groups.ts";
-import { listAs } from "./sandbox/look-up.ts";
+import { listAs, lookUp } from "./sandbox/look-up.ts";
 import { type ProcessStart, runProcess } from "./job-process.ts";
 import { OutputTails } from "./output-tails.ts";
 import { environmentsOf } from "./sandbox/python-environment.ts";
@@ -75,12 +76,16 @@ export class LocalRunner implements JobRunner {
     this.offer = { ...noResources, gpus: this.#gpus.keys() };
   }
 
-  async packagesIn(prefix: string, user: JobUser | undefined): Promise<string | undefined> {
+  async packagesIn(python: JobPython, user: JobUser | undefined): Promise<string | undefined> {
+    const { prefix } = python;
     const { view } = this.#confinement;
-    if (user === undefined || view === undefined) return installedPackages(prefix);
+    if (user === undefined || view === undefined)
+      return prefix === undefined ? systemPackages(python) : installedPackages(prefix);
     const environments = await environmentsOf({ prefix }, user, view);
     const seen = { ...(await locateHidden(view)), environments };
-    return installedPackages(prefix, (path) => listAs(path, user, seen));
+    const list = (path: string) => listAs(path, user, seen);
+    if (prefix !== undefined) return installedPackages(prefix, list);
+    return systemPackages(python, list, async (path) => (await lookUp(path, user, seen))?.realPath);
   }
 
   async run(attempt: JobAttempt): Promise<JobOutcome> {

@@ -3,6 +3,7 @@
  * creates and removes the attempt's directory, and stores the outputs in Weir.
  */
 import type { OutputStream } from "../rpc/protocol/lineage/job-logs.ts";
+import type { JobPython } from "../rpc/protocol/lineage/job-python.ts";
 import type { ResourceOffer } from "../rpc/protocol/lineage/job-resources.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
 
@@ -85,10 +86,10 @@ export interface JobRunner {
   /** The GPUs, partitions and images that jobs may ask for. Default: none. */
   readonly offer?: ResourceOffer;
   /**
-   * Returns the packages that a job of `user` finds in the Python environment at `prefix`, as JSON.
+   * Returns the packages that a job of `user` finds with this Python, as JSON.
    * Returns undefined if there is none, or if the worker does not see the same files as its jobs.
    */
-  packagesIn?(prefix: string, user: JobUser | undefined): Promise<string | undefined>;
+  packagesIn?(python: JobPython, user: JobUser | undefined): Promise<string | undefined>;
   /**
    * Resolves when the job and all of its child processes have exited.
    * @throws WeirError `JobFailed` if the program cannot start or omits an output; `InvalidArgument`

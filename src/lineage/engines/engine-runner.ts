@@ -26,6 +26,7 @@ import {
 } from "../attempt-steps.ts";
 import { type Confinement, isListed, requirePermittedProgram } from "../sandbox/confinement.ts";
 import { placesOf } from "../find-program.ts";
+import type { JobPython } from "../../rpc/protocol/lineage/job-python.ts";
 import { installedPackages } from "../installed-packages.ts";
 import { maxTimerMs, timedOutExitCode, timeoutNote } from "../job-process.ts";
 import { OutputTails } from "../output-tails.ts";
@@ -60,9 +61,13 @@ export class EngineRunner implements JobRunner {
     this.offer = options.engine.offer;
   }
 
-  /** A pod has the files of its image. Other engines run only admins' jobs, so nothing is hidden. */
-  async packagesIn(prefix: string): Promise<string | undefined> {
-    return this.offer.defaultImage === undefined ? installedPackages(prefix) : undefined;
+  /**
+   * A pod has the files of its image, and a node has its own system Python. Other engines run only
+   * admins' jobs, so nothing is hidden.
+   */
+  async packagesIn({ prefix }: JobPython): Promise<string | undefined> {
+    const isShared = prefix !== undefined && this.offer.defaultImage === undefined;
+    return isShared ? installedPackages(prefix) : undefined;
   }
 
   /**

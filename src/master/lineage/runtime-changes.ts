@@ -4,11 +4,8 @@
  */
 import { lru } from "../../lib/collections/lru.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import {
-  packageChanges,
-  packagesOf,
-  pythonPrefixOf,
-} from "../../rpc/protocol/lineage/job-runtime.ts";
+import { type JobPython, pythonOf } from "../../rpc/protocol/lineage/job-python.ts";
+import { packageChanges, packagesOf } from "../../rpc/protocol/lineage/job-runtime.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { Lineage } from "../state/core/model.ts";
@@ -55,36 +52,38 @@ export class RuntimeChanges {
     if (runtime.image !== undefined && image !== undefined && image !== runtime.image) {
       return [`ran in the image "${runtime.image}", but the default is now "${image}". ${hint}`];
     }
-    const prefix = pythonPrefixOf(job.environment);
-    if (runtime.packages === undefined || prefix === undefined) return [];
-    const found = host && (await this.#list(host.id, { record, prefix, maxAgeMs }));
+    const python = pythonOf(job);
+    if (runtime.packages === undefined || python === undefined) return [];
+    const place = python.prefix === undefined ? "the system's Python" : `"${python.prefix}"`;
+    const found = host && (await this.#list(host.id, { record, python, maxAgeMs }));
     if (found?.kind !== "packages") {
-      return [`may have other packages now: no worker could list those in "${prefix}"`];
+      return [`may have other packages now: no worker could list those in ${place}`];
     }
     if (found.packages === undefined) {
-      return [`ran with the environment "${prefix}", which is missing on worker ${host!.id}`];
+      const what = python.prefix === undefined ? place : `the environment ${place}`;
+      return [`ran with ${what}, which is missing on worker ${host!.id}`];
     }
     const changes = packageChanges(packagesOf(runtime), packagesOf(found));
     if (changes.length === 0) return [];
     const more = changes.length > maxChanges ? `, and ${changes.length - maxChanges} more` : "";
     const shown = changes.slice(0, maxChanges).join(", ") + more;
-    return [`ran before the packages in "${prefix}" changed: ${shown}. ${hint}`];
+    return [`ran before the packages in ${place} changed: ${shown}. ${hint}`];
   }
 
   #list(
     worker: WorkerId,
-    { record, prefix, maxAgeMs }: { record: Lineage; prefix: string; maxAgeMs: number },
+    { record, python, maxAgeMs }: { record: Lineage; python: JobPython; maxAgeMs: number },
   ): Listing["result"] {
     const { reader, clock, leaderTerm, run } = this.#options;
     const owner = currentOwnerOf(reader, record);
-    const key = JSON.stringify([worker, owner, prefix]);
+    const key = JSON.stringify([worker, owner, python]);
     const startedMs = clock.monotonicMs();
     const known = this.#listings.get(key);
     if (known !== undefined && startedMs - known.startedMs < maxAgeMs) return known.result;
     const timeout = new AbortController();
     const cancelTimer = clock.after(listTimeoutMs, () => timeout.abort());
     const signal = AbortSignal.any([timeout.signal, leaderTerm.signal]);
-    const task = { kind: "listPackages", prefix, owner } as const;
+    const task = { kind: "listPackages", python, owner } as const;
     const result = run(task, { only: worker, urgent: true }, signal)
       .catch(() => undefined)
       .finally(cancelTimer);

@@ -39,6 +39,7 @@ import { toDisk } from "./durability.ts";
 import { blockFileId, inodeId, lineageId, mountId, workerId, writeId } from "./ids.ts";
 import { logPageFields } from "./lineage/job-logs.ts";
 import { savedPageFields, savingOrder } from "./lineage/saved-files.ts";
+import { jobPython } from "./lineage/job-python.ts";
 import { resourceOffer } from "./lineage/job-resources.ts";
 import { jobRuntime } from "./lineage/job-runtime.ts";
 import { clientProperties } from "../../lib/object-properties.ts";
@@ -520,7 +521,7 @@ export const task = union({
   /** Tests whether versions can still be read. */
   checkVersions: { taskId: unsigned(), objects: list(pinnedObject) },
   /** Lists the packages in the Python environment at `prefix`, as a job of `owner` would see it. */
-  listPackages: { taskId: unsigned(), prefix: text, owner: jobOwner },
+  listPackages: { taskId: unsigned(), python: jobPython, owner: jobOwner },
 });
 export type Task = Infer<typeof task>;
 export type RunJobTask = Extract<Task, { kind: "runJob" }>;

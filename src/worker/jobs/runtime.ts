@@ -5,7 +5,8 @@ import {
   noResources,
   requireResources,
 } from "../../rpc/protocol/lineage/job-resources.ts";
-import { type JobRuntime, pythonPrefixOf } from "../../rpc/protocol/lineage/job-runtime.ts";
+import { pythonOf } from "../../rpc/protocol/lineage/job-python.ts";
+import type { JobRuntime } from "../../rpc/protocol/lineage/job-runtime.ts";
 import type { RunJobTask, Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import { type JobUsers, userFor } from "./job-user.ts";
 
@@ -33,8 +34,8 @@ export async function runtimeOf(
     const note = `weir: the job first ran in the image "${formerImage}", which this worker does not allow (worker.engine.images)\n`;
     log?.write("stderr", Buffer.from(note));
   }
-  const prefix = pythonPrefixOf(job.environment);
-  const packages = prefix && (await runner.packagesIn?.(prefix, userFor(owner, options)));
+  const python = pythonOf(job);
+  const packages = python && (await runner.packagesIn?.(python, userFor(owner, options)));
   return (image ?? packages) === undefined ? undefined : { image, packages };
 }
 
@@ -43,12 +44,12 @@ const listingsInFlight = new Map<string, Promise<string | undefined>>();
 
 /** @throws WeirError `NotPermitted` if this worker cannot run the owner's jobs */
 export async function listPackages(
-  { taskId, prefix, owner }: Extract<Task, { kind: "listPackages" }>,
+  { taskId, python, owner }: Extract<Task, { kind: "listPackages" }>,
   options: RuntimeOptions,
 ): Promise<TaskResult> {
   const user = userFor(owner, options);
-  const key = JSON.stringify([user, prefix]);
-  const list = async () => options.runner.packagesIn?.(prefix, user);
+  const key = JSON.stringify([user, python]);
+  const list = async () => options.runner.packagesIn?.(python, user);
   const listing = listingsInFlight.get(key) ?? list().finally(() => listingsInFlight.delete(key));
   listingsInFlight.set(key, listing);
   const packages = await listing;

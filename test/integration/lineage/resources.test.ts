@@ -8,6 +8,7 @@ import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
+import { packagesOf } from "../../../src/rpc/protocol/lineage/job-runtime.ts";
 import type { Job } from "../../../src/rpc/protocol/namespace.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
@@ -50,17 +51,17 @@ describe("a job's resources [needs: root]", function () {
     await mkdir(join(directory, "project"));
     for (const name of ["gpu0", "gpu1", "gpu2", "gpuctl"])
       execFileSync("mknod", ["--mode=600", join(directory, name), "c", "1", "5"]);
-    // The last GPU has no device node.
+    // Two workers share the GPUs, the last of which has no device node.
     const gpus = [0, 1, 2, 3].map((i) => ({ id: `GPU-${i}`, device: join(directory, `gpu${i}`) }));
     const jobGpuControlDevices = [join(directory, "gpuctl"), "/dev/absent"];
     cluster = await LocalCluster.start({
       directory,
       masters: 1,
-      workers: 2,
+      workers: 3,
       startTimeoutMs: 100_000,
       overrides: { worker: { jobSlots: 8, jobGpus: [], jobGpuControlDevices } },
       environmentOf: (name) =>
-        name === "worker-2" ? { WEIR_WORKER_JOB_GPUS: JSON.stringify(gpus) } : {},
+        name === "worker-1" ? {} : { WEIR_WORKER_JOB_GPUS: JSON.stringify(gpus) },
     });
     const { config } = cluster;
     client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
@@ -86,6 +87,31 @@ describe("a job's resources [needs: root]", function () {
     await two.end();
     assert.equal((await waiting).attempts.length, 1);
     assert.equal(await read("/waiting"), "GPU-0,GPU-1\n");
+  });
+
+  it("go to jobs in turn among the workers of a host, and a waiting job says why", async () => {
+    const first = await hold(2);
+    const submit = async (gpus: number, reason: RegExp) => {
+      const job = shellJob(`echo ${gpus} >>${directory}/order`, { gpus });
+      const id = await client.lineages.record({ inputs: [], outputs: [`/turn-${gpus}`], job });
+      const done = client.lineages.run(id);
+      const shown = await eventually("the job to wait or start", async () => {
+        const { stdout } = await weir(`lineage show ${id}`);
+        return /^waits for .*GPU|^ATTEMPT/m.test(stdout) ? stdout : undefined;
+      });
+      assert.match(shown, /^state +queued$/m);
+      assert.match(shown, reason);
+      return { done };
+    };
+    const jobs = [];
+    try {
+      jobs.push(await submit(3, /^waits for +3 free GPUs on one worker$/m));
+      jobs.push(await submit(1, /^waits for +1 free GPU on one worker, after earlier jobs$/m));
+    } finally {
+      await first.end();
+    }
+    await Promise.all(jobs.map(({ done }) => done));
+    assert.equal(await readFile(join(directory, "order"), "utf8"), "3\n1\n");
   });
 
   it("are not held for a waiting job that was replaced or deleted", async () => {
@@ -151,7 +177,33 @@ describe("a job's resources [needs: root]", function () {
       const { status, stderr } = await weir(`run ${option} --out /refused --stdout`, "--", "true");
       assert.notEqual(status, 0);
       assert.match(stderr, reason);
+      assert.doesNotMatch(stderr, /its job failed|fetches its log/);
     }
+    const job = shellJob("true", { gpus: 4 });
+    const id = await client.lineages.record({ inputs: [], outputs: ["/refused"], job });
+    await assert.rejects(client.lineages.run(id), { message: /Hint: ask for fewer with --gpus/ });
+    assert.deepEqual((await client.lineages.get(id)).attempts, []);
+  });
+
+  it("are waited for while their workers are down, even by a master that has just started", async () => {
+    const [master, down] = [cluster.masters[0]!, cluster.workers.slice(1)];
+    await master.stop();
+    for (const worker of down) worker.pause();
+    const job = shellJob("echo back", { gpus: 1 });
+    let done: Promise<unknown>;
+    try {
+      master.start();
+      await master.ready(100_000);
+      await outputOf("true", {});
+      const id = await client.lineages.record({ inputs: [], outputs: ["/patient"], job });
+      done = client.lineages.run(id);
+      const isWaiting = async () => (await client.lineages.waitOf(id))?.endsWith("to come back");
+      await Promise.race([eventually("the job to wait", isWaiting), done]);
+    } finally {
+      for (const worker of down) worker.resume();
+    }
+    await done;
+    assert.equal(await read("/patient"), "back\n");
   });
 
   it("include the packages, whose changes repro reports without running the job", async () => {
@@ -183,6 +235,33 @@ describe("a job's resources [needs: root]", function () {
     assert.match((await weir("repro /env")).stderr, /is missing on worker/);
   });
 
+  it("include the packages of a Python outside an environment, and of its user", async () => {
+    const system = join(directory, "system");
+    const at = (name: string) => join(system, `home/.local/lib/python3.15/site-packages/${name}`);
+    await writeFiles(system, {
+      "bin/python3.15": "#!/bin/sh\n",
+      "lib/python3.14/site-packages/other-1.dist-info": "",
+      "lib/python3/dist-packages/six-1.16.egg-info": "",
+      "local/lib/python3.15/dist-packages/numpy-2.0.dist-info": "",
+      "home/.local/lib/python3.15/site-packages/numpy-2.1.dist-info": "",
+    });
+    await chmod(join(system, "bin/python3.15"), 0o755);
+    await symlink("python3.15", join(system, "bin/python3"));
+    const variables = `--env PATH=${system}/bin:/bin --env HOME=${system}/home`;
+    await weir(`run --name system ${variables} --out /system --stdout`, "--", "python3");
+    const shown = (await weir("lineage show system")).stdout;
+    assert.match(shown, /^packages +numpy 2.1, python 3.15, six 1.16$/m);
+    await rm(at("numpy-2.1.dist-info"));
+    assert.match((await weir("repro /system")).stderr, /"system" .*: numpy 2.1 -> 2.0\./);
+
+    const runtimeOf = async (script: string) =>
+      (await client.lineages.get((await outputOf(script, {}, 15_001)).id)).runtime;
+    const { output } = await outputOf("/usr/bin/python3 -V | cut -d' ' -f2 | cut -d. -f1,2", {});
+    const found = await runtimeOf("/usr/bin/python3 -V");
+    assert.equal(packagesOf(found)["python"], output.trim());
+    assert.equal(await runtimeOf("true"), undefined);
+  });
+
   it("include only the packages that the job's user can see", async () => {
     const [own, other] = [join(directory, "own"), join(directory, "other")];
     await writeFiles(own, { "pyvenv.cfg": "", "lib/python3.15/site-packages/a-1.dist-info": "" });
@@ -190,11 +269,11 @@ describe("a job's resources [needs: root]", function () {
     await writeFile(join(other, "secret-1-0.json"), "");
     await symlink(other, join(own, "conda-meta"));
     execFileSync("chown", ["-R", "15001", own]);
-    const packagesOf = async (uid: number) => {
+    const packagesFor = async (uid: number) => {
       const { id } = await outputOf("true", { environment: { VIRTUAL_ENV: own } }, uid);
       return (await client.lineages.get(id)).runtime?.packages;
     };
-    assert.equal(await packagesOf(15_001), '{"a":"1","python":"3.15"}');
-    assert.equal(await packagesOf(15_002), undefined);
+    assert.equal(await packagesFor(15_001), '{"a":"1","python":"3.15"}');
+    assert.equal(await packagesFor(15_002), undefined);
   });
 });

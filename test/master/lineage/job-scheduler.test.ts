@@ -169,7 +169,13 @@ describe("the job scheduler", () => {
     });
     running.free();
     await turn();
-    assert.deepEqual([names(), workers()], [["large", "small"], [one, two]]);
+    assert.deepEqual(
+      [names(), workers()],
+      [
+        ["large", "small"],
+        [one, two],
+      ],
+    );
   });
 
   it("refuses a job that no worker can run, even while all are busy", async () => {
@@ -220,7 +226,9 @@ describe("the job scheduler", () => {
     await turn();
     assert.deepEqual(workers(), [one, three]);
     hosts.pop();
-    clock.advance(28_000);
+    clock.advance(1000);
+    await turn();
+    clock.advance(29_000);
     await turn();
     assert.deepEqual(names(), ["c", "a"]);
     clock.advance(1000);

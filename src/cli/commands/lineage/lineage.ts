@@ -111,7 +111,9 @@ export function registerLineage(program: Command, context: CliContext): void {
           const value = { ...jobOf(found), ...attemptsOf(found), environment, run };
           const state = output.json ? undefined : (await client.jobs.states([id])).get(id);
           const waitsFor = await client.lineages.waitOf(id);
-          printResult(output, { ...value, waitsFor }, () => lineageSheet(found, state, run, waitsFor));
+          printResult(output, { ...value, waitsFor }, () =>
+            lineageSheet(found, state, run, waitsFor),
+          );
         } else await listFiles({ client, context, output }, id, options);
       }),
     );

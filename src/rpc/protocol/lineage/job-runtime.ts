@@ -10,7 +10,7 @@ export type Packages = Readonly<Record<string, string>>;
 export const jobRuntime = struct({
   /** The container image, even if it was the default. */
   image: optional(text),
-  /** `Packages` as JSON. Absent if the job has no Python environment that its worker can see. */
+  /** `Packages` as JSON. Absent if the job has no Python that its worker can see. */
   packages: optional(text),
 });
 export type JobRuntime = Infer<typeof jobRuntime>;

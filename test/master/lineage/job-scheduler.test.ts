@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { WeirError } from "../../../src/lib/errors.ts";
+import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import {
   type JobHost,
@@ -50,7 +50,7 @@ describe("the job scheduler", () => {
     const wish = { ...plain, job, onWait, ...overrides };
     scheduler.take(wish).then(
       (slot) => given.push({ name, slot }),
-      ({ code, message }: WeirError) => (reasons[name] = `${code}: ${message}`),
+      (error: unknown) => (reasons[name] = hasCode(error, "NotSupported") ? error.message : ""),
     );
   }
   const workers = () => given.map(({ slot }) => slot?.worker);
@@ -188,8 +188,8 @@ describe("the job scheduler", () => {
     take("b", { job: { ...job, partition: "other" } });
     take("c");
     await turn();
-    assert.match(reasons["a"]!, /^NotSupported: .*more than 2 .*Hint/);
-    assert.match(reasons["b"]!, /^NotSupported: .*allowed partitions are "p"\. Hint/);
+    assert.match(reasons["a"]!, /more than 2 .*Hint/);
+    assert.match(reasons["b"]!, /allowed partitions are "p"\. Hint/);
     assert.match(reasons["c"]!, /^a free job slot/);
   });
 

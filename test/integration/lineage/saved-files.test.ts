@@ -123,7 +123,28 @@ describe("The files that jobs save", function () {
     await logged("restless", /saved the checkpoint/);
     await open("enough");
     assert.equal((await running).status, 0);
-    assert.equal(await text(client.readFile("/restless")), "step\n");
+    assert.equal(await text(client.readFile("/restless")), "log\nstep\n");
+  });
+
+  it("include the logs that a job keeps open, which delay no checkpoint", async () => {
+    // Each attempt replaces the checkpoint, and adds to the logs of the one before.
+    const script = `cd $D; [ ! -e model-2 ] || exec grep -r . >{out}
+      exec 3>>train.log 4>>metrics.csv 5>events.out.tfevents.$$
+      [ -e model-1 ] && n=2 || n=1
+      echo $n >&3; printf "$n\\nhalf a row" >&4; printf $n >&5
+      rm -f model-*; echo $n >model-$n; ${waitFor("never")}`;
+    const running = run("logging", script, "--resumable");
+    await logged("logging", /saved the checkpoint \(4 files/);
+    await cluster.replaceWorkers();
+    await logged("logging", /restored the checkpoint[^]*saved the checkpoint \(5 files/);
+    await cluster.replaceWorkers();
+    assert.doesNotMatch((await running).stderr, /waiting to save/);
+    const lines = (await text(client.readFile("/logging"))).replaceAll(/\.out.*:/g, ":");
+    assert.equal(
+      lines.trim().split("\n").sort().join(" "),
+      "events:1 events:2 metrics.csv:1 metrics.csv:2 model-2:2 train.log:1 train.log:2",
+    );
+    await eventually("they are deleted", async () => (await stored(/checkpoint/)).length === 0);
   });
 
   it("reach a repeated run only if its definition and inputs are the same", async () => {

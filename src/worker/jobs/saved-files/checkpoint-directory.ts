@@ -4,11 +4,14 @@
  * A save uploads the changed files as new objects, replaces the index, and then deletes the objects
  * that the index no longer lists. An interruption at any point leaves a whole checkpoint.
  *
- * A file that the job is writing is *busy*, and is never saved. A save normally waits until the
+ * A file that the job is writing is *busy*, and is not saved. A save normally waits until the
  * directory is quiet, because the files of a checkpoint belong together. Some never are: a job may
- * keep a log open there, or write a checkpoint every second. After `settleMs`, the complete files are
- * therefore saved anyway. A busy file that replaces a saved one holds them back for `replaceMs`, or
- * a new model could be saved with an old optimizer state.
+ * write a checkpoint every second. After `settleMs`, the complete files are therefore saved anyway. A
+ * busy file that replaces a saved one holds them back for `replaceMs`, or a new model could be saved
+ * with an old optimizer state.
+ *
+ * Logs (open-logs.ts) are the exception. They hold nothing back, and every save includes them as far
+ * as they go. They change all the time, so they cause a save of their own only every `logsMs`.
  *
  * Invariants
  * 1. An attempt writes and deletes only objects of its own, so a late one harms no other.
@@ -29,10 +32,14 @@ import { writeEntries } from "../../../rpc/saved-entries.ts";
 import type { SavedEntry } from "../../../rpc/protocol/lineage/saved-files.ts";
 import type { ScratchSpace } from "../scratch-space.ts";
 import { contentOf, type FoundEntry, JobDirectory, maxEntries } from "./job-directory.ts";
+import { asLog, hasLogName } from "./open-logs.ts";
 import { objectsAtOnce, type SavedStore } from "./store.ts";
 
 const settleMs = 5000;
 const replaceMs = 120_000;
+const logsMs = 30_000;
+/** A save uploads a log as a whole, so large logs are saved less often. */
+const logBytesPerMs = 1000;
 /** So many changed files are opened before a save, so that the job may replace them during it. */
 const maxHeldFiles = 256;
 const restoreAttempts = 3;
@@ -78,8 +85,15 @@ export class CheckpointDirectory {
   readonly #hasWriter: HasWriter;
   #saved = new Map<string, Saved>();
   #changes = new Map<string, Change>();
-  /** The stamps of the complete entries at the last look, and since when a save has been due. */
-  #last = { stamps: "", dueSinceMs: undefined as number | undefined };
+  /**
+   * The stamps of the complete entries at the last look, whether the look before found the same, and
+   * since when a save has been due.
+   */
+  #last = { stamps: "", isSame: false, dueSinceMs: undefined as number | undefined };
+  /** When to look for changed logs, if nothing else has changed by then. */
+  #logsDueMs = performance.now() + logsMs;
+  /** The job's log does not mention a save of nothing but logs. */
+  #isQuietSave = false;
   /** The objects of this attempt that may exist. */
   readonly #objects = new Set<number>();
   #objectCount = 0;
@@ -163,15 +177,25 @@ export class CheckpointDirectory {
     const held = new Map<FoundEntry, FileHandle>();
     try {
       const busy = await this.#findBusy(found, held, end);
-      if (!this.#isDue(found, busy, end)) return;
-      const wanted = found.flatMap((each) =>
+      const differs = this.#noteChanges(found, busy);
+      const areLogsDue = end !== undefined || performance.now() >= this.#logsDueMs;
+      if (!differs && !areLogsDue) return;
+      const logs = await this.#findLogs(busy);
+      const parts = [...logs.values()].filter((part) => part !== undefined);
+      this.#logsDueMs =
+        performance.now() + logsMs + sizeOf(parts.map(({ entry }) => entry)) / logBytesPerMs;
+      const hasNewLines = parts.some((part) => this.#savedFile(part)?.stamp !== part.stamp);
+      if (differs ? !this.#isDue(found, busy.difference(logs), end) : !hasNewLines) return;
+      const toSave = found.map((each) => logs.get(each) ?? each);
+      const wanted = toSave.flatMap((each) =>
         busy.has(each) ? (this.#savedFile(each)?.entry ?? []) : each.entry,
       );
       if (sizeOf(wanted) > this.#options.maxBytes) {
         const limit = `${bytesText(this.#options.maxBytes)} (master.checkpointDirBytes)`;
         throw new WeirError("TooLarge", `it is larger than ${limit}`);
       }
-      await this.#upload(found, { busy, held }, signal);
+      await this.#upload(toSave, { busy, held }, signal);
+      this.#isQuietSave = !differs && end === undefined;
     } finally {
       await Promise.all([...held.values()].map((file) => file.close()));
     }
@@ -206,6 +230,8 @@ export class CheckpointDirectory {
         if (hasExited(end)) isBusy = wasBusy && hasWriter !== undefined;
         else isBusy = wasBusy || !isSame;
       }
+      // Some programs open their log anew for each line.
+      isBusy ||= hasLogName(each);
       if (isBusy) busy.add(each);
       const busySinceMs = isBusy ? (before?.busySinceMs ?? nowMs) : undefined;
       changes.set(entry.path, { stamp, sinceMs, busySinceMs });
@@ -214,22 +240,49 @@ export class CheckpointDirectory {
     return busy;
   }
 
-  #isDue(found: readonly FoundEntry[], busy: ReadonlySet<FoundEntry>, end: JobEnd | undefined) {
-    const nowMs = performance.now();
-    const complete = found.filter((each) => !busy.has(each));
+  /** Returns the busy files that are logs, each with its part that can be saved. */
+  async #findLogs(busy: ReadonlySet<FoundEntry>): Promise<Map<FoundEntry, FoundEntry | undefined>> {
+    const logs = new Map<FoundEntry, FoundEntry | undefined>();
+    for (const each of busy) {
+      await using file = await this.#directory.open({ ...each, mayGrow: true });
+      const busyMs = performance.now() - this.#changes.get(each.entry.path)!.busySinceMs!;
+      const history = {
+        saved: this.#savedFile(each)?.entry,
+        openMs: busyMs < settleMs ? 0 : busyMs,
+      };
+      const log = file && (await asLog(file, each, history));
+      if (log !== undefined) logs.set(each, log.part);
+    }
+    return logs;
+  }
+
+  /** Updates `#last`. Returns whether the complete entries differ from the saved ones. */
+  #noteChanges(found: readonly FoundEntry[], busy: ReadonlySet<FoundEntry>): boolean {
+    const hasChanged = found.some(
+      (each) =>
+        !busy.has(each) &&
+        each.entry.kind !== "directory" &&
+        this.#saved.get(each.entry.path)?.stamp !== each.stamp,
+    );
+    const differs = hasChanged || this.#hasRemoved(found);
+    const stamps = found
+      .filter((each) => !busy.has(each) && !hasLogName(each))
+      .map(({ entry, stamp }) => `${entry.path}\0${stamp}`)
+      .join("\0");
+    const dueSinceMs = differs ? (this.#last.dueSinceMs ?? performance.now()) : undefined;
+    this.#last = { stamps, isSame: stamps === this.#last.stamps, dueSinceMs };
+    return differs;
+  }
+
+  #hasRemoved(found: readonly FoundEntry[]): boolean {
     const paths = new Set(found.map(({ entry }) => entry.path));
-    const hasRemoved = this.#saved.keys().some((path) => !paths.has(path));
-    const differs =
-      hasRemoved ||
-      complete.some(
-        ({ entry, stamp }) =>
-          entry.kind !== "directory" && this.#saved.get(entry.path)?.stamp !== stamp,
-      );
-    const stamps = complete.map(({ entry, stamp }) => `${entry.path}\0${stamp}`).join("\0");
-    const isQuiet = busy.size === 0 && stamps === this.#last.stamps;
-    const dueSinceMs = differs ? (this.#last.dueSinceMs ?? nowMs) : undefined;
-    this.#last = { stamps, dueSinceMs };
-    if (dueSinceMs === undefined) return false;
+    return this.#saved.keys().some((path) => !paths.has(path));
+  }
+
+  /** Returns whether to save the changes now. `busy` has no logs. */
+  #isDue(found: readonly FoundEntry[], busy: ReadonlySet<FoundEntry>, end: JobEnd | undefined) {
+    const [nowMs, dueSinceMs] = [performance.now(), this.#last.dueSinceMs!];
+    const [hasRemoved, isQuiet] = [this.#hasRemoved(found), busy.size === 0 && this.#last.isSame];
     // A job may also remove its old checkpoint before it has written the new one.
     const isReplacing = (each: FoundEntry) =>
       (hasRemoved || this.#savedFile(each) !== undefined) &&
@@ -285,7 +338,9 @@ export class CheckpointDirectory {
     const errors: unknown[] = [];
     const trySave = async (each: FoundEntry) =>
       errors.length > 0 ? undefined : save(each).catch((error: unknown) => void errors.push(error));
-    const saved = await pMap(found, trySave, { concurrency: objectsAtOnce });
+    // A table of metrics that waited for a large model would have changed again by its turn.
+    const bySize = found.toSorted((one, other) => one.entry.size - other.entry.size);
+    const saved = await pMap(bySize, trySave, { concurrency: objectsAtOnce });
     if (errors.length > 0) {
       await this.#deleteUnused(timeoutSignal(cleanUpTimeoutMs));
       throw errors[0];
@@ -298,11 +353,11 @@ export class CheckpointDirectory {
   async #publish(): Promise<void> {
     const signal = timeoutSignal(publishTimeoutMs);
     const { store, index, keep, note } = this.#options;
-    const entries = [...this.#saved.values()].map(({ entry }) => entry);
+    const entries = [...this.#saved.keys()].sort().map((path) => this.#saved.get(path)!.entry);
     await store.writeIndex(index, { entries, omitted: 0 }, signal);
     if (!(await keep(signal))) return this.#discard();
     [this.#state, this.#problem] = ["published", undefined];
-    note(`saved the checkpoint (${summaryOf(entries)})`);
+    if (!this.#isQuietSave) note(`saved the checkpoint (${summaryOf(entries)})`);
     await this.#deleteUnused(signal);
   }
 

@@ -24,6 +24,8 @@ export interface FoundEntry {
   readonly stat: BigIntStats;
   /** Differs after any change of the entry. */
   readonly stamp: string;
+  /** The job may append to the file. Only its first `entry.size` bytes are wanted. */
+  readonly mayGrow?: boolean;
 }
 
 /** Paths within it are relative byte strings. */
@@ -79,12 +81,14 @@ export class JobDirectory {
   }
 
   /** Opens a file that the caller closes. Returns undefined if it is no longer as it was found. */
-  async open({ entry: { path }, stamp }: FoundEntry): Promise<FileHandle | undefined> {
+  async open(found: FoundEntry): Promise<FileHandle | undefined> {
+    const { path } = found.entry;
     const opened = await this.#within(path.includes("/") ? dirname(path) : "", (anchor) =>
       openOutput(anchor.child(basename(path)), this.#user),
     ).catch(ifUnreadable);
     if (opened === undefined) return undefined;
-    if (stampOf(await opened.file.stat({ bigint: true })) === stamp) return opened.file;
+    const now = await opened.file.stat({ bigint: true });
+    if (found.mayGrow ? hasContent(now, found) : stampOf(now) === found.stamp) return opened.file;
     await opened.file.close();
     return undefined;
   }
@@ -119,19 +123,22 @@ export class JobDirectory {
  * Yields an open file's content, even if the file is renamed or removed meanwhile.
  * @throws WeirError `Stale` before the last chunk if the file is no longer as it was found
  */
-export async function* contentOf(
-  file: FileHandle,
-  { entry: { size }, stat }: FoundEntry,
-): AsyncGenerator<Uint8Array> {
+export async function* contentOf(file: FileHandle, found: FoundEntry): AsyncGenerator<Uint8Array> {
+  const { size } = found.entry;
   for (let offset = 0; offset < size;) {
     const chunk = Buffer.allocUnsafe(Math.min(chunkBytes, size - offset));
     const { bytesRead } = await file.read(chunk, 0, chunk.length, offset);
     const now = await file.stat({ bigint: true });
-    if (bytesRead === 0 || now.mtimeNs !== stat.mtimeNs || now.size !== stat.size)
+    if (bytesRead === 0 || !hasContent(now, found))
       throw new WeirError("Stale", "Cannot save a file: it has changed meanwhile");
     offset += bytesRead;
     yield chunk.subarray(0, bytesRead);
   }
+}
+
+function hasContent(now: BigIntStats, { stat, mayGrow }: FoundEntry): boolean {
+  if (mayGrow) return now.ino === stat.ino && now.size >= stat.size;
+  return now.mtimeNs === stat.mtimeNs && now.size === stat.size;
 }
 
 function stampOf({ ino, size, mtimeNs, ctimeNs }: BigIntStats): string {

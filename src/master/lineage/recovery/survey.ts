@@ -18,6 +18,7 @@ import {
   canBeRecomputed,
   inodeOf,
   isAsRecorded,
+  isDeleted,
   isProducedBy,
   isUncomputed,
   lineageOf,
@@ -39,6 +40,8 @@ import type { InputVersions } from "../inputs/versions.ts";
 
 const filesPerRest = 16;
 const walkPageSize = 500;
+const changedInputHint =
+  "Hint: put the recorded content back at its path, or repeat weir run or run weir repro to use the present files";
 
 export interface RecoverySurveyOptions {
   readonly reader: StateReader;
@@ -399,10 +402,11 @@ export class RecoverySurvey {
         if (typeof substitute !== "string") {
           if ("pinned" in substitute) pinning.add(id);
         } else if (hasChanged) {
-          const reason = `it is at version ${found.version}, but the job was recorded with version ${input.version}; ${substitute}`;
+          const reason = `it is at version ${found.version}, but the job was recorded with version ${input.version}; ${substitute}. ${changedInputHint}`;
           return [{ ...input, reason }];
         } else if (found?.lineage?.producer === undefined) {
-          byJob.set(job, { ...input, reason: `${this.#lossReason(input.inode)}; ${substitute}` });
+          const reason = `${this.#lossReason(input.inode)}; ${substitute}. ${changedInputHint}`;
+          byJob.set(job, { ...input, reason });
         } else byJob.set(job, input);
       }
     }
@@ -416,8 +420,9 @@ export class RecoverySurvey {
 
   #lossReason(inode: InodeId): string {
     const file = inodeOf(this.#reader, inode);
-    return file === undefined || file.lineage?.isHollow === true
-      ? "it was deleted"
+    // A deleted file stays in the state until it is reaped, and an input even after that.
+    return file === undefined || isDeleted(file) || file.lineage?.isHollow === true
+      ? "it was deleted or replaced, through Weir or directly in the UFS"
       : "every worker that held it is lost, it is not in the UFS, and no recorded job produces it";
   }
 

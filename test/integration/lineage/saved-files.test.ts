@@ -137,6 +137,8 @@ describe("The files that jobs save", function () {
     await logged("logging", /saved the checkpoint \(4 files/);
     await cluster.replaceWorkers();
     await logged("logging", /restored the checkpoint[^]*saved the checkpoint \(5 files/);
+    // If the worker dies while it deletes the first set, only the sweep for leftovers finishes that.
+    await eventually("one set is left", async () => (await stored(/checkpoint\./)).length === 1);
     await cluster.replaceWorkers();
     assert.doesNotMatch((await running).stderr, /waiting to save/);
     const lines = (await text(client.readFile("/logging"))).replaceAll(/\.out.*:/g, ":");

@@ -173,3 +173,8 @@ function killGroup(child: ChildProcess, signalName: NodeJS.Signals): void {
     // No process of the group is left.
   }
 }
+
+/** Returns whether a program chose its end, rather than a signal, a timeout or the loss of its node. */
+export function hasExited(exitCode: number | undefined): boolean {
+  return exitCode !== undefined && exitCode < 128 && exitCode !== timedOutExitCode;
+}

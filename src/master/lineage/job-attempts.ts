@@ -19,6 +19,7 @@ import type { RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command, CommandOf } from "../../rpc/protocol/commands.ts";
+import { lostInputCodes } from "../../rpc/protocol/lineage/saved-files.ts";
 import type { Job, JobOwner, LineageOutput } from "../../rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Lineage } from "../state/core/model.ts";
@@ -265,7 +266,8 @@ export class JobAttempts {
     logger.warn({ lineage: id, epoch, worker, ...fault, final }, "attempt failed");
     const { durationMs = tookMs, error, exitCode, blameless } = fault;
     const details = { error, exitCode, blameless, durationMs, final };
-    await propose({ kind: "failAttempt", lineage: id, epoch, ...details });
+    const lostInput = lostInputCodes.includes(fault.code) ? { lostInput: true } : {};
+    await propose({ kind: "failAttempt", lineage: id, epoch, ...details, ...lostInput });
   }
 }
 

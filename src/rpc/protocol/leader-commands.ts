@@ -513,6 +513,8 @@ export const leaderCommands = {
     blameless: boolean,
     /** Stops retries: the lineage stays `failed` until it is reset. */
     final: optional(boolean),
+    /** An input was gone. The attempt is kept like a failed one, although it is `blameless`. */
+    lostInput: appended(boolean),
   },
   /** Allows a job that has used up its attempts to run again. */
   resetLineage: { lineage: lineageId },

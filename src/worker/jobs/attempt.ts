@@ -24,7 +24,7 @@ import type { ScratchSweeper } from "./scratch-sweeper.ts";
 import { copyOutputs, requireSameOutputs } from "./copy-outputs.ts";
 import { type SavingOptions, withSavedFiles } from "./saved-files/attempt-files.ts";
 import { readMetrics } from "./metrics-file.ts";
-import { noteIfReadOnly } from "./inputs/input-mounts.ts";
+import { noteReadOnly } from "./inputs/input-mounts.ts";
 import type { InputSources } from "./inputs/input-reader.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { runtimeOf } from "./runtime.ts";
@@ -83,7 +83,7 @@ export async function runJob(
       signal: AbortSignal.any([signal, reads.signal]),
       log: options.log,
     };
-    const staged = await stageInputs(task.inputs, unstaged, {
+    const { copyable, ...staged } = await stageInputs(task.inputs, unstaged, {
       ...options,
       leader,
       signal: AbortSignal.any([unstaged.signal, ended.signal]),
@@ -99,7 +99,7 @@ export async function runJob(
       job.mount === undefined
         ? options.runner.run(saving)
         : runInTree(saving, { ...options, owner, hasChecksums });
-    const running = withSavedFiles({ task, attempt, space }, options, run);
+    const running = withSavedFiles({ task, attempt, space, reads: reads.signal }, options, run);
     // A failed read of an input cancels the program, and is the real cause.
     const ran = await running.finally(() => reads.signal.throwIfAborted());
     const { taskId, lineage, epoch } = task;
@@ -107,7 +107,7 @@ export async function runJob(
     const answer = { kind: "jobDone", taskId, lineage, epoch, exitCode, durationMs } as const;
     if (exitCode !== 0) {
       await space.noteIfFull(options.log);
-      if (attempt.inputMounts !== undefined) noteIfReadOnly(ran, options.log);
+      noteReadOnly(copyable, exitCode, options.log);
       return { ...answer, outputs: undefined };
     }
     const store = new OutputStore(options, epoch, signal);

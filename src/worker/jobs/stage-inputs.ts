@@ -42,13 +42,14 @@ const bytesOf = (path: string) => Buffer.from(path, "latin1");
 
 /**
  * Puts each declared input at its path in `attempt.inputs`. Returns those with their files, and the
- * mounts for the runner to make. Even on failure, waits until all writes have stopped.
+ * mounts for the runner to make. `copyable` has the Weir paths, in latin1, of the mounts that
+ * `copyInputs` would replace. Even on failure, waits until all writes have stopped.
  */
 export async function stageInputs(
   declared: RunJobTask["inputs"],
   attempt: JobAttempt,
   staging: Staging,
-): Promise<Pick<JobAttempt, "inputs" | "inputMounts">> {
+): Promise<Pick<JobAttempt, "inputs" | "inputMounts"> & { copyable: string[] }> {
   const [directory, reader] = [treeOf(attempt.root), new InputReader(staging)];
   const tree = new InputTree(reader);
   const inTree = (paths: readonly string[]) =>
@@ -102,6 +103,7 @@ export async function stageInputs(
       return files === undefined ? place : { ...place, files: files.filter(isCopied).map(textOf) };
     }),
     inputMounts: mounted.size === 0 ? undefined : mounts,
+    copyable: [...mounted.values()].flatMap(({ path, node }) => (node.indexed ? [] : `/${path}`)),
   };
 }
 

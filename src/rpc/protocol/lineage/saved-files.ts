@@ -16,9 +16,16 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
+import type { ErrorCode } from "../../../lib/errors.ts";
 import { method } from "../../tcp/method.ts";
 import { lineageId, workerId, writeId } from "../ids.ts";
 import { optionalCaller } from "../master/fields.ts";
+
+/**
+ * The errors of an attempt that could not read the recorded version of an input. They are not the
+ * job's fault, but another attempt may be impossible, so the attempt's files are kept.
+ */
+export const lostInputCodes: readonly ErrorCode[] = ["Stale", "NotFound", "Lost", "Corrupt"];
 
 /** An entry of a set. */
 export const savedEntry = struct({

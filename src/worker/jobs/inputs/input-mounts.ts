@@ -14,7 +14,9 @@ import {
   unmountReadOnlyBelow,
 } from "../../../fuse/kernel/read-only.ts";
 import { toWeirError } from "../../../lib/errors.ts";
-import type { InputMounts, JobOutcome, OutputSink } from "../../../lineage/runner.ts";
+import { quoted } from "../../../lib/truncate-text.ts";
+import { hasExited } from "../../../lineage/job-process.ts";
+import type { InputMounts, OutputSink } from "../../../lineage/runner.ts";
 import { joinPath, textOf, validTextOf } from "../../../ufs/paths.ts";
 import type { InputNode, InputTree } from "./input-tree.ts";
 
@@ -89,10 +91,18 @@ async function partsOf(
   return { bytes, parts };
 }
 
-/** Explains a failure that a write to a mounted input may have caused. Programs rarely say more than the errno. */
-export function noteIfReadOnly({ stderrTail }: JobOutcome, log: OutputSink | undefined): void {
-  if (!/read-?only|resource busy|cross-device|unable to open database/i.test(stderrTail)) return;
-  const note = `weir: data sets and inputs of at least ${minMountedBytes / 2 ** 20} MiB are mounted read-only. To change, move or remove a large input, use --copy-inputs\n`;
+/**
+ * Tells a failed job which of its inputs were mounted. The kernel refuses a change to them without
+ * asking the worker, so it is unknown whether the job tried one. Programs rarely say more than the errno.
+ */
+export function noteReadOnly(
+  [first, ...others]: readonly string[],
+  exitCode: number,
+  log: OutputSink | undefined,
+): void {
+  if (first === undefined || !hasExited(exitCode)) return;
+  const which = others.length === 0 ? "was" : `and ${others.length} more were`;
+  const note = `weir: the large input ${quoted(first)} ${which} mounted read-only. If the job has to change, move or remove it, use --copy-inputs\n`;
   log?.write("stderr", Buffer.from(note));
 }
 

@@ -6,6 +6,7 @@ import { hasCode, toWeirError } from "../../../lib/errors.ts";
 import { savedPath } from "../../../lib/reserved-names.ts";
 import type { JobAttempt, JobOutcome } from "../../../lineage/runner.ts";
 import type { MasterConnection } from "../../../rpc/leader-discovery/master-connection.ts";
+import { lostInputCodes } from "../../../rpc/protocol/lineage/saved-files.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { RunJobTask } from "../../../rpc/protocol/tasks.ts";
 import type { ScratchSpace } from "../scratch-space.ts";
@@ -27,6 +28,8 @@ interface Run {
   readonly task: RunJobTask;
   readonly attempt: JobAttempt;
   readonly space: ScratchSpace;
+  /** Aborted with the error of a failed read of a mounted input, which also ends the attempt. */
+  readonly reads: AbortSignal;
 }
 
 /**
@@ -34,14 +37,14 @@ interface Run {
  * @throws as `run`; WeirError if the checkpoint cannot be restored now
  */
 export async function withSavedFiles(
-  { task, attempt, space }: Run,
+  { task, attempt, space, reads }: Run,
   options: SavingOptions,
   run: (attempt: JobAttempt) => Promise<JobOutcome>,
 ): Promise<JobOutcome> {
   const { logPath, saving } = task;
   if (logPath === undefined || saving === undefined) return run(attempt);
   const saver = task.job.resumable
-    ? await startSaver({ task, attempt, space }, options)
+    ? await startSaver({ task, attempt, space, reads }, options)
     : undefined;
   const saveFiles = async () => {
     const index = savedPath(logPath, "failure");
@@ -56,7 +59,9 @@ export async function withSavedFiles(
   const onFailure: NonNullable<JobAttempt["onFailure"]> = async (exitCode, error) => {
     await saveCheckpoint(exitCode);
     // The leader keeps no files of an attempt that was only interrupted.
-    const isInterrupted = attempt.signal.aborted || hasCode(error, "Unavailable");
+    const isInterrupted = reads.aborted
+      ? !hasCode(reads.reason, "JobFailed", ...lostInputCodes)
+      : attempt.signal.aborted || hasCode(error, "Unavailable");
     if (!isInterrupted) await (files ??= saveFiles());
   };
   try {
@@ -64,6 +69,11 @@ export async function withSavedFiles(
   } catch (error) {
     // A job that has exited with 0 can still have omitted an output.
     if (hasCode(error, "JobFailed")) await onFailure(0);
+    // The leader's error will be about the input, and will not mention this attempt.
+    if (hasCode(reads.reason, ...lostInputCodes)) {
+      const hint = `weir lineage show ${task.lineage} --failed --save DIR fetches its log and files`;
+      note(attempt, `stopped the job, because an input has changed or is gone. Hint: ${hint}`);
+    }
     throw error;
   } finally {
     await saver?.stop();

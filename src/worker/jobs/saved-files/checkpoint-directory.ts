@@ -25,7 +25,7 @@ import { hasCode, toWeirError, undefinedOn, WeirError } from "../../../lib/error
 import { type HasWriter, writerTestFor } from "../../../lib/os/open-writers.ts";
 import { quoted } from "../../../lib/truncate-text.ts";
 import { chownTree } from "../../../lineage/attempt-steps.ts";
-import { timedOutExitCode } from "../../../lineage/job-process.ts";
+import { hasExited } from "../../../lineage/job-process.ts";
 import { removeTrees } from "../../../lineage/remove-trees.ts";
 import type { JobAttempt } from "../../../lineage/runner.ts";
 import { writeEntries } from "../../../rpc/saved-entries.ts";
@@ -227,7 +227,7 @@ export class CheckpointDirectory {
       // The job's end has closed all files, including those that it was in the middle of.
       if (end !== undefined && hasWriter !== true && !isRenamed) {
         const wasBusy = before?.busySinceMs !== undefined;
-        if (hasExited(end)) isBusy = wasBusy && hasWriter !== undefined;
+        if (hasExited(end.exitCode)) isBusy = wasBusy && hasWriter !== undefined;
         else isBusy = wasBusy || !isSame;
       }
       // Some programs open their log anew for each line.
@@ -378,11 +378,6 @@ export class CheckpointDirectory {
     if (unused.size > 0) await store.delete(index, unused, signal);
     for (const object of unused) this.#objects.delete(object);
   }
-}
-
-/** Returns whether the program chose its end, rather than a signal or the loss of its node. */
-function hasExited({ exitCode }: JobEnd): boolean {
-  return exitCode !== undefined && exitCode < 128 && exitCode !== timedOutExitCode;
 }
 
 function unfinished({ entry }: FoundEntry): string {

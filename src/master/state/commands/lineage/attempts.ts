@@ -287,7 +287,8 @@ function requireAllOutputs(
 export function failAttempt(context: Context, command: CommandOf<"failAttempt">): void {
   const lineage = requireAttempt(context, command.lineage, command.epoch);
   const { durationMs, exitCode, error } = command;
-  const failure = command.blameless ? undefined : { error, exitCode, durationMs };
+  const isInterrupted = command.blameless && command.lostInput !== true;
+  const failure = isInterrupted ? undefined : { error, exitCode, durationMs };
   keepFailure(context, { id: command.lineage, record: lineage }, failure);
   const failed = ended(discard(context, command.lineage, lineage, "staged"), {
     durationMs,

@@ -1,11 +1,16 @@
 /** Jobs that read data sets and large inputs in place, on a real cluster with a counting bucket. */
 import assert from "node:assert/strict";
-import { randomBytes } from "node:crypto";
-import { chmod, mkdir, readFile, symlink, writeFile } from "node:fs/promises";
+import { hash, randomBytes } from "node:crypto";
+import { existsSync } from "node:fs";
+import { chmod, mkdir, readFile, rm, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { WeirClient } from "../../../src/client/client.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
 import { mountTable } from "../../../src/lib/os/mount-table.ts";
+import { layoutPageExtents } from "../../../src/rpc/protocol/namespace.ts";
 import { minMountedBytes } from "../../../src/worker/jobs/inputs/input-mounts.ts";
 import { eventually } from "../../support/eventually.ts";
+import { contentOf } from "../../support/servers/synthetic-bucket.ts";
 import { configOfUser } from "../../support/users.ts";
 import { CountedCluster } from "../reads/counted-cluster.ts";
 import { weirIn } from "../support/weir-command.ts";
@@ -20,6 +25,14 @@ describe("a job's inputs in place [needs: root] [needs: fuse]", function () {
         type === "fuse.weir-tree" && mountPoint.startsWith(counted.cluster.directory),
     );
   let outputs = 0;
+  const gateOf = (name: string) => join(counted.cluster.directory, `${name}.gate`);
+  /** Returns a command that waits for `release`, or for the end of the tests. */
+  const waitFor = (name: string) =>
+    `echo >> ${gateOf(name)}; while [ -e ${gateOf(name)} -a ! -e ${gateOf(name)}.open ]; do sleep 0.1; done`;
+  const reached = (name: string) =>
+    eventually("the job waits", () => existsSync(gateOf(name)), 60_000);
+  const release = (name: string) => writeFile(`${gateOf(name)}.open`, "");
+  const attemptsAt = async (name: string) => (await readFile(gateOf(name))).length;
 
   /** Starts `weir run` with a shell command that prints its result. */
   async function start(inputs: string[], script: string, { uid = 0, flags = [] as string[] } = {}) {
@@ -61,6 +74,10 @@ describe("a job's inputs in place [needs: root] [needs: fuse]", function () {
   before(async () => {
     await mkdir(onMount("out"));
     await chmod(onMount("out"), 0o777);
+    await mkdir(onMount("g/deep"), { recursive: true });
+    await chmod(onMount("g"), 0o777);
+    await writeFile(onMount("g/deep/x.bam"), randomBytes(minMountedBytes));
+    await writeFile(onMount("g/deep/x.bam.bai"), "index");
   });
 
   it("fetches only what it reads, and a million files cost as many log entries as a thousand", async () => {
@@ -145,10 +162,6 @@ describe("a job's inputs in place [needs: root] [needs: fuse]", function () {
   });
 
   it("keeps a large file beside its index and its output, and archives it as it would a copy", async () => {
-    await mkdir(onMount("g/deep"), { recursive: true });
-    await chmod(onMount("g"), 0o777);
-    await writeFile(onMount("g/deep/x.bam"), randomBytes(minMountedBytes));
-    await writeFile(onMount("g/deep/x.bam.bai"), "index");
     const kinds = "stat -f -c %T {in} | cut -c-4 | grep -c fuse; cat {in:0}.bai; echo > {in:0}.tmp";
     const pair = ["/g/deep/x.bam", "/g/deep/x.bam.bai"];
     assert.equal(await run(pair, kinds, { uid: 15_001 }), "1\nindex");
@@ -164,7 +177,7 @@ describe("a job's inputs in place [needs: root] [needs: fuse]", function () {
     const script = "cd {in}; echo index > x.bam.fai; cat x.bam.fai; stat -f -c %T x.bam | cut -c-4";
     assert.equal(await run(["/g/deep"], script, { uid: 15_001 }), "index\nfuse\n");
     const { stderr } = await start(["/g/deep"], "rm {in}/x.bam");
-    assert.match(stderr, /weir: .* are mounted read-only/);
+    assert.match(stderr, /weir: .*"\/g\/deep\/x.bam".* read-only/);
   });
 
   it("mounts a directory as a whole if its small files add up", async () => {
@@ -175,7 +188,7 @@ describe("a job's inputs in place [needs: root] [needs: fuse]", function () {
   });
 
   it("tells a job that removes a large input to ask for copies, and then lets it", async () => {
-    const [inputs, script] = [["/g/deep/x.bam"], "rm {in}; echo removed"];
+    const [inputs, script] = [["/g/deep/x.bam"], "rm {in} 2>/dev/null; echo removed"];
     assert.match((await start(inputs, script)).stderr, /use --copy-inputs/);
     assert.equal(await run(inputs, script, { flags: ["--copy-inputs"] }), "removed\n");
   });
@@ -185,22 +198,102 @@ describe("a job's inputs in place [needs: root] [needs: fuse]", function () {
     assert.equal(await run(["/g/deep/x.bam"], script, { uid: 15_001 }), "moved\n");
   });
 
-  for (const flag of ["--read-only", "--immutable"]) {
-    it(`records no run that ignores the failed read of a replaced input of a mount with ${flag}`, async () => {
-      const name = `changing${flag}`;
+  for (const [flag, change, message] of [
+    ["--read-only", "replaced", /large", and it is at version 2.*Hint: .*weir repro/],
+    ["--read-only", "deleted", /large", and it was deleted.*Hint: .*weir repro/],
+    ["--immutable", "replaced", /large.*has changed/],
+  ] as const) {
+    it(`fails a run that ignores the failed read of a ${change} input of a mount with ${flag}, and keeps its files`, async () => {
+      const name = `${change}${flag}`;
       const directory = await mountLocal(name, { large: randomBytes(minMountedBytes) }, flag);
-      const gate = join(directory, "..", `${name}.gate`);
-      const script = `until [ -e ${gate} ]; do sleep 0.1; done; cat {in} | wc -c`;
-      const running = start([`/${name}/large`], script);
-      await eventually("the input is mounted", () => jobMounts().length === 1);
+      const script = `echo early > notes; ${waitFor(name)}; cat {in} | wc -c`;
+      const running = start([`/${name}/large`], script, { flags: ["--name", name] });
+      await reached(name);
       await counted.command("fs", "free", `/${name}`);
-      await writeFile(join(directory, "large"), randomBytes(minMountedBytes + 1));
-      await writeFile(gate, "");
+      if (change === "deleted") await rm(join(directory, "large"));
+      else await writeFile(join(directory, "large"), randomBytes(minMountedBytes + 1));
+      await release(name);
       const { status, stderr, output } = await running;
       assert.notEqual(status, 0);
-      assert.match(stderr, /large.*(has changed|is at version 2)/);
       await assert.rejects(readFile(onMount(output)), { code: "ENOENT" });
       assert.deepEqual(jobMounts(), []);
+      const saved = `${directory}.saved`;
+      assert.match(stderr, /Hint: weir lineage show \S+ --failed --save DIR/);
+      await counted.command("lineage", "show", name, "--failed", "--save", saved);
+      assert.equal(await readFile(join(saved, "work/notes"), "utf8"), "early\n");
+      assert.match(stderr, message);
     });
   }
+
+  for (const flag of ["--read-only", "--immutable"]) {
+    it(`waits out an outage of the UFS of a mount with ${flag}`, async () => {
+      const name = await counted.attach(
+        { files: 1, perDirectory: 1, fileBytes: minMountedBytes },
+        flag,
+      );
+      const running = start([`/${name}`], `${waitFor(name)}; cat {in}/*/* | sha256sum`);
+      await reached(name);
+      await counted.command("fs", "free", `/${name}`);
+      // The outage begins in the middle of the file, and outlasts the retries of the S3 client.
+      let requests = 0;
+      counted.bucket.gate = () =>
+        ++requests > 3 && requests <= 100 ? Promise.reject(new Error("Outage")) : undefined;
+      try {
+        await release(name);
+        const { status, stderr, output } = await running;
+        assert.equal(status, 0, stderr);
+        assert.ok(requests > 100, `${requests} requests`);
+        const expected = sha256sum(contentOf(0, 0, minMountedBytes));
+        assert.equal(await readFile(onMount(output), "utf8"), expected);
+        assert.equal(await attemptsAt(name), 1);
+      } finally {
+        counted.bucket.gate = undefined;
+      }
+    });
+  }
+
+  it("reads an input whose layout has several pages", async () => {
+    const bytes = randomBytes(minMountedBytes);
+    const { config } = counted.cluster;
+    const client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
+    try {
+      // Write-back would join the extents.
+      await client.writeFile("/paged", bytes, { writeType: "MUST_CACHE" });
+      const file = await client.open("/paged", "r+");
+      for (let at = 1; at < bytes.length; at += bytes.length / layoutPageExtents)
+        await file.write(at, bytes.subarray(at, at + 3).fill("x"));
+      await file.close();
+      const { inode } = await client.stat("/paged");
+      const { segments } = await client.inodes.layouts.fetch(inode, 0);
+      assert.ok(segments.length > layoutPageExtents, `${segments.length} extents`);
+    } finally {
+      await client.close();
+    }
+    const script = "tail -c 9000 {in} | sha256sum; sha256sum < {in}; stat -f -c %T {in} | cut -c-4";
+    const expected = `${sha256sum(bytes.subarray(-9000))}${sha256sum(bytes)}fuse\n`;
+    assert.equal(await run(["/paged"], script), expected);
+  });
+
+  it("runs a job again whose worker is killed in the middle of a read", async () => {
+    const bytes = randomBytes(minMountedBytes);
+    await mountLocal("killed", { large: bytes }, "--read-only");
+    const read = `{ head -c 1000000; ${waitFor("killed")}; cat; } < {in} | sha256sum`;
+    const running = start(["/killed/large"], read);
+    await reached("killed");
+    const [worker] = counted.cluster.workers;
+    await worker!.kill();
+    // The program outlives its worker, ignores the failed read, and exits with 0.
+    await release("killed");
+    worker!.start();
+    await worker!.ready();
+    const { status, stderr, output } = await running;
+    assert.equal(status, 0, stderr);
+    assert.equal(await readFile(onMount(output), "utf8"), sha256sum(bytes));
+    assert.equal(await attemptsAt("killed"), 2);
+    await eventually("the dead worker's mounts are gone", () => jobMounts().length === 0);
+  });
 });
+
+function sha256sum(bytes: Uint8Array): string {
+  return `${hash("sha256", bytes)}  -\n`;
+}

@@ -18,6 +18,7 @@
 #' @param timeout_seconds The time limit of one run. By default there is none.
 #' @param force Whether to replace existing files at the output paths that differ from the result.
 #' @param resumable Whether the job gets a directory, `WEIR_CHECKPOINT_DIR`, that its next attempt finds.
+#' @param copy_inputs Whether to copy large inputs too, for a program that changes or removes them.
 #' @param cpus A limit in cores.
 #' @param memory_bytes A limit on the memory of all the job's processes.
 #' @param gpus The number of GPUs that the job has to itself. By default it has none.
@@ -28,8 +29,8 @@
 #' @export
 weir_run <- function(command, inputs = character(), outputs, name = NULL, code = character(),
                      env = character(), deterministic = TRUE, timeout_seconds = NULL, force = FALSE,
-                     resumable = FALSE, cpus = NULL, memory_bytes = NULL, gpus = NULL,
-                     partition = NULL, image = NULL, client = weir_connect()) {
+                     resumable = FALSE, copy_inputs = FALSE, cpus = NULL, memory_bytes = NULL,
+                     gpus = NULL, partition = NULL, image = NULL, client = weir_connect()) {
   scripts <- command[grepl("\\.[Rr]$", command) & file.exists(command)]
   code <- unique(c(scripts, code))
   if (identical(command[[1]], "Rscript") && !"PATH" %in% names(env)) {
@@ -45,6 +46,7 @@ weir_run <- function(command, inputs = character(), outputs, name = NULL, code =
     environment = if (length(env) > 0) as.list(env),
     deterministic = deterministic,
     resumable = resumable,
+    copyInputs = copy_inputs,
     force = force,
     cpuMillis = if (!is.null(cpus)) round(cpus * 1000),
     memoryBytes = memory_bytes,

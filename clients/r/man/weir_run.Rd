@@ -15,6 +15,7 @@ weir_run(
   timeout_seconds = NULL,
   force = FALSE,
   resumable = FALSE,
+  copy_inputs = FALSE,
   cpus = NULL,
   memory_bytes = NULL,
   gpus = NULL,
@@ -46,6 +47,8 @@ prefers this session's R installation, if the worker has it.}
 \item{force}{Whether to replace existing files at the output paths that differ from the result.}
 
 \item{resumable}{Whether the job gets a directory, \code{WEIR_CHECKPOINT_DIR}, that its next attempt finds.}
+
+\item{copy_inputs}{Whether to copy large inputs too, for a program that changes or removes them.}
 
 \item{cpus}{A limit in cores.}
 

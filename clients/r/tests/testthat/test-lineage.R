@@ -33,3 +33,11 @@ test_that("a failed job reports its output", {
   command <- c("sh", "-c", "echo error $((6 * 7)) >&2; exit 1")
   expect_error(weir_run(command, outputs = output), "error 42", class = "weir_error")
 })
+
+test_that("a job with copy_inputs may remove a large input", {
+  paths <- file.path(new_directory(), c("large", "out"))
+  weir_write(raw(32 * 2^20), paths[1], writeBin)
+  command <- c("sh", "-c", 'rm "$0" && echo removed > "$1"', "{in}", "{out}")
+  weir_run(command, paths[1], paths[2], copy_inputs = TRUE)
+  expect_equal(weir_read(paths[2], readLines), "removed")
+})

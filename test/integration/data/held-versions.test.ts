@@ -9,6 +9,7 @@ import type { FileHandle } from "../../../src/client/file-system.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
+import { maxPackedBytes } from "../../../src/worker/storage/block-file.ts";
 import { eventually } from "../../support/eventually.ts";
 import { damageIn } from "../../support/fsck.ts";
 import { ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
@@ -82,10 +83,15 @@ describe("Open file versions", function () {
     await rm(directory, { recursive: true, force: true });
   });
 
-  /** Writes an unpersisted file, so that the worker has the only replica. */
+  /**
+   * Writes an unpersisted file, so that the worker has the only replica. It is padded with spaces, because
+   * a small one would be in a pack, where `blockFilesOf` cannot see it.
+   */
   async function write(path: string, text: string): Promise<InodeId> {
-    const status = await writer.writeFile(path, Buffer.from(text), { writeType: "MUST_CACHE" });
-    return status.inode;
+    const content = Buffer.from(text.padEnd(maxPackedBytes + 1));
+    const { inode } = await writer.writeFile(path, content, { writeType: "MUST_CACHE" });
+    assert.notEqual(await blockFilesOf(inode), 0);
+    return inode;
   }
 
   /** Counts the worker's block files for an inode. */
@@ -106,7 +112,9 @@ describe("Open file versions", function () {
   }
 
   async function contentOf(handle: FileHandle): Promise<string> {
-    return Buffer.from(await handle.read(0, 100)).toString();
+    return Buffer.from(await handle.read(0, 100))
+      .toString()
+      .trimEnd();
   }
 
   it("stay readable beyond the grace period after an overwrite, and are reclaimed on close", async () => {

@@ -9,7 +9,10 @@ import { type PathPolicy, type PolicyKey, policyKeys } from "../../../rpc/protoc
 import { type Context, refuse } from "../context/context.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
 import type { UfsSpec } from "./layers.ts";
+import { syncIntervalOfMount } from "./sync-interval.ts";
 
+/** The one sync interval that is true of a data set. */
+const never = -1;
 const noSyncInterval = "a data set has no sync interval, and changes only by weir fs sync";
 const noWrites = "a data set is never written, so a quota or a policy for writes has no effect";
 
@@ -33,7 +36,8 @@ const policyRefusals: Readonly<Record<PolicyKey, string | undefined>> = {
 /** Call before a policy is set on the root of a data set. */
 export function requireEffectivePolicy(policy: PathPolicy): void {
   for (const key of policyKeys) {
-    const reason = policy[key] === undefined ? undefined : policyRefusals[key];
+    if (policy[key] === undefined || (key === "syncIntervalMs" && policy[key] === never)) continue;
+    const reason = policyRefusals[key];
     if (reason !== undefined) refuse("InvalidArgument", reason);
   }
 }
@@ -47,7 +51,8 @@ export function requireEffectiveOptions(
   const mount = mountOf(state, id)!;
   const root = inodeOf(state, mount.root)!;
   for (const [name, value] of newOptionsOf(mount, before)) {
-    if (name === syncIntervalOption) refuse("InvalidArgument", noSyncInterval);
+    if (name === syncIntervalOption && syncIntervalOfMount(mount) !== never)
+      refuse("InvalidArgument", noSyncInterval);
     // These would seem to protect files that sharing opens to all.
     if (name === "fileMode" || name === "directoryMode") {
       const hint =

@@ -189,7 +189,8 @@ describe("dirty data", function () {
       await client.writeFile("/cached", content, { writeType: "MUST_CACHE" });
       await client.writeFile("/down/d/refused", content);
 
-      assert.match(await reboot("stop"), /\/down\/d\/refused.*"\/cached".*not persisted/);
+      // The warning names only a few files of each kind, and earlier tests have left some in /down/d.
+      assert.match(await reboot("stop"), /"\/down\/d\/.*"\/cached".*not persisted/);
       assert.ok(content.equals(await readFile(join(directory, "root", "out"))));
       await assert.rejects(readFile(join(directory, "root", "cached")), { code: "ENOENT" });
       await assertContent("/cached");

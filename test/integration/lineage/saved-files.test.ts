@@ -68,6 +68,12 @@ function useCluster(settings: () => object | Promise<object>): void {
 describe("The files that jobs save", function () {
   this.timeout(120_000);
   useCluster(() => ({ failedRunBytes: "4MiB", checkpointDirBytes: "8MiB" }));
+  // A later test would lose the outputs with its workers. Their jobs would then be run again, wait for
+  // gates that never open, and occupy all job slots.
+  afterEach(async () => {
+    const { status, stderr } = await cli("fs", "persist", "--wait", "/");
+    assert.equal(status, 0, stderr);
+  });
 
   it("let a job resume after the loss of its worker, and go when it succeeds", async () => {
     const script = `

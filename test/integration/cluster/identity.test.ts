@@ -15,6 +15,12 @@ import { firstReadOf, openRawBlocks, readText } from "../../support/raw-blocks.t
 import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { unmount } from "../../../src/lib/os/unmount.ts";
 
+/**
+ * Without short-circuit I/O, a file's block file stays open after an fsync. Later writes then extend a
+ * block file that the masters know, which is harder to keep than a new one.
+ */
+const remote = { WEIR_CLIENT_SHORT_CIRCUIT: "false" };
+
 describe("a cluster's identity [needs: fuse]", function () {
   this.timeout(180_000);
   this.bail(true);
@@ -92,7 +98,7 @@ describe("a cluster's identity [needs: fuse]", function () {
       workers: 1,
       startTimeoutMs: timeoutMs,
     });
-    mount = cluster.process("fuse", "fuse", []);
+    mount = cluster.process("fuse", "fuse", [], remote);
     mount.start();
     gateway = await startGateway(cluster);
     await mount.ready(timeoutMs);
@@ -304,19 +310,25 @@ describe("a rollback that no worker can notice [needs: fuse]", function () {
   let mount: ControlledProcess;
   const at = (...names: string[]) => join(cluster.directory, ...names);
 
-  after(async () => {
+  afterEach(async () => {
     if ((await mountedAt(at("mnt"))) !== undefined) await unmount(at("mnt"), { lazy: true });
     await mount.kill();
     await cluster.close();
     await rm(cluster.directory, { recursive: true, force: true });
   });
 
-  it("leaves the data that was synced after the copy on the worker, and reports it", async () => {
+  it("leaves the data that was synced after the copy on the worker, and reports it", () =>
+    assertKept("second", {}));
+
+  it("does so if that data extends a block file that the masters know", () =>
+    assertKept("first,second", remote));
+
+  async function assertKept(kept: string, environment: Record<string, string>): Promise<void> {
     const directory = await mkdtemp(join(tmpdir(), "weir-rollback-"));
     const overrides = { master: { sessionTimeoutMs: 3000, writebackDelayMs: 0 } };
     cluster = await LocalCluster.start({ directory, masters: 1, workers: 1, overrides });
     const [master, worker] = [cluster.masters[0]!, cluster.workers[0]!];
-    mount = cluster.process("fuse", "fuse", []);
+    mount = cluster.process("fuse", "fuse", [], environment);
     mount.start();
     await mount.ready(60_000);
     const logs = [await open(at("mnt/log"), "a"), await open(at("mnt/stored"), "a")];
@@ -342,7 +354,9 @@ describe("a rollback that no worker can notice [needs: fuse]", function () {
     for (const each of [master, worker]) each.start();
     for (const each of [master, worker]) await each.ready(60_000);
     const isReported = async () =>
-      /keeps 24 B of unpersisted data/.test((await weir(cluster.configPath, "status")).stdout);
+      (await weir(cluster.configPath, "status")).stdout.includes(
+        `keeps ${2 * kept.length} B of unpersisted data`,
+      );
     await eventually("the report", isReported, 60_000);
     for (const each of [master, worker]) await each.kill();
     for (const each of [master, worker]) each.start();
@@ -351,10 +365,10 @@ describe("a rollback that no worker can notice [needs: fuse]", function () {
     await weirJson(cluster.configPath, "workers", "export", "1", at("rescued"));
     const names = await readdir(at("rescued"));
     const texts = await Promise.all(names.map((name) => readFile(at("rescued", name), "utf8")));
-    assert.deepEqual(texts, ["first,second", "first,second"]);
+    assert.deepEqual(texts, [kept, kept]);
     await weirJson(cluster.configPath, "workers", "discard", "1");
     const isOver = async () => !/keeps /.test((await weir(cluster.configPath, "status")).stdout);
     await eventually("the report to end", isOver, 60_000);
     assert.equal((await weir(cluster.configPath, "fs", "cat", "/stored")).stdout, "first,");
-  });
+  }
 });

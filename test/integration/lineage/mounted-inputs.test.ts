@@ -99,7 +99,8 @@ describe("a job's inputs in place [needs: root] [needs: fuse]", function () {
       assert.deepEqual({ get, requests }, { get: 10, requests: 10 });
       costs.push(entries);
     }
-    assert.equal(costs[2], costs[1]);
+    // The mount's leases and the ends of earlier sessions have entries too, which may fall into either run.
+    assert.ok(Math.abs(costs[2]! - costs[1]!) <= 2, `log entries: ${costs.join(", ")}`);
   });
 
   it("lists each of many entries once, and scans a large object with few requests", async () => {

@@ -364,11 +364,15 @@ export class BlockFileCopier {
     return new Set(this.#options.targets().flatMap(({ id }) => (this.#isExcluded(id) ? [] : id)));
   }
 
-  async #recordHolders({ inode, writeId }: StoredObject, { newHolders: holders }: Shortfall) {
+  async #recordHolders({ inode, writeId }: StoredObject, shortfall: Shortfall) {
     const { propose, leaderTerm } = this.#options;
+    const { newHolders: holders, overflows } = shortfall;
     // If the object has changed, the command is refused and so is the copy.
     if (holders)
-      await propose([{ kind: "setLastHolders", inode, writeId, holders }], leaderTerm.signal);
+      await propose(
+        [{ kind: "setLastHolders", inode, writeId, holders, overflows }],
+        leaderTerm.signal,
+      );
   }
 
   /**

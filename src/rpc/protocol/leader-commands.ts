@@ -245,7 +245,13 @@ export const leaderCommands = {
     blockFiles: list(struct({ inode, writeId, size: unsigned() })),
   }),
   /** Records the workers that cache all of a UFS object, so that its owners ask them for it. */
-  setLastHolders: { inode, writeId, holders: list(workerId) },
+  setLastHolders: {
+    inode,
+    writeId,
+    holders: list(workerId),
+    /** An owner is full, so readers need the holders to avoid another download. */
+    overflows: appended(boolean),
+  },
 
   // Staging
   /**

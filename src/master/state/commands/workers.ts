@@ -12,6 +12,7 @@ import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import { maxHolderBatch } from "../../../rpc/protocol/leader-commands.ts";
 import { lastHoldersOf, setHolders } from "../extents/block-files.ts";
 import { allocateId, type Context, refuse, requireAtMost, transition } from "../context/context.ts";
+import { recallLocations } from "../directory-leases/commands.ts";
 import { workerKey, workerUuidKey } from "../core/keys.ts";
 import { storedId, type Worker, worker } from "../core/model.ts";
 import {
@@ -179,12 +180,15 @@ export function addHolder(
 
 export function setLastHolders(
   context: Context,
-  { inode, writeId, holders }: CommandOf<"setLastHolders">,
+  { inode, writeId, holders, overflows }: CommandOf<"setLastHolders">,
 ): void {
   const source = sourceOf(inodeOf(context.state, inode));
   if (source?.writeId !== writeId) refuse("Stale", `inode ${inode} has another UFS object`);
   const patch = { lastHolders: lastHoldersOf(holders) };
   // A mount reads a file, and a pin later puts it on another worker because its owner is full. With its
   // cached layout, the mount would not name that worker, and the owner would download the file again.
-  transition(context, inode, { kind: "sourceChanged", patch }, { placement: context.position });
+  const placement = context.position;
+  const file = transition(context, inode, { kind: "sourceChanged", patch }, { placement });
+  // A mount with a directory lease would not even see the new `placement`.
+  if (overflows === true) recallLocations(context, file);
 }

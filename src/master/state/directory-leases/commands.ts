@@ -13,10 +13,17 @@ import {
   maxLeaseBatch,
 } from "../../../rpc/protocol/directory-leases.ts";
 import { type Context, requireAtMost } from "../context/context.ts";
+import type { Inode } from "../core/model.ts";
 import { edgeOf } from "../core/queries.ts";
 import { syncIntervalOf } from "../mounts/sync-interval.ts";
 import { markContended } from "./bans.ts";
-import { type Claim, maxRecallsPerEntry, readClaims, recallsFor } from "./claims.ts";
+import {
+  type Claim,
+  coveringDirectory,
+  maxRecallsPerEntry,
+  readClaims,
+  recallsFor,
+} from "./claims.ts";
 import { allowsLocalCreates, grantableMode, leasesLeft, ordinaryUidOf } from "./eligibility.ts";
 import {
   type DirectoryLease,
@@ -234,6 +241,17 @@ export function recallRedeclared(
     context,
     recalls.filter(({ session }) => session === context.session),
   );
+}
+
+/**
+ * Recalls the leases under which clients open a file without asking for its locations. The command does
+ * not wait for their release, since the old locations only cost a download.
+ */
+export function recallLocations(context: Context, file: Inode): void {
+  const directory = coveringDirectory(file);
+  if (directory === undefined || hasRecallBacklog(context.state)) return;
+  const claim = { directory, isTree: false, against: "all" } as const;
+  recordRecalls(context, trustedFirst(context.state, [claim]));
 }
 
 /** Returns whether a rename may have given a directory another parent. */

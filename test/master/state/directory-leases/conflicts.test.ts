@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { rootInodeId, rootMountId, type SessionId } from "../../../../src/lib/ids.ts";
+import { sourceOf } from "../../../../src/master/state/core/file-states.ts";
 import {
   leaseOf,
   leaseSummaryOf,
@@ -164,6 +165,17 @@ describe("directory leases in the state machine", () => {
     machine.done(pageOf(id("/a/d"), [entry], { startedAtMs: 1000 }));
     assert.equal(held()!.recall, undefined);
     machine.refused("Busy", pageOf(id("/a/d"), [{ ...entry, fingerprint: "new" }]));
+  });
+
+  it("is recalled, without a wait, only by a load that finds a file's owner full", () => {
+    machine.done(pageOf(id("/a/d"), [entryOf("s3")]));
+    const { id: inode } = machine.at("/a/d/s3");
+    const { writeId } = sourceOf(machine.at("/a/d/s3"))!;
+    acquire("shared");
+    for (const overflows of [false, true]) {
+      machine.done({ kind: "setLastHolders", inode, writeId, holders: [], overflows });
+      assert.equal(held()!.recall, overflows ? "release" : undefined);
+    }
   });
 
   for (const [name, command] of [

@@ -195,7 +195,13 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   setLastHolders: (present) => {
     const inode = present.file();
     const writeId = sourceOf(inodeOf(present.machine.state, inode))?.writeId ?? (1 as WriteId);
-    return { kind: "setLastHolders", inode, writeId, holders: present.holders() };
+    return {
+      kind: "setLastHolders",
+      inode,
+      writeId,
+      holders: present.holders(),
+      overflows: present.once(2),
+    };
   },
   startStaging: (present) => ({ kind: "startStaging", ...stagingAmong(present, "dirty/") }),
   finishStaging: (present) => ({

@@ -17,8 +17,9 @@ export interface SoakRun {
 export const soakRuns: readonly SoakRun[] = [
   {
     phases: "backlog,turns",
-    // Longer than the delay of an open log.
-    time: "150s",
+    // An open log may wait for 120 s. Files that are written after that need half a minute to pass
+    // through the backlog, and more than 64 of them must overtake the log.
+    time: "190s",
     bugs: [
       {
         name: "puts each new version of a file at the end of the queue",

@@ -10,6 +10,10 @@ rules:
   - apiGroups: [""]
     resources: [pods, services, configmaps]
     verbs: [get, list, watch, create, patch, delete, deletecollection]
+  # Spark 4.3 admits only a job's own pods to its executors, with a policy that spark-submit creates.
+  - apiGroups: [networking.k8s.io]
+    resources: [networkpolicies]
+    verbs: [get, create, patch, delete]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -147,6 +147,8 @@ describe("weir fuse profile [needs: fuse] [needs: root]", function () {
     for (const [, command] of commands.reverse()) {
       await run(...command!.split(" "));
       assert.equal(await isWarned(), false);
+      // The remedies are alternatives: a data set has no sync interval.
+      if (command!.endsWith("--immutable")) await run("fs", "update-mount", "/s3", "--mutable");
     }
   });
 });

@@ -230,7 +230,7 @@ export class CheckpointDirectory {
         if (hasExited(end.exitCode)) isBusy = wasBusy && hasWriter !== undefined;
         else isBusy = wasBusy || !isSame;
       }
-      // Some programs open their log anew for each line.
+      // Some programs reopen their log for each line.
       isBusy ||= hasLogName(each);
       if (isBusy) busy.add(each);
       const busySinceMs = isBusy ? (before?.busySinceMs ?? nowMs) : undefined;

@@ -167,6 +167,11 @@ describe("dirty data", function () {
         await assertContent(`/down/d/new-${name}/2`, expected);
       }
     });
+  });
+
+  // A stopping worker names only a few unpersisted files, so those of the tests above must not be there.
+  describe("on stopping workers with a disk tier", () => {
+    useCluster(["MEM", "SSD"]);
 
     it("is persisted on SIGTERM, or else moved to disk and reported", async () => {
       await client.writeFile("/in", content);
@@ -189,8 +194,7 @@ describe("dirty data", function () {
       await client.writeFile("/cached", content, { writeType: "MUST_CACHE" });
       await client.writeFile("/down/d/refused", content);
 
-      // The warning names only a few files of each kind, and earlier tests have left some in /down/d.
-      assert.match(await reboot("stop"), /"\/down\/d\/.*"\/cached".*not persisted/);
+      assert.match(await reboot("stop"), /\/down\/d\/refused.*"\/cached".*not persisted/);
       assert.ok(content.equals(await readFile(join(directory, "root", "out"))));
       await assert.rejects(readFile(join(directory, "root", "cached")), { code: "ENOENT" });
       await assertContent("/cached");

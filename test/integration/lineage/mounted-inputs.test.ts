@@ -81,9 +81,7 @@ describe("a job's inputs in place [needs: root] [needs: fuse]", function () {
   });
 
   it("fetches only what it reads, and a million files cost as many log entries as a thousand", async () => {
-    const costs = [];
-    // The first job also creates the directory of the logs.
-    for (const files of [1000, 1000, 1_000_000]) {
+    const entriesFor = async (files: number) => {
       const name = await counted.attach(
         { files, perDirectory: 1000, fileBytes: 64 },
         "--immutable",
@@ -97,10 +95,16 @@ describe("a job's inputs in place [needs: root] [needs: fuse]", function () {
       };
       const { get, requests, entries } = await counted.costsOf(work);
       assert.deepEqual({ get, requests }, { get: 10, requests: 10 });
-      costs.push(entries);
-    }
-    // The mount's leases and the ends of earlier sessions have entries too, which may fall into either run.
-    assert.ok(Math.abs(costs[2]! - costs[1]!) <= 2, `log entries: ${costs.join(", ")}`);
+      return entries;
+    };
+    // The first job also creates the directory of the logs.
+    await entriesFor(1000);
+    // The count includes other clients' entries, which may fall into either run. One that depends on the
+    // number of files differs in every pair.
+    const measure = async () => [await entriesFor(1000), await entriesFor(1_000_000)];
+    let [few, many] = await measure();
+    for (let pairs = 1; pairs < 3 && few !== many; pairs++) [few, many] = await measure();
+    assert.equal(many, few);
   });
 
   it("lists each of many entries once, and scans a large object with few requests", async () => {

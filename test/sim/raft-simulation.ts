@@ -187,7 +187,11 @@ export class RaftSimulation {
     for (const { core } of this.nodes) {
       if (core?.role === "leader" && core.term > (leader?.term ?? 0)) leader = core;
     }
-    if (leader !== undefined) this.invariants.checkQuorumLog(leader.configuration);
+    // A stalled leader may not know that later terms have committed new members. While those have no
+    // leader, it is the only one, but its configuration no longer decides anything.
+    const { committed, lastCommitted } = this.invariants;
+    if (leader !== undefined && leader.term >= committed[lastCommitted]!.term)
+      this.invariants.checkQuorumLog(leader.configuration);
   }
 
   #addNode(): SimulatedNode {

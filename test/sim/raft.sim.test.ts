@@ -84,6 +84,10 @@ describe("raft simulation", function () {
     for (let size = 1; size <= 7; size++) assert.ok(totals.clusters[size]! > 0);
   });
 
+  it("keeps every invariant while a deposed leader has an obsolete configuration", async () => {
+    await simulateRaft({ seed: 54_119_699, steps });
+  });
+
   for (const seed of regressionSeeds) {
     it(`keeps every invariant and makes progress with seed ${seed}`, async () => {
       await simulateRaft({ seed, steps: longSteps });

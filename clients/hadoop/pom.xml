@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>io.weir</groupId>
   <artifactId>weir-hadoop</artifactId>
-  <version>0.1.0</version>
+  <version>0.2.0</version>
   <description>Hadoop file systems for weir:// paths and for mounted s3a:// paths</description>
 
   <properties>

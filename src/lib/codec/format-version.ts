@@ -10,7 +10,7 @@ import { type Infer, struct, text, unsigned } from "./schema.ts";
  * The newest format that this build supports. Increment it with the first format change after a
  * release. It must fit in one byte.
  */
-export const formatVersion: number = 17;
+export const formatVersion: number = 18;
 /** The oldest cluster version that this build supports: at most that of the previous release. */
 export const oldestFormatVersion: number = 17;
 

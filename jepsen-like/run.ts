@@ -72,7 +72,7 @@ async function runIn<Input, Output>(
     await writeLines(join(options.directory, "history.jsonl"), history);
     const mayLose = workload.faults?.includes("lose-workers") === true;
     const wrong = [...unhealed, ...(await wrongWith(world, { mayLose }))];
-    const isDue = cluster.config.client.dataThreads !== undefined;
+    const isDue = Object.hasOwn(workload.setup?.settings?.client ?? {}, "dataThreads");
     wrong.push(...(await wrongThreads(world, { isDue })));
     const violations = workload.judge(history);
     const isWrite = ({ input }: { readonly input: unknown }) => workload.isWrite(input as Input);

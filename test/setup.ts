@@ -1,5 +1,6 @@
 /** Settings for every test process. Mocha loads this file before the tests. */
 import * as fc from "fast-check";
+import { useDataThreads } from "./support/data-threads.ts";
 
 // Without this, fast-check treats `maxLength` and `maxCommands` only as upper bounds, and its
 // default size limits every generated sequence to about ten elements.
@@ -11,3 +12,5 @@ if (seed !== undefined) fc.configureGlobal({ ...fc.readConfigureGlobal(), seed: 
 
 // Otherwise the output of a command would depend on how long it takes.
 process.env["WEIR_PROGRESS"] = "0";
+
+useDataThreads();

@@ -131,7 +131,9 @@ export class LocalCluster {
     });
     const configPath = join(options.directory, "weir.yaml");
     await writeFile(configPath, text);
-    const config = loadConfig({ file: { path: configPath, text } });
+    // Clients in this process get the same data threads as the processes that it starts.
+    const environment = { WEIR_CLIENT_DATA_THREADS: process.env["WEIR_CLIENT_DATA_THREADS"] };
+    const config = loadConfig({ file: { path: configPath, text }, environment });
     const cluster = new LocalCluster(options, configPath, config);
     const beside = options.beside?.(cluster) ?? [];
     try {

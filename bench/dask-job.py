@@ -16,7 +16,6 @@ import numpy as np
 import s3fs
 import zarr
 from dask.system import CPU_COUNT
-
 from weir.testing import EphemeralCluster
 
 ROUNDS = 5

@@ -2,16 +2,25 @@
 """Everyday file work on any mounted file system, so that several can be compared in one run.
 
   workload.py dataset DIR    make the training set: 3,000 files of 100 kB in 30 directories
-  workload.py epoch DIR      list the training set, then read and check it in random order with 4 processes
+  workload.py epoch DIR      list the training set, then read and check it in random order
+                             with 4 processes
   workload.py create DIR     create small files with 8 processes
   workload.py large DIR      write and fsync one large file
   workload.py read DIR       read the file that `large` left
 
 The variables SAMPLES and SAMPLE_BYTES change the size of the training set.
-Each figure is one JSON line. `cpuMs` is the CPU time of the whole machine per unit, so run it on a quiet one.
-Caches are the caller's business: remount between two calls to measure without the client's.
+Each figure is one JSON line. `cpuMs` is the CPU time of the whole machine per unit, so run it
+on a quiet one. Caches are the caller's business: remount between two calls to measure without the
+client's.
 """
-import json, multiprocessing, os, random, sys, time, zlib
+
+import json
+import multiprocessing
+import os
+import random
+import sys
+import time
+import zlib
 from contextlib import contextmanager
 
 MIB = 1 << 20
@@ -31,7 +40,12 @@ def figure(name, count, unit="files/s"):
     cpu, start = busy_ms(), time.monotonic()
     yield
     rate, cost = count / (time.monotonic() - start), (busy_ms() - cpu) / count
-    print(json.dumps({"figure": name, "value": round(rate, 1), "unit": unit, "cpuMs": round(cost, 3)}), flush=True)
+    print(
+        json.dumps(
+            {"figure": name, "value": round(rate, 1), "unit": unit, "cpuMs": round(cost, 3)}
+        ),
+        flush=True,
+    )
 
 
 def put(path, data=b"x" * 4096):
@@ -79,7 +93,10 @@ def create(root):
 def large(root):
     os.makedirs(root)
     chunk = os.urandom(MIB)
-    with figure("large-write", LARGE_MIB, "MiB/s"), open(f"{root}/large", "wb", buffering=0) as file:
+    with (
+        figure("large-write", LARGE_MIB, "MiB/s"),
+        open(f"{root}/large", "wb", buffering=0) as file,
+    ):
         for _ in range(LARGE_MIB):
             file.write(chunk)
         os.fsync(file.fileno())

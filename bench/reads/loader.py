@@ -11,7 +11,6 @@ from time import perf_counter
 from urllib.parse import urlsplit
 
 from torch.utils.data import DataLoader, RandomSampler
-
 from weir.torch import FileDataset, PrefetchSampler
 
 job = json.load(sys.stdin)

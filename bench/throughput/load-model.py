@@ -23,7 +23,11 @@ LAYER = {**ATTENTION, **MLP, "input_layernorm": 0, "post_attention_layernorm": 0
 # Relative sizes, in module order. Norms are float32, which puts them at the start of the file.
 SIZES = {
     "model.embed_tokens.weight": 32,
-    **{f"model.layers.{n}.{name}.weight": size for n in range(LAYERS) for name, size in LAYER.items()},
+    **{
+        f"model.layers.{n}.{name}.weight": size
+        for n in range(LAYERS)
+        for name, size in LAYER.items()
+    },
     "lm_head.weight": 32,
 }
 

@@ -71,7 +71,10 @@ def read_at_random(file, path):
     return len(offsets) * UNIT
 
 
-action, paths = {"write": write, "read": read, "random": read_at_random}[job["action"]], job["paths"]
+action, paths = (
+    {"write": write, "read": read, "random": read_at_random}[job["action"]],
+    job["paths"],
+)
 began = time.monotonic()
 with ThreadPoolExecutor(len(paths)) as pool:
     moved = sum(pool.map(action, range(len(paths)), paths))

@@ -1,10 +1,19 @@
-"""Runs one real program in a directory of any file system, and prints its wall time and the machine's CPU time.
+"""Runs one real program on any file system, and prints its wall time and the machine's CPU time.
 
   workload.py CASE DIR full|small
 
-Run it with the Python of install.sh. The cases from import to remove work on the tree that `copy` leaves.
+Run it with the Python of install.sh. The cases from import to remove work on the tree that `copy`
+leaves.
 """
-import json, os, sqlite3, subprocess, sys, sysconfig, time, uuid
+
+import json
+import os
+import sqlite3
+import subprocess
+import sys
+import sysconfig
+import time
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -50,7 +59,12 @@ def walk():
 
 
 def git_commit():
-    write("sh", "-ec", "git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm a", cwd=repository)
+    write(
+        "sh",
+        "-ec",
+        "git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm a",
+        cwd=repository,
+    )
 
 
 def git_status():
@@ -59,8 +73,20 @@ def git_status():
 
 
 def pip_install():
-    write(sys.executable, "-m", "pip", "install", "--ignore-installed", "--no-index", "--no-cache-dir",
-          "--find-links", f"{sys.prefix}/wheels", "--prefix", root / "installed", wheel)
+    write(
+        sys.executable,
+        "-m",
+        "pip",
+        "install",
+        "--ignore-installed",
+        "--no-index",
+        "--no-cache-dir",
+        "--find-links",
+        f"{sys.prefix}/wheels",
+        "--prefix",
+        root / "installed",
+        wheel,
+    )
 
 
 def chunks():
@@ -116,4 +142,11 @@ if case == "copy":
     packages.mkdir(parents=True)
 cpu, began = machine_seconds(), time.monotonic()
 CASES[case]()
-print(json.dumps({"seconds": round(time.monotonic() - began, 4), "cpuSeconds": round(machine_seconds() - cpu, 2)}))
+print(
+    json.dumps(
+        {
+            "seconds": round(time.monotonic() - began, 4),
+            "cpuSeconds": round(machine_seconds() - cpu, 2),
+        }
+    )
+)

@@ -13,10 +13,9 @@ import dask
 import dask.array as da
 import fsspec
 import numpy as np
+import weir.dask
 import zarr
 from distributed import Client, LocalCluster
-
-import weir.dask
 
 URL = "weir://cube"
 CHUNKS, CHUNK_BYTES = 128, 2**19

@@ -1,14 +1,9 @@
-/** Runs the checks and tests of clients/python against the installed package. */
+/** Runs the tests of clients/python against the installed package. */
 import { withTempDir } from "../support/temp-dir.ts";
 import { inVirtualEnvironment, timeoutMs } from "./environment.ts";
 
 describe("The Python package [needs: venv]", function () {
   this.timeout(timeoutMs);
-
-  it("is typed, linted and formatted", () => {
-    const checks = "cd clients/python && ruff check -q && ruff format -q --diff && mypy";
-    inVirtualEnvironment("sh", "-c", checks);
-  });
 
   it("passes its tests on a real cluster [needs: fuse]", () => {
     inVirtualEnvironment("pytest", "-q", "-k", "not TestConformance", "clients/python");

@@ -1,4 +1,5 @@
-"""Creates a user, and a role that opens a bucket and its queue for an external id. Prints options."""
+"""Creates a user, and a role that opens a bucket and queue for an external id. Prints options."""
+
 import json
 import sys
 

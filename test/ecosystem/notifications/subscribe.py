@@ -1,4 +1,5 @@
 """Creates three buckets that notify one queue in different ways. Prints the queue's URL."""
+
 import json
 import sys
 

@@ -31,7 +31,9 @@ def create_fixtures():
         call("PUT", "/files/content?path=/dir/file&parents=true", data=b"content"),
         call("POST", "/lineage/jobs", json={**JOB, "outputs": ["/dir/output"]}),
         call("POST", "/mounts", json={"path": "/union", "layers": layers, "writeLayer": "hot"}),
-        call("PUT", "/migration-policies/cool", json={"path": "/union", "from": "hot", "to": "cold"}),
+        call(
+            "PUT", "/migration-policies/cool", json={"path": "/union", "from": "hot", "to": "cold"}
+        ),
         call("POST", "/data-jobs", json={"kind": "load", "path": "/dir"}),
     ]
 

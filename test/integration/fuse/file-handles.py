@@ -1,5 +1,11 @@
 """Uses file handles on mounts. Arguments: `encode PATH`, or `open MOUNT HANDLE [NAME]`."""
-import ctypes, errno, os, stat, struct, sys
+
+import ctypes
+import errno
+import os
+import stat
+import struct
+import sys
 
 libc = ctypes.CDLL(None, use_errno=True)
 AT_FDCWD, MAX_HANDLE_BYTES = -100, 128

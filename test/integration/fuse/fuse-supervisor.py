@@ -1,5 +1,17 @@
 """Scenarios of fuse-supervisor.test.ts, in Python for locks, maps and raw directory entries."""
-import ctypes, errno, fcntl, json, mmap, os, signal, struct, subprocess, sys, threading, time
+
+import ctypes
+import errno
+import fcntl
+import json
+import mmap
+import os
+import signal
+import struct
+import subprocess
+import sys
+import threading
+import time
 from concurrent.futures import Future
 
 name, mount, supervisor, master, *weir = sys.argv[1:]
@@ -83,7 +95,7 @@ def open_readers():
         with open(path, "rb", buffering=0) as reader:
             assert len(reader.read()) == size
             write(f"{other}/{path}", b"far", "ab")
-            until(lambda: os.fstat(reader.fileno()).st_size == size + 3)
+            until(lambda size=size: os.fstat(reader.fileno()).st_size == size + 3)
             assert reader.read() == b"far"
             with open(path, "ab", buffering=0) as writer:
                 writer.write(b"near")
@@ -189,7 +201,7 @@ def hold_things():
         for lock, file in locks.items():
             assert is_locked(file.name, lock)
             file.close()
-            until(lambda: not is_locked(file.name, lock))
+            until(lambda file=file, lock=lock: not is_locked(file.name, lock))
         assert waiter.done() != keeps_waits
         owner.close()
         assert waiter.result(40) == (None if keeps_waits else "EIO")
@@ -219,7 +231,7 @@ def crash():
 
 
 def crash_with_delegation():
-    """The mount grants the locks of a busy file itself, so the masters know neither of these states."""
+    """The mount grants the locks of a busy file itself, so the masters know neither state."""
     with open("busy", "w") as file:
         for is_held in (True, False):
             for _ in range(40):

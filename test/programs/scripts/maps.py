@@ -1,4 +1,5 @@
 """Reads and writes a file at random offsets through mmap and descriptors, as numpy does."""
+
 import hashlib
 import mmap
 import os
@@ -40,7 +41,9 @@ assert content() == wanted, "what was written to a map is there when it is close
 
 with open("array", "rb") as file:
     with mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as array:
-        own = mmap.mmap(file.fileno(), 0, flags=mmap.MAP_PRIVATE, prot=mmap.PROT_READ | mmap.PROT_WRITE)
+        own = mmap.mmap(
+            file.fileno(), 0, flags=mmap.MAP_PRIVATE, prot=mmap.PROT_READ | mmap.PROT_WRITE
+        )
         own[0:7] = b"private"
         for _ in range(2000):
             at = random.randrange(size - 100)

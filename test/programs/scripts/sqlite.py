@@ -1,4 +1,5 @@
 """A shared database: `make`, `write WHO` (loops, printing commits) or `check` (prints contents)."""
+
 import os
 import sqlite3
 import sys
@@ -7,7 +8,9 @@ database = sqlite3.connect("database", timeout=100, isolation_level=None)
 database.execute("pragma synchronous = full")
 if sys.argv[1] == "make":
     assert database.execute("pragma journal_mode = wal").fetchone() == ("wal",)
-    database.execute("create table written (who integer, count integer, data blob, primary key (who, count))")
+    database.execute(
+        "create table written (who integer, count integer, data blob, primary key (who, count))"
+    )
     database.execute("create table total (count integer)")
     database.execute("insert into total values (0)")
 elif sys.argv[1] == "write":
@@ -27,6 +30,10 @@ elif sys.argv[1] == "write":
 else:
     print(database.execute("pragma integrity_check").fetchone()[0])
     (rows,) = database.execute("select count(*) from written").fetchone()
-    assert (rows,) == database.execute("select count from total").fetchone(), "a transaction is there in part"
-    for row in database.execute("select who, count(*), max(count) + 1 from written group by who order by who"):
+    assert (rows,) == database.execute("select count from total").fetchone(), (
+        "a transaction is there in part"
+    )
+    for row in database.execute(
+        "select who, count(*), max(count) + 1 from written group by who order by who"
+    ):
         print(*row)

@@ -20,7 +20,7 @@ jobs:
             suites: --full
           # These suites cover the native dependencies and the system calls.
           - runner: ubuntu-24.04-arm
-            suites: scenarios mount access components programs faults
+            suites: scenarios mount access components programs faults upgrade
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 360
     # The scripts install Debian packages. The tests need root, FUSE and network namespaces.
@@ -33,6 +33,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          fetch-depth: 0 # The suites `releases` and `upgrade` build released commits.
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

@@ -54,7 +54,7 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
   ],
   // Any edit of a source can misplace a planted bug, so `npm test` checks them.
   unit: ["scripts/mutants."],
-  components: ["lib/proxy/clients.", "scripts/plan."],
+  components: ["lib/proxy/clients.", "scripts/plan.", "scripts/selection."],
   "large-data-set": ["integration/reads/large-data-set.", "integration/cluster/idle-large-cache."],
   monitoring: ["integration/cluster/visible-faults.", "integration/monitoring/prometheus."],
   engines: ["integration/lineage/engine."],
@@ -64,6 +64,7 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
   cluster: ["integration/"],
   browser: ["docs/site."],
   python: ["python/"],
+  releases: ["releases/"],
   "scale-out": ["scale-out/"],
   versions: ["versions/"],
   tooling: ["scripts/"],

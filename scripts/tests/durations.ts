@@ -22,8 +22,14 @@ export function recordDurations(spentMs: ReadonlyMap<string, number>, minMs: num
     if (ms < minMs) durations.delete(name);
     else durations.set(name, Math.max(1, Math.round(ms / 1000)));
   }
-  const entries = [...durations]
-    .filter(([name]) => !name.endsWith(".ts") || existsSync(name.split(": ")[1]!))
-    .sort(([a], [b]) => (a < b ? -1 : 1));
-  writeFileSync(file, `${JSON.stringify(Object.fromEntries(entries), null, 2)}\n`);
+  writeFileSync(file, `${JSON.stringify(ofExistingFiles([...durations]), null, 2)}\n`);
+}
+
+/** Returns entries by `Group.name` in the order of their names, without those of removed files. */
+export function ofExistingFiles<T>(entries: readonly [string, T][]): Record<string, T> {
+  return Object.fromEntries(
+    entries
+      .filter(([name]) => !name.endsWith(".ts") || existsSync(name.split(": ")[1]!))
+      .sort(([a], [b]) => (a < b ? -1 : 1)),
+  );
 }

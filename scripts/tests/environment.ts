@@ -17,9 +17,13 @@ export async function withEnvironment(
   use: (environment: NodeJS.ProcessEnv) => Promise<void>,
 ): Promise<boolean> {
   const [program, ...args] = [...wrapper, process.execPath, "--eval", printAndWait];
-  const child = spawn(program, args, { stdio: ["pipe", "pipe", "inherit"] });
+  const child = spawn(program, args, { stdio: ["pipe", "pipe", "inherit"], detached: true });
   const exited = once(child, "exit");
+  // A shell handles a signal only after its current command, so the whole group has to get it.
+  const end = () => void process.kill(-child.pid!, "SIGTERM");
+  process.on("SIGINT", end).on("SIGTERM", end);
   const first = await createInterface({ input: child.stdout })[Symbol.asyncIterator]().next();
+  process.off("SIGINT", end).off("SIGTERM", end);
   try {
     if (!first.done) await use(JSON.parse(first.value) as NodeJS.ProcessEnv);
   } finally {

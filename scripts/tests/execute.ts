@@ -81,12 +81,15 @@ export async function runCommand(options: {
   name: string;
   command: readonly string[];
   budgetMs: number;
+  /** Default: this process's environment. */
+  environment?: NodeJS.ProcessEnv | undefined;
   print?: Print;
 }): Promise<Tally> {
   const print = options.print ?? toStdout;
   const [program, ...args] = options.command;
   const child = spawn(program!, args, {
     stdio: ["ignore", "inherit", "inherit"],
+    env: options.environment,
     detached: true,
   });
   const end = await waitWithin(child, options.budgetMs);

@@ -1,10 +1,9 @@
 /** Finds the tests of suites by loading their files. */
-import assert from "node:assert/strict";
 import { suiteOf, testFilesOf } from "./classify.ts";
 import { readDurations } from "./durations.ts";
 import { listTests } from "./execute.ts";
 import { type Need, needsOf } from "./needs.ts";
-import type { Suite } from "./suites.ts";
+import { estimatedSecondsOf, type Suite } from "./suites.ts";
 
 /** The tests that one file has in one suite, or one command. A group runs in one process. */
 export interface Group {
@@ -41,7 +40,6 @@ export async function groupsOf(
     const tests = suite.commands
       ? Object.keys(suite.commands).map((title) => ({ file: title, title, suite: suite.name }))
       : classified.filter((test) => isIn(suite, test));
-    assert.ok(tests.length > 0, `The suite ${suite.name} has no tests`);
     return [...new Set(tests.map(({ file }) => file))].map((file) => {
       const name = `${suite.name}: ${file}`;
       const own = tests.filter((test) => test.file === file);
@@ -55,7 +53,7 @@ export async function groupsOf(
         count: met.length,
         needs: [...new Set(met.flat())],
         excludedCount: needsByTest.length - met.length,
-        seconds: durations.get(name) ?? suite.estimatedSeconds ?? 60,
+        seconds: durations.get(name) ?? estimatedSecondsOf(suite),
       };
     });
   });

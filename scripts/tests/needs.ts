@@ -4,6 +4,7 @@
  */
 import { spawnSync } from "node:child_process";
 import { accessSync, constants, existsSync } from "node:fs";
+import { releasedCommits } from "../../test/support/released-builds.ts";
 
 export const needs = [
   "root",
@@ -20,6 +21,7 @@ export const needs = [
   "torch",
   "docker",
   "kubernetes",
+  "history",
 ] as const;
 export type Need = (typeof needs)[number];
 
@@ -145,6 +147,16 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
           problem: "starting a cluster requires root and cgroup v1",
           hint: "select another cluster with WEIR_TEST_KUBECONFIG (docs/internals/testing.md)",
         },
+  history: () => {
+    const missing = Object.values(releasedCommits).filter(
+      (commit) => spawnSync("git", ["cat-file", "-e", `${commit}^{commit}`]).status !== 0,
+    );
+    if (missing.length === 0) return undefined;
+    return {
+      problem: `this checkout lacks the released commits ${missing.join(", ")}`,
+      hint: "git fetch --unshallow",
+    };
+  },
 };
 
 /** Checks for Debian packages, each of which provides a program of the same name. */

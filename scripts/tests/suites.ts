@@ -7,11 +7,11 @@ export interface Suite {
   /**
    * - `default`: in `npm test`. The suite may need only what `npm start` needs.
    * - `required`: in every CI run.
-   * - `alternating`: each CI run has one of its files.
-   * - `rotating`: each CI run has a share of its files.
-   * - Absent: only in the nightly workflow, because it installs much or occupies the machine.
+   * - `rotating`: its files take turns in the time that a CI run has left; see selection.ts.
+   * - Absent: a nightly suite, which installs much or occupies the machine. Its files take turns
+   *   too, but only the nightly workflow is sure to have time for them.
    */
-  readonly schedule?: "default" | "required" | "alternating" | "rotating";
+  readonly schedule?: "default" | "required" | "rotating";
   /** Shell commands to run instead of test files, by title. Each counts as one test. */
   readonly commands?: Readonly<Record<string, string>>;
   /** Instead of tests of its own, it has those of these suites that need FUSE but not root. */
@@ -20,9 +20,11 @@ export interface Suite {
   readonly needs?: readonly Need[];
   /** Run several files in each process, because starting one takes longer than a file's tests. */
   readonly sharesProcesses?: boolean;
-  /** The duration of a file that has no recorded one. Default: a minute. */
+  /** The duration of a file that has no recorded one. Default: 1 minute, or 4 if nightly. */
   readonly estimatedSeconds?: number;
-  /** Run after the other suites, one file at a time, because each file can occupy the machine. */
+  /** An estimate of what a new machine spends once on the suite. Default: 2 minutes if nightly. */
+  readonly setUpSeconds?: number;
+  /** Run one file at a time and nothing beside it, because each file can occupy the machine. */
   readonly runsAlone?: boolean;
   /** For a suite that runs alone: a command that sets up for all files; see `withEnvironment`. */
   readonly wrapper?: readonly string[];
@@ -56,6 +58,13 @@ export const suites: readonly Suite[] = [
     commands: { creates: `env WEIR_TEST_WITHOUT=netns,s3 ${faultRun("creates")}` },
   },
   {
+    name: "python-check",
+    summary: "ruff on all Python code, and mypy on the package",
+    schedule: "required",
+    needs: ["venv"],
+    commands: { all: "sh scripts/python.sh sh scripts/check-python.sh" },
+  },
+  {
     name: "writeback",
     summary: "write-back and its conflicts on Ceph and MinIO",
     schedule: "required",
@@ -71,7 +80,7 @@ export const suites: readonly Suite[] = [
   {
     name: "long-counts",
     summary: "such limits for reads of buckets and for real programs",
-    schedule: "alternating",
+    schedule: "rotating",
   },
   { name: "mount", summary: "FUSE mounts, with both transports", schedule: "required" },
   {
@@ -118,7 +127,7 @@ export const suites: readonly Suite[] = [
   { name: "cluster", summary: "real masters, workers and NATS", schedule: "rotating" },
   {
     name: "faults",
-    summary: "twelve workloads on real clusters under faults",
+    summary: "eleven workloads on real clusters under faults",
     schedule: "rotating",
     needs: ["netns"],
     commands: {
@@ -132,7 +141,6 @@ export const suites: readonly Suite[] = [
       "leases [needs: fuse]": faultRun("leases"),
       "s3 [needs: s3]": faultRun("s3"),
       "progress [needs: fuse] [needs: s3]": faultRun("progress"),
-      "upgrade [needs: fuse]": faultRun("upgrade"),
       "mistakes [needs: fuse]": faultRun("mistakes"),
     },
   },
@@ -144,12 +152,29 @@ export const suites: readonly Suite[] = [
     estimatedSeconds: 6,
   },
   {
+    name: "releases",
+    summary: "the state and backups of released builds, which it builds from the Git history",
+    needs: ["history", "fuse"],
+    setUpSeconds: 240,
+  },
+  {
+    name: "upgrade",
+    summary: "a rolling upgrade from the last release, which it builds from the Git history",
+    needs: ["history", "netns", "fuse"],
+    commands: { rolling: faultRun("upgrade") },
+  },
+  {
     name: "scale-out",
     summary: "what reads and writes cost on eight workers in network namespaces",
     runsAlone: true,
     launcher: ["sh", "scripts/in-namespaces.sh"],
   },
-  { name: "large-data-set", summary: "an epoch and idleness with large caches", runsAlone: true },
+  {
+    name: "large-data-set",
+    summary: "an epoch and idleness with large caches",
+    runsAlone: true,
+    estimatedSeconds: 450,
+  },
   { name: "monitoring", summary: "metrics, health checks and alerts, with a real Prometheus" },
   { name: "python", summary: "the Python package with fsspec, pandas, zarr and Dask" },
   { name: "s3-api", summary: "the AWS CLI, boto3, rclone, DuckDB and Delta Lake on the S3 API" },
@@ -189,6 +214,7 @@ export const suites: readonly Suite[] = [
     summary: "the Dask notebook, the PyTorch training run and the Kubeflow pipeline",
     commands: { all: "sh scripts/python.sh -r examples/requirements.txt pytest examples/tests" },
     needs: ["venv", "s3", "torch"],
+    setUpSeconds: 300,
   },
   {
     name: "deployment",
@@ -196,6 +222,7 @@ export const suites: readonly Suite[] = [
     runsAlone: true,
     wrapper: ["bash", "scripts/docker-engine.sh", "run"],
     needs: ["docker"],
+    estimatedSeconds: 600,
   },
   {
     name: "kubernetes",
@@ -203,6 +230,7 @@ export const suites: readonly Suite[] = [
     runsAlone: true,
     wrapper: ["bash", "scripts/kubernetes/with-cluster.sh"],
     needs: ["kubernetes"],
+    setUpSeconds: 600,
   },
   {
     name: "release",
@@ -210,5 +238,19 @@ export const suites: readonly Suite[] = [
     runsAlone: true,
     wrapper: "bash scripts/docker-engine.sh run bash scripts/release/with-release.sh".split(" "),
     needs: ["docker", "kubernetes"],
+    setUpSeconds: 720,
   },
 ];
+
+/** Whether every CI run has the whole suite. */
+export function isRequired({ schedule }: Suite): boolean {
+  return schedule === "default" || schedule === "required";
+}
+
+export function estimatedSecondsOf({ estimatedSeconds, schedule }: Suite): number {
+  return estimatedSeconds ?? (schedule === undefined ? 240 : 60);
+}
+
+export function setUpSecondsOf({ setUpSeconds, schedule }: Suite): number {
+  return setUpSeconds ?? (schedule === undefined ? 120 : 0);
+}

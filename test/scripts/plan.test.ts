@@ -1,72 +1,90 @@
+/** Checks the plan for the repository's real tests and records. selection.test.ts checks the rules. */
 import assert from "node:assert/strict";
 import { readdirSync } from "node:fs";
 import { type Group, groupsOf } from "../../scripts/tests/groups.ts";
-import { groupsInShare, jobsOf, secondsOf, shareCount } from "../../scripts/tests/plan.ts";
+import { guards } from "../../scripts/tests/guards.ts";
+import { readPasses } from "../../scripts/tests/passes.ts";
+import { coresOf, forecast, Plan } from "../../scripts/tests/plan.ts";
 import { precompile } from "../../scripts/tests/precompile.ts";
+import { countOf, isOnCluster, selectAll, selectForCi } from "../../scripts/tests/selection.ts";
 import { suites } from "../../scripts/tests/suites.ts";
 
-/**
- * Of CI's 35 minutes, the rest is for installing packages and building, and for a machine that is
- * slower than the one that recorded the durations.
- */
-const testMinutes = 25;
+/** Of CI's 55 minutes, the rest is for installing and building, and for the files that take turns. */
+const fixedMinutes = 50;
 const cores = 2;
 
 describe("the plan of a CI run", function () {
   this.timeout(300_000);
   let groups: Group[];
-  let runs: Group[][];
+  let fixed: Group[];
   const namesOf = (some: readonly Group[]) => some.map(({ name }) => name).sort();
+  const assertHasAll = (isDue: (group: Group) => boolean) => {
+    assert.ok(groups.some(isDue));
+    assert.deepEqual(namesOf(fixed.filter(isDue)), namesOf(groups.filter(isDue)));
+  };
 
   before(async () => {
     await precompile();
     groups = await groupsOf(suites, []);
-    runs = Array.from({ length: shareCount }, (_, share) => groupsInShare(groups, share));
+    const changes = { headMs: 0, changedMs: new Map() };
+    fixed = [...selectForCi(groups, readPasses(), changes).fixed.keys()];
   });
 
-  it("has a suite for every test file", () => {
+  it("has a suite for every test file, and tests in every suite", () => {
     const planned = new Set(groups.map(({ file }) => file));
     const files = readdirSync("test", { recursive: true, encoding: "utf8" });
     assert.deepEqual(
       files.filter((file) => file.endsWith(".test.ts") && !planned.has(`test/${file}`)),
       [],
     );
+    assert.deepEqual(
+      suites.filter((suite) => !groups.some((group) => group.suite === suite)),
+      [],
+    );
   });
 
   it("always covers write-back, counts, the mount, access control, faults and progress", () => {
-    const required = ["writeback", "counts", "mount", "access", "short-faults", "short-soak"];
-    const isRequired = ({ suite }: Group) => required.includes(suite.name);
-    for (const run of runs) {
-      assert.deepEqual(namesOf(run.filter(isRequired)), namesOf(groups.filter(isRequired)));
-      assert.ok(required.every((name) => run.some(({ suite }) => suite.name === name)));
+    for (const name of ["writeback", "counts", "mount", "access", "short-faults", "short-soak"]) {
+      assertHasAll(({ suite }) => suite.name === name);
     }
   });
 
-  it("runs npm start as an ordinary user every time, and the mount's tests in some share", () => {
-    for (const run of runs) assert.ok(namesOf(run).includes("user-start: tour"));
-    const repeated = runs.flat().filter(({ suite }) => suite.name === "user-mount");
+  it("always has the property files of up to a minute", () => {
+    assertHasAll(({ suite, seconds }) => suite.name === "properties" && seconds <= 60);
+  });
+
+  it("always has the named guards, each of which exists", () => {
+    const prefixes = [
+      "compat/",
+      "integration/gateway/power-loss.",
+      ...Object.values(guards).flat(),
+    ];
+    for (const prefix of prefixes) assertHasAll(({ file }) => file.startsWith(`test/${prefix}`));
+  });
+
+  it("always has half of the tests of the suites cluster and api", () => {
+    assert.ok(2 * countOf(fixed.filter(isOnCluster)) >= countOf(groups.filter(isOnCluster)));
+  });
+
+  it("always lints the Python code, and runs npm start as an ordinary user", () => {
+    assertHasAll(({ suite }) => suite.name === "python-check");
+    assertHasAll(({ name }) => name === "user-start: tour");
+  });
+
+  it("repeats the mount's tests as an ordinary user", () => {
+    const repeated = groups.filter(({ suite }) => suite.name === "user-mount");
     for (const name of ["fallback", "fuse", "posix", "programs"]) {
       assert.ok(repeated.some(({ file }) => file === `test/integration/fuse/${name}.test.ts`));
     }
     assert.ok(repeated.every(({ needs }) => !needs.includes("root")));
   });
 
-  it("puts every rotating file in exactly one share", () => {
-    const rotates = ({ suite }: Group) => suite.schedule === "rotating";
-    assert.deepEqual(namesOf(runs.flat().filter(rotates)), namesOf(groups.filter(rotates)));
-  });
-
-  it("has one alternating file in each run, and each of them in any four successive shares", () => {
-    const alternates = ({ suite }: Group) => suite.schedule === "alternating";
-    for (const [share, run] of runs.entries()) {
-      assert.equal(run.filter(alternates).length, 1);
-      const four = [0, 1, 2, 3].flatMap((step) => groupsInShare(groups, share + step));
-      assert.deepEqual(namesOf(four.filter(alternates)), namesOf(groups.filter(alternates)));
-    }
-  });
-
-  it("puts every file of a run in exactly one process", () => {
-    assert.deepEqual(namesOf(jobsOf(groups).flatMap((job) => job.groups)), namesOf(groups));
+  it("puts every file of a full run in exactly one job", () => {
+    const starts = forecast(
+      new Plan(selectAll(groups), { cores, maxJobs: 4, deadlineSeconds: 0 }),
+      0,
+    );
+    assert.deepEqual(namesOf(starts.flatMap(({ job }) => job.groups)), namesOf(groups));
   });
 
   it("needs for npm test only what npm start needs", () => {
@@ -76,9 +94,9 @@ describe("the plan of a CI run", function () {
     assert.deepEqual([...new Set(needs)], ["fuse"]);
   });
 
-  it(`adds up to at most ${testMinutes} minutes of recorded durations on ${cores} cores`, () => {
-    const minutes = Math.max(...runs.map(secondsOf)) / 60 / cores;
-    const hint = "make the required suites cheaper, or raise shareCount";
-    assert.ok(minutes <= testMinutes, `${minutes.toFixed(1)} minutes: ${hint}`);
+  it(`has fixed files of at most ${fixedMinutes} recorded minutes on ${cores} cores`, () => {
+    const minutes =
+      fixed.reduce((sum, group) => sum + group.seconds * coresOf(group), 0) / 60 / cores;
+    assert.ok(minutes <= fixedMinutes, `${minutes.toFixed(1)} minutes: make these files cheaper`);
   });
 });

@@ -48,14 +48,28 @@ describe("the test runner", () => {
       }
     })).timeout(60_000);
 
-  it("names the suites whose tests it left out, and counts these as skipped", () => {
-    const args = ["--import=tsx", "scripts/run-tests.ts", "examples", "faults", "--share=0"];
+  it("names the tests that it left out, and counts these as skipped", () => {
+    const late = ["--ci", "--elapsed=3600"];
+    const args = ["--import=tsx", "scripts/run-tests.ts", "examples", "faults", ...late];
     const env = { ...process.env, WEIR_TEST_WITHOUT: "netns" };
     const { stdout, status } = spawnSync(process.execPath, args, { encoding: "utf8", env });
-    assert.match(stdout, /WITHOUT=netns: faults \d.*other than 0: faults \d.*nightly.*examples 1/s);
-    assert.ok(stdout.endsWith("\n0 passed, 0 failed, 13 skipped\n"), stdout);
+    assert.match(
+      stdout,
+      /WITHOUT=netns: faults 11.*minute 55:\n {2}examples: all: 1.*Oldest pass/s,
+    );
+    assert.ok(stdout.endsWith("\n0 passed, 0 failed, 12 skipped\n"), stdout);
     assert.equal(status, 1);
   });
+
+  it("says how to get the released commits in a checkout that lacks them [needs: netns] [needs: fuse]", () =>
+    withTempDir(async (directory) => {
+      spawnSync("git", ["init", directory]);
+      const args = ["--import=tsx", "scripts/run-tests.ts", "upgrade"];
+      const env = { ...process.env, GIT_DIR: join(directory, ".git"), WEIR_TEST_WITHOUT: "" };
+      const { stderr, status } = spawnSync(process.execPath, args, { encoding: "utf8", env });
+      assert.match(stderr, /lacks the released commits 9a50176cd.*git fetch --unshallow/);
+      assert.equal(status, 1);
+    })).timeout(300_000);
 
   it("fails a test that leaves a rejection unhandled", () =>
     withTempDir(async (directory) => {

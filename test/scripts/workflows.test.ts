@@ -57,6 +57,16 @@ describe("the GitHub workflows", () => {
     );
   });
 
+  it("fetch the history for the tests that build released commits", () => {
+    const testing = jobs.filter(({ steps = [] }) =>
+      steps.some(({ run = "" }) => /^(\.ci\/run|npm test)/.test(run)),
+    );
+    assert.deepEqual(
+      testing.flatMap(checkoutsOf).map((step) => step.with?.["fetch-depth"]),
+      [0, 0],
+    );
+  });
+
   it("give write permissions only to jobs that do not check out the code", () => {
     for (const { permissions } of workflows) assert.deepEqual(permissions, { contents: "read" });
     assert.deepEqual(jobs.filter(({ permissions }) => permissions).flatMap(checkoutsOf), []);

@@ -75,7 +75,7 @@ if ! packages_are_current; then
   echo "Installing npm packages …"
   log=$(mktemp) || exit 1
   # As in the image: if its install script failed, npm would drop fuse-native silently.
-  if ! npm ci --ignore-scripts --no-audit --no-fund --loglevel=error >"$log" 2>&1; then
+  if ! npm ci --ignore-scripts --include=dev --no-audit --no-fund --loglevel=error >"$log" 2>&1; then
     tail -n 20 "$log" >&2
     rm -f "$log"
     complain "Cannot set up Weir: npm ci failed (above). Hint: see that the package registry can be reached, then run it again"

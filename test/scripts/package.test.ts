@@ -1,9 +1,17 @@
+/** Installs the working tree as users install Weir, with the real npm, outside the checkout. */
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { cpSync, mkdirSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
-import { dirname, join } from "node:path";
-import { LocalCluster } from "../support/local-cluster.ts";
-import { withTempDir } from "../support/temp-dir.ts";
+import {
+  cpSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  rmSync,
+  writeFileSync,
+} from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 
 const root = join(import.meta.dirname, "../..");
 const program = `
@@ -13,49 +21,85 @@ await weir.writeFile("/packed", new TextEncoder().encode("from the SDK"));
 await weir.close();
 `;
 
-describe("the npm package", () => {
-  it("has the chart, the units and a working CLI and SDK when it is packed from unbuilt sources", () =>
-    withTempDir(async (directory) => {
-      const project = join(directory, "project");
-      install(pack(join(directory, "sources")), project);
-      run(root, "diff", "--recursive", "deploy", join(project, "node_modules/weir/deploy"));
-      const cluster = await LocalCluster.start({ directory: project, masters: 1, workers: 1 });
-      try {
-        // Neither program is given the configuration: both must find ./weir.yaml.
-        const node = (...args: string[]) => run(project, process.execPath, ...args);
-        writeFileSync(join(project, "write.mjs"), program);
-        node("write.mjs");
-        const cli = "node_modules/weir/dist/programs/cli/main.js";
-        assert.equal(node(cli, "fs", "cat", "/packed"), "from the SDK");
-      } finally {
-        await cluster.close();
-      }
-    })).timeout(300_000);
+describe("the npm package [needs: fuse]", function () {
+  this.timeout(1_200_000);
+  let directory: string;
+  let sources: string;
+
+  beforeEach(() => {
+    directory = mkdtempSync(join(tmpdir(), "weir-test-"));
+    sources = commitSources(directory);
+  });
+  afterEach(() => rmSync(directory, { recursive: true, force: true }));
+
+  it("works when it is packed from unbuilt sources and installed without scripts", () => {
+    const archive = join(sources, run(sources, "npm", "pack", "--silent").trim());
+    run(directory, "npm", "install", "--global", "--prefix=.", "--ignore-scripts", archive);
+    assertWorks(join(directory, "lib"), join(directory, "bin/weir"));
+  });
+
+  it("works when a project installs it from a Git URL", () => {
+    const project = join(directory, "project");
+    mkdirSync(project);
+    writeFileSync(join(project, "package.json"), "{}");
+    run(project, "npm", "install", `git+file://${sources}`);
+    assertWorks(project, join(project, "node_modules/.bin/weir"));
+  });
+
+  it("works when it is installed globally from a Git URL", () => {
+    const url = `git+file://${sources}`;
+    run(directory, "npm", "install", "--global", `--prefix=${directory}`, url);
+    assertWorks(join(directory, "lib"), join(directory, "bin/weir"));
+  });
+
+  it("is not built by npm install in a checkout", () => {
+    // This runs the scripts of an install, and spares the time to unpack every package.
+    const output = run(sources, "npm", "install", "--package-lock-only");
+    assert.match(output, /^> weir@\S+ prepare$/m);
+    assert.equal(existsSync(join(sources, "dist")), false);
+  });
 });
 
-/** Packs a copy of the sources and returns the path of the archive. */
-function pack(sources: string): string {
-  const inputs = /^(src|dashboard|deploy|scripts|.*\.json)$/;
+/** Commits the working tree's sources to a new repository, and returns its path. */
+function commitSources(directory: string): string {
+  const sources = join(directory, "sources");
+  const inputs = /^(src|dashboard|deploy|scripts|\.gitignore|\.npmrc|.*\.json)$/;
   for (const name of readdirSync(root).filter((each) => inputs.test(each))) {
     cpSync(join(root, name), join(sources, name), { recursive: true });
   }
-  symlinkSync(join(root, "node_modules"), join(sources, "node_modules"));
-  return join(sources, run(sources, "npm", "pack", "--silent").trim());
+  run(sources, "git", "init", "--quiet");
+  run(sources, "git", "add", ".");
+  const author = ["-c", "user.name=test", "-c", "user.email=test@example.com"];
+  run(sources, "git", ...author, "commit", "--no-gpg-sign", "--message=sources");
+  return sources;
 }
 
-/** Unpacks the archive and links only its declared dependencies, so that no registry is needed. */
-function install(archive: string, project: string): void {
-  const target = join(project, "node_modules/weir");
-  mkdirSync(target, { recursive: true });
-  run(target, "tar", "-xzf", archive, "--strip-components=1");
-  const manifest = readFileSync(join(target, "package.json"), "utf8");
-  for (const name of Object.keys((JSON.parse(manifest) as { dependencies: object }).dependencies)) {
-    const link = join(project, "node_modules", name);
-    mkdirSync(dirname(link), { recursive: true });
-    symlinkSync(join(root, "node_modules", name), link);
+/** Checks the chart and the units, the tour, the SDK and the command of the package in `project`. */
+function assertWorks(project: string, weir: string): void {
+  run(root, "diff", "--recursive", "deploy", join(project, "node_modules/weir/deploy"));
+  const tour = run(project, weir, "start", "--tour", "--once", "--ports", "auto");
+  assert.match(tour, /all 4 steps passed/);
+
+  run(project, weir, "start", "--detach", "--no-fuse", "--no-gateway", "--ports", "auto");
+  try {
+    // Neither program is given the configuration: both must find the cluster in ./.weir.
+    writeFileSync(join(project, "write.mjs"), program);
+    run(project, process.execPath, "write.mjs");
+    assert.equal(run(project, weir, "fs", "cat", "/packed"), "from the SDK");
+  } finally {
+    run(project, weir, "stop");
+    run(project, weir, "destroy", "--yes");
   }
 }
 
 function run(cwd: string, command: string, ...args: string[]): string {
-  return execFileSync(command, args, { cwd, encoding: "utf8", timeout: 240_000 });
+  // npm 12 refuses Git URLs by default.
+  const env = { ...process.env, npm_config_prefer_offline: "true", npm_config_allow_git: "all" };
+  return execFileSync(command, args, {
+    cwd,
+    env,
+    encoding: "utf8",
+    stdio: "pipe",
+    timeout: 900_000,
+  });
 }

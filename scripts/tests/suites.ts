@@ -161,7 +161,7 @@ export const suites: readonly Suite[] = [
     name: "upgrade",
     summary: "a rolling upgrade from the last release, which it builds from the Git history",
     needs: ["history", "netns", "fuse"],
-    commands: { rolling: faultRun("upgrade") },
+    commands: { upgrade: faultRun("upgrade") },
   },
   {
     name: "scale-out",

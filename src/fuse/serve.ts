@@ -12,7 +12,7 @@ import { DeferredFiles } from "../client/deferred-writes/deferred-files.ts";
 import type { SessionTicket } from "../client/session/session.ts";
 import { registerProcess } from "../diagnostics/registration.ts";
 import { systemClock } from "../lib/clock.ts";
-import { exitCodeOf, toWeirError, WeirError } from "../lib/errors.ts";
+import { exitCodeOf, toWeirError } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
 import { RotatedLog } from "../lib/logs/rotation.ts";
 import { settingsOfMasters, settingsOfOptions } from "../lib/config/mount-options.ts";
@@ -30,8 +30,6 @@ import { awaitTurn, crash, onHandOver, saveLine, notifySupervisor } from "./supe
 import { inheritedDescriptor } from "./supervisor/protocol.ts";
 import { retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
-import { incompatibility } from "../lib/codec/format-version.ts";
-import { thisBuild } from "../lib/package.ts";
 import { followCluster, restartAfterRestore } from "./cluster-changes.ts";
 
 const operation = "Cannot run the mount";
@@ -76,14 +74,12 @@ async function main(): Promise<void> {
     leases: config.fuse.leases,
     onSession: (ticket) => onSession(ticket),
   });
-  // Mount only after the cluster has responded.
+  // Mount only after the cluster has responded. If it refuses this build, a previous process keeps
+  // serving the mount.
   await client.stat("/");
   const limits = { deadlineMs: config.client.operationTimeoutMs, idempotent: true };
   const status = await client.masters.call(masterApi.status, { exact: false }, limits);
-  const { clusterId, clusterVersion } = status;
-  // Fail before taking over a mount, so that the previous process keeps serving it.
-  const mismatch = clusterVersion && incompatibility(thisBuild, "client", clusterVersion);
-  if (mismatch) throw new WeirError("NotSupported", `Cannot mount: this client ${mismatch}`);
+  const { clusterId } = status;
   // Not earlier, so that mounting a cluster without a leader fails after the ordinary timeout. Not
   // later, because calls on the mount fail if a replacement process gives up.
   client.waitOutOutages(config.client.outageTimeoutMs);

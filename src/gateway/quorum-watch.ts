@@ -4,6 +4,7 @@
  */
 import { EventEmitter, once } from "node:events";
 import { sleep, systemClock } from "../lib/clock.ts";
+import { isVersionMismatch } from "../lib/codec/version-mismatch.ts";
 import type { Config } from "../lib/config/config.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
@@ -101,7 +102,9 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
         const nowMs = systemClock.monotonicMs();
         leaderlessSinceMs ??= nowMs;
         const { errors } = error as AggregateError;
-        const mismatch = errors.find((each) => hasCode(each, "WrongCluster"));
+        const mismatch = errors.find(
+          (each) => hasCode(each, "WrongCluster") || isVersionMismatch(each),
+        );
         if (mismatch !== undefined) this.#masters.pin.noteRefusal(mismatch, this.#logger);
         // The election begins only once the followers have given up on a silent leader.
         const graceMs = Math.min(Math.max(0, this.#followedMs - leaderlessSinceMs), maxGraceMs);

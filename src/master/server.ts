@@ -477,6 +477,7 @@ async function listen(
     credentials,
     authorize: (method, request, call) => authorize(identities, call.principal, method, request),
     cluster: parts.historyGuard,
+    clusterVersion: () => parts.machine.clusterVersion,
     scheduler: fairCalls(() => parts.proposer.commandsInFlight),
     intercept: (request, call, run) =>
       ifVisible(parts, request, call, () => unlessRevoked(parts, request, call, run)),

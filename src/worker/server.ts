@@ -8,6 +8,7 @@ import { serveBlocks } from "../blocks/server.ts";
 import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import { toWeirError, WeirError, hasCode } from "../lib/errors.ts";
+import { isVersionMismatch } from "../lib/codec/version-mismatch.ts";
 import { rootMountId, type WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import { currentBootId } from "../lib/os/boot-id.ts";
@@ -504,7 +505,7 @@ export async function startWorker(
     const { signal } = stopping;
     const retryIf = (error: unknown) => {
       if (!signal.aborted) noLeader.failed(error);
-      return !hasCode(error, "ConfigInvalid", "PermissionDenied");
+      return !hasCode(error, "ConfigInvalid", "PermissionDenied") && !isVersionMismatch(error);
     };
     return withRetries(policies.reconnect, { signal, retryIf }, () =>
       masters.call(method, request, { deadlineMs: startDeadlineMs, idempotent: true, signal }),

@@ -3,6 +3,7 @@ import { dirname, resolve } from "node:path";
 import { connectMasters } from "../../client/monitoring/cluster-view.ts";
 import { isRefusal } from "../../client/monitoring/process-list.ts";
 import { waitAtMost } from "../../lib/clock.ts";
+import { isVersionMismatch } from "../../lib/codec/version-mismatch.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { ConfigPlace } from "../../lib/config/find-config.ts";
 import { layoutOf } from "../../lib/config/local-layout.ts";
@@ -63,7 +64,9 @@ async function connectAndCheck(results: Results, config: Config | undefined, loc
       results.skipReason = "needs a valid credential";
       results.failed("credentials", error, "Get a new one: weir token create, or weir cert issue");
     } else {
-      results.skipReason = "a call to the masters failed";
+      results.skipReason = isVersionMismatch(error)
+        ? "needs a compatible release"
+        : "a call to the masters failed";
       results.failed("masters", error, "Read the masters' logs, and run weir doctor again");
     }
   }

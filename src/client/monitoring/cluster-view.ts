@@ -2,8 +2,9 @@
 import { defaultCaller } from "../caller.ts";
 import { systemClock } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
-import { type ErrorCode, WeirError } from "../../lib/errors.ts";
+import { type ErrorCode, hasCode } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
+import { isVersionMismatch } from "../../lib/codec/version-mismatch.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { RpcClient } from "../../rpc/tcp/client.ts";
 import type { ClusterPin } from "../../rpc/tcp/cluster-pin.ts";
@@ -64,7 +65,8 @@ export interface ClusterView {
 
 /**
  * Queries every master, then the leader. Tolerates a down cluster, and waits for a slow one.
- * @throws WeirError `Unauthenticated` if the masters refuse the credential
+ * @throws WeirError `Unauthenticated` if the masters refuse the credential, and `NotSupported` if
+ *   their build is incompatible
  */
 export async function viewCluster(config: Config, deadlineMs = 1000): Promise<ClusterView> {
   const connection = connectMasters(config);
@@ -233,7 +235,7 @@ export async function viewThrough(
     .filter(({ master }) => master.role === "leader")
     .sort((a, b) => b.master.term! - a.master.term!)[0];
   const answered = responses.find((response) => !(response instanceof Error));
-  if (answered === undefined) responses.forEach(throwIfAuthenticationFailed);
+  if (answered === undefined) responses.forEach(throwIfRefused);
   const asked = leading && answers[leading.index]!.client;
   const ask = <Q, S>(method: Method<Q, S>, request: Q) =>
     asked?.call(method, request, { deadlineMs: limitMs }).catch(() => undefined);
@@ -256,11 +258,11 @@ export async function viewThrough(
 }
 
 /**
- * Throws if the response is an authentication error. Otherwise a rejected credential would be
+ * Throws if a master has refused this client's credential or build. Either would otherwise be
  * reported as a cluster outage.
  */
-function throwIfAuthenticationFailed(response: unknown): void {
-  if (response instanceof WeirError && response.code === "Unauthenticated") throw response;
+function throwIfRefused(response: unknown): void {
+  if (hasCode(response, "Unauthenticated") || isVersionMismatch(response)) throw response;
 }
 
 /**

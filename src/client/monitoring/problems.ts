@@ -9,12 +9,11 @@ import { askMaster, isDown } from "../../rpc/leader-discovery/ask-master.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import {
-  deadMaster,
+  failedMaster,
   degradedMounts,
   isWarning,
   newProblem,
   type Problem,
-  unresponsiveMaster,
 } from "../../rpc/protocol/problems.ts";
 import { toText } from "../path-names.ts";
 import { findExpiringCertificates } from "./expiring-certificates.ts";
@@ -80,13 +79,15 @@ async function explainSilence(masters: MasterConnection, config: Config): Promis
         askMaster(master, masterApi.status, { exact: false }, masterTimeoutMs),
         askMaster(master, masterApi.ownProblems, {}, masterTimeoutMs),
       ]);
-      const failure = isDown(own) ? deadMaster : unresponsiveMaster;
+      const failure = { error: own, isDown: isDown(own) };
       return {
         isDown: isDown(own),
         isEmpty: status instanceof Error ? undefined : status.nodeId === "",
         knowsLeader: status instanceof Error ? undefined : status.leader !== undefined,
         problems:
-          own instanceof Error ? [failure(config.masters[i]!.name, master.address)] : own.problems,
+          own instanceof Error
+            ? [failedMaster(config.masters[i]!.name, master.address, failure)]
+            : own.problems,
       };
     }),
   );

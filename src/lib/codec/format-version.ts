@@ -52,12 +52,16 @@ export function incompatibility(
 ): string | undefined {
   const newest = kind === "client" ? newestFormat + 1 : newestFormat;
   if (oldestFormat <= clusterVersion && clusterVersion <= newest) return undefined;
-  const hint =
-    clusterVersion > newest
-      ? `install a newer release on this ${kind}, because a finalized upgrade cannot be undone`
-      : "upgrade the cluster one minor release at a time, and run weir cluster upgrade finalize after each";
+  const hint = remedyFor(kind, { isTooOld: clusterVersion > newest });
   const supported = rangeText("cluster version", oldestFormat, newest);
   return `runs release ${release}, which supports ${supported}, but the cluster is at version ${clusterVersion}. Hint: ${hint}`;
+}
+
+/** Says what to do about a process that is too old or too new for the cluster version. */
+export function remedyFor(kind: Participant, { isTooOld }: { isTooOld: boolean }): string {
+  return isTooOld
+    ? `install a newer release on this ${kind}, because a finalized upgrade cannot be undone`
+    : "upgrade the cluster one minor release at a time, and run weir cluster upgrade finalize after each";
 }
 
 /**

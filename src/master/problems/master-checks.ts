@@ -15,12 +15,11 @@ import type { MemberStatus } from "../../raft/host/members.ts";
 import { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import {
-  deadMaster,
+  failedMaster,
   failingAudit,
   isWarning,
   newProblem,
   type Problem,
-  unresponsiveMaster,
 } from "../../rpc/protocol/problems.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";
 import { starvedMaster } from "./starvation.ts";
@@ -104,7 +103,7 @@ export class MasterChecks {
     const response = peer && (await askMaster(peer, masterApi.ownProblems, {}, timeoutMs));
     if (response === undefined || response instanceof Error) {
       if (!isSilent()) return [];
-      return [(isDown(response) ? deadMaster : unresponsiveMaster)(name, address)];
+      return [failedMaster(name, address, { error: response, isDown: isDown(response) })];
     }
     const own = [...response.problems];
     if (!own.every(isWarning)) return own;

@@ -8,6 +8,7 @@
 import { masterApi } from "../protocol/master-api.ts";
 import { publicApi } from "../protocol/master/logins.ts";
 import { sleep, type Clock } from "../../lib/clock.ts";
+import { VersionMismatch } from "../../lib/codec/version-mismatch.ts";
 import { hasCode, toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { RpcClient } from "../tcp/client.ts";
@@ -189,8 +190,9 @@ export class MasterConnection {
    * connection or leadership if the call is `idempotent` or was certainly not applied. An outage
    * extends the deadline (see `Outages`).
    * @throws WeirError the leader's error, or `Unavailable` if no leader was found in time.
-   *   `Unauthenticated` once authentication has failed with a majority of the masters, and
-   *   `WrongCluster` once a majority has refused this client's bookmark.
+   *   `Unauthenticated` once authentication has failed with a majority of the masters,
+   *   `WrongCluster` once a majority has refused this client's bookmark, and a `VersionMismatch`
+   *   once a majority has turned out to be incompatible.
    *   `outcome` is `unknown` if any attempt may have been applied.
    */
   call<Q, S>(method: Method<Q, S>, request: Q, options: CallOptions): Promise<S> {
@@ -264,7 +266,7 @@ export class MasterConnection {
       let failure = toWeirError(thrown, `Cannot call "${method.name}"`);
       // This also adds the masters that have joined since to those that are tried.
       const minority = this.members.length / 2;
-      const isRefused = hasCode(failure, "Unauthenticated", "WrongCluster") && !isRemote(failure);
+      const isRefused = isRefusedConnection(failure);
       if (isRefused) refusals.set(tried, failure.message);
       else refusals.delete(tried);
       if (isRefused && failure.code === "WrongCluster") {
@@ -485,6 +487,12 @@ export class MasterConnection {
     );
     suspect.abandon(`it is unresponsive, and the other masters follow ${address}`);
   }
+}
+
+/** Returns whether a master would refuse any other call of this client too. */
+function isRefusedConnection(failure: WeirError): boolean {
+  if (failure instanceof VersionMismatch) return true;
+  return hasCode(failure, "Unauthenticated", "WrongCluster") && !isRemote(failure);
 }
 
 function isRevokedRead({ code }: WeirError, request: unknown): boolean {

@@ -10,6 +10,8 @@ import {
   text,
   unsigned,
 } from "../../lib/codec/schema.ts";
+import { isVersionMismatch } from "../../lib/codec/version-mismatch.ts";
+import { partsOf } from "../../lib/errors.ts";
 import { openWord } from "../../lib/codec/additions.ts";
 import type { WritebackOpId } from "../../lib/ids.ts";
 import { mountId, workerId } from "./ids.ts";
@@ -105,7 +107,7 @@ export function newProblem(
   return { ...fields, count, examples, mountId: fields.mountId, worker: fields.worker };
 }
 
-export function deadMaster(master: string, address: string): Problem {
+function deadMaster(master: string, address: string): Problem {
   return newProblem({
     kind: "deadMaster",
     message: `Master ${master} at ${address} is down: nothing listens there`,
@@ -115,7 +117,7 @@ export function deadMaster(master: string, address: string): Problem {
   });
 }
 
-export function unresponsiveMaster(master: string, address: string): Problem {
+function unresponsiveMaster(master: string, address: string): Problem {
   return newProblem({
     kind: "unresponsiveMaster",
     message: `Master ${master} at ${address} does not respond, but may still be running`,
@@ -123,6 +125,18 @@ export function unresponsiveMaster(master: string, address: string): Problem {
       "Check its machine's load and network before you restart it. " +
       `If the machine is gone for good, run weir host remove ${master} if it had joined, or else: weir cluster replace ${master}`,
   });
+}
+
+/** Explains the error with which a call to a master has failed. */
+export function failedMaster(
+  master: string,
+  address: string,
+  { error, isDown }: { readonly error: unknown; readonly isDown: boolean },
+): Problem {
+  if (!isVersionMismatch(error)) return (isDown ? deadMaster : unresponsiveMaster)(master, address);
+  const [reason, hint = ""] = partsOf(error.message).reason.split(". Hint: ");
+  const message = `Master ${master} is unusable: ${reason!}`;
+  return newProblem({ kind: "unresponsiveMaster", message, hint });
 }
 
 /** `server` names a master or worker, and `code` is the error of its last write. */

@@ -8,12 +8,15 @@
  * 3. While calls are pending, the peer is pinged. The connection closes after `PingLimit`
  *    unanswered pings, or `firstFrameProbes` if the peer has never responded. Calls made with
  *    `watched` also trigger the `onSilent` callback, after about 300 ms.
+ * 4. No call runs on a server of an incompatible build (version-check.ts).
  */
 import type { TLSSocket } from "node:tls";
 import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
 import { endWait, startWait } from "../../lib/waits.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
-import type { Logger } from "../../lib/logger.ts";
+import { VersionMismatch } from "../../lib/codec/version-mismatch.ts";
+import { type Logger, silentLogger } from "../../lib/logger.ts";
+import { thisBuild } from "../../lib/package.ts";
 import { durationText } from "../../lib/units.ts";
 import { FrameConnection } from "./connection.ts";
 import { PingLimit } from "./ping-limit.ts";
@@ -35,7 +38,9 @@ import { peerId } from "../../security/tls/certificates.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";
 import { connectTo, handshakeProblem } from "../../security/tls/tls.ts";
 import { type Bookmark, bookmark } from "../protocol/cluster-history.ts";
+import { publicApi } from "../protocol/master/logins.ts";
 import type { ClusterPin } from "./cluster-pin.ts";
+import { mismatchOfPublicCall, mismatchShownBy, versionProbe } from "./version-check.ts";
 
 const connectTimeoutMs = 3000;
 const probeEveryMs = 500;
@@ -46,12 +51,14 @@ const probeEveryMs = 500;
  */
 const firstFrameProbes = 60;
 const authenticateTimeoutMs = firstFrameProbes * probeEveryMs;
+const versionProbeMs = 1000;
 const renewEveryMs = 1000;
 const watchEveryMs = 100;
 /** Consecutive checks without a frame from the peer (about 300 ms) before `onSilent` is called. */
 const silentChecks = 3;
 
 interface Pending {
+  readonly method: string;
   /** Deadline on the `performance.now` clock; infinite for streams. */
   endMs: number;
   /** Whether `onSilent` is called if the peer sends nothing for about 300 ms during this call. */
@@ -113,12 +120,18 @@ class PendingCall<S> implements Pending {
     this.#reject = reject;
   }
 
+  get method(): string {
+    return this.#method.name;
+  }
+
   start(request: unknown, signal: AbortSignal | undefined): void {
     const link = this.#link;
     const { name } = this.#method;
     const deadlineMs = this.#deadlineMs;
     const body = encodeBody(this.#method.request, request);
-    this.#id = link.start({ method: wireNameOf(this.#method, request), deadlineMs, body }, this);
+    // Formats 15 and 16 would report any other name for `authenticate` as a missing credential.
+    const method = wireNameOf(this.#method, request, this.isFirst || link.isServerKnown);
+    this.#id = link.start({ method, deadlineMs, body }, this);
     if (signal === undefined) return;
     this.#signal = signal;
     this.#onAbort = () => link.cancel(this.#id, cancelled(name, link.outcome));
@@ -237,11 +250,12 @@ export class RpcClient {
     };
     const id = link.start(
       {
-        method: wireNameOf(method, request),
+        method: wireNameOf(method, request, link.isServerKnown),
         deadlineMs: 0,
         body: encodeBody(method.request, request),
       },
       {
+        method: method.name,
         endMs: Number.POSITIVE_INFINITY,
         isWatched: false,
         isFirst: false,
@@ -333,6 +347,16 @@ function cancelled(method: string, outcome: "notApplied" | "unknown"): WeirError
   return new WeirError("Cancelled", `Cannot finish "${method}": it was cancelled`, { outcome });
 }
 
+/** Asks a server, on a connection without a bookmark, whether its build is incompatible. */
+async function findMismatch(to: Target): Promise<VersionMismatch | undefined> {
+  const client = new RpcClient({ ...to, pin: undefined, logger: silentLogger });
+  const answer = await client
+    .call(versionProbe(), {}, { deadlineMs: versionProbeMs })
+    .catch((error: unknown) => error);
+  client.close();
+  return answer instanceof VersionMismatch ? answer : undefined;
+}
+
 /** One connection of a client, from the attempt to connect to its end. */
 class Link {
   readonly address: string;
@@ -346,12 +370,15 @@ class Link {
   });
   #nextId = 1;
   #connected = false;
+  readonly #hasTls: boolean;
   readonly #hasSentBookmark: boolean;
   #presented: Bookmark | undefined;
   /** A master's history cannot change under a connection, but a worker can outlive its masters. */
   readonly #workerPin: ClusterPin | undefined;
   /** Whether the peer has sent a frame, which proves that it accepted the connection. */
   isAccepted = false;
+  /** Whether the peer has answered a call, which proves that it has this build's oldest format. */
+  isServerKnown = false;
   #silentProbes = 0;
   readonly #pingLimit: PingLimit;
   #prober: NodeJS.Timeout | undefined;
@@ -376,6 +403,7 @@ class Link {
     const address = `${host}:${String(port)}`;
     this.address = address;
     this.serverRole = serverRole;
+    this.#hasTls = credentials !== undefined;
     this.#pingLimit = pingLimit;
     this.#onSilent = callbacks.onSilent;
     const giveUp = () => {
@@ -411,21 +439,30 @@ class Link {
         clearInterval(this.#prober);
         clearInterval(this.#watcher);
         clearInterval(this.#renewer);
-        this.#deadlines.stop();
         callbacks.onClose(error);
         const { message, code } = error;
         const lost = new WeirError(code, message, { cause: error.cause, outcome: this.outcome });
-        const pending = [...this.#pending.values()];
-        this.#pending.clear();
-        for (const each of pending) each.fail(lost);
+        // A server of format 15 or 16 hangs up on a bookmark before it has answered anything.
+        const mayBeOld = this.#hasSentBookmark && this.#connected && !this.isAccepted;
+        if (mayBeOld && this.#connection.isClosedByPeer && this.#pending.size > 0) {
+          void findMismatch(to).then((mismatch) => this.#failAll(mismatch ?? lost));
+        } else this.#failAll(lost);
       },
     });
+    this.#connection.send({ kind: "ping", id: 0, build: thisBuild });
     this.#hasSentBookmark = pin?.bookmark !== undefined;
     this.#presentBookmark(pin?.bookmark);
     this.#workerPin = serverRole === "worker" ? pin : undefined;
     if (token === undefined) return;
     this.#authenticate(token);
     this.#renewFrom(credentials!, token);
+  }
+
+  #failAll(error: WeirError): void {
+    this.#deadlines.stop();
+    const pending = [...this.#pending.values()];
+    this.#pending.clear();
+    for (const each of pending) each.fail(error);
   }
 
   #presentBookmark(latest: Bookmark | undefined): void {
@@ -495,6 +532,15 @@ class Link {
     this.#connected = false;
     const code = hasCode(cause, "Unauthenticated", "WrongCluster") ? cause.code : "Unavailable";
     this.close(new WeirError(code, cause.message, { cause }));
+  }
+
+  /** Reports a version mismatch if the server has refused calls that need no credential. */
+  #failPublicCalls(refusal: WeirError): void {
+    // Without TLS, every server demands a credential.
+    if (refusal.code !== "Unauthenticated" || this.isServerKnown || !this.#hasTls) return;
+    const calls = [...this.#pending];
+    if (!calls.every(([, { method }]) => Object.hasOwn(publicApi, method))) return;
+    for (const [id] of calls) this.cancel(id, mismatchOfPublicCall(this.address));
   }
 
   /** The outcome to report for a call that fails without a response. */
@@ -585,14 +631,19 @@ class Link {
       case "end":
       case "error": {
         if (frame.kind === "error" && frame.id === refusalId) {
+          this.#failPublicCalls(frame.error);
           this.#refused(frame.error);
           return;
         }
         const pending = this.#pending.get(frame.id);
         if (pending === undefined) return;
         this.#pending.delete(frame.id);
-        if (frame.kind === "error") pending.fail(frame.error);
-        else pending.reply(frame.kind === "reply" ? frame.body : undefined);
+        if (frame.kind === "error") {
+          pending.fail(mismatchShownBy(frame.error, this.address) ?? frame.error);
+          return;
+        }
+        this.isServerKnown ||= !pending.isFirst;
+        pending.reply(frame.kind === "reply" ? frame.body : undefined);
         return;
       }
       case "request":

@@ -1,7 +1,7 @@
 /** RPC method definitions: a name plus request and response schemas, shared by both ends. */
 import { type Schema, struct, text } from "../../lib/codec/schema.ts";
 import { formatNeededBy } from "../../lib/codec/additions.ts";
-import { formatVersion, oldestFormatVersion } from "../../lib/codec/format-version.ts";
+import { oldestFormatVersion } from "../../lib/codec/format-version.ts";
 
 /** A method with a single response. */
 export interface Method<Request, Response> {
@@ -35,16 +35,18 @@ export function streamMethod<Request, Item>(
 
 /**
  * Returns the name under which a request is sent. If the request uses an addition of a newer format,
- * the name carries that format, as in `mutate@17`. An older server then refuses the call. It would
- * otherwise ignore the new fields, and do something that the caller did not ask for.
+ * the name carries that format, as in `mutate@18`. An older server then refuses the call. It would
+ * otherwise ignore the new fields, and do something that the caller did not ask for. Unless the
+ * server is known to have this build's oldest format, every name carries at least that.
  */
 export function wireNameOf<Request>(
   { name, request: schema }: Pick<Method<Request, unknown>, "name" | "request">,
   request: Request,
+  isServerKnown: boolean,
 ): string {
-  if (oldestFormatVersion === formatVersion) return name;
   const needed = formatNeededBy(schema, request);
-  return needed > oldestFormatVersion ? `${name}@${needed}` : name;
+  if (needed > oldestFormatVersion) return `${name}@${needed}`;
+  return isServerKnown ? name : `${name}@${oldestFormatVersion}`;
 }
 
 /** Reverses `wireNameOf`. Returns undefined for a plain name. */

@@ -11,7 +11,8 @@
  *    is closed first.
  * 5. An unauthenticated peer may send a few small frames, with one token and calls of public
  *    methods. `Listener` limits its time. With a valid token it becomes subject to its user's budget.
- * 6. No call runs for a client whose bookmark the `ClusterGuard` refuses.
+ * 6. No call runs for a client whose bookmark the `ClusterGuard` refuses, or whose build is
+ *    incompatible.
  */
 import { once } from "node:events";
 import type { AddressInfo, Socket } from "node:net";
@@ -47,6 +48,7 @@ import {
 } from "../../security/principal.ts";
 import { Listener } from "../../security/tls/listener.ts";
 import { type UserBudget, UserBudgets } from "./user-budgets.ts";
+import { CallerCheck } from "./version-check.ts";
 import type { Revocations } from "../../security/revocations.ts";
 import { thisBuild } from "../../lib/package.ts";
 import { type Bookmark, bookmark } from "../protocol/cluster-history.ts";
@@ -134,6 +136,8 @@ export interface RpcServerOptions {
   /** Checks a verified token again, before each call and once a second. */
   readonly isRevoked?: (principal: TokenPrincipal) => boolean;
   readonly cluster?: ClusterGuard;
+  /** Until it is known, callers must support one of this build's formats. */
+  readonly clusterVersion?: () => number | undefined;
   /** Checks the client's latest bookmark before each call. It may delay the call, or throw. */
   readonly admitBookmark?: (seen: Bookmark) => Promise<void> | undefined;
   /** Without a scheduler, calls start as they arrive. Streams always do. */
@@ -226,6 +230,7 @@ export class RpcServer {
     onOutcome,
     scheduler,
     cluster,
+    clusterVersion = () => undefined,
     admitBookmark,
   }: RpcServerOptions) {
     this.#scheduler = scheduler;
@@ -263,6 +268,7 @@ export class RpcServer {
       const served = new ServedConnection(
         this.#nextConnection++,
         identity,
+        new CallerCheck(clusterVersion),
         this.#handlers,
         this.#logger,
       );
@@ -494,6 +500,7 @@ class ServedConnection {
   /** The latest bookmark that the client has presented. */
   #seen: Bookmark | undefined;
   #announcedIndex = 0;
+  readonly #caller: CallerCheck;
   readonly #handlers: ReadonlyMap<string, Handler>;
   readonly #logger: Logger;
   readonly #calls = new Map<number, ServedCall>();
@@ -515,11 +522,13 @@ class ServedConnection {
   constructor(
     id: number,
     identity: Principal | WeirError,
+    caller: CallerCheck,
     handlers: ReadonlyMap<string, Handler>,
     logger: Logger,
   ) {
     this.id = id;
     this.identity = identity;
+    this.#caller = caller;
     this.#handlers = handlers;
     this.#logger = logger;
   }
@@ -721,6 +730,7 @@ class ServedConnection {
         return;
       }
       case "ping":
+        if (frame.build !== undefined) this.#caller.introduce(frame.build);
         this.#connection.send({ kind: "pong", id: frame.id });
         return;
       case "bookmark":
@@ -745,7 +755,9 @@ class ServedConnection {
       this.#accept({ ...frame, method: versioned.name });
       return;
     }
-    const isPublic = handler?.kind === "call" && handler.isPublic === true;
+    // A caller without a credential must also learn that its format is too new.
+    const named = handler ?? (versioned && this.#handlers.get(versioned.name));
+    const isPublic = named?.kind === "call" && named.isPublic === true;
     const mayCall = isPublic && this.#mayPresentToken && this.#running < maxPublicCalls;
     if (this.identity instanceof WeirError && !mayCall) {
       if (method !== authenticate.name || !this.#mayPresentToken) {
@@ -754,6 +766,13 @@ class ServedConnection {
         return;
       }
       this.#mayPresentToken = false;
+    }
+    // A failed `authenticate` would end the connection, and the client would try again.
+    const mismatch =
+      method === authenticate.name ? undefined : this.#caller.refusalOf(method, frame.body);
+    if (mismatch !== undefined) {
+      this.#refuse(id, mismatch);
+      return;
     }
     if (handler === undefined) {
       const lacking = versioned ? `format version ${versioned.format}` : "such method";

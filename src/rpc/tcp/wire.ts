@@ -5,6 +5,8 @@
  * Compatibility: fields are only appended, and readers ignore unknown ones.
  */
 import { knownCode, type Outcome, WeirError } from "../../lib/errors.ts";
+import { type Build, build, isWellFormed } from "../../lib/codec/format-version.ts";
+import { VersionMismatch } from "../../lib/codec/version-mismatch.ts";
 import { pack, unpack } from "../../lib/codec/packr.ts";
 import { shortenedWithJobOutput } from "../../lib/job-output.ts";
 import { thisBuild } from "../../lib/package.ts";
@@ -72,9 +74,10 @@ export type Frame =
   | { kind: "cancel"; id: number }
   /** The client has consumed `count` more items of a stream. */
   | { kind: "credit"; id: number; count: number }
-  | { kind: "ping"; id: number }
+  /** A client's first frame is a ping with its `build`. See version-check.ts. */
+  | { kind: "ping"; id: number; build?: Build }
   | { kind: "pong"; id: number }
-  /** A client's first frame, or a master's announcement before a response. See `ClusterPin`. */
+  /** What a client has seen, or a master's announcement before a response. See `ClusterPin`. */
   | { kind: "bookmark"; id: number; body: Body };
 
 const kinds = [
@@ -232,20 +235,23 @@ function fieldsOf(frame: Frame): unknown[] {
     case "error": {
       const { code, outcome } = frame.error;
       const message = shortenedWithJobOutput(frame.error.message, longestMessage);
-      return [code, message, outcome, leaderAddressOf(frame.error) ?? null];
+      const fields = [code, message, outcome, leaderAddressOf(frame.error) ?? null];
+      return frame.error instanceof VersionMismatch ? [...fields, true] : fields;
     }
     case "credit":
       return [frame.count];
+    case "ping":
+      return frame.build === undefined ? [] : [build.toWire(frame.build)];
     case "end":
     case "cancel":
-    case "ping":
     case "pong":
       return [];
   }
 }
 
 /**
- * Decodes a frame. An error frame yields a WeirError whose `RemoteCause` names `peer`.
+ * Decodes a frame. An error frame yields a `VersionMismatch`, or a WeirError whose `RemoteCause`
+ * names `peer`.
  * @throws WeirError `ProtocolError` if the frame is malformed
  */
 export function decodeFrame(payload: Uint8Array, peer: string, maxValues = Infinity): Frame {
@@ -264,7 +270,7 @@ export function decodeFrame(payload: Uint8Array, peer: string, maxValues = Infin
     );
   }
   if (!Array.isArray(wire)) return malformed(peer, "a list");
-  const [number, id, first, second, third, fourth] = wire as unknown[];
+  const [number, id, first, second, third, fourth, fifth] = wire as unknown[];
   const kind = typeof number === "number" ? kinds[number] : undefined;
   if (kind === undefined) return malformed(peer, "a known kind of message");
   if (!isCount(id)) return malformed(peer, "the id of a call");
@@ -281,6 +287,7 @@ export function decodeFrame(payload: Uint8Array, peer: string, maxValues = Infin
       if (typeof first !== "string" || typeof second !== "string") {
         return malformed(peer, "the code and message of an error");
       }
+      if (fifth === true) return { kind, id, error: new VersionMismatch(second) };
       const outcome: Outcome = third === "notApplied" ? "notApplied" : "unknown";
       const leaderAddress = typeof fourth === "string" ? fourth : undefined;
       const cause = new RemoteCause(peer, leaderAddress);
@@ -289,9 +296,13 @@ export function decodeFrame(payload: Uint8Array, peer: string, maxValues = Infin
     case "credit":
       if (!isCount(first)) return malformed(peer, "a number of items");
       return { kind, id, count: first };
+    case "ping": {
+      if (first === undefined) return { kind, id };
+      const stated = build.fromWire(first, "build");
+      return isWellFormed(stated) ? { kind, id, build: stated } : malformed(peer, "a release");
+    }
     case "end":
     case "cancel":
-    case "ping":
     case "pong":
       return { kind, id };
   }

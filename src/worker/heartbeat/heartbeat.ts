@@ -12,6 +12,7 @@ import { randomBytes } from "node:crypto";
 import { setMaxListeners } from "node:events";
 import { sleep, sleepOn, systemClock } from "../../lib/clock.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { isVersionMismatch } from "../../lib/codec/version-mismatch.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { cpuStarvation } from "../../lib/os/cpu-starvation.ts";
@@ -222,7 +223,7 @@ export class WorkerHeartbeat {
         // A rejected cluster secret is fatal only at the first registration. A worker that has
         // registered before keeps retrying until its secret matches the masters' again.
         const isBarred = this.#registration === undefined && hasCode(err, "PermissionDenied");
-        if (isBarred || hasCode(err, "ConfigInvalid")) {
+        if (isBarred || hasCode(err, "ConfigInvalid") || isVersionMismatch(err)) {
           // A retry cannot fix these errors, so stop the worker.
           onFatal(toWeirError(err, "Cannot register the worker"));
           throw err;

@@ -116,7 +116,7 @@ describe("raft transport with foreign peers", function () {
       const theirs = { oldestFormat: version, newestFormat: version, release: "9.9.9" };
       const greeting = { build: theirs, clusterVersion: version, name: "b", other: 7 };
       socket.write(framed(encode(foreign, greeting)));
-      const reason = `but the cluster is at version ${version}. Hint: `;
+      const reason = `and the cluster is at version ${version}. Hint: `;
       await eventually("the refusal", () => reply.includes(reason));
     }
   });

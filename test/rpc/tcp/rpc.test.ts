@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { connect, createServer, type Server, type Socket } from "node:net";
 import { pack } from "msgpackr";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
+import { fieldSince } from "../../../src/lib/codec/additions.ts";
 import { frameHeader, FrameReader } from "../../../src/lib/codec/framing.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { bytes, struct, text, unsigned } from "../../../src/lib/codec/schema.ts";
@@ -63,8 +64,10 @@ describe("RPC", () => {
   });
 
   it("refuses a call that needs a newer format, instead of ignoring its new fields", async () => {
-    const callAt = (format: number) =>
-      client.call({ ...double, name: `double@${format}` }, { value: 2 }, { deadlineMs: 5000 });
+    const callAt = (format: number) => {
+      const request = struct({ value: unsigned(), added: fieldSince(format, text) });
+      return client.call({ ...double, request }, { value: 2, added: "x" }, { deadlineMs: 5000 });
+    };
     assert.deepEqual(await callAt(formatVersion), { value: 4 });
     await assert.rejects(callAt(formatVersion + 1), {
       code: "NotSupported",

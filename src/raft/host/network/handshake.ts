@@ -22,7 +22,13 @@ import {
   word,
 } from "../../../lib/codec/schema.ts";
 import type { NodeId } from "../../types.ts";
-import { build, incompatibility, rangeText } from "../../../lib/codec/format-version.ts";
+import {
+  type Build,
+  build,
+  incompatibility,
+  rangeText,
+} from "../../../lib/codec/format-version.ts";
+import { earlyBuild, mismatchBetween } from "../../../lib/codec/version-mismatch.ts";
 import { thisBuild } from "../../../lib/package.ts";
 
 /**
@@ -146,6 +152,38 @@ export function helloOf(
 }
 
 const helloStart = struct(introduction);
+const helloStartOfFormat15 = struct({
+  format: unsigned(),
+  purpose: text,
+  clusterName: text,
+  clusterId: optional(text),
+  nodeId: optional(text),
+  name: text,
+});
+
+function introductionIn(encoded: Uint8Array): Infer<typeof helloStart> {
+  try {
+    const { format, name } = decode(helloStartOfFormat15, encoded, "hello");
+    if (format === 15) return { build: earlyBuild(15), clusterVersion: undefined, name };
+  } catch {
+    // Every later format starts with a build instead of a number.
+  }
+  return decode(helloStart, encoded, "hello");
+}
+
+function sideOf(name: string, own: Build) {
+  return { name: `"${name}"`, kind: "master", build: own } as const;
+}
+
+/**
+ * Returns a peer's reason for refusing this master. A master of format 16 advises a rolling upgrade,
+ * which its format does not have, so its reason is replaced. That build's texts never change.
+ */
+export function reasonOf({ reason }: Refused, names: { own: string; peer: string }): string {
+  if (!/(supports cluster|the cluster is at) version 16\b/.test(reason)) return reason;
+  const own = sideOf(names.own, thisBuild);
+  return mismatchBetween(own, sideOf(names.peer, earlyBuild(16)), undefined)!;
+}
 
 /**
  * Refuses a caller that cannot work with this master. Decodes only the start of its `hello`, as the
@@ -156,23 +194,20 @@ export function versionRefusal(
   self: Identity,
   ownVersion: number | undefined,
 ): { readonly name: string; readonly reply: Refused } | undefined {
-  const {
-    build: theirs,
-    clusterVersion: theirVersion,
-    name,
-  } = decode(helloStart, encoded, "hello");
+  const { build: theirs, clusterVersion: theirVersion, name } = introductionIn(encoded);
   const refuse = (reason: string, permanent: boolean) => ({
     name,
     reply: { kind: "refused" as const, reason, permanent, removed: undefined, nodeId: self.nodeId },
   });
-  const version = Math.max(ownVersion ?? 0, theirVersion ?? 0);
-  if (version > 0) {
-    const callerProblem = incompatibility(theirs, "master", version);
-    if (callerProblem !== undefined) return refuse(`it ${callerProblem}`, true);
-    const ownProblem = incompatibility(thisBuild, "master", version);
+  const [caller, own] = [sideOf(name, theirs), sideOf(self.name, thisBuild)];
+  const version = Math.max(ownVersion ?? 0, theirVersion ?? 0) || undefined;
+  if (version !== undefined && incompatibility(theirs, "master", version) === undefined) {
+    const ownProblem = mismatchBetween(own, caller, version);
     // The caller is right, so it must not give up and exit.
-    return ownProblem === undefined ? undefined : refuse(`"${self.name}" ${ownProblem}`, false);
+    return ownProblem === undefined ? undefined : refuse(ownProblem, false);
   }
+  const callerProblem = mismatchBetween(caller, own, version);
+  if (callerProblem !== undefined) return refuse(callerProblem, true);
   // A new cluster starts at its first leader's newest format.
   if (theirs.newestFormat === thisBuild.newestFormat) return undefined;
   const supported = rangeText("format version", theirs.oldestFormat, theirs.newestFormat);

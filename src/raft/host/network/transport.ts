@@ -35,6 +35,7 @@ import {
   type Identity,
   type Roster,
   type Refused,
+  reasonOf,
   versionRefusal,
 } from "./handshake.ts";
 import { beat, beatMs, Link, type Peer, takesMessages, watchSilence } from "./link.ts";
@@ -345,7 +346,8 @@ export class Transport {
       socket.write([encode(hello, helloOf(identity(), purpose, peer.name, rest))]);
       const reply = decode(helloReply, await socket.next(handshakeTimeoutMs), "helloReply");
       if (reply.kind === "refused") {
-        throw new Refusal(peer.name, reply);
+        const reason = reasonOf(reply, { own: identity().name, peer: peer.name });
+        throw new Refusal(peer.name, { ...reply, reason });
       }
       return { socket, accepted: reply };
     } catch (error) {

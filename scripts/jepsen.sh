@@ -20,6 +20,14 @@ if [ "${WEIR_TEST_DIST:-}" != 1 ]; then
   sh scripts/build.sh programs >&2 || exit 1
   export WEIR_TEST_DIST=1
 fi
+# The workload "upgrade" needs a released build, which cannot be made inside the namespaces either.
+case " $* " in
+  *[\ =,]upgrade[\ ,]*) needs_release=yes ;;
+  *" --workload"*) needs_release= ;;
+  *" --all "* | *" --repeat"*) needs_release=yes ;;
+  *) needs_release= ;;
+esac
+[ -z "$needs_release" ] || node --import tsx jepsen-like/upgrade/build.ts || exit 1
 # All further traffic is local, and loading extra certificates slows every process start.
 unset NODE_EXTRA_CA_CERTS
 

@@ -216,10 +216,10 @@ export const plantedBugs: readonly PlantedBug[] = [
   // Upgrades
   {
     bug: {
-      name: "changes the effect of a command in the next release without a gate",
-      file: "jepsen-like/upgrade/patch.ts",
-      find: "const dropsSticky = context.clusterVersion >= ",
-      replace: "const dropsSticky = Infinity >= ",
+      name: "changes the effect of a command without a gate",
+      file: "src/master/state/access/permissions.ts",
+      find: "chmodMode(context.caller, mode & 0o7777, gid ?? inode.gid)",
+      replace: "chmodMode(context.caller, mode & 0o6777, gid ?? inode.gid)",
     },
     workload: "upgrade",
     nemesis: "kill-leader",

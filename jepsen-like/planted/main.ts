@@ -10,6 +10,8 @@ import { join, resolve } from "node:path";
 import { readCommandLine, refuse } from "../../scripts/command-line.ts";
 import { type Bug, misplaced, plant } from "../../test/mutation/mutant.ts";
 import { copyTree } from "../../test/mutation/tree.ts";
+import { releasedBuild } from "../../test/support/released-builds.ts";
+import { oldFormat } from "../upgrade/releases.ts";
 import { type PlantedBug, plantedBugs } from "./bugs.ts";
 import { type SoakRun, soakRuns } from "./tight.ts";
 
@@ -68,6 +70,8 @@ for (const signal of ["SIGINT", "SIGTERM"] as const) {
   });
 }
 copyTree(root, place);
+// The copy has no Git history, but shares the cache of released builds.
+if (chosen.some(({ workload }) => workload === "upgrade")) await releasedBuild(oldFormat);
 
 process.stdout.write("| planted bug | workload | nemesis | found after | by |\n");
 process.stdout.write("| --- | --- | --- | ---: | --- |\n");

@@ -13,7 +13,7 @@ export interface Call {
 /** The output of `chmod` is the resulting mode. */
 export type UpgradeOperation = Operation<Call, number | undefined>;
 
-/** The mode that clients ask for. The new format drops its sticky bit. */
+/** The mode that clients ask for. */
 export const stickyMode = 0o1640;
 
 /** Returns the first `size` bytes of the endless content of a path. */

@@ -1,29 +1,17 @@
 /** The two releases of a run, and their installation on its hosts. */
 import { execFile } from "node:child_process";
-import { hash } from "node:crypto";
-import { existsSync } from "node:fs";
-import {
-  appendFile,
-  cp,
-  mkdir,
-  mkdtemp,
-  readdir,
-  rename,
-  rm,
-  stat,
-  symlink,
-} from "node:fs/promises";
+import { appendFile, cp, rm, symlink } from "node:fs/promises";
 import { dirname, join } from "node:path";
+import { earlyBuild } from "../../src/lib/codec/version-mismatch.ts";
 import { packageRoot, thisBuild } from "../../src/lib/package.ts";
-import { copyTree } from "../../test/mutation/tree.ts";
+import { releasedBuild } from "../../test/support/released-builds.ts";
 import { run } from "../cluster/command.ts";
-import { applyPatch, nextRelease, patch } from "./patch.ts";
 
-/** `old` is this tree's build, and `new` is the patched one. */
+/** `old` is the build of the latest released commit, and `new` is this tree's. */
 export type Release = "old" | "new";
-export const releaseNames = { old: thisBuild.release, new: nextRelease } as const;
+export const oldFormat = 17;
+export const releaseNames = { old: earlyBuild(oldFormat).release, new: thisBuild.release } as const;
 
-const cache = join(packageRoot, "dist/next-release");
 const cliTimeoutMs = 120_000;
 
 export interface CliResult {
@@ -40,13 +28,13 @@ export class Releases {
     this.#directory = directory;
   }
 
-  /** Builds the new release if necessary, and installs the old one on each host. */
+  /** Builds the old release if necessary, and installs it on each host. */
   static async create(directory: string, hosts: readonly string[]): Promise<Releases> {
     const releases = new Releases(directory);
-    const built = { old: packageRoot, new: await buildNext(join(directory, "sources")) };
+    const built = { old: await releasedBuild(oldFormat), new: packageRoot };
     for (const [release, from] of Object.entries(built)) {
       await copyPackage(from, join(directory, release));
-      await symlink(join(packageRoot, "node_modules"), join(directory, release, "node_modules"));
+      await symlink(join(from, "node_modules"), join(directory, release, "node_modules"));
     }
     for (const host of hosts) await releases.install(host, "old");
     return releases;
@@ -81,27 +69,6 @@ export class Releases {
     await appendFile(join(dirname(configPath), "cli.log"), transcript);
     return result;
   }
-}
-
-/** Returns the patched package. It is cached until the patch or this tree's build changes. */
-async function buildNext(tree: string): Promise<string> {
-  const { mtimeMs } = await stat(join(packageRoot, "dist/.programs-built"));
-  const key = hash("sha256", JSON.stringify([mtimeMs, patch])).slice(0, 16);
-  const built = join(cache, key);
-  if (existsSync(built)) return built;
-  copyTree(packageRoot, tree);
-  applyPatch(tree);
-  await run(["sh", join(tree, "scripts/build.sh"), "programs"]);
-  await mkdir(cache, { recursive: true });
-  for (const stale of (await readdir(cache)).filter((name) => !name.startsWith(key))) {
-    await rm(join(cache, stale), { recursive: true, force: true });
-  }
-  const own = await mkdtemp(built);
-  await copyPackage(tree, own);
-  await rm(tree, { recursive: true });
-  // A concurrent run may have finished first.
-  await rename(own, built).catch(() => rm(own, { recursive: true }));
-  return built;
 }
 
 async function copyPackage(from: string, to: string): Promise<void> {

@@ -1,6 +1,6 @@
 /**
- * Runs the "upgrade" workload: a cluster is upgraded to a patched build (patch.ts, scenario.ts),
- * while clients use its mounts (client.ts). No call may fail.
+ * Runs the "upgrade" workload: a cluster of the latest release is upgraded to this build
+ * (scenario.ts), while clients use its mounts (client.ts). No call may fail.
  */
 import assert from "node:assert/strict";
 import { readdir, readFile } from "node:fs/promises";
@@ -59,7 +59,7 @@ async function runIn(world: World, releases: Releases): Promise<Verdict> {
     wrong.push(...(await complaintsOf(() => checkUfs(join(cluster.directory, "root"), history))));
     wrong.push(...(await wrongWith(world, { mayLose: false })));
   }
-  const violations = history.flatMap((operation) => checkCall(operation, steps.finalization));
+  const violations = history.flatMap(checkCall);
   const isWrite = ({ input }: { readonly input: unknown }) => (input as Call).kind === "rename";
   return verdictOf(options, {
     shown: { history, faults, violations, isWrite },
@@ -72,7 +72,7 @@ async function runIn(world: World, releases: Releases): Promise<Verdict> {
 function startLoad(world: World) {
   const { options, cluster, names, mountPoints } = world;
   const extension = new AbortController();
-  /** When each client called its latest chmod, whose effect differs between the formats. */
+  /** When each client called its latest chmod, which it does once in a round. */
   const workedNs = names.clients.map(() => 0n);
   let stopped: string | undefined;
   const order = { ...options, seconds: 0, operations: options.seconds + maxOvertimeSeconds };
@@ -106,20 +106,13 @@ function startLoad(world: World) {
   };
 }
 
-/** Checks that a call succeeded, and that chmod had the effect of the cluster version in use. */
-function checkCall(
-  operation: UpgradeOperation,
-  { beganNs, endedNs }: Steps["finalization"],
-): Violation<UpgradeOperation>[] {
-  const { input, result, calledNs, returnedNs } = operation;
+/** Checks that a call succeeded, and that chmod had the same effect under every leader. */
+function checkCall(operation: UpgradeOperation): Violation<UpgradeOperation>[] {
+  const { input, result } = operation;
   const violation = (explanation: string) => [{ explanation, operations: [operation] }];
   if (result.kind !== "ok") return violation(`${input.kind} failed: ${result.code}`);
-  if (input.kind !== "chmod") return [];
-  if ((beganNs === undefined || returnedNs < beganNs) && result.output !== stickyMode)
-    return violation("chmod had its new effect before the upgrade was finalized");
-  if (endedNs !== undefined && calledNs > endedNs && result.output === stickyMode)
-    return violation("chmod had its old effect after the upgrade was finalized");
-  return [];
+  if (input.kind !== "chmod" || result.output === stickyMode) return [];
+  return violation(`chmod set the mode ${result.output?.toString(8)}`);
 }
 
 /** Waits until the UFS has exactly the files that the clients left. */

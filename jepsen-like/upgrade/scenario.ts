@@ -6,15 +6,13 @@ import assert from "node:assert/strict";
 import { rename, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { sleep } from "../../src/lib/clock.ts";
+import { formatVersion } from "../../src/lib/codec/format-version.ts";
 import { eventually } from "../../test/support/eventually.ts";
-import { nextFormat } from "./patch.ts";
-import { releaseNames } from "./releases.ts";
+import { oldFormat } from "./releases.ts";
 import type { Steps } from "./steps.ts";
 
-const newCommand = "fs btime --set 1234 /before";
 const finalize = "cluster upgrade finalize";
 const status = "cluster upgrade status";
-const unfinalized = new RegExp(`needs cluster version ${nextFormat}.*weir ${finalize}`, "s");
 
 /** Goes back and forth until the run's time is over, and at least once. @throws Error */
 export async function runScenario(steps: Steps): Promise<void> {
@@ -37,13 +35,10 @@ async function mixMasters(steps: Steps): Promise<void> {
   const [first, second] = await steps.mastersInOrder();
   await steps.restartWithSnapshot(first!, "new");
   await steps.leadWith("old");
-  const tooOld = `release ${releaseNames.old}, which has no format version ${nextFormat}`;
-  await steps.expect("fails", "new", newCommand, new RegExp(`${tooOld}.*upgrade the cluster`, "s"));
   await steps.expect("fails", "new", finalize, /master-\d still runs release/);
   await steps.killLeader();
 
   await steps.leadWith("new");
-  await steps.expect("fails", "new", newCommand, unfinalized);
   await steps.expect("fails", "new", finalize, /master-\d still runs release/);
   await steps.restartWithSnapshot(second!, "old");
   await steps.leadWith("new");
@@ -58,7 +53,7 @@ async function upgrade(steps: Steps): Promise<void> {
   await steps.restartMount(clientMounts[0]!, "new");
   await steps.killLeader();
   await steps.expect("succeeds", "old", status, /ready to finalize/);
-  await steps.expect("fails", "new", newCommand, unfinalized);
+  assert.equal(await steps.clusterVersion(), oldFormat, "the cluster version rose by itself");
 }
 
 async function goBack(steps: Steps): Promise<void> {
@@ -75,7 +70,7 @@ async function goBack(steps: Steps): Promise<void> {
  * and kills the leader as soon as the version has risen.
  */
 async function finalizeUnderKills(steps: Steps): Promise<void> {
-  const isFinalized = async () => (await steps.clusterVersion()) === nextFormat;
+  const isFinalized = async () => (await steps.clusterVersion()) === formatVersion;
   const beganMs = performance.now();
   await steps.expect("succeeds", "new", status);
   const commandMs = Math.ceil(performance.now() - beganMs);
@@ -85,7 +80,6 @@ async function finalizeUnderKills(steps: Steps): Promise<void> {
   ];
   for (const moment of moments) {
     const leader = await steps.leader();
-    steps.finalization.beganNs = process.hrtime.bigint();
     const finalizing = steps.cli("new", finalize);
     await moment();
     await steps.killLeader(async (victim) => {
@@ -97,19 +91,21 @@ async function finalizeUnderKills(steps: Steps): Promise<void> {
     if (await isFinalized()) break;
     assert(!isOk && /does not respond/.test(output), `not finalized, after: ${output}`);
   }
-  steps.finalization.endedNs = process.hrtime.bigint();
-  await steps.expect("succeeds", "new", finalize, new RegExp(`already at version ${nextFormat}`));
+  await steps.expect(
+    "succeeds",
+    "new",
+    finalize,
+    new RegExp(`already at version ${formatVersion}`),
+  );
 }
 
+/** The old release's clients keep working, and see what the new one's do. */
 async function useNewFormat(steps: Steps): Promise<void> {
-  await steps.expect("succeeds", "new", "fs btime /before", /^unknown$/);
-  await steps.expect("succeeds", "new", newCommand, /^1234$/);
   await steps.expect("succeeds", "old", "fs touch /after");
+  await steps.expect("succeeds", "new", "fs mv /before /moved");
   await steps.killLeader();
-  await steps.expect("succeeds", "new", "fs btime /before", /^1234$/);
-  await steps.expect("succeeds", "new", "fs btime /after", /^\d{10}$/);
-  await steps.expect("succeeds", "old", "fs ls /", /after.*before/s);
-  await steps.expect("succeeds", "old", "fs rm /before /after");
+  await steps.expect("succeeds", "old", "fs ls /", /after.*moved/s);
+  await steps.expect("succeeds", "old", "fs rm /moved /after");
 }
 
 async function refuseOldServers(steps: Steps): Promise<void> {

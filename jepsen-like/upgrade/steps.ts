@@ -1,6 +1,7 @@
 /** The actions and checks that an upgrade consists of. A failed check throws. */
 import assert from "node:assert/strict";
 import type { Random } from "../../src/lib/clock.ts";
+import { formatVersion } from "../../src/lib/codec/format-version.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../test/support/eventually.ts";
 import type { ControlledProcess } from "../../test/support/local-cluster.ts";
@@ -9,7 +10,6 @@ import { kill, longestStartMs, needRunning, startAgain } from "../faults/process
 import { divergence } from "../masters.ts";
 import { type InflictedFault, randomOf } from "../nemesis.ts";
 import type { World } from "../world.ts";
-import { nextFormat } from "./patch.ts";
 import { type CliResult, type Release, releaseNames, type Releases } from "./releases.ts";
 
 /** Few enough that a stopped master soon needs a snapshot, but not after every restart. */
@@ -24,8 +24,6 @@ export class Steps {
   /** Resolves when every client has done more work. Rejects if one has stopped. */
   readonly work: () => Promise<void>;
   mixedComparisons = 0;
-  /** The cluster version rose between these times. */
-  readonly finalization: { beganNs?: bigint; endedNs?: bigint } = {};
   readonly #releases: Releases;
 
   constructor(world: World, releases: Releases, work: () => Promise<void>) {
@@ -187,7 +185,7 @@ export class Steps {
     const last = lines.findLast((line) => !line.startsWith("{")) ?? "";
     const parts = [
       `runs release ${releaseNames.old}`,
-      `the cluster is at version ${nextFormat}`,
+      `the cluster is at version ${formatVersion}`,
       "Hint: install a newer release",
     ];
     assert(

@@ -5,7 +5,6 @@ import { misplaced, unjudged } from "../mutation/mutant.ts";
 import { plantedBugs } from "../../jepsen-like/planted/bugs.ts";
 import { soakRuns } from "../../jepsen-like/planted/tight.ts";
 import { checkers } from "../../jepsen-like/soak/tight/checkers.ts";
-import { patch } from "../../jepsen-like/upgrade/patch.ts";
 
 const root = join(import.meta.dirname, "../..");
 
@@ -28,14 +27,5 @@ describe("planted bugs", () => {
 
   it("have unique names", () => {
     assert.equal(new Set(allMutants.map(({ name }) => name)).size, allMutants.length);
-  });
-});
-
-describe("the patch of the upgrade workload", () => {
-  it("matches the current sources", () => {
-    assert.deepEqual(
-      patch.flatMap((edit) => misplaced(root, edit)),
-      [],
-    );
   });
 });

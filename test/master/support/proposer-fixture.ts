@@ -1,4 +1,5 @@
 /** A proposer on a fake Raft log. The test decides which entries are applied. */
+import { formatVersion } from "../../../src/lib/codec/format-version.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
 import { Leadership } from "../../../src/master/runtime/leadership.ts";
@@ -20,6 +21,7 @@ export class ProposerFixture {
   lastIndex = 0;
   readonly leadership: Leadership;
   readonly proposer: Proposer;
+  clusterVersion = formatVersion;
 
   /** Starts as leader of term 2, with the term's first entry applied. */
   constructor() {
@@ -44,6 +46,7 @@ export class ProposerFixture {
       contentOf: (command) => (command.kind === "truncate" ? command.inode : undefined),
       isMetastoreFull: () => this.isMetastoreFull,
       untilAnswered: () => new Promise((resolve) => this.blocked.push(resolve)),
+      clusterVersion: () => this.clusterVersion,
       isHandingOver: () => this.isHandingOver,
       beforeTurn: (callback) => setImmediate(callback),
     });

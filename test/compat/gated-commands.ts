@@ -28,7 +28,7 @@ async function outcomeOf(sent: Command, clusterVersion: number): Promise<string>
   let outcome = "ignored";
   stage.proposer
     .submit({ ...header, caller: "superuser", commands: [sent] }, new AbortController().signal)
-    .catch(({ message }: Error) => (outcome = message));
+    .catch((error: unknown) => (outcome = (error as Error).message));
   for (let turn = 0; turn < 3; turn++) await new Promise(setImmediate);
   return stage.log.length > 0 ? "proposed" : outcome;
 }

@@ -145,7 +145,8 @@ for (const format of [15, 16] as const) {
     const stage = useCluster(format, "released");
     const tokenOf = async (user: string, id: number): Promise<string> => {
       await stage.ownWeir(`user add ${user} --ids ${id}:${id}`);
-      return JSON.parse(await stage.ownWeir(`token create ${user} --json`)).token;
+      const created = await stage.ownWeir(`token create ${user} --json`);
+      return (JSON.parse(created) as { token: string }).token;
     };
 
     for (const command of ["fs cat /f", "fs ls /", "status", "doctor", "fsck", "workers ls"]) {

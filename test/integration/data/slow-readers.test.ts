@@ -20,15 +20,22 @@ const readers = 256;
  * to also trigger the timeouts of the worker and the masters.
  */
 const stallSeconds = Number(process.env["WEIR_TEST_STALL_SECONDS"] ?? 11);
-/** Memory limit for the worker process, excluding its tiers. */
-const maxResidentMiB = 256;
+/** Memory limit for the worker process, excluding its tiers and data threads. */
+const baseMiB = 256;
+/** Each data thread has its own heap and connections, which take 25 to 35 MiB. */
+const threadMiB = 48;
 /** Limit per client, across all its streams. */
 const maxInFlightMiB = 24;
 
 describe("Slow readers", function () {
   this.timeout((60 + stallSeconds) * 1000);
 
-  it("are served 256 at a time within 256 MiB, and a stalled one can resume", async () => {
+  it("are served 256 at a time within 256 MiB, and a stalled one can resume", () => serve(0));
+
+  it("need at most 48 MiB more for each data thread", () => serve(2));
+
+  async function serve(threads: number): Promise<void> {
+    const maxResidentMiB = baseMiB + threads * threadMiB;
     const directory = await mkdtemp("/dev/shm/weir-slow-");
     const cluster = await LocalCluster.start({
       directory,
@@ -38,6 +45,7 @@ describe("Slow readers", function () {
       environmentOf: () => ({
         MALLOC_MMAP_THRESHOLD_: "4194304",
         MALLOC_TRIM_THRESHOLD_: "16777216",
+        WEIR_WORKER_DATA_THREADS: String(threads),
       }),
     });
     const { config } = cluster;
@@ -61,7 +69,10 @@ describe("Slow readers", function () {
         command: process.execPath,
         args: [...programOf("cli"), "fs", "cat", "/large", "--config", cluster.configPath],
         logPath: printed,
-        environment: { WEIR_CLIENT_SHORT_CIRCUIT: "false" },
+        environment: {
+          WEIR_CLIENT_SHORT_CIRCUIT: "false",
+          WEIR_CLIENT_DATA_THREADS: String(threads),
+        },
       });
       stalled.start();
       const began = async () => (await stat(printed)).size > 0;
@@ -120,5 +131,5 @@ describe("Slow readers", function () {
       await cluster.close();
       await rm(directory, { recursive: true, force: true });
     }
-  });
+  }
 });

@@ -9,6 +9,7 @@
  */
 import { undefinedOn } from "../lib/errors.ts";
 import {
+  indexesDirectory,
   isIndexPath,
   isLogPath,
   isStagingPath,
@@ -61,6 +62,9 @@ export async function sweepFiles(
   for (const name of names) {
     const kind = hiddenKindOf(directory, name);
     if (kind === undefined || !isAbandoned(await changedMsOf(name), options)) continue;
+    // The masters release unused parts of one index at once, while a worker may be writing a part
+    // of another under a temporary name. Only its age protects that file.
+    if (kind === "scratch" && options.ageMs === 0 && directory === indexesDirectory) continue;
     if (kind === "tracked" && !unused.has(name)) candidates.push(name);
     // One file that cannot be deleted must not keep the others.
     else await remove(name).catch(undefinedOn("NotFound")).catch(ignoreRefusal);

@@ -12,7 +12,14 @@ import {
   S3Client,
 } from "@aws-sdk/client-s3";
 import pMap from "p-map";
-import { notesDirectory, renamesDirectory } from "../../src/lib/reserved-names.ts";
+import { sleep } from "../../src/lib/clock.ts";
+import type { MountId } from "../../src/lib/ids.ts";
+import {
+  indexesDirectory,
+  indexPath,
+  notesDirectory,
+  renamesDirectory,
+} from "../../src/lib/reserved-names.ts";
 import { openUfs } from "../../src/ufs/open.ts";
 import { sweepPageLength } from "../../src/ufs/sweep.ts";
 import type { UnderFileSystem } from "../../src/ufs/types.ts";
@@ -61,6 +68,18 @@ describe("a sweep", function () {
     assert.equal((await readdir(root)).length, 1);
     await union.sweep("", anyAge);
     assert.deepEqual(await readdir(root), []);
+  });
+
+  it("spares a part of an index that is being written while unused parts are released", async () => {
+    const ufs = await local();
+    const path = indexPath(1 as MountId, randomUUID(), randomUUID());
+    async function* source() {
+      await sleep(20);
+      await ufs.sweep!(indexesDirectory, { ageMs: 0 });
+      yield Buffer.from("x");
+    }
+    await ufs.write(path, source(), { size: 1 });
+    assert.equal((await ufs.sweep!(indexesDirectory, anyAge)).candidates.length, 1);
   });
 
   describe("of a bucket [needs: s3]", () => {

@@ -308,6 +308,24 @@ describe("An as-of mount [needs: fuse] [needs: root]", function () {
         assert.ok(mounts.every(({ uri }) => uri !== bucket.uri));
       });
 
+      it("is not what an unedited, shared Dataset makes of an ordinary mount", async () => {
+        await bucket.put("a", "old");
+        const spec = { cluster: "weir", uri: bucket.uri, shared: true, immutable: true };
+        const metadata = { namespace: "team", name: "converted", generation: 1 };
+        const resource = { metadata, spec };
+        const pass = { resource, status: {}, event: async () => {} } as unknown as DatasetPass;
+        const isDataSetAfter = async (version: string) => {
+          const { path } = await ensureMount(pass, admin, { options: bucket.options, version });
+          return (await admin.mounts.get(path)).immutable === true;
+        };
+        assert.equal(await isDataSetAfter("1"), true);
+        await admin.mounts.update("/datasets/team/converted", { immutable: false });
+        assert.equal(await isDataSetAfter("2"), false);
+        metadata.generation++;
+        assert.equal(await isDataSetAfter("2"), true);
+        await removeMount(admin, identityOf(pass.resource));
+      });
+
       it("explains what cannot be mounted", async () => {
         const plain = await newBucket(running, { isVersioned: false });
         const at = ["mount", `${top}-refused`];

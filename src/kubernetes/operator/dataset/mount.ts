@@ -58,7 +58,7 @@ export async function ensureMount(
   const { shared } = resource.spec;
   const dataset = identityOf(resource);
   const { uri, asOf, readOnly, owner } = dataset;
-  const immutable = resource.spec.immutable === true || asOf !== undefined;
+  let immutable = resource.spec.immutable === true || asOf !== undefined;
   const path = pathOf(dataset);
   // Objects that other programs wrote would otherwise be root's, and pods could not change them.
   const hasDefaultOwner = capabilitiesOf({ uri }).ownership === "metadata";
@@ -86,6 +86,12 @@ export async function ensureMount(
   // Also update an unhealthy mount, because its credentials may be outdated, for example after a
   // backup was restored.
   const applied = mount.options;
+  // A shared data set admits everybody to all of its files. A conversion from an old format, or an
+  // administrator, may have made it an ordinary mount to keep some private. Only an edit undoes that.
+  const isUnedited =
+    status.mount?.id === mount.id &&
+    status.mount.revision.startsWith(`${resource.metadata.generation}/`);
+  if (isUnedited && shared && mount.immutable !== true) immutable = false;
   const hasDrifted =
     mount.shared !== shared ||
     (mount.immutable ?? false) !== immutable ||

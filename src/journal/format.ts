@@ -101,16 +101,17 @@ function segmentCrcOf(sector: Buffer): number {
 }
 
 /**
- * Returns the decoded segment header, or a string that explains why it is invalid.
+ * Returns the decoded segment header, or a string that explains why it is invalid. `oldestFormat` is
+ * as for `requireFormatVersion`.
  * @throws WeirError `NotSupported`: the segment has a different format version
  */
-export function decodeSegmentHeader(sector: Buffer): SegmentHeader | string {
+export function decodeSegmentHeader(sector: Buffer, oldestFormat?: number): SegmentHeader | string {
   if (sector.length < sectorBytes)
     return `the segment header has ${sector.length} bytes, expected ${sectorBytes}`;
   if (!sector.subarray(0, 8).equals(magic)) return "the segment's magic number is missing";
   const version = sector.readUInt16BE(8);
   if (sector.readUInt32BE(10) !== segmentCrcOf(sector)) return "segment header checksum mismatch";
-  requireFormatVersion(version, "the journal");
+  requireFormatVersion(version, "the journal", oldestFormat);
   return {
     version,
     salt: sector.readUInt32BE(14),

@@ -73,6 +73,23 @@ export async function openJournal(options: JournalOptions): Promise<Journal> {
   }
 }
 
+/** Writes a journal with these contents into an empty directory, for a master that is not running. */
+export async function createJournal(
+  options: JournalOptions,
+  contents: JournalState & JournalIdentity,
+): Promise<void> {
+  const { nodeId, clusterId, members, admittedAt, hardState, baseIndex, baseTerm } = contents;
+  const journal = await openJournal(options);
+  try {
+    await journal.initialize({ nodeId, clusterId, members, admittedAt });
+    await journal.append({ hardState, entries: [] });
+    await journal.reset(baseIndex, baseTerm);
+    await journal.append({ entries: contents.entries });
+  } finally {
+    await journal.close();
+  }
+}
+
 async function recover(
   files: JournalFiles,
   segments: Segments,

@@ -48,18 +48,18 @@ export interface Opening {
 }
 
 /**
- * Reads a journal without modifying it.
+ * Reads a journal without modifying it. `oldestFormat` is as for `requireFormatVersion`.
  * @throws WeirError `Corrupt`: acknowledged records are corrupt or missing
  * @throws WeirError `NotSupported`: the journal has a different format version
  */
-export async function readOpening(files: ReadableFiles): Promise<Opening> {
+export async function readOpening(files: ReadableFiles, oldestFormat?: number): Promise<Opening> {
   const replay = new Replay();
   const sealed: Segment[] = [];
   let active: Tail | undefined;
   let unused: Tail | undefined;
   let frameCount = 0;
   const tornTails: TornTail[] = [];
-  for await (const recovered of recoverSegments(files)) {
+  for await (const recovered of recoverSegments(files, oldestFormat)) {
     const { name, header, frames, end, lastFrame, tornEnd, isNextAnnounced } = recovered;
     const path = join(files.directory, name);
     if (tornEnd > end) tornTails.push({ path, from: end, to: tornEnd });

@@ -74,11 +74,14 @@ interface ScannedSegment extends RecoveredSegment {
  * @throws WeirError `Corrupt`: acknowledged data is corrupt or missing
  * @throws WeirError `NotSupported`: the journal has a different format version
  */
-export async function* recoverSegments(files: ReadableFiles): AsyncGenerator<RecoveredSegment> {
+export async function* recoverSegments(
+  files: ReadableFiles,
+  oldestFormat?: number,
+): AsyncGenerator<RecoveredSegment> {
   let previous: ScannedSegment | undefined;
   for (const name of segmentsAmong(await files.list())) {
     const path = join(files.directory, name);
-    const segment = scanSegment(name, path, await files.read(name));
+    const segment = scanSegment(name, path, await files.read(name), oldestFormat);
     if (previous !== undefined) {
       checkFollowed(previous, segment);
       yield previous;
@@ -98,8 +101,13 @@ export async function* recoverSegments(files: ReadableFiles): AsyncGenerator<Rec
   yield previous;
 }
 
-function scanSegment(name: string, path: string, bytes: Buffer): ScannedSegment {
-  const header = decodeSegmentHeader(bytes.subarray(0, sectorBytes));
+function scanSegment(
+  name: string,
+  path: string,
+  bytes: Buffer,
+  oldestFormat: number | undefined,
+): ScannedSegment {
+  const header = decodeSegmentHeader(bytes.subarray(0, sectorBytes), oldestFormat);
   if (typeof header === "string") throw journalCorruptError(path, 0, header);
   if (nameOfSegment(header.startOffset) !== name) {
     throw journalCorruptError(

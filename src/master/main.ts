@@ -1,11 +1,12 @@
 /** Runs one master as a process: `node … main.js --config weir.yaml --name master-1`. */
 import { parseArgs } from "node:util";
-import { requireLatestRestore } from "../client/monitoring/outdated-masters.ts";
+import { hasLeader, requireLatestRestore } from "../client/monitoring/outdated-masters.ts";
 import { createLogger } from "../lib/logger.ts";
 import { retainCompiledCode } from "../lib/os/gc-tuning.ts";
 import { configOfProcess, die, endOnBugs, reportReady, stopOnSignals } from "../lib/os/process.ts";
 import { lowerHelpers } from "../lib/os/thread-priority.ts";
 import { serveMonitor } from "../metrics/server.ts";
+import { convertMasters } from "./convert-directory.ts";
 import { startMaster } from "./server.ts";
 
 const operation = "Cannot continue as a master";
@@ -25,6 +26,11 @@ async function main(): Promise<void> {
   const logger = createLogger(name, config.logLevel);
   const monitor = await serveMonitor({ role: "master", config, logger });
   monitor.whyNotReady = () => "opening the journal and the metastore";
+  await convertMasters([config.master.dataDir], {
+    segmentBytes: config.master.segmentBytes,
+    onStart: (format) => logger.info({ format }, "converting the metadata"),
+    hasLeader: (clusterId) => hasLeader(config, clusterId),
+  });
   const master = await startMaster(config, name, logger, monitor);
   monitor.warnIfMoved();
   retainCompiledCode();

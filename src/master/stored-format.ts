@@ -12,37 +12,59 @@ import { Level } from "level";
 import { decodeSegmentHeader, sectorBytes } from "../journal/format.ts";
 import { segmentsAmong } from "../journal/recovery.ts";
 import { hasCode } from "../lib/errors.ts";
-import { encodings, type Ldb, StoredRows } from "./metastore/stored-rows.ts";
+import { encodings, type Ldb, type StoredPosition, StoredRows } from "./metastore/stored-rows.ts";
 
 /**
  * Checks the journal, or the metastore if there is no journal.
  * @throws WeirError `NotSupported` if this build cannot read the format
  */
 export async function checkMasterFormat(dataDir: string): Promise<void> {
-  const journal = join(dataDir, "journal");
-  const last = segmentsAmong(await readdir(journal).catch(() => [])).at(-1);
-  if (last === undefined) await checkMetastoreFormat(dataDir);
-  else await readSegmentHeader(join(journal, last)).catch(keepRefusal);
+  if ((await journalFormatOf(dataDir)) === undefined) await checkMetastoreFormat(dataDir);
 }
 
 /** @throws WeirError `NotSupported` if this build cannot read the format */
 export async function checkMetastoreFormat(dataDir: string): Promise<void> {
-  await readPosition(resolve(dataDir, "state")).catch(keepRefusal);
+  await storedPositionOf(dataDir).catch(keepRefusal);
 }
 
-function keepRefusal(error: unknown): void {
+/**
+ * Returns the mark of the journal's last segment, or undefined if there is no readable one.
+ * @throws WeirError `NotSupported` if it is newer than this build, or precedes `oldestFormat`
+ */
+export async function journalFormatOf(
+  dataDir: string,
+  oldestFormat?: number,
+): Promise<number | undefined> {
+  const journal = join(dataDir, "journal");
+  const last = segmentsAmong(await readdir(journal).catch(() => [])).at(-1);
+  if (last === undefined) return undefined;
+  const header = await readSector(join(journal, last))
+    .then((sector) => decodeSegmentHeader(sector, oldestFormat))
+    .catch(keepRefusal);
+  return typeof header === "object" ? header.version : undefined;
+}
+
+function keepRefusal(error: unknown): undefined {
   if (hasCode(error, "NotSupported")) throw error;
 }
 
-async function readSegmentHeader(path: string): Promise<void> {
-  const file = await open(path);
+async function readSector(path: string): Promise<Buffer> {
+  await using file = await open(path);
   const sector = Buffer.alloc(sectorBytes);
-  await file.read(sector, 0, sectorBytes, 0).finally(() => file.close());
-  decodeSegmentHeader(sector);
+  await file.read(sector, 0, sectorBytes, 0);
+  return sector;
 }
 
-/** Opens a copy of the database. Its tables are immutable and large, so they are only linked. */
-async function readPosition(state: string): Promise<void> {
+/**
+ * Returns the position of a master's metastore, from a copy of the database. Its tables are immutable
+ * and large, so they are only linked.
+ * @throws WeirError `NotSupported` like `journalFormatOf`; any error of a damaged or missing database
+ */
+export async function storedPositionOf(
+  dataDir: string,
+  oldestFormat?: number,
+): Promise<StoredPosition> {
+  const state = resolve(dataDir, "state");
   const path = join(state, (await readFile(join(state, "CURRENT"), "utf8")).trim());
   const copy = await mkdtemp(join(tmpdir(), "weir-format-"));
   try {
@@ -54,7 +76,7 @@ async function readPosition(state: string): Promise<void> {
     const level: Ldb = new Level(copy, { ...encodings, createIfMissing: false });
     try {
       await level.open();
-      new StoredRows(path, level).place();
+      return new StoredRows(path, level).place(oldestFormat);
     } finally {
       await level.close();
     }

@@ -37,7 +37,7 @@ import { serveControl } from "./control-server.ts";
 import { emptyFailingDisks } from "./integrity/failing-disks.ts";
 import { QueuePoller } from "./tasks/queue-poller.ts";
 import { openQueue } from "../ufs/s3/queue.ts";
-import { checkTierFormats } from "./tiers/stored-format.ts";
+import { convertTiers } from "./tiers/convert-directory.ts";
 import { watchFreeSpace, openTiers } from "./tiers/tiers.ts";
 import { WorkerHeartbeat } from "./heartbeat/heartbeat.ts";
 import { workerUuid } from "./identity.ts";
@@ -155,7 +155,7 @@ export async function startWorker(
   // I/O to the others.
   const threadsPerDevice = Math.max(3, Math.floor(threads / 4));
   const directories = own.tiers.flatMap((tier) => tier.directories);
-  await checkTierFormats([...directories, stateDir], own.diskTimeoutMs);
+  await convertTiers([...directories, stateDir], own.diskTimeoutMs, logger);
   const tiers = await openTiers(own.tiers, await currentBootId(), {
     callMs: own.diskTimeoutMs,
     maxAtOnce: threadsPerDevice,

@@ -1,6 +1,6 @@
 /** State of a format that this build cannot read is refused, and stays as it is, byte for byte. */
 import assert from "node:assert/strict";
-import { cp, lstat, mkdir, open, readdir, readFile, rm, writeFile } from "node:fs/promises";
+import { cp, mkdir, open, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { hostname } from "node:os";
 import { join } from "node:path";
 import { Level } from "level";
@@ -16,13 +16,14 @@ import { readSettings } from "../../src/cli/start/settings.ts";
 import { decodeSegmentHeader, encodeSegmentHeader } from "../../src/journal/format.ts";
 import { segmentsAmong } from "../../src/journal/recovery.ts";
 import { systemClock } from "../../src/lib/clock.ts";
-import { formatVersion } from "../../src/lib/codec/format-version.ts";
+import { firstConvertedFormat, formatVersion } from "../../src/lib/codec/format-version.ts";
 import { loadConfig } from "../../src/lib/config/config.ts";
 import { layoutOf } from "../../src/lib/config/local-layout.ts";
 import { stateDirOf } from "../../src/lib/config/worker-state-dir.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
 import { backupMagic } from "../../src/master/backup/format.ts";
 import { restoreBackup } from "../../src/master/backup/restore.ts";
+import { convertMasters } from "../../src/master/convert-directory.ts";
 import { openMetastore } from "../../src/master/metastore/level-store.ts";
 import { rowWithChecksum } from "../../src/master/metastore/row-checksum.ts";
 import { hashRow } from "../../src/master/metastore/state-hash.ts";
@@ -30,24 +31,13 @@ import { startMaster } from "../../src/master/server.ts";
 import { startWorker } from "../../src/worker/server.ts";
 import { weirIn } from "../integration/support/weir-command.ts";
 import { withTempDir } from "../support/temp-dir.ts";
+import { contentsOf } from "./contents.ts";
 import { fixturesOf } from "./releases.ts";
 
 const fixtures = fixturesOf(formatVersion);
 const goldenBackup = join(fixtures, "small.weirbackup");
 const configWith = (flags: object) =>
   loadConfig({ flags: { "security.insecure": true, ...flags } });
-
-/** Returns the mode, modification time and content of everything below `base`. */
-async function contentsOf(base: string): Promise<object[]> {
-  const names = (await readdir(base, { recursive: true })).sort();
-  return await Promise.all(
-    names.map(async (name) => {
-      const stats = await lstat(join(base, name));
-      const bytes = stats.isFile() ? await readFile(join(base, name), "base64") : undefined;
-      return { name, mode: stats.mode, mtimeMs: stats.mtimeMs, bytes };
-    }),
-  );
-}
 
 /** Writes a master's data directory as a crash leaves it, with the mark of another format. */
 async function writeMaster(dataDir: string, version: number): Promise<void> {
@@ -80,7 +70,7 @@ async function writeTier(directory: string, version: number): Promise<void> {
   await writeFile(join(directory, "format"), `${version}\n`);
 }
 
-for (const version of [16, formatVersion + 1]) {
+for (const version of [firstConvertedFormat - 1, formatVersion + 1]) {
   describe(`format version ${version}`, function () {
     this.timeout(30_000);
     const message = new RegExp(`has format version ${version}, .* reads only .*${formatVersion}`);
@@ -121,10 +111,18 @@ for (const version of [16, formatVersion + 1]) {
         const data = join(base, "data");
         await writeMaster(data, version);
         const skip = `journal skip ${data} --index 1 --term 1 --backup ${base}/copy`;
-        await assertRefused(base, master(data), `fsck ${data}`, `journal verify ${data}`, skip);
+        const convert = () => convertMasters([data], { segmentBytes: 4096, onStart: () => {} });
+        await assertRefused(
+          base,
+          convert,
+          master(data),
+          `fsck ${data}`,
+          `journal verify ${data}`,
+          skip,
+        );
         await rm(join(data, "journal"), { recursive: true });
         await mkdir(join(data, "journal"));
-        await assertRefused(base, master(data), restore(goldenBackup, data));
+        await assertRefused(base, convert, master(data), restore(goldenBackup, data));
         const opening = openMetastore({
           directory: join(data, "state"),
           clock: systemClock,

@@ -47,6 +47,7 @@ import { requireFuse, requireRoot, requireSpace } from "./preflight.ts";
 import { assembleMasters, mastersWithData, requireMasterData } from "./restored.ts";
 import {
   changeTiers,
+  convertState,
   recordStop,
   requireCompatible,
   requireReadable,
@@ -235,9 +236,10 @@ async function prepare(from: {
   const { blockSizeBytes } = saved?.worker ?? sizes;
   const text = localConfigText(layout, ports, { ...sizes, blockSizeBytes }, settings);
   const config = localConfig(layout, text);
-  requireMasterData(layout, config);
   if (saved !== undefined) requireCompatible(saved, config);
   if (settings.master?.rootUri !== undefined) await requireRoot(config.master, { isNew });
+  await convertState(layout, config, options.onEvent);
+  requireMasterData(layout, config);
   if (saved !== undefined) changeTiers(layout, saved, config);
   recordStop(layout, undefined);
   for (const directory of [layout.logs, layout.root]) mkdirSync(directory, { recursive: true });

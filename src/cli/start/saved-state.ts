@@ -2,24 +2,38 @@
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { hostname } from "node:os";
 import { dirname, join } from "node:path";
-import type { Config } from "../../lib/config/config.ts";
+import { type Config, loadConfig, parseConfigFile } from "../../lib/config/config.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { stateDirOf } from "../../lib/config/worker-state-dir.ts";
 import type { Layout } from "../../lib/config/local-layout.ts";
-import { checkMasterFormat } from "../../master/stored-format.ts";
+import { convertMasters, requireConvertible } from "../../master/convert-directory.ts";
 import { checkTierFormats } from "../../worker/tiers/stored-format.ts";
 import { safeList } from "./leftovers.ts";
-import { localConfig, workerDataDir, workerNames, workerTiers } from "./local-config.ts";
+import { workerDataDir, workerNames, workerTiers } from "./local-config.ts";
 import { removeTree } from "./remove-tree.ts";
 import type { ShutdownReport } from "./shutdown.ts";
 
+/** The settings that describe stored data. The release of the last start may have had other ones. */
+const storageSettings = [
+  ["master", "rootUri"],
+  ["worker", "blockSizeBytes"],
+  ["worker", "tiers"],
+  ["worker", "diskTimeoutMs"],
+  ["security", "certsDir"],
+] as const;
+
 /**
- * Returns the configuration of the last start, if there was one.
+ * Returns the `storageSettings` of the last start, if there was one, and the defaults of all others.
  * @throws WeirError `ConfigInvalid` if it is damaged, or the state was moved or copied here
  */
 export function savedConfig(layout: Layout): Config | undefined {
   if (!existsSync(layout.config)) return undefined;
-  const config = localConfig(layout, readFileSync(layout.config, "utf8"));
+  const saved = parseConfigFile({ path: layout.config, text: readFileSync(layout.config, "utf8") });
+  const settings = storageSettings.map(([section, key]): [string, unknown] => [
+    `${section}.${key}`,
+    (saved[section] as Record<string, unknown> | undefined)?.[key],
+  ]);
+  const config = loadConfig({ name: `"${layout.config}"`, flags: Object.fromEntries(settings) });
   const { certsDir } = config.security;
   if (certsDir === layout.certs) return config;
   throw new WeirError(
@@ -32,12 +46,11 @@ export function savedConfig(layout: Layout): Config | undefined {
 /**
  * Checks the format of the masters' and workers' data without changing anything. The servers check
  * their own too, but by then the start has replaced the configuration and the record of the last stop.
- * @throws WeirError `NotSupported` if this build cannot read it
+ * @throws WeirError `NotSupported` if this build can neither read nor convert it
  */
 export async function requireReadable(layout: Layout): Promise<void> {
-  const masters = safeList(layout.state).filter((name) => /^master-\d+$/.test(name));
   try {
-    for (const name of masters) await checkMasterFormat(join(layout.state, name));
+    await requireConvertible(masterDirectories(layout));
     const saved = savedConfig(layout);
     if (saved === undefined) return;
     const storage = workerNames.map((name) => storageOf(layout, saved, name));
@@ -48,6 +61,26 @@ export async function requireReadable(layout: Layout): Promise<void> {
     const message = `${cause.message}. Nothing in "${layout.state}" was changed; for a new cluster, start in another directory`;
     throw new WeirError("NotSupported", message, { cause });
   }
+}
+
+/**
+ * Converts the masters' data if it has an old format. Each master could do that for itself, but only
+ * together can they pass on the entries that one has applied and another has not.
+ */
+export async function convertState(
+  layout: Layout,
+  config: Config,
+  onEvent: (line: string) => void,
+): Promise<void> {
+  await convertMasters(masterDirectories(layout), {
+    segmentBytes: config.master.segmentBytes,
+    onStart: (format) => onEvent(`converting the metadata from format ${format}`),
+  });
+}
+
+function masterDirectories({ state }: Layout): string[] {
+  const names = safeList(state).filter((name) => /^master-\d+$/.test(name));
+  return names.map((name) => join(state, name));
 }
 
 /** @throws WeirError `ConfigInvalid` if `next` changes the block size or the root UFS */

@@ -5,15 +5,18 @@
 import type { Config } from "../../lib/config/config.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import { ClusterPin } from "../../rpc/tcp/cluster-pin.ts";
 import { type Credentials, loadCredentials } from "../../security/tls/credentials.ts";
 import { listHosts } from "../admin/hosts.ts";
-import { type ClusterView, statusOf } from "./cluster-view.ts";
+import { type ClusterView, connectWith, statusOf } from "./cluster-view.ts";
 
 type MasterPlace = Pick<Config["masters"][number], "name" | "host" | "rpcPort">;
 
 const deadlineMs = 2000;
+/** Long enough for masters that were started at the same time to elect a leader. */
+const electionDeadlineMs = 10_000;
 
 export interface MasterOrigin {
   readonly name: string;
@@ -71,6 +74,17 @@ export async function requireLatestRestore(config: Config, name: string): Promis
       `Hint: on a joined host, run weir host stop, move "${config.master.dataDir}" away, and run weir host start. ` +
       "Elsewhere, move it away, and run weir master and weir cluster add",
   );
+}
+
+/** Returns whether the masters of the Raft group `clusterId` have a leader that serves calls. */
+export async function hasLeader(config: Config, clusterId: string): Promise<boolean> {
+  const connection = connectWith(config, loadCredentials(config, "master"));
+  const options = { deadlineMs: electionDeadlineMs, idempotent: true };
+  const reply = await connection
+    .call(masterApi.clusterMembers, {}, options)
+    .catch(() => undefined)
+    .finally(() => connection.close());
+  return reply?.clusterId === clusterId;
 }
 
 /** Reports outdated masters. It asks nothing of a cluster that is whole and was never restored. */

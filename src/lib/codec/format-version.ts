@@ -14,8 +14,10 @@ export const formatVersion: number = 18;
 /** The oldest cluster version that this build supports: at most that of the previous release. */
 export const oldestFormatVersion: number = 17;
 
-/** The format of the first release. Every later build reads the files of every format since. */
-const firstFormatVersion = 17;
+/** The oldest format whose files this build uses as they are. */
+export const firstDirectFormat = 17;
+/** The oldest format whose files it can convert (conversion/steps.ts). */
+export const firstConvertedFormat = 15;
 /**
  * The mark on journal segments, metastores, tiers and backups: the format that last changed how
  * these files are laid out. It does not follow `formatVersion`, or an upgraded server could not go
@@ -65,15 +67,28 @@ export function remedyFor(kind: Participant, { isTooOld }: { isTooOld: boolean }
 }
 
 /**
- * Checks the mark of stored data. `subject` names the data in the error.
+ * Checks the mark of stored data. `subject` names the data in the error. A caller that converts the
+ * data passes `firstConvertedFormat` as `oldest`.
  * @throws WeirError `NotSupported` if this build cannot read it
  */
-export function requireFormatVersion(found: number, subject: string): void {
-  if (firstFormatVersion <= found && found <= formatVersion) return;
-  const readable = rangeText("version", firstFormatVersion, formatVersion);
+export function requireFormatVersion(
+  found: number,
+  subject: string,
+  oldest = firstDirectFormat,
+): void {
+  if (oldest <= found && found <= formatVersion) return;
+  const start = `Cannot read ${subject}: it has format version ${found}`;
+  if (firstConvertedFormat <= found && found < oldest) {
+    throw new WeirError(
+      "NotSupported",
+      `${start}, and is not converted yet. Hint: weir start, weir master and weir worker convert ` +
+        "a whole data directory; until then, use the build that wrote it",
+    );
+  }
+  const readable = rangeText("version", firstConvertedFormat, formatVersion);
   throw new WeirError(
     "NotSupported",
-    `Cannot read ${subject}: it has format version ${found}, and this build of Weir reads only ${readable}. ` +
+    `${start}, and this build of Weir reads only ${readable}. ` +
       (found > formatVersion
         ? "A newer release wrote it. Hint: run that release, because data cannot be downgraded"
         : "Use the build that wrote it to persist all files, then mount the UFS in a new cluster"),

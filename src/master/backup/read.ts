@@ -2,6 +2,7 @@
 import { createHash, type Hash } from "node:crypto";
 import { type FileHandle, open, readdir, stat } from "node:fs/promises";
 import { join } from "node:path";
+import { convertBackupItem } from "../../conversion/backups.ts";
 import { crc32 } from "../../lib/codec/crc32.ts";
 import { rethrowAs, toWeirError, WeirError } from "../../lib/errors.ts";
 import { frameHeaderBytes } from "../../lib/codec/framing.ts";
@@ -17,8 +18,8 @@ import { StateHash } from "../metastore/state-hash.ts";
 import type { KeyValue } from "../metastore/types.ts";
 import { backupMagic, backupSuffix, maxBackupFrameBytes } from "./format.ts";
 import {
+  firstConvertedFormat,
   formatVersion,
-  oldestFormatVersion,
   rangeText,
   requireFormatVersion,
 } from "../../lib/codec/format-version.ts";
@@ -63,36 +64,18 @@ export async function verifyBackup(path: string, onRead?: OnRead): Promise<Verif
 }
 
 /**
- * Checks that this build understands a backup's rows. Copying and verifying them does not need that.
+ * Checks that this build can use or convert a backup's rows. Verifying them does not need that.
  * @throws WeirError `NotSupported`
  */
 export function requireSupportedBackup(path: string, header: BackupHeader): void {
   const { clusterVersion, version: release } = header;
-  if (oldestFormatVersion <= clusterVersion && clusterVersion <= formatVersion) return;
-  const supported = rangeText("version", oldestFormatVersion, formatVersion);
+  if (firstConvertedFormat <= clusterVersion && clusterVersion <= formatVersion) return;
+  const supported = rangeText("version", firstConvertedFormat, formatVersion);
   throw new WeirError(
     "NotSupported",
     `Cannot use the backup "${path}": it has cluster version ${clusterVersion}, and release ${thisBuild.release} supports ${supported}. ` +
       `Hint: use release ${release}, which took it, or choose another with weir backup ls`,
   );
-}
-
-/**
- * Yields the rows of a backup in key order.
- * @throws WeirError `Corrupt` during iteration; the caller must then discard all earlier rows
- */
-export async function* rowsOfBackup(
-  path: string,
-  onRead?: OnRead,
-): AsyncGenerator<readonly KeyValue[]> {
-  const file = await open(path, "r");
-  try {
-    const reader = new BackupReader(path, file);
-    await reader.header();
-    yield* reader.rows(onRead);
-  } finally {
-    await file.close();
-  }
 }
 
 /** Lists the backups in a directory, oldest first. Reads only their header and end frames. */
@@ -164,6 +147,8 @@ export class BackupReader {
   readonly #path: string;
   readonly #file: FileHandle;
   readonly #sha256: Hash = createHash("sha256");
+  /** The mark in the magic number, once that has been read. */
+  #format = 0;
   #header: BackupHeader | undefined;
   /** File offset of the next frame. */
   offset = 0;
@@ -180,7 +165,8 @@ export class BackupReader {
     if (magic?.subarray(0, -1).equals(backupMagic.subarray(0, -1)) !== true) {
       throw this.#corruptionError("the backup magic number is missing");
     }
-    requireFormatVersion(magic.at(-1)!, `the backup "${this.#path}"`);
+    this.#format = magic.at(-1)!;
+    requireFormatVersion(this.#format, `the backup "${this.#path}"`, firstConvertedFormat);
     this.#sha256.update(magic);
     this.offset = magic.length;
     const item = await this.#next();
@@ -282,7 +268,8 @@ export class BackupReader {
     if (crc32(payload) !== header.readUInt32BE(4))
       throw this.#corruptionError("a frame has a CRC mismatch");
     try {
-      return { item: decode(backupItem, payload, "backup"), header, payload };
+      const current = convertBackupItem(payload, this.#format);
+      return { item: decode(backupItem, current, "backup"), header, payload };
     } catch (cause) {
       throw this.#corruptionError("a frame cannot be decoded", at, cause);
     }

@@ -26,7 +26,7 @@ import { maxCommandsPerEntry, type SessionId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
 import { isDirectoryLocked } from "../../lib/os/directory-lock.ts";
-import { openJournal } from "../../journal/journal.ts";
+import { createJournal } from "../../journal/journal.ts";
 import { segmentsAmong } from "../../journal/recovery.ts";
 import { syncPath, syncParents } from "../../lib/os/file-io.ts";
 import { encodeConfiguration } from "../../raft/membership/configuration-codec.ts";
@@ -40,16 +40,11 @@ import { sessionsPage } from "../reads/listings.ts";
 import { hostRange } from "../state/core/keys.ts";
 import { clockOf, mountsOf } from "../state/core/queries.ts";
 import { openMetastore } from "../metastore/level-store.ts";
-import type { Metastore } from "../metastore/types.ts";
+import { everything, type Metastore } from "../metastore/types.ts";
 import { checkMetastoreFormat } from "../stored-format.ts";
 import { restoringName } from "./format.ts";
-import {
-  type OnRead,
-  requireSupportedBackup,
-  rowsOfBackup,
-  type VerifiedBackup,
-  verifyBackup,
-} from "./read.ts";
+import { type IndexedBackup, indexBackup } from "./indexed.ts";
+import type { OnRead, VerifiedBackup } from "./read.ts";
 import { isSealed } from "../../lib/encrypted-text.ts";
 import { decryptedOptions } from "../../rpc/protocol/credentials.ts";
 import { leaseHolders } from "../directory-leases/holders.ts";
@@ -122,8 +117,9 @@ export async function restoreBackup(options: RestoreOptions): Promise<Restored> 
   const dataDir = resolvePath(options.dataDir);
   const own = masterNamed(config, name, "restore");
   await requireEmpty(dataDir, options.logger);
-  const backup = await verifyBackup(options.backup, options.onRead);
-  requireSupportedBackup(backup.path, backup.header);
+  await using source = await indexBackup(options.backup, options.onRead);
+  const { path, bytes, header, end } = source;
+  const backup: VerifiedBackup = { path, bytes, header, end };
   const { host, raftPort, rpcPort } = own;
   const member: Member = { nodeId: randomUUID(), name, host, raftPort, rpcPort, promote: false };
   const clusterId = randomUUID();
@@ -137,7 +133,7 @@ export async function restoreBackup(options: RestoreOptions): Promise<Restored> 
     await removeRestored(dataDir);
     await mkdir(partial, { mode: 0o700 });
     await syncPath(dataDir);
-    const seeded = await seedState(partial, backup, { member, restoredId: clusterId }, options);
+    const seeded = await seedState(partial, source, { member, restoredId: clusterId }, options);
     await seedJournal(partial, { ...options, clusterId, member, ...seeded });
     for (const part of restoredParts) {
       await rename(join(partial, part), join(dataDir, part));
@@ -223,9 +219,9 @@ interface Seeded {
 
 async function seedState(
   directory: string,
-  backup: VerifiedBackup,
+  backup: IndexedBackup,
   { member, restoredId }: { readonly member: Member; readonly restoredId: string },
-  { logger, config, newSecret, keepTokens, onRead }: RestoreOptions,
+  { logger, config, newSecret, keepTokens }: RestoreOptions,
 ): Promise<Seeded> {
   const metastore = await openMetastore({
     directory: join(directory, "state"),
@@ -242,7 +238,7 @@ async function seedState(
         `Cannot restore "${backup.path}": it is from a later time than ${new Date().toISOString()}. Hint: correct this host's clock`,
       );
     }
-    await metastore.install(restoredAt, term, rowsOfBackup(backup.path, onRead));
+    await metastore.install(restoredAt, term, backup.rows(everything));
     const machine = new MachineHost({
       metastore,
       onApplied: () => undefined,
@@ -384,19 +380,24 @@ async function seedJournal(
   seed: RestoreOptions & { clusterId: string; member: Member } & Seeded,
 ): Promise<void> {
   const { config, clusterId, member, index, term, logger } = seed;
-  const journal = await openJournal({
-    directory: join(directory, "journal"),
-    segmentBytes: config.master.segmentBytes,
-    reservedDiskBytes: config.master.reservedDiskBytes,
-    clock: systemClock,
-    logger,
-  });
-  try {
-    const { nodeId, name } = member;
-    await journal.initialize({ nodeId, clusterId, members: [{ name, nodeId }] });
-    await journal.append({ hardState: { term: term as Term, vote: undefined }, entries: [] });
-    await journal.reset(index as Index, term as Term);
-  } finally {
-    await journal.close();
-  }
+  const { segmentBytes, reservedDiskBytes } = config.master;
+  const { nodeId, name } = member;
+  await createJournal(
+    {
+      directory: join(directory, "journal"),
+      segmentBytes,
+      reservedDiskBytes,
+      clock: systemClock,
+      logger,
+    },
+    {
+      nodeId,
+      clusterId,
+      members: [{ name, nodeId }],
+      hardState: { term: term as Term, vote: undefined },
+      baseIndex: index as Index,
+      baseTerm: term as Term,
+      entries: [],
+    },
+  );
 }

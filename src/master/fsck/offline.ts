@@ -22,8 +22,8 @@ export async function checkOffline(
 ): Promise<FsckEnd> {
   const found = await stat(path).catch(rethrowAs(`Cannot check "${path}"`));
   if (!found.isDirectory()) {
-    const backup = await indexBackup(path);
-    return check(backup, backup.header.master, options).finally(() => backup.close());
+    await using backup = await indexBackup(path);
+    return await check(backup, backup.header.master, options);
   }
   const directory = join(path, "state");
   if (!(await stat(directory).catch(() => undefined))?.isDirectory()) {

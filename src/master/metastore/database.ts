@@ -34,6 +34,7 @@ import {
   keyBytes,
   type Ldb,
   type StatePosition,
+  type StoredPosition,
   StoredRows,
 } from "./stored-rows.ts";
 import { rowWithChecksum } from "./row-checksum.ts";
@@ -57,6 +58,8 @@ export interface DatabaseOptions {
   readonly logger: Logger;
   /** Clock for background tasks. Undefined disables them. */
   readonly clock: Clock | undefined;
+  /** As for `requireFormatVersion`. */
+  readonly oldestFormat?: number;
 }
 
 const scratchHash: RowHash = { low: 0, high: 0 };
@@ -64,7 +67,7 @@ const scratchHash: RowHash = { low: 0, high: 0 };
 export class Database {
   readonly path: string;
   /** The log position and state hash at the time of opening. */
-  readonly place: StatePosition;
+  readonly place: StoredPosition;
   readonly #level: Ldb;
   readonly #rows: StoredRows;
   readonly #order = new WriteOrder();
@@ -80,12 +83,12 @@ export class Database {
   #users = 0;
   #onIdle: (() => void) | undefined;
 
-  private constructor(path: string, level: Ldb, hasThreads: boolean) {
+  private constructor(path: string, level: Ldb, { clock, oldestFormat }: DatabaseOptions) {
     this.path = path;
     this.#level = level;
     this.#rows = new StoredRows(path, level);
-    this.#hasThreads = hasThreads;
-    this.place = this.#rows.place();
+    this.#hasThreads = clock !== undefined;
+    this.place = this.#rows.place(oldestFormat);
     this.#written = this.place;
   }
 
@@ -109,7 +112,7 @@ export class Database {
       throw openingError(path, cause);
     }
     try {
-      const database = new Database(path, level, clock !== undefined);
+      const database = new Database(path, level, options);
       await database.#assertHasPosition();
       await verified.save();
       if (clock !== undefined) {

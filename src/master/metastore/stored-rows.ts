@@ -34,6 +34,18 @@ export interface StatePosition {
   readonly hash: string;
 }
 
+export interface StoredPosition extends StatePosition {
+  /** The mark of the database. Undefined if it has never been written. */
+  readonly format: number | undefined;
+}
+
+export const emptyPosition: StoredPosition = {
+  index: 0,
+  term: 0,
+  hash: "0".repeat(hashDigits),
+  format: undefined,
+};
+
 /** Iterates over a range as it was when the cursor was opened. */
 export interface Cursor {
   /** Returns the next rows in order, or an empty array at the end. */
@@ -111,14 +123,15 @@ export class StoredRows {
     this.#level = level;
   }
 
-  /** Returns the stored log position and state hash. */
-  place(): StatePosition {
+  /** Returns the stored log position and state hash. `oldestFormat` is as for `requireFormatVersion`. */
+  place(oldestFormat?: number): StoredPosition {
     const applied = this.#level.getSync(bytesOf(appliedKey));
-    if (applied === undefined) return { index: 0, term: 0, hash: "0".repeat(hashDigits) };
+    if (applied === undefined) return emptyPosition;
     const hash = this.#level.getSync(bytesOf(hashKey));
     const bytes = Buffer.from(this.#checked(appliedKey, applied, scratchHash));
     const digits = hash && Buffer.from(this.#checked(hashKey, hash, scratchHash));
-    requireFormatVersion(bytes[0] ?? 0, `the state in "${this.path}"`);
+    const format = bytes[0] ?? 0;
+    requireFormatVersion(format, `the state in "${this.path}"`, oldestFormat);
     if (bytes.length !== appliedBytes || digits?.length !== hashDigits) {
       throw this.damaged(`its "${appliedKey}" or "${hashKey}" is malformed`);
     }
@@ -126,6 +139,7 @@ export class StoredRows {
       index: bytes.readUIntBE(1, 6),
       term: bytes.readUIntBE(7, 6),
       hash: digits.toString("latin1"),
+      format,
     };
   }
 

@@ -335,7 +335,7 @@ async function makeOwnDirectory(path: string): Promise<void> {
 }
 
 async function prepare(path: string, nonce: string): Promise<void> {
-  const hasVersion = await checkFormatOf(path);
+  const hasVersion = (await checkFormatOf(path)) !== undefined;
   await chmod(path, 0o700);
   for (const below of ["block-files", "quarantine"]) {
     await makeOwnDirectory(join(path, below));

@@ -11,7 +11,8 @@ import { Readable } from "node:stream";
 import { inspect, promisify } from "node:util";
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
-import { rowsOfBackup } from "../../../src/master/backup/read.ts";
+import { indexBackup } from "../../../src/master/backup/indexed.ts";
+import { everything } from "../../../src/master/metastore/types.ts";
 import { restoreBackup } from "../../../src/master/backup/restore.ts";
 import { encodeChunk } from "../../../src/master/metastore/snapshot/chunk-codec.ts";
 import { eventually } from "../../support/eventually.ts";
@@ -197,7 +198,8 @@ describe("A secure cluster on its host", () => {
       );
     }
     await weir("backup", "create", at("backup"));
-    for await (const rows of rowsOfBackup(at("backup")))
+    await using backup = await indexBackup(at("backup"));
+    for await (const rows of backup.rows(everything))
       seen.push(Buffer.from(encodeChunk(rows)).toString("latin1"));
     assert(seen.some((text) => text.includes("weir-sealed")));
     assert.deepEqual(

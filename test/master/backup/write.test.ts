@@ -7,7 +7,9 @@ import { loadConfig } from "../../../src/lib/config/config.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { restoreBackup } from "../../../src/master/backup/restore.ts";
 import { checkOffline } from "../../../src/master/fsck/offline.ts";
-import { rowsOfBackup, verifyBackup } from "../../../src/master/backup/read.ts";
+import { indexBackup } from "../../../src/master/backup/indexed.ts";
+import { everything } from "../../../src/master/metastore/types.ts";
+import { verifyBackup } from "../../../src/master/backup/read.ts";
 import { writeBackup } from "../../../src/master/backup/write.ts";
 import { pieces } from "../../../src/master/handlers/backup.ts";
 import { encodeChunk } from "../../../src/master/metastore/snapshot/chunk-codec.ts";
@@ -90,7 +92,8 @@ describe("Writing a backup", () => {
     const path = join(base, "large.weirbackup");
     await writeBackup(path, itemsOf(rows));
     const sizes: [string, number][] = [];
-    for await (const page of rowsOfBackup(path)) {
+    await using backup = await indexBackup(path);
+    for await (const page of backup.rows(everything)) {
       for (const [key, value] of page) sizes.push([key, value.length]);
     }
     assert.deepEqual(

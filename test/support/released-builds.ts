@@ -64,8 +64,9 @@ export async function releasedBuild(format: ReleasedFormat): Promise<string> {
   const env = { NODE_EXTRA_CA_CERTS: process.env["WEIR_TEST_EXTRA_CA_CERTS"], ...process.env };
   const build = ["sh", "-euc", buildScript, "build", directory, commit];
   await run("flock", [`${directory}.lock`, ...build], { cwd: repository, env }).catch(
-    (cause: Error & { stdout?: string; stderr?: string }) => {
-      const output = `${cause.stdout ?? ""}${cause.stderr ?? ""}` || cause.message;
+    (cause: unknown) => {
+      const { stdout = "", stderr = "", message } = cause as Error & Record<string, string>;
+      const output = stdout + stderr || message;
       throw new Error(`${failure} in ${directory}:\n${output}`, { cause });
     },
   );

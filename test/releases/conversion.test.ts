@@ -75,7 +75,7 @@ async function assertMoreCarriesOn(home: Home, bucket: TestBucket, { token }: Ob
     return Contents.map(({ Key }) => Key).join() === "foreign-edited,private";
   });
   assert.deepEqual(await home.json("writeback conflicts"), []);
-  if (!(await home.weir("fs mounts")).includes("/past")) return;
+  if (!(await home.weir("fs mounts")).includes("/past ")) return;
   assert.equal(await home.weir("fs cat /past/foreign"), "from outside\n");
   assert.match((await asReader(home, token, "fs cat /past/private")).stderr, /may not/);
 }

@@ -129,7 +129,9 @@ async function observe(home: Home, token: string): Promise<Observed> {
     const path = home.at("mnt", name);
     const stats = await fs.lstat(path);
     const { mode, uid, gid, nlink, size, mtimeMs } = stats;
-    if (stats.isDirectory()) tree[name] = { mode, uid, gid };
+    // The index of an as-of mount has neither the modes nor the mtimes that its objects store.
+    if (/^past(\/|$)/.test(name)) tree[name] = stats.isFile() && (await fs.readFile(path, "utf8"));
+    else if (stats.isDirectory()) tree[name] = { mode, uid, gid };
     else if (stats.isSymbolicLink()) tree[name] = { target: await fs.readlink(path) };
     else {
       const sha256 = hash("sha256", await fs.readFile(path));

@@ -92,7 +92,7 @@ function assertNothingLost({ records }: OldState, { state }: Machine): void {
     ([key, old]) => key.startsWith("mount/") && old["immutable"],
   );
   for (const [key, old] of records) {
-    // conversion.test.ts has these.
+    // old-cluster.ts checks these.
     if (dataSets.some(([, mount]) => mount === old || mount["root"] === old["id"])) continue;
     const schema = schemas.get(key.split("/")[0]!)!;
     const record = decode(schema, state.get(key)!, key) as model.Inode;

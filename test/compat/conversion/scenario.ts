@@ -158,8 +158,9 @@ export function leavesOf(value: unknown, path = ""): [path: string, value: unkno
   return Object.entries(value).flatMap(([key, each]) => leavesOf(each, `${path}.${key}`));
 }
 
-/** Values that time or the stop changes, and the one that the conversion is meant to change. */
-const changing = /\.(unhealthy\..*|remainingMs|ageMs|pendingWriteback|immutable)$/;
+/** Values that time or the stop changes, and those of data sets that the conversion is meant to. */
+const changing =
+  /\.(unhealthy\..*|remainingMs|ageMs|pendingWriteback|immutable|mounts\.5\.shared)$/;
 
 /** Checks that a running cluster shows all that was observed, and at most further fields. */
 export async function assertShows(home: Home, before: Observed): Promise<void> {
@@ -178,7 +179,7 @@ export async function assertCarriesOn(home: Home, { token }: Observed): Promise<
   assert.equal((await asReader(home, token, "fs cat /set/open")).stdout, "for all\n");
   assert.match(
     (await asReader(home, token, "fs cat /set/secret")).stderr,
-    /may not read|does not exist/,
+    /may not read|no such file/,
   );
 
   await fs.rename(home.at("ufs/gone"), home.at("ufs/away"));

@@ -3,12 +3,7 @@
  * the old one's work. Unlike the committed samples, these clusters keep their UFS and certificates.
  */
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
-import { once } from "node:events";
 import * as fs from "node:fs/promises";
-import { setTimeout as sleep } from "node:timers/promises";
-import { seededRandom } from "../../src/lib/clock.ts";
-import { storedPositionOf } from "../../src/master/stored-format.ts";
 import { type Home, thisBuild, withHome } from "../compat/conversion/home.ts";
 import {
   asReader,
@@ -18,7 +13,6 @@ import {
   large,
   type Observed,
   prepare,
-  restore,
 } from "../compat/conversion/scenario.ts";
 import { eventually } from "../support/eventually.ts";
 import { type ReleasedFormat, releasedBuild } from "../support/released-builds.ts";
@@ -81,7 +75,10 @@ async function assertMoreCarriesOn(home: Home, bucket: TestBucket, { token }: Ob
 }
 
 /** Runs `convert` between the old build's stop and this build's start. */
-async function withOldCluster(format: ReleasedFormat, convert: (home: Home) => Promise<void>) {
+export async function withOldCluster(
+  format: ReleasedFormat,
+  convert: (home: Home) => Promise<void>,
+) {
   const bucket = await newBucket(await s3Server());
   await withHome(async (home) => {
     home.build = await releasedBuild(format);
@@ -98,48 +95,3 @@ async function withOldCluster(format: ReleasedFormat, convert: (home: Home) => P
     await assertMoreCarriesOn(home, bucket, observed);
   });
 }
-
-/** Starts this build, and kills it and its children `delayMs` after it has begun to convert. */
-async function killWhileConverting(home: Home, delayMs: number): Promise<void> {
-  const args = home.argsOf("start --ports auto --no-gateway --no-fuse");
-  const child = spawn(process.execPath, args, { cwd: home.path, detached: true });
-  const exited = once(child, "exit");
-  await Promise.race([once(child.stdout, "data"), once(child.stderr, "data"), exited]);
-  await sleep(delayMs);
-  process.kill(-child.pid!, "SIGKILL");
-  await exited;
-}
-
-for (const format of [15, 16, 17] as const) {
-  describe(`a cluster of the release with format ${format} [needs: fuse] [needs: s3] [needs: root]`, function () {
-    this.timeout(600_000);
-
-    it("opens whole in place", () => withOldCluster(format, async () => undefined));
-
-    it("opens whole from its backup", () => withOldCluster(format, restore));
-  });
-}
-
-describe("a conversion that is killed at random points [needs: fuse] [needs: s3] [needs: root]", function () {
-  this.timeout(600_000);
-  const seed = Number(process.env["WEIR_PROPERTY_SEED"] ?? 1);
-
-  it("leaves a cluster that the old build can start, or that this one can finish", () =>
-    withOldCluster(15, async (home) => {
-      const random = seededRandom(seed);
-      const formatsOf = async () =>
-        (await Promise.all(home.masters.map((each) => storedPositionOf(each, 15)))).map(
-          ({ format }) => format,
-        );
-      await killWhileConverting(home, 0);
-      if ((await formatsOf()).every((format) => format === 15)) {
-        const old = Object.assign(Object.create(home) as Home, { build: await releasedBuild(15) });
-        await old.start();
-        assert.match(await old.weir("fs cat /kept/small"), /small/);
-        await old.stop();
-      }
-      // Each round gets a little further, until the last master has switched.
-      for (let round = 1; (await formatsOf()).includes(15); round++)
-        await killWhileConverting(home, random.below(20 * round));
-    }));
-});

@@ -74,7 +74,10 @@ export async function convertState(
 ): Promise<void> {
   await convertMasters(masterDirectories(layout), {
     segmentBytes: config.master.segmentBytes,
-    onStart: (format) => onEvent(`converting the metadata from format ${format}`),
+    onStart: (format) =>
+      onEvent(
+        `converting the metadata from format ${format}; the old build cannot use it afterwards`,
+      ),
   });
 }
 

@@ -97,7 +97,8 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   underReplicatedPaths: viewers,
   unpersistedOn: viewers,
   ttlClock: viewers,
-  clusterMembers: viewers,
+  // A master of an old format asks before it drops its unapplied entries (convert-directory.ts).
+  clusterMembers: [...viewers, "master"],
   upgradeStatus: viewers,
   lineageOf: viewers,
   inputChanges: viewers,

@@ -59,7 +59,11 @@ export function startCleanup(
   });
   startMultipartExpiry(shared, () => clusterTimeMs() - config.master.multipartExpiryMs);
   startTrashExpiry(shared, clusterTimeMs);
-  startAttemptExpiry(shared, { ageMs: config.master.failedRunAgeMs, clusterTimeMs });
+  startAttemptExpiry(shared, {
+    ageMs: config.master.failedRunAgeMs,
+    clusterTimeMs,
+    attempted: () => recovery.attempted(),
+  });
   new Reaper({
     ...shared,
     history: config.master,

@@ -4,12 +4,12 @@
  * Invariants
  * 1. Only names of a form that Weir generates for temporary use are deleted. The names of an
  *    exchange never are, because they hold users' files.
- * 2. A file that has changed within `ageMs` stays. That protects running work of any cluster.
+ * 2. A file that has changed within `ageMs` stays. That protects running work of any cluster. A sweep
+ *    without an age therefore deletes only the files that the masters name.
  * 3. A file that may be needed for longer is deleted only if the masters have found it unused.
  */
 import { undefinedOn } from "../lib/errors.ts";
 import {
-  indexesDirectory,
   isIndexPath,
   isLogPath,
   isStagingPath,
@@ -62,9 +62,9 @@ export async function sweepFiles(
   for (const name of names) {
     const kind = hiddenKindOf(directory, name);
     if (kind === undefined || !isAbandoned(await changedMsOf(name), options)) continue;
-    // The masters release unused parts of one index at once, while a worker may be writing a part
-    // of another under a temporary name. Only its age protects that file.
-    if (kind === "scratch" && options.ageMs === 0 && directory === indexesDirectory) continue;
+    // The masters release unused files at once, such as the parts of one index, while a worker may be
+    // writing a part of another under a temporary name. Only its age protects that file.
+    if (kind === "scratch" && options.ageMs === 0) continue;
     if (kind === "tracked" && !unused.has(name)) candidates.push(name);
     // One file that cannot be deleted must not keep the others.
     else await remove(name).catch(undefinedOn("NotFound")).catch(ignoreRefusal);

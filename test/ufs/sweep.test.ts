@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
-import { mkdtemp, readdir, rm } from "node:fs/promises";
+import { mkdir, mkdtemp, readdir, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import {
@@ -13,13 +13,17 @@ import {
 } from "@aws-sdk/client-s3";
 import pMap from "p-map";
 import { sleep } from "../../src/lib/clock.ts";
+import { WeirError } from "../../src/lib/errors.ts";
 import type { MountId } from "../../src/lib/ids.ts";
 import {
   indexesDirectory,
   indexPath,
   notesDirectory,
   renamesDirectory,
+  unlinkedDirectory,
+  uploadsDirectory,
 } from "../../src/lib/reserved-names.ts";
+import { temporaryName } from "../../src/ufs/local/content.ts";
 import { openUfs } from "../../src/ufs/open.ts";
 import { sweepPageLength } from "../../src/ufs/sweep.ts";
 import type { UnderFileSystem } from "../../src/ufs/types.ts";
@@ -70,16 +74,33 @@ describe("a sweep", function () {
     assert.deepEqual(await readdir(root), []);
   });
 
-  it("spares a part of an index that is being written while unused parts are released", async () => {
-    const ufs = await local();
+  async function assertSparesPart(ufs: UnderFileSystem): Promise<void> {
     const path = indexPath(1 as MountId, randomUUID(), randomUUID());
-    async function* source() {
+    const release = async () => {
       await sleep(20);
       await ufs.sweep!(indexesDirectory, { ageMs: 0 });
+    };
+    async function* source() {
+      await release();
       yield Buffer.from("x");
     }
     await ufs.write(path, source(), { size: 1 });
+    await release();
     assert.equal((await ufs.sweep!(indexesDirectory, anyAge)).candidates.length, 1);
+    await ufs.close();
+  }
+
+  it("spares a part of an index during and after its write, while unused parts are released", async () =>
+    assertSparesPart(await local()));
+
+  it("spares a temporary file while unlinked files are released", async () => {
+    const ufs = await local();
+    const hidden = join(new URL(ufs.uri).pathname, unlinkedDirectory);
+    await mkdir(hidden, { mode: 0o700 });
+    await writeFile(join(hidden, temporaryName()), "");
+    await sleep(20);
+    await ufs.sweep!(unlinkedDirectory, { ageMs: 0 });
+    assert.equal((await readdir(hidden)).length, 1);
   });
 
   describe("of a bucket [needs: s3]", () => {
@@ -98,6 +119,21 @@ describe("a sweep", function () {
     const open = (top: string = randomUUID()) =>
       openUfs({ uri: `s3://${Bucket}/${top}`, readOnly: false, options });
     describeSweepContract(open);
+
+    it("spares a new part of an index", async () => assertSparesPart(await open()));
+
+    it("aborts no upload for a leader that has been replaced", async () => {
+      const ufs = await open("deposed");
+      const Key = `deposed/${uploadsDirectory}/record`;
+      await client.send(new PutObjectCommand({ Bucket, Key, Body: Buffer.alloc(0) }));
+      const permit = () => {
+        throw new WeirError("Cancelled", "A leader was elected");
+      };
+      const aborting = ufs.sweep!(uploadsDirectory, { ageMs: 0, unused: ["record"], permit });
+      await assert.rejects(aborting, { code: "Cancelled" });
+      assert.deepEqual((await ufs.sweep!(uploadsDirectory, anyAge)).candidates, ["record"]);
+      await ufs.close();
+    });
 
     it("deletes checkpoints, and the notes that describe no object, page by page", async () => {
       const ufs = await open("top");

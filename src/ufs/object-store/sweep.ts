@@ -43,7 +43,10 @@ export async function sweepPrefix(
   const after = token === undefined ? undefined : nameOf(cursor);
   if (directory === uploadsDirectory) {
     const unused = keys.filter(({ key }) => options.unused?.includes(nameOf(key)));
-    const abort = ({ key }: ListedObject) => store.abortUpload(key, operation);
+    const abort = ({ key }: ListedObject) => {
+      requirePermit(options, operation);
+      return store.abortUpload(key, operation);
+    };
     await pMap(unused, abort, requestConcurrency);
     return { candidates: keys.map(({ key }) => nameOf(key)), after };
   }

@@ -10,6 +10,7 @@ import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { isDamage, type ReadPart } from "../../data-sets/index-reader.ts";
 import { PartWriter, verifyPart } from "../../data-sets/part.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import { rootMountId } from "../../lib/ids.ts";
 import { indexPath, temporaryPrefix } from "../../lib/reserved-names.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
@@ -170,7 +171,14 @@ class Output {
     const { content, span } = writer.finish();
     const path = indexPath(this.#task.mount.id, randomUUID(), this.#task.owner);
     const options = { size: span.size, attributes: { mode: 0o600 }, signal: this.signal };
-    const fingerprint = await this.#root.write(path, Readable.from([content]), options);
+    const fingerprint = await this.#root
+      .write(path, Readable.from([content]), options)
+      .catch((cause: unknown) => {
+        // The leader would take this for a missing source, and end the build. But the write has only
+        // stalled until a sweep took its temporary file, or somebody has aborted its upload.
+        if (!hasCode(cause, "NotFound")) throw cause;
+        throw new WeirError("Unavailable", cause.message, { cause });
+      });
     const id = this.#idOf({ mountId: rootMountId, path, fingerprint }, span.size);
     this.parts.push({ ...span, path, fingerprint, id });
   }

@@ -101,6 +101,21 @@ describe("the build of an index", function () {
     }
   }
 
+  it("can be repeated if a part vanishes while it is written", async () => {
+    await create(["a"]);
+    const ufs = await open("data");
+    const root = { write: () => Promise.reject(new WeirError("NotFound", "It was deleted")) };
+    const mounts = { use: () => ufs, get: async () => root, hiddenKey: async () => "key" };
+    const task = {
+      mount: { id: 7, uri: ufs.uri, readOnly: true, options: {} },
+      work: { kind: "range", after: "" },
+      maxRows: 9,
+    };
+    const building = buildIndex(task as never, mounts as never, new AbortController().signal);
+    await assert.rejects(building, { code: "Unavailable", message: /It was deleted/ });
+    await ufs.close();
+  });
+
   it("has each key and each directory once, however the ranges are divided", async () => {
     const prefix = fc.string({ unit: fc.constantFrom("a", "b", "-", "0", "x/"), maxLength: 4 });
     const groups = fc.array(fc.tuple(prefix, fc.integer({ min: 600, max: 1500 })), {

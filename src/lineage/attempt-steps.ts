@@ -208,6 +208,7 @@ export async function conclude(attempt: JobAttempt, outcome: JobOutcome): Promis
     throwIfCancelled(attempt);
     return outcome;
   }
+  await attempt.onSuccess?.();
   const program = programOf(attempt.job);
   for (const output of attempt.outputs) await requireOutput(output, program, outcome.stderrTail);
   return outcome;

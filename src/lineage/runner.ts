@@ -63,6 +63,8 @@ export interface JobAttempt {
    * reject.
    */
   readonly onFailure?: (exitCode: number | undefined, error?: unknown) => Promise<void>;
+  /** Called when the job has succeeded and can no longer move its outputs, before they are checked. */
+  readonly onSuccess?: () => Promise<void>;
   /** Terminates the job and all of its child processes. */
   readonly signal: AbortSignal;
 }

@@ -102,7 +102,7 @@ export const outputEntry = struct({
   /** Relative to the declared output. Empty if that output is this file. */
   path: name,
   kind: word("file", "directory", "symlink"),
-  /** For a symbolic link: a relative path that stays inside the output. */
+  /** For a symbolic link: a relative path within the output, or to the job's declared files. */
   target: appended(name),
   /** The mode that the job gave a file or directory. */
   mode: appended(unsigned()),

@@ -14,6 +14,7 @@ import type { RunJobTask, TaskResult } from "../../rpc/protocol/tasks.ts";
 import { textOf } from "../../ufs/paths.ts";
 import { attemptLeader } from "./attempt-leader.ts";
 import { collectOutputs } from "./collect-outputs.ts";
+import { OutputLinks } from "./output-links.ts";
 import { type OutputStorage, OutputStore } from "./output-store.ts";
 import { inputTime, stageInputs } from "./stage-inputs.ts";
 import { type JobUsers, userFor } from "./job-user.ts";
@@ -83,7 +84,7 @@ export async function runJob(
       signal: AbortSignal.any([signal, reads.signal]),
       log: options.log,
     };
-    const { copyable, ...staged } = await stageInputs(task.inputs, unstaged, {
+    const { copyable, tree, ...staged } = await stageInputs(task.inputs, unstaged, {
       ...options,
       leader,
       signal: AbortSignal.any([unstaged.signal, ended.signal]),
@@ -91,7 +92,10 @@ export async function runJob(
       mountProblem: mountProblemOf(options),
       onFailure: (error) => reads.abort(error),
     }).catch((error: unknown) => space.rethrow(error));
-    const attempt = { ...unstaged, ...staged };
+    const links = new OutputLinks({ ...unstaged, ...staged }, tree);
+    const onSuccess = () =>
+      links.copyLinkedFiles(requireSpace).catch((error: unknown) => space.rethrow(error));
+    const attempt = { ...unstaged, ...staged, onSuccess };
     await stageCode(attempt, await leader.codeFiles(), inputTime);
     await allowInputAsProgram(attempt);
     const hasChecksums = task.outputs.every(({ hash }) => hash !== undefined);
@@ -111,7 +115,7 @@ export async function runJob(
       return { ...answer, outputs: undefined };
     }
     const store = new OutputStore(options, epoch, signal);
-    const collection = { ...attempt, store, leader, durationMs };
+    const collection = { ...attempt, store, leader, durationMs, outerTarget: links.targetOf };
     const unrecordedCode = await unrecordedImports(root);
     const outputs = await collectOutputs(task.outputs, collection);
     const metrics = await readMetrics(task, attempt);
@@ -151,6 +155,8 @@ async function copyRun(
       store,
       leader,
       durationMs,
+      // These links were checked when the job made them.
+      outerTarget: (_, link) => Promise.resolve(link),
     });
     requireSameOutputs(task, outputs);
     const result = {

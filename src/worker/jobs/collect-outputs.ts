@@ -14,7 +14,7 @@ import type { LineageOutput } from "../../rpc/protocol/namespace.ts";
 import { textOf } from "../../ufs/paths.ts";
 import type { AttemptLeader } from "./attempt-leader.ts";
 import { inLanes } from "./lanes.ts";
-import { type OpenOutput, OutputDirectory, openOutput } from "./output-files.ts";
+import { type OpenOutput, type OuterTarget, OutputDirectory, openOutput } from "./output-files.ts";
 import { changedOutput, type Digest, type OutputStore } from "./output-store.ts";
 
 /**
@@ -27,6 +27,7 @@ export interface Collection extends Pick<JobAttempt, "outputs" | "user" | "signa
   readonly leader: Pick<AttemptLeader, "beginOutputs" | "finishOutputs">;
   /** The job's run time. The leader uses it to decide how many replicas the outputs get. */
   readonly durationMs: number;
+  readonly outerTarget?: OuterTarget;
 }
 
 /** The local content of one declared output. */
@@ -79,9 +80,9 @@ async function collectDirectory(
   { path, inode, hash }: LineageOutput,
   collection: Collection,
 ): Promise<StoredFile> {
-  const { store, outputs, user, signal } = collection;
+  const { store, outputs, user, signal, outerTarget } = collection;
   const directory = await OutputDirectory.at(outputs[output]!.path, user, textOf(path));
-  const entries = await directory.list(signal);
+  const entries = await directory.list(signal, { outerTarget });
   const open = (file: string) => directory.open(file);
   const content: Content = { output, entries, open, digests: new Map() };
   const digestAll = async () => {

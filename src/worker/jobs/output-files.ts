@@ -24,6 +24,12 @@ export interface OpenOutput {
   readonly shown: string;
 }
 
+/**
+ * Returns the target to publish for a link that leaves its directory output, or undefined if it may
+ * not. Takes the link's host path and its target, as byte strings.
+ */
+export type OuterTarget = (at: string, link: string) => Promise<string | undefined>;
+
 export function unusableOutput(shown: string, reason: string, cause?: unknown): WeirError {
   return new WeirError("JobFailed", `Cannot use the output "${shown}": ${reason}`, { cause });
 }
@@ -83,10 +89,16 @@ export class OutputDirectory {
 
   /**
    * Returns all entries sorted by path, which puts parents first.
-   * @throws WeirError `JobFailed` for a special file, a link that leads out of the directory, or
-   *   over `max` files or other entries
+   * @throws WeirError `JobFailed` for a special file, a link that leads out of the directory
+   *   without an `outerTarget`, or over `max` files or other entries
    */
-  async list(signal: AbortSignal, max = maxOutputFiles): Promise<OutputEntry[]> {
+  async list(
+    signal: AbortSignal,
+    {
+      max = maxOutputFiles,
+      outerTarget,
+    }: { max?: number; outerTarget?: OuterTarget | undefined } = {},
+  ): Promise<OutputEntry[]> {
     const entries: OutputEntry[] = [];
     const counts = { file: 0, directory: 0, pathBytes: 0 };
     const directories = [""];
@@ -115,7 +127,7 @@ export class OutputDirectory {
           entries.push(
             link === undefined
               ? { path, kind, mode: await modeOf(anchor.child(entry.name)) }
-              : { path, kind: "symlink", target: this.#targetOf(path, link) },
+              : { path, kind: "symlink", target: await this.#targetOf(path, link, outerTarget) },
           );
         }
       });
@@ -139,11 +151,13 @@ export class OutputDirectory {
    * Returns the target to publish for a link. An absolute path into the directory becomes relative,
    * because the directory is temporary.
    */
-  #targetOf(path: string, link: string): string {
+  async #targetOf(path: string, link: string, outerTarget?: OuterTarget): Promise<string> {
     const root = [this.#seen, this.#root].find((each) => `${link}/`.startsWith(`${each}/`));
     const target = root === undefined ? link : relative(dirname(join(root, path)), link) || ".";
     if (staysInside(path, target)) return target;
-    const reason = `it is a symbolic link to "${textOf(link)}", expected a relative path that stays inside the output directory; copy the file instead`;
+    const outer = await outerTarget?.(join(this.#seen, path), link);
+    if (outer !== undefined) return outer;
+    const reason = `it is a symbolic link to "${textOf(link)}", expected a path that stays inside the output directory, or leads to a declared input or output; declare the file with --in, or copy it`;
     throw unusableOutput(this.#shownPath(path), reason);
   }
 

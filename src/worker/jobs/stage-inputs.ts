@@ -49,9 +49,8 @@ export async function stageInputs(
   declared: RunJobTask["inputs"],
   attempt: JobAttempt,
   staging: Staging,
-): Promise<Pick<JobAttempt, "inputs" | "inputMounts"> & { copyable: string[] }> {
-  const [directory, reader] = [treeOf(attempt.root), new InputReader(staging)];
-  const tree = new InputTree(reader);
+): Promise<Pick<JobAttempt, "inputs" | "inputMounts"> & { copyable: string[]; tree: InputTree }> {
+  const [directory, tree] = [treeOf(attempt.root), new InputTree(new InputReader(staging))];
   const inTree = (paths: readonly string[]) =>
     paths.flatMap((path) => pathBelow(directory, path) ?? []).map(latin1Of);
   const roots = inTree(attempt.inputs.map(({ path }) => path));
@@ -87,7 +86,7 @@ export async function stageInputs(
     if (node.kind === "file") {
       const file = await open(bytesOf(at), "wx", 0o600);
       copied.add(path);
-      yield () => fill(file, isMounted ? [] : reader.readWhole(node.content!), node.mode);
+      yield () => fill(file, isMounted ? [] : tree.readWhole(node), node.mode);
       return;
     }
     await createDirectory(at, directories);
@@ -102,6 +101,7 @@ export async function stageInputs(
       const isCopied = (file: string) => copied.has(joinPath(roots[input]!, file));
       return files === undefined ? place : { ...place, files: files.filter(isCopied).map(textOf) };
     }),
+    tree,
     inputMounts: mounted.size === 0 ? undefined : mounts,
     copyable: [...mounted.values()].flatMap(({ path, node }) => (node.indexed ? [] : `/${path}`)),
   };

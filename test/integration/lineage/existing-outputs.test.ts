@@ -221,6 +221,64 @@ describe("the output paths of a job [needs: root]", function () {
     assert.equal(await admin.exists("/leak"), false);
   });
 
+  describe("link to declared files", () => {
+    const inputs = ["/raw/in"];
+    before(async () => {
+      await ann.mkdir("/raw/in", { parents: true });
+      for (const name of ["in/a.csv", "in/b.txt", "other"])
+        await ann.writeFile(`/raw/${name}`, Buffer.from(name));
+    });
+
+    it("through recovery, other jobs and reuse", async () => {
+      const script = "mkdir d; ln -s ../raw/in/a.csv a; ln -s {in}/b.txt d/b; ln -s {in} all";
+      const choose = job("/chosen/", `${script}; echo own > own`, { inputs });
+      await ann.jobs.run(choose);
+      await cluster.replaceWorkers();
+      await ann.jobs.run(
+        job("/used-links", "cd {in}; cat own a d/b all/a.csv", { inputs: ["/chosen"] }),
+      );
+      assert.equal(await read("/used-links"), "own\nin/a.csvin/b.txtin/a.csv");
+      await ann.jobs.run(job("/chosen/", "true", { inputs }));
+      const { id } = await ann.jobs.run(choose);
+      assert.notEqual((await ann.lineages.get(id)).history?.source, undefined);
+      await ann.lineages.checkpoint("/chosen");
+      await untilStored("/chosen/d/b", "in/b.txt");
+      assert.equal(await readlink(ufs("/chosen/d/b")), "../../raw/in/b.txt");
+    });
+
+    it("as a file, which becomes a copy", async () => {
+      const link = shellJob("ln -s {in}/a.csv {out:0}; ln -s {out:0} {out:1}/last", {
+        captureStdout: false,
+      });
+      await ann.jobs.run({ inputs, outputs: ["/best.csv", "/pointers/"], job: link });
+      await ann.writeFile("/raw/in/a.csv", Buffer.from("edited"));
+      assert.equal(await read("/pointers/last"), "in/a.csv");
+    });
+
+    it("but not to other files, or to an input that the job has changed", async () => {
+      for (const [input, script, reason] of [
+        ["/raw/in", "ln -s ../raw/other x", /declared input/],
+        ["/raw/in", "ln -s ../../raw/in x", /declared input/],
+        ["/raw/in", "echo 1 > {in}/index; ln -s {in}/index x", /declared input/],
+        ["/raw/in/*.csv", "ln -s ../raw/in x", /declared input/],
+        ["/raw/in/a.csv", "echo 1 >> {in}; ln -s {in} x", /has changed only its own copy/],
+      ] as const)
+        await assert.rejects(ann.jobs.run(job("/bad/", script, { inputs: [input] })), reason);
+      await ann.jobs.run(
+        job("/matched/", "ln -s ../raw/in/a.csv x", { inputs: ["/raw/in/*.csv"] }),
+      );
+    });
+
+    it("but not if a link in their own path would misdirect that", async () => {
+      await ann.mkdir("/runs/7", { parents: true });
+      await ann.symlink("runs/7", "/latest");
+      await assert.rejects(
+        ann.jobs.run(job("/latest/out/", "ln -s {in}/a.csv x", { inputs })),
+        /would miss its target/,
+      );
+    });
+  });
+
   it("are listed for a sandboxed job, which has a short TMPDIR", async () => {
     const script =
       'cat "$WEIR_JOB_FILES"; echo > "$TMPDIR/x"; echo "$TMPDIR" > /dev/stderr; [ "$TMPDIR" = /.tmp ]';

@@ -58,8 +58,11 @@ describe("a directory output", () => {
 
   it("is refused if it has too many files", () =>
     withOutput(async (output) => {
-      assert.equal((await output.list(signal, 2)).length, 3);
-      await assert.rejects(output.list(signal, 1), { code: "JobFailed", message: /more than 1/ });
+      assert.equal((await output.list(signal, { max: 2 })).length, 3);
+      await assert.rejects(output.list(signal, { max: 1 }), {
+        code: "JobFailed",
+        message: /more than 1/,
+      });
     }));
 
   for (const swapped of ["", "/sub", "/sub/a"]) {

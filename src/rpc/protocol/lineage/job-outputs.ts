@@ -1,5 +1,6 @@
 /** Limits and rules for the outputs of a job. */
 import { createHash } from "node:crypto";
+import { posix } from "node:path";
 
 /** Maximum number of files, and of subdirectories, in one directory output. */
 export const maxOutputFiles = 100_000;
@@ -53,4 +54,17 @@ export function staysInside(path: string, target: string): boolean {
     ups < path.split("/").length &&
     names.slice(0, ups).every((name) => name === "..")
   );
+}
+
+/**
+ * Returns the absolute path to which a link at the absolute `path` leads. Returns undefined unless its
+ * target stays inside the root, as in `staysInside`.
+ */
+export function linkedPathOf(path: string, target: string): string | undefined {
+  return staysInside(path.slice(1), target) ? absolutePath(path, "..", target) : undefined;
+}
+
+/** Joins and normalizes Weir paths, without looking at the namespace. */
+export function absolutePath(...paths: readonly string[]): string {
+  return posix.resolve("/", ...paths);
 }

@@ -17,7 +17,7 @@ import type { IndexedInput } from "../../../rpc/protocol/data-sets.ts";
 import { maxInputFiles } from "../../../rpc/protocol/lineage/inputs.ts";
 import { joinPath, textOf } from "../../../ufs/paths.ts";
 import type { OpenGeneration } from "../../data-sets/generations.ts";
-import type { InputContent, InputReader, RecordedFile } from "./input-reader.ts";
+import type { Content, InputContent, InputReader, RecordedFile } from "./input-reader.ts";
 
 export interface InputNode extends TreeStatus {
   /** The position among its parent's children. */
@@ -150,6 +150,13 @@ export class InputTree implements ReadOnlyTree {
     });
   }
 
+  /** Returns the entry at a path. @throws WeirError as `lookUp` */
+  async find(path: string): Promise<InputNode | undefined> {
+    let node: InputNode | undefined = this.root;
+    for (const name of path.split("/")) if (name !== "") node &&= await this.lookUp(node.id, name);
+    return node;
+  }
+
   async list(parent: number, after: number | undefined, limit: number): Promise<TreeEntry[]> {
     const { indexed, children } = await this.status(parent);
     if (indexed === undefined) {
@@ -192,6 +199,11 @@ export class InputTree implements ReadOnlyTree {
       after = entries.at(-1)?.id;
       if (after === undefined) return;
     }
+  }
+
+  /** Yields all of a file. */
+  readWhole({ content }: InputNode): Content {
+    return this.#reader.readWhole(content!);
   }
 
   async read(file: number, range: { offset: number; length: number }): Promise<Uint8Array> {

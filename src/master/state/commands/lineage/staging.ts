@@ -7,11 +7,7 @@
  */
 import type { InodeId, LineageId, WorkerId, WriteId } from "../../../../lib/ids.ts";
 import type { CommandOf } from "../../../../rpc/protocol/commands.ts";
-import {
-  maxOutputBatch,
-  maxOutputFiles,
-  staysInside,
-} from "../../../../rpc/protocol/lineage/job-outputs.ts";
+import { maxOutputBatch, maxOutputFiles } from "../../../../rpc/protocol/lineage/job-outputs.ts";
 import type { LineageOutput } from "../../../../rpc/protocol/namespace.ts";
 import { type BlockFileName, retireInode, setHolders } from "../../extents/block-files.ts";
 import { setContent } from "../../content/content.ts";
@@ -34,6 +30,7 @@ import { finishStaging, stagingOf } from "../../writeback/staging.ts";
 import { requireStorableName } from "../../writeback/ufs-limits.ts";
 import { attach, createHidden, createHiddenDirectory, createOutput } from "./hidden-outputs.ts";
 import { chargeOutput } from "../../lineage/output-quotas.ts";
+import { requireLinkTarget } from "./output-links.ts";
 import { inheritRights, mayReplace } from "./output-rights.ts";
 import { manifestEntry } from "../../core/output-rows.ts";
 import { patchTree } from "../../lineage/output-work.ts";
@@ -106,7 +103,13 @@ function addEntries(
   const declared = record.outputs.findIndex(({ path }) => path === output.path);
   const policy = defaultsBelow(state, replaced?.id ?? place.parent).owner;
   for (const [i, { path, kind, target, mode }] of entries.entries()) {
-    if (kind === "symlink" ? !staysInside(path, target ?? "") : target !== undefined) {
+    if (kind === "symlink") {
+      requireLinkTarget(
+        context,
+        { record, path: output.path, place },
+        { path, target: target ?? "" },
+      );
+    } else if (target !== undefined) {
       refuse("InvalidArgument", `the link "${path}" leads out of "${output.path}"`);
     }
     const names = path.split("/");

@@ -8,6 +8,7 @@
  */
 import { type FileHandle, rm } from "node:fs/promises";
 import { WeirError } from "../lib/errors.ts";
+import { openRegular } from "../lib/os/open-regular.ts";
 import type { JobPython } from "../rpc/protocol/lineage/job-python.ts";
 import {
   noResources,
@@ -37,11 +38,11 @@ import { type GpuLease, GpuPool } from "./gpus.ts";
 import { installedPackages, systemPackages } from "./installed-packages.ts";
 import { locateHidden } from "./sandbox/hidden-paths.ts";
 import { hasLimits, type JobGroup, type JobGroups } from "./sandbox/job-groups.ts";
-import { listAs, lookUp } from "./sandbox/look-up.ts";
+import { listAs, lookUp, openAs } from "./sandbox/look-up.ts";
 import { type ProcessStart, runProcess } from "./job-process.ts";
 import { OutputTails } from "./output-tails.ts";
 import { environmentsOf } from "./sandbox/python-environment.ts";
-import type { JobAttempt, JobOutcome, JobRunner, JobUser } from "./runner.ts";
+import type { JobAttempt, JobOutcome, JobRunner, JobUser, OpenHostFile } from "./runner.ts";
 import { linkTo, sandboxTmp } from "./temporary-directory.ts";
 import { rerunOptions } from "./trace/strace-log.ts";
 import { findStrace } from "./trace/traced-run.ts";
@@ -78,14 +79,25 @@ export class LocalRunner implements JobRunner {
 
   async packagesIn(python: JobPython, user: JobUser | undefined): Promise<string | undefined> {
     const { prefix } = python;
-    const { view } = this.#confinement;
-    if (user === undefined || view === undefined)
+    const seen = await this.#viewOf(prefix, user);
+    if (user === undefined || seen === undefined)
       return prefix === undefined ? systemPackages(python) : installedPackages(prefix);
-    const environments = await environmentsOf({ prefix }, user, view);
-    const seen = { ...(await locateHidden(view)), environments };
     const list = (path: string) => listAs(path, user, seen);
     if (prefix !== undefined) return installedPackages(prefix, list);
     return systemPackages(python, list, async (path) => (await lookUp(path, user, seen))?.realPath);
+  }
+
+  async hostFilesOf(prefix: string | undefined, user: JobUser | undefined): Promise<OpenHostFile> {
+    const seen = await this.#viewOf(prefix, user);
+    return user && seen ? (path) => openAs(path, user, seen) : openRegular;
+  }
+
+  /** Returns undefined for a job without a sandbox. */
+  async #viewOf(prefix: string | undefined, user: JobUser | undefined) {
+    const { view } = this.#confinement;
+    if (user === undefined || view === undefined) return undefined;
+    const environments = await environmentsOf({ prefix }, user, view);
+    return { ...(await locateHidden(view)), environments };
   }
 
   async run(attempt: JobAttempt): Promise<JobOutcome> {

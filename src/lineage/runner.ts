@@ -2,6 +2,7 @@
  * Interface for running one attempt of a job. The caller provides the inputs as local files,
  * creates and removes the attempt's directory, and stores the outputs in Weir.
  */
+import type { FileHandle } from "node:fs/promises";
 import type { OutputStream } from "../rpc/protocol/lineage/job-logs.ts";
 import type { JobPython } from "../rpc/protocol/lineage/job-python.ts";
 import type { ResourceOffer } from "../rpc/protocol/lineage/job-resources.ts";
@@ -82,6 +83,9 @@ export interface JobOutcome {
   readonly stdoutTail: string;
 }
 
+/** Opens a regular file, which the caller closes. Returns undefined if the job could not read it. */
+export type OpenHostFile = (path: string) => Promise<FileHandle | undefined>;
+
 export interface JobRunner {
   /** Whether jobs run on this host, and so can have a mount point (mount-tree.ts) and mounted inputs. */
   readonly showsMount?: boolean;
@@ -92,6 +96,14 @@ export interface JobRunner {
    * Returns undefined if there is none, or if the worker does not see the same files as its jobs.
    */
   packagesIn?(python: JobPython, user: JobUser | undefined): Promise<string | undefined>;
+  /**
+   * Gives access to the files that a job of `user` sees, if its Python environment is at `prefix`.
+   * Returns undefined if the worker does not see the same files as its jobs.
+   */
+  hostFilesOf?(
+    prefix: string | undefined,
+    user: JobUser | undefined,
+  ): Promise<OpenHostFile | undefined>;
   /**
    * Resolves when the job and all of its child processes have exited.
    * @throws WeirError `JobFailed` if the program cannot start or omits an output; `InvalidArgument`

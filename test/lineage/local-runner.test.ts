@@ -138,6 +138,27 @@ describe("jobs with a user of their own [needs: root]", () => {
     }
   });
 
+  it("have the worker read only the modules that they could read", () =>
+    withTempDir(async (host) => {
+      const at = (name: string) => join(host, name);
+      await chmod(host, 0o755);
+      await mkdir(at("seen"), { mode: 0o755 });
+      const modes = { "seen/open": 0o644, "seen/group": 0o640, "seen/closed": 0o600, other: 0o644 };
+      for (const [name, mode] of Object.entries(modes)) await writeFile(at(name), "", { mode });
+      await chown(at("seen/group"), 0, 15_002);
+      await symlink(at("other"), at("seen/link"));
+      execFileSync("mkfifo", [at("seen/fifo")]);
+      const view = { paths: [at("seen")], network: false };
+      const runner = new LocalRunner({ confinement: { view } });
+      const open = await runner.hostFilesOf(undefined, confinement.user);
+      const readable: string[] = [];
+      for (const name of [...Object.keys(modes), "seen/link", "seen/fifo", "seen"]) {
+        await using file = await open(at(name));
+        if (file !== undefined) readable.push(name);
+      }
+      assert.deepEqual(readable, ["seen/open", "seen/group"]);
+    }));
+
   it("cannot probe for host files through links in their environment", () =>
     withTempDir(async (host) => {
       const venv = join(host, "venv");

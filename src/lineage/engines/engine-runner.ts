@@ -13,6 +13,7 @@ import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { openRegular } from "../../lib/os/open-regular.ts";
 import { requireResources, type ResourceOffer } from "../../rpc/protocol/lineage/job-resources.ts";
 import {
   capturePath,
@@ -30,7 +31,7 @@ import type { JobPython } from "../../rpc/protocol/lineage/job-python.ts";
 import { installedPackages } from "../installed-packages.ts";
 import { maxTimerMs, timedOutExitCode, timeoutNote } from "../job-process.ts";
 import { OutputTails } from "../output-tails.ts";
-import type { JobAttempt, JobOutcome, JobRunner, JobUser } from "../runner.ts";
+import type { JobAttempt, JobOutcome, JobRunner, JobUser, OpenHostFile } from "../runner.ts";
 import type { Engine, EngineOwner } from "./engine.ts";
 import { Mailbox } from "./mailbox.ts";
 import { nodeCommand, nodeScript, nodeTools, refusals } from "./node-script.ts";
@@ -68,6 +69,11 @@ export class EngineRunner implements JobRunner {
   async packagesIn({ prefix }: JobPython): Promise<string | undefined> {
     const isShared = prefix !== undefined && this.offer.defaultImage === undefined;
     return isShared ? installedPackages(prefix) : undefined;
+  }
+
+  /** As `packagesIn`. A node may have files that the worker lacks. */
+  async hostFilesOf(): Promise<OpenHostFile | undefined> {
+    return this.offer.defaultImage === undefined ? openRegular : undefined;
   }
 
   /**

@@ -2,11 +2,13 @@
  * Resolves a host path that a job controls, without lending it the worker's privileges. Each name
  * is opened relative to its open parent, so replacing a directory with a link gains nothing.
  */
-import { execFile } from "node:child_process";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
 import { constants, type Stats } from "node:fs";
 import { type FileHandle, open, readlink } from "node:fs/promises";
 import { join } from "node:path";
-import { promisify } from "node:util";
+import { WeirError } from "../../lib/errors.ts";
+import { openRegular } from "../../lib/os/open-regular.ts";
 import { asUser, isInView, type JobView, systemPath } from "./confinement.ts";
 import { pathBelow } from "./mount-tree.ts";
 import { namesIn } from "../installed-packages.ts";
@@ -39,6 +41,19 @@ export function listAs(path: string, user: JobUser, view: JobView): Promise<stri
     if (!isInView(realPath, view)) return undefined;
     await requireAccess(directory, user, "-r");
     return namesIn(pathOf(directory));
+  });
+}
+
+/** Opens a regular file. Returns undefined as `lookUp`, or if `user` may not read it. */
+export function openAs(
+  path: string,
+  user: JobUser,
+  view: JobView,
+): Promise<FileHandle | undefined> {
+  return follow(path, { user, view }, async (file, realPath) => {
+    if (!isInView(realPath, view)) return undefined;
+    await requireAccess(file, user, "-r");
+    return openRegular(pathOf(file));
   });
 }
 
@@ -77,15 +92,16 @@ async function follow<T>(
 const namesOf = (path: string) => path.split("/").filter((name) => name !== "");
 const pathOf = ({ fd }: FileHandle) => `/proc/self/fd/${fd}`;
 
-async function requireAccess(
-  directory: FileHandle,
-  user: JobUser,
-  test: "-r" | "-x",
-): Promise<void> {
-  const { mode, uid } = await directory.stat();
+async function requireAccess(file: FileHandle, user: JobUser, test: "-r" | "-x"): Promise<void> {
+  const { mode, uid } = await file.stat();
   const bits = test === "-r" ? 0o044 : 0o011;
   if (uid === user.uid || (mode & bits) === bits) return;
   // Ask the kernel, because an ACL may grant the access.
-  const [program, ...args] = asUser(["test", test, "."], user);
-  await promisify(execFile)(program, args, { cwd: pathOf(directory), env: { PATH: systemPath } });
+  const [program, ...args] = asUser(["test", test, "/proc/self/fd/3"], user);
+  const child = spawn(program, args, {
+    stdio: ["ignore", "ignore", "ignore", file.fd],
+    env: { PATH: systemPath },
+  });
+  const [status] = (await once(child, "exit")) as [number | null];
+  if (status !== 0) throw new WeirError("PermissionDenied", "The job's user has no access");
 }

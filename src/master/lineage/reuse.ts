@@ -39,6 +39,9 @@ export interface AttemptPlan {
   readonly isRerun?: boolean | undefined;
 }
 
+/** Returns whether the modules that a run imported from its worker are known to be unchanged. */
+export type HasSameModules = (run: Lineage) => Promise<boolean>;
+
 /** Runs whose outputs cannot be copied, each with the reason. */
 type Unreadable = ReadonlyMap<LineageId, string>;
 
@@ -69,8 +72,10 @@ function contentOf(reader: PointReader, { inode, version, hash, isDirectory }: I
 export class Reuse {
   readonly #scanner: Scanner;
   readonly #survey: RecoverySurvey;
+  readonly #hasSameModules: HasSameModules;
 
-  constructor(scanner: Scanner, survey: RecoverySurvey) {
+  constructor(scanner: Scanner, survey: RecoverySurvey, hasSameModules: HasSameModules) {
+    this.#hasSameModules = hasSameModules;
     this.#scanner = scanner;
     this.#survey = survey;
   }
@@ -96,7 +101,14 @@ export class Reuse {
         recipe === history.recipe && hasSameOutputs && isDeepStrictEqual(digests, inputDigests)
       );
     });
-    return { inputDigests, source: await this.#firstReadable(record, matches) };
+    for (const source of matches) {
+      // The recipe covers only the recorded code.
+      const run = lineageOf(reader, source);
+      if (run === undefined || run.unrecordedCode !== undefined) continue;
+      if (run.runtime?.modules !== undefined && !(await this.#hasSameModules(run))) continue;
+      if (await this.#firstReadable(record, [source])) return { inputDigests, source };
+    }
+    return { inputDigests };
   }
 
   /** Returns a run whose outputs a checkout can copy now, if there is one. */

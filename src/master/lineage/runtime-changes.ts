@@ -1,16 +1,19 @@
 /**
- * Compares the image and packages of a job's run with those that it would get now. A worker lists
- * the packages, because the client or gateway that asks may not have the environment.
+ * Compares the image, packages and imported modules of a job's run with those that it would get now. A
+ * worker reads the files, because the client or gateway that asks may not have the environment.
  */
+import { hash } from "node:crypto";
+import { serialize } from "node:v8";
 import { lru } from "../../lib/collections/lru.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import { type JobPython, pythonOf } from "../../rpc/protocol/lineage/job-python.ts";
+import type { InputChanges } from "../../rpc/protocol/lineage/inputs.ts";
+import { pythonOf } from "../../rpc/protocol/lineage/job-python.ts";
 import { packageChanges, packagesOf } from "../../rpc/protocol/lineage/job-runtime.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { currentOwnerOf } from "../state/lineage/input-commands.ts";
-import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import type { NewTask, TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { isCapable, type JobHost } from "./job-scheduler.ts";
 
 export interface RuntimeChangesOptions
@@ -19,18 +22,20 @@ export interface RuntimeChangesOptions
   readonly hosts: () => readonly JobHost[];
 }
 
+type Question = Extract<NewTask, { kind: keyof typeof timeoutsMs }>;
+
 interface Listing {
   readonly startedMs: number;
   readonly result: Promise<TaskResult | undefined>;
 }
 
 /** An environment may be on a file server that hangs, which must not hold up `repro`. */
-const listTimeoutMs = 10_000;
+const timeoutsMs = { listPackages: 10_000, checkModules: 30_000 };
 const maxChanges = 20;
 
 export class RuntimeChanges {
   readonly #options: RuntimeChangesOptions;
-  /** By worker, owner and path. The jobs of a pipeline share an environment. */
+  /** By worker and task. The jobs of a pipeline share an environment. */
   readonly #listings = lru<string, Listing>(64);
 
   constructor(options: RuntimeChangesOptions) {
@@ -42,11 +47,9 @@ export class RuntimeChanges {
    * again if it is at most `maxAgeMs` old. Never rejects.
    */
   async of(record: Lineage, maxAgeMs = 0): Promise<string[]> {
-    const { job, owner, runtime, attempts } = record;
+    const { job, runtime } = record;
     if (runtime === undefined) return [];
-    const needs = { job, needsIsolation: !owner.isAdmin };
-    const hosts = this.#options.hosts().filter((each) => isCapable(each, needs));
-    const host = hosts.find(({ id }) => id === attempts.at(-1)?.worker) ?? hosts[0];
+    const host = this.#hostOf(record);
     const image = job.image ?? host?.offer?.defaultImage;
     const hint = "Hint: to run it again, use weir lineage invalidate";
     if (runtime.image !== undefined && image !== undefined && image !== runtime.image) {
@@ -55,7 +58,9 @@ export class RuntimeChanges {
     const python = pythonOf(job);
     if (runtime.packages === undefined || python === undefined) return [];
     const place = python.prefix === undefined ? "the system's Python" : `"${python.prefix}"`;
-    const found = host && (await this.#list(host.id, { record, python, maxAgeMs }));
+    const owner = currentOwnerOf(this.#options.reader, record);
+    const found =
+      host && (await this.#ask(host.id, { kind: "listPackages", python, owner }, maxAgeMs));
     if (found?.kind !== "packages") {
       return [`may have other packages now: no worker could list those in ${place}`];
     }
@@ -70,20 +75,47 @@ export class RuntimeChanges {
     return [`ran before the packages in ${place} changed: ${shown}. ${hint}`];
   }
 
-  #list(
-    worker: WorkerId,
-    { record, python, maxAgeMs }: { record: Lineage; python: JobPython; maxAgeMs: number },
-  ): Listing["result"] {
-    const { reader, clock, leaderTerm, run } = this.#options;
-    const owner = currentOwnerOf(reader, record);
-    const key = JSON.stringify([worker, owner, python]);
+  /**
+   * Returns why the modules that a run imported from its worker make it stale. A run that cannot be
+   * checked is stale too. `maxAgeMs` is as in `of`. Never rejects.
+   */
+  async ofModules(record: Lineage, maxAgeMs = 0): Promise<InputChanges["moduleChanges"]> {
+    const { modules } = record.runtime ?? {};
+    if (modules === undefined) return undefined;
+    const [host, owner] = [this.#hostOf(record), currentOwnerOf(this.#options.reader, record)];
+    const task = {
+      kind: "checkModules",
+      modules,
+      prefix: pythonOf(record.job)?.prefix,
+      owner,
+    } as const;
+    const found = host && (await this.#ask(host.id, task, maxAgeMs));
+    if (found?.kind !== "modulesChecked")
+      return [{ message: "no worker could check the modules that it imported", path: undefined }];
+    if (!found.isComplete) {
+      const message = "imported too many local modules to check; install them without -e";
+      return [{ message, path: undefined }];
+    }
+    if (found.changed.length === 0) return undefined;
+    return found.changed.map((path) => ({ message: `changed code "${path}"`, path }));
+  }
+
+  /** Prefers the worker that has run the job. */
+  #hostOf({ job, owner, attempts }: Lineage): JobHost | undefined {
+    const needs = { job, needsIsolation: !owner.isAdmin };
+    const hosts = this.#options.hosts().filter((each) => isCapable(each, needs));
+    return hosts.find(({ id }) => id === attempts.at(-1)?.worker) ?? hosts[0];
+  }
+
+  #ask(worker: WorkerId, task: Question, maxAgeMs: number): Listing["result"] {
+    const { clock, leaderTerm, run } = this.#options;
+    const key = hash("sha256", serialize([worker, task]));
     const startedMs = clock.monotonicMs();
     const known = this.#listings.get(key);
     if (known !== undefined && startedMs - known.startedMs < maxAgeMs) return known.result;
     const timeout = new AbortController();
-    const cancelTimer = clock.after(listTimeoutMs, () => timeout.abort());
+    const cancelTimer = clock.after(timeoutsMs[task.kind], () => timeout.abort());
     const signal = AbortSignal.any([timeout.signal, leaderTerm.signal]);
-    const task = { kind: "listPackages", python, owner } as const;
     const result = run(task, { only: worker, urgent: true }, signal)
       .catch(() => undefined)
       .finally(cancelTimer);

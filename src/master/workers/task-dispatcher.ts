@@ -511,8 +511,8 @@ export function requestsOfBatch(count: number): number {
 }
 
 function urgentRequestsOf(task: Task): number {
-  if (["findCached", "readLog", "readSaved", "pollQueues", "listPackages"].includes(task.kind))
-    return 0;
+  if (["findCached", "readLog", "readSaved", "pollQueues"].includes(task.kind)) return 0;
+  if (task.kind === "listPackages" || task.kind === "checkModules") return 0;
   if (task.kind === "loadObjects") return requestsOfBatch(task.objects.length);
   if (task.kind !== "listDirectory") return requestsPerListing;
   return task.only === undefined ? requestsOfBatch(task.paths?.length ?? Infinity) : 1;

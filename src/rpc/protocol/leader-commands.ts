@@ -497,7 +497,7 @@ export const leaderCommands = {
      */
     wanted: appended(unsigned()),
     checked: checkedTrees,
-    /** Local modules that the job imported from outside its code snapshot. At most 10. */
+    /** Modules from outside the job's code snapshot whose edits cannot be noticed. At most 10. */
     unrecordedCode: appended(list(text)),
     existing: appended(list(checkedEntry)),
     /** The values in the job's metrics file, as JSON. */

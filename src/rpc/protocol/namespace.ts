@@ -953,7 +953,7 @@ export const lineageInfo = struct({
   /** Whether the job has run successfully. */
   committed: appended(boolean),
   ...lineageVersionFields,
-  /** Local modules that the job imported from outside its code snapshot. At most 10. */
+  /** Modules from outside the job's code snapshot whose edits cannot be noticed. At most 10. */
   unrecordedCode: appended(list(text)),
   history: appended(versionHistory),
   /**

@@ -3,9 +3,11 @@
  * responses. Tasks are idempotent because they may run twice, or on two workers.
  */
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
+import { fieldSince, variantSince } from "../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
+  bytes,
   type Infer,
   list,
   name,
@@ -369,6 +371,8 @@ export const task = union({
     copies: appended(list(text)),
     /** For a rerun: the image in which the outputs were first computed. */
     formerImage: appended(text),
+    /** Whether the result and the checkpoints may have `modules`. */
+    listsModules: fieldSince(18, boolean),
   },
   /**
    * Reads a page of a job's log from the worker's memory, or else from the root mount's UFS.
@@ -522,6 +526,14 @@ export const task = union({
   checkVersions: { taskId: unsigned(), objects: list(pinnedObject) },
   /** Lists the packages in the Python environment at `prefix`, as a job of `owner` would see it. */
   listPackages: { taskId: unsigned(), python: jobPython, owner: jobOwner },
+  /** Compares the `modules` of a run with the files that a job of `owner` would import now. */
+  checkModules: variantSince(18, {
+    taskId: unsigned(),
+    modules: bytes,
+    /** The job's Python environment. */
+    prefix: optional(text),
+    owner: jobOwner,
+  }),
 });
 export type Task = Infer<typeof task>;
 export type RunJobTask = Extract<Task, { kind: "runJob" }>;
@@ -639,7 +651,7 @@ export const taskResult = union({
      * `finishOutputs` has no extents here.
      */
     outputs: optional(list(attemptOutput)),
-    /** Local modules that the job imported from outside its code snapshot. At most 10. */
+    /** Modules from outside the job's code snapshot whose edits cannot be noticed. At most 10. */
     unrecordedCode: appended(list(text)),
     /** The values in the job's metrics file, as JSON. */
     metrics: appended(text),
@@ -647,6 +659,12 @@ export const taskResult = union({
   },
   /** `Packages` as JSON, or nothing if there is no such environment. */
   packages: { taskId: unsigned(), packages: optional(text) },
+  /** The first paths that differ. Without `isComplete`, the run had too many modules to list. */
+  modulesChecked: variantSince(18, {
+    taskId: unsigned(),
+    changed: list(text),
+    isComplete: boolean,
+  }),
   log: { taskId: unsigned(), ...logPageFields },
   saved: { taskId: unsigned(), ...savedPageFields },
   staged: { taskId: unsigned(), fingerprint: text },

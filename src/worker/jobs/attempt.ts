@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import { allowInputAsProgram } from "../../lineage/attempt-steps.ts";
 import { stageCode } from "../../lineage/code-tree.ts";
-import { unrecordedImports, watchImports } from "../../lineage/unrecorded-code.ts";
+import { watchImports } from "../../lineage/import-report.ts";
 import type { JobAttempt, OutputSink } from "../../lineage/runner.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
@@ -14,6 +14,7 @@ import type { RunJobTask, TaskResult } from "../../rpc/protocol/tasks.ts";
 import { textOf } from "../../ufs/paths.ts";
 import { attemptLeader } from "./attempt-leader.ts";
 import { collectOutputs } from "./collect-outputs.ts";
+import { AttemptModules } from "./modules.ts";
 import { OutputLinks } from "./output-links.ts";
 import { type OutputStorage, OutputStore } from "./output-store.ts";
 import { inputTime, stageInputs } from "./stage-inputs.ts";
@@ -103,7 +104,9 @@ export async function runJob(
       job.mount === undefined
         ? options.runner.run(saving)
         : runInTree(saving, { ...options, owner, hasChecksums });
-    const running = withSavedFiles({ task, attempt, space, reads: reads.signal }, options, run);
+    const imports = new AttemptModules(attempt, task.listsModules ? options.runner : undefined);
+    const parts = { task, attempt, space, imports, reads: reads.signal };
+    const running = withSavedFiles(parts, options, run);
     // A failed read of an input cancels the program, and is the real cause.
     const ran = await running.finally(() => reads.signal.throwIfAborted());
     const { taskId, lineage, epoch } = task;
@@ -116,10 +119,11 @@ export async function runJob(
     }
     const store = new OutputStore(options, epoch, signal);
     const collection = { ...attempt, store, leader, durationMs, outerTarget: links.targetOf };
-    const unrecordedCode = await unrecordedImports(root);
+    const { modules, unrecordedCode } = await imports.summary();
     const outputs = await collectOutputs(task.outputs, collection);
     const metrics = await readMetrics(task, attempt);
-    return { ...answer, unrecordedCode, outputs, metrics, runtime };
+    const software = modules && { image: runtime?.image, packages: runtime?.packages, modules };
+    return { ...answer, unrecordedCode, outputs, metrics, runtime: software ?? runtime };
   } finally {
     ended.abort(new WeirError("Cancelled", "The job has ended"));
     await options.sweeper.remove(root, performance.now() - beganMs);

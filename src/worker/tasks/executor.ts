@@ -27,6 +27,7 @@ import { copyBlockFile, type CopyOptions } from "./replicate-task.ts";
 import { type JobOptions, runJob } from "../jobs/attempt.ts";
 import { hashFiles } from "../jobs/hash-files.ts";
 import { Preemption } from "../jobs/saved-files/preemption.ts";
+import { checkModules } from "../jobs/modules.ts";
 import { listPackages } from "../jobs/runtime.ts";
 import type { LogStore } from "../jobs/log-store.ts";
 import { deleteStaging, stage } from "../writeback/staging-tasks.ts";
@@ -190,6 +191,8 @@ export class TaskExecutor {
         return this.preemption.run(task, signal, (ends) => this.#runJob(task, ends));
       case "listPackages":
         return listPackages(task, this.#options);
+      case "checkModules":
+        return checkModules(task, this.#options);
       case "hashFiles":
         return hashFiles(task, this.#options, signal);
       case "findVersions":

@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { globSync } from "node:fs";
 import { mkdir, rename, rm, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { text } from "node:stream/consumers";
@@ -128,21 +130,80 @@ describe('"Up to date"', function () {
     assert.ok(!impact.jobs.some(({ name }) => name === "dice"));
   });
 
-  it("warns of imported code that was not recorded [needs: venv]", async () => {
-    await putOutside("/library/hidden.py", "value = 1\n");
-    await putOutside("/project/beside.py", "import json\n");
-    const load = `import sys, beside\nsys.path.append("${local("library")}")\nimport hidden\n`;
-    await putOutside("/project/main.py", load);
-    const args = ["--out", "/imports", "--stdout", "--", "python3", local("project/main.py")];
-    const runMain = (...options: string[]) =>
-      weirIn({}, ["run", "--config", api.cluster.configPath, ...options, ...args]);
-    const warning = new RegExp(`warning: job .* unnoticed: "${local("library/hidden.py")}"\\. `);
-    assert.match((await runMain()).stderr, warning);
-    assert.match((await cli("repro", "--dry-run", "/imports")).stderr, warning);
-    await putOutside("/library/sitecustomize.py", 'print("customized")\n');
-    const declared = ["--code", local("library"), "--env", `PYTHONPATH=${local("library")}`];
-    const { status, stderr } = await runMain(...declared);
-    assert.deepEqual([status, stderr.includes("warning")], [0, false], stderr);
-    assert.equal(await read("/imports"), "customized\n");
+  describe("with modules from outside the snapshot [needs: venv]", () => {
+    const module = () => local("library/hidden/value.py");
+    const edit = (value: string) => putOutside("/library/hidden/value.py", `print("${value}")\n`);
+    const runPython = (name: string, script: string, ...options: string[]) =>
+      weirIn({}, [
+        ...["run", "--config", api.cluster.configPath, "--name", name, "--out", `/${name}`],
+        ...["--stdout", ...options, "--", local("venv/bin/python"), "-c", script],
+      ]);
+    const newest = async (name: string) =>
+      api.client.lineages.get(await api.client.jobs.resolve(name));
+
+    before(async () => {
+      await mkdir(local("library/hidden"), { recursive: true });
+      execFileSync("python3", ["-m", "venv", "--without-pip", local("venv")]);
+      // This is what `pip install -e` leaves.
+      const [site] = globSync(local("venv/lib/python*/site-packages"));
+      await writeFile(join(site!, "__editable__.hidden-1.pth"), `${local("library")}\n`);
+    });
+
+    it("ends with an edit, and reuses only the run with the same modules", async () => {
+      const runIt = async () => {
+        const { status, stderr } = await runPython("imports", "__import__('hidden.value')");
+        assert.deepEqual([status, stderr.includes("warning")], [0, false], stderr);
+        return [await read("/imports"), (await newest("imports")).history?.source];
+      };
+      await edit("one");
+      assert.deepEqual(await runIt(), ["one\n", undefined]);
+      const { id: first } = await newest("imports");
+      await edit("one");
+      await putOutside("/library/hidden/unused.py", "");
+      assert.deepEqual(await reasons("imports"), []);
+      await edit("two");
+      assert.deepEqual(await reasons("imports"), [`changed code "${module()}"`]);
+      assert.deepEqual(await runIt(), ["two\n", undefined]);
+      await edit("one");
+      assert.deepEqual(await runIt(), ["one\n", first]);
+      assert.deepEqual(await reasons("imports"), []);
+      await edit("three");
+      assert.equal((await cli("repro", "/imports")).status, 0);
+      assert.equal(await read("/imports"), "three\n");
+      await rm(module());
+      assert.deepEqual(await reasons("imports"), [`changed code "${module()}"`]);
+    });
+
+    it("ends with an edit during the run, whatever command has started Python", async () => {
+      await edit("one");
+      const python = `${local("venv")}/bin/p?thon -c 'import hidden.value, os; os._exit(0)'`;
+      await run("during", [], `${python}; echo "# edited" >> ${module()}`);
+      assert.deepEqual(await reasons("during"), [`changed code "${module()}"`]);
+    });
+
+    it("resumes only a checkpoint that was made with the same modules", async () => {
+      const script = [
+        "import hidden.value, os",
+        "os.chdir(os.environ['WEIR_CHECKPOINT_DIR'])",
+        "count = len(os.listdir()) + 1",
+        "open(str(count), 'w').close()",
+        "raise SystemExit(f'attempt {count}')",
+      ].join("\n");
+      const attempt = async () => (await runPython("resumed", script, "--resumable")).stderr;
+      await edit("one");
+      await attempt();
+      assert.match(await attempt(), /attempt 2/);
+      await edit("two");
+      assert.match(await attempt(), /made before ".*value.py" changed[^]*attempt 1/);
+    });
+
+    it("warns of one that the worker cannot read, and runs the user's sitecustomize", async () => {
+      await edit("one");
+      await putOutside("/custom/sitecustomize.py", 'print("customized")\n');
+      const script = "import hidden.value as v, os; os.remove(v.__file__)";
+      const { stderr } = await runPython("gone", script, "--env", `PYTHONPATH=${local("custom")}`);
+      assert.match(stderr, new RegExp(`warning: job .* unnoticed: "${module()}"\\. `));
+      assert.equal(await read("/gone"), "customized\none\n");
+    });
   });
 });

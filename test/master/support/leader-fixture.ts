@@ -189,6 +189,8 @@ export function obey(task: Task): TaskResult {
       return { kind: "saved", taskId, bytes: undefined, more: false };
     case "listPackages":
       return { kind: "packages", taskId, packages: undefined };
+    case "checkModules":
+      return { kind: "modulesChecked", taskId, changed: [], isComplete: true };
     case "readLog":
       return { kind: "log", taskId, chunks: [], more: false };
     case "sweep":

@@ -49,8 +49,9 @@ describe("A checkpoint directory", () => {
       return ufs;
     });
     const [keep, note] = [async () => true, (line: string) => void notes.push(line)];
+    const imports = { summary: async () => ({}), resumeFrom: async () => undefined };
     directory = await CheckpointDirectory.create(
-      { path: at(""), root, user: undefined, store, index, maxBytes: 2 ** 30, keep, note },
+      { path: at(""), root, user: undefined, store, index, maxBytes: 2 ** 30, imports, keep, note },
       { from: undefined, space: {} as ScratchSpace, signal },
     );
   });

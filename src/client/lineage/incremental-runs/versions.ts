@@ -228,6 +228,7 @@ export class Versions {
           ...fileReasons("output", await this.#paths.read(masterApi.outputChanges, request)),
         );
       }
+      for (const change of inputs.moduleChanges ?? []) reasons.push({ kind: "code", ...change });
       const warnings = [...warningsOf(record), ...(inputs.runtimeChanges ?? [])];
       if (inputs.ufsError !== undefined) {
         warnings.push(

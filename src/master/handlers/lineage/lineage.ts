@@ -131,12 +131,14 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
     const { lineage, caller, maxAgeMs } = request;
     const viewer = viewerOf(principal, caller);
     const { inputs, runtimes } = await confirmedLeader(parts, signal);
-    const [runtimeChanges, found] = await Promise.all([
-      runtimes.of(visibleLineage(metastore, viewer, lineage), maxAgeMs),
+    const record = visibleLineage(metastore, viewer, lineage);
+    const [runtimeChanges, moduleChanges, found] = await Promise.all([
+      runtimes.of(record, maxAgeMs),
+      runtimes.ofModules(record, maxAgeMs),
       inputs.changes(lineage, caller, signal, maxAgeMs),
     ]);
     const producers = found.producers.filter((id) => maySee(viewer, lineageOf(metastore, id)));
-    return { ...found, producers, runtimeChanges };
+    return { ...found, producers, runtimeChanges, moduleChanges };
   });
 
   server.handle(masterApi.syncInputs, async ({ paths, caller }, { signal }) => {

@@ -47,7 +47,7 @@ import { OutputReplication, type OutputReplicationOptions } from "./output-repli
 import { RecoverySurvey, type RecoverySurveyOptions } from "./survey.ts";
 import { abortable } from "../../runtime/signals.ts";
 import { maySee, type Viewer, withRedactedError } from "../visibility.ts";
-import { Reuse } from "../reuse.ts";
+import { type HasSameModules, Reuse } from "../reuse.ts";
 import type { HistoryPolicy } from "../../gc/job-outputs.ts";
 
 export interface RecoveryOptions
@@ -65,6 +65,7 @@ export interface RecoveryOptions
   layoutOf(inode: InodeId, max: number): Promise<FileLayout>;
   /** Called with the jobs that run because `goal` needs them. */
   onAwaited(goal: LineageId, jobs: readonly LineageId[]): void;
+  readonly hasSameModules: HasSameModules;
   readonly history: HistoryPolicy;
   readonly leaderTerm: Pick<LeaderTerm, "signal">;
 }
@@ -107,7 +108,7 @@ export class RecoveryService {
     const rest = () => time.rest(options.leaderTerm.signal);
     this.survey = new RecoverySurvey({ ...options, rest });
     this.#attemptInputs = new AttemptInputs({ ...options, survey: this.survey });
-    const reuse = new Reuse({ reader: options.reader, rest }, this.survey);
+    const reuse = new Reuse({ reader: options.reader, rest }, this.survey, options.hasSameModules);
     this.#scheduler = new JobScheduler(options);
     const pause = (delayMs: number) => this.#pause(delayMs);
     this.#replication = new OutputReplication({

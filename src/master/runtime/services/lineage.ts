@@ -16,7 +16,7 @@ import { OpenLineageEmitter } from "../../lineage/openlineage/emitter.ts";
 import { RecoveryService } from "../../lineage/recovery/recovery.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import type { Replicator } from "../../replication/replicator.ts";
-import { acceptsNewReplicas, lineageOf, workersOf } from "../../state/core/queries.ts";
+import { acceptsNewReplicas, clusterOf, lineageOf, workersOf } from "../../state/core/queries.ts";
 import { checkpointOf } from "../../state/lineage/kept-attempts.ts";
 import type { UfsObserver } from "../../ufs-sync/observer.ts";
 import type { WorkerRegistry } from "../../workers/registry.ts";
@@ -83,14 +83,17 @@ export function startLineage(
     propose: (commands) => proposer.propose(commands, leaderTerm.signal),
     runJob: async ({ worker, ...assignment }, cancel) => {
       watches.started(assignment.lineage);
+      const saving = savingOrderOf(context, assignment.lineage);
+      const listsModules = clusterOf(reader)!.version >= 18 || undefined;
       const result = await dispatcher.run(
-        { kind: "runJob", ...assignment, saving: savingOrderOf(context, assignment.lineage) },
+        { kind: "runJob", ...assignment, saving, listsModules },
         { only: worker, urgent: false, cancel },
         leaderTerm.signal,
       );
       jobLogs.attemptEnded(assignment);
       return result;
     },
+    hasSameModules: async (run) => (await runtimes.ofModules(run)) === undefined,
     quoteLog: (record) => jobLogs.quote(record),
     replicate: (inodes) => later().replicas.replicateNow(inodes),
     onAwaited: (goal, jobs) => watches.awaited(goal, jobs),

@@ -955,7 +955,7 @@ export const lineage = struct({
   hidden: appended(inodeId),
   /** The outputs that the running attempt has written (staged) in the `hidden` directory so far. */
   staged: appended(stagedResult),
-  /** Local modules that the job imported from outside its code snapshot. At most 10. */
+  /** Modules from outside the job's code snapshot whose edits cannot be noticed. At most 10. */
   unrecordedCode: appended(list(text)),
   history: appended(versionHistory),
   /** Selects the checkpoint of a resumable job, as of its last attempt. See `keptAttempt`. */

@@ -1,10 +1,12 @@
 /** Wire types and limits for the files that a job's directory and glob inputs select. */
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
   type Infer,
   list,
   name,
+  optional,
   struct,
   text,
   unsigned,
@@ -51,6 +53,8 @@ export const inputChanges = struct({
   ufsError: appended(text),
   /** Warnings about the job's image and packages. Each continues a sentence about the job. */
   runtimeChanges: appended(list(text)),
+  /** Why the modules that the job imported from its worker make it stale. */
+  moduleChanges: fieldSince(18, list(struct({ message: text, path: optional(text) }))),
 });
 export type InputChanges = Infer<typeof inputChanges>;
 

@@ -1,5 +1,6 @@
-/** The software with which a job ran, apart from its recorded code: its image and packages. Pure. */
-import { type Infer, optional, struct, text } from "../../../lib/codec/schema.ts";
+/** The software with which a job ran, apart from its recorded code: its image, packages and modules. Pure. */
+import { fieldSince } from "../../../lib/codec/additions.ts";
+import { bytes, type Infer, optional, struct, text } from "../../../lib/codec/schema.ts";
 
 /** Limit on the JSON text of a run's packages, which every master stores. About 700 fit. */
 export const maxPackagesBytes = 16 * 1024;
@@ -12,6 +13,8 @@ export const jobRuntime = struct({
   image: optional(text),
   /** `Packages` as JSON. Absent if the job has no Python that its worker can see. */
   packages: optional(text),
+  /** The hashes of the modules that it imported from the worker. Only workers decode them. */
+  modules: fieldSince(18, bytes),
 });
 export type JobRuntime = Infer<typeof jobRuntime>;
 

@@ -3,6 +3,7 @@
  * that it leaves when it fails. Each set is an index and one object per file, beside the attempt's
  * log in the root mount's UFS.
  */
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import {
   boolean,
   bytes,
@@ -47,6 +48,8 @@ export const savedIndex = struct({
   entries: list(savedEntry),
   /** How many files were left out, at least. */
   omitted: unsigned(),
+  /** For a checkpoint: the modules with which it was made, as in `jobRuntime`. */
+  modules: fieldSince(18, bytes),
 });
 export type SavedIndex = Infer<typeof savedIndex>;
 

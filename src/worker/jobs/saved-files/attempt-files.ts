@@ -9,6 +9,7 @@ import type { MasterConnection } from "../../../rpc/leader-discovery/master-conn
 import { lostInputCodes } from "../../../rpc/protocol/lineage/saved-files.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { RunJobTask } from "../../../rpc/protocol/tasks.ts";
+import type { AttemptModules } from "../modules.ts";
 import type { ScratchSpace } from "../scratch-space.ts";
 import { CheckpointDirectory } from "./checkpoint-directory.ts";
 import { saveFailureFiles } from "./failure-files.ts";
@@ -28,6 +29,7 @@ interface Run {
   readonly task: RunJobTask;
   readonly attempt: JobAttempt;
   readonly space: ScratchSpace;
+  readonly imports: AttemptModules;
   /** Aborted with the error of a failed read of a mounted input, which also ends the attempt. */
   readonly reads: AbortSignal;
 }
@@ -37,15 +39,14 @@ interface Run {
  * @throws as `run`; WeirError if the checkpoint cannot be restored now
  */
 export async function withSavedFiles(
-  { task, attempt, space, reads }: Run,
+  parts: Run,
   options: SavingOptions,
   run: (attempt: JobAttempt) => Promise<JobOutcome>,
 ): Promise<JobOutcome> {
+  const { task, attempt, reads } = parts;
   const { logPath, saving } = task;
   if (logPath === undefined || saving === undefined) return run(attempt);
-  const saver = task.job.resumable
-    ? await startSaver({ task, attempt, space, reads }, options)
-    : undefined;
+  const saver = task.job.resumable ? await startSaver(parts, options) : undefined;
   const saveFiles = async () => {
     const index = savedPath(logPath, "failure");
     const target = { store: options.saved, index, maxBytes: saving.failureBytes };
@@ -81,7 +82,7 @@ export async function withSavedFiles(
 }
 
 /** Restores the checkpoint directory, and saves it until `finish` or `stop` is called. */
-async function startSaver({ task, attempt, space }: Run, { masters, saved }: SavingOptions) {
+async function startSaver({ task, attempt, space, imports }: Run, { masters, saved }: SavingOptions) {
   const { lineage, epoch, owner, outputs } = task;
   const { checkpointBytes: maxBytes, resumesFrom: from } = task.saving!;
   const { root, user } = attempt;
@@ -93,7 +94,7 @@ async function startSaver({ task, attempt, space }: Run, { masters, saved }: Sav
   };
   const index = savedPath(task.logPath!, "checkpoint");
   const directory = await CheckpointDirectory.create(
-    { path, root, user, store: saved, index, maxBytes, keep, note: (text) => note(attempt, text) },
+    { path, root, user, store: saved, index, maxBytes, imports, keep, note: (text) => note(attempt, text) },
     { from, space, signal: attempt.signal },
   );
   const [ended, stopped] = [new AbortController(), new AbortController()];

@@ -30,6 +30,7 @@ import { removeTrees } from "../../../lineage/remove-trees.ts";
 import type { JobAttempt } from "../../../lineage/runner.ts";
 import { writeEntries } from "../../../rpc/saved-entries.ts";
 import type { SavedEntry } from "../../../rpc/protocol/lineage/saved-files.ts";
+import type { AttemptModules } from "../modules.ts";
 import type { ScratchSpace } from "../scratch-space.ts";
 import { contentOf, type FoundEntry, JobDirectory, maxEntries } from "./job-directory.ts";
 import { asLog, hasLogName } from "./open-logs.ts";
@@ -52,6 +53,7 @@ export interface CheckpointOptions extends Pick<JobAttempt, "root" | "user"> {
   /** The UFS path of this attempt's index. */
   readonly index: string;
   readonly maxBytes: number;
+  readonly imports: Pick<AttemptModules, "summary" | "resumeFrom">;
   /** Tells the leader of a save. Returns false if no later attempt will use it. */
   readonly keep: (signal: AbortSignal) => Promise<boolean>;
   /** Adds a line to the job's log. */
@@ -150,12 +152,17 @@ export class CheckpointDirectory {
   }
 
   async #restore(from: string, space: ScratchSpace, signal: AbortSignal) {
-    const { store, path, note } = this.#options;
+    const { store, path, imports, note } = this.#options;
     // A worker that was taken for lost may still be replacing the set, so a failed read is repeated.
     for (let i = 0; i < restoreAttempts; i++) {
       try {
-        const { entries } = (await store.readIndex(from, signal)) ?? {};
+        const { entries, modules } = (await store.readIndex(from, signal)) ?? {};
         if (entries === undefined) break;
+        const edited = modules && (await imports.resumeFrom(modules, signal));
+        if (edited !== undefined) {
+          note(`starting without the checkpoint: it was made before "${edited}" changed`);
+          return [];
+        }
         await space.require(sizeOf(entries));
         await writeEntries(path, entries, (entry) => store.read(from, entry, signal));
         note(`restored the checkpoint (${summaryOf(entries)})`);
@@ -352,9 +359,10 @@ export class CheckpointDirectory {
   /** The job's end does not interrupt it, because nothing would refer to the uploaded objects. */
   async #publish(): Promise<void> {
     const signal = timeoutSignal(publishTimeoutMs);
-    const { store, index, keep, note } = this.#options;
+    const { store, index, imports, keep, note } = this.#options;
     const entries = [...this.#saved.keys()].sort().map((path) => this.#saved.get(path)!.entry);
-    await store.writeIndex(index, { entries, omitted: 0 }, signal);
+    const { modules } = await imports.summary();
+    await store.writeIndex(index, { entries, omitted: 0, modules }, signal);
     if (!(await keep(signal))) return this.#discard();
     [this.#state, this.#problem] = ["published", undefined];
     if (!this.#isQuietSave) note(`saved the checkpoint (${summaryOf(entries)})`);

@@ -89,6 +89,7 @@ class Cluster {
     const leaderTerm = new AbortController();
     this.#leaderTerm = leaderTerm;
     this.service = new RecoveryService({
+      hasSameModules: async () => true,
       leaderTerm,
       reader: this.machine.state,
       propose: async (commands) => {

@@ -267,7 +267,7 @@ describe("the history of a job", () => {
     const scanner = { reader: machine.state, rest: () => Promise.resolve() };
     const isMissing = () => Promise.resolve(false);
     const survey = new RecoverySurvey({ ...scanner, isMissing, formerLayoutOf: () => undefined });
-    const reuse = new Reuse(scanner, survey);
+    const reuse = new Reuse(scanner, survey, async () => true);
     const source = () => reuse.sourceOf(checkout, jobs.get(checkout), new Map());
     assert.equal(await source(), first);
     chmod("/team", 0o700);

@@ -126,6 +126,7 @@ export class EngineRunner implements JobRunner {
       places,
       timeoutMs,
       shortensTmp,
+      checkpointDirectory: attempt.checkpointDirectory,
       inherited: engine.nodeVariablesOf?.(attempt.job),
       stdout: capturePath(attempt),
     });

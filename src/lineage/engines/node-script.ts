@@ -10,6 +10,7 @@
  *    own program, not for the script.
  */
 import { WeirError } from "../../lib/errors.ts";
+import { answerLoop } from "../open-files.ts";
 import { exportsOf, type JobStart, quoted } from "../sandbox/confinement.ts";
 import { linkDirectories, newLinkName } from "../temporary-directory.ts";
 
@@ -50,6 +51,8 @@ export interface NodeOrder extends NodeTimes {
   readonly shortensTmp?: boolean;
   /** The names of variables that the job gets from the node, and cannot set itself. */
   readonly inherited?: readonly string[] | undefined;
+  /** If set, the node tells the worker which files the job has open there. */
+  readonly checkpointDirectory?: string | undefined;
   /** Undefined for no limit. */
   readonly timeoutMs: number | undefined;
 }
@@ -122,6 +125,7 @@ guard() {
   trap '' TERM
   ${order.timeoutMs === undefined ? "" : `{ sleep ${order.timeoutMs / 1000}; end late; } &`}
   { hold_lease; end abandoned; } &
+  ${order.checkpointDirectory === undefined ? "" : `{ ${answerLoop(order.checkpointDirectory, order.beatMs)}; } >/dev/null 2>&1 &`}
   # cat dies with the group, so record ends even if an escaped process keeps a stream open.
   {
     {

@@ -1,12 +1,15 @@
 import assert from "node:assert/strict";
-import { spawnSync } from "node:child_process";
-import { writeFile } from "node:fs/promises";
+import { spawn, spawnSync } from "node:child_process";
+import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import type { Engine } from "../../../src/lineage/engines/engine.ts";
 import type { EngineRunnerOptions } from "../../../src/lineage/engines/engine-runner.ts";
 import { noResources } from "../../../src/rpc/protocol/lineage/job-resources.ts";
 import { nodeCommand, refusals } from "../../../src/lineage/engines/node-script.ts";
+import { openFilesOnNode } from "../../../src/lineage/open-files.ts";
+import type { JobRunner } from "../../../src/lineage/runner.ts";
+import { eventually } from "../../support/eventually.ts";
 import { runnerOn, times, withAttempt } from "../../contract/engine.ts";
 
 const owner = { name: "weir-test", user: { uid: process.getuid!(), gid: process.getgid!() } };
@@ -57,6 +60,39 @@ describe("jobs on any engine", () => {
       await assert.rejects(running, { code: "Unavailable", message: /it sent no heartbeat/ });
     }),
   );
+
+  it(
+    "tell which checkpoint files they have open",
+    withAttempt(async (attempt) => {
+      const engine: Engine = {
+        ...blockingEngine(),
+        submit({ command: [program, ...args] }) {
+          const node = spawn(program!, args, { stdio: "ignore" });
+          const state = () => ({ kind: "exited", exitCode: node.exitCode! }) as const;
+          engine.stateOf = async () =>
+            node.exitCode === null ? { kind: "inFlight", detail: "it runs" } : state();
+          return Promise.resolve();
+        },
+      };
+      const inner = runner({ engine });
+      const watching: JobRunner = {
+        async run(given) {
+          const checkpointDirectory = join(given.root, "checkpoint");
+          await mkdir(checkpointDirectory);
+          const list = await openFilesOnNode(checkpointDirectory, undefined);
+          const running = inner.run({ ...given, checkpointDirectory });
+          await eventually("an answer", async () => (await list())?.modeOf("a b") === "write");
+          const { modeOf } = (await list())!;
+          await writeFile(join(checkpointDirectory, "go"), "");
+          assert.deepEqual(["log", "closed"].map(modeOf), ["append", undefined]);
+          return running;
+        },
+      };
+      const script = `cd "$WEIR_CHECKPOINT_DIR"; echo >closed; exec 5<closed 6>>log 7>"a b"
+        until [ -e go ]; do sleep 0.1; done`;
+      assert.equal((await attempt.run(watching, [script], { shell: true })).exitCode, 0);
+    }),
+  ).timeout(30_000);
 
   it(
     "run once even if the engine restarts them",

@@ -1,17 +1,29 @@
 /** What a checkpoint directory saves while files in it are open. The tests move the clock. */
 import assert from "node:assert/strict";
-import { appendFileSync, closeSync, openSync, rmSync, writeFileSync, writeSync } from "node:fs";
+import {
+  appendFileSync,
+  closeSync,
+  mkdirSync,
+  openSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+  writeSync,
+} from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { mock } from "node:test";
+import { type HasWriter, writerTestFor } from "../../../src/lib/os/open-writers.ts";
+import { openFilesHere } from "../../../src/lineage/open-files.ts";
 import { CheckpointDirectory } from "../../../src/worker/jobs/saved-files/checkpoint-directory.ts";
 import { SavedStore } from "../../../src/worker/jobs/saved-files/store.ts";
 import type { ScratchSpace } from "../../../src/worker/jobs/scratch-space.ts";
 import { MemoryUfs } from "../../support/fakes/memory-ufs.ts";
 
-describe("A checkpoint directory", () => {
+describe("A checkpoint directory", function () {
+  this.timeout(60_000);
   const { signal } = new AbortController();
   const index = "a-checkpoint";
   let root: string, store: SavedStore, directory: CheckpointDirectory;
@@ -26,9 +38,9 @@ describe("A checkpoint directory", () => {
     return fd;
   }
   const closeAll = () => descriptors.splice(0).forEach((fd) => closeSync(fd));
-  async function poll(seconds: number): Promise<void> {
-    for (let i = 0; i < seconds; i++) {
-      nowMs += 1000;
+  async function poll(count: number, everyMs = 1000): Promise<void> {
+    for (let i = 0; i < count; i++) {
+      nowMs += everyMs;
       await directory.save(signal);
     }
   }
@@ -37,6 +49,20 @@ describe("A checkpoint directory", () => {
     for (const entry of (await store.readIndex(index, signal))?.entries ?? [])
       files[entry.path] = await text(store.read(index, entry, signal));
     return files;
+  }
+
+  async function create(
+    hasWriter: HasWriter,
+    listOpenFiles = openFilesHere(join(root, "checkpoint")),
+  ) {
+    rmSync(at(""), { recursive: true, force: true });
+    const [keep, note] = [async () => true, (line: string) => void notes.push(line)];
+    const imports = { summary: async () => ({}), resumeFrom: async () => undefined };
+    const target = { store, index, maxBytes: 2 ** 30, imports, keep, note };
+    directory = await CheckpointDirectory.create(
+      { path: at(""), root, user: undefined, hasWriter, listOpenFiles, ...target },
+      { from: undefined, space: {} as ScratchSpace, signal },
+    );
   }
 
   beforeEach(async () => {
@@ -48,12 +74,7 @@ describe("A checkpoint directory", () => {
       beforeUpload();
       return ufs;
     });
-    const [keep, note] = [async () => true, (line: string) => void notes.push(line)];
-    const imports = { summary: async () => ({}), resumeFrom: async () => undefined };
-    directory = await CheckpointDirectory.create(
-      { path: at(""), root, user: undefined, store, index, maxBytes: 2 ** 30, imports, keep, note },
-      { from: undefined, space: {} as ScratchSpace, signal },
-    );
+    await create(await writerTestFor(root));
   });
   afterEach(async () => {
     mock.restoreAll();
@@ -93,12 +114,12 @@ describe("A checkpoint directory", () => {
   });
 
   it("keeps a table that the job is rewriting, but does not wait long for it", async () => {
-    writeFileSync(at("state.csv"), "a\nb\n");
+    writeFileSync(at("history.csv"), "a\nb\n");
     await poll(2);
-    keepOpen("state.csv", "c\nd\ne\n");
+    keepOpen("history.csv", "c\nd\ne\n");
     writeFileSync(at("model"), "2");
     await poll(6);
-    assert.deepEqual(await saved(), { "state.csv": "a\nb\n", model: "2" });
+    assert.deepEqual(await saved(), { "history.csv": "a\nb\n", model: "2" });
   });
 
   it("saves a log alone only now and then, silently, and at the job's death", async () => {
@@ -119,6 +140,105 @@ describe("A checkpoint directory", () => {
     writeFileSync(at("model"), "1");
     await poll(2);
     assert.deepEqual(await saved(), { "train.log": "x\n", model: "1" });
+  });
+
+  it("saves the whole lines of any table that is open for appending", async () => {
+    keepOpen("results.jsonl", "1\n2", "a");
+    await poll(7, 5000);
+    assert.deepEqual(await saved(), { "results.jsonl": "1\n" });
+  });
+
+  for (const exitCode of [undefined, 137]) {
+    it(`waits for the rest of a checkpoint ${exitCode ? "even at the job's death" : "for a while"}`, async () => {
+      for (const name of ["model", "optimizer"]) writeFileSync(at(name), "1");
+      await poll(2);
+      writeFileSync(at("model"), "second");
+      await poll(5, 5000);
+      if (exitCode) await directory.save(signal, { exitCode });
+      assert.deepEqual(await saved(), { model: "1", optimizer: "1" });
+      if (exitCode) return;
+      // The other file may never change, like a configuration.
+      await poll(2, 5000);
+      assert.deepEqual(await saved(), { model: "second", optimizer: "1" });
+      writeFileSync(at("model"), "the third");
+      await poll(2);
+      assert.deepEqual(await saved(), { model: "the third", optimizer: "1" });
+    });
+  }
+
+  for (const place of ["local", "network"]) {
+    describe(`on a ${place} file system`, () => {
+      beforeEach(() => (place === "network" ? create(() => undefined) : undefined));
+      const write = (files: Record<string, string>) => {
+        for (const [path, content] of Object.entries(files)) writeFileSync(at(path), content);
+      };
+      const good = { model: "1", optimizer: "1" };
+
+      for (const [what, finished, name] of [
+        ["a new file", {}, "model-2"],
+        ["a table", {}, "weights.csv"],
+        ["the second of two files", { model: "2" }, "optimizer"],
+        ["a temporary file", { model: "2" }, "optimizer.tmp"],
+        ["a new directory", { "2/model": "2" }, "2/optimizer"],
+        ["the first file of a new directory", {}, "2/model"],
+      ] as const) {
+        it(`keeps the old checkpoint while the job pauses in ${what}`, async () => {
+          write(good);
+          await poll(3, 6000);
+          if (name.includes("/")) mkdirSync(at("2"));
+          write({ ...finished, "train.log": "1\n" });
+          keepOpen(name, "half\n");
+          await poll(6, 60_000);
+          closeAll();
+          await directory.save(signal, { exitCode: 1 });
+          const files = await saved();
+          delete files["train.log"];
+          assert.deepEqual(files, good);
+        });
+      }
+
+      it("waits for the last of several files that take minutes", async () => {
+        keepOpen("shard-1.tmp", "1");
+        keepOpen("shard-2.tmp", "half");
+        await poll(3, 60_000);
+        closeSync(descriptors.shift()!);
+        renameSync(at("shard-1.tmp"), at("shard-1"));
+        await poll(4, 6000);
+        assert.deepEqual(await saved(), {});
+        closeAll();
+        await poll(3, 6000);
+        assert.deepEqual(Object.keys(await saved()), ["shard-1", "shard-2.tmp"]);
+      });
+
+      it("goes on without a file that stays open until a later checkpoint", async () => {
+        keepOpen("database", "open");
+        keepOpen("scores.csv", "1\n2");
+        write({ model: "1" });
+        await poll(3, 60_000);
+        write({ model: "second" });
+        await poll(3, 6000);
+        assert.deepEqual(await saved(), { model: "second", "scores.csv": "1\n" });
+      });
+
+      it("saves the results of a job that always has the next one open", async () => {
+        for (let i = 0; i < 9; i++) {
+          closeAll();
+          keepOpen(`result-${i}`, "whole");
+          await poll(3, 10_000);
+        }
+        assert.equal((await saved())["result-3"], "whole");
+      });
+    });
+  }
+
+  it("saves no file in place while the job's host says nothing about it", async () => {
+    await create(
+      () => undefined,
+      async () => undefined,
+    );
+    keepOpen("model", "half");
+    await poll(6, 60_000);
+    assert.deepEqual(await saved(), {});
   });
 
   for (const [what, name, content, flags] of [

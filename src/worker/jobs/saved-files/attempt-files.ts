@@ -3,8 +3,10 @@ import { join } from "node:path";
 import { withTimeout } from "../../../lib/abort.ts";
 import { sleepOn, systemClock } from "../../../lib/clock.ts";
 import { hasCode, toWeirError } from "../../../lib/errors.ts";
+import { writerTestFor } from "../../../lib/os/open-writers.ts";
 import { savedPath } from "../../../lib/reserved-names.ts";
-import type { JobAttempt, JobOutcome } from "../../../lineage/runner.ts";
+import { openFilesHere, openFilesOnNode } from "../../../lineage/open-files.ts";
+import type { JobAttempt, JobOutcome, JobRunner } from "../../../lineage/runner.ts";
 import type { MasterConnection } from "../../../rpc/leader-discovery/master-connection.ts";
 import { lostInputCodes } from "../../../rpc/protocol/lineage/saved-files.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
@@ -23,6 +25,7 @@ const keepDeadlineMs = 60_000;
 export interface SavingOptions {
   readonly masters: Pick<MasterConnection, "call">;
   readonly saved: SavedStore;
+  readonly runner: JobRunner;
 }
 
 interface Run {
@@ -82,7 +85,10 @@ export async function withSavedFiles(
 }
 
 /** Restores the checkpoint directory, and saves it until `finish` or `stop` is called. */
-async function startSaver({ task, attempt, space, imports }: Run, { masters, saved }: SavingOptions) {
+async function startSaver(
+  { task, attempt, space, imports }: Run,
+  { masters, saved, runner }: SavingOptions,
+) {
   const { lineage, epoch, owner, outputs } = task;
   const { checkpointBytes: maxBytes, resumesFrom: from } = task.saving!;
   const { root, user } = attempt;
@@ -93,8 +99,13 @@ async function startSaver({ task, attempt, space, imports }: Run, { masters, sav
     return (await masters.call(masterApi.keepCheckpoint, { lineage, epoch, place }, limits)).isKept;
   };
   const index = savedPath(task.logPath!, "checkpoint");
+  // Even a local file system does not know the writers on the nodes to which it is exported.
+  const writers = runner.showsMount
+    ? { hasWriter: await writerTestFor(root), listOpenFiles: openFilesHere(path) }
+    : { hasWriter: () => undefined, listOpenFiles: await openFilesOnNode(path, user) };
+  const target = { store: saved, index, maxBytes, imports, keep };
   const directory = await CheckpointDirectory.create(
-    { path, root, user, store: saved, index, maxBytes, imports, keep, note: (text) => note(attempt, text) },
+    { path, root, user, ...target, ...writers, note: (text) => note(attempt, text) },
     { from, space, signal: attempt.signal },
   );
   const [ended, stopped] = [new AbortController(), new AbortController()];

@@ -4,11 +4,16 @@
  * A save uploads the changed files as new objects, replaces the index, and then deletes the objects
  * that the index no longer lists. An interruption at any point leaves a whole checkpoint.
  *
- * A file that the job is writing is *busy*, and is not saved. A save normally waits until the
- * directory is quiet, because the files of a checkpoint belong together. Some never are: a job may
- * write a checkpoint every second. After `settleMs`, the complete files are therefore saved anyway. A
- * busy file that replaces a saved one holds them back for `replaceMs`, or a new model could be saved
- * with an old optimizer state.
+ * A file that the job is writing is *busy* (unsaved-files.ts), and is not saved. It also holds back the
+ * complete files, because the files of a checkpoint belong together: a new model must not be saved with
+ * an old optimizer state, or without one. That ends only once the job has moved on to a later
+ * checkpoint, which shows that the file is something else, such as a database.
+ *
+ * A save normally waits until the directory is quiet. Some never are: a job may write a checkpoint
+ * every second. After `settleMs`, it is therefore enough that no file is busy.
+ *
+ * A job may also pause between two files, while none is open. If fewer files have changed than for the
+ * previous save, the rest is therefore awaited for `restMs`.
  *
  * Logs (open-logs.ts) are the exception. They hold nothing back, and every save includes them as far
  * as they go. They change all the time, so they cause a save of their own only every `logsMs`.
@@ -18,14 +23,16 @@
  * 2. One save runs at a time.
  */
 import { type FileHandle, mkdir } from "node:fs/promises";
+import { dirname } from "node:path";
 import pMap from "p-map";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { timeoutSignal } from "../../../lib/clock.ts";
 import { hasCode, toWeirError, undefinedOn, WeirError } from "../../../lib/errors.ts";
-import { type HasWriter, writerTestFor } from "../../../lib/os/open-writers.ts";
+import type { HasWriter } from "../../../lib/os/open-writers.ts";
 import { quoted } from "../../../lib/truncate-text.ts";
 import { chownTree } from "../../../lineage/attempt-steps.ts";
 import { hasExited } from "../../../lineage/job-process.ts";
+import type { ListOpenFiles } from "../../../lineage/open-files.ts";
 import { removeTrees } from "../../../lineage/remove-trees.ts";
 import type { JobAttempt } from "../../../lineage/runner.ts";
 import { writeEntries } from "../../../rpc/saved-entries.ts";
@@ -33,11 +40,11 @@ import type { SavedEntry } from "../../../rpc/protocol/lineage/saved-files.ts";
 import type { AttemptModules } from "../modules.ts";
 import type { ScratchSpace } from "../scratch-space.ts";
 import { contentOf, type FoundEntry, JobDirectory, maxEntries } from "./job-directory.ts";
-import { asLog, hasLogName } from "./open-logs.ts";
+import { asLog, hasLogName, hasMetricsName } from "./open-logs.ts";
 import { objectsAtOnce, type SavedStore } from "./store.ts";
+import { type JobEnd, settleMs, UnsavedFiles } from "./unsaved-files.ts";
 
-const settleMs = 5000;
-const replaceMs = 120_000;
+const restMs = 30_000;
 const logsMs = 30_000;
 /** A save uploads a log as a whole, so large logs are saved less often. */
 const logBytesPerMs = 1000;
@@ -53,6 +60,8 @@ export interface CheckpointOptions extends Pick<JobAttempt, "root" | "user"> {
   /** The UFS path of this attempt's index. */
   readonly index: string;
   readonly maxBytes: number;
+  readonly hasWriter: HasWriter;
+  readonly listOpenFiles: ListOpenFiles;
   readonly imports: Pick<AttemptModules, "summary" | "resumeFrom">;
   /** Tells the leader of a save. Returns false if no later attempt will use it. */
   readonly keep: (signal: AbortSignal) => Promise<boolean>;
@@ -68,30 +77,18 @@ interface Saved {
   readonly index: string;
 }
 
-/** An entry that differs from its saved version. */
-interface Change {
-  readonly stamp: string;
-  /** When it was first seen with this stamp. */
-  readonly sinceMs: number;
-  readonly busySinceMs: number | undefined;
-}
-
-/** How the job has ended. `exitCode` is undefined if that is unknown. */
-interface JobEnd {
-  readonly exitCode: number | undefined;
-}
-
 export class CheckpointDirectory {
   readonly #options: CheckpointOptions;
   readonly #directory: JobDirectory;
-  readonly #hasWriter: HasWriter;
+  readonly #unsaved: UnsavedFiles;
   #saved = new Map<string, Saved>();
-  #changes = new Map<string, Change>();
   /**
    * The stamps of the complete entries at the last look, whether the look before found the same, and
    * since when a save has been due.
    */
   #last = { stamps: "", isSame: false, dueSinceMs: undefined as number | undefined };
+  /** How many files the previous checkpoint has changed, apart from logs. */
+  #expectedCount = 0;
   /** When to look for changed logs, if nothing else has changed by then. */
   #logsDueMs = performance.now() + logsMs;
   /** The job's log does not mention a save of nothing but logs. */
@@ -103,10 +100,10 @@ export class CheckpointDirectory {
   #state: "published" | "unpublished" | "unwanted" = "published";
   #problem: string | undefined;
 
-  private constructor(options: CheckpointOptions, directory: JobDirectory, hasWriter: HasWriter) {
+  private constructor(options: CheckpointOptions, directory: JobDirectory) {
     this.#options = options;
     this.#directory = directory;
-    this.#hasWriter = hasWriter;
+    this.#unsaved = new UnsavedFiles(options.listOpenFiles);
   }
 
   /**
@@ -120,11 +117,13 @@ export class CheckpointDirectory {
     const { path, root, user } = options;
     await mkdir(path, { mode: 0o700 });
     const directory = await JobDirectory.at(path, root, user);
-    const created = new CheckpointDirectory(options, directory, await writerTestFor(path));
+    const created = new CheckpointDirectory(options, directory);
     const { from, space, signal } = source;
     const entries = from === undefined ? [] : await created.#restore(from, space, signal);
     if (user !== undefined) await chownTree(Buffer.from(path), user);
-    const stamps = new Map((await directory.list()).found.map((it) => [it.entry.path, it.stamp]));
+    const { found } = await directory.list();
+    const stamps = new Map(found.map((it) => [it.entry.path, it.stamp]));
+    created.#expectedCount = created.#changedCount(found);
     for (const entry of entries)
       created.#saved.set(entry.path, { entry, stamp: stamps.get(entry.path), index: from! });
     return created;
@@ -201,7 +200,14 @@ export class CheckpointDirectory {
         const limit = `${bytesText(this.#options.maxBytes)} (master.checkpointDirBytes)`;
         throw new WeirError("TooLarge", `it is larger than ${limit}`);
       }
-      await this.#upload(toSave, { busy, held }, signal);
+      const changedCount = differs ? this.#changedCount(found) : 0;
+      const isWhole = differs && busy.size === logs.size;
+      await this.#upload(
+        isWhole ? toSave : this.#withoutEmpty(toSave, wanted),
+        { busy, held },
+        signal,
+      );
+      if (changedCount > 0) this.#expectedCount = changedCount;
       this.#isQuietSave = !differs && end === undefined;
     } finally {
       await Promise.all([...held.values()].map((file) => file.close()));
@@ -211,40 +217,21 @@ export class CheckpointDirectory {
   }
 
   /** Returns the files that may be incomplete. Adds open changed files to `held`. */
-  async #findBusy(
+  #findBusy(
     found: readonly FoundEntry[],
     held: Map<FoundEntry, FileHandle>,
     end: JobEnd | undefined,
   ): Promise<Set<FoundEntry>> {
-    const [busy, changes] = [new Set<FoundEntry>(), new Map<string, Change>()];
-    const nowMs = performance.now();
-    for (const each of found) {
-      const { entry, stamp, stat } = each;
-      if (entry.kind !== "file" || this.#saved.get(entry.path)?.stamp === stamp) continue;
-      const before = this.#changes.get(entry.path);
-      const isSame = before?.stamp === stamp;
-      const sinceMs = isSame ? before.sinceMs : nowMs;
+    const unsaved = found.filter(
+      ({ entry, stamp }) => entry.kind === "file" && this.#saved.get(entry.path)?.stamp !== stamp,
+    );
+    return this.#unsaved.look(unsaved, end, async (each) => {
       const file = await this.#directory.open(each);
-      const hasWriter = file === undefined || this.#hasWriter(file.fd);
+      const hasWriter = file === undefined || this.#options.hasWriter(file.fd);
       if (file !== undefined && held.size < maxHeldFiles) held.set(each, file);
       else await file?.close();
-      // A rename, which publishes a finished file, changes the ctime but not the mtime.
-      const isRenamed = stat.ctimeNs > stat.mtimeNs;
-      let isBusy = hasWriter ?? (!isRenamed && nowMs - sinceMs < settleMs);
-      // The job's end has closed all files, including those that it was in the middle of.
-      if (end !== undefined && hasWriter !== true && !isRenamed) {
-        const wasBusy = before?.busySinceMs !== undefined;
-        if (hasExited(end.exitCode)) isBusy = wasBusy && hasWriter !== undefined;
-        else isBusy = wasBusy || !isSame;
-      }
-      // Some programs reopen their log for each line.
-      isBusy ||= hasLogName(each);
-      if (isBusy) busy.add(each);
-      const busySinceMs = isBusy ? (before?.busySinceMs ?? nowMs) : undefined;
-      changes.set(entry.path, { stamp, sinceMs, busySinceMs });
-    }
-    this.#changes = changes;
-    return busy;
+      return hasWriter;
+    });
   }
 
   /** Returns the busy files that are logs, each with its part that can be saved. */
@@ -252,15 +239,31 @@ export class CheckpointDirectory {
     const logs = new Map<FoundEntry, FoundEntry | undefined>();
     for (const each of busy) {
       await using file = await this.#directory.open({ ...each, mayGrow: true });
-      const busyMs = performance.now() - this.#changes.get(each.entry.path)!.busySinceMs!;
+      const sinceMs = this.#unsaved.busySinceMs(each);
+      const busyMs = performance.now() - sinceMs;
       const history = {
         saved: this.#savedFile(each)?.entry,
         openMs: busyMs < settleMs ? 0 : busyMs,
+        isUsedAsLog: async () =>
+          this.#unsaved.hasMovedOn(sinceMs) || (await this.#unsaved.isAppendedTo(each)),
       };
       const log = file && (await asLog(file, each, history));
       if (log !== undefined) logs.set(each, log.part);
     }
     return logs;
+  }
+
+  /** Leaves out new directories with nothing to save. A job would take "step-9/" for a checkpoint. */
+  #withoutEmpty(found: readonly FoundEntry[], wanted: readonly SavedEntry[]): FoundEntry[] {
+    const filled = new Set(["."]);
+    for (const { path, kind } of wanted) {
+      if (kind === "directory") continue;
+      for (let at = dirname(path); !filled.has(at); at = dirname(at)) filled.add(at);
+    }
+    return found.filter(
+      ({ entry: { path, kind } }) =>
+        kind !== "directory" || filled.has(path) || this.#saved.has(path),
+    );
   }
 
   /** Updates `#last`. Returns whether the complete entries differ from the saved ones. */
@@ -290,18 +293,38 @@ export class CheckpointDirectory {
   #isDue(found: readonly FoundEntry[], busy: ReadonlySet<FoundEntry>, end: JobEnd | undefined) {
     const [nowMs, dueSinceMs] = [performance.now(), this.#last.dueSinceMs!];
     const [hasRemoved, isQuiet] = [this.#hasRemoved(found), busy.size === 0 && this.#last.isSame];
-    // A job may also remove its old checkpoint before it has written the new one.
-    const isReplacing = (each: FoundEntry) =>
-      (hasRemoved || this.#savedFile(each) !== undefined) &&
-      nowMs - this.#changes.get(each.entry.path)!.busySinceMs! < replaceMs;
-    const replacing = busy.values().find(isReplacing);
-    if (replacing !== undefined) {
-      if (end !== undefined) this.#report(`not saving the checkpoint: ${unfinished(replacing)}`);
+    const holdsBack = (each: FoundEntry) => {
+      const sinceMs = this.#unsaved.busySinceMs(each);
+      // A job may also remove its old checkpoint before it has written the new one.
+      if (hasRemoved || this.#savedFile(each)) return !this.#unsaved.hasMovedOn(sinceMs);
+      // A job that adds one result after another always has some file open.
+      const heldSinceMs = Math.min(sinceMs, dueSinceMs);
+      return this.#unsaved.mayBeOpen(each) && !this.#unsaved.hasMovedOn(heldSinceMs);
+    };
+    const holding = busy.values().find(holdsBack);
+    if (holding !== undefined) {
+      if (end !== undefined) this.#report(`not saving the checkpoint: ${unfinished(holding)}`);
       else if (nowMs - dueSinceMs >= settleMs)
-        this.#report(`waiting to save the checkpoint: ${unfinished(replacing)}`);
+        this.#report(`waiting to save the checkpoint: ${unfinished(holding)}`);
+      return false;
+    }
+    const mayPause = nowMs - dueSinceMs < restMs && !hasExited(end?.exitCode);
+    const changedCount = this.#changedCount(found);
+    const hasBegun = changedCount > 0 || hasRemoved;
+    if (mayPause && hasBegun && changedCount < this.#expectedCount) {
+      if (end !== undefined)
+        this.#report("not saving the checkpoint: it has fewer new files than the one before");
       return false;
     }
     return isQuiet || end !== undefined || nowMs - dueSinceMs >= settleMs;
+  }
+
+  #changedCount(found: readonly FoundEntry[]): number {
+    const isState = (each: FoundEntry) =>
+      each.entry.kind !== "directory" && !hasLogName(each) && !hasMetricsName(each);
+    return found.filter(
+      (each) => isState(each) && this.#saved.get(each.entry.path)?.stamp !== each.stamp,
+    ).length;
   }
 
   #savedFile({ entry }: FoundEntry): Saved | undefined {

@@ -1,14 +1,16 @@
 /**
  * Tells the logs that a job keeps open in its checkpoint directory from unfinished checkpoints.
  *
- * Both are open for writing and grow. O_APPEND would not tell them apart, because TensorBoard and Keras
+ * Both are open for writing and grow. O_APPEND alone would not tell them apart, because TensorBoard and Keras
  * open their logs without it. A mistake in one direction loses a log, but in the other it loses the
  * training, so a file is a log only by one of these rules:
  *
  * 1. It has the name of a log. All of it is saved.
  * 2. It is text that continues its saved version. Its whole lines are saved.
  * 3. It has the name of a table or of text, stays open, and grows far more slowly than a program can
- *    write. Its whole lines are saved, unless they would replace a saved version.
+ *    write. A checkpoint in which the job pauses does that too, so it also needs a name like
+ *    "metrics.csv", or O_APPEND, or must have outlasted a checkpoint. Its whole lines are saved, unless
+ *    they would replace a saved version.
  */
 import type { FileHandle } from "node:fs/promises";
 import { basename } from "node:path";
@@ -19,6 +21,8 @@ import { contentOf, type FoundEntry } from "./job-directory.ts";
 const logName = /(^|\.)log(\.\d+)?$|(^|[._-])logs?\.txt$|\.tfevents\.|\.wandb$/;
 /** Both logs and checkpoints have these names. */
 const tableName = /\.(csv|tsv|jsonl|ndjson|txt|out|err)$|[_-]log$|^std(out|err)$/;
+const metricsName =
+  /(^|[._-])(metrics?|history|progress|events?|loss(es)?|logs?)([._-]\d+)?(\.\w+)?$|\.(out|err)$|^std(out|err)$/;
 const maxTableBytesPerMs = 100;
 const maxLineBytes = 64 * 1024;
 const newline = 0x0a;
@@ -27,10 +31,17 @@ export function hasLogName({ entry }: FoundEntry): boolean {
   return logName.test(basename(entry.path));
 }
 
+/** Returns whether a file is named like a table that no checkpoint needs to be whole. */
+export function hasMetricsName({ entry }: FoundEntry): boolean {
+  return tableName.test(basename(entry.path)) && metricsName.test(basename(entry.path));
+}
+
 interface History {
   readonly saved: SavedEntry | undefined;
   /** How long the job has been writing the file, or 0 if that is too short to tell anything. */
   readonly openMs: number;
+  /** Returns whether the job appends to it, or has kept it open until a later checkpoint. */
+  readonly isUsedAsLog: () => Promise<boolean>;
 }
 
 /**
@@ -40,13 +51,14 @@ interface History {
 export async function asLog(
   file: FileHandle,
   found: FoundEntry,
-  { saved, openMs }: History,
+  { saved, openMs, isUsedAsLog }: History,
 ): Promise<{ part: FoundEntry | undefined } | undefined> {
   if (hasLogName(found)) return { part: beginningOf(found, found.entry.size) };
   const { path, size } = found.entry;
   const hasSaved = saved !== undefined && saved.size > 0;
   if (!hasSaved || !(await continuesText(file, found, saved))) {
     if (!tableName.test(path) || size >= openMs * maxTableBytesPerMs) return undefined;
+    if (!hasMetricsName(found) && !(await isUsedAsLog())) return undefined;
     if (hasSaved) return { part: undefined };
   }
   const tail = Buffer.alloc(Math.min(size, maxLineBytes));

@@ -132,9 +132,10 @@ function isCacheOnly(input: Change): boolean {
   return input.kind === "write" && input.writeType === "MUST_CACHE";
 }
 
-/** Whether a read found `NAME.partial-N` with the first pieces of a failed overwrite of `NAME`. */
+/** Whether a read found `.NAME.partial-N` with the first pieces of a failed overwrite of `NAME`. */
 function isPartialFile(reading: BytesReading, history: readonly BytesOperation[]): boolean {
-  const path = /^(.*)\.partial-\d+$/.exec(reading.input.path)?.[1];
+  // A cluster that still has format 17 adds no dot.
+  const path = /^(.*\/)\.?([^/]*)\.partial-\d+$/.exec(reading.input.path)?.slice(1).join("");
   if (path === undefined) return false;
   return history.some(
     ({ input, result }) =>

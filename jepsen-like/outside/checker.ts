@@ -79,5 +79,5 @@ function pathOf({ input }: OutsideOperation): string {
 
 /** Moved files and conflict copies, also of directories, have the original name and a suffix. */
 function originOf(path: string): string {
-  return path.replaceAll(/\.[^/]*/g, "");
+  return path.replaceAll(/(?<=\/)\.+/g, "").replaceAll(/\.[^/]*/g, "");
 }

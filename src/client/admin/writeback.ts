@@ -115,7 +115,7 @@ export class Writeback {
   }
 
   /**
-   * Reverts a closed file to its version in the UFS, keeping the newer content as `NAME.partial-N`.
+   * Reverts a closed file to its version in the UFS, keeping the newer content as `.NAME.partial-N`.
    * Returns false if the revert has not finished after 5 s; it then completes in the background.
    * @throws WeirError `NotPermitted`; `InvalidArgument` if the file is open or not in the UFS
    */

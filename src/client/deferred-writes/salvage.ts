@@ -1,11 +1,11 @@
 /**
  * Rescues new files that the client had buffered, but that the masters rejected because the client
- * lost its directory lease or session. Creates them again with new inode ids, as `NAME.conflict-N`
+ * lost its directory lease or session. Creates them again with new inode ids, as `.NAME.conflict-N`
  * if the name is now taken. Never overwrites anything.
  */
+import { copyName } from "../../lib/copy-names.ts";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import type { NewFile, NewNode, Operation } from "../commit/operations.ts";
 import type { InodeClient } from "../inode-client.ts";
 
@@ -46,8 +46,7 @@ export class Salvage {
     if (existing !== undefined && existing.size >= (size ?? 0)) return undefined;
     const parent = this.#copies.get(original.parent) ?? original.parent;
     for (let copy = 0; copy <= (size === 0 ? 0 : maxCopies); copy++) {
-      const suffix = copy === 0 ? "" : `.conflict-${copy}`;
-      const name = original.name.slice(0, maxNameBytes - suffix.length) + suffix;
+      const name = copy === 0 ? original.name : copyName(original.name, "conflict", copy);
       if (await client.lookup(parent, name).catch(undefinedOn("NotFound"))) continue;
       const reserved = await client.commits.reserve();
       const created = client.commits.commit({ ...original, parent, name, reserved });

@@ -263,7 +263,7 @@ async function findLostFiles({ reader }: ProblemSources): Promise<Problem[]> {
       message: `${count} ${files} data that is neither on a live worker nor in the UFS`,
       hint:
         "Start the workers that hold the data; weir fsck lists the files. Otherwise return a " +
-        "file to its version in the UFS with weir writeback revert PATH, then remove PATH.partial-N. " +
+        "file to its version in the UFS with weir writeback revert PATH, then remove its copy .NAME.partial-N. " +
         "Overwriting or removing PATH itself deletes that version",
       examples: [...examples.values()].slice(0, maxExamples),
     }),

@@ -2,12 +2,13 @@
  * The layers of a union, in priority order: path lookup and copying between layers. Writes go to
  * the write layer, and only that layer's whiteouts (whiteouts.ts) take effect.
  */
+import { copyName } from "../../lib/copy-names.ts";
 import { buffer } from "node:stream/consumers";
 import { hasCode, toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { areSameBytes, requireExpected, requireMetadata } from "../conditions.ts";
 import { changeSecondsOf, secondsOf } from "../local/stat.ts";
-import { internalComponentsOf, quoteUfsPath, splitPath } from "../paths.ts";
+import { internalComponentsOf, joinPath, quoteUfsPath, splitPath } from "../paths.ts";
 import { withoutObjectAcl, rightsOf } from "../permissions.ts";
 import type {
   Conditional,
@@ -70,9 +71,6 @@ interface WriteTarget {
 
 /** Identifies a new file or link, so that a retry recognizes the result of an earlier attempt. */
 type Incoming = { readonly [Key in "size" | "mtime" | "target"]?: UfsStat[Key] | undefined };
-
-/** Leaves room for the suffix `.hidden-N` in a name of 255 bytes. */
-const maxStemBytes = 240;
 
 export class UnionLayers {
   readonly all: readonly UnionLayer[];
@@ -192,7 +190,7 @@ export class UnionLayers {
   }
 
   /**
-   * Saves a file or link that another layer shadows by renaming it to `NAME.hidden-N`, unless it is
+   * Saves a file or link that another layer shadows by renaming it to `.NAME.hidden-N`, unless it is
    * a duplicate of the visible one. Returns the fingerprint of whatever is left at the path in that
    * layer, or null if nothing is.
    */
@@ -216,12 +214,8 @@ export class UnionLayers {
         (await this.isKnownAs(path, shown, layer, hidden)) ||
         (await areSameBytes(read(layer, hidden), read(visible.layer, visible.stat))));
     if (isDuplicate) return source;
-    const excess = splitPath(path).name.length - maxStemBytes;
-    // When shortening the name, also drop a trailing multi-byte UTF-8 character, which may have
-    // been cut in half.
-    const stem = excess > 0 ? path.slice(0, -excess).replace(/[\xc0-\xff][\x80-\xbf]*$/, "") : path;
     for (let number = 1; ; number++) {
-      const to = `${stem}.hidden-${number}`;
+      const to = joinPath(splitPath(path).parent, copyName(path, "hidden", number));
       const stats = await Promise.all(this.all.map((each) => this.statIn(each, to)));
       if (stats.some((stat) => stat !== undefined) || (await this.hasWhiteout(to))) continue;
       await layer.ufs.rename(path, to, { ...control, of: "file", source, expected: null });

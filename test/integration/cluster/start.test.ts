@@ -419,7 +419,7 @@ describe("weir start with a mount [needs: fuse]", function () {
       writer.kill();
       assert.equal(stopped.status, 0, stopped.output);
       assert.match(stopped.output, /Persisting: /);
-      assert.match(stopped.output, /\/old\.partial-\d+: an interrupted overwrite/);
+      assert.match(stopped.output, /\/\.old\.partial-\d+: an interrupted overwrite/);
       assert.match(stopped.output, /Not persisted: 1 file, 4 B \(\/d\/new\/late\)/);
       assert.equal(readFileSync(join(root, "open"), "utf8"), "open");
 

@@ -197,10 +197,10 @@ describe("deferred changes", function () {
     const { top, path } = await directory();
     const handle = await create(top, "f", "ours");
     await other.writeFile(`${path}/f`, Buffer.from("theirs"));
-    await assert.rejects(handle.flush(), { code: "Lost", message: /f\.conflict-1/ });
+    await assert.rejects(handle.flush(), { code: "Lost", message: /"\.f\.conflict-1/ });
     await assert.rejects(handle.close(), { code: "Lost" });
     assert.deepEqual(
-      [await read(`${path}/f`), await read(`${path}/f.conflict-1`)],
+      [await read(`${path}/f`), await read(`${path}/.f.conflict-1`)],
       ["theirs", "ours"],
     );
   });

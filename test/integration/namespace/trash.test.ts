@@ -227,7 +227,7 @@ describe("The trash of a cluster [needs: s3]", function () {
       await parts.writtenBack();
       await parts.cluster.replaceWorkers();
       const deleted = await cli<TrashEntry[]>(`trash ls ${top}`);
-      const partial = deleted.find(({ path }) => path.includes("stored.partial-"))!.path;
+      const partial = deleted.find(({ path }) => path.includes("/.stored.partial-"))!.path;
       await cli(`trash restore ${top}`);
       for (const name of ["linked", "stored", "cached"]) assert.equal(await read(name), name);
       assert.deepEqual(

@@ -21,7 +21,7 @@ describe("A conflict with an outside change", function () {
   const problems = async () => (await client.problems()).map(({ kind }) => kind);
   const copyOf = (name: string) =>
     eventually("a conflict copy", async () =>
-      (await readdir(inUfs(""))).find((each) => each.startsWith(`${name}.conflict-`)),
+      (await readdir(inUfs(""))).find((each) => each.startsWith(`.${name}.conflict-`)),
     );
   const showsTheirs = (path: string) =>
     eventually("the outside version", async () => (await read(path).catch(() => "")) === "theirs");

@@ -234,7 +234,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
         };
         await run("printf new >f").finally(() => writer.close());
         await untilStored("f", "new");
-        assert.deepEqual(await stored(), { f: "new", "f.partial": "part" });
+        assert.deepEqual(await stored(), { f: "new", ".f.partial": "part" });
       });
 
       const writes = ["printf new >f", "printf new >>f", "printf new 1<>f"];
@@ -320,7 +320,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
           await eventually("the rollback", async () => (await read("f")) === "old");
         });
         await untilStored("f", "new");
-        assert.deepEqual(await stored(), { f: "new", "f.partial": "part" });
+        assert.deepEqual(await stored(), { f: "new", ".f.partial": "part" });
       });
 
       it("writes to a file that it has just renamed, by name and by descriptor", async () => {
@@ -332,7 +332,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
         await pausing("exec 3>f; printf part >&3; pause", async () => {
           await mounts[place]!.stop();
         });
-        assert.deepEqual(await stored(), { f: "old", "f.partial": "part" });
+        assert.deepEqual(await stored(), { f: "old", ".f.partial": "part" });
         assert.equal(await read("f"), "old");
       });
     });
@@ -360,9 +360,9 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     await assert.rejects(client.replicas.persist(inWeir(), { wait: true }), { code: "Busy" });
     assert.deepEqual(await stored(), { g: "old" });
     await writer.close();
-    assert.deepEqual(await stored(), { g: "old", "g.partial": "part+other" });
+    assert.deepEqual(await stored(), { g: "old", ".g.partial": "part+other" });
     await client.writeFile(inWeir("g"), Buffer.from("+new"), { append: true });
-    assert.deepEqual(await stored(), { g: "old+new", "g.partial": "part+other" });
+    assert.deepEqual(await stored(), { g: "old+new", ".g.partial": "part+other" });
   });
 
   it("fails the writes of an overwrite whose session has expired", async () => {
@@ -403,7 +403,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     await client.writeFile(inWeir("truncated"), Buffer.from("old"));
     await client.rename(inWeir("f"), inWeir("renamed"), { noReplace: true });
     for (const name of names) {
-      await untilStored(`${name}.conflict`, "old");
+      await untilStored(`.${name}.conflict`, "old");
       assert.equal((await stored())[name], "theirs");
     }
   });
@@ -506,7 +506,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     assert.equal((await weir(cluster.configPath, "writeback", "revert", inWeir("f"))).status, 0);
     assert.equal(await read("f"), "stored");
     const conflicts = await client.writeback.conflicts();
-    await client.remove(conflicts.find(({ path }) => path.startsWith(inWeir("f.partial-")))!.path);
+    await client.remove(conflicts.find(({ path }) => path.startsWith(inWeir(".f.partial-")))!.path);
     assert.deepEqual(await stored(), { f: "stored" });
   });
 

@@ -35,7 +35,7 @@ describe("the checker of outside writes", () => {
   it("requires both versions, under the name or in a conflict copy", () => {
     assert.match(judge([ours, theirs], { "/d/shared": "0\n" }), /"1" is lost/);
     assert.match(judge([ours, theirs], { "/d/shared": "1\n", "/d/own": "0\n" }), /"0" is lost/);
-    assert.equal(judge([ours, theirs], { "/d/shared": "1\n", "/d/shared.conflict-3": "0\n" }), "");
+    assert.equal(judge([ours, theirs], { "/d/shared": "1\n", "/d/.shared.conflict-3": "0\n" }), "");
   });
 
   it("lets a removal destroy only what may have been written before it", () => {
@@ -50,12 +50,12 @@ describe("the checker of outside writes", () => {
   });
 
   it("accepts a conflict copy of a directory only if both sides wrote in it", () => {
-    const copy = { "/d.conflict-3/shared": "0\n" };
+    const copy = { "/.d.conflict-3/shared": "0\n" };
     assert.equal(judge([ours, theirs], { ...copy, "/d/shared": "1\n" }), "");
     assert.match(judge([ours], copy), /without an outside write/);
   });
 
   it("finds a conflict on a name that only Weir wrote", () => {
-    assert.match(judge([ours], { "/d/shared.conflict-3": "0\n" }), /without an outside write/);
+    assert.match(judge([ours], { "/d/.shared.conflict-3": "0\n" }), /without an outside write/);
   });
 });

@@ -15,7 +15,6 @@ import { seededRandom } from "../../../src/lib/clock.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
 import { findConflicts } from "../../../src/master/writeback/conflicts.ts";
 import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
-import { conflictName } from "../../../src/master/state/conflicts/conflicts.ts";
 import { conflict } from "../../../src/master/state/core/model.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
@@ -133,7 +132,7 @@ for (const [title, open] of Object.entries(stores)) {
     const outside = (path: string) =>
       ufs.write(path, Readable.from([Buffer.from("theirs")]), { size: 6 });
 
-    /** Compares all files of the UFS, with `~` for a conflict suffix, and the kinds reported. */
+    /** Compares all files of the UFS, with `NAME~` for a copy of `NAME`, and the kinds reported. */
     const expect = async (files: Record<string, string>, reported: string[]) => {
       await world.settle();
       const found: Record<string, string> = {};
@@ -141,7 +140,7 @@ for (const [title, open] of Object.entries(stores)) {
         for (const { name } of (await ufs.list(at, { limit: 100 })).entries) {
           const path = at === "" ? name : `${at}/${name}`;
           const { kind, size, target } = (await ufs.stat(path))!;
-          const short = path.replace(/\.(conflict|partial)-\d+/, "~");
+          const short = path.replace(/(?<=^|\/)\.([^/]+)\.(conflict|partial)-\d+/, "$1~");
           if (short !== path) assert.ok(inode(path), `the namespace lacks ${path}`);
           if (kind === "directory") await walk(path);
           else found[short] = target ?? (await text(ufs.read(path, { offset: 0, length: size })));
@@ -641,7 +640,7 @@ for (const [title, open] of Object.entries(stores)) {
             make("d/sub/f", { lease: true, draft: true });
             await sync();
             await world.settle();
-            assert.match(world.machine.inode(id).link!.name, /^d\.conflict-/);
+            assert.match(world.machine.inode(id).link!.name, /^\.d\.conflict-/);
           } else
             await expect({ "d~/sub/f": write("d/sub/f"), "d~/sub/g": write("d/sub/g") }, ["copy"]);
           assert.deepEqual(await rightsAt("d"), theirRights);
@@ -825,17 +824,3 @@ for (const [title, open] of Object.entries(stores)) {
     });
   });
 }
-
-describe("the name of a conflict copy", () => {
-  it("fits into 255 bytes without cutting a character", () => {
-    const name = Buffer.from("€".repeat(85)).toString("latin1");
-    assert.equal(
-      Buffer.from(conflictName(name, 7), "latin1").toString(),
-      `${"€".repeat(81)}.conflict-7`,
-    );
-  });
-
-  it("does not lengthen a path that may be at the limit of a bucket", () => {
-    assert.equal(conflictName(`${"d/".repeat(500)}${"f".repeat(24)}`, 7).length, 24);
-  });
-});

@@ -172,10 +172,10 @@ describe("a union UFS", () => {
         it(`keeps it under a free name after ${name}`, async () => {
           await put(hot, "g", "new");
           await put(hot, "f", "someone else's");
-          await put(archive, "f.hidden-1", "taken");
+          await put(archive, ".f.hidden-1", "taken");
           await change();
-          assert.equal(await text(ufs, "f.hidden-1"), "taken");
-          assert.equal(await text(ufs, "f.hidden-2"), "someone else's");
+          assert.equal(await text(ufs, ".f.hidden-1"), "taken");
+          assert.equal(await text(ufs, ".f.hidden-2"), "someone else's");
         });
       }
 
@@ -198,7 +198,7 @@ describe("a union UFS", () => {
       await hot.setAttributes("f", { mtime: { sec: 5, nsec: 0 } });
       await put(cold, "f", "someone else's");
       await ufs.relocate("f", { from: "hot", to: "cold" });
-      assert.equal(await text(ufs, "f.hidden-1"), "someone else's");
+      assert.equal(await text(ufs, ".f.hidden-1"), "someone else's");
     });
 
     it("removes from all writable layers and hides the rest", async () => {

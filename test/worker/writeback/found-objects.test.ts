@@ -177,7 +177,7 @@ describe("The delete of an object that a request found [needs: s3]", () => {
           await assert.rejects(move(), { code: "Stale" });
           assert.equal((await union.stat(path))?.mtime.sec, 3);
           // The source may have been deleted first, so a copy with other bytes is not discarded.
-          assert.deepEqual(await readdir(root), bytes === "same" ? [] : [`${path}.hidden-1`]);
+          assert.deepEqual(await readdir(root), bytes === "same" ? [] : [`.${path}.hidden-1`]);
         });
       }
 

@@ -92,7 +92,7 @@ function changesText(changes: readonly WritebackOperation[]): string {
 function registerConflicts(command: AddCommand, context: CliContext): void {
   command(
     "revert <path>",
-    "Revert a file to its version in the UFS; newer content is kept as NAME.partial-N",
+    "Revert a file to its version in the UFS; newer content is kept as .NAME.partial-N",
     ["revert /data/model.ckpt"],
   ).action((path: string, options: CommonOptions) =>
     withClient(context, options, async (client, output) => {

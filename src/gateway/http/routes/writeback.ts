@@ -81,7 +81,7 @@ export function writebackRoutes(api: Api): void {
     "/writeback/revert",
     describe(
       "revertFile",
-      "Revert a file to its UFS version; newer content is kept as NAME.partial-N",
+      "Revert a file to its UFS version; newer content is kept as .NAME.partial-N",
       {
         body: pathQuery,
         response: { 200: schemas.reverted },

@@ -1,14 +1,14 @@
 /**
  * Resolves conflicts between write-back and external changes to a UFS.
  *
- * The external version keeps the name. Weir's version is renamed to `NAME.conflict-N`, atomically
+ * The external version keeps the name. Weir's version is renamed to `.NAME.conflict-N`, atomically
  * in the namespace and in all queued operations, and the operation is retried. The inode does not
  * change, so open descriptors and other hard links still refer to Weir's version.
  */
+import { type CopyLabel, copyName } from "../../../lib/copy-names.ts";
 import type { WritebackOpId, InodeId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type ConflictKind, substitutePrefix } from "../../../rpc/protocol/conflicts.ts";
-import { maxNameBytes } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { dropBase, sourceNameOf, targetNameOf, targetPathOf } from "../writeback/base-versions.ts";
 import { type Context, patchInode, refuse, transition } from "../context/context.ts";
@@ -40,23 +40,14 @@ import { pickRights, type Rights } from "../../../rpc/inode-rules/rights.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import { detachedPathOf, sourceOf, uploadOpOf } from "../core/file-states.ts";
 
-/**
- * A path longer than this may be near the UFS's length limit, so its conflict suffix replaces the
- * end of the file name instead of being appended.
- */
-const longPathBytes = 700;
-
-/** The name for a conflict copy of the last component of `path`; `serial` makes it unique. */
-export function conflictName(path: string, serial: number, label = "conflict"): string {
-  // Replace a leading "%", because it may mark the name as an escaped S3 key, and an escaped name
-  // cannot take a suffix.
-  const name = nameOf(path).replace(/^%/, "_");
-  const suffix = `.${label}-${serial}`;
-  const maxBytes = path.length > longPathBytes ? name.length : maxNameBytes;
-  let end = Math.max(1, maxBytes - suffix.length);
-  // Do not cut a UTF-8 sequence.
-  while (end > 0 && (name.charCodeAt(end) & 0xc0) === 0x80) end--;
-  return name.slice(0, end) + suffix;
+/** Returns `copyName` as the cluster's format has it. */
+export function conflictName(
+  { clusterVersion }: Context,
+  path: string,
+  label: CopyLabel,
+  serial: number,
+): string {
+  return copyName(path, label, serial, clusterVersion >= 18 ? "." : "");
 }
 
 export function conflictOf(reader: PointReader, { parent, name }: Link): Conflict | undefined {
@@ -150,7 +141,7 @@ function takeRights(context: Context, op: WritebackOp, rights: Rights): boolean 
   return true;
 }
 
-/** Renames an inode that is not in the UFS to `NAME.conflict-N` or `NAME.partial-N`. */
+/** Renames an inode that is not in the UFS to `.NAME.conflict-N` or `.NAME.partial-N`. */
 export function renameAfterConflict(
   context: Context,
   inode: Inode,
@@ -160,7 +151,7 @@ export function renameAfterConflict(
   const path = ufsPathOf(context.state, inode)!;
   let serial: number = context.index;
   let name: string;
-  do name = conflictName(path, serial++, kind === "copy" ? "conflict" : "partial");
+  do name = conflictName(context, path, kind === "copy" ? "conflict" : "partial", serial++);
   while (edgeOf(context.state, from.parent, name) !== undefined);
   const to = { parent: from.parent, name };
   recordConflict(context, to, { kind, mountId: inode.mountId, path });
@@ -229,7 +220,7 @@ export function usesOfPath(
 }
 
 /**
- * Renames `path` (the target of `op`, or an ancestor) to a name such as `NAME.conflict-N`, in the
+ * Renames `path` (the target of `op`, or an ancestor) to a name such as `.NAME.conflict-N`, in the
  * namespace and in all queued operations.
  */
 function divertName(
@@ -246,7 +237,9 @@ function divertName(
   const isRefused = scan.obstacle.reason === "refused";
   let serial: number = op.id;
   let name: string;
-  do name = isRefused ? `${substitutePrefix}${serial++}` : conflictName(scan.path, serial++);
+  const nameFor = (n: number) =>
+    isRefused ? `${substitutePrefix}${n}` : conflictName(context, scan.path, "conflict", n);
+  do name = nameFor(serial++);
   while (name === nameOf(scan.path) || (from && edgeOf(state, from.parent, name)) !== undefined);
 
   if (scan.path === targetPathOf(op)) dropBase(context, targetNameOf(op));

@@ -159,7 +159,7 @@ function restoreInPlace(context: Context, file: Inode, object: OldObject, revert
 
 /**
  * Restores the old UFS object as a new inode. With `keepsBytes`, the partial content becomes
- * `NAME.partial-N`. It keeps the original inode, because block files are keyed by inode id.
+ * `.NAME.partial-N`. It keeps the original inode, because block files are keyed by inode id.
  */
 function restoreAsNewInode(
   context: Context,

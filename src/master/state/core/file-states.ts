@@ -136,7 +136,7 @@ const unfinished = union({
   overwrite: draftFields,
   /** The file returns to its UFS object as soon as the operations that may change that have ended. */
   reverting: {
-    /** The discarded content is kept as `NAME.partial-N`. */
+    /** The discarded content is kept as `.NAME.partial-N`. */
     keepsBytes: boolean,
     previous: appended(previousContent),
     /** Stands in for `previous.xattrNames` if no overwrite was in progress. */

@@ -27,7 +27,7 @@ export function trashPartialSeparately(context: Context, file: Inode): void {
   moveLink(context, file, { from, to: freeLinkIn(context, from.parent, id), isShown: false });
   let serial: number = context.index;
   let path: string;
-  do path = siblingPath(item.path, conflictName(item.path, serial++, "partial"));
+  do path = siblingPath(item.path, conflictName(context, item.path, "partial", serial++));
   while (trashRecordOf(state, { path, id: item.id }) !== undefined);
   addItem(context, { ...item, path, inode: id, size });
 }

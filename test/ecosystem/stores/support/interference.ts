@@ -72,7 +72,7 @@ export function describeInterference(site: Site, store: () => TestStore): void {
 
     /** Returns the stored content of a file's conflict copy, which must be the only conflict. */
     function copyOf(name: string, conflicts: readonly string[]): Promise<string> {
-      assert.match(String(conflicts), new RegExp(`^copy /shared/${name}\\.conflict-\\d+$`));
+      assert.match(String(conflicts), new RegExp(`^copy /shared/\\.${name}\\.conflict-\\d+$`));
       return stored(conflicts[0]!.slice("copy /shared/".length));
     }
 

@@ -129,7 +129,7 @@ describe("The routes for mounts, policies, data jobs and write-back", function (
       "a conflict",
       async () => (await api.ok<ConflictPage>("GET /conflicts")).conflicts[0],
     );
-    assert.match(conflict.path, /^\/both\.conflict-/);
+    assert.match(conflict.path, /^\/\.both\.conflict-/);
     await api.fails("403 NotPermitted", "GET /conflicts", undefined, api.user);
     await api.ok("POST /conflicts/dismiss", { ids: [conflict.id] });
     assert.deepEqual(await api.ok("GET /conflicts"), { conflicts: [] });

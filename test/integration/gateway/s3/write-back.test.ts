@@ -225,7 +225,7 @@ describe("S3 API: write-back is invisible to readers [needs: s3]", function () {
     await parts.admin.writeFile(pathOf("raced"), [Buffer.from("line")], { append: true });
     const copy = await eventually(
       "the conflict copy",
-      async () => (await direct.listObjectsV2({ Bucket, Prefix: "raced." })).Contents?.[0]?.Key,
+      async () => (await direct.listObjectsV2({ Bucket, Prefix: ".raced." })).Contents?.[0]?.Key,
       60_000,
     );
     assert.ok(theirs.equals(await stored("raced")));

@@ -328,6 +328,6 @@ describe("the rights of a UFS entry", () => {
     machine.create("/d/ours", { writeType: "MUST_CACHE" });
     list(entryOf("d", home));
     assert.equal(shown("/d"), "7 700");
-    assert.match(machine.inode(inode).link!.name, /^d\.conflict-/);
+    assert.match(machine.inode(inode).link!.name, /^\.d\.conflict-/);
   });
 });

@@ -406,7 +406,7 @@ export function persist(context: Context, command: CommandOf<"persist">): Status
 }
 
 /**
- * Reverts a file to the version in the UFS. The unpersisted content is saved as `NAME.partial-N`.
+ * Reverts a file to the version in the UFS. The unpersisted content is saved as `.NAME.partial-N`.
  */
 export function revert(context: Context, command: CommandOf<"revert">): StatusResult {
   const inode = requireInode(context, command.inode);

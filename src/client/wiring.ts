@@ -28,6 +28,7 @@ import { LocatedPages } from "./read/located-pages.ts";
 import { Owners } from "./read/owners.ts";
 import { ReadBudget } from "./read/read-ahead.ts";
 import { distanceTo, ReplicaChoice } from "./read/replica-choice.ts";
+import { PagedFiles } from "./read/returned-bytes.ts";
 import { Waits } from "./session/waits.ts";
 import { LocalStorage } from "./short-circuit/local-storage.ts";
 import { ClientTraffic } from "./traffic.ts";
@@ -167,6 +168,7 @@ function makeReadSources(options: InodeClientOptions, { readBytes, byMount }: Cl
     layouts,
     prefetcher,
     budget,
+    paged: new PagedFiles(),
     readBytes,
     byMount,
   };

@@ -350,6 +350,8 @@ export interface ReadOptions {
   readonly length: number;
   /** Read the file only if it has this fingerprint. A pinned one selects a version of an object. */
   readonly fingerprint?: string | undefined;
+  /** A local file must also have the fingerprint's ctime, unless Weir has hidden it since. */
+  readonly isExact?: boolean | undefined;
   /** In S3, read it only if it has this size. An ETag does not prove the size that an inventory gave. */
   readonly size?: number | undefined;
   readonly signal?: AbortSignal | undefined;

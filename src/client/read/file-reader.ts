@@ -6,8 +6,8 @@
  * Invariants
  * 1. All bytes of one `readInto` belong to one version.
  * 2. The version changes only through `adopt`, or when a newly fetched layout is of a newer
- *    version. If the old version's blocks are gone, a read fails with `Stale`, unless nothing was
- *    read yet.
+ *    version. If the old version's blocks are gone, a read fails with `Stale`, unless the new
+ *    version has the bytes that were returned so far (returned-bytes.ts).
  */
 import pMap from "p-map";
 import { blockInodeOf, pageBytes, stripeBytes } from "../../blocks/pages.ts";
@@ -37,6 +37,7 @@ import {
   SegmentReader,
   type SegmentSources,
 } from "./segment-reader.ts";
+import { type PagedFiles, ReturnedBytes } from "./returned-bytes.ts";
 import { isSilence, OutageWait } from "../../rpc/leader-discovery/outages.ts";
 import type { RetryLimits } from "../retry-while-busy.ts";
 
@@ -58,6 +59,7 @@ export interface ReadSources extends SegmentSources, RetryLimits, ReadCounters {
   /** Called once half of a file has been read, to prefetch the files that follow. */
   readonly onHalfRead?: (layout: FileLayout) => void;
   readonly budget: ReadBudget;
+  readonly paged?: PagedFiles;
   readonly recoveryWaitMs: number;
 }
 
@@ -87,11 +89,11 @@ export class FileReader {
   #hasToldPrefetcher = false;
   #bytesRead = 0;
   #reportedBytes = 0;
-  /**
-   * Whether the caller has received data of this version. If so, a retry must not return different
-   * data from a newer version.
-   */
+  /** Whether this reader has returned data of this version. */
   #hasRead = false;
+  #returned: ReturnedBytes;
+  /** The latest comparison of this version with another one, which concurrent reads share. */
+  #comparison: { readonly version: number; readonly agrees: Promise<boolean> } | undefined;
 
   /** See `OpenOptions` for `sharesPageCache`. */
   constructor(
@@ -104,6 +106,7 @@ export class FileReader {
     this.#sources = sources;
     this.#shared = shared;
     this.#status = status;
+    this.#returned = this.#returnedOf(status);
     this.#segments = new SegmentReader(sources);
     this.#readAhead = new ReadAhead(
       {
@@ -124,6 +127,8 @@ export class FileReader {
     if (status.version !== this.#status.version) {
       this.#readAhead.switchTo(this.#tableFor(status));
       this.#hasRead = false;
+      this.#returned = this.#returnedOf(status);
+      this.#comparison = undefined;
       this.#windows.clear();
       this.#fetching.clear();
     }
@@ -227,6 +232,7 @@ export class FileReader {
         await this.#readOnce(target.subarray(0, length), offset, gather);
         this.#hasRead = true;
         if (this.#status.version !== version) continue;
+        this.#returned.add(offset, offset + length);
         this.#countRead(length);
         return length;
       } catch (error) {
@@ -270,6 +276,7 @@ export class FileReader {
     if (!this.#segments.readInPlace(cursor, length, take)) return false;
     this.#tellPrefetcher(layout);
     this.#hasRead = true;
+    this.#returned.add(offset, end);
     this.#countRead(length);
     this.#sources.readBytes.local += length;
     const read = this.#begin(offset, length);
@@ -313,6 +320,10 @@ export class FileReader {
     const inode = blockInodeOf(layout);
     const near = owners.joiners({ inode, blockSizeBytes: layout.blockSizeBytes });
     void local.noteReads(inode, bytes, near);
+  }
+
+  #returnedOf(status: FileStatus): ReturnedBytes {
+    return (this.#sharesPageCache && this.#sources.paged?.of(status)) || new ReturnedBytes();
   }
 
   /** Returns the streams to share with other handles. A smaller file never opens a window. */
@@ -541,14 +552,56 @@ export class FileReader {
       if (next < end) await this.#refetchLayout(next, end, failure);
       return;
     }
-    if (this.#hasRead && before !== undefined && !samePlaces(before, after, offset, end)) {
-      throw new WeirError(
-        "Stale",
-        `Cannot read version ${this.#status.version} of inode ${this.#status.inode}: it was replaced, and its blocks are gone`,
-      );
+    const { version, inode } = this.#status;
+    const returned = this.#returned;
+    const isAppended = (after.status.appendBase?.version ?? Infinity) <= version;
+    const wouldMix =
+      returned.to > 0 && !isAppended && before && !samePlaces(before, after, offset, end);
+    if (wouldMix) {
+      if (this.#comparison?.version !== after.status.version)
+        this.#comparison = { version: after.status.version, agrees: this.#agreesWith(after.status) };
+      const agrees = await this.#comparison.agrees;
+      if (this.#status.version !== version) return;
+      if (!agrees) {
+        const text = `Cannot read version ${version} of inode ${inode}: it was replaced, and its blocks are gone`;
+        throw new WeirError("Stale", text);
+      }
     }
     this.adopt(after.status);
+    if (wouldMix || isAppended) this.#returned.add(returned.from, returned.to);
     this.#windows.set(window, after);
+  }
+
+  /**
+   * Returns whether a version of the same size has all the bytes that were returned of this one, as far
+   * as the caches still show them. A chmod or a new hard link of a local file makes such a version,
+   * because it cannot be told from a rewrite that has restored the mtime.
+   */
+  async #agreesWith(next: FileStatus): Promise<boolean> {
+    const [status, returned] = [this.#status, this.#returned];
+    if (next.size !== status.size) return false;
+    const readers = [status, next].map((each) => new FileReader(this.#sources, each));
+    const [old, now] = readers as [FileReader, FileReader];
+    for (const [window, layout] of this.#windows) old.#windows.set(window, layout);
+    const { from } = returned;
+    for (const each of readers) each.expect({ offset: from, length: returned.to - from });
+    try {
+      // Other reads may extend the range meanwhile.
+      for (let at = from; at < returned.to;) {
+        const length = Math.min(pageBytes, returned.to - at);
+        const [before, after] = [Buffer.allocUnsafeSlow(length), Buffer.allocUnsafeSlow(length)];
+        await old.#readOnce(before, at);
+        await now.readInto(after, at);
+        if (this.#closed || !before.equals(after)) return false;
+        at += length;
+      }
+      const isSteady = old.status.version === status.version && now.status.version === next.version;
+      return isSteady && returned.from === from;
+    } catch {
+      return false;
+    } finally {
+      for (const each of readers) each.close();
+    }
   }
 }
 

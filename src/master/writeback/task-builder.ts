@@ -23,6 +23,7 @@ import { asExecuted, precedes, rightsLimitOf } from "../state/writeback/overtaki
 import { takesLaterVersion } from "../state/writeback/superseded.ts";
 import { clusterOf, inodeOf, writebackOpOf, rightsOf } from "../state/core/queries.ts";
 import { nearestValue } from "../state/core/path-policies.ts";
+import { mayBeSameObject } from "../state/mounts/fingerprints.ts";
 import { unlinkedPathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { unwrittenProperties } from "../state/writeback/properties.ts";
@@ -174,7 +175,7 @@ export async function workOf(
       const isDirectory = inode?.kind === "directory";
       // `observed` lists other programs' objects that a later upload or delete of this name may destroy.
       // They were never this file's content, so they must not get its attributes.
-      const own = isDirectory ? undefined : { ...base, observed: undefined };
+      const own = isDirectory ? undefined : { ...withLatestCtime(base, inode), observed: undefined };
       const { properties } = action;
       if (properties !== undefined) {
         // If the file's first upload was superseded, the path still has the object it replaces.
@@ -199,6 +200,14 @@ export async function workOf(
       });
     }
   }
+}
+
+/** A base version keeps the ctime from before a rename. The worker needs the one that Weir left. */
+function withLatestCtime(base: BaseVersion, file: Inode | undefined): BaseVersion {
+  const [{ object }, fingerprint] = [base, sourceOf(file)?.fingerprint];
+  if (object === undefined || fingerprint === undefined) return base;
+  const isSame = mayBeSameObject(object.fingerprint, fingerprint, { hasNewTime: false });
+  return isSame ? { ...base, object: { ...object, fingerprint } } : base;
 }
 
 /** A new object inherits the headers and tags of the one that it replaces, but not of a deleted file's. */

@@ -12,7 +12,7 @@ import { requireExpected } from "../conditions.ts";
 import { requirePermit, refuseIfAborted } from "../errors.ts";
 import { applyToHandle } from "./attributes.ts";
 import { keepReplaced } from "./replaced.ts";
-import { fingerprintOf, statMatchesFingerprint } from "./stat.ts";
+import { differInChangeTime, fingerprintOf, statMatchesFingerprint } from "./stat.ts";
 import type { HiddenKey } from "../object-store/encrypting-store.ts";
 import { applyProperties, readProperties } from "./xattrs.ts";
 import { assertLength } from "../paths.ts";
@@ -59,8 +59,9 @@ export async function* readOpened(
     const buffer = pooledBuffer(Math.min(readChunkBytes, end - offset));
     const { bytesRead } = await handle.read(buffer, 0, buffer.length, offset);
     const now = await handle.stat({ bigint: true });
-    if (!statMatchesFingerprint(expected, now)) {
-      const actual = fingerprintOf(now);
+    const actual = fingerprintOf(now);
+    const isTouched = options.isExact === true && differInChangeTime(expected, actual);
+    if (isTouched || !statMatchesFingerprint(expected, now)) {
       throw new WeirError(
         "Stale",
         `${operation}: the file has fingerprint ${actual}, expected ${expected}`,

@@ -12,7 +12,7 @@
  */
 import { opendir, rename, symlink, unlink, writeFile } from "node:fs/promises";
 import { toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
-import { isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
+import { isStagingPath, isUnlinkedPath, temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { HiddenKey } from "../object-store/encrypting-store.ts";
 import type { Anchor } from "./anchor.ts";
 import { requireExpected } from "../conditions.ts";
@@ -213,14 +213,19 @@ export class LocalFileSystem implements UnderFileSystem {
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const operation = cannot(this, "read", path);
-    const handle = await this.#directories.at(path, operation, (host, anchor, name) => {
-      const openAt = (at: Buffer) => openRegular(at, operation);
-      return name === "" || options.fingerprint === undefined
-        ? openAt(host)
-        : openVersion(anchor, name, options.fingerprint, openAt);
-    });
+    const openAt = (at: Buffer) => openRegular(at, operation);
+    const { handle, isSaved } = await this.#directories.at(
+      path,
+      operation,
+      async (host, anchor, name) =>
+        name === "" || options.fingerprint === undefined
+          ? { handle: await openAt(host), isSaved: false }
+          : openVersion(anchor, name, options.fingerprint, openAt),
+    );
+    // Moving a file to a hidden path changes its ctime, and nobody records that.
+    const isExact = options.isExact === true && !isSaved && !path.includes(temporaryPrefix);
     try {
-      yield* readOpened(handle, options, operation);
+      yield* readOpened(handle, { ...options, isExact }, operation);
     } catch (thrown) {
       throw toWeirError(thrown, operation);
     } finally {

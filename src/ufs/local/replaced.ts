@@ -13,7 +13,7 @@
  */
 import { type FileHandle, link, lstat, rename, unlink } from "node:fs/promises";
 import type { Anchor } from "./anchor.ts";
-import { statMatchesFingerprint } from "./stat.ts";
+import { fingerprintOf, statMatchesFingerprint } from "./stat.ts";
 import { replacedName } from "../paths.ts";
 import { ignoring } from "../../lib/os/file-io.ts";
 
@@ -61,17 +61,21 @@ export async function moveReplaced(
   );
 }
 
-/** Opens the file, or its saved previous version if only the latter has fingerprint `expected`. */
+/**
+ * Opens the file, or its saved previous version if only the latter has fingerprint `expected`. Saving a
+ * version changes its ctime, so `isSaved` tells the caller not to compare that.
+ */
 export async function openVersion(
   anchor: Anchor,
   name: string,
   expected: string,
   open: (host: Buffer) => Promise<FileHandle>,
-): Promise<FileHandle> {
-  const host = anchor.child(name);
-  if (await hasFingerprint(host, expected)) return open(host);
-  const retained = anchor.child(replacedName(name));
-  return open((await hasFingerprint(retained, expected)) ? retained : host);
+): Promise<{ handle: FileHandle; isSaved: boolean }> {
+  const [host, retained] = [anchor.child(name), anchor.child(replacedName(name))];
+  const stat = await ignoring(lstat(host, { bigint: true }), "ENOENT");
+  const isCurrent = stat !== undefined && fingerprintOf(stat) === expected;
+  const isSaved = !isCurrent && (await hasFingerprint(retained, expected));
+  return { handle: await open(isSaved ? retained : host), isSaved };
 }
 
 async function hasFingerprint(host: Buffer, expected: string): Promise<boolean> {

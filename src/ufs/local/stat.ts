@@ -54,8 +54,8 @@ function kindOf(stat: BigIntStats): UfsStat["kind"] {
 /**
  * Returns a string that identifies a version of a local file, built from its size, mtime, inode
  * number, birth time and ctime. Birth time distinguishes files that reuse an inode number. The
- * ctime lets metadata sync detect a write whose mtime was set back; reads ignore it, because chmod
- * changes it too.
+ * ctime is the only sign of a write whose mtime was set back. Syncs and reads for the cache compare it.
+ * Preconditions do not, because a chmod, a rename or another hard link changes it too.
  */
 export function fingerprintOf(stat: BigIntStats): string {
   return `${stat.size}-${stat.mtimeNs}-${stat.ino}-${stat.birthtimeNs}-${stat.ctimeNs}`;
@@ -73,6 +73,20 @@ const withChangeTime = /^((?:[a-z0-9-]+:)?-?\d+(?:--?\d+){3})-(-?\d+)$/;
 /** Returns the fingerprint without its ctime, if it has one. */
 export function contentPart(fingerprint: string): string {
   return withChangeTime.exec(fingerprint)?.[1] ?? fingerprint;
+}
+
+/** Returns whether two fingerprints differ in their ctime alone, so that the bytes may differ or not. */
+export function differInChangeTime(known: string, now: string): boolean {
+  return known !== now && withChangeTime.test(known) && contentPart(known) === contentPart(now);
+}
+
+/**
+ * Returns `fingerprint` with the ctime of `earlier`, or undefined if it has none. No file matches the
+ * result, so reads for the cache fail, and the next sync makes the file a new version.
+ */
+export function withChangeTimeOf(earlier: string, fingerprint: string): string | undefined {
+  const content = withChangeTime.exec(fingerprint)?.[1];
+  return content && content + earlier.slice(contentPart(earlier).length);
 }
 
 /** Returns the ctime in a local file's fingerprint, in seconds, or undefined for another UFS's. */

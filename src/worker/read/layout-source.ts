@@ -35,7 +35,8 @@ const gatheredBytes = 256 * 1024;
 /**
  * Reads a whole file, given the first page of its layout. To salvage a damaged file, set `lost` to
  * the id of the write whose data is lost. Its unreadable bytes are then returned as zeros.
- * Otherwise, the sorted ranges `omitted` of the first page are skipped.
+ * With `readObject`, the ranges of the UFS object come from there instead of any cache. Otherwise,
+ * the sorted ranges `omitted` of the first page are skipped.
  * @throws WeirError as `readLayout`; `Stale` if the file's version changes between layout pages
  */
 export function readWholeFile(
@@ -44,8 +45,31 @@ export function readWholeFile(
   signal: AbortSignal,
   lost?: WriteId,
   omitted: readonly ByteRange[] = [],
+  readObject?: ReadObject,
 ): AsyncIterable<Uint8Array> {
-  return coalesce(readPages(layout, options, signal, lost, omitted));
+  return coalesce(
+    readObject === undefined
+      ? readPages(layout, options, signal, lost, omitted)
+      : readUncached(layout, options, signal, readObject),
+  );
+}
+
+export type ReadObject = (range: { offset: number; length: number }) => AsyncIterable<Uint8Array>;
+
+async function* readUncached(
+  layout: FileLayout,
+  options: LayoutSourceOptions,
+  signal: AbortSignal,
+  readObject: ReadObject,
+): AsyncIterable<Uint8Array> {
+  for await (const page of layoutPages(layout, options.ask, signal)) {
+    for (const segment of page.segments) {
+      const range = { offset: segment.fileOffset, length: segment.length };
+      // Unmodified bytes never change their offset.
+      if (segment.block?.writeId === layout.ufs!.writeId) yield* readObject(range);
+      else yield* readRangeOf({ ...page, segments: [segment] }, range, options, signal);
+    }
+  }
 }
 
 async function* readPages(

@@ -73,7 +73,9 @@ export class UfsReads {
     if (refusal?.ufs === ufs) throw refusal.error;
     const buffered = range.length <= pageBytes;
     const { offset, length, size } = range;
-    const options = { fingerprint, signal, buffered, onAttributes, priority, offset, length, size };
+    // These bytes join others that were cached earlier, so the file must not have changed at all.
+    const version = { fingerprint, isExact: true, size };
+    const options = { signal, buffered, onAttributes, priority, offset, length, ...version };
     const start = await this.early.take(
       { ufs, mountId: source.mountId, path: source.path },
       options,

@@ -38,6 +38,8 @@ import { pickRights, type Rights, withoutAcls } from "../../rpc/inode-rules/righ
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { isSameFile } from "../../ufs/file-ids.ts";
+import { changeSecondsOf, differInChangeTime } from "../../ufs/local/stat.ts";
+import type { ReadObject } from "../read/layout-source.ts";
 import { entryPages } from "../../ufs/entry-pages.ts";
 
 /** A UFS object's path and the result of a recent `stat`. */
@@ -353,6 +355,26 @@ export class BaseChecks {
       }
     }
     return false;
+  }
+
+  /**
+   * Returns a reader of an edited file's local object, if only its ctime has changed. After a chmod the
+   * object has the cached bytes, and after `cp -p` it may not. An upload that reads all unchanged bytes
+   * from it is right in both cases. `target` is the upload's path, and the fingerprint found there.
+   */
+  async readerIfTouched(
+    source: UfsObject | undefined,
+    target: { readonly path: string; readonly found: Expected },
+  ): Promise<ReadObject | undefined> {
+    if (source === undefined || changeSecondsOf(source.fingerprint) === undefined) return undefined;
+    const { path, fingerprint: known } = source;
+    const fingerprint =
+      path === target.path && target.found
+        ? target.found
+        : (await this.statInSameLayer(path, known))?.fingerprint;
+    if (fingerprint === undefined || !differInChangeTime(known, fingerprint)) return undefined;
+    const { signal } = this.#attempt;
+    return (range) => this.#ufs.read(path, { ...range, fingerprint, isExact: true, signal });
   }
 
   /** Returns whether this version of the object is definitely gone, not merely unreachable. */

@@ -33,7 +33,7 @@ import {
 } from "../../rpc/protocol/conflicts.ts";
 import { type FileLayout, replacedSource, unchangedRanges } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult, UfsAction } from "../../rpc/protocol/tasks.ts";
-import { contentPart } from "../../ufs/local/stat.ts";
+import { contentPart, differInChangeTime, withChangeTimeOf } from "../../ufs/local/stat.ts";
 import {
   type ByteRange,
   defaultDirectory,
@@ -46,6 +46,7 @@ import {
   type UnderFileSystem,
 } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
+import type { ReadObject } from "../read/layout-source.ts";
 import { mayActFirst } from "./act-first.ts";
 import { BaseChecks, type Seen } from "./base-checks.ts";
 import { portableOf } from "../../ufs/object-store/client-properties.ts";
@@ -71,13 +72,14 @@ export interface FileSources {
   /**
    * Reads a whole file. `lost` is the write id of data known to be lost: any of its bytes that
    * cannot be read are returned as zeros instead of failing the read. Without `lost`, the sorted
-   * ranges `omitted` are skipped.
+   * ranges `omitted` are skipped. `readObject` replaces the caches for the bytes of the UFS object.
    */
   readonly readFile: (
     layout: FileLayout,
     signal: AbortSignal,
     lost?: WriteId,
     omitted?: readonly ByteRange[],
+    readObject?: ReadObject,
   ) => AsyncIterable<Uint8Array>;
   readonly holeBytesOf: (layout: FileLayout, signal: AbortSignal) => Promise<number>;
 }
@@ -332,9 +334,10 @@ export class WritebackExecutor {
     const { signal, onProgress } = this.#attempt;
     const { size } = layout.status;
     let readError: unknown;
+    let readObject: ReadObject | undefined;
     async function* bytes(omitted?: readonly ByteRange[]): AsyncIterable<Uint8Array> {
       try {
-        yield* readFile(layout, signal, lost, omitted);
+        yield* readFile(layout, signal, lost, omitted, readObject);
       } catch (thrown) {
         readError = thrown;
         throw thrown;
@@ -372,6 +375,7 @@ export class WritebackExecutor {
       const changedRights = () => this.#changedRights(action, expected);
       const changed = await changedRights();
       if (changed !== undefined) return otherRights(path, changed);
+      readObject = await this.#checks.readerIfTouched(layout.ufs, { path, found: expected });
       let copied: readonly ByteRange[] = [];
       // An upload can take hours. If somebody runs chmod on the old file in the UFS meanwhile, the new
       // file would undo that. So the rights are checked again after the last chunk.
@@ -398,7 +402,7 @@ export class WritebackExecutor {
         retainAt: await this.#pathToRetainAt(action),
         keeps,
         unchanged: {
-          ranges: keeps === undefined ? [] : unchangedRanges(layout),
+          ranges: keeps === undefined || readObject ? [] : unchangedRanges(layout),
           omit: (ranges: readonly ByteRange[]) => void (copied = ranges),
         },
         holeBytes: () => holeBytesOf(layout, signal),
@@ -413,7 +417,11 @@ export class WritebackExecutor {
       const uploaded = await uploadOnce({ ufs, checks }, action, expected, write);
       const { fingerprint } = uploaded;
       const rights = await checks.storedRights({ path, kind: "file" }, wanted, fingerprint);
-      return { fingerprint, stored: { ...uploaded, size, mtime }, rights };
+      const stored = { ...uploaded, size, mtime };
+      if (readObject === undefined) return { fingerprint, stored, rights };
+      // The cached pages of the old file pass to the new one, whose bytes they may not be.
+      const marked = withChangeTimeOf(layout.ufs!.fingerprint, fingerprint) ?? fingerprint;
+      return { fingerprint: marked, stored, rights };
     } catch (thrown) {
       if (readError === undefined || signal.aborted) throw thrown;
       return { readError };
@@ -539,7 +547,12 @@ export class WritebackExecutor {
         isCurrent,
         onWritten,
       });
-      return { ...done, ...(await this.#afterRename(action, { ...source, ...written })) };
+      const moved = await this.#afterRename(action, { ...source, ...written });
+      return {
+        ...done,
+        ...moved,
+        fingerprint: keepingTouch({ known: action.fingerprint, seen: source }, moved.fingerprint),
+      };
     }
     const target = await checks.statWithMetadata(to);
     if (target === undefined || !(await isOurs(target))) return skipped;
@@ -665,16 +678,21 @@ export class WritebackExecutor {
       onWritten,
     };
     const hasMarker = (!capabilitiesOf(this.#ufs).hasDirectories && seen.hasMarker) || undefined;
-    const fingerprint =
+    const changedTo =
       seen.hasHardLinks && mtime !== undefined
         ? await this.#replaceWithCopy(seen, { ...patchRights(seen, patch), mtime })
         : await this.#ufs.setAttributes(path, { ...patch, mtime, hasMarker }, options);
+    // If the entry had these attributes already, an earlier attempt may have changed its ctime.
+    const isDone =
+      (isRetried || action.mtime === undefined) && areSameRights(seen, afterChange(seen, patch));
+    const known = isDone ? undefined : base?.object?.fingerprint;
+    const fingerprint = keepingTouch({ known, seen }, changedTo);
     // A mount without attributes changes nothing, and returns no fingerprint.
-    const isIgnored = fingerprint === undefined && mayIgnoreAttributes(this.#ufs);
+    const isIgnored = changedTo === undefined && mayIgnoreAttributes(this.#ufs);
     const now = isLater
       ? withExpectedTimes(seen, base)
       : { ...seen, ...written, ...(mtime && !isIgnored && { mtime }) };
-    const stored = versionOf({ ...now, fingerprint: fingerprint ?? seen.fingerprint });
+    const stored = versionOf({ ...now, fingerprint: changedTo ?? seen.fingerprint });
     const isCopied = seen.hasHardLinks === true && mtime !== undefined;
     const marker = hasMarker && markerTime(written);
     if (!changesRights(patch) && !isCopied) {
@@ -685,7 +703,7 @@ export class WritebackExecutor {
     const rights = await this.#checks.storedRights(
       { path, kind: seen.kind },
       afterChange(seen, patch),
-      stored && fingerprint,
+      stored && changedTo,
     );
     return { fingerprint, stored, rights, ...marker };
   }
@@ -710,6 +728,21 @@ export class WritebackExecutor {
 /** A UFS call without a condition would replace or delete an object that was written outside Weir. */
 function assertConditional(base: BaseVersion | undefined, condition: unknown): void {
   assert(base === undefined || condition !== undefined, "write-back ignores the base version");
+}
+
+/**
+ * Returns the fingerprint to record after a rename or an attribute change of a file.
+ *
+ * Another program rewrites a local file and restores its mtime, so only the ctime shows that. Weir then
+ * renames the file, which changes the ctime again. If Weir recorded that one, it would take its cached
+ * blocks for the file's content forever.
+ */
+function keepingTouch(
+  { known, seen }: { readonly known: string | undefined; readonly seen: Seen },
+  after: string | undefined,
+): string | undefined {
+  const isTouched = known !== undefined && differInChangeTime(known, seen.fingerprint);
+  return isTouched && after !== undefined ? withChangeTimeOf(known, after) : after;
 }
 
 function hasRightsInMetadata(ufs: UnderFileSystem): boolean {

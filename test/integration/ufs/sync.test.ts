@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { mkdir, mkdtemp, rm, symlink, unlink, utimes, writeFile } from "node:fs/promises";
+import { chmod, link, mkdir, mkdtemp, readFile, rm, symlink, unlink, utimes, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
@@ -12,6 +12,7 @@ import {
 } from "@aws-sdk/client-s3";
 import { WeirClient } from "../../../src/client/client.ts";
 import type { TreeSyncProgress } from "../../../src/client/admin/tree-sync.ts";
+import type { FileHandle } from "../../../src/client/file-system.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
@@ -175,6 +176,80 @@ describe("An external change to a UFS", function () {
     await client.sync(at, { recursive: true });
     assert.equal(await text(`${at}/d`), "a file now");
     assert.deepEqual(await names(`${at}/f`), ["y"]);
+  });
+
+  describe("that keeps a local file's size and mtime", () => {
+    const size = 64 * 1024 ** 2;
+    const fill = async (letter: string, length = size) => {
+      await writeFile(join(store, "f"), Buffer.alloc(length, letter));
+      await utimes(join(store, "f"), 1_700_000_000, 1_700_000_000);
+    };
+    const letterAt = async (handle: FileHandle, offset: number) =>
+      Buffer.from(await handle.read(offset, 1)).toString();
+    /** Opens the file, and reads its first byte, which caches only its start. */
+    const begin = async (options = {}) => {
+      const { inode } = await client.stat(`${at}/f`);
+      const handle = await client.inodes.open(inode, { read: true, write: false, ...options });
+      assert.equal(await letterAt(handle, 0), "A");
+      return handle;
+    };
+
+    it("fails a reader of the old content, and gives the next one the new", async () => {
+      await fill("A");
+      await mount();
+      const handle = await begin();
+      await fill("B");
+      await assert.rejects(letterAt(handle, size - 1), { code: "Stale" });
+      await handle.close();
+      assert.ok((await text(`${at}/f`)) === "B".repeat(size));
+    });
+
+    it("fails a first read if the kernel may have pages of the old content", async () => {
+      await fill("A");
+      await mount();
+      await (await begin({ sharesPageCache: true })).close();
+      await fill("B");
+      const options = { read: true, write: false, sharesPageCache: true };
+      const handle = await client.inodes.open((await client.stat(`${at}/f`)).inode, options);
+      await assert.rejects(letterAt(handle, size - 1), { code: "Stale" });
+      await handle.close();
+    });
+
+    it("lets a reader continue if it was only a chmod and a hard link", async () => {
+      await fill("A");
+      await mount();
+      const handle = await begin();
+      await handle.read(1, 3 * 1024 ** 2);
+      await chmod(join(store, "f"), 0o755);
+      await link(join(store, "f"), join(store, "backup"));
+      assert.equal(await letterAt(handle, size - 1), "A");
+      await handle.close();
+    });
+
+    it("is noticed after Weir has renamed the file", async () => {
+      await fill("A", 4);
+      await mount();
+      await (await begin()).close();
+      await fill("B", 4);
+      await client.rename(`${at}/f`, `${at}/g`);
+      await eventually("write-back", async () => (await client.writeback.count()) === 0);
+      await client.sync(at);
+      assert.equal(await text(`${at}/g`), "BBBB");
+    });
+
+    it("is kept under an append that began before it", async () => {
+      await fill("A", 4);
+      await mount();
+      await (await begin()).close();
+      const handle = await client.open(`${at}/f`, "a");
+      await handle.write(undefined, Buffer.from("+"));
+      await fill("B", 4);
+      await handle.close();
+      await client.replicas.persist(`${at}/f`, { wait: true });
+      assert.equal(await readFile(join(store, "f"), "utf8"), "BBBB+");
+      await client.sync(at);
+      assert.equal(await text(`${at}/f`), "BBBB+");
+    });
   });
 
   it("that makes it unreachable neither blocks nor removes cached entries", async () => {

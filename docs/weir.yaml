@@ -46,7 +46,10 @@ master:
   # Maximum age of cached UFS metadata. -1 never refreshes it, and 0 refreshes it on every access.
   # The path policy `sync-interval` and the mount option `syncIntervalMs` override this.
   syncIntervalMs: 1min
-  # Maximum wait for a UFS metadata refresh before cached metadata is used.
+  # Give readers expired metadata, and so possibly an old version of a file, while the UFS fails or
+  # takes longer than `syncWaitMs`. By default they wait for the UFS.
+  serveStaleMetadata: false
+  # Maximum wait for the UFS in the check before a change, and for readers with `serveStaleMetadata`.
   syncWaitMs: 5s
   # Age at which Weir deletes unused hidden files in a UFS. It must exceed the longest pause in the
   # write-back of any other cluster or overlapping mount that writes there.

@@ -83,6 +83,7 @@ export class LocalCluster {
     this.masters = config.masters.map(({ name }) =>
       this.process(name, "master", ["--name", name], {
         WEIR_MASTER_DATA_DIR: join(options.directory, name),
+        ...(servesStale(options) && { WEIR_MASTER_SERVE_STALE_METADATA: "true" }),
       }),
     );
     const { MEM, SSD } = options.quotaBytes ?? { MEM: 2 ** 29, SSD: 2 ** 32 };
@@ -205,6 +206,15 @@ export class LocalCluster {
   async kill(): Promise<void> {
     await Promise.all([...this.workers, ...this.masters].map((each) => each.kill()));
   }
+}
+
+/**
+ * Tests share clusters, and examine the namespace while they have stopped the workers or a UFS. That
+ * would work only until some name on the path is a minute old. Benchmarks keep the default.
+ */
+function servesStale({ overrides, packageOf }: LocalClusterOptions): boolean {
+  const isChosen = "serveStaleMetadata" in (overrides?.master ?? {});
+  return "describe" in globalThis && !isChosen && packageOf === undefined;
 }
 
 function hostsOf({ hostOf }: LocalClusterOptions): (name: string) => Host {

@@ -163,7 +163,15 @@ export const configSchema = z
          * policy `sync-interval` and the mount option `syncIntervalMs` override this.
          */
         syncIntervalMs: measure(interval, -1, 3_155_760_000_000).prefault("1min"),
-        /** Maximum wait for a UFS metadata refresh before cached metadata is used. */
+        /**
+         * Give readers expired metadata, and so possibly an old version of a file, while the UFS
+         * fails or takes longer than `syncWaitMs`. By default they wait for the UFS.
+         */
+        serveStaleMetadata: z.boolean().default(false),
+        /**
+         * Maximum wait for the UFS in the check before a change, and for readers with
+         * `serveStaleMetadata`.
+         */
         syncWaitMs: measure(duration, 0, 3_600_000).prefault("5s"),
         /**
          * Age at which Weir deletes unused hidden files in a UFS. It must exceed the longest pause

@@ -43,7 +43,9 @@ export function serveCluster(server: MasterServer, parts: MasterParts): void {
       longestPauseMs: withPauses ? parts.pauses.longestMs : undefined,
       longestTurnMs: withPauses ? parts.pauses.longestTurnMs : undefined,
       elections: leadership.elections,
-      isThrottling: parts.leading()?.rateLimits.isThrottled("any"),
+      isThrottling:
+        parts.leading()?.rateLimits.isThrottled("any") ||
+        parts.leading()?.observer.waits.delaysReaders,
       clusterVersion: parts.machine.clusterVersion,
     };
   });

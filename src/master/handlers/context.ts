@@ -210,8 +210,8 @@ export function isNeverSynced({ metastore, config }: MasterParts): boolean {
 }
 
 /**
- * Syncs a directory, or one entry, with the UFS if its sync interval has elapsed. The wait is
- * bounded. Only the leader can sync, so followers throw `NotLeader` if it has not done so.
+ * Syncs a directory, or one entry, with the UFS if its sync interval has elapsed. Only the leader
+ * can sync, so followers throw `NotLeader` if it has not done so. Also throws the UFS's error.
  */
 export async function revalidate(
   parts: MasterParts,

@@ -6,7 +6,7 @@ import { edgeOf, inodeOf, pathInUfs } from "../state/core/queries.ts";
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { type Freshness, isFreshSince } from "./freshness.ts";
-import { existsInUfs } from "../state/core/file-states.ts";
+import { existsInUfs, isPersisted } from "../state/core/file-states.ts";
 import type { QueuedMoves } from "../reads/move-index.ts";
 
 /**
@@ -53,6 +53,17 @@ export class CachedTree {
     const { reader, freshness } = this.#options;
     if (this.stateOf(directory) === "loaded" || edgeOf(reader, directory, name)) return false;
     return freshness.checkedAtMs(directory, name) === undefined;
+  }
+
+  /**
+   * Returns whether a name leads to a mount point or to unpersisted data, whatever the UFS has there. An
+   * outage must not cut off other mounts, or a program that is writing.
+   */
+  isOwn(directory: InodeId, name: string): boolean {
+    const { reader } = this.#options;
+    const edge = edgeOf(reader, directory, name);
+    const inode = edge && inodeOf(reader, edge.child);
+    return inode !== undefined && (inode.mountPoint || !isPersisted(inode));
   }
 
   /** Returns the `sinceMs` that the directory's sync interval gives now. */

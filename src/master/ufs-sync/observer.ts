@@ -14,11 +14,13 @@
  * - *check*: before a change through Weir, unless the UFS does not respond.
  * - *observe*: before a name is replaced, to report its version even where a sync would skip it.
  *
- * Invariant: metadata that is already loaded stays available while the UFS is unreachable.
+ * Invariant: an unreachable UFS removes no metadata that is already loaded.
  */
+import { hasCode } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Slots } from "../../lib/slots.ts";
+import { refusedNameCodes } from "../../rpc/protocol/conflicts.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { SlowRevalidation } from "../problems/slow-revalidation.ts";
 import { namesBelow } from "../reads/listings.ts";
@@ -58,8 +60,10 @@ interface UfsObserverOptions
   readonly logger: Logger;
   /** The cluster's default. */
   readonly syncIntervalMs: number;
-  /** How long a caller waits for the UFS before it gets the cached metadata. */
+  /** How long a caller waits for the UFS if the cached metadata will do. */
   readonly syncWaitMs: number;
+  /** It will do for all readers. */
+  readonly servesStale?: boolean;
   readonly ahead?: PrefetchBudget;
 }
 
@@ -81,6 +85,7 @@ export class UfsObserver {
   readonly observeNames;
   readonly #options: UfsObserverOptions;
   readonly #flights = new Flights();
+  readonly #lister: UfsLister;
   readonly #reconciler: Reconciler;
   readonly #listings: Listings;
   readonly #lookups: Lookups;
@@ -103,7 +108,7 @@ export class UfsObserver {
     this.slowRevalidation = new SlowRevalidation(options);
 
     // The way from a request to a log entry.
-    const lister = new UfsLister({ ...options, waits });
+    const lister = (this.#lister = new UfsLister({ ...options, waits }));
     const firstReads = new FirstReads(options);
     const batcher = new LookupBatcher(clock);
     const propose: Propose = (...args) => batcher.timed(options.propose(...args));
@@ -213,8 +218,8 @@ export class UfsObserver {
 
   /**
    * Compares a directory (or just the entry `name`) with the UFS if its metadata is older than
-   * `maxAgeMs`. Waits at most `syncWaitMs`, after which the request continues in the background.
-   * @throws WeirError as `load`, only with `isStrict`, which waits however long the refresh takes
+   * `maxAgeMs`. Waits as `WaitPolicy.refresh` says. `isStrict` makes one attempt, however long it takes.
+   * @throws WeirError as `load`, unless the cached metadata will do
    */
   async revalidate(
     directory: InodeId,
@@ -222,6 +227,7 @@ export class UfsObserver {
       readonly name?: string | undefined;
       readonly maxAgeMs: number;
       readonly isStrict?: boolean;
+      readonly mayBeStale?: boolean;
     },
     signal: AbortSignal,
   ): Promise<void> {
@@ -247,9 +253,19 @@ export class UfsObserver {
     };
     if (isStrict) return abortable(refresh(), signal, stoppedWaiting);
     const hasProgress = () => this.#flights.get("listing", directory)?.upTo !== undefined;
-    const work = { mountId: inode.mountId, refreshes: `directory ${directory}`, hasProgress };
+    const { mountId } = inode;
+    const work = {
+      mountId,
+      refreshes: `directory ${directory}`,
+      hasProgress,
+      mayBeStale: request.mayBeStale ?? (name !== undefined && this.cached.isOwn(directory, name)),
+      isRemote: () => this.#lister.isRemote(mountId),
+    };
     const startMs = clock.monotonicMs();
-    await this.waits.attempt(work, refresh, signal);
+    await this.waits.refresh(work, refresh, signal).catch((thrown: unknown) => {
+      // Nobody can have stored anything under a name that the UFS refuses.
+      if (name === undefined || !hasCode(thrown, ...refusedNameCodes)) throw thrown;
+    });
     if (isFresh()) this.slowRevalidation.noteWait(inode, startMs);
   }
 

@@ -22,7 +22,7 @@ import type { Flights } from "./flights.ts";
 import type { Reconciler } from "./reconciler.ts";
 import type { MovesOf, UfsLister } from "./ufs-lister.ts";
 import type { WaitPolicy } from "./wait-policy.ts";
-import { oldObjectIn, sourceOf } from "../state/core/file-states.ts";
+import { isPersisted, oldObjectIn, sourceOf } from "../state/core/file-states.ts";
 
 const operation = "Cannot read the object's properties from the UFS";
 const none: ClientProperties = { headers: undefined, tags: {} };
@@ -149,8 +149,14 @@ export class Properties {
       if (entry?.key === key && entry.atMs > expiry.sinceMs) return entry.properties;
       const expired = lastKnownProperties(inode, paths, entry);
       if (expired === undefined) return abortable(refresh(), signal, operation);
-      const work = { mountId: inode.mountId, refreshes: `properties of inode ${inode.id}` };
-      return (await waits.attempt(work, refresh, signal)) ?? expired;
+      const { mountId } = inode;
+      const work = {
+        mountId,
+        refreshes: `properties of inode ${inode.id}`,
+        mayBeStale: !isPersisted(inode),
+        isRemote: () => lister.isRemote(mountId),
+      };
+      return (await waits.refresh(work, refresh, signal)) ?? expired;
     };
     const { headers, tags } = await current();
     return { headers, tags: own?.unwritten === undefined ? tags : own.values.tags };

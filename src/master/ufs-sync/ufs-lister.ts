@@ -322,6 +322,12 @@ export class UfsLister {
     return workersOf(this.#options.reader).some((worker) => worker.state === "live");
   }
 
+  /** Returns whether a mount's UFS is behind a network, and a worker exists to ask it. */
+  isRemote(mountId: MountId): boolean {
+    const mount = mountOf(this.#options.reader, mountId);
+    return this.hasWorkers() && anyLayer(mount, (can) => !can.usesSystemCalls);
+  }
+
   /** Returns the properties of the first path that exists. @throws WeirError the UFS's error */
   async readProperties(
     mount: Mount,

@@ -2,17 +2,18 @@
  * Decides how long a caller waits for a UFS, and what a failure means for the next caller.
  *
  * Invariants
- * 1. A caller that can go on with cached metadata waits at most `syncWaitMs`, and gets no error.
+ * 1. A reader of expired metadata gets the UFS's response or an error, unless `servesStale` is set.
+ * 2. A caller that can go on with cached metadata waits at most `syncWaitMs`, and gets no error.
  *    It waits longer while the mount's rate limit delays lookups, because that UFS is not failing.
- * 2. After a failure or a timeout, further such callers skip the same work for a while.
+ * 3. After a failure or a timeout, further such callers skip the same work for a while.
  */
 import { linkAbort } from "../../lib/abort.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import { type ErrorCode, toWeirError } from "../../lib/errors.ts";
+import { type ErrorCode, hasCode, toWeirError } from "../../lib/errors.ts";
 import type { MountId } from "../../lib/ids.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { abortable } from "../runtime/signals.ts";
-import { afterUnless } from "../../lib/clock.ts";
+import { afterUnless, sleep } from "../../lib/clock.ts";
 import type { RateLimited } from "../rate-limits/ufs-rate-limits.ts";
 
 /** Backoff after a failed refresh. */
@@ -31,11 +32,27 @@ const workerTimeoutMs = 10_000;
 /** A failure that comes this long after the previous one belongs to another outage. */
 const outageGapMs = 60_000;
 const maxPaused = 10_000;
+/** The pause before a reader's refresh is repeated in an outage. */
+const outagePauseMs = 1000;
+/** A reader counts as delayed after this long. */
+const delayedAfterMs = 2000;
+/** A client whose call has timed out asks for the reason within this time. */
+const askedWithinMs = 5000;
 
 export const stoppedWaiting = "Stopped waiting for metadata from the UFS";
 
 interface WaitPolicyOptions extends Pick<LeaderContext, "clock" | "logger">, RateLimited {
   readonly syncWaitMs: number;
+  /** The setting `master.serveStaleMetadata`. */
+  readonly servesStale?: boolean;
+}
+
+interface Refresh extends OptionalWork {
+  readonly refreshes: string;
+  /** The cached metadata will do for this reader. */
+  readonly mayBeStale?: boolean;
+  /** Returns whether the UFS is behind a network, where an outage may end by itself. */
+  readonly isRemote: () => boolean;
 }
 
 interface OptionalWork {
@@ -60,9 +77,60 @@ export class WaitPolicy {
   readonly #silentMounts = new Set<MountId>();
   /** The start of the outage and the latest failure of each unreachable UFS. */
   readonly #outages = new Map<MountId, { readonly firstMs: number; readonly lastMs: number }>();
+  #delayedCount = 0;
+  #delayEndedMs = -Infinity;
 
   constructor(options: WaitPolicyOptions) {
     this.#options = options;
+  }
+
+  /** Whether a UFS holds up a reader, or has just done so. Its client then keeps waiting. */
+  get delaysReaders(): boolean {
+    const sinceMs = this.#options.clock.monotonicMs() - this.#delayEndedMs;
+    return this.#delayedCount > 0 || sinceMs < askedWithinMs;
+  }
+
+  /**
+   * Runs a reader's refresh of expired metadata, and repeats it during an outage until `signal` aborts.
+   * Acts like `attempt` if stale metadata may be served.
+   * @throws WeirError the UFS's error
+   */
+  async refresh<T>(
+    refresh: Refresh,
+    work: () => Promise<T>,
+    signal: AbortSignal,
+  ): Promise<T | undefined> {
+    const { clock, logger, servesStale } = this.#options;
+    if (servesStale === true || refresh.mayBeStale === true)
+      return this.attempt(refresh, work, signal);
+    const { mountId, refreshes, isRemote } = refresh;
+    let isDelayed = false;
+    const cancel = clock.after(delayedAfterMs, () => {
+      isDelayed = true;
+      this.#delayedCount++;
+    });
+    try {
+      for (let isFirst = true; ; isFirst = false) {
+        try {
+          const result = await abortable(work(), signal, stoppedWaiting);
+          this.#silentMounts.delete(mountId);
+          return result;
+        } catch (thrown) {
+          if (signal.aborted || !hasCode(thrown, "Unavailable", "DeadlineExceeded", "Busy"))
+            throw thrown;
+          if (thrown.code === "Unavailable" && !isRemote()) throw thrown;
+          if (isFirst)
+            logger.warn({ mountId, refreshes, error: thrown.message }, "a reader waits for the UFS");
+        }
+        await abortable(sleep(outagePauseMs, undefined, clock), signal, stoppedWaiting);
+      }
+    } finally {
+      cancel();
+      if (isDelayed as boolean) {
+        this.#delayedCount--;
+        this.#delayEndedMs = clock.monotonicMs();
+      }
+    }
   }
 
   /**

@@ -94,6 +94,8 @@ export class MasterCluster {
     }));
     const cluster = new MasterCluster(directory, {
       rootUri: `file://${directory}/root`,
+      // Many tests go on without a worker, which could refresh their metadata.
+      serveStaleMetadata: true,
       ...master,
     });
     for (const config of configs) cluster.#define(config);

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { chmod, link, mkdir, mkdtemp, readFile, rm, symlink, unlink, utimes, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { text as readText } from "node:stream/consumers";
 import { pathToFileURL } from "node:url";
 import {
   CreateBucketCommand,
@@ -13,11 +14,15 @@ import {
 import { WeirClient } from "../../../src/client/client.ts";
 import type { TreeSyncProgress } from "../../../src/client/admin/tree-sync.ts";
 import type { FileHandle } from "../../../src/client/file-system.ts";
+import { sleep } from "../../../src/lib/clock.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { type S3Server, s3Server } from "../../support/servers/s3-server.ts";
+import { S3Tap } from "../../support/servers/s3-tap.ts";
+
+const overrides = { master: { serveStaleMetadata: false } };
 
 describe("An external change to a UFS", function () {
   this.timeout(120_000);
@@ -30,7 +35,7 @@ describe("An external change to a UFS", function () {
 
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-sync-"));
-    cluster = await LocalCluster.start({ directory, masters: 1, workers: 2 });
+    cluster = await LocalCluster.start({ directory, masters: 1, workers: 2, overrides });
     client = await connect();
   });
   after(async () => {
@@ -252,13 +257,16 @@ describe("An external change to a UFS", function () {
     });
   });
 
-  it("that makes it unreachable neither blocks nor removes cached entries", async () => {
+  it("that makes it unreachable fails readers of expired entries, and removes none", async () => {
     await writeFile(join(store, "a"), "a");
     await mkdir(join(store, "d"));
     await writeFile(join(store, "d/b"), "b");
     await mount({ syncIntervalMs: "0" });
     await client.sync(at, { recursive: true });
     await rm(store, { recursive: true });
+    await assert.rejects(names(at), { code: "Unavailable" });
+    await assert.rejects(client.stat(`${at}/d/b`), { code: "Unavailable" });
+    await client.policies.set(at, { syncIntervalMs: -1 });
     assert.deepEqual(await names(at), ["a", "d"]);
     assert.deepEqual(await names(`${at}/d`), ["b"]);
     const failed = await client.sync(at, { recursive: true }).catch((error: unknown) => error);
@@ -287,7 +295,7 @@ describe("A bucket that others write to [needs: s3]", function () {
     });
     await direct.send(new CreateBucketCommand({ Bucket: bucket }));
     directory = await mkdtemp(join(tmpdir(), "weir-sync-s3-"));
-    cluster = await LocalCluster.start({ directory, masters: 1, workers: 2 });
+    cluster = await LocalCluster.start({ directory, masters: 1, workers: 2, overrides });
     client = await WeirClient.connect({
       config: cluster.config,
       logger: silentLogger,
@@ -323,6 +331,32 @@ describe("A bucket that others write to [needs: s3]", function () {
     }
     return files;
   }
+
+  it("delays a reader of expired metadata while it is slow, even past the call's timeout", async () => {
+    const tap = await S3Tap.start(server.endpoint);
+    const limits = { operationTimeoutMs: 4000 };
+    const config = { ...cluster.config, client: { ...cluster.config.client, ...limits } };
+    const reader = await WeirClient.connect({ config, logger: silentLogger, name: "reader" });
+    reader.waitOutOutages(120_000);
+    const store = (Body: string) =>
+      direct.send(new PutObjectCommand({ Bucket: bucket, Key: "slow/f", Body }));
+    try {
+      await store("old");
+      const { accessKey, secretKey } = server;
+      const options = { endpoint: tap.endpoint, accessKey, secretKey, syncIntervalMs: "0" };
+      await client.mounts.add("/slow", `s3://${bucket}/slow`, { options, readOnly: true });
+      assert.equal(await text("/slow/f"), "old");
+      await store("new");
+      // Longer than `syncWaitMs`.
+      const recovered = sleep(6500);
+      tap.beforeCall = () => recovered.then(() => true);
+      assert.equal(await readText(reader.readFile("/slow/f")), "new");
+      await client.mounts.remove("/slow");
+    } finally {
+      await reader.close();
+      await tap.close();
+    }
+  });
 
   it("A14: is shown accurately after a sync, including keys that are not valid paths", async () => {
     const keys = ["a", "a/b", "a//c", "/d", "e/./f", "g/full/", "h"];

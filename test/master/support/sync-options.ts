@@ -6,6 +6,7 @@ export const syncDefaults = {
   logger: silentLogger,
   syncIntervalMs: 60_000,
   syncWaitMs: 1000,
+  servesStale: true,
   movesOf: () => new MoveIndex(),
   latestOpAt: () => undefined,
   hurry: () => undefined,

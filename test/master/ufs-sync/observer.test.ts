@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { hasCode } from "../../../src/lib/errors.ts";
-import { rootInodeId } from "../../../src/lib/ids.ts";
+import { hasCode, WeirError } from "../../../src/lib/errors.ts";
+import { rootInodeId, rootMountId } from "../../../src/lib/ids.ts";
 import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
+import { WaitPolicy } from "../../../src/master/ufs-sync/wait-policy.ts";
 import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { eventually } from "../../support/eventually.ts";
@@ -441,7 +442,29 @@ describe("UfsObserver", () => {
     }
   });
 
-  it("serves cached entries if the UFS is slow or fails", async () => {
+  it("by default repeats a reader's refresh in an outage, and passes a refusal on", async () => {
+    const { clock } = fixture;
+    const waits = new WaitPolicy({ ...syncDefaults, servesStale: false, clock });
+    const refresh = { mountId: rootMountId, refreshes: "a", isRemote: () => true };
+    let calls = 0;
+    const work = async () => {
+      if (++calls <= 30) throw new WeirError("Unavailable", "the store is away");
+      return "new";
+    };
+    const result = waits.refresh(refresh, work, never);
+    while (calls <= 30) {
+      await nextTurn();
+      clock.advance(1000);
+    }
+    assert(waits.delaysReaders);
+    assert.equal(await result, "new");
+    clock.advance(60_000);
+    assert(!waits.delaysReaders);
+    const refused = () => Promise.reject(new WeirError("PermissionDenied", "no"));
+    await assert.rejects(waits.refresh(refresh, refused, never), { code: "PermissionDenied" });
+  });
+
+  it("with serveStaleMetadata, serves cached entries if the UFS is slow or fails", async () => {
     let isSlow = false;
     let answer: (() => void) | undefined;
     fixture.worker("lister", async ({ taskId }) => {

@@ -104,7 +104,9 @@ export class NamespaceView {
     await this.#revalidate(directory, name);
     const nowMs = clusterTimeMs();
     const sinceMs = freshSinceMs(reader, inode, syncIntervalMs, nowMs);
-    await observer.revalidate(directory, { name, maxAgeMs: nowMs - sinceMs }, signal);
+    // If the UFS cannot be read, `ufsError` reports that.
+    const request = { name, maxAgeMs: nowMs - sinceMs, mayBeStale: true };
+    await observer.revalidate(directory, request, signal);
     if (name !== undefined)
       await observer.loadName(directory, name, signal, { sinceMs, isAncestor });
     else if (!inode.loaded) await observer.load(directory, signal);

@@ -30,6 +30,7 @@ export function startUfsServices({ shared }: ServiceContext, later: () => Writeb
     ...shared,
     syncIntervalMs: config.master.syncIntervalMs,
     syncWaitMs: config.master.syncWaitMs,
+    servesStale: config.master.serveStaleMetadata,
     movesOf: (mount) => moves.of(mount),
     latestOpAt: (mount, path) => later().writeback.latestAt(mount, path),
     hurry: (inode) => void later().hurryWriteback(inode),

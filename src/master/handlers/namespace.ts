@@ -409,7 +409,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
         throw new WeirError("Stale", `Cannot read inode ${inode}: it is being overwritten`);
       }
       const found = await layouts.layoutOf(inode, offset, length, max, request.version);
-      // A worker that salvages a file writes zeros for the bytes that have no location.
+      // If its object is gone, a worker that uploads a file needs every cache that may have the bytes.
       const anyChance = request.isForWorker === true;
       const layout =
         request.verified === true ? await layouts.verified(found, { anyChance }) : found;

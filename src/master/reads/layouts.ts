@@ -1,6 +1,7 @@
 /** Builds file layouts by joining extents with the locations of their replicas. */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../../lib/ids.ts";
+import type { Logger } from "../../lib/logger.ts";
 import { unlinkedPath } from "../../lib/reserved-names.ts";
 import {
   type Extent,
@@ -41,6 +42,7 @@ import type { PointReader } from "../metastore/types.ts";
 
 /** Minimum extents per page when a read is retried because the file changed meanwhile. */
 const minPageExtents = 500;
+const maxLoggedRanges = 1000;
 
 export class LayoutBuilder {
   readonly #reader: StateReader;
@@ -184,16 +186,24 @@ export class LayoutBuilder {
    * for the upload to finish.
    * @throws WeirError `Lost` if some data is not readable anywhere; `Busy` if `awaitsSuspect`
    */
-  async layoutToPersist({ action, arrival }: WritebackOp): Promise<FileLayout | undefined> {
+  async layoutToPersist(
+    { action, arrival }: WritebackOp,
+    logger?: Logger,
+  ): Promise<FileLayout | undefined> {
     if (action.kind !== "persist") return undefined;
-    if (inodeOf(this.#reader, action.inode)?.kind !== "file") return undefined;
+    const file = inodeOf(this.#reader, action.inode);
+    if (file?.kind !== "file") return undefined;
     // Choose the UFS path that supplies the file's unmodified bytes. That is normally the object
     // being replaced. A new hard link has no object yet, so the bytes come from the path in
     // `action.reads`.
     const reads = arrival === undefined ? action.path : action.reads;
     // The upload needs the caches if the object has been replaced outside Weir.
-    const anyChance = action.salvage === true;
-    const layout = await this.verified(await this.#layoutToCopy(action, reads), { anyChance });
+    const anyChance = action.salvage === true || file.conflictIndex !== undefined;
+    const found =
+      action.salvage === true && clusterOf(this.#reader)!.version >= 18
+        ? await this.#layoutToSalvage(action, logger)
+        : await this.#layoutToCopy(action, reads);
+    const layout = await this.verified(found, { anyChance });
     const isDerived = inodeOf(this.#reader, action.inode)?.lineage?.producer !== undefined;
     const hasMore = isDerived && layout.end !== undefined;
     if (this.isLost(layout) || (hasMore && (await this.isMissing(action.inode)))) {
@@ -205,6 +215,33 @@ export class LayoutBuilder {
       throw new WeirError("Busy", `Cannot persist "${action.path}" yet: ${reason}`);
     }
     return layout;
+  }
+
+  /**
+   * Returns the layout of a shorter file, which has only the ranges that were written through Weir. The
+   * others were in an object that is gone. Anything in their place would be bytes that nobody wrote.
+   */
+  async #layoutToSalvage(
+    { inode, version, path }: { inode: InodeId; version: number; path: string },
+    logger: Logger | undefined,
+  ): Promise<FileLayout> {
+    const layout = await this.layoutOf(inode, 0, undefined, undefined, version);
+    const lost = sourceOf(this.#fileOf(inode, version))?.writeId;
+    const kept = layout.segments.filter(({ block }) => !block || block.writeId !== lost);
+    const ranges: { from: number; to: number }[] = [];
+    let size = 0;
+    const segments = kept.map((segment) => {
+      const { fileOffset: from, length } = segment;
+      if (ranges.at(-1)?.to === from) ranges.at(-1)!.to += length;
+      else ranges.push({ from, to: from + length });
+      size += length;
+      return { ...segment, fileOffset: size - length };
+    });
+    logger?.warn(
+      { path, rangeCount: ranges.length, ranges: ranges.slice(0, maxLoggedRanges) },
+      "a conflict copy gets only these byte ranges of its file",
+    );
+    return { ...layout, status: { ...layout.status, size }, segments, ufs: undefined };
   }
 
   async #layoutToCopy(

@@ -272,7 +272,7 @@ export class WritebackAttempts {
       const command = done(op, { ...result, ...laterVersion(op, work) });
       const commit = () => this.#commit([pending], [command]);
       const [{ action }, { carryOvers }] = [work, this.#options];
-      // A salvaged file has zeros in place of bytes that a worker may still cache.
+      // A salvaged file lacks bytes that a worker may still cache.
       const isExact = action.kind === "persist" && action.salvage !== true;
       if (isExact && carryOvers !== undefined && result.fingerprint !== undefined)
         await carryOvers.around(action.layout, result.fingerprint, commit);

@@ -76,7 +76,7 @@ export function resync(
 const details: Readonly<Record<ConflictKind, (name: string) => string>> = {
   copy: (name) => `Weir's version of "${name}", which was also changed in the UFS`,
   partialCopy: (name) =>
-    `Weir's changes to "${name}", which was replaced or deleted in the UFS; unchanged ranges that were not cached are zeros`,
+    `Weir's changes to "${name}", which was replaced or deleted in the UFS; the copy lacks the unchanged bytes`,
   interrupted: (name) =>
     `an interrupted overwrite of "${name}", or a reverted change; the original file was restored from the UFS`,
   refused: (name) => `renamed by Weir, because the UFS does not accept the name "${name}"`,

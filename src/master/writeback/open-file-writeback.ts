@@ -37,6 +37,8 @@ interface Written {
   dueMs: number;
   /** The size at the first scan, or when the file was last due. */
   size: number;
+  /** The version for which write-back was last requested. */
+  version?: number;
 }
 
 /** Runs until the leader term ends. */
@@ -46,7 +48,7 @@ export function persistOpenFiles(options: LeaderContext): Promise<void> {
 
   const step = async () => {
     const still: typeof written = new Map();
-    let due: { readonly inode: InodeId; readonly file: Written }[] = [];
+    let due: { readonly inode: InodeId; readonly file: Written; readonly version: number }[] = [];
     let names = 0;
     const persistDue = async () => {
       const batch = due;
@@ -59,7 +61,8 @@ export function persistOpenFiles(options: LeaderContext): Promise<void> {
       );
       // Restart the files' intervals only after the proposal has succeeded, so that the next scan
       // retries a failed proposal.
-      for (const { file } of batch) file.sinceMs = clock.monotonicMs();
+      for (const { file, version } of batch)
+        Object.assign(file, { sinceMs: clock.monotonicMs(), version });
     };
     for await (const inode of leasedInodes(reader)) {
       const nowMs = clock.monotonicMs();
@@ -72,6 +75,8 @@ export function persistOpenFiles(options: LeaderContext): Promise<void> {
       if (nowMs < file.dueMs) continue;
       const node = inodeOf(reader, inode);
       if (node === undefined || !needsWriteback(node) || isHeldBack(node)) continue;
+      // A salvaged conflict copy stays unpersisted while it is open, although the UFS has its bytes.
+      if (node.conflictIndex !== undefined && node.version === file.version) continue;
       if (uploadOpOf(node) !== undefined) file.sinceMs = nowMs;
       file.dueMs = file.sinceMs + intervalMs(node.size);
       if (nowMs < file.dueMs) continue;
@@ -81,7 +86,7 @@ export function persistOpenFiles(options: LeaderContext): Promise<void> {
         file.dueMs = nowMs + minIntervalMs;
         continue;
       }
-      due.push({ inode, file });
+      due.push({ inode, file, version: node.version });
       names += node.nlink;
       if (names >= linksPerEntry) await persistDue();
     }

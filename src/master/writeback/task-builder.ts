@@ -222,8 +222,7 @@ function resumptionOf(
   { status: { inode, version, size } }: FileLayout,
   { uploads }: BaseVersion,
 ): { readonly contentId?: string; readonly mtime?: Timestamp } {
-  // A salvaged file has zeros wherever an attempt cannot read it. Two attempts may thus send different
-  // bytes, and must not share parts.
+  // A salvaged file has other bytes than its version had in earlier attempts, so they share no parts.
   if (size <= maxSingleUploadBytes || ("salvage" in action && action.salvage === true)) return {};
   // Ids and versions recur after a restore from a backup, but at other times.
   const contentId = [clusterOf(reader)!.clusterId, id, queuedMs, inode, version].join(".");

@@ -129,7 +129,8 @@ export const ufsAction = union({
     mtime: timestamp,
     base: appended(baseVersion),
     /**
-     * Write zeros for ranges that cannot be read because the file's previous UFS object is gone.
+     * The file's previous UFS object is gone. From cluster version 18 on, `layout` omits its ranges.
+     * Before that, the worker writes zeros for those that it cannot read.
      */
     salvage: appended(boolean),
     /**

@@ -73,10 +73,10 @@ describe("A conflict with an outside change", function () {
     await handle.close();
     const copy = await copyOf("uncached");
     await settled();
-    assert.equal(await read(copy), "\0\0\0\0+ours");
+    assert.deepEqual([await read(copy), await readFile(inUfs(copy), "utf8")], ["+ours", "+ours"]);
     await showsTheirs("uncached");
     const { stdout } = await weir(cluster.configPath, "writeback", "conflicts", "--dismiss");
-    assert.match(stdout, new RegExp(`/d/${copy} .* zeros`));
+    assert.match(stdout, new RegExp(`/d/${copy} .* lacks the unchanged bytes`));
     assert.deepEqual(await problems(), []);
   });
 

@@ -152,7 +152,7 @@ class WorkerProcess {
         wrongClockOf: () => undefined,
         useOnce: (_: unknown, use: (ufs: unknown) => unknown) => use(world.mounted),
       },
-      readFile: (layout: FileLayout, _: AbortSignal, lost?: number) => bytesOf(world, layout, lost),
+      readFile: (layout: FileLayout) => bytesOf(world, layout),
       holeBytesOf: async () => 0,
       jobs: false,
       jobSlots: 0,
@@ -241,20 +241,15 @@ class WorkerProcess {
 }
 
 /** Reads data without a holder from the UFS, as if clean replicas were evicted immediately. */
-async function* bytesOf(
-  world: World,
-  layout: FileLayout,
-  lost?: number,
-): AsyncIterable<Uint8Array> {
+async function* bytesOf(world: World, layout: FileLayout): AsyncIterable<Uint8Array> {
   const { status, segments, ufs } = layout;
   const content = Buffer.from(world.contentOf(status.inode, status.version));
   for (const { block, locations, fileOffset, length } of segments) {
     if (block === undefined || locations.length > 0) {
-      yield content.subarray(fileOffset, fileOffset + length);
-      continue;
-    }
-    if (block.writeId === lost) {
-      yield Buffer.alloc(length);
+      // A salvaged file is shorter than its content. `writeEnd` gives bytes their offsets in blocks too.
+      const isPacked = block !== undefined && status.size < content.length;
+      const from = isPacked ? block.blockIndex * blockSizeBytes + block.offset : fileOffset;
+      yield content.subarray(from, from + length);
       continue;
     }
     if (ufs === undefined)

@@ -359,13 +359,29 @@ for (const [title, open] of Object.entries(stores)) {
       for (const path of ["a", "b"]) await stored(path);
       for (const path of ["a", "b"]) {
         world.writeEnd(inode(path), { from: 24, to: 30, release: true });
-        files[`${path}~`] = "\0".repeat(24) + world.contentOf(inode(path)).slice(24);
+        files[`${path}~`] = world.contentOf(inode(path)).slice(24);
       }
       const appended = inode("a");
       await outside("a");
       await ufs.delete("b", { of: "file" });
       await expect(files, ["partialCopy", "partialCopy"]);
       assert.equal(await world.read(appended), files["a~"]);
+    });
+
+    it("saves the appends of a writer that goes on after their base was replaced", async () => {
+      await stored("f");
+      const id = inode("f");
+      await outside("f");
+      for (const to of [30, 36]) {
+        world.writeEnd(id, { from: to - 6, to, release: false });
+        world.machine.done({ kind: "persist", inode: id });
+        await expect({ f: "theirs", "f~": world.contentOf(id).slice(24) }, ["partialCopy"]);
+        assert.equal(world.machine.inode(id).size, to);
+      }
+      const appended = world.contentOf(id).slice(24);
+      world.close(id);
+      await expect({ f: "theirs", "f~": appended }, ["partialCopy"]);
+      assert.equal(await world.read(id), appended);
     });
 
     it("deletes only the versions that it knew, clean or dirty", async () => {

@@ -63,7 +63,7 @@ export function startWriteback(
     carryOvers,
     pacer,
     resync: (mountId, path) => resync({ reader, observer }, { mountId, path }, leaderTerm.signal),
-    layoutOf: (op) => layouts.layoutToPersist(op),
+    layoutOf: (op) => layouts.layoutToPersist(op, shared.logger),
     onUploaded: (layout) => joinedObjects.uploaded(layout),
     // Redact job details from a recovery error, because it is shown to every user who waits for
     // the write-back.

@@ -184,7 +184,7 @@ function salvage(context: Context, op: WritebackOp, command: CommandOf<"ufsConfl
     return;
   }
   putOp(context, { ...op, action: { ...action, salvage: true } });
-  // Zeros may replace the old bytes, so readers from before an append must not continue.
+  // The old bytes are gone, so readers from before an append must not continue.
   patchInode(context, file.id, { appends: undefined });
   const known = conflictOf(context.state, targetNameOf(op));
   const isCopy = known?.kind === "copy" || known?.kind === "partialCopy";

@@ -11,6 +11,7 @@
  */
 import { assert } from "../../../lib/assert.ts";
 import type { WriteId } from "../../../lib/ids.ts";
+import type { ObjectVersion } from "../../../rpc/protocol/conflicts.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
 import { startClearing } from "../extents/clearing.ts";
 import { clearExtents } from "../extents/truncation.ts";
@@ -339,6 +340,33 @@ export function markPersisted(
   transition(context, inode.id, { kind: "formerLost" }, { persistedVersion: persisted.version });
   if (previousOf(inode)?.version === persisted.version)
     markPreviousPersisted(context, inode, fingerprint);
+}
+
+/**
+ * Makes a salvaged object the next version of its file. It has only the ranges that were written through
+ * Weir, one after the other, so neither the extents nor any cached block describe it.
+ */
+export function markSalvaged(context: Context, file: Inode, object: ObjectVersion): void {
+  const { id, version } = file;
+  const { fingerprint, size } = object;
+  if (file.lineage?.readers !== undefined)
+    context.notes.events.push({ kind: "inputChanged", inode: id });
+  const cleared = file.content.kind === "object" ? file.cleared : clearExtents(context, file);
+  transition(
+    context,
+    id,
+    { kind: "stored", source: newSource(context, fingerprint, size) },
+    {
+      size,
+      holes: undefined,
+      extentCount: 0,
+      cleared,
+      compaction: withoutRunning(file.compaction),
+      version: version + 1,
+      persistedVersion: version + 1,
+      ctime: context.wallTime,
+    },
+  );
 }
 
 /** Records that the UFS now has the content from before a file's overwrite. */

@@ -709,7 +709,7 @@ export const writebackOpAction = union({
      * not be moved or deleted until the upload completes.
      */
     reads: appended(name),
-    /** The file's original UFS object is gone, so upload zeros for the unavailable ranges. */
+    /** The file's original UFS object is gone, so upload only the ranges written through Weir. */
     salvage: appended(boolean),
     /** The file that this one was renamed over, if the upload stands for that rename too. */
     replaces: appended(inodeId),

@@ -11,7 +11,7 @@
  */
 import type { InodeId, WritebackOpId } from "../../../../lib/ids.ts";
 import type { CommandOf } from "../../../../rpc/protocol/commands.ts";
-import { refusedNameCodes } from "../../../../rpc/protocol/conflicts.ts";
+import { type ObjectVersion, refusedNameCodes } from "../../../../rpc/protocol/conflicts.ts";
 import {
   advanceBase,
   baseOf,
@@ -26,7 +26,7 @@ import { asExecuted } from "../../writeback/overtaking.ts";
 import { keepMarkerPlace, passOnDirectoryPlace, passOnPlace } from "../../writeback/places.ts";
 import { guardsObject, hideOldObject } from "../../writeback/private-objects.ts";
 import { putOp, attributesEnded, dequeueOp } from "../../writeback/queue-rows.ts";
-import { markPersisted, moveSource } from "../../content/content.ts";
+import { markPersisted, markSalvaged, moveSource } from "../../content/content.ts";
 import { type Context, patchInternal, refuse, transition } from "../../context/context.ts";
 import { hasCtime, mayBeSameObject } from "../../mounts/fingerprints.ts";
 import { arrivalKey } from "../../core/keys.ts";
@@ -329,6 +329,7 @@ interface Outcome {
   readonly movedToUnlinkedPath?: boolean | undefined;
   readonly skipped?: boolean | undefined;
   readonly lacksTags?: boolean | undefined;
+  readonly stored?: ObjectVersion | undefined;
   readonly written?: { readonly version: number; readonly size: number } | undefined;
 }
 
@@ -365,7 +366,9 @@ function settleContent(context: Context, op: WritebackOp, done: Outcome): void {
       // not happen, but recording it would make the file read from an object that lacks the newer
       // bytes.
       if (written.version < inode.persistedVersion) break;
-      if (ufsPathOf(context.state, inode) !== undefined)
+      if (action.salvage === true && context.clusterVersion >= 18)
+        settleSalvage(context, inode, written.version, done.stored);
+      else if (ufsPathOf(context.state, inode) !== undefined)
         markPersisted(context, inode, written, fingerprint);
       else moveSource(context, inode, written.size, fingerprint);
       break;
@@ -390,6 +393,25 @@ function settleContent(context: Context, op: WritebackOp, done: Outcome): void {
   // Do not queue a new upload if the operation was discarded. A forced unmount discards operations
   // in order to empty the queue.
   if (done.error === undefined) persistByWriteType(context, inode.id);
+}
+
+/**
+ * Records the upload of a conflict copy that lacks its file's old bytes, so that the rest has other
+ * offsets. A writer relies on the offsets. A file that is being written therefore stays unpersisted, and
+ * is salvaged again when the write ends.
+ */
+function settleSalvage(
+  context: Context,
+  file: Inode,
+  version: number,
+  stored: ObjectVersion | undefined,
+): void {
+  const { state } = context;
+  const isAtRest = file.version === version && (file.lease ?? file.unfinished) === undefined;
+  if (!isAtRest || stored === undefined || ufsPathOf(state, file) === undefined) return;
+  markSalvaged(context, file, stored);
+  for (const link of linksOf(state, file.id).slice(1))
+    queueHardLink(context, inodeOf(state, file.id)!, link);
 }
 
 /**

@@ -4,19 +4,20 @@
  */
 import type {
   AttributeChanges,
+  Capacity,
   CreateOptions,
   DirectoryEntry,
+  EditListener,
   FileHandle,
   FileSystem,
+  KeptListing,
+  LockOptions,
+  LookupOptions,
+  NodeOptions,
   OpenOptions,
   Ownership,
   ReadBytes,
   RenameOptions,
-  Capacity,
-  LockOptions,
-  NodeOptions,
-  KeptListing,
-  LookupOptions,
 } from "./file-system.ts";
 import type { InodeId } from "../lib/ids.ts";
 import type { ClientProperties } from "../lib/object-properties.ts";
@@ -182,6 +183,10 @@ export abstract class DerivedFiles implements FileSystem {
 
   isOwn(inode: InodeId, from: number, to: number): boolean {
     return this.below.isOwn(inode, from, to);
+  }
+
+  onEdited(listener: EditListener): void {
+    this.below.onEdited(listener);
   }
 
   async statFs(inode?: InodeId): Promise<Capacity> {

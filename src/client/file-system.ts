@@ -94,11 +94,11 @@ export interface OpenOptions {
   /** Number of replicas of unpersisted data. Default: the path policy or the configuration. */
   readonly writeReplicas?: number | undefined;
   /**
-   * If another client truncates the file, read the new version from then on. FUSE needs this,
-   * because the kernel cuts reads off at the latest size, which would yield only part of the old
-   * version.
+   * If another client writes in place or truncates the file, read the new version from then on. FUSE
+   * needs the latter because the kernel cuts reads off at the latest size, which would yield only part
+   * of the old version.
    */
-  readonly followsTruncation?: boolean | undefined;
+  readonly followsEdits?: boolean | undefined;
   /**
    * The caller keeps what it reads in a cache that serves all such handles, as the kernel does. The
    * handles then share their read-ahead.
@@ -123,6 +123,9 @@ export interface OpenOptions {
   /** The file was created with `CreateOptions.unnamed`. */
   readonly unnamed?: boolean | undefined;
 }
+
+/** Learns of the version that a write in place has made, unless this client is known to have made it. */
+export type EditListener = (inode: InodeId, version: number) => void;
 
 export interface ResolvedFile {
   readonly status: FileStatus;
@@ -163,8 +166,8 @@ export interface CreateOptions extends Ownership {
   readonly writeType?: WriteType | undefined;
   readonly writeReplicas?: number | undefined;
   readonly append?: boolean | undefined;
-  /** See `OpenOptions.followsTruncation`. */
-  readonly followsTruncation?: boolean | undefined;
+  /** See `OpenOptions.followsEdits`. */
+  readonly followsEdits?: boolean | undefined;
 }
 
 export interface LockOptions {
@@ -399,6 +402,8 @@ export interface FileSystem {
    * this client.
    */
   isOwn(inode: InodeId, from: number, to: number): boolean;
+  /** Sets the function that learns of writes in place to open files, after their handles have. */
+  onEdited(listener: EditListener): void;
   /**
    * Keeps other clients from changing a file for up to `wantedMs`, so that the kernel may cache
    * `status`. Returns the time granted: 0 without a lease, or if `status` is outdated.

@@ -9,11 +9,12 @@ import type { Actor, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { ChangeListener } from "./metadata/change-feed.ts";
 import type {
   CreateOptions,
+  EditListener,
   FileHandle,
   FileSystem,
+  LockOptions,
   OpenOptions,
   ReadBytes,
-  LockOptions,
 } from "./file-system.ts";
 import type { LockDelegations, SavedLocks } from "./locks/delegations.ts";
 import type { FileLocks } from "./locks/file-locks.ts";
@@ -172,6 +173,10 @@ export class InodeClient extends InodeCommands implements FileSystem {
 
   isOwn(inode: InodeId, from: number, to: number): boolean {
     return this.#dependencies.versions.include(inode, from, to);
+  }
+
+  onEdited(listener: EditListener): void {
+    this.#dependencies.files.onEdited = listener;
   }
 
   onChange(change: Parameters<ChangeListener["onChange"]>[0]): void {

@@ -99,6 +99,7 @@ type DirectCalls = Pick<
   | "keepAbsent"
   | "keepListing"
   | "isOwn"
+  | "onEdited"
 >;
 
 export class PosixOperations {
@@ -165,7 +166,7 @@ export class PosixOperations {
     const options = {
       // Always allow reads on the handle. The kernel itself rejects reads on write-only descriptors.
       read: true,
-      followsTruncation: true,
+      followsEdits: true,
       sharesPageCache: sharesPageCache(flags),
       write,
       append: (flags & flagBits.append) !== 0,
@@ -201,7 +202,7 @@ export class PosixOperations {
     const options = {
       read: true,
       write,
-      followsTruncation: true,
+      followsEdits: true,
       access: 0,
       resumed,
       sharesPageCache: sharesPageCache(flags),
@@ -264,7 +265,7 @@ export class PosixOperations {
       exclusive: true,
       // The libfuse binding does not pass the flags of the open.
       keepsContent: true,
-      followsTruncation: true,
+      followsEdits: true,
     });
     return this.#created({ parent, name }, handle);
   }
@@ -295,7 +296,7 @@ export class PosixOperations {
       exclusive: true,
       keepsContent: (flags & (flagBits.exclusive | flagBits.truncate)) === 0 && !isChecked,
       isTemporary: (flags & temporaryFlags) === temporaryFlags,
-      followsTruncation: true,
+      followsEdits: true,
     };
     for (let retry: Retry | undefined; ;) {
       try {

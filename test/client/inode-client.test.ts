@@ -315,7 +315,7 @@ describe("the inode client", () => {
     assert.deepEqual(await look(), [26, "first second"]);
     await overwrite("cut");
     assert.deepEqual(await look(), [3, "first second"]);
-    const byKernel = await other.open(inode, { read: true, write: false, followsTruncation: true });
+    const byKernel = await other.open(inode, { read: true, write: false, followsEdits: true });
     assert.equal(Buffer.from(await byKernel.read(0, 4096)).toString(), "cut");
     await overwrite("on");
     await look();

@@ -34,7 +34,7 @@ const maxBatchCommands = 256;
 /** Limit on the extended attribute bytes in a batch. All other parts of a command are small. */
 const maxBatchXattrBytes = 256 * 1024;
 
-type HandleOptions = Pick<CreateOptions, "append" | "followsTruncation" | "writeReplicas"> & {
+type HandleOptions = Pick<CreateOptions, "append" | "followsEdits" | "writeReplicas"> & {
   readonly withoutLease?: boolean;
 };
 
@@ -212,7 +212,7 @@ export class Commits {
    */
   openCommitted(
     status: FileStatus,
-    options: Pick<CreateOptions, "append" | "followsTruncation">,
+    options: Pick<CreateOptions, "append" | "followsEdits">,
   ): FileHandle {
     return this.#parts.opens.openCreated({ status, writeId: undefined, token: undefined }, options);
   }

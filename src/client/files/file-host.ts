@@ -161,10 +161,11 @@ export function makeWriteTargets(
     },
     receivesRecalls: () => cache.isFeedLive,
     isStarved: () => cpuStarvation() !== undefined,
-    onCommitted: (status, at, from) => {
+    onCommitted: (status, at, from, resizedFrom) => {
       versions.record(status.inode, { from, to: status.version });
       cache.putResult(status, at);
       inodes.layouts.forget(status.inode, status.version);
+      files.get(status.inode)?.changedByUs(resizedFrom ?? from, status);
       files.get(status.inode)?.committed(status);
     },
     onLeased: (status) => files.get(status.inode)?.follow(status),

@@ -5,8 +5,8 @@
  * 1. All writes of this client to one inode go through one `InodeWriter`.
  * 2. Each handle reads one version of the file. It switches to this client's commits immediately.
  *    It switches to another client's commit when a read reaches end of file, before this client
- *    writes, and, with `followsTruncation`, when that commit shrinks the file. A handle opened with
- *    `snapshot` never switches.
+ *    writes, and, with `followsEdits`, when that commit shrinks the file or writes in place. A handle
+ *    opened with `snapshot` never switches.
  */
 import { toWeirError, WeirError, withOutcomeUnknown, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -21,6 +21,7 @@ import type { Gather } from "../read/gather.ts";
 import { FileReader, type ReadSources, type SharedReads } from "../read/file-reader.ts";
 import type {
   BytesTaker,
+  EditListener,
   FileHandle,
   HandleState,
   Loan,
@@ -81,6 +82,8 @@ export class SharedFile {
   readonly held = new Set<number>();
   /** The last version that this client committed, or 0 once it is known to be in the UFS. */
   unpersistedVersion = 0;
+  /** The writes in place up to this version are this client's, were reported, or preceded the open. */
+  knownVersion: number | undefined;
   /**
    * The newest file attributes returned to the application, which expects to be able to read up to
    * the size that it saw there.
@@ -130,6 +133,21 @@ export class SharedFile {
   /** Switches all handles to the file version in `status`, except those that read a newer one. */
   follow(status: FileStatus): void {
     for (const handle of this.handles) handle.follow(status);
+  }
+
+  /** Records that this client has changed the file, which it knew in version `from`. */
+  changedByUs(from: number, { version }: FileStatus): void {
+    if (this.knownVersion === from && version === from + 1) this.knownVersion = version;
+  }
+
+  /** Passes writes in place on to the handles that follow them, and then reports new ones. */
+  followEdits(status: FileStatus, report: EditListener | undefined): void {
+    const { edits } = status;
+    if (edits === undefined) return;
+    for (const handle of this.handles) handle.followEdits(status);
+    if (edits.until <= (this.knownVersion ?? 0)) return;
+    this.knownVersion = status.version;
+    report?.(this.inode, edits.until);
   }
 
   failed(error: WeirError): void {
@@ -182,6 +200,7 @@ export class OpenFile implements FileHandle {
     this.#reader = new FileReader(reads, status, file, options);
     this.#snapshot = options.snapshot === true ? status : undefined;
     file.handles.add(this);
+    file.knownVersion ??= status.version;
     const session = options.draft && host.writes.session.current;
     if (options.draft !== undefined && session !== undefined) {
       this.#writer().draft.begin(session, options.draft, options);
@@ -282,7 +301,7 @@ export class OpenFile implements FileHandle {
     if (this.#snapshot !== undefined) return this.#readSnapshot(target, offset, gather);
     const { writer } = this.#file;
     if (writer !== undefined && writer.dirty) return this.#readThrough(writer, target, offset);
-    if (this.#options.followsTruncation === true) this.#followTruncation();
+    if (this.#options.followsEdits === true) this.#followTruncation();
     if (target.length > 0) await this.#followAtEnd(offset);
     const got = await this.#reader.readInto(target, offset, gather);
     if (gather !== undefined) gather.isStable = this.#file.writer === undefined;
@@ -302,7 +321,7 @@ export class OpenFile implements FileHandle {
   readInPlace({ offset, length }: ReadRange, take: BytesTaker): boolean {
     const mayRead = this.#options.read && !this.#closed && this.#failure === undefined;
     if (!mayRead || this.#file.writer?.dirty === true) return false;
-    if (this.#options.followsTruncation === true) this.#followTruncation();
+    if (this.#options.followsEdits === true) this.#followTruncation();
     const { version, size } = this.#reader.status;
     if (this.#snapshot !== undefined && this.#snapshot.version !== version) return false;
     // The read may have to continue in a newer version; see `#readAppended`.
@@ -456,6 +475,13 @@ export class OpenFile implements FileHandle {
   follow(status: FileStatus): void {
     if (this.#snapshot !== undefined) return;
     if (status.version >= this.#reader.status.version) this.#reader.adopt(status);
+  }
+
+  /** Switches to `status` if its writes in place were made to this handle's content. */
+  followEdits(status: FileStatus): void {
+    const [{ from, until }, { version }] = [status.edits!, this.#reader.status];
+    if (this.#options.followsEdits === true && from <= version && version < until)
+      this.follow(status);
   }
 
   /** Refreshes the cached layout after the file's data has moved to other block files. */

@@ -43,7 +43,9 @@ export class OpenFiles {
     this.#inodes = inodes;
     this.#files = files;
     const fetchStatus = (inode: InodeId) => inodes.fetchStatus(inode);
-    this.#held = new HeldVersions({ session, clock, logger, files, fetchStatus });
+    const onStatus = (file: SharedFile, status: FileStatus) =>
+      file.followEdits(status, files.onEdited);
+    this.#held = new HeldVersions({ session, clock, logger, files, fetchStatus, onStatus });
     this.#host = {
       ...host,
       // ftruncate(2) must work on a file opened for writing, even if a chmod has since made it
@@ -91,7 +93,7 @@ export class OpenFiles {
   /** Returns a handle for a file whose create command also acquired the write lease. */
   openCreated(
     { status, writeId, token, blockFileInode }: Awaited<ReturnType<InodeCommands["createInode"]>>,
-    { writeReplicas, append, followsTruncation, unnamed, durable }: Partial<CreateOptions>,
+    { writeReplicas, append, followsEdits, unnamed, durable }: Partial<CreateOptions>,
   ): FileHandle {
     const file = this.#files.ensure(status.inode);
     this.#cache.watchOpened(status, this.#cache.mark().index);
@@ -114,7 +116,7 @@ export class OpenFiles {
       write: true,
       append,
       writeReplicas,
-      followsTruncation,
+      followsEdits,
       draft,
       skipsWriteThrough: unnamed,
       unnamed,

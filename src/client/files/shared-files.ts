@@ -4,10 +4,12 @@
  * Invariant: an inode has one `SharedFile`, from the first call that needs it until the last close.
  */
 import type { InodeId } from "../../lib/ids.ts";
+import type { EditListener } from "../file-system.ts";
 import type { InodeWriter } from "../write/inode-writer.ts";
 import { SharedFile } from "./open-file.ts";
 
 export class SharedFiles {
+  onEdited: EditListener | undefined;
   readonly #files = new Map<InodeId, SharedFile>();
 
   get size(): number {

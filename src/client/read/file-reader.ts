@@ -559,7 +559,10 @@ export class FileReader {
       returned.to > 0 && !isAppended && before && !samePlaces(before, after, offset, end);
     if (wouldMix) {
       if (this.#comparison?.version !== after.status.version)
-        this.#comparison = { version: after.status.version, agrees: this.#agreesWith(after.status) };
+        this.#comparison = {
+          version: after.status.version,
+          agrees: this.#agreesWith(after.status),
+        };
       const agrees = await this.#comparison.agrees;
       if (this.#status.version !== version) return;
       if (!agrees) {

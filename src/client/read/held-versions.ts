@@ -28,6 +28,8 @@ export interface HeldVersionsOptions {
   readonly logger: Logger;
   readonly files: Pick<ReadonlyMap<InodeId, SharedFile>, "get">;
   fetchStatus(inode: InodeId): Promise<FileStatus>;
+  /** Receives each status that a check finds, and may switch the file's handles to it. */
+  onStatus?(file: SharedFile, status: FileStatus): void;
 }
 
 export class HeldVersions {
@@ -79,11 +81,13 @@ export class HeldVersions {
     // This client is writing the file, so its handles already read the latest version. Check again
     // later.
     if (file.writer?.busy === true) {
+      this.#options.onStatus?.(file, file.writer.base);
       this.changed(file);
       return;
     }
     const status = await this.#options.fetchStatus(file.inode).catch(undefinedOn("NotFound"));
     if (status === undefined) return;
+    this.#options.onStatus?.(file, status);
     const read = file.versionsRead(status.version);
     for (const version of read) {
       const isSafe = version === status.version && status.nlink > 0;

@@ -470,6 +470,7 @@ export class InodeWriter {
       // If we did not hold the lease, other clients may have written before this command, so check
       // again whether the file's existing data is on disk.
       if (!wasHeld) this.#checkBaseSynced(fresh);
+      const resizedFrom = fresh.size === this.#status.size ? undefined : this.#status.version;
       this.#status = fresh;
       // Writes buffered while the command was in flight apply after it, so they can extend the new
       // size.
@@ -477,7 +478,7 @@ export class InodeWriter {
       if (fresh.size === 0) this.synced(fresh.version);
       // Pass the new version as the previous one too, so that it is not recorded as written by this
       // client. If the command was a no-op, that version may be another client's.
-      this.#targets.onCommitted(fresh, at, fresh.version);
+      this.#targets.onCommitted(fresh, at, fresh.version, resizedFrom);
     });
   }
 

@@ -65,9 +65,9 @@ export interface WriteTargets extends RetryLimits {
   recoverIfLost(inode: InodeId): Promise<void>;
   /**
    * Called after this client commits to or truncates a file. `from` is the last file version that
-   * the client knew before the change.
+   * the client knew before the change. A truncation passes that as `resizedFrom`, if the size differs.
    */
-  onCommitted(status: FileStatus, at: ResponseFreshness, from: number): void;
+  onCommitted(status: FileStatus, at: ResponseFreshness, from: number, resizedFrom?: number): void;
   /**
    * Called when the write lease is acquired, to switch open handles to the file's current version.
    */

@@ -238,6 +238,12 @@ export class Service {
       await this.#pages.renew(status, () => dropper.drop(status.inode));
     };
     this.#locks = new KernelLocks(operations, onLocked, state);
+    // Another client has written in place. The kernel would serve the old pages without asking.
+    operations.files.onEdited((inode, version) => {
+      if (!this.#pages.lagsBehind({ inode, version })) return;
+      // If this fails, the next open drops the pages.
+      this.#pages.renew({ inode, version }, () => dropper.drop(inode)).catch(() => undefined);
+    });
   }
 
   /** Reopens the previous serving process's files. Call it before serving any request. */

@@ -120,7 +120,10 @@ export class WaitPolicy {
             throw thrown;
           if (thrown.code === "Unavailable" && !isRemote()) throw thrown;
           if (isFirst)
-            logger.warn({ mountId, refreshes, error: thrown.message }, "a reader waits for the UFS");
+            logger.warn(
+              { mountId, refreshes, error: thrown.message },
+              "a reader waits for the UFS",
+            );
         }
         await abortable(sleep(outagePauseMs, undefined, clock), signal, stoppedWaiting);
       }

@@ -175,7 +175,9 @@ export async function workOf(
       const isDirectory = inode?.kind === "directory";
       // `observed` lists other programs' objects that a later upload or delete of this name may destroy.
       // They were never this file's content, so they must not get its attributes.
-      const own = isDirectory ? undefined : { ...withLatestCtime(base, inode), observed: undefined };
+      const own = isDirectory
+        ? undefined
+        : { ...withLatestCtime(base, inode), observed: undefined };
       const { properties } = action;
       if (properties !== undefined) {
         // If the file's first upload was superseded, the path still has the object it replaces.

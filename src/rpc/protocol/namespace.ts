@@ -2,6 +2,7 @@
  * Wire types shared by clients, workers and masters: attributes, extents, mounts, workers and jobs.
  * Names and paths are latin1 strings, one character per byte.
  */
+import { fieldSince } from "../../lib/codec/additions.ts";
 import type { DataPolicyId, TreeOpId } from "../../lib/ids.ts";
 import {
   appended,
@@ -247,6 +248,12 @@ export const dataPolicyInfo = struct({
 });
 export type DataPolicyInfo = Infer<typeof dataPolicyInfo>;
 
+/**
+ * Only appends and writes in place have led from version `from` to `until`, and the last was such a
+ * write. Unlike a truncation to zero or a new UFS object, they continue the content that readers have.
+ */
+export const editRun = struct({ from: unsigned(), until: unsigned() });
+
 /** An inode's attributes, as returned by `stat`. */
 export const fileStatus = struct({
   inode: inodeId,
@@ -339,6 +346,8 @@ export const fileStatus = struct({
   hasCapabilities: appended(boolean),
   /** In responses to reads: this is the root of a data set, whose entries are in its index. */
   isIndexed: appended(boolean),
+  /** Set if nothing but appends has followed the latest write in place. */
+  edits: fieldSince(18, editRun),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 

@@ -202,6 +202,27 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     await sh("while [ -e mnt/meet ]; do sleep 0.1; done");
   });
 
+  it("shows an open file the writes in place of another client", async () => {
+    await client.writeFile("/series", Buffer.from("0"));
+    const reader = await open(join(mnt, "series"));
+    const count = async () => (await reader.read(Buffer.alloc(1), 0, 1, 0)).buffer.toString();
+    try {
+      assert.equal(await count(), "0");
+      const writer = await client.open("/series", "r+");
+      for (const next of ["1", "2"]) {
+        // HDF5 appends a record, and then counts it in the header. Only the first round changes the size.
+        if (next === "1") await writer.write(1, Buffer.from("record"));
+        await writer.write(0, Buffer.from(next));
+        await writer.sync();
+        await eventually(`the count ${next}`, async () => (await count()) === next);
+      }
+      await writer.close();
+    } finally {
+      await reader.close();
+      await client.remove("/series");
+    }
+  });
+
   for (const transport of ["kernel", "native"]) {
     it(`provides close-to-open consistency between mounts, ${transport}`, async () => {
       const mounts = ["one", "two"].map((name) => {

@@ -273,7 +273,12 @@ describe("a partial file", () => {
     const violations = (result: BytesResult, content: Content) =>
       checkBytes([
         operation(write([one, two]), result, [0, 1]),
-        operation({ ...whole, path: path.replace(/[^/]+$/, ".$&.partial-7") }, bytes(content), [2, 3], lastReader),
+        operation(
+          { ...whole, path: path.replace(/[^/]+$/, ".$&.partial-7") },
+          bytes(content),
+          [2, 3],
+          lastReader,
+        ),
       ]).length;
     assert.equal(violations(unknown, [one]), 0);
     assert.equal(violations(unknown, [two]), 1);

@@ -269,6 +269,8 @@ export class MemoryFileSystem implements FileSystem {
     return true;
   }
 
+  onEdited(): void {}
+
   async announce(): Promise<void> {}
 
   async syncDirectory(): Promise<void> {}

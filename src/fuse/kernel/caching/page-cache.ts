@@ -24,6 +24,8 @@ import { openFlag } from "../protocol/structures.ts";
 /** Maximum number of tracked files. Opening an untracked file drops its pages. */
 const maxFiles = 400_000;
 
+type FileVersion = Pick<FileStatus, "inode" | "version">;
+
 interface OpenFile {
   readonly inode: InodeId;
   /** Returns the version that the handle reads, or undefined if it is write-only. */
@@ -74,9 +76,20 @@ export class PageCache {
   }
 
   /** Returns whether the cached pages are valid for this version. */
-  has({ inode, version }: FileStatus): boolean {
+  has({ inode, version }: FileVersion): boolean {
     const cached = this.#cached.get(inode);
     return cached !== undefined && this.#isOwn(inode, cached, version);
+  }
+
+  /**
+   * Returns whether the open handles have reached this version, but the pages have not. While a handle
+   * stays with replaced content, the pages are its own, and the others use direct I/O.
+   */
+  lagsBehind({ inode, version }: FileVersion): boolean {
+    const handles = [...(this.#open.get(inode) ?? [])].map((each) => this.#files.get(each)!);
+    const isReached = handles.every((each) => (each.version() ?? version) >= version);
+    const isOlder = (this.#cached.get(inode) ?? 0) < version && !this.has({ inode, version });
+    return handles.length > 0 && isReached && isOlder;
   }
 
   /** Registers a handle and returns its FOPEN_… flags. */
@@ -130,7 +143,7 @@ export class PageCache {
    * Records that the file's open handles now read this version. Calls `drop` to invalidate the
    * kernel's cached pages if they hold different content.
    */
-  async renew(status: FileStatus, drop: () => Promise<void>): Promise<void> {
+  async renew(status: FileVersion, drop: () => Promise<void>): Promise<void> {
     const { inode, version } = status;
     if (!this.has(status)) {
       // Mark the pages as invalid first, so that an open that arrives during the drop does not keep

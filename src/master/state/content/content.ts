@@ -48,8 +48,10 @@ import type { Inode, InodePatch } from "../core/model.ts";
 import { newSource, oldObjectOf } from "./old-objects.ts";
 import {
   blockFileOf,
+  editsOf,
   holesOf,
   referencedSourceId,
+  versionBeforeAppends,
   visibleSource,
   rightsOf,
 } from "../core/queries.ts";
@@ -205,6 +207,11 @@ export function recordEdit(
     former,
     oldObject,
   };
+  const isInPlace = file.size > 0 && size > 0 && patch.appends?.until !== version + 1;
+  const edits =
+    isInPlace && context.clusterVersion >= 18
+      ? { from: editsOf(file)?.from ?? versionBeforeAppends(file), until: version + 1 }
+      : undefined;
   transition(context, id, event, {
     size,
     extentCount,
@@ -214,6 +221,7 @@ export function recordEdit(
     // Keep the spreads after the first property. An object literal that starts with a spread makes
     // V8 create a new hidden class on each call, which is slow.
     ...patch,
+    ...(edits && { edits }),
     ...(lineage && withoutLineage(file, isJobOutput ? { producedVersion: version } : {})),
   });
   if (file.content.kind === "object") events.push({ kind: "persistedFileChanged", inode: id });

@@ -5,6 +5,7 @@
  * 1. Records are immutable: a change writes a new one. New fields are appended and optional.
  * 2. Records hold no floats, local times or pointers, so equal logs give identical bytes.
  */
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import type {
   DataPolicyId,
   InodeId,
@@ -33,6 +34,7 @@ import {
 import { rights, rightsPatch } from "../../../rpc/protocol/acls.ts";
 import { localDisks } from "../../../rpc/protocol/disks.ts";
 import {
+  editRun,
   actor,
   dataPolicyRun,
   fileKind,
@@ -410,6 +412,8 @@ export const inode = struct({
   ),
   /** Whether one of the extended attributes is `security.capability`. */
   hasCapabilities: appended(boolean),
+  /** The latest run of edits in place. `editsOf` tells whether it still leads to the current version. */
+  edits: fieldSince(18, editRun),
 });
 export type Inode = Infer<typeof inode>;
 

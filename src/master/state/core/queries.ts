@@ -207,7 +207,17 @@ export function statusOf(inode: Inode): FileStatus {
     conflictIndex: inode.conflictIndex,
     appendBase: inode.appends?.until === inode.version ? inode.appends.base : undefined,
     movedIndex: inode.movedIndex,
+    edits: editsOf(inode),
   };
+}
+
+/** Returns the file's run of edits in place, unless anything but appends has followed it. */
+export function editsOf(file: Inode): Inode["edits"] {
+  return file.edits && file.edits.until === versionBeforeAppends(file) ? file.edits : undefined;
+}
+
+export function versionBeforeAppends({ appends, version }: Inode): number {
+  return appends?.until === version ? appends.base.version : version;
 }
 
 /**

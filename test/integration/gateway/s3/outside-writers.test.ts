@@ -1062,7 +1062,10 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
           .then(() => gate.open());
         await Promise.all([outside, write(key)]);
         await drained();
-        const versions = [...(await keys(direct, key)), ...(await keys(direct, `through/.${name}`))];
+        const versions = [
+          ...(await keys(direct, key)),
+          ...(await keys(direct, `through/.${name}`)),
+        ];
         assert.deepEqual(await Promise.all(versions.map((each) => get(direct, each))), [
           "outside",
           "inside",

@@ -68,6 +68,26 @@ async function shownExtents(machine: Machine, inode: InodeId): Promise<string[]>
   );
 }
 
+describe("the status of a file", () => {
+  it("shows a run of writes in place through appends, until the file is emptied", () => {
+    const { machine, session, worker, inode, writeId } = opened();
+    const write = (from: number, to: number) => {
+      const { version: baseVersion, size } = machine.inode(inode);
+      const change = { baseVersion, size: Math.max(size, to), release: false };
+      const extents = extentsOver(writeId, from, to);
+      const commit = commitCommand({ inode, writeId, extents, holders: [worker], ...change });
+      return machine.done(commit, session).status!.edits;
+    };
+    assert.deepEqual([write(0, 4), write(4, 8)], [undefined, undefined]);
+    assert.deepEqual(write(0, 2), { from: 2, until: 4 });
+    assert.deepEqual(write(8, 12), { from: 2, until: 4 });
+    assert.deepEqual(write(2, 4), { from: 2, until: 6 });
+    machine.done({ kind: "truncate", inode, size: 0 }, session);
+    assert.equal(write(0, 4), undefined);
+    assert.deepEqual(write(0, 2), { from: 8, until: 9 });
+  });
+});
+
 describe("the write lease", () => {
   it("lets a sealed block file spill before its commit, but not grow", () => {
     const { machine, session, worker, inode, writeId } = opened();

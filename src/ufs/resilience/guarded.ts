@@ -10,6 +10,7 @@
  * 4. Throttling lowers that bound, and each success raises it again (AIMD). Throttled reads and
  *    lookups are repeated here, because a program waits for them. Write-back repeats changes.
  */
+import { AsyncLocalStorage } from "node:async_hooks";
 import { joinSignals, linkAbort, raced, withTimeout } from "../../lib/abort.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { removeItem } from "../../lib/collections/lists.ts";
@@ -64,6 +65,17 @@ type LazySignal = Pick<AbortController, "signal">;
 
 /** Stops a call's timeout during a wait for the rate limit, and then restarts it. */
 type Untimed = (waiting: Promise<void> | undefined) => Promise<void> | undefined;
+
+/** Restarts the timeout of the lookup that is running. */
+const lookupProgress = new AsyncLocalStorage<() => void>();
+
+/**
+ * Call before each HTTP request. A lookup in a bucket can take three in a row. With one timeout for all
+ * of them, a store that needs 4 s for each would never complete it.
+ */
+export function noteRequest(): void {
+  lookupProgress.getStore()?.();
+}
 
 interface GuardOptions {
   readonly uri: string;
@@ -289,7 +301,8 @@ class Guard {
     const { signal, pace } = call.control;
     const lookUp = async (own: LazySignal, onProgress: () => void, untimed: Untimed) => {
       const paced = call.traits.isPaced && { signal: own.signal, pace: () => untimed(pace?.()) };
-      return call.run(await this.#opened(), { onProgress, ...paced });
+      const ufs = await this.#opened();
+      return lookupProgress.run(onProgress, () => call.run(ufs, { onProgress, ...paced }));
     };
     return this.#whileThrottled(operation, signal, () =>
       this.#step(operation, this.#limits.callMs, signal, lookUp),

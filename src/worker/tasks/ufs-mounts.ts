@@ -11,6 +11,7 @@ import {
   type GuardedUfs,
   type GuardLimits,
   guardUfs,
+  noteRequest,
 } from "../../ufs/resilience/guarded.ts";
 import { StoreClock } from "../../ufs/object-store/clock.ts";
 import type { HiddenKey } from "../../ufs/object-store/encrypting-store.ts";
@@ -205,11 +206,15 @@ export class UfsMounts {
     const { uri, readOnly } = target;
     const inFlight = capabilitiesOf(target).usesSystemCalls ? localInFlight : remoteInFlight;
     const storeClock = new StoreClock();
+    const onRequest = () => {
+      noteRequest();
+      throttle.onRequest();
+    };
     const guard = guardUfs({
       uri,
       readOnly,
       clock,
-      open: () => open(target, () => this.hiddenKey(), storeClock, throttle.onRequest),
+      open: () => open(target, () => this.hiddenKey(), storeClock, onRequest),
       onWritten: (bytes: number) => void (this.writtenBytes += bytes),
       limits: { ...defaultLimits, inFlight, ...limits },
     });

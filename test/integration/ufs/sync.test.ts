@@ -358,9 +358,13 @@ describe("A bucket that others write to [needs: s3]", function () {
       await client.mounts.add("/slow", `s3://${bucket}/slow`, { options, readOnly: true });
       assert.equal(await text("/slow/f"), "old");
       await store("new");
-      // Longer than `syncWaitMs`.
-      const recovered = sleep(6500);
-      tap.beforeCall = () => recovered.then(() => true);
+      // Each delay exceeds `syncWaitMs`, and two exceed the worker's timeout for a lookup.
+      let isAnswered = false;
+      tap.beforeCall = async ({ method }) => {
+        if (!isAnswered) await sleep(5500);
+        isAnswered ||= method === "HEAD";
+        return true;
+      };
       assert.equal(await readText(reader.readFile("/slow/f")), "new");
       await client.mounts.remove("/slow");
     } finally {

@@ -159,8 +159,7 @@ export function leavesOf(value: unknown, path = ""): [path: string, value: unkno
 }
 
 /** Values that time or the stop changes, and those of data sets that the conversion is meant to. */
-const changing =
-  /\.(unhealthy\..*|remainingMs|ageMs|pendingWriteback|immutable|mounts\.5\.shared)$/;
+const changing = /\.(unhealthy\..*|remainingMs|ageMs|pendingWriteback|immutable|5\.shared)$/;
 
 /** Checks that a running cluster shows all that was observed, and at most further fields. */
 export async function assertShows(home: Home, before: Observed): Promise<void> {

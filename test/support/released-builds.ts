@@ -1,7 +1,8 @@
 /**
  * Builds the released commits from this repository's history, each with its own scripts and its own
  * npm packages. The builds are cached in `WEIR_TEST_RELEASED_BUILDS`, or else in
- * `node_modules/.cache/released-builds`, in one directory for each format.
+ * `dist/released-builds`, in one directory for each format. Below `node_modules`, Node would refuse
+ * to import their TypeScript.
  */
 import { execFile } from "node:child_process";
 import { existsSync } from "node:fs";
@@ -42,8 +43,7 @@ const buildScript = `
  */
 export async function releasedBuild(format: ReleasedFormat): Promise<string> {
   const cache = resolve(
-    process.env["WEIR_TEST_RELEASED_BUILDS"] ||
-      join(repository, "node_modules/.cache/released-builds"),
+    process.env["WEIR_TEST_RELEASED_BUILDS"] || join(repository, "dist/released-builds"),
   );
   const directory = join(cache, String(format));
   if (existsSync(join(directory, "ready"))) return directory;

@@ -207,5 +207,8 @@ export async function assertCarriesOn(home: Home, { token }: Observed): Promise<
 /** Replaces the stopped masters with the old build's backup. The workers keep their data. */
 export async function restore(home: Home): Promise<void> {
   for (const each of home.masters) await fs.rm(each, { recursive: true });
+  // A restore expires all metadata, and `/away` must be listed while its UFS is still gone.
+  const settings = await fs.readFile(home.at("weir.yaml"), "utf8");
+  await fs.writeFile(home.at("weir.yaml"), settings.replace("{", "{ serveStaleMetadata: true,"));
   await home.weir("backup restore old.weirbackup --name master-1 --keep-tokens");
 }

@@ -22,6 +22,8 @@ import { leaseHolders } from "./holders.ts";
 import { maxRecallsPerEntry } from "../state/directory-leases/claims.ts";
 
 const checkIntervalMs = 100;
+/** A client asks why its call has timed out only afterwards, when the wait may just have ended. */
+const recentMs = 5000;
 
 export class LeaseRecalls {
   /** Number of leases recalled and revoked since this master became leader. */
@@ -31,6 +33,7 @@ export class LeaseRecalls {
   readonly #waiting = new Set<{ readonly open: LeaseRecall[]; readonly resolve: () => void }>();
   #hasTakenOver = false;
   #isRunning = false;
+  #awaitedSessionAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(context: LeaderContext, timers: RecallTimers) {
     this.#context = context;
@@ -42,6 +45,11 @@ export class LeaseRecalls {
   /** Number of requests that wait for a lease to end. */
   get waitingCount(): number {
     return this.#waiting.size;
+  }
+
+  /** Whether changes may have waited for the session of a silent holder in the last few seconds. */
+  get awaitsSession(): boolean {
+    return this.#context.clock.monotonicMs() - this.#awaitedSessionAtMs < recentMs;
   }
 
   /**
@@ -162,7 +170,9 @@ export class LeaseRecalls {
       others.push(...unrecalledLeasesOf(reader, session).map((lease) => recallOf(lease, false)));
     }
     await this.#record(others, false);
-    for (const recalls of batchesOf(this.#timers.due(), maxLeaseBatch)) {
+    const { revocations, awaitsSession } = this.#timers.due();
+    if (awaitsSession) this.#awaitedSessionAtMs = this.#context.clock.monotonicMs();
+    for (const recalls of batchesOf(revocations, maxLeaseBatch)) {
       const sessions = [...new Set(recalls.map(({ session }) => session))];
       logger.info(
         { sessions, leases: recalls.length },

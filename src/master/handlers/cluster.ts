@@ -45,7 +45,8 @@ export function serveCluster(server: MasterServer, parts: MasterParts): void {
       elections: leadership.elections,
       isThrottling:
         parts.leading()?.rateLimits.isThrottled("any") ||
-        parts.leading()?.observer.waits.delaysReaders,
+        parts.leading()?.observer.waits.delaysReaders ||
+        parts.leading()?.leases.awaitsSession,
       clusterVersion: parts.machine.clusterVersion,
     };
   });

@@ -1,8 +1,8 @@
 /**
  * Lets a client's calls wait out an outage, like a hard NFS mount with a limit. An outage is a time
  * in which no leader responds promptly, or a worker that is not declared lost is silent or cut off
- * from NATS. A call that may be waiting for a mount's rate limit, or for a UFS to confirm expired
- * metadata, is treated in the same way.
+ * from NATS. A call that may be waiting for a mount's rate limit, for a UFS to confirm expired
+ * metadata, or for a stalled client's directory lease, is treated in the same way.
  *
  * Invariants
  * 1. Only evidence of an outage extends a wait, each time by one operation timeout. Other failures,
@@ -38,7 +38,7 @@ export interface Outages {
   readonly lapse?: TokenLapse | undefined;
   /** Asks the masters for the workers. Returns none if they do not respond. */
   workers(): Promise<readonly WorkerInfo[]>;
-  /** Asks the leader whether work is waiting for a rate limit or such a UFS. Never rejects. */
+  /** Asks the leader whether work is waiting for a rate limit, such a UFS or such a lease. Never rejects. */
   isThrottled?(): Promise<boolean>;
 }
 

@@ -12,6 +12,7 @@ import { sleep } from "../../../src/lib/clock.ts";
 import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { unmount } from "../../../src/lib/os/unmount.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import { revokeAfterMs } from "../../../src/rpc/protocol/directory-leases.ts";
 import { eventually } from "../../support/eventually.ts";
 import { cachesListings } from "../../support/kernel-release.ts";
 import { aclOf, setHostAcl } from "../../support/host-acls.ts";
@@ -299,6 +300,19 @@ while ctypes.CDLL(None).getdents64(fd, buffer, 24) > 0:
       mounts.get("a")!.pause();
       await fs.appendFile(b("paused/f"), " and new").finally(() => mounts.get("a")!.resume());
       assert.equal(await read(a("paused/f")), "old and new");
+    });
+
+    it("let one of two exclusive creates win, although the first mount stalls", async () => {
+      await fs.mkdir(a("job"));
+      for (const i of range(20)) await fs.writeFile(a(`job/${i}`), "", { flag: "wx" });
+      const first = await fs.open(a("job/lock"), "wx");
+      mounts.get("a")!.pause();
+      const second = fs.writeFile(b("job/lock"), "", { flag: "wx" });
+      const refused = assert.rejects(second, { code: "EEXIST" });
+      // The second mount's lookup and its create each wait for a recall.
+      await Promise.race([sleep(2 * revokeAfterMs + 2000), second.catch(() => undefined)]);
+      mounts.get("a")!.resume();
+      await Promise.all([refused, first.close()]);
     });
 
     it("keep a directory complete through the holder's own changes", async () => {

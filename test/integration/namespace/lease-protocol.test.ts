@@ -4,8 +4,9 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { WeirClient } from "../../../src/client/client.ts";
+import { sleep } from "../../../src/lib/clock.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
-import type { LeaseMode } from "../../../src/rpc/protocol/directory-leases.ts";
+import { type LeaseMode, revokeAfterMs } from "../../../src/rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { configOfUser } from "../../support/users.ts";
@@ -121,6 +122,27 @@ describe("The directory lease protocol", () => {
     await made;
     const { leases, recalls } = await state();
     assert.deepEqual([leases, recalls], [[], []]);
+  });
+
+  it("lets a create wait for a silent exclusive holder beyond its own timeout", async () => {
+    await admin.mkdir("/stalled");
+    const { inode, session, recalled } = await hold("/stalled", "exclusive");
+    const operationTimeoutMs = revokeAfterMs + 2500;
+    const config = { ...cluster.config, client: { ...cluster.config.client, operationTimeoutMs } };
+    const other = await WeirClient.connect({ config, logger, name: "other" });
+    other.waitOutOutages(60_000);
+    try {
+      const made = other.inodes.mkdir(inode, "lock", { mode: 0o755, uid: 0, gid: 0 });
+      const refused = assert.rejects(made, { code: "AlreadyExists" });
+      const leases = await recalled();
+      await Promise.race([refused, sleep(2 * revokeAfterMs + 2000)]);
+      await session.create(inode, "lock");
+      const released = leases.map((each) => ({ ...each, keepsShared: false }));
+      await session.do({ kind: "releaseDirectories", leases: released });
+      await refused;
+    } finally {
+      await other.close();
+    }
   });
 
   it("grants no leases while file operations are audited", async () => {

@@ -13,6 +13,7 @@ import {
   leaseSummaryOf,
   leasesOn,
   openRecalls,
+  recallOf,
   userHoldings,
 } from "../../../src/master/state/directory-leases/table.ts";
 import { revokeAfterMs } from "../../../src/rpc/protocol/directory-leases.ts";
@@ -133,6 +134,61 @@ describe("a leader with recalled directory leases", () => {
     assert.deepEqual(woken, [0, 1, 2]);
     // The holder's other leases are recalled, and this one is revoked.
     assert.equal(machine.index - index, 2);
+  });
+
+  describe("and a silent holder of an exclusive one", () => {
+    function hold() {
+      const [session, inode] = [machine.openSession(), machine.at("/c").id];
+      machine.done({ kind: "acquireDirectories", inodes: [inode], mode: "exclusive" }, session);
+      return { session, inode, create: createCommand(inode, "lock") };
+    }
+
+    for (const first of ["read", "create"]) {
+      it(`lets a ${first} take no name from it until its session ends`, async () => {
+        const { session, inode, create } = hold();
+        const service = startService();
+        const recall = recallOf(leasesOn(machine.state, inode)[0]!, first === "read");
+        void service.recall([recall], true);
+        await leasesAfter(revokeAfterMs + 300);
+        assert.equal(leasesOn(machine.state, inode)[0]?.isExclusive, false);
+        machine.refused("Busy", create);
+        service.applied(machine.applied.at(-1)!.changes.leaseRecalls);
+        // Cluster time stands still, as it does without a leader.
+        await leasesAfter(40_000);
+        machine.refused("Busy", create);
+        assert.equal(service.awaitsSession, true);
+        machine.done({ kind: "closeSession", session });
+        await leasesAfter(300);
+        machine.done(create);
+      });
+    }
+
+    it("revokes the lease once the holder has ignored the recall for a session's timeout", async () => {
+      const { create } = hold();
+      machine.refused("Busy", create);
+      startService();
+      await leasesAfter(revokeAfterMs + 300);
+      for (const ms of [29_000, 1000]) {
+        machine.refused("Busy", create);
+        machine.clusterTimeMs += ms;
+        machine.openSession();
+        await leasesAfter(300);
+      }
+      machine.done(create);
+    });
+
+    it("treats the lease as any shared one after the holder has responded", async () => {
+      const { session, inode, create } = hold();
+      const leases = [recallOf(leasesOn(machine.state, inode)[0]!, true)];
+      const service = startService();
+      void service.recall(leases, true);
+      await leasesAfter(revokeAfterMs + 300);
+      machine.done({ kind: "releaseDirectories", leases }, session);
+      machine.refused("Busy", create);
+      service.applied(machine.applied.at(-1)!.changes.leaseRecalls);
+      await leasesAfter(revokeAfterMs + 300);
+      machine.done(create);
+    });
   });
 
   async function blockListing() {

@@ -90,6 +90,7 @@ export function revokeDirectories(
       context,
       session,
       open.filter((each) => each.session === session),
+      { isForced: true },
     );
   }
 }
@@ -101,12 +102,20 @@ export function endDirectoryLeases(
   for (const lease of leasesHeldBy(state, session)) putLease(state, lease, undefined);
 }
 
-function release({ state }: Context, session: SessionId, releases: readonly LeaseRelease[]): void {
+function release(
+  { state, clusterVersion }: Context,
+  session: SessionId,
+  releases: readonly LeaseRelease[],
+  { isForced = false } = {},
+): void {
   for (const { directory, id, keepsShared } of releases) {
     const lease = leaseOf(state, { directory, session });
     if (lease === undefined || lease.id > id) continue;
     const recall = lease.recall === "release" ? "release" : undefined;
-    putLease(state, lease, keepsShared ? { ...lease, isExclusive: false, recall } : undefined);
+    const wasExclusive = lease.isExclusive || lease.mayHaveChanges;
+    const mayHaveChanges = (isForced && wasExclusive && clusterVersion >= 18) || undefined;
+    const shared = { ...lease, isExclusive: false, recall, mayHaveChanges } as const;
+    putLease(state, lease, keepsShared ? shared : undefined);
   }
 }
 

@@ -9,6 +9,7 @@
  * 4. Changing a lease accesses a few small rows, however many leases there are.
  */
 import { type InodeId, type Position, rootInodeId, type SessionId } from "../../../lib/ids.ts";
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -53,6 +54,11 @@ const directoryLease = struct({
   recall: optional(word("downgrade", "release")),
   /** See wide-leases.ts. */
   isWide: appended(boolean),
+  /**
+   * The lease was exclusive until the leader downgraded it, and its holder has not responded since.
+   * The holder may have told programs of new names that it has not committed.
+   */
+  mayHaveChanges: fieldSince(18, boolean),
 });
 export type DirectoryLease = Infer<typeof directoryLease>;
 

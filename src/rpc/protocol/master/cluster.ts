@@ -75,7 +75,10 @@ export const clusterMethods = {
       longestTurnMs: appended(unsigned()),
       /** The latest leaders that this master has seen since it started, oldest first. */
       elections: appended(list(election)),
-      /** Work has recently waited for a rate limit, or a reader for a UFS. Only the leader knows. */
+      /**
+       * Work has recently waited for a rate limit, a reader for a UFS, or a change for the session of a
+       * silent holder of a directory lease. Only the leader knows.
+       */
       isThrottling: appended(boolean),
       /** As far as this master has applied the log. Absent until the cluster is formed. */
       clusterVersion: appended(unsigned()),

@@ -168,6 +168,12 @@ export const privateDirectories = [
   indexesDirectory,
 ];
 
+/**
+ * Key of the marker that stores the rights of a bucket's root, whose own key would be empty. As a
+ * marker of a hidden directory, it is left alone by listings and sweeps.
+ */
+export const rootMarkerKey = `${temporaryPrefix}root/`;
+
 /** Directory in a bucket's root for the records of directory renames and removals. */
 export const renamesDirectory = `${temporaryPrefix}renames`;
 

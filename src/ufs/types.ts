@@ -141,6 +141,8 @@ export interface ListOptions {
   readonly pace?: Pace | undefined;
   /** See `hasSameMarker` in the result. */
   readonly markerSec?: number | undefined;
+  /** Makes the root of a bucket report `hasMarker`, which is true unless the page rules one out. */
+  readonly findsRootMarker?: boolean | undefined;
   /** List only names that sort after this one. */
   readonly after?: string | undefined;
   /** Maximum number of entries. 0 only checks, in constant time, that the directory exists. */

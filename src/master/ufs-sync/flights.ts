@@ -56,6 +56,8 @@ interface Kinds {
   ranges: Flight<NameRanges>;
   /** By `nameKey`. */
   name: Flight;
+  /** The lookups in the root of a bucket that also read its marker. */
+  rootRights: Flight;
   /** The lookups of a list of paths, by the `nameKey` of each first unknown name. */
   list: Flight;
   /** The same flights, by each whole Weir path. */

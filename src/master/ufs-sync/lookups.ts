@@ -6,11 +6,12 @@
  */
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { abortable } from "../runtime/signals.ts";
 import type { Inode, Link } from "../state/core/model.ts";
-import { edgeOf, inodeOf } from "../state/core/queries.ts";
+import { edgeOf, inodeOf, mountOf } from "../state/core/queries.ts";
 import { mayHideDirectory } from "../state/mounts/object-stores.ts";
 import type { CachedTree } from "./cached-tree.ts";
 import { expectsFile, noRead, type WillRead } from "./first-reads.ts";
@@ -135,25 +136,31 @@ export class Lookups {
 
   /** Syncs a known name. Asks for its directory's expired rights too, unless another lookup does. */
   async #syncWithRights(link: Link, since: number): Promise<void> {
-    const { reader, cached, reconciler, leaderTerm } = this.#options;
+    const { reader, cached, flights, reconciler, leaderTerm } = this.#options;
     const { parent, name } = link;
-    const sync = (withSelf: boolean) =>
-      reconciler.syncName(link, { hint: "known", withSelf }, leaderTerm.signal);
-    const above = this.#lookupsOfRights(inodeOf(reader, parent)!, since);
+    const directory = inodeOf(reader, parent)!;
+    const isBucketRoot =
+      directory.mountPoint && !capabilitiesOf(mountOf(reader, directory.mountId)).hasDirectories;
+    const sync = (withSelf: boolean) => {
+      const ended = reconciler.syncName(link, { hint: "known", withSelf }, leaderTerm.signal);
+      return withSelf && isBucketRoot ? flights.add("rootRights", parent, { ended }).ended : ended;
+    };
+    const above = this.#lookupsOfRights(directory, since);
     if (above.length > 0) await Promise.all([sync(false), ...above]);
     if (!cached.isFresh(parent, name, since)) await sync(cached.hasOldRights(parent, since));
   }
 
   /**
    * Returns the ends of the running lookups of a directory's name, if its rights have expired. Such
-   * a lookup shows the rights, unless the directory is the root of a mount.
+   * a lookup shows the rights. Those of a mount's root come with the lookup of a name in it instead.
    *
    * Suppose that "b" in "a/b/c" is waiting for the page of its range. That page will show no rights,
    * and may even end before "b". So the lookup of "b" is started here, and settles both at once.
    */
   #lookupsOfRights({ id, link, mountPoint }: Inode, since: number): Promise<unknown>[] {
     const { cached, flights, ranges } = this.#options;
-    if (link === undefined || mountPoint || !cached.hasOldRights(id, since)) return [];
+    if (!cached.hasOldRights(id, since)) return [];
+    if (link === undefined || mountPoint) return flights.ends("rootRights", id);
     const isAwaited = ranges.isBusy(link.parent) && !cached.isFresh(link.parent, link.name, since);
     if (isAwaited && flights.get("name", nameKey(link)) === undefined)
       this.#syncWithRights(link, since).catch(() => undefined);

@@ -401,7 +401,8 @@ export class UfsLister {
     if (only === undefined && withSelf === false) return false;
     const inode = inodeOf(this.#options.reader, directory)!;
     const { mountPoint, loaded, attributesPending } = inode;
-    if (mountPoint) return only === undefined || (!loaded && withSelf === undefined);
+    if (mountPoint)
+      return only === undefined ? after === undefined : !loaded && withSelf === undefined;
     if (!isPersisted(inode)) return true;
     const mayBeOld = after === undefined && attributesPending !== true;
     return only === undefined && (loaded || mayBeOld);

@@ -63,6 +63,7 @@ import {
   linkBytes,
   linkContent,
   linkMetadata,
+  markerKey,
   replacedKey,
   toMetadata,
 } from "./keys.ts";
@@ -515,24 +516,23 @@ export class ObjectFileSystem implements UnderFileSystem {
   ): Promise<string | undefined> {
     const operation = cannot(this, "change attributes of", path);
     const { key, isObject } = await this.#locate(path, operation);
-    // The root of a bucket has no object that could store attributes.
-    if (key === "") return;
+    if (key === "" && (attributes.hasMarker === false || !this.#store.options.attributes)) return;
     if (attributes.hasMarker === false) {
       await removeMarker(this.#store, key, control, operation);
       return;
     }
     if (!this.#store.options.attributes && attributes.hasMarker !== true) return;
     if (attributes.hasMarker === true && !isObject) {
-      const head = await this.#store.head(below(key), operation);
+      const head = await this.#store.head(markerKey(key), operation);
       if (head !== undefined) {
-        const marker = { key: below(key), head };
+        const marker = { key: markerKey(key), head };
         await setObjectAttributes(this.#store, marker, attributes, control, operation);
         return;
       }
     }
     const isFile = isObject || control.head !== undefined;
     if (path === "" || (!isFile && (await this.#store.hasBelow(key, operation)))) {
-      await this.#putMarker(below(key), attributes, control, operation);
+      await this.#putMarker(markerKey(key), attributes, control, operation);
       return;
     }
     const head: Head | undefined = control.head ?? (await this.#store.head(key, operation));

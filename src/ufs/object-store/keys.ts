@@ -8,7 +8,7 @@
  */
 import { idOf } from "../../lib/default-rights.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { notesDirectory } from "../../lib/reserved-names.ts";
+import { notesDirectory, rootMarkerKey } from "../../lib/reserved-names.ts";
 import { encodeTarget, maxKeyBytes, maxTargetBytes } from "../../lib/s3-limits.ts";
 import { latin1Of, percentDecoded, replacedName } from "../paths.ts";
 import { plainModeOf } from "../permissions.ts";
@@ -49,6 +49,11 @@ export function noteKey(root: string, key: string): string | undefined {
 /** Returns the prefix of the objects under a directory key; "" for the whole bucket. */
 export function below(key: string): string {
   return key === "" ? "" : `${key}/`;
+}
+
+/** Returns the key of the object that stores a directory's attributes. */
+export function markerKey(key: string): string {
+  return key === "" ? rootMarkerKey : below(key);
 }
 
 /** The entry names in one page of an S3 listing, as they appear in the keys, in latin1. */

@@ -6,7 +6,7 @@
 import pMap from "p-map";
 import { pagesOf } from "../../lib/collections/pages.ts";
 import { rightsByDefault } from "../../lib/default-rights.ts";
-import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { rootMarkerKey, temporaryPrefix } from "../../lib/reserved-names.ts";
 import { isRecordedSecond } from "../../lib/s3-limits.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { latin1Of, textOf } from "../paths.ts";
@@ -21,6 +21,13 @@ import { type KeyRange, type ObjectStore, pageLimit } from "./store.ts";
 export interface Parts {
   readonly objects: Map<string, ListedObject>;
   readonly directories: Set<string>;
+}
+
+interface ListedParts extends Parts {
+  readonly last: boolean;
+  readonly marker: ListedObject | undefined;
+  /** For the root of a bucket: false if the listing has passed the place of its marker. */
+  readonly mayHaveRootMarker: boolean;
 }
 
 /** Returns a page for `UnderFileSystem.list`, or undefined if the prefix has no objects. */
@@ -50,6 +57,7 @@ export async function listBelow(
   const listed = {
     entries,
     ...(after === "" && key !== store.root && { hasMarker: found.marker !== undefined }),
+    ...(key === "" && options.findsRootMarker && { hasMarker: found.mayHaveRootMarker }),
     ...(isSameMarker(store, found.marker, options.markerSec) && { hasSameMarker: true as const }),
   };
   return isLast ? { ...listed, last: true } : { ...listed, last: false, after: page.at(-1) };
@@ -64,7 +72,7 @@ async function partsBelow(
   prefix: string,
   { after, limit, signal, onProgress, pace }: ListOptions & { readonly after: string },
   operation: string,
-): Promise<(Parts & { last: boolean; marker: ListedObject | undefined }) | undefined> {
+): Promise<ListedParts | undefined> {
   const objects = new Map<string, ListedObject>();
   const directories = new Set<string>();
   /**
@@ -79,12 +87,14 @@ async function partsBelow(
   let last = false;
   let sawAnything = false;
   let marker: ListedObject | undefined;
+  let sawRootMarker = false;
   while (!last && seen() < limit) {
     if (token !== undefined) await pace?.();
     const range = { prefix, delimiter: "/", startAfter, token, limit: limit - seen() + 1 };
     const page = await store.list(range, operation, signal);
     const prefixes = await nonEmpty(store, page.prefixes, { signal, onProgress, pace }, operation);
     sawAnything ||= page.keys.length + prefixes.length > 0;
+    sawRootMarker ||= page.prefixes.includes(rootMarkerKey);
     for (const object of page.keys) {
       const part = latin1Of(object.key.slice(prefix.length));
       if (part === "" && object.size === 0) marker = object;
@@ -119,7 +129,8 @@ async function partsBelow(
       if (isPresent) directories.add(part);
     }
   }
-  return { objects, directories, last, marker };
+  const mayHaveRootMarker = sawRootMarker || after !== "" || (!last && lastKey < rootMarkerKey);
+  return { objects, directories, last, marker, mayHaveRootMarker };
 }
 
 /** Drops the prefixes of deleted directories. That takes a request for each, on some stores. */

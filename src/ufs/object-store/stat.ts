@@ -6,7 +6,7 @@ import { rightsByDefault } from "../../lib/default-rights.ts";
 import { failureClassOf, ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
 import { defaultDirectory, type StartRequest, type StatHint, type UfsStat } from "../types.ts";
 import { clientPropertiesIn } from "./client-properties.ts";
-import { below, compareKeys, fromMetadata, timestampOf } from "./keys.ts";
+import { below, compareKeys, fromMetadata, markerKey, timestampOf } from "./keys.ts";
 import { asListed } from "./listing.ts";
 import type { KeyLocation } from "./locations.ts";
 import { readNote, withNotedMtime } from "./previous-fingerprints.ts";
@@ -64,7 +64,8 @@ async function statByHint(
     const isListed = key.endsWith("/") ? object.size > 0 : await store.hasBelow(key, operation);
     return isListed ? object : { ...object, isUnlisted: true };
   }
-  if (key === store.root) return statDirectory(store, key, true, operation);
+  if (key === store.root)
+    return statDirectory(store, key, key !== "" || hint !== "unmarked", operation);
   if (hint === "likelyMarked") {
     // A marker proves its directory, unless the server also answers for directories without one.
     const stat = await statDirectory(store, key, !store.mayHaveDirectories(), operation);
@@ -164,8 +165,9 @@ async function statDirectory(
   operation: string,
 ): Promise<UfsStat> {
   const defaults = rightsByDefault(store.options.defaults, "directory");
-  if (key === "" || !store.options.attributes) return { ...defaultDirectory, ...defaults };
-  const marker = mayHaveMarker ? await store.describe(below(key), operation) : undefined;
+  if (!store.options.attributes) return { ...defaultDirectory, ...defaults };
+  const marker = mayHaveMarker ? await describeMarker(store, key, operation) : undefined;
+  if (key === "" && marker === undefined) return { ...defaultDirectory, ...defaults };
   const attributes = fromMetadata(marker?.Metadata ?? {}, "directory");
   return {
     ...defaultDirectory,
@@ -179,6 +181,18 @@ async function statDirectory(
     ...(marker?.LastModified && { markerSec: Math.max(0, timestampOf(marker.LastModified).sec) }),
     ...(marker?.lacksMetadata && { lacksMetadata: true, hasGuessedRights: true }),
   };
+}
+
+async function describeMarker(store: ObjectStore, directory: string, operation: string) {
+  const key = markerKey(directory);
+  try {
+    return await store.describe(key, operation);
+  } catch (thrown) {
+    // Credentials that may read only some prefixes are refused whether or not the root has a marker.
+    if (directory !== "" || !isRefusal(thrown)) throw thrown;
+    if ((await store.hasPrefix(key, operation).catch(ignoreRefusal)) === true) throw thrown;
+    return undefined;
+  }
 }
 
 async function statObject(

@@ -2,7 +2,7 @@
 import pMap from "p-map";
 import { pagesOf } from "../../lib/collections/pages.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { rootMarkerKey, temporaryPrefix } from "../../lib/reserved-names.ts";
 import { joinPath, latin1Of } from "../paths.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import type { TreeDirectory, TreeOptions, UfsListEntry, WantedDirectory } from "../types.ts";
@@ -88,6 +88,7 @@ function addObject(
     };
     prefix.newest = newerOf(prefix.newest, object);
     prefixes.set(path, prefix);
+    if (key === "" && object.key === rootMarkerKey) prefix.marker = object;
     if (part.startsWith(temporaryPrefix)) return;
     if (depth < parts.length - 1) {
       prefix.directories.add(latin1Of(part));

@@ -109,9 +109,11 @@ export class UnionLayers {
       if (found !== undefined && found.stat.kind !== "directory") return undefined;
       const mayBeMasked =
         prefix !== "" && contributing.length > 1 && contributing.includes(this.write);
+      // A root above the entry only has to exist, so a bucket need not read its marker.
+      const hint = prefix === "" && path !== "" ? "unmarked" : undefined;
       const [masked, all] = await Promise.all([
         mayBeMasked ? this.hasWhiteout(prefix) : false,
-        Promise.all(contributing.map((layer) => this.statIn(layer, prefix))),
+        Promise.all(contributing.map((layer) => this.statIn(layer, prefix, hint))),
       ]);
       const stats = masked ? [all[contributing.indexOf(this.write)]] : all;
       if (masked) contributing = [this.write];
@@ -232,8 +234,8 @@ export class UnionLayers {
   }
 
   /** Stats a path in one layer. Returns undefined if it is missing or invalid there. */
-  async statIn(layer: UnionLayer, path: string): Promise<UfsStat | undefined> {
-    const stat = withLayerName(layer, layer.ufs.stat(path));
+  async statIn(layer: UnionLayer, path: string, hint?: "unmarked"): Promise<UfsStat | undefined> {
+    const stat = withLayerName(layer, layer.ufs.stat(path, hint));
     return stat.catch(undefinedOn("InvalidArgument", "NameTooLong"));
   }
 

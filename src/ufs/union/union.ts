@@ -15,6 +15,7 @@
 import { commitsSiblings } from "../../lib/commit-markers.ts";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isLogPath, isStagingPath, isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
+import { patchRights } from "../../rpc/inode-rules/rights.ts";
 import { deleteEach } from "../batch-delete.ts";
 import {
   cannot,
@@ -396,7 +397,11 @@ export class UnionFileSystem implements UnderFileSystem {
     let changed: string | undefined;
     for (const layer of found.contributing) {
       if (layer.ufs.readOnly) continue;
-      const own = await changeAttributes(layer.ufs, path, { stat, attributes }, options);
+      // With a mode alone, a bucket's root would have another owner than the union's, and so give
+      // that to the superuser (directory-rights.ts).
+      const storesNone = path === "" && (await layer.ufs.stat(path))?.hasDefaultRights === true;
+      const given = storesNone ? { ...attributes, ...patchRights(stat, attributes) } : attributes;
+      const own = await changeAttributes(layer.ufs, path, { stat, attributes: given }, options);
       if (layer === found.layer && own !== undefined) changed = unionFingerprint(layer, own);
     }
     return changed;

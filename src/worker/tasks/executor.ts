@@ -130,6 +130,8 @@ export class TaskExecutor {
               ? await (ownStat ??
                   ufs.stat(task.path, task.only === undefined ? hintFrom(page) : "directory"))
               : undefined;
+          // The leader tracks no marker for a root. Its page tells only whether to read one.
+          if (task.path === "") delete page.hasMarker;
           return self?.kind === "directory" ? { ...page, self: { ...self, name: "" } } : page;
         };
         const listed =
@@ -349,6 +351,7 @@ async function listIn(
     mount,
     earlyRead,
     skipsRefused,
+    withSelf,
   }: Extract<Task, { kind: "listDirectory" }>,
   { earlyReads }: Pick<TaskOptions, "earlyReads">,
   signal: AbortSignal,
@@ -386,7 +389,8 @@ async function listIn(
     );
     return { entries: found.flat(), last: true, ...early, ...(refused.length > 0 && { refused }) };
   }
-  if (only === undefined) return ufs.list(path, { after, limit, markerSec, signal });
+  if (only === undefined)
+    return ufs.list(path, { after, limit, markerSec, signal, findsRootMarker: withSelf });
   if (only === "" && !capabilitiesOf(ufs).hasDirectories) {
     const { hasMarker } = await ufs.list(path, { limit: 1, signal });
     return { entries: [], last: false, hasMarker };

@@ -62,7 +62,7 @@ export class BaseChecks {
   async stat(path: string, hint?: StatHint): Promise<Seen | undefined> {
     const stat = await this.#ufs.stat(path, hint);
     if (stat !== undefined) return { ...stat, path };
-    if ((await this.#ufs.stat("")) !== undefined) return undefined;
+    if ((await this.#ufs.stat("", "unmarked")) !== undefined) return undefined;
     throw new WeirError("Unavailable", `Cannot use ${this.#ufs.uri}: there is no such directory`);
   }
 

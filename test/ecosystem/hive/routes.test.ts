@@ -33,9 +33,6 @@ describe("Routing of s3a:// [needs: maven] [needs: venv] [needs: s3]", function 
     for (const name of ["rw", "span/in", "leaving", "own"]) {
       await admin.mounts.add(`/${name.replace("/", "-")}`, `s3://${bucket}/${name}`, { options });
     }
-    for (const path of ["/whole", "/rw", "/span-in", "/leaving", "/own"]) {
-      await admin.setAttributes(path, { uid: 1000 });
-    }
     await admin.policies.set("/whole", { writeType: "MUST_CACHE" });
     await admin.mounts.add("/ro", `s3://${bucket}/frozen/ro`, { options, readOnly: true });
     await admin.mkdir("/admin", { mode: 0o700 });

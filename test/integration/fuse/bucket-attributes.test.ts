@@ -8,6 +8,7 @@ import { promisify } from "node:util";
 import { S3 } from "@aws-sdk/client-s3";
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
+import { rootMarkerKey } from "../../../src/lib/reserved-names.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 import { s3Server } from "../../support/servers/s3-server.ts";
@@ -43,7 +44,7 @@ describe("attributes of objects in a bucket [needs: fuse] [needs: s3] [needs: ro
     tap.requests
       .splice(0)
       .map(({ path }) => path)
-      .filter((path) => path !== `/${Bucket}/`);
+      .filter((path) => path !== `/${Bucket}/` && path !== `/${Bucket}/${rootMarkerKey}`);
 
   /** Mounts the bucket at a new path, so that no metadata is cached. */
   async function mount(more: Record<string, string> = {}): Promise<string> {
@@ -167,6 +168,34 @@ describe("attributes of objects in a bucket [needs: fuse] [needs: s3] [needs: ro
     assert.equal(await sh(at, "mv d e; stat -c '%a %u' e/f; mv e d").finally(release), "600 7\n");
     await drain(at);
   });
+
+  for (const prefix of ["", "/prefix"]) {
+    it(`keeps the rights of the root of s3://BUCKET${prefix}, and shows them to other mounts`, async () => {
+      const own = `weir-${crypto.randomUUID()}`;
+      await s3.createBucket({ Bucket: own });
+      await s3.putObject({ Bucket: own, Key: `${prefix}/f`.slice(1), Body: "x\n" });
+      const attach = async () => {
+        const at = `/m${mounts++}`;
+        await client.mounts.add(at, `s3://${own}${prefix}`, { options, overlap: true });
+        return at;
+      };
+      const rightsAt = async (at: string) => {
+        const { mode, uid, gid } = await client.stat(at);
+        return [mode, uid, gid];
+      };
+      const [first, earlier] = [await attach(), await attach()];
+      await sh(first, "chmod 700 .; chown 7:8 .");
+      await drain(first);
+      const later = await attach();
+      assert.deepEqual(await rightsAt(later), [0o700, 7, 8]);
+      assert.equal(await sh(later, "ls -A", 7), "f\n");
+      await cli("sync", earlier);
+      assert.deepEqual(await rightsAt(earlier), [0o700, 7, 8]);
+      await sh(later, "chmod 750 .");
+      await drain(later);
+      assert.deepEqual(await rightsAt(await attach()), [0o750, 7, 8]);
+    });
+  }
 
   it("bases a recursive chmod on real modes", async () => {
     const at = await mount();

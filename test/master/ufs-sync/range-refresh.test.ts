@@ -235,7 +235,8 @@ describe("Revalidating a directory by ranges", function () {
       const [above, name] = key.split("/");
       return Promise.all([use("/m", above!), use(`/m/${above}`, name!)]);
     });
-    assert.equal(bucket.takeCounts().requests, 2 * keys.length + 1);
+    // The page and the root's marker take one more each.
+    assert.equal(bucket.takeCounts().requests, 2 * keys.length + 2);
   });
 
   it("makes no reader wait for the division of a large directory", async () => {

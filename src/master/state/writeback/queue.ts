@@ -502,9 +502,12 @@ export function queueAttributes(
     hasRights && attributes.hasMarker !== false && defaultsOf(context.state, inode) !== undefined;
   if (endsDefaults) noteOwnRights(context, inode);
   // An entry that stores no rights yet gets all of them (mounts/default-rights.ts).
-  const given = endsDefaults && inode.kind !== "symlink" ? patchRights(inode, patch) : patch;
+  const marksRoot = hasRights && isUnmarkedRoot(context, inode);
+  const storesAll = marksRoot || (endsDefaults && inode.kind !== "symlink");
+  const given = storesAll ? patchRights(inode, patch) : patch;
   if (isPlain) ensureMarker(context, inode, before);
-  const isStored = ufsMayHold(inode) || (hasRights && isRootWithUfsRights(context, inode));
+  const isStored =
+    ufsMayHold(inode) || marksRoot || (hasRights && isRootWithUfsRights(context, inode));
   if (!isStored || !isWritable(context, inode.mountId)) return;
   const [first, ...others] = linksOf(context.state, inode.id);
   requireEntryBudget(context, others.length + 1);
@@ -560,6 +563,14 @@ function isRootWithUfsRights(
   return (
     mountPoint && (baseRights?.index ?? 0) > 0 && mountOf(state, mountId)?.sharedMode === undefined
   );
+}
+
+/** Returns whether the inode is the root of a shared mount whose bucket stores no rights for it yet. */
+export function isUnmarkedRoot(context: Context, inode: Inode): boolean {
+  if (!inode.mountPoint || context.clusterVersion < 18) return false;
+  const mount = mountOf(context.state, inode.mountId);
+  const isShared = mount?.sharedMode === undefined;
+  return isShared && storesRightsInMarkers(mount) && !isRootWithUfsRights(context, inode);
 }
 
 /**

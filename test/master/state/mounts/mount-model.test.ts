@@ -85,6 +85,8 @@ class Model {
       const lets = sharedMode !== undefined && step.mode !== 0o700;
       assert.equal(answer, known.readOnly ? "ReadOnly" : lets ? "NotPermitted" : "done");
       if (answer === "done") known.mode = step.mode;
+      // A shared root's mode goes to its marker, which later changes may join.
+      if (answer === "done" && sharedMode === undefined) known.pending ||= 1;
     } else if (known !== undefined) {
       const answer = driver.answer(createCommand(known.root, String(this.#files++)));
       assert.equal(answer, known.readOnly ? "ReadOnly" : "done");

@@ -80,6 +80,7 @@ import {
   queueCreate,
   queueRename,
   queueHardLink,
+  isUnmarkedRoot,
   requeueUploads,
 } from "../../writeback/queue.ts";
 import { ufsMayHold, wasNeverStored } from "../../writeback/queue-rows.ts";
@@ -568,7 +569,8 @@ export function setAttributes(context: Context, command: CommandOf<"setAttribute
     changed.uid === inode.uid && changed.gid === inode.gid ? changed.mode & ~inode.mode : 0o777;
   if ((added & 0o444) !== 0) patchPrevious(context, inode.id, { isReadable: false });
   if ((added & 0o011) !== 0) protectBelow(context, inode.id);
-  const mustResend = mayDifferInUfs(context, inode, { mode, uid, gid });
+  const mustResend =
+    isUnmarkedRoot(context, inode) || mayDifferInUfs(context, inode, { mode, uid, gid });
   const rights = {
     mode: changed.mode === inode.mode && !mustResend ? undefined : mode,
     uid: changed.uid === inode.uid && !mustResend ? undefined : uid,

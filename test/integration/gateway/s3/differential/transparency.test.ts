@@ -59,7 +59,6 @@ describe("S3 API over a mounted bucket [needs: s3]", () => {
     const options = { ...server, uid: `${uid}`, gid: `${uid}` };
     await admin.mounts.add(`/${name}`, `s3://${twinName}`, { options });
     try {
-      if (uid !== 0) await admin.setAttributes(`/${name}`, { uid, gid: uid });
       for (const step of sequence) {
         if (step === "write-back") await parts.writtenBack();
         else if (step === "sync") await admin.sync(`/${name}`, { recursive: true });

@@ -47,8 +47,16 @@ export class TokenKeys {
     this.#clusterName = clusterName;
   }
 
-  /** Returns a token and the record to store. The expiry is rounded up to a second. */
-  async sign({ name, ...claims }: User, untilMs: number, id = newTokenId(name)) {
+  /**
+   * Returns a token and the record to store. The expiry is rounded up to a second. With `isSealed`,
+   * the record has the token too, encrypted with the cluster secret.
+   */
+  async sign(
+    { name, ...claims }: User,
+    untilMs: number,
+    id = newTokenId(name),
+    { isSealed = isAccessKeyId(id) } = {},
+  ) {
     const { SignJWT } = await import("jose/jwt/sign");
     const exp = Math.ceil(untilMs / 1000);
     const iss = tokenIssuer(this.#clusterName);
@@ -56,7 +64,7 @@ export class TokenKeys {
     const token = await new SignJWT({ ...claims, iss, sub: name, jti: id, exp, nonce })
       .setProtectedHeader({ alg: "EdDSA" })
       .sign(privateKeyOf(this.#keyring.current));
-    const sealed = isAccessKeyId(id) ? sealText(this.#keyring.current, token, id) : undefined;
+    const sealed = isSealed ? sealText(this.#keyring.current, token, id) : undefined;
     return { token, stored: { id, expiresAtMs: exp * 1000, hash: hashOf(token), sealed } };
   }
 

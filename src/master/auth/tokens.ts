@@ -1,4 +1,9 @@
-/** Checks users' tokens against the replicated state, which shows whether they were revoked. */
+/**
+ * Checks users' tokens against the replicated state, which shows whether they were revoked.
+ *
+ * Invariant: a user from single sign-on has access only while the provider confirms a login. That
+ * includes the tokens and S3 keys that an admin has created for the user.
+ */
 import { decodeJwt } from "jose/jwt/decode";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { StoredToken, User } from "../../rpc/protocol/users.ts";
@@ -11,9 +16,15 @@ import {
 import { type MasterParts, readBarrier } from "../handlers/context.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { accountOf } from "../state/access/users.ts";
+import type { Account } from "../state/core/model.ts";
 import { hashOf, type TokenKeys, s3SecretOf } from "./token-keys.ts";
 import type { CallContext } from "../../rpc/tcp/server.ts";
 import { openWithAny } from "../../lib/encrypted-text.ts";
+
+interface TokenRecord {
+  readonly account: Account;
+  readonly stored: StoredToken;
+}
 
 /** The texts of the tokens from single sign-on that connections use. A renewal needs them. */
 const loginTokens = new WeakMap<TokenPrincipal, string>();
@@ -30,8 +41,8 @@ export async function verifyToken(
   signal: AbortSignal,
 ): Promise<TokenPrincipal> {
   const name = await requireTokenKeys(parts).verify(parts.metastore, token);
-  const stored = recordOfToken(parts.metastore, token)?.stored;
-  if (stored !== undefined && isDue(parts, stored)) await parts.renewToken(token);
+  const found = recordOfToken(parts.metastore, token);
+  if (found !== undefined) await renewIfDue(parts, found, token);
   const known = holderOf(parts, name, token);
   if (known !== undefined) return known;
   // The token may be so new that this master has not applied its creation yet. Catch up with the
@@ -45,21 +56,66 @@ export async function verifyToken(
   return holder;
 }
 
-/** Returns an S3 access key, or undefined if it is unknown, revoked or expired. */
-export function findS3Key(
+/**
+ * Returns an S3 access key, or undefined if it is unknown, revoked or expired, or if the provider no
+ * longer confirms its user.
+ */
+export async function findS3Key(
   parts: MasterParts,
   id: string,
-): { user: User; secret: string; token: string } | undefined {
+): Promise<{ user: User; secret: string; token: string } | undefined> {
   // Serve only S3 access keys. Ordinary tokens are stored in the same way, so without this check a
   // gateway could obtain an admin's token by asking for its id.
   if (!isAccessKeyId(id)) return undefined;
-  const account = accountOf(parts.metastore, userNameOf(id));
-  const stored = account?.tokens.find((each) => each.id === id);
-  if (!account || !stored || stored.expiresAtMs <= parts.clock.wallMs()) return undefined;
-  const token = openWithAny(parts.keyring?.known ?? [], stored.sealed ?? "", id);
+  const before = recordWithId(parts.metastore, id);
+  if (before === undefined || before.stored.expiresAtMs <= parts.clock.wallMs()) return undefined;
+  await renewIfDue(parts, before, undefined);
+  const found = recordWithId(parts.metastore, id);
+  if (found === undefined || isUnconfirmed(parts, found)) return undefined;
+  const token = unseal(parts, found.stored);
   // The key is invalid if the cluster secret was lost and replaced.
   if (token === undefined) return undefined;
-  return { user: account.user, secret: s3SecretOf(token), token };
+  return { user: found.account.user, secret: s3SecretOf(token), token };
+}
+
+function recordWithId(reader: PointReader, id: string): TokenRecord | undefined {
+  const account = accountOf(reader, userNameOf(id));
+  const stored = account?.tokens.find((each) => each.id === id);
+  return account && stored && { account, stored };
+}
+
+function unseal({ keyring }: MasterParts, { id, sealed }: StoredToken): string | undefined {
+  return openWithAny(keyring?.known ?? [], sealed ?? "", id);
+}
+
+/** Returns the logins that can confirm a token, most recently renewed first. Undefined if it needs none. */
+function loginsBehind({ clock }: MasterParts, { account, stored }: TokenRecord) {
+  if (stored.login !== undefined) return [stored];
+  if (account.subject === undefined) return undefined;
+  return account.tokens
+    .filter(({ login, expiresAtMs }) => login !== undefined && expiresAtMs > clock.wallMs())
+    .sort((a, b) => b.login!.renewedAtMs - a.login!.renewedAtMs);
+}
+
+function isUnconfirmed(parts: MasterParts, record: TokenRecord): boolean {
+  return loginsBehind(parts, record)?.every((login) => isOverdue(parts, login)) === true;
+}
+
+/**
+ * Renews the login that confirms a token, if that is due. Never rejects. When the provider has
+ * removed a user, each of the user's logins must be refused before an S3 key ends.
+ */
+async function renewIfDue(parts: MasterParts, record: TokenRecord, token: string | undefined) {
+  for (const login of loginsBehind(parts, record) ?? []) {
+    if (!isDue(parts, login)) {
+      if (isOverdue(parts, login)) continue;
+      return;
+    }
+    const text = login === record.stored ? token : unseal(parts, login);
+    if (text === undefined) continue;
+    await parts.renewToken(text);
+    if (recordWithId(parts.metastore, login.id) !== undefined) return;
+  }
 }
 
 export function isRevoked(reader: PointReader, { name, tokenId }: TokenPrincipal): boolean {
@@ -73,8 +129,9 @@ export function isRevoked(reader: PointReader, { name, tokenId }: TokenPrincipal
 export function isOutdated(parts: MasterParts, principal: TokenPrincipal): boolean {
   const account = accountOf(parts.metastore, principal.name);
   const stored = account?.tokens.find(({ id }) => id === principal.tokenId);
-  if (account === undefined || stored === undefined || isOverdue(parts, stored)) return true;
-  if (isDue(parts, stored)) void parts.renewToken(loginTokens.get(principal)!);
+  if (account === undefined || stored === undefined) return true;
+  if (isUnconfirmed(parts, { account, stored })) return true;
+  void renewIfDue(parts, { account, stored }, loginTokens.get(principal));
   return account.subject !== undefined && account.user.groups.join() !== principal.groups.join();
 }
 
@@ -130,10 +187,11 @@ function holderOf(parts: MasterParts, name: string, token: string): TokenPrincip
   const found = recordOfToken(parts.metastore, token);
   if (found?.account.user.name !== name) return undefined;
   const { account, stored } = found;
-  if (isOverdue(parts, stored)) {
+  if (isUnconfirmed(parts, found)) {
+    const what = stored.login === undefined ? "a login of the token's user" : "the token";
     throw new WeirError(
       "Unauthenticated",
-      "Cannot authenticate: the identity provider has not renewed the token. " +
+      `Cannot authenticate: the identity provider has not renewed ${what}. ` +
         "Hint: try again later, or run weir login",
       { outcome: "unknown" },
     );

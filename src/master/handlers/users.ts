@@ -54,7 +54,7 @@ export function serveUsers(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.findS3Key, async ({ id }, call) => {
     await readBarrier(parts, "linearizable", call);
-    return { key: findS3Key(parts, id) };
+    return { key: await findS3Key(parts, id) };
   });
 }
 

@@ -48,7 +48,7 @@ export type Login = Infer<typeof login>;
 export const storedToken = struct({
   ...tokenFields,
   hash: text,
-  /** For an S3 access key, the token, encrypted with the cluster secret. */
+  /** For an S3 access key or a login with a refresh token: the token, encrypted with the cluster secret. */
   sealed: appended(text),
   login: appended(login),
 });

@@ -11,6 +11,7 @@ import type { Browser } from "playwright-core";
 import type { Whoami } from "../../../src/api/schemas/whoami.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { connect } from "../../../src/client/sdk.ts";
+import { recheckMs } from "../../../src/gateway/s3/auth/access-keys.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
@@ -26,6 +27,7 @@ import { assertS3Error, s3ClientOf } from "../../support/s3-api.ts";
 import { authenticate, clientSecret, startProvider } from "./provider.ts";
 
 const run = promisify(execFile);
+const renewIntervalMs = 2000;
 const tokenLifetimeMs = 20_000;
 const within = { deadlineMs: 30_000 };
 
@@ -79,7 +81,7 @@ describe("Single sign-on [needs: browser]", function () {
         { claim: "groups", value: "platform", role: "admin" },
       ],
       localUsers: { "id-linked": "carl" },
-      renewIntervalMs: 2000,
+      renewIntervalMs,
       tokenLifetimeMs,
     };
     cluster = await LocalCluster.start({
@@ -395,6 +397,25 @@ describe("Single sign-on [needs: browser]", function () {
         assert.equal(stdout, "Signed out\n");
         assert.equal(await statusOf(token), 401);
         assert.match((await weir(configFile, "whoami")).stderr, /run weir login/);
+      });
+
+      it("ends a user's S3 key and tokens with the user's access at the provider", async () => {
+        const dora = { ...ann, preferred_username: "dora" };
+        // Two logins, of which neither is used again.
+        for (let i = 0; i < 2; i++) await login("id-dora", dora);
+        const s3 = s3ClientOf(gateway, await admin.users.createS3Key("sso.dora"));
+        const spare = (await admin.users.createToken("sso.dora")).token;
+        const list = () => s3.send(new ListBucketsCommand());
+        await sleep(tokenLifetimeMs);
+        await list();
+        provider.accounts.delete("id-dora");
+        // The masters and the gateway trust their last answers for this long.
+        await sleep(renewIntervalMs + recheckMs);
+        await assertS3Error(list(), 403, "InvalidAccessKeyId");
+        assert.equal(await statusOf(spare), 401);
+        await login("id-dora", dora);
+        await list();
+        s3.destroy();
       });
 
       it("revokes all tokens of a demoted admin", async () => {

@@ -102,7 +102,7 @@ export class S3Server {
       throw new S3Error(
         "InvalidAccessKeyId",
         "Cannot authenticate: the access key is unknown, expired or revoked. " +
-          "Hint: create one with weir token create --s3",
+          "Hint: create one with weir token create --s3; a user of single sign-on may need weir login",
       );
     }
     return { key, verifyChunk: signature.verify(key.secret) };

@@ -6,7 +6,8 @@
  * Invariants
  * 1. Only the leader uses a refresh token, one request at a time. A provider that rotates refresh
  *    tokens ends the login if it sees one twice.
- * 2. A refresh token is stored encrypted with the Weir token, of which only a hash is stored.
+ * 2. A refresh token is stored encrypted with the Weir token, and that with the cluster secret. The
+ *    use of an S3 key can thus renew its user's login (../tokens.ts).
  * 3. Only a denial revokes a token. After any other failure, a later renewal can succeed.
  */
 import { hkdfSync } from "node:crypto";
@@ -91,7 +92,9 @@ export class Logins {
     const isRenewable = flow === "device" && refreshToken !== undefined;
     const nowMs = Math.floor(clock.wallMs());
     const untilMs = nowMs + Math.min(maxLifetimeMs, isRenewable ? Infinity : tokenLifetimeMs);
-    const { token, stored } = await requireTokenKeys(this.#parts).sign(user, untilMs);
+    const isSealed = refreshToken !== undefined;
+    const keys = requireTokenKeys(this.#parts);
+    const { token, stored } = await keys.sign(user, untilMs, undefined, { isSealed });
     const login = {
       flow,
       issuer: issuer!,

@@ -391,6 +391,8 @@ export interface WriteOptions extends Conditional {
   readonly keeps?: string | undefined;
   /** The bytes that the new file shares with the version `keeps`. A UFS may copy them by itself. */
   readonly unchanged?: Unchanged | undefined;
+  /** Gets the status of the replaced file if the UFS reads that anyway. Throws to refuse the write. */
+  readonly checkReplaced?: ((replaced: UfsStat) => void) | undefined;
   /** A hidden path (see `unlinkedPath`) at which to retain the replaced file. Needs `expected`. */
   readonly retainAt?: string | undefined;
   /**

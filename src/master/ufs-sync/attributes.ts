@@ -14,6 +14,7 @@ import { namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";
 import type { Inode } from "../state/core/model.ts";
 import { ancestorsOf, inodeOf, mountOf, primaryLinkOf, workersOf } from "../state/core/queries.ts";
+import { baseOf } from "../state/writeback/base-versions.ts";
 import { hasPendingAttributes } from "../state/writeback/pending-attributes.ts";
 import { requestsOfBatch } from "../workers/task-dispatcher.ts";
 import { possiblePaths } from "./cached-tree.ts";
@@ -217,6 +218,8 @@ export class Attributes {
     const asked = [...routes.keys()]
       .flatMap((id) => inodeOf(reader, id) ?? [])
       .map((inode) => ({ inode, paths: possiblePaths(reader, inode, moves) }));
+    const timeOf = ({ link }: Inode) => link && baseOf(reader, link).object?.writtenSec;
+    const times = new Map(asked.map(({ inode }) => [inode.id, timeOf(inode)]));
     const wanted = asked.flatMap(({ inode, paths }) =>
       paths.map((path) => ({
         path,
@@ -239,6 +242,8 @@ export class Attributes {
     const loaded = asked
       .filter(({ inode }) => !refused.has(inode.id))
       .filter(({ inode, paths }) => possiblePaths(reader, inode, movesNow)[0] === paths[0])
+      // Likewise if a sync has recorded a new time, which must not vouch for earlier rights.
+      .filter(({ inode }) => timeOf(inode) === times.get(inode.id))
       .map(async ({ inode, paths }) => {
         const best = bestEntry(
           inode,

@@ -2,7 +2,7 @@
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Inode, Link } from "../state/core/model.ts";
-import { isPrimaryLink, mountOf } from "../state/core/queries.ts";
+import { clusterOf, isPrimaryLink, mountOf } from "../state/core/queries.ts";
 import {
   isCacheDirectory,
   isRefreshable,
@@ -12,16 +12,16 @@ import {
 import { bucketObjectOf } from "../state/mounts/object-stores.ts";
 import { baseRightsOf, showsOtherRights } from "../state/writeback/ufs-rights.ts";
 import { isValidName } from "../state/namespace/links.ts";
-import { hasNewStoreTime } from "../state/writeback/base-versions.ts";
+import { hasNewStoreTime, hasUnrecordedTime } from "../state/writeback/base-versions.ts";
 import { hasDiverged } from "../state/writeback/hard-links.ts";
-import { sourceOf } from "../state/core/file-states.ts";
+import { sourceOf, uploadOpOf } from "../state/core/file-states.ts";
 
 export type Verdict =
   | "same"
   /** The UFS lacks the inode, but removing it would lose data. */
   | "kept"
   | "changed"
-  /** Changed, and its mtime or rights are needed, which a bucket listing does not include. */
+  /** Possibly changed, and its mtime or rights are needed, which a bucket listing does not include. */
   | "inexact"
   /** Unchanged, but the UFS refused to show its rights earlier. */
   | "guessed"
@@ -59,7 +59,24 @@ export function compareEntry(
   if (!inode.mountPoint && showsOtherRights(reader, inode, link, entry)) return "changed";
   const isGuessed = entry.attributesPending && baseRightsOf(reader, inode, link)?.hasGuessedRights;
   if (isGuessed) return "guessed";
+  if (mayHaveOtherRights(reader, inode, link, entry)) return "inexact";
   return isRefreshable(inode) && hasNewStoreTime(reader, link, entry) ? "changed" : "same";
+}
+
+/**
+ * Another program's chmod copies an object onto itself. That keeps its ETag, so a listing shows only a
+ * new time. A queued upload compares the rights itself.
+ */
+function mayHaveOtherRights(
+  reader: PointReader,
+  file: Inode,
+  link: Link,
+  entry: UfsEntry,
+): boolean {
+  if (entry.attributesPending !== true || file.attributesPending === true) return false;
+  if (uploadOpOf(file) !== undefined || !hasUnrecordedTime(reader, link, entry)) return false;
+  // Before version 18 the time would not be recorded, and every sync would ask again.
+  return (clusterOf(reader)?.version ?? 0) >= 18;
 }
 
 export function entriesByName(listing: {

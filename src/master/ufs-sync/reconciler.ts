@@ -36,7 +36,7 @@ import { layerOf } from "../state/mounts/fingerprints.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import { unlistedMoveOf } from "../state/tree-ops/migrations.ts";
 import { isUnpersisted } from "../state/core/usage.ts";
-import { hasNewStoreTime } from "../state/writeback/base-versions.ts";
+import { hasUnrecordedTime } from "../state/writeback/base-versions.ts";
 import type { ChangedNames } from "./changed-names.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
 import { type Flights, nameKey, noCounts, type SyncCounts, type SyncEnd } from "./flights.ts";
@@ -470,7 +470,7 @@ export class Reconciler {
   ): Promise<Difference> {
     const { reader } = this.#options;
     const difference: Difference = { entries: [], missing: [] };
-    const inexact: string[] = [];
+    const inexact: UfsEntry[] = [];
     const guessed: string[] = [];
     const addsOnly = run.addsOnly === true;
     await reader.readAhead(
@@ -494,7 +494,7 @@ export class Reconciler {
       const verdict = compareEntry(reader, inode, link, entry, { isLookup });
       if (verdict !== "same" || isUnpersisted(inode)) run.isUnsettled = true;
       if (verdict === "changed") difference.entries.push(entry!);
-      else if (verdict === "inexact") inexact.push(name);
+      else if (verdict === "inexact") inexact.push(entry!);
       else if (verdict === "guessed") guessed.push(name);
       else if (verdict === "kept" && entry === undefined && !inode.mountPoint) run.counts.kept++;
       if (verdict !== "gone") continue;
@@ -507,7 +507,11 @@ export class Reconciler {
     }
     const exact = await pMap(
       inexact,
-      (name) => this.#fetchEntry(run.directory, name, signal),
+      async ({ name, fingerprint, writtenSec }) => {
+        const entry = await this.#fetchEntry(run.directory, name, signal);
+        // Later listings are compared with this time, and some servers round it differently in a HEAD.
+        return entry?.fingerprint === fingerprint ? { ...entry, writtenSec } : entry;
+      },
       lookups,
     );
     difference.entries.push(...exact.filter((entry) => entry !== undefined));
@@ -650,11 +654,12 @@ export class Reconciler {
     }
     const exists = (name: string) => edgeOf(reader, directory, name) !== undefined;
     const present = entries.filter(({ name }) => exists(name)).length;
-    const retimed = entries.filter(
-      (entry) =>
-        exists(entry.name) &&
-        hasNewStoreTime(reader, { parent: directory, name: entry.name }, entry),
-    );
+    const retimed = entries.filter((entry) => {
+      const link = { parent: directory, name: entry.name };
+      const edge = edgeOf(reader, directory, entry.name);
+      if (edge === undefined || !hasUnrecordedTime(reader, link, entry)) return false;
+      return !showsOtherRights(reader, inodeOf(reader, edge.child)!, link, entry);
+    });
     const command: Command = {
       kind: "loadPage",
       directory,

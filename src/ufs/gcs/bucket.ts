@@ -51,7 +51,8 @@ import { uploadInChunks, uploadWhole } from "./upload.ts";
 
 /** Keeps each request short when a copy has to move data, as between storage classes. */
 const maxBytesRewrittenPerCall = 256 * 1024 ** 2;
-const listedFields = "items(name,size,generation,timeCreated),prefixes,nextPageToken";
+/** A change of metadata gives an object no new time, so a listing must show the rights themselves. */
+const listedFields = "items(name,size,generation,timeCreated,metadata),prefixes,nextPageToken";
 
 interface Listing {
   readonly items?: Resource[];
@@ -157,7 +158,8 @@ export class GcsBucket extends ObjectStore {
         { method: "GET", path: this.#api.objectsPath, query: { ...query, pageToken: token } },
         { operation, signal },
       );
-      keys.push(...items.filter(({ name }) => name !== startAfter).map(listedObjectOf));
+      for (const item of items)
+        if (item.name !== startAfter) keys.push({ ...listedObjectOf(item), head: headOf(item) });
       for (const each of found) prefixes.add(each);
       token = nextPageToken || undefined;
       // The service may send short and even empty pages. Emulators send overlong ones, with the

@@ -161,6 +161,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     if (expected === null || properties !== undefined || setsAll) return undefined;
     const head = await this.#store.head(key, operation, signal);
     requireExpected(expected, head && objectFingerprint(head), operation);
+    if (head !== undefined) upload.checkReplaced?.(statOf(head, this.#store.options));
     return head;
   }
 

@@ -207,6 +207,8 @@ export async function asListed(
   operation: string,
   pace?: ListOptions["pace"],
 ): Promise<UfsListEntry> {
+  if (object?.head !== undefined && store.options.attributes)
+    return { name: entry.name, ...statOf(object.head, store.options) };
   const needsHead = object !== undefined && (object.size === linkBytes || object.etag === '""');
   if (needsHead) await pace?.();
   const head = needsHead ? await store.head(object.key, operation) : undefined;

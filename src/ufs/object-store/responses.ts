@@ -25,6 +25,8 @@ export interface ListedObject {
   readonly modified: Date | undefined;
   /** In a view of the past: the id of this version, which becomes a part of its fingerprint. */
   readonly pinnedVersion?: string | undefined;
+  /** If the store lists metadata: a description that has the object's attributes. */
+  readonly head?: Head | undefined;
 }
 
 /** An object's key and its HEAD response. */

@@ -43,6 +43,7 @@ import {
   type OperationControl,
   type TimeTest,
   type UfsAttributes,
+  type UfsStat,
   type UnderFileSystem,
 } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
@@ -335,6 +336,14 @@ export class WritebackExecutor {
     const { size } = layout.status;
     let readError: unknown;
     let readObject: ReadObject | undefined;
+    let replacedRights: Rights | undefined;
+    // An outside chmod keeps an object's ETag, so the upload's condition would not keep this from
+    // undoing it.
+    const checkReplaced = (replaced: UfsStat) => {
+      if (replaced.fingerprint !== base?.object?.fingerprint) return;
+      replacedRights = outsideRights(replaced, base.rights, wanted);
+      if (replacedRights !== undefined) throw conflictError(`Cannot write "${path}"`);
+    };
     async function* bytes(omitted?: readonly ByteRange[]): AsyncIterable<Uint8Array> {
       try {
         yield* readFile(layout, signal, lost, omitted, readObject);
@@ -397,6 +406,7 @@ export class WritebackExecutor {
         contentId: action.contentId,
         expected,
         onWritten,
+        checkReplaced,
         clientProperties: properties,
         attributes: { ...wanted, mtime },
         retainAt: await this.#pathToRetainAt(action),
@@ -423,6 +433,7 @@ export class WritebackExecutor {
       const marked = withChangeTimeOf(layout.ufs!.fingerprint, fingerprint) ?? fingerprint;
       return { fingerprint: marked, stored, rights };
     } catch (thrown) {
+      if (replacedRights !== undefined) return otherRights(path, replacedRights);
       if (readError === undefined || signal.aborted) throw thrown;
       return { readError };
     }
@@ -569,11 +580,13 @@ export class WritebackExecutor {
 
   /** Returns the file's new fingerprint: a rename can change its ctime or its union mount layer. */
   async #afterRename(
-    { to, fingerprint: known }: ActionOf<"rename">,
+    { to, fingerprint: known, base }: ActionOf<"rename">,
     moved: Seen,
   ): Promise<Outcome> {
     const ufs = this.#ufs;
-    const stored = versionOf(moved);
+    // The copy has kept the rights from an outside chmod. Without its time, the next sync reads them.
+    const hasOtherRights = outsideRights(moved, base?.rights, {}) !== undefined;
+    const stored = versionOf(hasOtherRights ? { ...moved, writtenSec: undefined } : moved);
     if (ufs instanceof UnionFileSystem) {
       return {
         stored,

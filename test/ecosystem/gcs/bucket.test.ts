@@ -131,6 +131,20 @@ describe("A Google Cloud Storage bucket as UFS", function () {
     assert.notEqual(fingerprintAt("data/g", generation), fingerprint);
   });
 
+  it("lists the rights of an object, whose change keeps its time, without asking for it", async () => {
+    await put(ufs, "f", "content");
+    await ufs.setAttributes("f", { mode: 0o600, uid: 7 });
+    tap.requests.length = 0;
+    const { entries } = await ufs.list("", { limit: 100 });
+    const { mode, uid, attributesPending } = entries.find(({ name }) => name === "f")!;
+    assert.deepEqual([mode, uid, attributesPending], [0o600, 7, undefined]);
+    // The emulator ignores this parameter.
+    assert.deepEqual(
+      tap.requests.map((each) => /items\(.*\bmetadata\b.*\)/.test(queryOf(each)["fields"]!)),
+      [true],
+    );
+  });
+
   it("uploads in chunks despite faults, with a checksum and only to its endpoint", async () => {
     const content = randomBytes(33 * mebibyte);
     const faults = [answer(503), answer(308), true, false, answer(408)];

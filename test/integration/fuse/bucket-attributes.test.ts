@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { promisify } from "node:util";
 import { S3 } from "@aws-sdk/client-s3";
 import { WeirClient } from "../../../src/client/client.ts";
+import { sleep } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { rootMarkerKey } from "../../../src/lib/reserved-names.ts";
 import { eventually } from "../../support/eventually.ts";
@@ -196,6 +197,41 @@ describe("attributes of objects in a bucket [needs: fuse] [needs: s3] [needs: ro
       assert.deepEqual(await rightsAt(await attach()), [0o750, 7, 8]);
     });
   }
+
+  it("notices an outside chmod by the listing's time, and neither a rename nor an upload hides it", async () => {
+    const at = await mount();
+    await sh(at, "umask 022; mkdir t; for f in same synced moved replaced; do echo x >t/$f; done");
+    await drain(at);
+    // The store's times have whole seconds.
+    await sleep(2000);
+    const headOf = (name: string) => s3.headObject({ Bucket, Key: `t/${name}` });
+    const chmodOutside = async (name: string) => {
+      const Metadata = { ...(await headOf(name)).Metadata, "weir-mode": "600" };
+      const [Key, CopySource] = [`t/${name}`, `${Bucket}/t/${name}`];
+      await s3.copyObject({ Bucket, Key, CopySource, Metadata, MetadataDirective: "REPLACE" });
+    };
+    const filesReadBySync = async () => {
+      objectRequests();
+      await cli("sync", `${at}/t`);
+      return objectRequests().filter((path) => /\/t\/./.test(path));
+    };
+    await filesReadBySync();
+    await chmodOutside("synced");
+    assert.deepEqual(await filesReadBySync(), [`/${Bucket}/t/synced`]);
+    assert.deepEqual(await filesReadBySync(), []);
+    for (const name of ["moved", "replaced"]) await chmodOutside(name);
+    await sh(at, "mv t/moved t/arrived; echo y >t/replaced");
+    await drain(at);
+    await filesReadBySync();
+    const modes = ["same", "synced", "arrived", "replaced"].map(
+      async (name) => (await client.stat(`${at}/t/${name}`)).mode,
+    );
+    assert.deepEqual(await Promise.all(modes), [0o644, 0o600, 0o600, 0o600]);
+    assert.equal((await headOf("replaced")).Metadata!["weir-mode"], "600");
+    await sh(at, "rm -r t");
+    await drain(at);
+    assert.equal((await s3.listObjectsV2({ Bucket, Prefix: "t/" })).KeyCount, 0);
+  });
 
   it("bases a recursive chmod on real modes", async () => {
     const at = await mount();

@@ -552,7 +552,9 @@ async function checkRewrites(seed: number): Promise<void> {
     // A rewrite that a sync has seen is the version that Weir deletes.
     world.pass(1000);
     rewrite("f0");
-    const { entries } = await mounted.list("d", { limit: 100 });
+    const listed = (await mounted.list("d", { limit: 100 })).entries;
+    // A sync asks for each file whose time has changed.
+    const entries = listed.with(0, { ...(await mounted.stat("d/f0"))!, name: "f0" });
     machine.done(pageOf(parent, entries, { listedAtIndex: machine.index }));
     world.pass(1000);
     const theirs = files.filter(() => random.below(3) === 0).map(rewrite);

@@ -13,6 +13,7 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import { isExpectedVersion, pickVersion } from "../../../rpc/inode-rules/object-versions.ts";
 import { isExchangePath } from "../../../lib/reserved-names.ts";
+import { isRecordedSecond } from "../../../lib/s3-limits.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import {
   type BaseVersion,
@@ -110,6 +111,16 @@ export function hasNewStoreTime(reader: PointReader, link: Link, entry: UfsEntry
   if (entry.writtenSec === undefined) return false;
   const base = baseOf(reader, link);
   return base.object?.fingerprint === entry.fingerprint && !isExpectedVersion(base, entry);
+}
+
+/**
+ * Like `hasNewStoreTime`, but also for a copy that has kept Weir's metadata, as after another
+ * program's chmod. Only the store's time shows such a change in a listing.
+ */
+export function hasUnrecordedTime(reader: PointReader, link: Link, entry: UfsEntry): boolean {
+  const { object } = baseOf(reader, link);
+  if (entry.writtenSec === undefined || object?.fingerprint !== entry.fingerprint) return false;
+  return !isRecordedSecond(object.writtenSec, entry.writtenSec);
 }
 
 /** Lets the queued change of a name replace or delete one more version. */

@@ -17,6 +17,7 @@ import {
   adoptBase,
   baseOf,
   hasNewStoreTime,
+  hasUnrecordedTime,
   patchBase,
   putBase,
   releaseName,
@@ -187,7 +188,7 @@ function mergeEntry(
     if (admitDirectory(context, inode, entry, at.listedAtIndex)) markInUfs(context, inode);
     else if (edgeOf(state, directory.id, entry.name) === undefined) addEntry(context, at, entry);
   } else {
-    if (isRefreshable(inode) && hasNewStoreTime(state, link, entry))
+    if (isRefreshable(inode) && recordsTime(context, inode, link, entry))
       patchBase(context, link, { object: pickVersion(entry) });
     if (showsOtherRights(state, inode, link, entry)) {
       mergeOutsideRights(context, inode, {
@@ -198,6 +199,19 @@ function mergeEntry(
     }
     if (isPrimaryLink(state, inode, link)) refresh(context, inodeOf(state, inode.id)!, successor);
   }
+}
+
+/**
+ * Returns whether to record the store's time of a file's object. No sync reads the rights again while
+ * the object has that time, so the entry must show them, unless they are still to be loaded.
+ */
+function recordsTime(context: Context, file: Inode, link: Link, entry: UfsEntry): boolean {
+  const { state, clusterVersion } = context;
+  // Rights are not compared while a change of attributes is queued.
+  if (clusterVersion < 18 || file.attributesOp !== undefined)
+    return hasNewStoreTime(state, link, entry);
+  const showsRights = entry.attributesPending !== true || file.attributesPending === true;
+  return showsRights && hasUnrecordedTime(state, link, entry);
 }
 
 /**

@@ -4,7 +4,12 @@
  */
 import { isUtf8 } from "node:buffer";
 import type { PropertyLimits } from "./ufs-capabilities.ts";
+import { fieldSince } from "./codec/additions.ts";
 import { type Infer, optional, struct, text, textMap, word } from "./codec/schema.ts";
+
+export const checksumAlgorithms = ["CRC32", "CRC32C", "CRC64NVME", "SHA1", "SHA256"] as const;
+/** `value` is the big-endian digest in base64. That of a composite checksum ends in "-" and a count. */
+export const objectChecksum = struct({ algorithm: word(...checksumAlgorithms), value: text });
 
 export const clientProperties = struct({
   /**
@@ -13,6 +18,8 @@ export const clientProperties = struct({
    */
   headers: optional(textMap),
   tags: textMap,
+  /** Belongs to the bytes, so it is set only in an upload task, and in what was read from a bucket. */
+  checksum: fieldSince(18, objectChecksum),
 });
 export type ClientProperties = Infer<typeof clientProperties>;
 

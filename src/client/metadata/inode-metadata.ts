@@ -384,7 +384,10 @@ export abstract class InodeMetadata {
       consistency: "linearizable",
       ...wanted,
     });
-    return found.status.inode === inode ? found.properties : undefined;
+    const { properties } = found;
+    if (found.status.inode !== inode || properties === undefined) return undefined;
+    // Callers give these to other files, which have other checksums.
+    return { headers: properties.headers, tags: properties.tags };
   }
 
   wasRead(status: FileStatus): void {

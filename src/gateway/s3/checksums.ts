@@ -2,9 +2,9 @@
 import { createHash } from "node:crypto";
 import { Crc64Nvme } from "@aws-sdk/checksums/crc";
 import { crc32, crc32c } from "@node-rs/crc32";
+import { checksumAlgorithms } from "../../lib/object-properties.ts";
 import { S3Error } from "./errors.ts";
 
-export const checksumAlgorithms = ["CRC32", "CRC32C", "CRC64NVME", "SHA1", "SHA256"] as const;
 export type ChecksumAlgorithm = (typeof checksumAlgorithms)[number];
 
 export interface Checksum {

@@ -191,7 +191,9 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       return resolveNow();
     };
     const resolve = request.asObject === true ? resolveObject : resolveNow;
-    const resolved = needsProperties ? withProperties(parts, resolve, call.signal) : resolve();
+    const resolved = needsProperties
+      ? withProperties(parts, resolve, call.signal, { isDownload: willRead !== undefined })
+      : resolve();
     if (forReading !== true || request.withLayout !== true) return resolved;
     return withLayout(parts, resolved, request, call);
   });

@@ -21,6 +21,7 @@ export async function withProperties<T extends { status: FileStatus; parent: Ino
   parts: MasterParts,
   resolve: () => T | Promise<T>,
   signal: AbortSignal,
+  use: { readonly isDownload: boolean },
 ): Promise<T & { properties: ClientProperties }> {
   const { metastore, config } = parts;
   let retry: Retry | undefined;
@@ -43,7 +44,7 @@ export async function withProperties<T extends { status: FileStatus; parent: Ino
       await parts.leader(signal);
       continue;
     }
-    const properties = await leader.observer.properties.load(inode, freshness, signal);
+    const properties = await leader.observer.properties.load(inode, freshness, signal, use);
     const now = inodeOf(metastore, inode.id);
     const isSame = now?.persistedVersion === inode.persistedVersion && now.nlink > 0;
     if (isSame && now.link?.name === inode.link?.name) return { ...found, properties };

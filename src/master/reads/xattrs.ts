@@ -1,6 +1,7 @@
 /** Reads the extended attributes that lookups and listings return together with a status. */
-import { decode, struct, unsigned } from "../../lib/codec/schema.ts";
+import { decode, optional, struct, text, unsigned } from "../../lib/codec/schema.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { objectChecksum } from "../../lib/object-properties.ts";
 import {
   digestXattr,
   maxXattrNameBytes,
@@ -77,6 +78,25 @@ export function withUfsEtag(reader: PointReader, caller: Actor, given: FileStatu
 }
 
 const digestSubject = struct({ inode: unsigned(), version: unsigned() });
+const wholeDigest = struct({
+  inode: unsigned(),
+  version: unsigned(),
+  etag: text,
+  checksum: optional(objectChecksum),
+});
+
+/** Returns the checksum of all bytes of a file's version, if an S3 client has uploaded it with one. */
+export function checksumOf(reader: PointReader, file: Pick<FileStatus, "inode" | "version">) {
+  const value = xattrOf(reader, file.inode, digestXattr);
+  try {
+    const digest = value && decode(wholeDigest, value, "an S3 digest");
+    if (digest?.inode !== file.inode || digest.version !== file.version) return undefined;
+    return /^[A-Za-z\d+/=]{1,64}$/.test(digest.checksum?.value ?? "") ? digest.checksum : undefined;
+  } catch {
+    // Any writer can set the attribute.
+    return undefined;
+  }
+}
 
 /**
  * Returns whether an attribute holds the S3 API's hashes of content that the file no longer has.

@@ -10,6 +10,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import type { PointReader, StateReader } from "../metastore/types.ts";
 import { abortable } from "../runtime/signals.ts";
+import { isRefreshable } from "../state/commands/namespace/load.ts";
 import { beforeOverwrite } from "../state/extents/previous-content.ts";
 import { tombstoneKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
@@ -34,6 +35,8 @@ interface CachedProperties {
   readonly key: string;
   readonly atMs: number;
   readonly properties: ClientProperties;
+  /** They came with a range of the object, for which a store sends no checksum. */
+  readonly lacksChecksum: boolean;
   /** The object's version and paths, and the properties that clients had set, at that time. */
   readonly version: number;
   readonly paths: readonly string[];
@@ -122,18 +125,24 @@ export class Properties {
 
   /**
    * Returns the properties of the inode's object. If the object turns out to have been replaced,
-   * syncs the inode, so the caller must read the inode again.
+   * syncs the inode, so the caller must read the inode again. A download may omit the checksum, which
+   * saves the first one a request.
    * @throws WeirError the UFS's error, unless earlier properties are known
    */
-  async load(inode: Inode, expiry: Expiry, signal: AbortSignal): Promise<ClientProperties> {
+  async load(
+    inode: Inode,
+    expiry: Expiry,
+    signal: AbortSignal,
+    { isDownload = false } = {},
+  ): Promise<ClientProperties> {
     const { reader, movesOf, flights, waits, lister } = this.#options;
     const paths = possiblePaths(reader, inode, movesOf(inode.mountId));
     const own = inode.properties;
     // Every change that Weir makes to the object's properties changes the key.
     const key = JSON.stringify([inode.id, inode.persistedVersion, inode.ctime, paths, own]);
-    const keep = (properties: ClientProperties, atMs: number) => {
-      const version = inode.persistedVersion;
-      this.#cache.set(inode.id, { key, atMs, properties, version, paths, own: own?.values });
+    const keep = (properties: ClientProperties, atMs: number, lacksChecksum = false) => {
+      const state = { version: inode.persistedVersion, paths, own: own?.values };
+      this.#cache.set(inode.id, { key, atMs, properties, lacksChecksum, ...state });
       return properties;
     };
     const refresh = async () => {
@@ -143,10 +152,11 @@ export class Properties {
     const early = lister.takeEarlyProperties(inode.id);
     const isUnchanged = inode.content.kind === "object" && own === undefined && paths.length === 1;
     if (early !== undefined && isUnchanged && early.fingerprint === sourceOf(inode)?.fingerprint)
-      keep(early.properties, early.atMs);
+      keep(early.properties, early.atMs, true);
     const entry = this.#cache.get(inode.id);
     const current = async () => {
-      if (entry?.key === key && entry.atMs > expiry.sinceMs) return entry.properties;
+      const isFresh = entry?.key === key && entry.atMs > expiry.sinceMs;
+      if (isFresh && (isDownload || !entry.lacksChecksum)) return entry.properties;
       const expired = lastKnownProperties(inode, paths, entry);
       if (expired === undefined) return abortable(refresh(), signal, operation);
       const { mountId } = inode;
@@ -158,8 +168,13 @@ export class Properties {
       };
       return (await waits.refresh(work, refresh, signal)) ?? expired;
     };
-    const { headers, tags } = await current();
-    return { headers, tags: own?.unwritten === undefined ? tags : own.values.tags };
+    const { headers, tags, checksum } = await current();
+    return {
+      headers,
+      tags: own?.unwritten === undefined ? tags : own.values.tags,
+      // An edited file inherits the headers of its object, but has other bytes.
+      ...(checksum && isRefreshable(inode) && { checksum }),
+    };
   }
 
   async #fetch(inode: Inode, paths: readonly string[]): Promise<ClientProperties> {
@@ -171,6 +186,7 @@ export class Properties {
     const isClean = inode.content.kind === "object" && paths.length === 1;
     const isReplaced = isClean && found?.fingerprint !== sourceOf(inode)?.fingerprint;
     if (isReplaced) await reconciler.adoptReplacement(inode.id, leaderTerm.signal);
-    return found?.properties ?? none;
+    const { checksum, ...properties } = found?.properties ?? none;
+    return checksum && isClean && !isReplaced ? { ...properties, checksum } : properties;
   }
 }

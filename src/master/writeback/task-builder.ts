@@ -26,6 +26,7 @@ import { nearestValue } from "../state/core/path-policies.ts";
 import { mayBeSameObject } from "../state/mounts/fingerprints.ts";
 import { unlinkedPathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
+import { checksumOf } from "../reads/xattrs.ts";
 import { unwrittenProperties } from "../state/writeback/properties.ts";
 import {
   baseRightsOf,
@@ -91,6 +92,8 @@ export async function workOf(
       // A user makes the directory private, and then writes a secret to the open file. This upload takes
       // the new bytes, but runs before that chmod. So it stores them for the owner alone.
       const isEarly = isOther && precedes(reader, op, "closedOp");
+      const properties = propertiesOver(base, unwrittenProperties(file));
+      const checksum = properties && checksumOf(reader, layout.status);
       return {
         action: {
           kind: "persist",
@@ -100,7 +103,7 @@ export async function workOf(
           mtime,
           base,
           salvage: action.salvage,
-          properties: propertiesOver(base, unwrittenProperties(file)),
+          properties: checksum ? { ...properties, checksum } : properties,
           isConditional: op.isConditional,
           retainAt: retainedInputOf(context, op) ?? unlinkedPredecessorOf(context, op)?.path,
           ...(action.primary && replicasOf(reader, file)),

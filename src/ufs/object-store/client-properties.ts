@@ -6,6 +6,7 @@
 import { Readable } from "node:stream";
 import { isDeepStrictEqual } from "node:util";
 import {
+  checksumAlgorithms,
   type ClientProperties,
   encodeTags,
   escapedNamePrefix,
@@ -63,7 +64,7 @@ export async function readClientProperties(
   key: string,
   operation: string,
 ): Promise<FoundProperties | undefined> {
-  const head = await store.describe(key, operation);
+  const head = await store.describeWithChecksum(key, operation);
   if (head === undefined) return undefined;
   const tags = head.TagCount
     ? await store.properties.tagsOf(key, operation, head.pinnedVersion)
@@ -72,7 +73,18 @@ export async function readClientProperties(
   // new key, and not take the object for one without tags.
   const isUnread = Boolean(head.TagCount) && tags === undefined;
   if (isUnread && (await store.describe(key, operation)) === undefined) return undefined;
-  return { fingerprint: objectFingerprint(head), properties: clientPropertiesIn(head, tags) };
+  const checksum = checksumIn(head);
+  const properties = { ...clientPropertiesIn(head, tags), ...(checksum && { checksum }) };
+  return { fingerprint: objectFingerprint(head), properties };
+}
+
+function checksumIn(head: Head): ClientProperties["checksum"] {
+  const algorithm = checksumAlgorithms.find((each) => head[`Checksum${each}`]);
+  const value = algorithm && head[`Checksum${algorithm}`];
+  if (!algorithm || !value || !/^[A-Za-z\d+/=]{1,64}(-\d{1,5})?$/.test(value)) return undefined;
+  // Clients tell a checksum of the parts' checksums by its suffix, and verify any other against the bytes.
+  const mayBeComposite = head.ChecksumType !== "FULL_OBJECT" && head.ETag?.includes("-");
+  return mayBeComposite && !value.includes("-") ? undefined : { algorithm, value };
 }
 
 /** Returns the properties in a HEAD or GET response, which shows only the number of tags. */

@@ -82,6 +82,13 @@ class EncryptingStore extends ObjectStore {
     this.#inner.listSnapshot?.(...all);
   close = () => this.#inner.close();
 
+  override describeWithChecksum(key: string, operation: string) {
+    // The store's checksum is that of the encrypted bytes.
+    return this.#encryptedPath(key) === undefined
+      ? this.#inner.describeWithChecksum(key, operation)
+      : this.#inner.describe(key, operation);
+  }
+
   async get(key: string, wanted: ReadOptions): Promise<Download | undefined> {
     const path = this.#encryptedPath(key);
     if (path === undefined) return this.#inner.get(key, wanted);
@@ -108,9 +115,9 @@ class EncryptingStore extends ObjectStore {
       path === undefined
         ? source
         : convertSectors("encrypt", { secret: await this.#hiddenKey(), path, offset: 0 }, source);
-    // Each key has its own cipher stream, so encrypted parts cannot be copied.
-    const base = path === undefined ? options.base : undefined;
-    return this.#inner.put(key, stored, { ...options, base }, operation);
+    // Each key has its own cipher stream, so encrypted parts cannot be copied, and have other checksums.
+    const { base, checksum }: Partial<PutOptions> = path === undefined ? options : {};
+    return this.#inner.put(key, stored, { ...options, base, checksum }, operation);
   }
 
   async copy(

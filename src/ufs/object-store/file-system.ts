@@ -323,7 +323,9 @@ export class ObjectFileSystem implements UnderFileSystem {
     const head = await this.#inheritedBy(key, options, operation);
     const properties = await this.#propertiesFor(key, head, options, operation);
     const isCompared = head !== undefined;
-    return this.#store.put(key, source, { ...options, properties, isCompared, base }, operation);
+    const checksum = options.clientProperties?.checksum;
+    const upload = { ...options, properties, checksum, isCompared, base };
+    return this.#store.put(key, source, upload, operation);
   }
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {

@@ -4,6 +4,7 @@
  */
 import pMap from "p-map";
 import type { WeirError } from "../../lib/errors.ts";
+import type { ClientProperties } from "../../lib/object-properties.ts";
 import { requirePermit } from "../errors.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import type {
@@ -51,6 +52,8 @@ export interface PutOptions
   extends CopyOptions,
     Pick<WriteOptions, "size" | "untimed" | "contentId"> {
   readonly properties: ObjectProperties;
+  /** A checksum of the whole source. S3 keeps it if the upload takes one request. */
+  readonly checksum?: ClientProperties["checksum"];
   /** An object from which the store may copy parts, instead of reading them from the source. */
   readonly base?: (Unchanged & { readonly key: string; readonly head: Head }) | undefined;
 }
@@ -163,6 +166,11 @@ export abstract class ObjectStore {
   /** Like `head`, but may return a partial description of an object that cannot be read. */
   describe(key: string, operation: string): Promise<Head | undefined> {
     return this.head(key, operation);
+  }
+
+  /** Like `describe`, and also asks for the object's checksum, which can cost a call to KMS. */
+  describeWithChecksum(key: string, operation: string): Promise<Head | undefined> {
+    return this.describe(key, operation);
   }
 
   /** Deletes all objects under a directory key, page by page. */

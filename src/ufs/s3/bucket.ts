@@ -184,6 +184,20 @@ export class Bucket extends ObjectStore {
     return describeObject(this, key, operation);
   }
 
+  override async describeWithChecksum(key: string, operation: string): Promise<Head | undefined> {
+    if (key.endsWith("/")) return this.describe(key, operation);
+    try {
+      const object = { Bucket: this.#name, Key: key, ChecksumMode: "ENABLED" } as const;
+      const input = controlled(object, { isShortRead: true });
+      return await this.#client.send(new this.#sdk.HeadObjectCommand(input));
+    } catch (thrown) {
+      if (isNoSuchObject(thrown)) return undefined;
+      // The checksum of an object with a KMS key needs the permission kms:Decrypt.
+      if (![400, 403, 501].includes(httpStatusOf(thrown) ?? 0)) throw s3Error(thrown, operation);
+      return this.describe(key, operation);
+    }
+  }
+
   override describesDownloads(): boolean {
     return true;
   }
@@ -249,6 +263,7 @@ export class Bucket extends ObjectStore {
       bucket,
       key,
       properties,
+      checksum: options.checksum,
       size,
       signal,
       permit,

@@ -30,7 +30,7 @@ import type { Warn } from "../types.ts";
 import { createsObject, type Sdk } from "./middleware.ts";
 import type { ServerKind } from "./server-kind.ts";
 import { archiveClasses } from "./options.ts";
-import { encodeTags, isSignable } from "../../lib/object-properties.ts";
+import { checksumAlgorithms, encodeTags, isSignable } from "../../lib/object-properties.ts";
 
 /** Returns the CopyObject metadata and tagging directives that give the copy `properties`. */
 export function copyDirectives(
@@ -66,13 +66,17 @@ export class BucketProperties {
   readonly #trimmed = new WeakSet<object>();
   /** False once the bucket has said that ACLs are disabled, which is the default on AWS. */
   #hasAcls = true;
+  /** False once the server has accepted an upload only without a checksum's header. */
+  #hasChecksums = true;
 
   constructor(options: PropertiesOptions & ServerTraits) {
     this.#options = options;
     options.client.middlewareStack.add(
       (next, context) => (args) =>
         createsObject(context.commandName)
-          ? this.#create(args.input as PutObjectCommandInput, (input) => next({ ...args, input }))
+          ? this.#create(args.input as PutObjectCommandInput, (given) =>
+              this.#tryChecksum(given, (input) => next({ ...args, input })),
+            )
           : next(args),
       { step: "initialize", name: "omitRejectedProperties", priority: "high" },
     );
@@ -140,6 +144,30 @@ export class BucketProperties {
       if (isRejection(thrown)) this.#warn(failure, key, thrown);
       else if (!isNoSuchObject(thrown)) throw s3Error(thrown, operation);
     };
+  }
+
+  /**
+   * Sends a request again without its checksum if the server objects to that. A server may not know
+   * the header, and the value comes from an attribute that the file's writers can set.
+   */
+  async #tryChecksum<T>(
+    input: PutObjectCommandInput,
+    send: (input: PutObjectCommandInput) => Promise<T>,
+  ): Promise<T> {
+    const algorithm = checksumAlgorithms.find((each) => input[`Checksum${each}`] !== undefined);
+    if (algorithm === undefined) return send(input);
+    const plain = { ...input, [`Checksum${algorithm}`]: undefined };
+    if (!this.#hasChecksums) return send(plain);
+    try {
+      return await send(input);
+    } catch (thrown) {
+      const { name } = thrown as Error;
+      if (!/Digest|Checksum|^Invalid(Argument|Request)$|^NotImplemented$/.test(name)) throw thrown;
+      const response = await send(plain);
+      if (name === "NotImplemented") this.#hasChecksums = false;
+      this.#warn("Cannot write the checksum", input.Key!, thrown);
+      return response;
+    }
   }
 
   /** Sends a request that creates an object; if it is rejected, tries without grants or tags. */

@@ -6,6 +6,7 @@ import { createHash } from "node:crypto";
 import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
 import pMap from "p-map";
 import { hasCode } from "../../lib/errors.ts";
+import type { ClientProperties } from "../../lib/object-properties.ts";
 import { isRefusal } from "../../lib/ufs-failures.ts";
 import { isNoSuchObject, refuseIfAborted, s3Error } from "../errors.ts";
 import {
@@ -38,6 +39,7 @@ export interface Upload extends PartOptions {
   readonly bucket: string;
   readonly key: string;
   readonly properties: ObjectProperties;
+  readonly checksum: ClientProperties["checksum"];
   readonly contentId: string | undefined;
   readonly permit: (() => void) | undefined;
   readonly fence: Fence;
@@ -63,9 +65,13 @@ export function upload(
 }
 
 function uploadWhole(upload: Upload, body: Buffer): Promise<string | undefined> {
-  const { sdk, client, bucket, key, properties, signal, onWritten } = upload;
+  const { sdk, client, bucket, key, properties, checksum, signal, onWritten } = upload;
+  const given = {
+    ...properties,
+    ...(checksum && { [`Checksum${checksum.algorithm}`]: checksum.value }),
+  };
   return upload.fence.put({ ...upload, look: upload.check }, async (condition) => {
-    const object = { ...properties, Bucket: bucket, Key: key, Body: body, ...condition };
+    const object = { ...given, Bucket: bucket, Key: key, Body: body, ...condition };
     const control = { beforeAttempt: unlessCancelled(upload), onDate: onWritten };
     const made = await withGrace(signal, (late) =>
       client.send(new sdk.PutObjectCommand(controlled(object, { ...control, ...late }))),

@@ -4,7 +4,7 @@ import type { UploadTarget } from "../../../client/files/multipart-uploads.ts";
 import { fromText } from "../../../client/path-names.ts";
 import { hasCode } from "../../../lib/errors.ts";
 import type { UploadPart } from "../../../rpc/protocol/multipart.ts";
-import { checksumAlgorithms } from "../checksums.ts";
+import { checksumAlgorithms } from "../../../lib/object-properties.ts";
 import { S3Error } from "../errors.ts";
 import { bucketPath, objectPath, requireBucket } from "../paths.ts";
 import type { S3Request } from "../request.ts";

@@ -26,7 +26,10 @@ export function checksumElements(checksum: Checksum | undefined): XmlDocument | 
 
 async function getObjectAttributes(request: S3Request): Promise<S3Reply> {
   const names = (request.headers["x-amz-object-attributes"] ?? "").split(/ ?, ?/);
-  const object = await requireObject(request, { withParts: names.includes("ObjectParts") });
+  const object = await requireObject(request, {
+    withParts: names.includes("ObjectParts"),
+    withProperties: names.includes("Checksum"),
+  });
   const all: XmlDocument = {
     ETag: object.etag,
     Checksum: checksumElements(object.checksum),

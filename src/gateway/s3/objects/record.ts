@@ -15,7 +15,6 @@ import {
   struct,
   text,
   unsigned,
-  word,
 } from "../../../lib/codec/schema.ts";
 import { versionEtag } from "../../../rpc/inode-rules/version-etag.ts";
 import {
@@ -25,7 +24,8 @@ import {
   type Xattr,
 } from "../../../rpc/inode-rules/xattr.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
-import { type Checksum, checksumAlgorithms } from "../checksums.ts";
+import { objectChecksum } from "../../../lib/object-properties.ts";
+import type { Checksum } from "../checksums.ts";
 
 /** The MD5 of no bytes, which is the ETag of a directory marker. */
 export const emptyEtag = "d41d8cd98f00b204e9800998ecf8427e";
@@ -45,12 +45,12 @@ export interface ObjectDigest {
   readonly parts?: readonly ObjectPart[] | undefined;
 }
 
-/** The masters read the first two fields, to hide an outdated digest. */
+/** The masters read it too, to hide an outdated digest and to write the checksum back. */
 export const digestSchema = struct({
   inode: unsigned(),
   version: unsigned(),
   etag: text,
-  checksum: optional(struct({ algorithm: word(...checksumAlgorithms), value: text })),
+  checksum: optional(objectChecksum),
 });
 export const partsSchema = struct({ sizes: list(unsigned()), checksums: list(text) });
 

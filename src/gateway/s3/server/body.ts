@@ -4,9 +4,9 @@
  * Invariant: the iteration ends normally only if every length, signature and digest is correct.
  */
 import { assert } from "../../../lib/assert.ts";
+import { checksumAlgorithms } from "../../../lib/object-properties.ts";
 import {
   type ChecksumAlgorithm,
-  checksumAlgorithms,
   checksumHeader,
   createHasher,
   digestText,

@@ -6,7 +6,7 @@ import { Readable } from "node:stream";
 import { text } from "node:stream/consumers";
 import { GetObjectCommand, ListBucketsCommand, PutObjectCommand } from "@aws-sdk/client-s3";
 import { viewCluster } from "../../../../src/client/monitoring/cluster-view.ts";
-import { checksumAlgorithms } from "../../../../src/gateway/s3/checksums.ts";
+import { checksumAlgorithms } from "../../../../src/lib/object-properties.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { startGateway } from "../../../support/gateway.ts";
 import { assertS3Error, s3ClientOf } from "../../../support/s3-api.ts";

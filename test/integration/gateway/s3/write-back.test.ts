@@ -1,6 +1,6 @@
 /** Write-back changes neither what readers see of a file nor what the workers cache of it. */
 import assert from "node:assert/strict";
-import { randomBytes, randomUUID } from "node:crypto";
+import { createHash, randomBytes, randomUUID } from "node:crypto";
 import { buffer } from "node:stream/consumers";
 import { S3 } from "@aws-sdk/client-s3";
 import { pageBytes } from "../../../../src/blocks/pages.ts";
@@ -9,6 +9,7 @@ import { silentLogger } from "../../../../src/lib/logger.ts";
 import { smallestPartBytes } from "../../../../src/ufs/object-store/parts.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { assertS3Error, type TestKey } from "../../../support/s3-api.ts";
+import { startMinio } from "../../../support/servers/minio.ts";
 import { s3Server } from "../../../support/servers/s3-server.ts";
 import { S3Tap, type TappedRequest } from "../../../support/servers/s3-tap.ts";
 import { useS3Cluster } from "./s3-cluster.ts";
@@ -50,6 +51,44 @@ describe("S3 API: write-back is invisible to readers [needs: s3]", function () {
     Buffer.from(await (await direct.getObject({ Bucket, Key })).Body!.transformToByteArray());
   const bucketEtag = async (Key: string) => (await direct.headObject({ Bucket, Key })).ETag!;
   const sync = () => parts.admin.sync(`/${Bucket}`);
+
+  it("stores a client's checksum in the bucket, and shows the bucket's", async () => {
+    // Ceph 16 has no checksums.
+    const minio = await startMinio();
+    const { endpoint, accessKey, secretKey } = minio;
+    const store = connect(endpoint, { accessKeyId: accessKey, secretAccessKey: secretKey });
+    const mount = (at: string) =>
+      parts.admin.mounts.add(`/${at}`, "s3://sums", {
+        options: { endpoint, accessKey, secretKey },
+      });
+    const sumOf = async (s3: S3, at: string, Key: string) =>
+      (await s3.headObject({ Bucket: at, Key, ChecksumMode: "ENABLED" })).ChecksumSHA256;
+    const object = { Body: "data", ChecksumAlgorithm: "SHA256" } as const;
+    const sum = createHash("sha256").update("data").digest("base64");
+    try {
+      await store.createBucket({ Bucket: "sums" });
+      await mount("first");
+      await weir.putObject({ ...object, Bucket: "first", Key: "ours" });
+      await parts.admin.replicas.persist("/first/ours", { wait: true });
+      assert.equal(await sumOf(store, "sums", "ours"), sum);
+      await parts.admin.mounts.remove("/first");
+      await store.putObject({ ...object, Bucket: "sums", Key: "theirs" });
+      await mount("again");
+      const theirs = { Bucket: "again", Key: "theirs" };
+      assert.equal(await (await weir.getObject(theirs)).Body!.transformToString(), "data");
+      for (const Key of ["ours", "theirs"]) assert.equal(await sumOf(weir, "again", Key), sum);
+      const found = await weir.getObjectAttributes({ ...theirs, ObjectAttributes: ["Checksum"] });
+      assert.equal(found.Checksum?.ChecksumSHA256, sum);
+      await parts.admin.writeFile("/again/theirs", Buffer.from("more"), { append: true });
+      assert.equal(await sumOf(weir, "again", "theirs"), undefined);
+      await parts.admin.replicas.persist("/again/theirs", { wait: true });
+      assert.equal(await (await weir.getObject(theirs)).Body!.transformToString(), "datamore");
+      await parts.admin.mounts.remove("/again", { force: true });
+    } finally {
+      store.destroy();
+      await minio.close();
+    }
+  });
 
   async function putInParts(s3: S3, Key: string): Promise<void> {
     const { UploadId } = await s3.createMultipartUpload({ Bucket, Key });

@@ -141,6 +141,8 @@ export interface ListOptions {
   readonly pace?: Pace | undefined;
   /** See `hasSameMarker` in the result. */
   readonly markerSec?: number | undefined;
+  /** Makes the root of a bucket report `hasMarker`, which is true unless the page rules one out. */
+  readonly findsRootMarker?: boolean | undefined;
   /** List only names that sort after this one. */
   readonly after?: string | undefined;
   /** Maximum number of entries. 0 only checks, in constant time, that the directory exists. */
@@ -389,6 +391,8 @@ export interface WriteOptions extends Conditional {
   readonly keeps?: string | undefined;
   /** The bytes that the new file shares with the version `keeps`. A UFS may copy them by itself. */
   readonly unchanged?: Unchanged | undefined;
+  /** Gets the status of the replaced file if the UFS reads that anyway. Throws to refuse the write. */
+  readonly checkReplaced?: ((replaced: UfsStat) => void) | undefined;
   /** A hidden path (see `unlinkedPath`) at which to retain the replaced file. Needs `expected`. */
   readonly retainAt?: string | undefined;
   /**

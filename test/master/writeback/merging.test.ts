@@ -216,7 +216,7 @@ describe("merging of write-back operations", () => {
       const file = save("f");
       world.ufs.writeFromOutside("f", "theirs");
       await drain();
-      assert.deepEqual(stored().sort().map(content), ["theirs", world.contentOf(file)]);
+      assert.deepEqual(stored().sort().map(content), [world.contentOf(file), "theirs"]);
     });
 
     for (const [fate, act] of Object.entries<() => unknown>({

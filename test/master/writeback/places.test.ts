@@ -229,7 +229,7 @@ describe("the order of write-back", () => {
       }
       await world.settle();
       assert.equal(files.stored("ck/f"), latest);
-      assert.deepEqual([...world.ufs.nodes.keys()].filter((path) => /^[ct]/.test(path)).sort(), [
+      assert.deepEqual([...world.ufs.nodes.keys()].filter((path) => /^\.?[ct]/.test(path)).sort(), [
         "ck",
         "ck/f",
       ]);
@@ -316,7 +316,7 @@ describe("the order of write-back", () => {
       files.unlink("e/old");
       await files.world.settle();
       assert.equal(files.stored("e/sub/new"), content);
-      const paths = [...ufs.nodes.keys()].filter((path) => /^[de]/.test(path));
+      const paths = [...ufs.nodes.keys()].filter((path) => /^\.?[de]/.test(path));
       assert.deepEqual(paths.sort(), ["e", "e/_SUCCESS", "e/sub", "e/sub/new"]);
       checkInvariants(files.world.machine.state);
     }).timeout(60_000);
@@ -741,7 +741,7 @@ describe("a checkpoint that is removed before each save", () => {
       return contents;
     },
   };
-  const keys = () => [...files.world.bucket.objects.keys()].filter((key) => /^[ct]/.test(key));
+  const keys = () => [...files.world.bucket.objects.keys()].filter((key) => /^\.?[ct]/.test(key));
 
   async function start(paths: string[], mode?: number): Promise<void> {
     files = new Files("objects");
@@ -792,7 +792,7 @@ describe("a checkpoint that is removed before each save", () => {
           new Set(seen.filter(Boolean)).size > 2,
           `only ${[...new Set(seen)].join()} were stored`,
         );
-        assert.ok(opsOf(/^[ct]/) < 30 * paths.length, "its operations pile up");
+        assert.ok(opsOf(/^\.?[ct]/) < 30 * paths.length, "its operations pile up");
         await world.runUntil(() => round++ > 0 && world.machine.pending().length === 0);
         assert.deepEqual(
           paths.map((path) => files.stored(path)),

@@ -41,7 +41,7 @@ def report(path, is_late=False):
     installed = "site-packages" in names or "dist-packages" in names
     launcher = names[-2] == "bin" and not path.endswith(".py")
     if installed or launcher or path.startswith(known) or (is_late and path in reported):
-        return
+        return False
     from hashlib import sha256
 
     reported.add(path)
@@ -55,13 +55,28 @@ def report(path, is_late=False):
         file.seek(0)
         if entry not in file.read():
             file.write(entry)
+    return True
+
+
+# Python trusts bytecode if its source has the same size and the same mtime in whole seconds. After
+# a quick edit, the job would run the old code under the hash of the new.
+def drop_older_bytecode(path):
+    from importlib.util import cache_from_source
+
+    cached = cache_from_source(path)
+    if os.path.exists(cached) and os.stat(cached).st_mtime_ns <= os.stat(path).st_ctime_ns:
+        os.remove(cached)
 
 
 def get_code(self, fullname, original=SourceFileLoader.get_code):
+    is_reported = False
     try:
-        report(self.path)
+        is_reported = report(self.path)
+        if is_reported:
+            drop_older_bytecode(self.path)
     except Exception:
-        pass
+        if is_reported:
+            return self.source_to_code(self.get_data(self.path), self.path)
     return original(self, fullname)
 
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { globSync } from "node:fs";
-import { mkdir, rename, rm, writeFile } from "node:fs/promises";
+import { mkdir, rename, rm, utimes, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { text } from "node:stream/consumers";
 import type { LineageGraph, WorkerImpact } from "../../../src/api/schemas/lineage.ts";
@@ -132,7 +132,11 @@ describe('"Up to date"', function () {
 
   describe("with modules from outside the snapshot [needs: venv]", () => {
     const module = () => local("library/hidden/value.py");
-    const edit = (value: string) => putOutside("/library/hidden/value.py", `print("${value}")\n`);
+    /** Keeps the mtime, as edits within one second do. Python then trusts its old bytecode. */
+    const edit = async (value: string) => {
+      await putOutside("/library/hidden/value.py", `print("${value}")\n`);
+      await utimes(module(), 1e9, 1e9);
+    };
     const runPython = (name: string, script: string, ...options: string[]) =>
       weirIn({}, [
         ...["run", "--config", api.cluster.configPath, "--name", name, "--out", `/${name}`],

@@ -108,10 +108,12 @@ describe("a large write", function () {
         assert.ok(costs.disks >= replicas && costs.tiers <= 1.05 * replicas, message);
         assert.ok(costs.clientPasses >= 1 && costs.clientPasses <= 1.05, message);
         assert.ok(costs.workerPasses <= ((shortCircuit ? 0 : 1) + 0.05) * replicas, message);
-        assert.equal(
-          await total("data_thread_bytes_total"),
-          shortCircuit ? 0 : count * piece.length,
-        );
+        // A thread receives one whole replica, and its share of any bytes that are stored twice.
+        const onThreads = (await total("data_thread_bytes_total")) / (count * piece.length);
+        const repeated = costs.tiers - replicas;
+        if (shortCircuit) assert.equal(onThreads, 0);
+        else
+          assert.ok(onThreads >= 1 && onThreads - 1 <= repeated + 1e-9, `${onThreads} ${message}`);
         assert.ok((await total("block_files")) > replicas);
         await file.close();
       } finally {

@@ -5,11 +5,36 @@
 import { isUtf8 } from "node:buffer";
 import type { PropertyLimits } from "./ufs-capabilities.ts";
 import { fieldSince } from "./codec/additions.ts";
-import { type Infer, optional, struct, text, textMap, word } from "./codec/schema.ts";
+import {
+  appended,
+  boolean,
+  type Infer,
+  list,
+  optional,
+  struct,
+  text,
+  textMap,
+  unsigned,
+  word,
+} from "./codec/schema.ts";
 
 export const checksumAlgorithms = ["CRC32", "CRC32C", "CRC64NVME", "SHA1", "SHA256"] as const;
 /** `value` is the big-endian digest in base64. That of a composite checksum ends in "-" and a count. */
 export const objectChecksum = struct({ algorithm: word(...checksumAlgorithms), value: text });
+/** `checksums` has one for each part, in the algorithm of the object's, or none. */
+export const objectParts = struct({ sizes: list(unsigned()), checksums: list(text) });
+
+/** What the S3 API derives from an object's bytes and from the way in which they were uploaded. */
+export const uploadDigest = struct({
+  /** Without quotes. */
+  etag: text,
+  checksum: optional(objectChecksum),
+  /** Only for a multipart upload. */
+  parts: optional(objectParts),
+  /** In an upload task: the client has set a condition, which the store must decide. */
+  isConditional: appended(boolean),
+});
+export type UploadDigest = Infer<typeof uploadDigest>;
 
 export const clientProperties = struct({
   /**
@@ -19,7 +44,7 @@ export const clientProperties = struct({
   headers: optional(textMap),
   tags: textMap,
   /** Belongs to the bytes, so it is set only in an upload task, and in what was read from a bucket. */
-  checksum: fieldSince(18, objectChecksum),
+  digest: fieldSince(18, uploadDigest),
 });
 export type ClientProperties = Infer<typeof clientProperties>;
 
@@ -51,6 +76,22 @@ export const propertyFaultSchema = struct({
   reason: text,
 });
 export type PropertyFault = Infer<typeof propertyFaultSchema>;
+
+/** Returns whether a digest is well-formed, and fits an object of `size` bytes. */
+export function isDigestOf(size: number, { etag, checksum, parts }: UploadDigest): boolean {
+  const { sizes = [size], checksums = [] } = parts ?? {};
+  return (
+    /^[\da-f]{32}(-\d{1,5})?$/.test(etag) &&
+    sizes.length > 0 &&
+    sizes.reduce((sum, each) => sum + each, 0) === size &&
+    [0, sizes.length].includes(checksums.length) &&
+    [...checksums, ...(checksum ? [checksum.value] : [])].every(isChecksumText)
+  );
+}
+
+export function isChecksumText(value: string): boolean {
+  return /^[A-Za-z\d+/=]{1,64}(-\d{1,5})?$/.test(value);
+}
 
 /** Returns whether an object may have this header. */
 export function isStoredHeader(name: string, value: string): boolean {

@@ -6,7 +6,9 @@ import { isUtf8 } from "node:buffer";
 
 export const maxKeyBytes = 1024;
 export const maxObjectBytes = 5 * 2 ** 40;
-/** Weir uploads a larger object in parts. */
+/** Only the last part of a multipart upload may be smaller. */
+export const minPartBytes = 5 * 1024 ** 2;
+/** Weir uploads a larger object in parts, unless a client has sent it whole. */
 export const maxSingleUploadBytes = 16 * 1024 ** 2;
 /** Limit for an encoded symlink target, which must fit in S3's 2 KiB of user metadata. */
 export const maxTargetBytes = 1600;

@@ -1,6 +1,6 @@
 /** Tests that every object store must pass when it is mounted and used through the S3 API. */
 import assert from "node:assert/strict";
-import { hash } from "node:crypto";
+import { hash, randomBytes } from "node:crypto";
 import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
 import { type PutObjectCommandInput, S3 } from "@aws-sdk/client-s3";
@@ -22,7 +22,12 @@ export interface TestStore {
   readonly options: Record<string, string>;
   readonly tap: S3Tap;
   /** Writes an object directly, as a public one if the store has ACLs. Returns its ETag. */
-  put(key: string, body: string, properties: typeof blue): Promise<string>;
+  put(
+    key: string,
+    body: string,
+    properties: typeof blue,
+    metadata?: Record<string, string>,
+  ): Promise<string>;
   read(key: string): Promise<Properties>;
   isPublic?(key: string): Promise<boolean>;
 }
@@ -63,6 +68,34 @@ export async function propertiesOf(
     team: head.Metadata?.["team"],
     tags,
   };
+}
+
+/** Uploads objects with one request and in parts, small and large. Returns their keys. */
+export async function uploadEveryKind(s3: S3, Bucket: string, prefix: string): Promise<string[]> {
+  const MiB = 1024 * 1024;
+  const uploads = [
+    ["small", { ChecksumAlgorithm: "CRC32" }, 3],
+    ["large", { ChecksumAlgorithm: "SHA256" }, 17 * MiB],
+    ["composite", { ChecksumAlgorithm: "SHA256" }, [5 * MiB, 5 * MiB, 7 * MiB + 1, 9]],
+    ["whole", { ChecksumAlgorithm: "CRC32", ChecksumType: "FULL_OBJECT" }, [5 * MiB, 1]],
+    ["plain", {}, [4]],
+  ] as const;
+  for (const [name, scheme, sizes] of uploads) {
+    const object = { Bucket, Key: prefix + name, ...scheme };
+    if (typeof sizes === "number") {
+      await s3.putObject({ ...object, Body: randomBytes(sizes) });
+      continue;
+    }
+    const upload = { ...object, UploadId: (await s3.createMultipartUpload(object)).UploadId };
+    const Parts = [];
+    for (const [index, size] of sizes.entries()) {
+      const part = { ...upload, PartNumber: index + 1 };
+      const { ETag } = await s3.uploadPart({ ...part, Body: randomBytes(size) });
+      Parts.push({ PartNumber: part.PartNumber, ETag });
+    }
+    await s3.completeMultipartUpload({ ...upload, MultipartUpload: { Parts } });
+  }
+  return uploads.map(([name]) => prefix + name);
 }
 
 /** Registers the tests, each with its own directory, and returns a helper for further ones. */
@@ -178,6 +211,40 @@ export function describePropertiesContract(open: () => Promise<TestStore>) {
     await assertBoth("self", { ...red, tags: blue.tags });
     assert.equal((await s3.headObject(at("parts"))).ETag, completed.ETag);
     assert.equal((await s3.headObject(at("f"))).ETag, `"${hash("md5", "new")}"`);
+  });
+
+  it("shows the same checksums and parts in another mount, until the bytes change", async () => {
+    const describeAll = async (Bucket: string, keys: readonly string[]) => {
+      const found = [];
+      for (const Key of keys) {
+        const ObjectAttributes = ["Checksum", "ObjectParts"] as ["Checksum", "ObjectParts"];
+        const all = await s3.getObjectAttributes({ Bucket, Key, ObjectAttributes });
+        const part = await s3.headObject({ Bucket, Key, PartNumber: 1, ChecksumMode: "ENABLED" });
+        const { ContentLength, PartsCount, ChecksumSHA256 } = part;
+        found.push([all.Checksum, all.ObjectParts, ContentLength, PartsCount, ChecksumSHA256]);
+      }
+      return found;
+    };
+    const keys = await uploadEveryKind(s3, "mounted", key(""));
+    const before = await describeAll("mounted", keys);
+    await writtenBack();
+    await parts.admin.setAttributes(path("composite"), { mode: 0o640 });
+    await move("whole", "moved");
+    await writtenBack();
+    const other = { options: store.options, readOnly: true, overlap: true };
+    await parts.admin.mounts.add("/other", store.uri, other);
+    assert.deepEqual(await describeAll("other", keys.with(3, key("moved"))), before);
+
+    // Another program stores other bytes with the metadata that it has read.
+    const record = `${hash("md5", "old")};CRC32:AAAAAA==`;
+    await store.put(key("small"), "new", blue, { "weir-digest": record });
+    await parts.admin.sync(`/other/${key("")}`);
+    const { Checksum } = await s3.getObjectAttributes({
+      ...{ Bucket: "other", Key: key("small") },
+      ObjectAttributes: ["Checksum"],
+    });
+    assert.notEqual(Checksum?.ChecksumCRC32, "AAAAAA==");
+    await parts.admin.mounts.remove("/other");
   });
 
   it("changes tags without rewriting the object", async () => {

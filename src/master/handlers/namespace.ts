@@ -6,6 +6,7 @@ import { type InodeId, rootInodeId, type Position } from "../../lib/ids.ts";
 import { quoted } from "../../lib/truncate-text.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import { isHeld, firstConflictingLock } from "../../rpc/inode-rules/locks.ts";
+import { partsXattr } from "../../rpc/inode-rules/xattr.ts";
 import { viewerOf } from "../lineage/visibility.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import {
@@ -192,7 +193,10 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     };
     const resolve = request.asObject === true ? resolveObject : resolveNow;
     const resolved = needsProperties
-      ? withProperties(parts, resolve, call.signal, { isDownload: willRead !== undefined })
+      ? withProperties(parts, resolve, call.signal, {
+          isDownload: willRead !== undefined,
+          withParts: request.xattrs?.includes(partsXattr) === true,
+        })
       : resolve();
     if (forReading !== true || request.withLayout !== true) return resolved;
     return withLayout(parts, resolved, request, call);

@@ -21,7 +21,7 @@ export async function withProperties<T extends { status: FileStatus; parent: Ino
   parts: MasterParts,
   resolve: () => T | Promise<T>,
   signal: AbortSignal,
-  use: { readonly isDownload: boolean },
+  use: { readonly isDownload: boolean; readonly withParts: boolean },
 ): Promise<T & { properties: ClientProperties }> {
   const { metastore, config } = parts;
   let retry: Retry | undefined;
@@ -44,7 +44,10 @@ export async function withProperties<T extends { status: FileStatus; parent: Ino
       await parts.leader(signal);
       continue;
     }
-    const properties = await leader.observer.properties.load(inode, freshness, signal, use);
+    const all = await leader.observer.properties.load(inode, freshness, signal, use);
+    // Thousands of parts would weigh on every read of a range.
+    const digest = all.digest && { ...all.digest, parts: undefined };
+    const properties = digest && !use.withParts ? { ...all, digest } : all;
     const now = inodeOf(metastore, inode.id);
     const isSame = now?.persistedVersion === inode.persistedVersion && now.nlink > 0;
     if (isSame && now.link?.name === inode.link?.name) return { ...found, properties };

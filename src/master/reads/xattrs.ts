@@ -1,7 +1,12 @@
 /** Reads the extended attributes that lookups and listings return together with a status. */
 import { decode, optional, struct, text, unsigned } from "../../lib/codec/schema.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { objectChecksum } from "../../lib/object-properties.ts";
+import {
+  isDigestOf,
+  objectChecksum,
+  objectParts,
+  type UploadDigest,
+} from "../../lib/object-properties.ts";
 import {
   digestXattr,
   maxXattrNameBytes,
@@ -85,13 +90,19 @@ const wholeDigest = struct({
   checksum: optional(objectChecksum),
 });
 
-/** Returns the checksum of all bytes of a file's version, if an S3 client has uploaded it with one. */
-export function checksumOf(reader: PointReader, file: Pick<FileStatus, "inode" | "version">) {
+/** Returns the digest of a file's version, if an S3 client has uploaded that version. */
+export function uploadDigestOf(
+  reader: PointReader,
+  file: Pick<FileStatus, "inode" | "version" | "size">,
+): UploadDigest | undefined {
   const value = xattrOf(reader, file.inode, digestXattr);
   try {
-    const digest = value && decode(wholeDigest, value, "an S3 digest");
-    if (digest?.inode !== file.inode || digest.version !== file.version) return undefined;
-    return /^[A-Za-z\d+/=]{1,64}$/.test(digest.checksum?.value ?? "") ? digest.checksum : undefined;
+    const found = value && decode(wholeDigest, value, "an S3 digest");
+    if (found?.inode !== file.inode || found.version !== file.version) return undefined;
+    const { etag, checksum } = found;
+    const stored = etag.includes("-") ? xattrOf(reader, file.inode, partsXattr) : undefined;
+    const digest = { etag, checksum, parts: stored && decode(objectParts, stored, "S3 parts") };
+    return isDigestOf(file.size, digest) ? digest : undefined;
   } catch {
     // Any writer can set the attribute.
     return undefined;

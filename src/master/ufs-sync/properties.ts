@@ -152,7 +152,7 @@ export class Properties {
     const early = lister.takeEarlyProperties(inode.id);
     const isUnchanged = inode.content.kind === "object" && own === undefined && paths.length === 1;
     if (early !== undefined && isUnchanged && early.fingerprint === sourceOf(inode)?.fingerprint)
-      keep(early.properties, early.atMs, true);
+      keep(early.properties, early.atMs, early.properties.digest === undefined);
     const entry = this.#cache.get(inode.id);
     const current = async () => {
       const isFresh = entry?.key === key && entry.atMs > expiry.sinceMs;
@@ -168,12 +168,12 @@ export class Properties {
       };
       return (await waits.refresh(work, refresh, signal)) ?? expired;
     };
-    const { headers, tags, checksum } = await current();
+    const { headers, tags, digest } = await current();
     return {
       headers,
       tags: own?.unwritten === undefined ? tags : own.values.tags,
       // An edited file inherits the headers of its object, but has other bytes.
-      ...(checksum && isRefreshable(inode) && { checksum }),
+      ...(digest && isRefreshable(inode) && { digest }),
     };
   }
 
@@ -186,7 +186,7 @@ export class Properties {
     const isClean = inode.content.kind === "object" && paths.length === 1;
     const isReplaced = isClean && found?.fingerprint !== sourceOf(inode)?.fingerprint;
     if (isReplaced) await reconciler.adoptReplacement(inode.id, leaderTerm.signal);
-    const { checksum, ...properties } = found?.properties ?? none;
-    return checksum && isClean && !isReplaced ? { ...properties, checksum } : properties;
+    const { digest, ...properties } = found?.properties ?? none;
+    return digest && isClean && !isReplaced ? { ...properties, digest } : properties;
   }
 }

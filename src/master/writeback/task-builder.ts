@@ -26,7 +26,7 @@ import { nearestValue } from "../state/core/path-policies.ts";
 import { mayBeSameObject } from "../state/mounts/fingerprints.ts";
 import { unlinkedPathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
-import { checksumOf } from "../reads/xattrs.ts";
+import { uploadDigestOf } from "../reads/xattrs.ts";
 import { unwrittenProperties } from "../state/writeback/properties.ts";
 import {
   baseRightsOf,
@@ -93,7 +93,9 @@ export async function workOf(
       // the new bytes, but runs before that chmod. So it stores them for the owner alone.
       const isEarly = isOther && precedes(reader, op, "closedOp");
       const properties = propertiesOver(base, unwrittenProperties(file));
-      const checksum = properties && checksumOf(reader, layout.status);
+      // A salvaged file may lack some of the bytes that the client has sent.
+      const sent = properties && !action.salvage && uploadDigestOf(reader, layout.status);
+      const digest = sent && { ...sent, isConditional: op.isConditional };
       return {
         action: {
           kind: "persist",
@@ -103,7 +105,7 @@ export async function workOf(
           mtime,
           base,
           salvage: action.salvage,
-          properties: checksum ? { ...properties, checksum } : properties,
+          properties: digest ? { ...properties, digest } : properties,
           isConditional: op.isConditional,
           retainAt: retainedInputOf(context, op) ?? unlinkedPredecessorOf(context, op)?.path,
           ...(action.primary && replicasOf(reader, file)),

@@ -64,6 +64,7 @@ export function headOf(blob: Omit<BlobGetPropertiesResponse, "_response">): Head
     Metadata: Object.fromEntries(metadata),
     StorageClass: tiers.find(({ tier }) => tier === ownTier)?.storageClass,
     TagCount: blob.tagCount,
+    md5: blob.contentMD5 && Buffer.from(blob.contentMD5).toString("hex"),
   };
 }
 

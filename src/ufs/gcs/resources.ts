@@ -58,6 +58,7 @@ export function headOf(resource: Resource): GcsHead {
     ETag: etag,
     ContentLength: size,
     LastModified: new Date(modified!.setUTCMilliseconds(0)),
+    md5: resource.md5Hash && Buffer.from(resource.md5Hash, "base64").toString("hex"),
     TagCount: new URLSearchParams(Tagging).size,
     resource,
   };

@@ -10,12 +10,15 @@ import {
   type ClientProperties,
   encodeTags,
   escapedNamePrefix,
+  isChecksumText,
   metadataPrefix,
   storedMetadataOf,
+  type UploadDigest,
 } from "../../lib/object-properties.ts";
 import { requirePermit } from "../errors.ts";
 import { textOf } from "../paths.ts";
 import type { FoundProperties, OperationControl, PortableProperties } from "../types.ts";
+import { evidentDigestIn, readDigest } from "./digests.ts";
 import { fromMetadata, timestampOf, toMetadata } from "./keys.ts";
 import { type ObjectProperties, type Tags, toPortable, userMetadataOf } from "./properties.ts";
 import { type Head, objectFingerprint } from "./responses.ts";
@@ -58,7 +61,7 @@ function objectPropertiesOf({ headers = {}, tags }: ClientProperties): ObjectPro
   return properties;
 }
 
-/** Reads an object's properties with one request, and a second one if it has tags. */
+/** Reads an object's properties with one request, and another each for tags and for a digest's note. */
 export async function readClientProperties(
   store: ObjectStore,
   key: string,
@@ -73,18 +76,19 @@ export async function readClientProperties(
   // new key, and not take the object for one without tags.
   const isUnread = Boolean(head.TagCount) && tags === undefined;
   if (isUnread && (await store.describe(key, operation)) === undefined) return undefined;
-  const checksum = checksumIn(head);
-  const properties = { ...clientPropertiesIn(head, tags), ...(checksum && { checksum }) };
+  const digest = (await readDigest(store, { key, head }, operation)) ?? nativeDigestIn(head);
+  const properties = { ...clientPropertiesIn(head, tags), ...(digest && { digest }) };
   return { fingerprint: objectFingerprint(head), properties };
 }
 
-function checksumIn(head: Head): ClientProperties["checksum"] {
+function nativeDigestIn(head: Head): UploadDigest | undefined {
   const algorithm = checksumAlgorithms.find((each) => head[`Checksum${each}`]);
   const value = algorithm && head[`Checksum${algorithm}`];
-  if (!algorithm || !value || !/^[A-Za-z\d+/=]{1,64}(-\d{1,5})?$/.test(value)) return undefined;
+  if (!algorithm || !value || !isChecksumText(value)) return undefined;
   // Clients tell a checksum of the parts' checksums by its suffix, and verify any other against the bytes.
   const mayBeComposite = head.ChecksumType !== "FULL_OBJECT" && head.ETag?.includes("-");
-  return mayBeComposite && !value.includes("-") ? undefined : { algorithm, value };
+  if (mayBeComposite && !value.includes("-")) return undefined;
+  return { etag: objectFingerprint(head), checksum: { algorithm, value }, parts: undefined };
 }
 
 /** Returns the properties in a HEAD or GET response, which shows only the number of tags. */
@@ -97,7 +101,8 @@ export function clientPropertiesIn(head: Head, tags: Tags = {}): ClientPropertie
     const name = stored.slice(stored.startsWith(escapedNamePrefix) ? escapedNamePrefix.length : 0);
     headers[metadataPrefix + name.toLowerCase()] = value;
   }
-  return { headers, tags };
+  const digest = evidentDigestIn(head);
+  return { headers, tags, ...(digest && { digest }) };
 }
 
 /**

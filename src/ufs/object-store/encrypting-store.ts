@@ -116,8 +116,8 @@ class EncryptingStore extends ObjectStore {
         ? source
         : convertSectors("encrypt", { secret: await this.#hiddenKey(), path, offset: 0 }, source);
     // Each key has its own cipher stream, so encrypted parts cannot be copied, and have other checksums.
-    const { base, checksum }: Partial<PutOptions> = path === undefined ? options : {};
-    return this.#inner.put(key, stored, { ...options, base, checksum }, operation);
+    const { base, digest }: Partial<PutOptions> = path === undefined ? options : {};
+    return this.#inner.put(key, stored, { ...options, base, digest }, operation);
   }
 
   async copy(

@@ -57,6 +57,7 @@ import {
 } from "../types.ts";
 import { setObjectAttributes } from "./attributes.ts";
 import { type ObjectToRemove, removeDirectories, removeObjects } from "./batch-delete.ts";
+import { confirmDigest, withDigest } from "./digests.ts";
 import {
   below,
   fromMetadata,
@@ -321,11 +322,13 @@ export class ObjectFileSystem implements UnderFileSystem {
     }
     if (options.expected === null) await this.#requireNoDirectory(key, operation);
     const head = await this.#inheritedBy(key, options, operation);
-    const properties = await this.#propertiesFor(key, head, options, operation);
-    const isCompared = head !== undefined;
-    const checksum = options.clientProperties?.checksum;
-    const upload = { ...options, properties, checksum, isCompared, base };
-    return this.#store.put(key, source, upload, operation);
+    const digest = options.clientProperties?.digest;
+    const properties = withDigest(await this.#propertiesFor(key, head, options, operation), digest);
+    const upload = { ...options, properties, digest, isCompared: head !== undefined, base };
+    const fingerprint = await this.#store.put(key, source, upload, operation);
+    const object = { key, size: options.size, fingerprint };
+    if (digest !== undefined) await confirmDigest(this.#store, object, digest, options, operation);
+    return fingerprint;
   }
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {

@@ -15,7 +15,7 @@ import type { UploadMemory } from "./upload-memory.ts";
 
 export const smallestPartBytes = maxSingleUploadBytes;
 /** S3's limit on parts per upload. */
-const maxParts = 10_000;
+export const maxParts = 10_000;
 
 /** Returns the part size for an object. It is deterministic, so equal content gets equal ETags. */
 export function partBytesOf(size: number): number {
@@ -55,6 +55,8 @@ export interface PartOptions extends Pick<WriteOptions, "size" | "signal" | "unt
   readonly operation: string;
   /** For a store with no limit on the number of parts. Default: `partBytesOf(size)`. */
   readonly partBytes?: number;
+  /** The size of each part, in place of `partBytes`. None is 0. */
+  readonly partSizes?: readonly number[];
 }
 
 /** Tracks the memory reserved by one upload. */
@@ -152,8 +154,10 @@ async function* splitIntoParts(
   buffers: PartBuffers,
 ): AsyncGenerator<Buffer, void, undefined> {
   const { partBytes = partBytesOf(upload.size) } = upload;
-  let total = 0;
-  let part = await buffers.next(Math.min(partBytes, upload.size));
+  let [total, count] = [0, 0];
+  const next = (leftBytes: number) =>
+    buffers.next(Math.min(upload.partSizes?.[count++] ?? partBytes, leftBytes));
+  let part = await next(upload.size);
   let filled = 0;
   for await (const chunk of source) {
     refuseIfAborted(upload.signal, upload.operation);
@@ -168,7 +172,7 @@ async function* splitIntoParts(
       filled += piece.length;
       if (filled < part.length) continue;
       yield part;
-      part = await buffers.next(Math.min(partBytes, upload.size - total + chunk.length - taken));
+      part = await next(upload.size - total + chunk.length - taken);
       filled = 0;
     }
   }

@@ -3,7 +3,11 @@ import { isDeepStrictEqual } from "node:util";
 import type { PutObjectCommandInput } from "@aws-sdk/client-s3";
 import type { PortableProperties } from "../types.ts";
 import type { Head, ObjectHead } from "./responses.ts";
-import { type ClientProperties, escapedNamePrefix } from "../../lib/object-properties.ts";
+import {
+  type ClientProperties,
+  escapedNamePrefix,
+  metadataPrefix,
+} from "../../lib/object-properties.ts";
 import { contentTypeOf, unknownType } from "../../lib/content-types.ts";
 
 export const headerFields = [
@@ -49,6 +53,20 @@ export function userMetadataOf({ Metadata = {} }: ObjectProperties): Record<stri
 /** Returns whether a metadata name is reserved for Weir's records, such as mode and owner. */
 export function isOwnMetadata(name: string): boolean {
   return name.startsWith("weir-") && !name.startsWith(escapedNamePrefix);
+}
+
+/** The metadata with the record of digests.ts. */
+export const digestName = "weir-digest";
+/** What is left of S3's 2 KiB of metadata and 8 KiB of headers, beside attributes and the signature. */
+const [digestMetadataBytes, digestRequestBytes] = [1800, 6000];
+
+/** Returns whether a digest record fits. If S3 refused it, the object would lose its mode and owner too. */
+export function hasRoomFor(properties: ObjectProperties, record: string): boolean {
+  const metadata = Object.entries({ ...userMetadataOf(properties), [digestName]: record });
+  const sizeOf = (texts: readonly (string | undefined)[]) => Buffer.byteLength(texts.join(""));
+  const size = sizeOf(metadata.flatMap((entry) => [metadataPrefix, ...entry]));
+  const headerBytes = sizeOf([...headerFields.map((each) => properties[each]), properties.Tagging]);
+  return size <= digestMetadataBytes && size + headerBytes <= digestRequestBytes;
 }
 
 /**
@@ -161,11 +179,13 @@ export async function propertiesAfterRename(
   if (replaced === undefined) {
     return own.ContentType === unknownType ? { ...own, ContentType: contentTypeOf(key) } : own;
   }
+  const { [digestName]: record, ...attributes } = own.Metadata ?? {};
+  const fits = record !== undefined && hasRoomFor(replaced, record);
   return {
     ...own,
     ...replaced,
     ...(own.SSEKMSKeyId === undefined ? {} : encryptionOf(source.head)),
-    Metadata: { ...userMetadataOf(replaced), ...own.Metadata },
+    Metadata: { ...userMetadataOf(replaced), ...(fits ? own.Metadata : attributes) },
   };
 }
 

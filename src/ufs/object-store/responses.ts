@@ -8,7 +8,10 @@ import { fromMetadata, targetOf, timestampOf, toMetadata } from "./keys.ts";
 /** The description of an object. Other stores translate theirs to S3's field names. */
 export type Head = Omit<HeadObjectCommandOutput, "$metadata"> &
   Pick<UfsStat, "lacksMetadata"> &
-  Pick<ListedObject, "pinnedVersion">;
+  Pick<ListedObject, "pinnedVersion"> & {
+    /** The MD5 of the content in hex, from a store whose ETag is something else. */
+    readonly md5?: string | undefined;
+  };
 
 /** The mount options that determine an object's mode and owner. */
 export interface AttributeOptions {

@@ -243,7 +243,9 @@ async function statByGet(
   }
   const stat = statOf({ ...head, ContentLength: size }, store.options);
   start.take({ stat, length, chunks, cancel });
-  if (head !== undefined && !head.TagCount)
-    start.onProperties?.({ fingerprint: stat.fingerprint, properties: clientPropertiesIn(head) });
+  if (head !== undefined && !head.TagCount) {
+    const properties = clientPropertiesIn({ ...head, ContentLength: size });
+    start.onProperties?.({ fingerprint: stat.fingerprint, properties });
+  }
   return stat;
 }

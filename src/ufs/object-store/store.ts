@@ -4,7 +4,7 @@
  */
 import pMap from "p-map";
 import type { WeirError } from "../../lib/errors.ts";
-import type { ClientProperties } from "../../lib/object-properties.ts";
+import type { UploadDigest } from "../../lib/object-properties.ts";
 import { requirePermit } from "../errors.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import type {
@@ -52,8 +52,8 @@ export interface PutOptions
   extends CopyOptions,
     Pick<WriteOptions, "size" | "untimed" | "contentId"> {
   readonly properties: ObjectProperties;
-  /** A checksum of the whole source. S3 keeps it if the upload takes one request. */
-  readonly checksum?: ClientProperties["checksum"];
+  /** How a client has uploaded the source. S3 gets it in the same way, and so has the same digest. */
+  readonly digest?: UploadDigest | undefined;
   /** An object from which the store may copy parts, instead of reading them from the source. */
   readonly base?: (Unchanged & { readonly key: string; readonly head: Head }) | undefined;
 }

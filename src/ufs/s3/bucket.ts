@@ -52,6 +52,7 @@ import { controlled, type ResponseBody } from "./requests.ts";
 import { copySource, requireListing, splitListing, toPage } from "./responses.ts";
 import { type ServerKind, watchServerKind } from "./server-kind.ts";
 import { type Upload, upload } from "./upload.ts";
+import { planUpload } from "./upload-plan.ts";
 import { versionError } from "./version-errors.ts";
 import { Versioning } from "./versioning.ts";
 import { Snapshots } from "./history/snapshots.ts";
@@ -256,6 +257,7 @@ export class Bucket extends ObjectStore {
       if (found === undefined) await this.waitForName?.(key, options, operation);
       return found;
     };
+    const plan = planUpload(size, options.digest, this.serverKind());
     let dateSec: number | undefined;
     const target = {
       sdk,
@@ -263,7 +265,7 @@ export class Bucket extends ObjectStore {
       bucket,
       key,
       properties,
-      checksum: options.checksum,
+      plan,
       size,
       signal,
       permit,
@@ -276,13 +278,13 @@ export class Bucket extends ObjectStore {
       contentId,
       memory: this.memory,
       fence: this.#fence,
-      assumed: size > smallestPartBytes ? undefined : await assumedBy(options, this),
+      assumed: plan.parts || size > smallestPartBytes ? undefined : await assumedBy(options, this),
       uploads: this.#uploads,
       base: this.#copyableBase(options),
     };
     void this.#uploads.sweepOnce();
     const etag = await this.#run(operation, signal, () => upload(target, source));
-    if (size > smallestPartBytes) await this.properties.restoreTags(key, properties, operation);
+    if (plan.parts) await this.properties.restoreTags(key, properties, operation);
     if (dateSec !== undefined)
       options.onWritten?.(this.#writtenSec(dateSec), this.properties.wasTrimmed(properties));
     if (isUsableEtag(etag)) return fingerprintOf(etag!);

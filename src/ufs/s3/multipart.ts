@@ -32,6 +32,7 @@ import type { BucketOptions } from "./options.ts";
 import { deleteProbeObject } from "./probe-object.ts";
 import { controlled } from "./requests.ts";
 import { decodeListed } from "./responses.ts";
+import { checksumScheme, type UploadPlan } from "./upload-plan.ts";
 
 export interface Part {
   readonly Bucket: string;
@@ -45,6 +46,8 @@ export interface OpenUpload {
   readonly stored: ReadonlyMap<number, string>;
   /** Whether KMS encrypts the parts, in which case their ETags are not checksums. */
   readonly usesKms: boolean;
+  /** Whether the server expects a checksum with each part. */
+  readonly hasChecksums: boolean;
   /** True if a failed request to complete the upload may still be executed. */
   isCompleting: boolean;
 }
@@ -57,6 +60,7 @@ interface Recorded extends OpenUpload {
 
 interface UploadOptions extends Pick<WriteOptions, "size" | "contentId" | "signal"> {
   readonly properties: ObjectProperties;
+  readonly plan?: UploadPlan;
 }
 
 /** The mount's options that override the properties of every new object. */
@@ -139,15 +143,15 @@ export class MultipartUploads {
   async #create(
     target: Omit<Part, "UploadId">,
     prefix: string,
-    { properties, signal, contentId = "" }: UploadOptions,
+    { properties, plan, signal, contentId = "" }: UploadOptions,
   ): Promise<Recorded> {
     const { sdk, client } = this.#options;
     signal?.throwIfAborted();
-    const command = new sdk.CreateMultipartUploadCommand({ ...properties, ...target });
+    const scheme = checksumScheme(plan?.checksum);
+    const command = new sdk.CreateMultipartUploadCommand({ ...properties, ...scheme, ...target });
     // Without the response, nobody could abort the upload.
-    const { UploadId, ServerSideEncryption } = await withGrace(signal, (options) =>
-      client.send(command, options),
-    );
+    const created = await withGrace(signal, (options) => client.send(command, options));
+    const { UploadId, ServerSideEncryption } = created;
     const usesKms = ServerSideEncryption?.startsWith("aws:kms") === true;
     // The name holds all that a retry needs, which saves it a request.
     const id = Buffer.from(UploadId!).toString("base64url");
@@ -158,6 +162,7 @@ export class MultipartUploads {
       upload,
       stored: new Map(),
       usesKms,
+      hasChecksums: created.ChecksumAlgorithm !== undefined,
       isCompleting: false,
       record,
       recordedMs: undefined,
@@ -190,6 +195,7 @@ export class MultipartUploads {
     if (upload.UploadId === "") return undefined;
     const stored = new Map<number, string>();
     let PartNumberMarker: string | undefined;
+    let hasChecksums = false;
     do {
       const page = await client
         .send(new sdk.ListPartsCommand({ ...upload, PartNumberMarker }), control)
@@ -200,10 +206,12 @@ export class MultipartUploads {
         return undefined;
       }
       for (const { PartNumber, ETag } of page.Parts ?? []) if (ETag) stored.set(PartNumber!, ETag);
+      hasChecksums = Boolean(page.ChecksumAlgorithm);
       PartNumberMarker = page.IsTruncated === true ? page.NextPartNumberMarker : undefined;
     } while (PartNumberMarker !== undefined);
     const recordedMs = first.LastModified?.getTime() ?? 0;
-    return { upload, stored, usesKms: etags === "kms", isCompleting: false, record, recordedMs };
+    const usesKms = etags === "kms";
+    return { upload, stored, usesKms, hasChecksums, isCompleting: false, record, recordedMs };
   }
 
   /** Copies a large object in parts on the server. Returns the ETag if the server reports one. */
@@ -377,11 +385,13 @@ export function completing(
 
 /** Returns a name for everything that determines the new object. */
 function identityOf(key: string, options: UploadOptions, encryption: Encryption): string {
-  const { contentId = randomUUID(), size, properties } = options;
+  const { contentId = randomUUID(), size, properties, plan } = options;
   const sorted = (record: object) => Object.entries(record).sort(([a], [b]) => (a < b ? -1 : 1));
   const all = sorted({ ...properties, Metadata: sorted(properties.Metadata ?? {}) });
+  const { sse, sseKmsKeyId } = encryption;
   return createHash("sha256")
-    .update(JSON.stringify([key, contentId, size, all, encryption.sse, encryption.sseKmsKeyId]))
+    .update(JSON.stringify([key, contentId, size, all, sse, sseKmsKeyId]))
+    .update(plan?.isClients === true ? JSON.stringify(plan) : "")
     .digest("hex");
 }
 

@@ -30,7 +30,7 @@ import type { Warn } from "../types.ts";
 import { createsObject, type Sdk } from "./middleware.ts";
 import type { ServerKind } from "./server-kind.ts";
 import { archiveClasses } from "./options.ts";
-import { checksumAlgorithms, encodeTags, isSignable } from "../../lib/object-properties.ts";
+import { encodeTags, isSignable } from "../../lib/object-properties.ts";
 
 /** Returns the CopyObject metadata and tagging directives that give the copy `properties`. */
 export function copyDirectives(
@@ -154,9 +154,9 @@ export class BucketProperties {
     input: PutObjectCommandInput,
     send: (input: PutObjectCommandInput) => Promise<T>,
   ): Promise<T> {
-    const algorithm = checksumAlgorithms.find((each) => input[`Checksum${each}`] !== undefined);
-    if (algorithm === undefined) return send(input);
-    const plain = { ...input, [`Checksum${algorithm}`]: undefined };
+    const fields = Object.keys(input).filter((field) => field.startsWith("Checksum"));
+    if (fields.length === 0) return send(input);
+    const plain = { ...input, ...Object.fromEntries(fields.map((field) => [field, undefined])) };
     if (!this.#hasChecksums) return send(plain);
     try {
       return await send(input);

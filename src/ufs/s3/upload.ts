@@ -1,21 +1,18 @@
 /**
- * Uploads a stream as one object: a single PUT up to 16 MiB, a multipart upload above that. The server
- * copies the parts that equal those of the replaced object.
+ * Uploads a stream as one object, with a single PUT or in parts (upload-plan.ts). The server copies the
+ * parts that equal those of the replaced object.
  */
 import { createHash } from "node:crypto";
 import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
 import pMap from "p-map";
 import { hasCode } from "../../lib/errors.ts";
-import type { ClientProperties } from "../../lib/object-properties.ts";
 import { isRefusal } from "../../lib/ufs-failures.ts";
 import { isNoSuchObject, refuseIfAborted, s3Error } from "../errors.ts";
 import {
   digestOf,
-  partBytesOf,
   type PartOptions,
   sendParts,
   sendWhole,
-  smallestPartBytes,
   untimed,
   withGrace,
 } from "../object-store/parts.ts";
@@ -26,6 +23,7 @@ import type { Assumed, Condition, Fence } from "./fence.ts";
 import type { Sdk } from "./middleware.ts";
 import { completing, type MultipartUploads, type OpenUpload } from "./multipart.ts";
 import { controlled } from "./requests.ts";
+import { checksumField, type UploadPlan } from "./upload-plan.ts";
 
 const copiesAtOnce = 4;
 
@@ -39,7 +37,7 @@ export interface Upload extends PartOptions {
   readonly bucket: string;
   readonly key: string;
   readonly properties: ObjectProperties;
-  readonly checksum: ClientProperties["checksum"];
+  readonly plan: UploadPlan;
   readonly contentId: string | undefined;
   readonly permit: (() => void) | undefined;
   readonly fence: Fence;
@@ -59,17 +57,15 @@ export function upload(
   target: Upload,
   source: AsyncIterable<Uint8Array>,
 ): Promise<string | undefined> {
-  return target.size > smallestPartBytes
-    ? uploadParts(target, source)
-    : sendWhole(source, target, (body) => uploadWhole(target, body));
+  const { plan, size } = target;
+  return plan.parts === undefined
+    ? sendWhole(source, { ...target, partBytes: size }, (body) => uploadWhole(target, body))
+    : uploadParts(target, plan.parts, source);
 }
 
 function uploadWhole(upload: Upload, body: Buffer): Promise<string | undefined> {
-  const { sdk, client, bucket, key, properties, checksum, signal, onWritten } = upload;
-  const given = {
-    ...properties,
-    ...(checksum && { [`Checksum${checksum.algorithm}`]: checksum.value }),
-  };
+  const { sdk, client, bucket, key, properties, plan, signal, onWritten } = upload;
+  const given = { ...properties, ...checksumField(plan.checksum) };
   return upload.fence.put({ ...upload, look: upload.check }, async (condition) => {
     const object = { ...given, Bucket: bucket, Key: key, Body: body, ...condition };
     const control = { beforeAttempt: unlessCancelled(upload), onDate: onWritten };
@@ -82,34 +78,32 @@ function uploadWhole(upload: Upload, body: Buffer): Promise<string | undefined> 
 
 function uploadParts(
   upload: Upload,
+  { sizes, checksums }: NonNullable<UploadPlan["parts"]>,
   source: AsyncIterable<Uint8Array>,
 ): Promise<string | undefined> {
-  const target = { Bucket: upload.bucket, Key: upload.key };
-  return upload.uploads.run(target, upload, async (open, onPart) => {
-    const { size, base } = upload;
-    const partBytes = partBytesOf(size);
-    const parts = Array.from({ length: Math.ceil(size / partBytes) }, (_, index): PlannedPart => {
-      const from = index * partBytes;
-      return { PartNumber: index + 1, from, to: Math.min(size, from + partBytes) };
-    });
+  const { bucket, key, base, plan } = upload;
+  return upload.uploads.run({ Bucket: bucket, Key: key }, upload, async (open, onPart) => {
+    let to = 0;
+    const parts = sizes.map(
+      (size, index): PlannedPart => ({ PartNumber: index + 1, from: to, to: (to += size) }),
+    );
+    const checksumOf = (PartNumber: number) =>
+      open.hasChecksums && checksumField(plan.checksum, checksums[PartNumber - 1]);
     if (base !== undefined) await untimed(upload, copyParts(upload, base, { open, parts, onPart }));
     const copied = parts.filter(({ ETag }) => ETag !== undefined);
     const missing = parts.filter(({ ETag }) => ETag === undefined);
     base?.omit(copied);
-    const rest = {
-      ...upload,
-      partBytes,
-      size: missing.reduce((n, { from, to }) => n + to - from, 0),
-    };
+    const partSizes = missing.map(({ from, to }) => to - from);
+    const rest = { ...upload, partSizes, size: partSizes.reduce((sum, size) => sum + size, 0) };
     const sent = await sendParts(source, rest, async (body, number) => {
       const { PartNumber } = missing[number - 1]!;
       onPart();
       const stored = await storedEtag(open, PartNumber, body);
       if (stored !== undefined) return { ETag: stored, PartNumber };
-      return sendPart(upload, { ...open.upload, PartNumber }, body);
+      return sendPart(upload, { ...open.upload, PartNumber, ...checksumOf(PartNumber) }, body);
     });
     const completed = [...copied, ...sent]
-      .map(({ ETag, PartNumber }) => ({ ETag, PartNumber }))
+      .map(({ ETag, PartNumber }) => ({ ETag, PartNumber, ...checksumOf(PartNumber!) }))
       .sort((a, b) => a.PartNumber! - b.PartNumber!);
     return upload.fence.put({ ...upload, look: upload.check }, (condition) =>
       untimed(upload, complete(upload, open, completed, condition)),
@@ -181,7 +175,10 @@ async function complete(
   parts: CompletedPart[],
   condition: Condition,
 ): Promise<string | undefined> {
-  const all = { ...open.upload, MultipartUpload: { Parts: parts }, ...condition };
+  const { checksum } = upload.plan;
+  const isWhole = open.hasChecksums && checksum?.value.includes("-") === false;
+  const whole = isWhole && ({ ChecksumType: "FULL_OBJECT", ...checksumField(checksum) } as const);
+  const all = { ...open.upload, MultipartUpload: { Parts: parts }, ...whole, ...condition };
   const input = controlled(all, {
     beforeAttempt: unlessCancelled(upload),
     onDate: upload.onWritten,

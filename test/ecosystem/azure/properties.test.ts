@@ -15,12 +15,15 @@ describe("object properties in a mounted Azure container", function () {
       uri: "az://data",
       options: { ...azurite.options, endpoint: `${tap.endpoint}/${azurite.options.account}` },
       tap,
-      async put(key, body, { type, encoding, team, tags }) {
+      async put(key, body, { type, encoding, team, tags }, more = {}) {
         const blobHTTPHeaders = { blobContentType: type, blobContentEncoding: encoding };
+        const own = Object.entries(more).map(
+          ([name, text]) => [name.replace("-", "_"), text] as const,
+        );
         const blob = container.getBlockBlobClient(key);
         const { etag } = await blob.upload(body, body.length, {
           blobHTTPHeaders,
-          metadata: { team },
+          metadata: { team, ...Object.fromEntries(own) },
         });
         await blob.setTags(tags);
         return etag!;

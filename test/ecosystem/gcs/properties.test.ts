@@ -18,8 +18,8 @@ describe("object properties in a mounted Google Cloud Storage bucket", function 
       uri: "gs://data",
       options: { ...gcs.options, endpoint: tap.endpoint },
       tap,
-      async put(key, body, { type: contentType, encoding: contentEncoding, team, tags }) {
-        const metadata = { team, "weir-tags": `k=${encodeURIComponent(tags.k)}` };
+      async put(key, body, { type: contentType, encoding: contentEncoding, team, tags }, more) {
+        const metadata = { team, "weir-tags": `k=${encodeURIComponent(tags.k)}`, ...more };
         const file = bucket.file(key);
         await file.save(body, {
           resumable: false,

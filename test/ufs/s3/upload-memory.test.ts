@@ -3,6 +3,7 @@ import * as sdk from "@aws-sdk/client-s3";
 import { Fence } from "../../../src/ufs/s3/fence.ts";
 import { smallestPartBytes } from "../../../src/ufs/object-store/parts.ts";
 import { type Upload, upload } from "../../../src/ufs/s3/upload.ts";
+import { planUpload } from "../../../src/ufs/s3/upload-plan.ts";
 import { UploadMemory } from "../../../src/ufs/object-store/upload-memory.ts";
 
 const MiB = 1024 ** 2;
@@ -49,6 +50,7 @@ class SlowBucket {
       key: "k",
       properties: {},
       size,
+      plan: planUpload(size, undefined, undefined),
       signal,
       permit: undefined,
       fence: new Fence(),

@@ -5,7 +5,7 @@
  */
 import { z } from "zod";
 import { hasCode } from "../../../lib/errors.ts";
-import { maxObjectBytes } from "../../../lib/s3-limits.ts";
+import { maxObjectBytes, minPartBytes } from "../../../lib/s3-limits.ts";
 import { maxPartNumber } from "../../../rpc/protocol/multipart.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { checksumAlgorithms } from "../../../lib/object-properties.ts";
@@ -25,8 +25,6 @@ import {
   requireOpenUpload,
   resultOf,
 } from "./upload.ts";
-
-const minPartBytes = 5 * 1024 * 1024;
 
 const listedPart = z.looseObject({
   PartNumber: z.coerce.number().int(),

@@ -28,7 +28,7 @@ async function getObjectAttributes(request: S3Request): Promise<S3Reply> {
   const names = (request.headers["x-amz-object-attributes"] ?? "").split(/ ?, ?/);
   const object = await requireObject(request, {
     withParts: names.includes("ObjectParts"),
-    withProperties: names.includes("Checksum"),
+    withProperties: names.includes("Checksum") || names.includes("ObjectParts"),
   });
   const all: XmlDocument = {
     ETag: object.etag,

@@ -18,7 +18,7 @@ const forReading = { read: true, write: false, snapshot: true };
 
 export type ObjectAddress = Pick<S3Request, "client" | "bucket" | "key">;
 
-export interface S3Object extends ObjectDigest, Omit<ObjectMetadata, "checksum">, ResolvedFile {
+export interface S3Object extends ObjectDigest, Omit<ObjectMetadata, "digest">, ResolvedFile {
   /** In bytes; 0 for a directory marker. */
   readonly size: number;
 }
@@ -57,13 +57,11 @@ export async function findObject(
   const { status, layout, xattrs = [] } = found;
   const isMarker = status.kind === "directory" && (await findsMarker(client, status));
   if (status.kind !== "file" && !isMarker) return undefined;
-  const record = decodeRecord(status, xattrs);
   return {
     status,
     layout,
     size: isMarker ? 0 : status.size,
-    ...record,
-    checksum: record.checksum ?? found.properties?.checksum,
+    ...decodeRecord(status, xattrs, found.properties?.digest),
     ...metadataIn(found),
   };
 }

@@ -9,7 +9,6 @@
 import {
   decode,
   encode,
-  list,
   optional,
   type Schema,
   struct,
@@ -24,7 +23,7 @@ import {
   type Xattr,
 } from "../../../rpc/inode-rules/xattr.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
-import { objectChecksum } from "../../../lib/object-properties.ts";
+import { objectChecksum, objectParts, type UploadDigest } from "../../../lib/object-properties.ts";
 import type { Checksum } from "../checksums.ts";
 
 /** The MD5 of no bytes, which is the ETag of a directory marker. */
@@ -45,14 +44,14 @@ export interface ObjectDigest {
   readonly parts?: readonly ObjectPart[] | undefined;
 }
 
-/** The masters read it too, to hide an outdated digest and to write the checksum back. */
+/** The masters read it too, to hide an outdated digest and to write it back. */
 export const digestSchema = struct({
   inode: unsigned(),
   version: unsigned(),
   etag: text,
   checksum: optional(objectChecksum),
 });
-export const partsSchema = struct({ sizes: list(unsigned()), checksums: list(text) });
+export const partsSchema = objectParts;
 
 /** Returns the attributes that describe this version of `file`. */
 export function encodeRecord(file: FileStatus, record: ObjectDigest): Xattr[] {
@@ -76,15 +75,20 @@ function encodeParts(parts: readonly ObjectPart[]): Buffer {
   return isUsable ? full : encode(partsSchema, { sizes, checksums: [] });
 }
 
-export function decodeRecord(file: FileStatus, xattrs: readonly Xattr[] = []): ObjectDigest {
+/** @param stored What the bucket has of an object that was not uploaded through this mount. */
+export function decodeRecord(
+  file: FileStatus,
+  xattrs: readonly Xattr[] = [],
+  stored?: UploadDigest,
+): ObjectDigest {
   const valueOf = (wanted: string) => xattrs.find(({ name }) => name === wanted)?.value;
   const digest = digestOf(file, valueOf(digestXattr));
-  if (digest === undefined) return { etag: etagOf(file, undefined) };
-  const parts = tryDecode(partsSchema, valueOf(partsXattr));
+  const parts = digest ? tryDecode(partsSchema, valueOf(partsXattr)) : stored?.parts;
   const isWhole = parts?.sizes.reduce((sum, size) => sum + size, 0) === file.size;
   return {
-    etag: digest.etag,
-    checksum: digest.checksum,
+    // Listings do not fetch `stored`, and must show the same ETag.
+    etag: digest?.etag ?? etagOf(file, undefined),
+    checksum: (digest ?? stored)?.checksum,
     parts: isWhole
       ? parts.sizes.map((size, index) => ({ size, checksum: parts.checksums[index] }))
       : undefined,

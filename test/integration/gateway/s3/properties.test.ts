@@ -21,9 +21,11 @@ describe("object properties in a mounted S3 bucket [needs: s3]", function () {
       uri: `s3://${Bucket}`,
       options: { accessKey, secretKey, endpoint: tap.endpoint },
       tap,
-      put: async (Key, Body, properties) =>
-        (await direct.putObject({ Bucket, Key, Body, ACL: "public-read", ...inputOf(properties) }))
-          .ETag!,
+      async put(Key, Body, properties, more) {
+        const input = { Bucket, Key, Body, ACL: "public-read", ...inputOf(properties) } as const;
+        const Metadata = { ...input.Metadata, ...more };
+        return (await direct.putObject({ ...input, Metadata })).ETag!;
+      },
       read: (Key) => propertiesOf(direct, { Bucket, Key }),
       isPublic: async (Key) => (await fetch(`${endpoint}/${Bucket}/${Key}`, { method: "HEAD" })).ok,
     };

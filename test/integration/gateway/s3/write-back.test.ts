@@ -7,6 +7,7 @@ import { pageBytes } from "../../../../src/blocks/pages.ts";
 import { WeirClient } from "../../../../src/client/client.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
 import { smallestPartBytes } from "../../../../src/ufs/object-store/parts.ts";
+import { uploadEveryKind } from "../../../contract/object-properties.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { assertS3Error, type TestKey } from "../../../support/s3-api.ts";
 import { startMinio } from "../../../support/servers/minio.ts";
@@ -90,6 +91,32 @@ describe("S3 API: write-back is invisible to readers [needs: s3]", function () {
     }
   });
 
+  for (const server of ["Ceph", "MinIO"]) {
+    it(`gives an object in ${server} the ETag and checksum that its client has seen`, async () => {
+      const minio = server === "MinIO" ? await startMinio() : undefined;
+      const { endpoint, accessKey, secretKey } = minio ?? (await s3Server());
+      const store = connect(endpoint, { accessKeyId: accessKey, secretAccessKey: secretKey });
+      const Bucket = `native-${randomUUID()}`;
+      try {
+        await store.createBucket({ Bucket });
+        const options = { endpoint, accessKey, secretKey, pathStyle: "true" };
+        await parts.admin.mounts.add(`/${Bucket}`, `s3://${Bucket}`, { options });
+        for (const Key of await uploadEveryKind(weir, Bucket, "")) {
+          await parts.admin.replicas.persist(`/${Bucket}/${Key}`, { wait: true });
+          const request = { Bucket, Key, ChecksumMode: "ENABLED" } as const;
+          const [ours, theirs] = [await weir.headObject(request), await store.headObject(request)];
+          // Ceph 16 has no checksums.
+          for (const field of minio ? ["ETag", "ChecksumSHA256", "ChecksumCRC32"] : ["ETag"])
+            assert.equal(Reflect.get(theirs, field), Reflect.get(ours, field), `${Key}: ${field}`);
+        }
+        await parts.admin.mounts.remove(`/${Bucket}`, { force: true });
+      } finally {
+        store.destroy();
+        await minio?.close();
+      }
+    });
+  }
+
   async function putInParts(s3: S3, Key: string): Promise<void> {
     const { UploadId } = await s3.createMultipartUpload({ Bucket, Key });
     const upload = { Bucket, Key, UploadId };
@@ -138,7 +165,7 @@ describe("S3 API: write-back is invisible to readers [needs: s3]", function () {
       assert.deepEqual(await validatorsOf(Key), first);
 
       const theirs = await bucketEtag(Key);
-      if (origin !== "found") assert.notEqual(theirs, first.etag);
+      if (origin === "written") assert.notEqual(theirs, first.etag);
       for (const etag of [first.etag, theirs]) {
         assert.equal((await weir.headObject({ Bucket, Key, IfMatch: etag })).ETag, etag);
         await assertS3Error(weir.headObject({ Bucket, Key, IfNoneMatch: etag }), 304);

@@ -176,13 +176,14 @@ function assertSame<T>(subject: Request | string, actual: T, expected: T): void 
   );
 }
 
-/** Write-back adds a file's attributes to its metadata, and chooses its own part size. */
+/** Write-back adds a file's attributes and digest to its metadata, and joins the parts of a conditional write. */
 function undoWriteback(stored: Outcome, expected: Outcome | undefined): void {
   stored["Metadata"] = comparable(stored["Metadata"], [
     "weir-mode",
     "weir-uid",
     "weir-gid",
     "weir-mtime",
+    "weir-digest",
   ]);
   if (String(expected?.["ETag"]).includes("-")) stored["ETag"] = expected!["ETag"];
 }

@@ -2,7 +2,8 @@
  * Checks users' tokens against the replicated state, which shows whether they were revoked.
  *
  * Invariant: a user from single sign-on has access only while the provider confirms a login. That
- * includes the tokens and S3 keys that an admin has created for the user.
+ * includes the tokens and S3 keys that an admin has created for the user, and a local user to whom
+ * `security.oidc.localUsers` maps a subject.
  */
 import { decodeJwt } from "jose/jwt/decode";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -89,9 +90,11 @@ function unseal({ keyring }: MasterParts, { id, sealed }: StoredToken): string |
 }
 
 /** Returns the logins that can confirm a token, most recently renewed first. Undefined if it needs none. */
-function loginsBehind({ clock }: MasterParts, { account, stored }: TokenRecord) {
+function loginsBehind({ clock, config }: MasterParts, { account, stored }: TokenRecord) {
   if (stored.login !== undefined) return [stored];
-  if (account.subject === undefined) return undefined;
+  const { issuer, localUsers } = config.security.oidc;
+  const isMapped = issuer !== undefined && Object.values(localUsers).includes(account.user.name);
+  if (account.subject === undefined && !isMapped) return undefined;
   return account.tokens
     .filter(({ login, expiresAtMs }) => login !== undefined && expiresAtMs > clock.wallMs())
     .sort((a, b) => b.login!.renewedAtMs - a.login!.renewedAtMs);

@@ -399,24 +399,29 @@ describe("Single sign-on [needs: browser]", function () {
         assert.match((await weir(configFile, "whoami")).stderr, /run weir login/);
       });
 
-      it("ends a user's S3 key and tokens with the user's access at the provider", async () => {
-        const dora = { ...ann, preferred_username: "dora" };
-        // Two logins, of which neither is used again.
-        for (let i = 0; i < 2; i++) await login("id-dora", dora);
-        const s3 = s3ClientOf(gateway, await admin.users.createS3Key("sso.dora"));
-        const spare = (await admin.users.createToken("sso.dora")).token;
-        const list = () => s3.send(new ListBucketsCommand());
-        await sleep(tokenLifetimeMs);
-        await list();
-        provider.accounts.delete("id-dora");
-        // The masters and the gateway trust their last answers for this long.
-        await sleep(renewIntervalMs + recheckMs);
-        await assertS3Error(list(), 403, "InvalidAccessKeyId");
-        assert.equal(await statusOf(spare), 401);
-        await login("id-dora", dora);
-        await list();
-        s3.destroy();
-      });
+      for (const [subject, name] of [
+        ["id-dora", "sso.dora"],
+        ["id-linked", "carl"],
+      ] as const) {
+        it(`ends the S3 key and tokens of ${name} with the access at the provider`, async () => {
+          const claims = { ...ann, preferred_username: "dora" };
+          // Two logins, of which neither is used again.
+          for (let i = 0; i < 2; i++) await login(subject, claims);
+          const s3 = s3ClientOf(gateway, await admin.users.createS3Key(name));
+          const spare = (await admin.users.createToken(name)).token;
+          const list = () => s3.send(new ListBucketsCommand());
+          await sleep(tokenLifetimeMs);
+          await list();
+          provider.accounts.delete(subject);
+          // The masters and the gateway trust their last answers for this long.
+          await sleep(renewIntervalMs + recheckMs);
+          await assertS3Error(list(), 403, "InvalidAccessKeyId");
+          assert.equal(await statusOf(spare), 401);
+          await login(subject, claims);
+          await list();
+          s3.destroy();
+        });
+      }
 
       it("revokes all tokens of a demoted admin", async () => {
         await login("id-boss", { preferred_username: "boss", groups: ["platform"] });

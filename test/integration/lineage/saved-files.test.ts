@@ -40,7 +40,8 @@ const logged = (name: string, pattern: RegExp) =>
   eventually(
     String(pattern),
     async () => pattern.test((await cli("lineage", "logs", name)).stdout),
-    40_000,
+    // A first checkpoint is saved after 30 s.
+    70_000,
   );
 const stored = async (pattern: RegExp) =>
   (await readdir(join(directory, "root", logsDirectory))).filter((name) => pattern.test(name));
@@ -66,7 +67,7 @@ function useCluster(settings: () => object | Promise<object>): void {
 }
 
 describe("The files that jobs save", function () {
-  this.timeout(120_000);
+  this.timeout(180_000);
   useCluster(() => ({ failedRunBytes: "4MiB", checkpointDirBytes: "8MiB" }));
   // A later test would lose the outputs with its workers. Their jobs would then be run again, wait for
   // gates that never open, and occupy all job slots.
@@ -79,7 +80,7 @@ describe("The files that jobs save", function () {
     const script = `
       if [ -e $D/last ]; then cd $D; { cat last; find . | sort; stat -c '%a %Y' e/2; } >{out}; exit; fi
       mkdir $D/e; echo one >$D/e/1; echo same >$D/config; ${waitFor("second")}
-      echo two >$D/e/2; chmod 750 $D/e/2; touch -d @1000000000 $D/e/2; ln -s $D/e/2 $D/last; rm $D/e/1
+      echo two >$D/e/2; echo x >$D/e/mark; chmod 750 $D/e/2; touch -d @1000000000 $D/e/2; ln -s $D/e/2 $D/last; rm $D/e/1
       ${waitFor("never")}`;
     const running = run("lost", script, "--resumable");
     await logged("lost", /weir: saved the checkpoint \(2 files/);
@@ -88,11 +89,11 @@ describe("The files that jobs save", function () {
     await logged("lost", /(saved the checkpoint[^]*){2}/);
     await eventually("one object is replaced", async () => {
       const now = await stored(/checkpoint-\d/);
-      return now.length === 2 && now.filter((name) => first.includes(name)).length === 1;
+      return now.length === 3 && now.filter((name) => first.includes(name)).length === 1;
     });
     await cluster.replaceWorkers();
-    assert.match((await running).stderr, /weir: restored the checkpoint \(2 files, 9 B/);
-    const listing = ".\n./config\n./e\n./e/2\n./last\n";
+    assert.match((await running).stderr, /weir: restored the checkpoint \(3 files, 11 B/);
+    const listing = ".\n./config\n./e\n./e/2\n./e/mark\n./last\n";
     assert.equal(await text(client.readFile("/lost")), `two\n${listing}750 1000000000\n`);
     await eventually("they are deleted", async () => (await stored(/checkpoint/)).length === 0);
   });
@@ -110,7 +111,7 @@ describe("The files that jobs save", function () {
 
   it("never include a checkpoint file that the job was writing", async () => {
     const script = `[ ! -e $D/model ] || exec cp $D/model {out}
-      echo whole >$D/model; ${waitFor("tear")}
+      echo first >$D/model; sleep 2; echo whole >$D/model; ${waitFor("tear")}
       exec 3>$D/model; printf torn >&3; echo other >$D/other; sleep 7; kill -9 $$`;
     const running = run("torn", script, "--resumable");
     await logged("torn", /saved the checkpoint/);

@@ -12,12 +12,13 @@ import {
 } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { text } from "node:stream/consumers";
 import { mock } from "node:test";
 import { type HasWriter, writerTestFor } from "../../../src/lib/os/open-writers.ts";
 import { openFilesHere } from "../../../src/lineage/open-files.ts";
 import { CheckpointDirectory } from "../../../src/worker/jobs/saved-files/checkpoint-directory.ts";
+import { CheckpointRounds } from "../../../src/worker/jobs/saved-files/checkpoint-rounds.ts";
 import { SavedStore } from "../../../src/worker/jobs/saved-files/store.ts";
 import type { ScratchSpace } from "../../../src/worker/jobs/scratch-space.ts";
 import { MemoryUfs } from "../../support/fakes/memory-ufs.ts";
@@ -44,6 +45,8 @@ describe("A checkpoint directory", function () {
       await directory.save(signal);
     }
   }
+  /** Waits as long as a first checkpoint needs. */
+  const rest = () => poll(2).then(() => poll(1, 30_000));
   async function saved(): Promise<Record<string, string>> {
     const files: Record<string, string> = {};
     for (const entry of (await store.readIndex(index, signal))?.entries ?? [])
@@ -87,7 +90,7 @@ describe("A checkpoint directory", function () {
       const fd = keepOpen(name, "one");
       beforeUpload = () => writeSync(fd, ".");
       writeFileSync(at("model"), "1");
-      await poll(2);
+      await rest();
       assert.deepEqual(await saved(), { [name]: "one", model: "1" });
     });
   }
@@ -95,7 +98,7 @@ describe("A checkpoint directory", function () {
   it("saves the whole lines of an open table, and the rest once it is closed", async () => {
     keepOpen("metrics.csv", "1,2\n3,");
     writeFileSync(at("model"), "1");
-    await poll(6);
+    await rest();
     assert.deepEqual(await saved(), { "metrics.csv": "1,2\n", model: "1" });
     closeAll();
     await poll(2);
@@ -105,7 +108,7 @@ describe("A checkpoint directory", function () {
   it("does not wait for a saved text file to which the job appends", async () => {
     writeFileSync(at("history"), "1\n");
     writeFileSync(at("model-1"), "1");
-    await poll(2);
+    await rest();
     keepOpen("history", "2\n", "a");
     rmSync(at("model-1"));
     writeFileSync(at("model-2"), "2");
@@ -115,7 +118,8 @@ describe("A checkpoint directory", function () {
 
   it("keeps a table that the job is rewriting, but does not wait long for it", async () => {
     writeFileSync(at("history.csv"), "a\nb\n");
-    await poll(2);
+    writeFileSync(at("model"), "one");
+    await rest();
     keepOpen("history.csv", "c\nd\ne\n");
     writeFileSync(at("model"), "2");
     await poll(6);
@@ -138,7 +142,7 @@ describe("A checkpoint directory", function () {
     beforeUpload = () => appendFileSync(at("train.log"), "x\n");
     beforeUpload();
     writeFileSync(at("model"), "1");
-    await poll(2);
+    await rest();
     assert.deepEqual(await saved(), { "train.log": "x\n", model: "1" });
   });
 
@@ -148,23 +152,77 @@ describe("A checkpoint directory", function () {
     assert.deepEqual(await saved(), { "results.jsonl": "1\n" });
   });
 
-  for (const exitCode of [undefined, 137]) {
-    it(`waits for the rest of a checkpoint ${exitCode ? "even at the job's death" : "for a while"}`, async () => {
-      for (const name of ["model", "optimizer"]) writeFileSync(at(name), "1");
-      await poll(2);
-      writeFileSync(at("model"), "second");
-      await poll(5, 5000);
-      if (exitCode) await directory.save(signal, { exitCode });
-      assert.deepEqual(await saved(), { model: "1", optimizer: "1" });
-      if (exitCode) return;
-      // The other file may never change, like a configuration.
-      await poll(2, 5000);
-      assert.deepEqual(await saved(), { model: "second", optimizer: "1" });
-      writeFileSync(at("model"), "the third");
-      await poll(2);
-      assert.deepEqual(await saved(), { model: "the third", optimizer: "1" });
+  const writeAll = (files: Record<string, string>) => {
+    for (const [path, content] of Object.entries(files)) {
+      mkdirSync(dirname(at(path)), { recursive: true });
+      writeFileSync(at(path), content);
+    }
+  };
+  const contents = async () => Object.values(await saved()).filter((each) => each !== "");
+  const layouts: Record<string, (step: number) => [string, string]> = {
+    "in place": () => ["model", "optimizer"],
+    "with numbers": (step) => [`model-${step}`, `optimizer-${step}`],
+    "in directories": (step) => [`step-${step}/model`, `step-${step}/optimizer`],
+    "in shards": (step) => [`${step}-rank-0`, `${step}-rank-1`],
+  };
+  for (const [layout, namesAt] of Object.entries(layouts)) {
+    it(`saves no half of a checkpoint ${layout}, however long the job pauses`, async () => {
+      for (const step of [1, 2, 3]) {
+        const [first, second] = namesAt(step);
+        const before = await contents();
+        writeAll({ [first]: "x".repeat(step) });
+        // Nothing shows how many files the first one has.
+        await poll(4, step === 1 ? 6000 : 3_600_000);
+        if (step === 3) await directory.save(signal, { exitCode: 137 });
+        assert.deepEqual(await contents(), before);
+        writeAll({ [second]: "x".repeat(step) });
+        await (step === 1 ? rest() : poll(2));
+        const files = await saved();
+        assert.deepEqual([files[first], files[second]], ["x".repeat(step), "x".repeat(step)]);
+      }
     });
   }
+
+  it("learns the size of a checkpoint whose first one was saved in pieces", async () => {
+    writeAll({ model: "1" });
+    await rest();
+    writeAll({ optimizer: "1" });
+    await rest();
+    writeAll({ model: "second" });
+    await rest();
+    assert.deepEqual(await saved(), { model: "1", optimizer: "1" });
+  });
+
+  it("skips one checkpoint to learn that a file does not change", async () => {
+    writeAll({ config: "1", model: "1" });
+    await rest();
+    writeAll({ model: "second" });
+    await rest();
+    await poll(1);
+    assert.match(notes.at(-1)!, /waiting for more files/);
+    writeAll({ model: "the third" });
+    await poll(2);
+    assert.deepEqual(await saved(), { config: "1", model: "the third" });
+  });
+
+  it("expects only the newest files of a restored directory again", () => {
+    const rounds = new CheckpointRounds();
+    const file = (path: string, atMs: number) => ({ path, atMs, content: `${path} ${atMs}` });
+    const config = file("config", 0);
+    rounds.restore([config, file("model", 600_000), file("optimizer", 610_000)]);
+    rounds.note([config, file("optimizer", 610_000), file("model", 1)]);
+    assert.equal(rounds.isPartial, true);
+    rounds.note([config, file("model", 1), file("optimizer", 2)]);
+    assert.equal(rounds.isPartial, false);
+  });
+
+  it("saves a job's second checkpoint without waiting for the first", async () => {
+    for (const model of ["1", "second"]) {
+      writeAll({ model });
+      await poll(2);
+    }
+    assert.deepEqual(await saved(), { model: "second" });
+  });
 
   for (const place of ["local", "network"]) {
     describe(`on a ${place} file system`, () => {
@@ -184,7 +242,7 @@ describe("A checkpoint directory", function () {
       ] as const) {
         it(`keeps the old checkpoint while the job pauses in ${what}`, async () => {
           write(good);
-          await poll(3, 6000);
+          await poll(8, 6000);
           if (name.includes("/")) mkdirSync(at("2"));
           write({ ...finished, "train.log": "1\n" });
           keepOpen(name, "half\n");
@@ -206,7 +264,7 @@ describe("A checkpoint directory", function () {
         await poll(4, 6000);
         assert.deepEqual(await saved(), {});
         closeAll();
-        await poll(3, 6000);
+        await poll(8, 6000);
         assert.deepEqual(Object.keys(await saved()), ["shard-1", "shard-2.tmp"]);
       });
 
@@ -251,7 +309,7 @@ describe("A checkpoint directory", function () {
     it(`saves no unfinished checkpoint with an open log: ${what}`, async () => {
       const good = { binary: "\0\n", model: "whole\n" };
       for (const [path, whole] of Object.entries(good)) writeFileSync(at(path), whole);
-      await poll(2);
+      await rest();
       keepOpen("train.log", "1\n");
       keepOpen(name, content, flags);
       await poll(40);

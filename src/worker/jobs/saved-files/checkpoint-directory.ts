@@ -12,8 +12,10 @@
  * A save normally waits until the directory is quiet. Some never are: a job may write a checkpoint
  * every second. After `settleMs`, it is therefore enough that no file is busy.
  *
- * A job may also pause between two files, while none is open. If fewer files have changed than for the
- * previous save, the rest is therefore awaited for `restMs`.
+ * A job may also pause between two files, while none is open. A checkpoint with fewer files than the
+ * one before (checkpoint-rounds.ts) is therefore never saved. Where the job has not repeated a name yet,
+ * only time can tell: the rest is awaited for `restMs`, if this is the first save, or if fewer files have
+ * changed than for the previous one.
  *
  * Logs (open-logs.ts) are the exception. They hold nothing back, and every save includes them as far
  * as they go. They change all the time, so they cause a save of their own only every `logsMs`.
@@ -39,10 +41,11 @@ import { writeEntries } from "../../../rpc/saved-entries.ts";
 import type { SavedEntry } from "../../../rpc/protocol/lineage/saved-files.ts";
 import type { AttemptModules } from "../modules.ts";
 import type { ScratchSpace } from "../scratch-space.ts";
+import { CheckpointRounds, type Written } from "./checkpoint-rounds.ts";
 import { contentOf, type FoundEntry, JobDirectory, maxEntries } from "./job-directory.ts";
 import { asLog, hasLogName, hasMetricsName } from "./open-logs.ts";
 import { objectsAtOnce, type SavedStore } from "./store.ts";
-import { type JobEnd, settleMs, UnsavedFiles } from "./unsaved-files.ts";
+import { type JobEnd, laterMs, settleMs, UnsavedFiles } from "./unsaved-files.ts";
 
 const restMs = 30_000;
 const logsMs = 30_000;
@@ -81,6 +84,7 @@ export class CheckpointDirectory {
   readonly #options: CheckpointOptions;
   readonly #directory: JobDirectory;
   readonly #unsaved: UnsavedFiles;
+  readonly #rounds = new CheckpointRounds();
   #saved = new Map<string, Saved>();
   /**
    * The stamps of the complete entries at the last look, whether the look before found the same, and
@@ -124,6 +128,7 @@ export class CheckpointDirectory {
     const { found } = await directory.list();
     const stamps = new Map(found.map((it) => [it.entry.path, it.stamp]));
     created.#expectedCount = created.#changedCount(found);
+    created.#rounds.restore(writesAmong(found));
     for (const entry of entries)
       created.#saved.set(entry.path, { entry, stamp: stamps.get(entry.path), index: from! });
     return created;
@@ -184,9 +189,12 @@ export class CheckpointDirectory {
     try {
       const busy = await this.#findBusy(found, held, end);
       const differs = this.#noteChanges(found, busy);
+      const finished = found.filter((each) => !busy.has(each));
+      this.#rounds.note(writesAmong(finished, performance.now()));
       const areLogsDue = end !== undefined || performance.now() >= this.#logsDueMs;
       if (!differs && !areLogsDue) return;
       const logs = await this.#findLogs(busy);
+      for (const { entry } of logs.keys()) this.#rounds.forget(entry.path);
       const parts = [...logs.values()].filter((part) => part !== undefined);
       this.#logsDueMs =
         performance.now() + logsMs + sizeOf(parts.map(({ entry }) => entry)) / logBytesPerMs;
@@ -308,20 +316,31 @@ export class CheckpointDirectory {
         this.#report(`waiting to save the checkpoint: ${unfinished(holding)}`);
       return false;
     }
-    const mayPause = nowMs - dueSinceMs < restMs && !hasExited(end?.exitCode);
-    const changedCount = this.#changedCount(found);
-    const hasBegun = changedCount > 0 || hasRemoved;
-    if (mayPause && hasBegun && changedCount < this.#expectedCount) {
-      if (end !== undefined)
-        this.#report("not saving the checkpoint: it has fewer new files than the one before");
+    const doubt = hasExited(end?.exitCode) ? undefined : this.#doubtOf(found, nowMs - dueSinceMs);
+    if (doubt !== undefined) {
+      if (end !== undefined) this.#report(`not saving the checkpoint: ${doubt}`);
+      else if (nowMs - dueSinceMs > restMs) this.#report(`waiting for more files: ${doubt}`);
       return false;
     }
     return isQuiet || end !== undefined || nowMs - dueSinceMs >= settleMs;
   }
 
+  /** Returns why the job may be between two files of a checkpoint, if it may be. */
+  #doubtOf(found: readonly FoundEntry[], waitedMs: number): string | undefined {
+    const [rounds, changedCount] = [this.#rounds, this.#changedCount(found)];
+    const fewer = "it has fewer new files than the one before";
+    if (changedCount === 0 && !this.#hasRemoved(found)) return undefined;
+    if (rounds.isPartial) return fewer;
+    if (this.#expectedCount > 0)
+      return waitedMs < restMs && changedCount < this.#expectedCount ? fewer : undefined;
+    // A job that adds one result after another never rests.
+    const mayGoOn = performance.now() - rounds.lastWriteMs < restMs && waitedMs < laterMs;
+    return rounds.isFirst && mayGoOn
+      ? "it is the first, so other files may belong to it"
+      : undefined;
+  }
+
   #changedCount(found: readonly FoundEntry[]): number {
-    const isState = (each: FoundEntry) =>
-      each.entry.kind !== "directory" && !hasLogName(each) && !hasMetricsName(each);
     return found.filter(
       (each) => isState(each) && this.#saved.get(each.entry.path)?.stamp !== each.stamp,
     ).length;
@@ -409,6 +428,22 @@ export class CheckpointDirectory {
     if (unused.size > 0) await store.delete(index, unused, signal);
     for (const object of unused) this.#objects.delete(object);
   }
+}
+
+function isState(found: FoundEntry): boolean {
+  return found.entry.kind !== "directory" && !hasLogName(found) && !hasMetricsName(found);
+}
+
+/** Returns the files that belong to checkpoints, oldest first. Their time defaults to their mtime. */
+function writesAmong(found: readonly FoundEntry[], seenMs?: number): Written[] {
+  return found
+    .filter((each) => each.entry.kind === "file" && isState(each))
+    .sort((a, b) => Number(a.stat.mtimeNs - b.stat.mtimeNs))
+    .map(({ entry: { path, mtimeMs }, stat: { ino, size, mtimeNs } }) => ({
+      path,
+      content: `${ino} ${size} ${mtimeNs}`,
+      atMs: seenMs ?? mtimeMs,
+    }));
 }
 
 function unfinished({ entry }: FoundEntry): string {

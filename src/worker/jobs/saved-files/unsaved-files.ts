@@ -12,7 +12,7 @@ import { hasLogName, hasMetricsName } from "./open-logs.ts";
 
 export const settleMs = 5000;
 /** A file that is begun this long after another one was opened belongs to a later checkpoint. */
-const laterMs = 120_000;
+export const laterMs = 120_000;
 
 /** How the job has ended. `exitCode` is undefined if that is unknown. */
 export interface JobEnd {

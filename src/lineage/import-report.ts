@@ -11,6 +11,7 @@ import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import type { Job } from "../rpc/protocol/namespace.ts";
 import { createFor } from "./attempt-steps.ts";
+import { runProgram, withLauncher } from "./isolated-python.ts";
 import type { JobAttempt } from "./runner.ts";
 
 /** The report is the job's word, so the worker reads only this much of it. */
@@ -92,8 +93,11 @@ def report_rest():
 
 SourceFileLoader.get_code = get_code
 atexit.register(report_rest)
-# Step aside, and run the module that this one hides.
 sys.path[:] = [each for each in sys.path if os.path.abspath(each) != here]
+`;
+
+/** Steps aside, and runs the module that this one hides. */
+const runHidden = `\
 this = sys.modules.pop("sitecustomize")
 try:
     import sitecustomize
@@ -112,13 +116,17 @@ export async function watchImports({
   const { environment, mount } = job;
   // The directory stays the worker's, so that the job cannot replace the report with a link.
   const directory = join(root, "imports");
-  const script = join(directory, "sitecustomize.py");
+  const [script, launcher] = [join(directory, "sitecustomize.py"), join(directory, "launch")];
+  const watch = hook(mount === undefined ? [root] : [root, mount.point]);
+  const argv = withLauncher(job, launcher);
   await mkdir(directory);
-  await writeFile(script, hook(mount === undefined ? [root] : [root, mount.point]));
+  await writeFile(script, watch + runHidden);
   await Promise.all([chmod(directory, 0o755), chmod(script, 0o644)]);
+  if (argv !== job.argv)
+    await writeFile(launcher, watch + runProgram).then(() => chmod(launcher, 0o644));
   await (await createFor(user, join(directory, "report"))).close();
   const PYTHONPATH = [directory, environment["PYTHONPATH"]].filter(Boolean).join(":");
-  return { ...job, environment: { ...environment, PYTHONPATH } };
+  return { ...job, argv, environment: { ...environment, PYTHONPATH } };
 }
 
 /** Returns what a job has reported so far. */

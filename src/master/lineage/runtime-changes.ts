@@ -93,7 +93,8 @@ export class RuntimeChanges {
     if (found?.kind !== "modulesChecked")
       return [{ message: "no worker could check the modules that it imported", path: undefined }];
     if (!found.isComplete) {
-      const message = "imported too many local modules to check; install them without -e";
+      const message =
+        "its imports cannot be checked; install large packages without -e, and use python -I, -E or -S only at the start of the command";
       return [{ message, path: undefined }];
     }
     if (found.changed.length === 0) return undefined;

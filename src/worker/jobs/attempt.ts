@@ -7,6 +7,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { allowInputAsProgram } from "../../lineage/attempt-steps.ts";
 import { stageCode } from "../../lineage/code-tree.ts";
 import { watchImports } from "../../lineage/import-report.ts";
+import { hidesImports } from "../../lineage/isolated-python.ts";
 import type { JobAttempt, OutputSink } from "../../lineage/runner.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
@@ -97,7 +98,8 @@ export async function runJob(
     const onSuccess = () =>
       links.copyLinkedFiles(requireSpace).catch((error: unknown) => space.rethrow(error));
     const attempt = { ...unstaged, ...staged, onSuccess };
-    await stageCode(attempt, await leader.codeFiles(), inputTime);
+    const code = await leader.codeFiles();
+    await stageCode(attempt, code, inputTime);
     await allowInputAsProgram(attempt);
     const hasChecksums = task.outputs.every(({ hash }) => hash !== undefined);
     const run = (saving: JobAttempt) =>
@@ -105,6 +107,7 @@ export async function runJob(
         ? options.runner.run(saving)
         : runInTree(saving, { ...options, owner, hasChecksums });
     const imports = new AttemptModules(attempt, task.listsModules ? options.runner : undefined);
+    if (task.listsModules && hidesImports(job, code)) imports.markIncomplete();
     const parts = { task, attempt, space, imports, reads: reads.signal };
     const running = withSavedFiles(parts, options, run);
     // A failed read of an input cancels the program, and is the real cause.

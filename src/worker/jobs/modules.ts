@@ -27,7 +27,7 @@ const checkTimeoutMs = 30_000;
 
 interface ModuleList {
   readonly entries: readonly string[];
-  /** False if the job has imported more modules than fit. */
+  /** False if the job has imported more modules than fit, or may have imported some unseen. */
   readonly isComplete: boolean;
 }
 
@@ -46,11 +46,17 @@ export class AttemptModules {
   readonly #readable = new Map<string, boolean>();
   /** Those of the attempts whose checkpoint this one continues. */
   #inherited: ModuleList = { entries: [], isComplete: true };
+  #isReported = true;
 
   /** Without `runner`, no module counts as readable. */
   constructor(attempt: Pick<JobAttempt, "job" | "root" | "user">, runner: JobRunner | undefined) {
     this.#attempt = attempt;
     this.#runner = runner;
+  }
+
+  /** Notes that the job imports modules without reporting them. */
+  markIncomplete(): void {
+    this.#isReported = false;
   }
 
   /**
@@ -60,7 +66,7 @@ export class AttemptModules {
   async summary(): Promise<{ modules?: Uint8Array | undefined; unrecordedCode?: string[] }> {
     const report = await readImportReport(this.#attempt.root);
     const all = [...new Set([...this.#inherited.entries, ...report.entries])];
-    if (all.length === 0) return {};
+    if (all.length === 0 && this.#isReported) return {};
     const [first, open] = [all.slice(0, maxModules), await this.#opener()];
     const probe = async (path: string) => {
       await using file = await open?.(path);
@@ -70,12 +76,13 @@ export class AttemptModules {
     const { readable: entries = [], other } = Object.groupBy(first, (entry) =>
       this.#readable.get(pathOf(entry)) === true ? "readable" : "other",
     );
-    const isComplete = report.isComplete && this.#inherited.isComplete && all.length <= maxModules;
+    const isListed = report.isComplete && this.#inherited.isComplete && all.length <= maxModules;
+    const isComplete = isListed && this.#isReported;
     let modules = deflateSync(JSON.stringify({ entries, isComplete }));
     if (modules.length > maxListBytes)
       modules = deflateSync(JSON.stringify({ entries: [], isComplete: false }));
     return {
-      modules: entries.length === 0 ? undefined : modules,
+      modules: entries.length === 0 && this.#isReported ? undefined : modules,
       ...(other && { unrecordedCode: shown(other) }),
     };
   }

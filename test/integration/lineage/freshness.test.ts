@@ -178,6 +178,17 @@ describe('"Up to date"', function () {
       assert.deepEqual(await reasons("imports"), [`changed code "${module()}"`]);
     });
 
+    it("ends with an edit if Python ignores its environment", async () => {
+      const python = local("venv/bin/python");
+      await edit("one");
+      await run("isolated", [], `${python} -Ic 'import hidden.value'`);
+      await run("unseen", [], `true; ${python} -u -E -c 'import hidden.value'`);
+      assert.deepEqual([await read("/isolated"), await reasons("isolated")], ["one\n", []]);
+      await edit("two");
+      assert.deepEqual(await reasons("isolated"), [`changed code "${module()}"`]);
+      assert.match((await reasons("unseen")).join(), /cannot be checked/);
+    });
+
     it("ends with an edit during the run, whatever command has started Python", async () => {
       await edit("one");
       const python = `${local("venv")}/bin/p?thon -c 'import hidden.value, os; os._exit(0)'`;

@@ -45,6 +45,8 @@ export const clientProperties = struct({
   tags: textMap,
   /** Belongs to the bytes, so it is set only in an upload task, and in what was read from a bucket. */
   digest: fieldSince(18, uploadDigest),
+  /** Set only in what was read from a bucket, unless it is the standard class. */
+  storageClass: fieldSince(18, text),
 });
 export type ClientProperties = Infer<typeof clientProperties>;
 

@@ -168,10 +168,11 @@ export class Properties {
       };
       return (await waits.refresh(work, refresh, signal)) ?? expired;
     };
-    const { headers, tags, digest } = await current();
+    const { headers, tags, digest, storageClass } = await current();
     return {
       headers,
       tags: own?.unwritten === undefined ? tags : own.values.tags,
+      ...(storageClass && { storageClass }),
       // An edited file inherits the headers of its object, but has other bytes.
       ...(digest && isRefreshable(inode) && { digest }),
     };

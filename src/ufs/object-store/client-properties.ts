@@ -102,7 +102,9 @@ export function clientPropertiesIn(head: Head, tags: Tags = {}): ClientPropertie
     headers[metadataPrefix + name.toLowerCase()] = value;
   }
   const digest = evidentDigestIn(head);
-  return { headers, tags, ...(digest && { digest }) };
+  const { StorageClass: storageClass = "STANDARD" } = head;
+  const isOther = storageClass !== "STANDARD" && /^[\w-]{1,64}$/.test(storageClass);
+  return { headers, tags, ...(digest && { digest }), ...(isOther && { storageClass }) };
 }
 
 /**

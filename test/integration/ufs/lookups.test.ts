@@ -170,7 +170,12 @@ describe("A lookup in a bucket [needs: s3]", function () {
           { ...request, ...asGateway },
           limits,
         );
-        assert.deepEqual(structuredClone(found.properties), { headers, tags, digest: undefined });
+        assert.deepEqual(structuredClone(found.properties), {
+          headers,
+          tags,
+          digest: undefined,
+          storageClass: undefined,
+        });
       });
     assert.deepEqual(await get("d/new"), ["GET"]);
     assert.deepEqual(await get("d/new"), []);

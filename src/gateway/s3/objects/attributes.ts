@@ -28,13 +28,15 @@ async function getObjectAttributes(request: S3Request): Promise<S3Reply> {
   const names = (request.headers["x-amz-object-attributes"] ?? "").split(/ ?, ?/);
   const object = await requireObject(request, {
     withParts: names.includes("ObjectParts"),
-    withProperties: names.includes("Checksum") || names.includes("ObjectParts"),
+    withProperties: ["Checksum", "ObjectParts", "StorageClass"].some((name) =>
+      names.includes(name),
+    ),
   });
   const all: XmlDocument = {
     ETag: object.etag,
     Checksum: checksumElements(object.checksum),
     ObjectParts: partsPage(request, object),
-    StorageClass: "STANDARD",
+    StorageClass: object.storageClass ?? "STANDARD",
     ObjectSize: object.size,
   };
   const unknown = names.find((name) => !Object.hasOwn(all, name));

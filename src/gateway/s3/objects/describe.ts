@@ -63,6 +63,7 @@ export async function findObject(
     size: isMarker ? 0 : status.size,
     ...decodeRecord(status, xattrs, found.properties?.digest),
     ...metadataIn(found),
+    storageClass: found.properties?.storageClass,
   };
 }
 

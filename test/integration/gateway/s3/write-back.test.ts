@@ -73,13 +73,17 @@ describe("S3 API: write-back is invisible to readers [needs: s3]", function () {
       await parts.admin.replicas.persist("/first/ours", { wait: true });
       assert.equal(await sumOf(store, "sums", "ours"), sum);
       await parts.admin.mounts.remove("/first");
-      await store.putObject({ ...object, Bucket: "sums", Key: "theirs" });
+      const StorageClass = "REDUCED_REDUNDANCY";
+      await store.putObject({ ...object, Bucket: "sums", Key: "theirs", StorageClass });
       await mount("again");
       const theirs = { Bucket: "again", Key: "theirs" };
       assert.equal(await (await weir.getObject(theirs)).Body!.transformToString(), "data");
       for (const Key of ["ours", "theirs"]) assert.equal(await sumOf(weir, "again", Key), sum);
-      const found = await weir.getObjectAttributes({ ...theirs, ObjectAttributes: ["Checksum"] });
-      assert.equal(found.Checksum?.ChecksumSHA256, sum);
+      const found = await weir.getObjectAttributes({
+        ...theirs,
+        ObjectAttributes: ["Checksum", "StorageClass"],
+      });
+      assert.deepEqual([found.Checksum?.ChecksumSHA256, found.StorageClass], [sum, StorageClass]);
       await parts.admin.writeFile("/again/theirs", Buffer.from("more"), { append: true });
       assert.equal(await sumOf(weir, "again", "theirs"), undefined);
       await parts.admin.replicas.persist("/again/theirs", { wait: true });

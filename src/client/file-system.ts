@@ -53,6 +53,8 @@ export interface RenameOptions {
   readonly noReplace?: boolean | undefined;
   /** Swap source and target atomically; both must exist. Default: false. */
   readonly exchange?: boolean | undefined;
+  /** The headers and tags that the moved file inherits, in place of those of the target. */
+  readonly inherits?: ClientProperties | undefined;
 }
 
 /** The state that another process needs to resume a handle in the same session. Plain JSON. */

@@ -34,24 +34,32 @@ export class BackupSaves {
   /**
    * If the file at `target` has just been backed up, gives the backup's properties to its successor, as
    * the caller of `files`. Call it after a create, or before the rename from `source`, which can start
-   * the successor's upload.
+   * the successor's upload. Returns the properties if the masters have refused them, as they do once
+   * the upload of a temporary file has begun. The rename must then carry them.
    */
-  async passOn(files: FileSystem, target: PathPlace, source = target): Promise<void> {
+  async passOn(
+    files: FileSystem,
+    target: PathPlace,
+    source = target,
+  ): Promise<ClientProperties | undefined> {
     const backup = this.#backups.size === 0 ? undefined : this.#backups.get(keyOf(target));
-    if (backup === undefined) return;
+    if (backup === undefined) return undefined;
     this.#backups.delete(keyOf(target));
-    if (systemClock.monotonicMs() - backup.atMs > saveMs) return;
+    if (systemClock.monotonicMs() - backup.atMs > saveMs) return undefined;
+    let properties: ClientProperties | undefined;
     try {
       const from = await files.lookup(target.parent, backup.name);
       const to = await files.lookup(source.parent, source.name);
-      if (from.kind !== "file" || to.kind !== "file" || from.inode === to.inode) return;
-      const properties = await files.propertiesOf(from.inode);
-      if (properties?.headers === undefined || areDefaults(properties, target.name)) return;
+      if (from.kind !== "file" || to.kind !== "file" || from.inode === to.inode) return undefined;
+      properties = await files.propertiesOf(from.inode);
+      if (properties?.headers === undefined || areDefaults(properties, target.name))
+        return undefined;
       await files.update(to.inode, { kind: "setProperties", properties });
+      return undefined;
     } catch (error) {
-      // The backup may be gone or unreadable, or the successor may have an object of its own. Neither
-      // is a reason to fail the save.
+      // The backup may be gone or unreadable, which is no reason to fail the save.
       if (!(error instanceof WeirError)) throw error;
+      return properties;
     }
   }
 }

@@ -540,8 +540,9 @@ export class PosixOperations {
         `Cannot rename "${source.name}": flags ${flags} are not supported`,
       );
     }
-    await this.#open.saves.passOn(this.#fileSystem, target, source);
+    const inherits = await this.#open.saves.passOn(this.#fileSystem, target, source);
     await this.#fileSystem.rename(source, target, {
+      ...(inherits && { inherits }),
       noReplace: (flags & renameFlags.noReplace) !== 0,
       exchange: (flags & renameFlags.exchange) !== 0,
     });

@@ -180,7 +180,7 @@ export class DeferredFiles extends OverlaidFiles {
     target: PathPlace,
     options: RenameOptions = {},
   ): Promise<void> {
-    const planner = this.#queuePlanner;
+    const planner = options.inherits === undefined ? this.#queuePlanner : undefined;
     const guard = this.pending.guardRemoval();
     if (this.pending.incomplete.size > 0)
       this.#requireComplete(

@@ -397,6 +397,7 @@ export abstract class InodeCommands extends InodeMetadata {
         targetName: target.name,
         noReplace: options.noReplace ?? false,
         exchange: options.exchange === true ? true : undefined,
+        inherits: this.#session.clusterVersion >= 18 ? options.inherits : undefined,
       },
       `Cannot rename "${source.name}" to "${target.name}"`,
     );

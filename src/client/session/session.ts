@@ -55,6 +55,7 @@ interface OpenSession {
   /** Sequence numbers that await a response, in ascending order. */
   readonly outstanding: Set<number>;
   lastHeardMs: number;
+  clusterVersion?: number | undefined;
   stopKeeping: () => void;
 }
 
@@ -151,6 +152,14 @@ export class Session {
     return this.#shared.open?.id;
   }
 
+  /**
+   * The cluster version as of the last renewal, or 0 if it is not known yet. Commands may use what a
+   * format has added only from that version on.
+   */
+  get clusterVersion(): number {
+    return this.#shared.open?.clusterVersion ?? 0;
+  }
+
   /** Whether the open session is one that `resume` took over. */
   get isResumed(): boolean {
     return this.current !== undefined && this.current === this.#shared.resumed;
@@ -164,11 +173,13 @@ export class Session {
    */
   async resume(ticket: SessionTicket, keptDrafts: readonly InodeId[]): Promise<void> {
     const { session, firstSequence } = ticket;
-    this.#begin({ ...ticket, firstSequence: firstSequence + sequencesPerProcess });
+    const open = this.#begin({ ...ticket, firstSequence: firstSequence + sequencesPerProcess });
     this.#shared.resumed = session;
     const command = { kind: "resumeSession", keptDrafts, build: thisBuild } as const;
     try {
       while ((await this.execute(command, "Cannot resume the session", { session })).hasMore);
+      // Learns the cluster version. After a failure, the next renewal does.
+      await this.#keepAlive(open, this.#timeoutMs).catch(() => undefined);
     } catch (error) {
       if (!hasCode(error, "SessionExpired")) throw error;
     }
@@ -367,14 +378,15 @@ export class Session {
   }
 
   async #openNew(): Promise<OpenSession> {
-    const { session, timeoutMs, holdKey } = await this.#options.masters.call(
+    const { session, timeoutMs, holdKey, clusterVersion } = await this.#options.masters.call(
       masterApi.openSession,
       { clientName: this.#options.clientName },
       // Retrying is safe: if a lost response leaves an unused session behind, that session just
       // expires.
       { deadlineMs: this.#timeoutMs, idempotent: true },
     );
-    return this.#begin({ session, timeoutMs, firstSequence: 1, holdKey });
+    const open = this.#begin({ session, timeoutMs, firstSequence: 1, holdKey });
+    return Object.assign(open, { clusterVersion });
   }
 
   #begin(ticket: SessionTicket): OpenSession {
@@ -437,12 +449,13 @@ export class Session {
     { failsFast = false } = {},
   ): Promise<void> {
     try {
-      await this.#options.masters.call(
+      const { clusterVersion } = await this.#options.masters.call(
         masterApi.keepSession,
         { session: open.id },
         { deadlineMs, idempotent: true, failsFast },
       );
       open.lastHeardMs = this.#clock.monotonicMs();
+      open.clusterVersion = clusterVersion;
     } catch (error) {
       if (!hasCode(error, "SessionExpired")) throw error;
       this.#expire(open);

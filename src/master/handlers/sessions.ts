@@ -95,7 +95,7 @@ export function serveSessions(server: MasterServer, parts: MasterParts): void {
     const command = { kind: "touchSessions", sessions: [session], token } as const;
     const { count } = await execute(proposer, command, "Cannot renew a session", call.signal);
     if (count === 0) throw expired(session);
-    return {};
+    return { clusterVersion: parts.machine.clusterVersion };
   });
 
   server.handle(masterApi.closeSession, async ({ session, clientName }, call) => {

@@ -3,6 +3,7 @@
  * path walk and are unaffected by concurrent renames of ancestors.
  */
 import type { MountId, Position, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
+import { fieldSince } from "../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -221,6 +222,8 @@ export const clientCommands = {
     expectedSource: expectedFile,
     expectedTarget: expectedFile,
     seenAt,
+    /** The headers and tags that the moved file inherits, in place of those of the target. */
+    inherits: fieldSince(18, clientProperties),
   }),
   ...reservedInodeCommands,
 

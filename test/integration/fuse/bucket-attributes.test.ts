@@ -254,6 +254,10 @@ describe("attributes of objects in a bucket [needs: fuse] [needs: s3] [needs: ro
       "sed -i.bak s/f/g/ page",
       // As `rsync -b` does.
       "echo i >temporary; ln page page~; mv temporary page",
+      // The same, and a backup by rename, when the temporary file already has an object.
+      "rm page~; echo j >temporary; echo k >other",
+      "ln page page~; mv temporary page",
+      "mv page page.orig; mv other page",
     ]) {
       await sh(at, script);
       await drain(at);

@@ -95,20 +95,24 @@ export function queueProperties(context: Context, inode: Inode): void {
 /**
  * Prepares for `file` to take the name of `old`. An edit inherits from the object in the bucket, but
  * that object is outdated if `old` has unwritten properties. Returns the properties that a UFS
- * rename must use in place of that object's.
+ * rename must use in place of that object's. `offered` replaces those of `old`, if the caller could
+ * have given them to `file` with `setProperties`.
  */
 export function passOnProperties(
   context: Context,
   file: Inode,
   old: Inode | undefined,
+  offered?: ClientProperties,
 ): ClientProperties | undefined {
   if (file.kind !== "file") return undefined;
   // An object that a client has uploaded inherits nothing.
   if (file.properties?.values.headers !== undefined) return { headers: {}, tags: {} };
-  const change = unwrittenProperties(old);
+  const isTaken = offered !== undefined && mayGive(context, file, offered);
+  const change = isTaken ? offered : unwrittenProperties(old);
   if (change?.headers === undefined) return undefined;
   // A file that was loaded from the UFS has no write type, and has properties of its own.
-  if (file.writeType !== undefined && !isPersisted(file)) {
+  if (isTaken && !isPersisted(file)) putProperties(context, file, change);
+  else if (file.writeType !== undefined && !isPersisted(file)) {
     const values = { ...change, tags: file.properties?.values.tags ?? change.tags };
     const { version, properties: own } = file;
     patchInternal(context, file.id, {
@@ -116,6 +120,11 @@ export function passOnProperties(
     });
   }
   return change;
+}
+
+function mayGive({ state, caller }: Context, file: Inode, properties: ClientProperties): boolean {
+  const refusal = xattrRefusal(state, caller, file, { name: "user.s3", isWrite: true });
+  return (refusal ?? propertyFault(properties, propertyLimitsOf(state, file))) === undefined;
 }
 
 /** Updates an inode's unwritten properties after one of its operations has ended. */

@@ -1,5 +1,6 @@
 /** The master's RPC methods for client sessions and the commands that are sent in them. */
 import type { Position } from "../../../lib/ids.ts";
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -34,7 +35,11 @@ export const sessionMethods = {
     }),
   ),
   /** Renews a session; call every third of its timeout. Fails with `SessionExpired` if late. */
-  keepSession: method("keepSession", struct({ session }), nothing),
+  keepSession: method(
+    "keepSession",
+    struct({ session }),
+    struct({ clusterVersion: fieldSince(18, unsigned()) }),
+  ),
   /** Closes a session. To close another process's session, pass its matching `clientName`. */
   closeSession: method("closeSession", struct({ session, clientName: appended(text) }), nothing),
   /** Executes commands exactly once: a repeated (session, sequence) gets the original results. */

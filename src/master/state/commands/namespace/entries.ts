@@ -451,7 +451,7 @@ export function rename(context: Context, command: CommandOf<"rename">): ResultOf
   if (source.conflictIndex !== undefined)
     patchInode(context, source.id, { conflictIndex: undefined });
   inheritAge(context, source, target?.behindSinceMs);
-  const replacedProperties = passOnProperties(context, source, target);
+  const replacedProperties = passOnProperties(context, source, target, command.inherits);
   source = inodeOf(context.state, source.id)!;
   if (target !== undefined && prepareReplacement(context, source, target)) {
     forgetFileLink(context, target, to);

@@ -89,7 +89,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 dlio: local, remote, rclone, disk (default: all)
                 loader, and safetensors of throughput: local, remote (default: both)
                 workday: weir, deferred (Weir with defer_commits), rootless (Weir started and
-                  mounted by user), seaweedfs, rclone (default: all)
+                  mounted by user), release (the last one), seaweedfs, rclone (default: all)
   --users LIST  workday: root, user (default: both)
   --small       workday: use a few dozen files in place of pandas, to try the benchmark itself
   --runs N      reads, data-set, loader, workday, throughput: median of N runs (default: 3)

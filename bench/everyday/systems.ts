@@ -64,15 +64,18 @@ export class Weir implements System {
   readonly mountPoint: string;
   readonly mount: ControlledProcess;
   readonly #options: { cwd: string; env: NodeJS.ProcessEnv };
+  readonly #cli: readonly string[];
 
-  constructor(home: string, mountEnvironment: Environment = {}) {
+  /** `installed` is the directory of another build. */
+  constructor(home: string, mountEnvironment: Environment = {}, installed?: string) {
+    this.#cli = programOf("cli", installed);
     const configPath = join(home, ".weir/weir.yaml");
     this.mountPoint = join(home, "bench-mnt");
     this.#options = { cwd: home, env: { ...process.env, WEIR_CONFIG: undefined } };
     this.mount = new ControlledProcess({
       name: "fuse",
       command: process.execPath,
-      args: [...programOf("fuse"), "--config", configPath, "--mount", this.mountPoint],
+      args: [...programOf("fuse", installed), "--config", configPath, "--mount", this.mountPoint],
       isSupervisor: true,
       logPath: join(home, "fuse.log"),
       environment: mountEnvironment,
@@ -81,7 +84,7 @@ export class Weir implements System {
 
   /** Runs `weir ARGS` and returns its output. */
   async command(...args: string[]): Promise<string> {
-    return (await run(process.execPath, [...programOf("cli"), ...args], this.#options)).stdout;
+    return (await run(process.execPath, [...this.#cli, ...args], this.#options)).stdout;
   }
 
   async start(): Promise<void> {
@@ -102,7 +105,7 @@ export class Weir implements System {
 
   destroy(): void {
     const weir = (...args: string[]) =>
-      execFileSync(process.execPath, [...programOf("cli"), ...args], this.#options);
+      execFileSync(process.execPath, [...this.#cli, ...args], this.#options);
     try {
       if (this.mount.running) weir("fuse", "unmount", this.mountPoint);
     } finally {

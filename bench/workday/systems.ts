@@ -7,6 +7,7 @@ import { mountedAt } from "../../src/fuse/mount-point.ts";
 import { eventually } from "../../test/support/eventually.ts";
 import { freePorts } from "../../test/support/free-ports.ts";
 import { ControlledProcess, programOf } from "../../test/support/local-cluster.ts";
+import { releasedBuild } from "../../test/support/released-builds.ts";
 import { seaweedFs, type System, Weir } from "../everyday/systems.ts";
 import { tool } from "../reads/systems.ts";
 
@@ -28,16 +29,21 @@ interface Place {
 
 const settleTimeoutMs = 1_800_000;
 
-export const systems: Readonly<Record<string, (place: Place) => Mounted>> = {
+export const systems: Readonly<Record<string, (place: Place) => Mounted | Promise<Mounted>>> = {
   weir: (place) => weir(place, {}),
   deferred: (place) => weir(place, { WEIR_FUSE_DEFER_COMMITS: "true" }),
   rootless,
+  release: async (place) => weir(place, {}, await releasedBuild(17)),
   seaweedfs: ({ home }) => seaweedFs(home),
   rclone,
 };
 
-function weir({ home, bucket }: Place, environment: Record<string, string>): Mounted {
-  const cluster = new Weir(home, { WEIR_FUSE_ALLOW_OTHER: "true", ...environment });
+function weir(
+  { home, bucket }: Place,
+  environment: Record<string, string>,
+  installed?: string,
+): Mounted {
+  const cluster = new Weir(home, { WEIR_FUSE_ALLOW_OTHER: "true", ...environment }, installed);
   const isWrittenBack = async () => (await cluster.command("writeback", "ls", "--json")) === "[]\n";
   return {
     mountPoint: join(cluster.mountPoint, "s3"),

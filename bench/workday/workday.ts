@@ -1,6 +1,6 @@
 /**
  * `workday`: real programs on a mount of a MinIO bucket 30 ms away, on the cluster of `weir start`.
- * Systems run one after the other. Each starts again for each user, and then makes all its runs.
+ * All systems start again for each user. They take turns by round, because the speed of a machine drifts.
  */
 import { execFile, execFileSync } from "node:child_process";
 import { chmod, chown, mkdir, mkdtemp, readFile, rm } from "node:fs/promises";
@@ -29,6 +29,7 @@ const variants = {
   rootless: { suffix: "-rootless", setup: "defaults, without root" },
 };
 const peers = {
+  release: { suffix: "-release", name: "Weir 0.1.0, defaults" },
   seaweedfs: { suffix: "", name: "SeaweedFS, one replica, no bucket" },
   rclone: { suffix: "-rclone", name: "rclone mount, full cache" },
 };
@@ -93,15 +94,15 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
     await mkdir(tools);
     for (const user of users) {
       const plan = { ...options, only, user, prefix, tools };
-      const results = new Map<string, Medians>();
+      const all = new Map<string, Mounted>();
       for (const name of names) {
         if (name === "rootless" && user === "root") continue;
         const home = join(directory, `${name}-${user}`);
         await mkdir(home);
         const bucket = (await store.createBucket()).target(`http://127.0.0.1:${far.address}`);
-        const system = systems[name]!({ home, bucket, uid: uids[user]! });
-        results.set(name, await using(system, () => measure(name, system, plan)));
+        all.set(name, await systems[name]!({ home, bucket, uid: uids[user]! }));
       }
+      const results = await usingAll([...all.values()], () => measure(all, plan));
       figures.push(...figuresOf(results, plan));
     }
     return figures;
@@ -112,28 +113,50 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
   }
 }
 
-async function measure(label: string, system: Mounted, plan: Plan): Promise<Medians> {
-  const { only, runs, user } = plan;
-  const samples = new Map<string, Sample[]>();
-  const needed = only.flatMap((name) => [name, ...cases[name]!.needs]);
-  for (let round = 1; round <= runs; round++) {
-    const directory = join(system.mountPoint, `run-${round}`);
-    if (system.asOwner === undefined) {
-      await mkdir(directory);
-      await chown(directory, uids[user]!, uids[user]!);
-    } else await system.asOwner("mkdir", directory);
-    for (const [name, { writes }] of Object.entries(cases)) {
-      if (!needed.includes(name)) continue;
-      if (name === "walk-aged") await sleep(agingMs);
-      const sample = await runCase(name, directory, plan, system.namespace);
-      // A whole run takes many minutes, so show each case as it ends.
-      process.stderr.write(`${label} ${user} ${round} ${name} ${JSON.stringify(sample)}\n`);
-      samples.set(name, [...(samples.get(name) ?? []), sample]);
-      if (writes) await system.settle();
-    }
+/** Starts the systems one after the other, and keeps them all running for `use`. */
+function usingAll<T>([first, ...others]: readonly Mounted[], use: () => Promise<T>): Promise<T> {
+  return first === undefined ? use() : using(first, () => usingAll(others, use));
+}
+
+/** Returns the medians by system. Every second round reverses their order, which cancels a steady drift. */
+async function measure(
+  all: ReadonlyMap<string, Mounted>,
+  plan: Plan,
+): Promise<Map<string, Medians>> {
+  const rounds = new Map<string, Medians[]>([...all.keys()].map((label) => [label, []]));
+  for (let round = 1; round <= plan.runs; round++) {
+    for (const [label, system] of round % 2 === 1 ? [...all] : [...all].toReversed())
+      rounds.get(label)!.push(await runRound(label, system, round, plan));
   }
-  const medianOf = (all: Sample[]) => all.sort((a, b) => a.seconds - b.seconds)[runs >> 1]!;
-  return new Map(only.map((name) => [name, medianOf(samples.get(name)!)]));
+  const medianOf = (samples: Sample[]) =>
+    samples.sort((a, b) => a.seconds - b.seconds)[plan.runs >> 1]!;
+  return new Map(
+    [...rounds].map(([label, each]) => [
+      label,
+      new Map(plan.only.map((name) => [name, medianOf(each.map((round) => round.get(name)!))])),
+    ]),
+  );
+}
+
+async function runRound(label: string, system: Mounted, round: number, plan: Plan) {
+  const { only, user } = plan;
+  const samples = new Map<string, Sample>();
+  const needed = only.flatMap((name) => [name, ...cases[name]!.needs]);
+  const directory = join(system.mountPoint, `run-${round}`);
+  if (system.asOwner === undefined) {
+    await mkdir(directory);
+    await chown(directory, uids[user]!, uids[user]!);
+  } else await system.asOwner("mkdir", directory);
+  for (const [name, { writes }] of Object.entries(cases)) {
+    if (!needed.includes(name)) continue;
+    if (name === "walk-aged") await sleep(agingMs);
+    const sample = await runCase(name, directory, plan, system.namespace);
+    // A whole run takes many minutes, so show each case as it ends.
+    process.stderr.write(`${label} ${user} ${round} ${name} ${JSON.stringify(sample)}\n`);
+    samples.set(name, sample);
+    if (writes) await system.settle();
+  }
+  return samples;
 }
 
 /** The repository may be closed to other users, so they get the tools through a private bind mount. */
@@ -157,7 +180,7 @@ async function runCase(
   return JSON.parse((await running).stdout) as Sample;
 }
 
-/** Returns figures named `CASE[-deferred|-rootless][-user][-rclone]`. */
+/** Returns figures named `CASE[-deferred|-rootless][-user][-release|-rclone]`. */
 function figuresOf(results: ReadonlyMap<string, Medians>, { user, runs, small }: Plan): Figure[] {
   return Object.entries(variants).flatMap(([system, variant]) =>
     [...(results.get(system) ?? [])].flatMap(([name, { seconds, cpuSeconds }]) => {

@@ -25,6 +25,7 @@ export const workloads: Readonly<Record<string, Workload>> = {
   lineage: onMasters(mastersWorkloads.lineage),
   pipeline: onMasters(mastersWorkloads.pipeline),
   descriptors: onMasters(mastersWorkloads.descriptors),
+  closes: { ...onMasters(mastersWorkloads.closes), usualFaults: ["blackout"], operations: 2000 },
   bytes,
   outside,
   "data-set": dataSet,

@@ -1,6 +1,7 @@
 /** The workloads of client-process.ts, by their names on the command line. */
 import { append } from "./workloads/append.ts";
 import { bank } from "./workloads/bank.ts";
+import { closes } from "./workloads/closes.ts";
 import { creates } from "./workloads/creates.ts";
 import { descriptors } from "./workloads/descriptors.ts";
 import { lineage } from "./workloads/lineage.ts";
@@ -27,6 +28,7 @@ export const mastersWorkloads = {
   lineage,
   pipeline,
   descriptors,
+  closes,
 };
 
 export type MastersWorkloadName = keyof typeof mastersWorkloads;

@@ -171,7 +171,7 @@ async function inflictAll(
     ...rebootStrikes(world, faults),
     ...cutStrikes(world),
     ...packetStrikes(world),
-    ...diskStrikes(world),
+    ...diskStrikes(world, world.clientMounts),
     ...damageStrikes(world),
     ...machineStrikes(world),
     ...memberStrikes(world),

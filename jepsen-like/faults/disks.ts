@@ -4,6 +4,7 @@ import type { ControlledProcess } from "../../test/support/local-cluster.ts";
 import { untilFlushed } from "../masters.ts";
 import type { Strikes, Struck } from "../nemesis.ts";
 import { wipe } from "./files.ts";
+import type { ClientMount } from "./mounts.ts";
 import { needRunning, startAgain } from "./processes.ts";
 import { one, some, together, type Victims } from "./victims.ts";
 
@@ -13,7 +14,10 @@ import { one, some, together, type Victims } from "./victims.ts";
  */
 export const copyFaults = ["fail-worker-disk", "cut-worker-power", "damage-blocks"] as const;
 
-export function diskStrikes({ cluster, gateways, disks, masters: connection }: Victims) {
+export function diskStrikes(
+  { cluster, gateways, disks, masters: connection }: Victims,
+  mounts: readonly ClientMount[],
+) {
   const { masters, workers } = cluster;
   /** Fails all I/O on the process's disk until the simulated reboot. */
   const fail = async (owner: ControlledProcess): Promise<Struck> => {
@@ -39,7 +43,7 @@ export function diskStrikes({ cluster, gateways, disks, masters: connection }: V
     // Every machine loses its memory tier and its unsynced writes at once.
     blackout: async () => {
       const owners = [...workers, ...masters];
-      const all = [...owners, ...gateways];
+      const all = [...owners, ...gateways, ...mounts.map(({ supervisor }) => supervisor)];
       for (const each of all) needRunning(each);
       // Cutting the disks takes a while, in which write-back must not catch up.
       for (const each of all) each.pause();

@@ -129,7 +129,7 @@ export const mountFaults: readonly FaultKind[] = ["kill-fuse", "restart-fuse"];
 /** These silence a mount for longer than its directory leases last. */
 export const holderFaults: readonly FaultKind[] = ["pause-mount", "isolate-mount"];
 
-/** These need a workload that writes only through gateways, which make every write durable. */
+/** These need a workload whose clients survive the end of their gateway or mount. */
 export const gatewayFaults: readonly FaultKind[] = ["kill-gateway", "blackout"];
 
 export const starvationFaults = ["busy-cpus", "limit-cpu"] as const;

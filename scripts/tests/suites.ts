@@ -127,7 +127,7 @@ export const suites: readonly Suite[] = [
   { name: "cluster", summary: "real masters, workers and NATS", schedule: "rotating" },
   {
     name: "faults",
-    summary: "eleven workloads on real clusters under faults",
+    summary: "twelve workloads on real clusters under faults",
     schedule: "rotating",
     needs: ["netns"],
     commands: {
@@ -139,6 +139,7 @@ export const suites: readonly Suite[] = [
       "bytes [needs: s3]": faultRun("bytes"),
       "pipeline [needs: fuse]": faultRun("pipeline"),
       "leases [needs: fuse]": faultRun("leases"),
+      "closes [needs: fuse]": "sh scripts/jepsen.sh --operations 100 --workload closes",
       "s3 [needs: s3]": faultRun("s3"),
       "progress [needs: fuse] [needs: s3]": faultRun("progress"),
       "mistakes [needs: fuse]": faultRun("mistakes"),

@@ -19,6 +19,7 @@
  * Messages to a worker carry a reply subject, so a dead worker causes an immediate "no responders".
  */
 import type { InodeId, MountId, WorkerId, WriteId } from "../lib/ids.ts";
+import { fieldSince } from "../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -133,8 +134,10 @@ export const header = union({
     parts: list(struct({ blockFile, length: unsigned() })),
     crc: unsigned(),
     token: optional(blockToken),
+    toDisk: fieldSince(18, boolean),
   },
-  stored: {},
+  /** A worker of format 17 ignores `toDisk`, which the missing `isOnDisk` tells the client. */
+  stored: { isOnDisk: fieldSince(18, boolean) },
   /** Returns the credit of an idle writer. It is answered by a `grant`. */
   release: { bytes: unsigned() },
   /** See read/get.ts. It is sent on the subject of `read`, and answered by one `chunk` or `error`. */

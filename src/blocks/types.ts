@@ -139,6 +139,8 @@ export interface WholeBlockFile {
 export interface BlockPut {
   readonly files: readonly WholeBlockFile[];
   readonly token: BlockToken | undefined;
+  /** Asks the worker to store the files in a disk tier if one has room, and to sync them together. */
+  readonly toDisk?: boolean | undefined;
 }
 
 /** The user whose share of a worker a request uses. */
@@ -183,10 +185,10 @@ export interface BlockService {
     options: { resumeAt: number; token?: BlockToken | undefined },
   ): Promise<BlockFileSink>;
   /**
-   * Stores small, complete block files as unpersisted data, without fsync. It never changes an
-   * existing block file, and repeating a request succeeds.
+   * Stores small, complete block files as unpersisted data, and returns whether all are synced in a
+   * disk tier. It never changes an existing block file, and repeating a request succeeds.
    */
-  putWhole?(request: BlockPut): Promise<void>;
+  putWhole?(request: BlockPut): Promise<boolean>;
 }
 
 /** A block file being written on this worker. */
@@ -288,7 +290,7 @@ export interface BlockClient {
    * Stores small, complete block files on one worker with a single request. If an implementation
    * lacks this method, callers use `openBlockFile` instead.
    */
-  readonly putWhole?: ((worker: WorkerId, request: BlockPut) => Promise<void>) | undefined;
+  readonly putWhole?: ((worker: WorkerId, request: BlockPut) => Promise<boolean>) | undefined;
   close(): Promise<void>;
 }
 

@@ -117,9 +117,9 @@ export interface OpenOptions {
   /** Never waits for the UFS on flush or close. The caller does that when necessary. */
   readonly skipsWriteThrough?: boolean | undefined;
   /**
-   * Puts written data on a disk tier, or else in the UFS, before each commit. A power loss during
-   * the write then leaves the file readable. `diskOnly` never waits for the UFS. Only `sync`
-   * guarantees the durability of the whole file.
+   * Puts written data on a disk tier, or else in the UFS, before each commit, even for a new file and
+   * with `client.riskPowerLoss`. `diskOnly` never waits for the UFS. Only `sync` guarantees the
+   * durability of the whole file.
    */
   readonly durable?: boolean | "diskOnly" | undefined;
   /** The file was created with `CreateOptions.unnamed`. */
@@ -301,9 +301,10 @@ export interface FileHandle {
    */
   seek(offset: number, whence: "data" | "hole"): Promise<number | undefined>;
   /**
-   * Makes earlier writes visible to other clients and releases the write lease. If this handle has
-   * overwritten a write-through file, also replaces the UFS object, unless `isLastClose` returns
-   * false. Other overwrites reach the UFS only after `sync` or `close`.
+   * Makes earlier writes durable and visible to other clients, and releases the write lease. If this
+   * handle has overwritten a write-through file, also replaces the UFS object, unless `isLastClose`
+   * returns false. Other overwrites reach the UFS only after `sync` or `close`.
+   * @param isLastClose Given if the call stands for a close(2).
    */
   flush(isLastClose?: () => Promise<boolean>): Promise<void>;
   /**

@@ -29,6 +29,7 @@ import type { Transfers } from "./batch/transfers.ts";
 import type { Commits } from "./commit/commits.ts";
 import type { Prefetcher } from "./prefetch/prefetcher.ts";
 import type { ClientTraffic } from "./traffic.ts";
+import { isSyncedByClose } from "../rpc/protocol/durability.ts";
 import { isWriteThrough } from "./write/until-persisted.ts";
 import type { SmallFiles } from "./data-sets/small-files.ts";
 
@@ -97,6 +98,11 @@ export class InodeClient extends InodeCommands implements FileSystem {
   /** Whether closing a new file waits for the UFS, unless a path policy says otherwise. */
   get isWriteThrough(): boolean {
     return isWriteThrough(this.options.config.client.writeType);
+  }
+
+  /** Whether closing a new file waits for a disk, unless a path policy says otherwise. */
+  get syncsAtClose(): boolean {
+    return isSyncedByClose(this.options.config.client, this.options.config.client);
   }
 
   isOpen(inode: InodeId): boolean {
@@ -198,7 +204,7 @@ export class InodeClient extends InodeCommands implements FileSystem {
    */
   async flushAll(): Promise<void> {
     const handles = this.files.all.flatMap((file) => [...file.handles]);
-    const flushes = handles.map((handle) => handle.flush(async () => false));
+    const flushes = handles.map((handle) => handle.flushUnfinished());
     await Promise.allSettled(flushes);
     await Promise.all(flushes);
   }

@@ -374,7 +374,8 @@ export class PosixOperations {
     return this.#handle(handle).write(offset, data, loan, mayContinue);
   }
 
-  flush(handle: number, isLastClose?: () => Promise<boolean>): Promise<void> {
+  /** Implements close(2). libfuse does not name the calling process, so each close counts as the last. */
+  flush(handle: number, isLastClose = () => Promise.resolve(true)): Promise<void> {
     return this.#handle(handle).flush(isLastClose);
   }
 

@@ -168,12 +168,14 @@ export class WorkerBlockService implements BlockService {
     return staged && { ...staged, blockOffset: blockIndex * this.#blockStore.blockSizeBytes };
   }
 
-  async putWhole({ files }: BlockPut): Promise<void> {
-    const puts = files.map(({ blockFile, bytes }) => this.#writers.put(blockFile, bytes));
+  async putWhole({ files, toDisk = false }: BlockPut): Promise<boolean> {
+    const puts = files.map(({ blockFile, bytes }) =>
+      this.#writers.put(blockFile, bytes, { sync: toDisk, toDisk }),
+    );
     // Wait for all writes before reporting a failure. The request must count toward the server's
     // limit for as long as any write still uses its data.
     await Promise.allSettled(puts);
-    await Promise.all(puts);
+    return !(await Promise.all(puts)).includes(false);
   }
 
   openBlockFile(blockFile: BlockFileId, options: { resumeAt: number }): Promise<BlockFileSink> {

@@ -38,21 +38,22 @@ const maxRunningPerUser = 64;
 export const putTimeoutMs = 2000;
 
 /**
- * Sends small block files to a worker and waits until it has stored them.
+ * Sends small block files to a worker and waits until it has stored them. Returns whether it has
+ * synced them all in a disk tier.
  * @throws WeirError `Unavailable`, or the worker's error. Some files may be stored even then.
  */
 export async function sendPut(
   pool: ConnectionPool,
   { clusterName, worker }: { readonly clusterName: string; readonly worker: WorkerId },
-  { files, token }: BlockPut,
-): Promise<void> {
+  { files, token, toDisk }: BlockPut,
+): Promise<boolean> {
   const startMs = startWait();
   const connection = await pool.connect(worker, putTimeoutMs);
   const operation = `Cannot store ${files.length} block files at worker ${worker}`;
   const payload =
     files.length === 1 ? files[0]!.bytes : Buffer.concat(files.map(({ bytes }) => bytes));
   const parts = files.map(({ blockFile, bytes }) => ({ blockFile, length: bytes.length }));
-  const body = encodeMessage({ kind: "put", parts, crc: crc32(payload), token }, payload);
+  const body = encodeMessage({ kind: "put", parts, crc: crc32(payload), token, toDisk }, payload);
   let end: (() => void) | undefined;
   const response = new Promise<Uint8Array>((resolve, reject) => {
     const fail = (reason: string) =>
@@ -72,7 +73,7 @@ export async function sendPut(
     connection.send(subject, body, inbox.subject);
   });
   const { header } = decodeMessage(await response.finally(end));
-  if (header.kind === "stored") return;
+  if (header.kind === "stored") return header.isOnDisk === true;
   throw header.kind === "error"
     ? new WeirError(knownCode(header.code), `${operation}: ${header.message}`)
     : new WeirError("ProtocolError", `${operation}: it answered with "${header.kind}"`);
@@ -85,7 +86,7 @@ export class PutServer {
   /**
    * Maps each running request to its user, or to undefined if the per-user limit does not apply.
    */
-  readonly #running = new Map<Promise<void>, string | undefined>();
+  readonly #running = new Map<Promise<unknown>, string | undefined>();
 
   constructor(service: BlockService, onRefused?: () => void) {
     this.#onRefused = onRefused;
@@ -103,8 +104,8 @@ export class PutServer {
       this.#requireCapacity(user);
       const storing = this.#store(header, payload, turn);
       this.#running.set(storing, user);
-      await storing.finally(() => this.#running.delete(storing));
-      return { kind: "stored" };
+      const isOnDisk = await storing.finally(() => this.#running.delete(storing));
+      return { kind: "stored", ...(isOnDisk && { isOnDisk }) };
     } catch (error) {
       const { code, message } = toWeirError(error, "Cannot store the block files");
       return { kind: "error", code, message };
@@ -116,12 +117,12 @@ export class PutServer {
     await Promise.allSettled(this.#running.keys());
   }
 
-  async #store(header: PutHeader, payload: Uint8Array, turn: Turn | undefined): Promise<void> {
+  async #store(header: PutHeader, payload: Uint8Array, turn: Turn | undefined): Promise<boolean> {
     if (this.#service.putWhole === undefined) throw new WeirError("NotSupported", "use a stream");
     const files = split(header, payload);
     const leave = turn && (await turn(payload.length + files.length * fileCostBytes));
     try {
-      await this.#service.putWhole({ files, token: header.token });
+      return await this.#service.putWhole({ files, token: header.token, toDisk: header.toDisk });
     } finally {
       leave?.();
     }

@@ -156,13 +156,10 @@ export class Commits {
    * Like `commitOpen`, for a file that is about to be fsynced. One command creates it with its data, if
    * the workers take that in one message. The caller must still sync the handle.
    */
-  async commitToSync(
-    file: NewFile,
-    options: HandleOptions & { readonly toDisk: boolean },
-  ): Promise<FileHandle> {
+  async commitToSync(file: NewFile, options: HandleOptions): Promise<FileHandle> {
     const { opens, smallWrites, reservations, versions } = this.#parts;
     const candidates = await this.#parts.candidates().catch(() => []);
-    const stored = await smallWrites.store(file, candidates, options);
+    const stored = await smallWrites.store(file, candidates);
     if (stored === undefined) return this.commitOpen(file, options);
     const created = await this.#createOpen(file, stored.content).catch((error: unknown) => {
       if (hasCode(error, "Stale")) return undefined;
@@ -306,8 +303,11 @@ export class Commits {
     return operations.map((operation, i) => {
       const { status } = unwrap(results[i]!, describe(operation));
       if ("reserved" in operation) this.discard(operation.reserved);
-      if (operation.kind === "createFile" && operation.data.length > 0)
+      if (operation.kind === "createFile" && operation.data.length > 0) {
         this.#noteWritten(operation, status!);
+        if (operation.toDisk === "required")
+          this.#parts.versions.synced.set(status!.inode, status!.version);
+      }
       this.#parts.inodes.cacheResult(commands[i]!, status, at);
       return status;
     });

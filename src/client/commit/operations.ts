@@ -3,6 +3,7 @@
  */
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
+import type { ToDisk } from "../../rpc/protocol/durability.ts";
 import type { FileStatus, Timestamp, WriteType } from "../../rpc/protocol/namespace.ts";
 import type { NewFileChange, ReservedId } from "../../rpc/protocol/reserved-inodes.ts";
 import type { Ownership } from "../file-system.ts";
@@ -22,6 +23,11 @@ interface NewEntry extends Ownership {
 export interface NewFile extends NewEntry {
   readonly kind: "createFile";
   readonly writeType?: WriteType | undefined;
+  /**
+   * Whether the data must be synced in a disk tier before the commit. Without a disk, a `required`
+   * file is written through an ordinary handle, whose close waits for the UFS.
+   */
+  readonly toDisk?: ToDisk | undefined;
   /** The whole content. It must not change until the commit has ended. */
   readonly data: Uint8Array;
   /**

@@ -28,12 +28,13 @@ type Outcome = "failed" | "stored" | "onDisk";
 
 interface Stored {
   readonly content: NonNullable<Content>;
-  /** Whether all workers have synced the data in a disk tier. */
+  /** Whether a worker has synced the data in a disk tier. */
   readonly isOnDisk: boolean;
 }
 
 interface Queued extends WholeBlockFile {
   readonly isLocal: boolean;
+  readonly toDisk: boolean;
   done(outcome: Outcome): void;
 }
 
@@ -63,12 +64,10 @@ export class SmallWrites {
   /**
    * Sends a non-empty file to workers and returns which of them stored it. Returns undefined if the
    * caller must write it through an ordinary file handle instead. Never rejects.
-   * @param options.toDisk Asks co-located workers to sync it to disk at once.
    */
   async store(
-    { reserved, parent, data }: NewFile,
+    { reserved, parent, data, toDisk }: NewFile,
     candidates: readonly Candidate[],
-    { toDisk = false } = {},
   ): Promise<Stored | undefined> {
     const { blocks, config, clock } = this.#options;
     const { writeReplicas, strictWriteReplicas, placement } = config;
@@ -85,19 +84,22 @@ export class SmallWrites {
     const holders = chooseChain(candidates, request);
     if (strictWriteReplicas && holders.length < writeReplicas) return undefined;
     if (holders.some((each) => isPaused(this.#pausedWorkers.get(each)))) return undefined;
-    const isLocal = (id: WorkerId) =>
-      candidates.some((each) => each.shared && each.worker.id === id);
+    const chosen = candidates.filter(({ worker }) => holders.includes(worker.id));
+    const hasDisk = chosen.some(({ worker }) =>
+      worker.tiers.some(({ medium }) => medium !== "MEM"),
+    );
+    if (toDisk === "required" && !hasDisk) return undefined;
     // The checksum is computed once for all replicas.
-    const file = { blockFile: reserved, bytes: checksummed(data) };
+    const file = { blockFile: reserved, bytes: checksummed(data), toDisk: toDisk !== undefined };
     const outcomes = await Promise.all(
-      holders.map(async (each) => {
-        // An fsync bypasses the queue, so that other files do not wait for the disk.
-        const synced = toDisk && isLocal(each) ? await this.#putSynced(each, file) : undefined;
-        return synced ?? this.#put(each, file, isLocal(each));
-      }),
+      chosen.map(({ worker, shared }) => this.#put(worker.id, { ...file, isLocal: shared })),
     );
     if (outcomes.includes("failed")) return undefined;
-    const isOnDisk = outcomes.every((each) => each === "onDisk");
+    const isOnDisk = outcomes.includes("onDisk");
+    if (toDisk === "required" && !isOnDisk) {
+      this.pause(parent);
+      return undefined;
+    }
     return { content: { size: data.length, holders, wanted: writeReplicas }, isOnDisk };
   }
 
@@ -109,11 +111,12 @@ export class SmallWrites {
     this.#pausedDirectories.set(directory, this.#options.clock.monotonicMs() + pauseMs);
   }
 
-  #put(worker: WorkerId, { blockFile, bytes }: WholeBlockFile, isLocal: boolean): Promise<Outcome> {
+  /** The files that arrive while a worker syncs share the next message, and so the next sync. */
+  #put(worker: WorkerId, file: Omit<Queued, "done">): Promise<Outcome> {
     return new Promise((done) => {
       const queue = this.#queues.get(worker);
-      if (queue === undefined) void this.#drain(worker, [{ blockFile, bytes, isLocal, done }]);
-      else queue.push({ blockFile, bytes, isLocal, done });
+      if (queue === undefined) void this.#drain(worker, [{ ...file, done }]);
+      else queue.push({ ...file, done });
     });
   }
 
@@ -125,31 +128,22 @@ export class SmallWrites {
         // A file that would be alone in its message saves two passes through NATS.
         const isAlone = () => leadingMessage(queue).length === 1;
         const shared = queue[0]!.isLocal ? await this.#colocated(worker) : undefined;
-        if (shared && isAlone() && (await putLocally(shared, queue[0]!, false))) {
-          queue.shift()!.done("stored");
+        const outcome = shared && isAlone() ? await putLocally(shared, queue[0]!) : undefined;
+        if (outcome !== undefined) {
+          queue.shift()!.done(outcome);
           continue;
         }
         const token = await reservations.token(queue[0]!.blockFile.writeId);
         const files = leadingMessage(queue);
-        await blocks.putWhole!(worker, { files, token });
-        for (const each of queue.splice(0, files.length)) each.done("stored");
+        const toDisk = files[0]!.toDisk || undefined;
+        const isOnDisk = await blocks.putWhole!(worker, { files, token, toDisk });
+        for (const each of queue.splice(0, files.length)) each.done(isOnDisk ? "onDisk" : "stored");
       }
     } catch (error) {
       await this.#onFailure(worker, error);
     }
     this.#queues.delete(worker);
     for (const each of queue) each.done("failed");
-  }
-
-  /** Returns undefined if the file must go over NATS. Never rejects. */
-  async #putSynced(worker: WorkerId, file: WholeBlockFile): Promise<Outcome | undefined> {
-    try {
-      const shared = await this.#colocated(worker);
-      return shared && (await putLocally(shared, file, true));
-    } catch (error) {
-      await this.#onFailure(worker, error);
-      return "failed";
-    }
   }
 
   async #colocated(worker: WorkerId): Promise<ColocatedWorker | undefined> {
@@ -169,8 +163,7 @@ export class SmallWrites {
 /** Sends a file over a co-located worker's control connection. Returns undefined if that refuses. */
 async function putLocally(
   worker: ColocatedWorker,
-  { blockFile, bytes }: WholeBlockFile,
-  toDisk: boolean,
+  { blockFile, bytes, toDisk }: Queued,
 ): Promise<Outcome | undefined> {
   const whole = { content: bytes, sync: toDisk, toDisk };
   const outcome = await worker.writeBlockFile(blockFile, whole, { deadlineMs: putTimeoutMs });
@@ -178,14 +171,15 @@ async function putLocally(
 }
 
 /**
- * Returns the files at the head of the queue that fit in one message and use the same write token.
+ * Returns the files at the head of the queue that fit in one message, with one write token and tier.
  */
 function leadingMessage(queue: readonly Queued[]): Queued[] {
   const { writeId } = queue[0]!.blockFile;
   let total = 0;
-  const end = queue.findIndex(({ blockFile, bytes }, i) => {
+  const end = queue.findIndex(({ blockFile, bytes, toDisk }, i) => {
     total += bytes.length;
-    return i === maxPutFiles || total > maxPutBytes || blockFile.writeId !== writeId;
+    const isAlike = blockFile.writeId === writeId && toDisk === queue[0]!.toDisk;
+    return i === maxPutFiles || total > maxPutBytes || !isAlike;
   });
   return queue.slice(0, end < 0 ? undefined : end);
 }

@@ -14,7 +14,7 @@ import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import { timeOfChange } from "../../rpc/inode-rules/change-times.ts";
 import { timestampAt } from "../../rpc/inode-rules/relatime.ts";
 import { maxXattrNameBytes, namespaceOf } from "../../rpc/inode-rules/xattr.ts";
-import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
+import { isMemoryOnly, type ToDisk } from "../../rpc/protocol/durability.ts";
 import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { maxNewFileChanges, type NewFileChange } from "../../rpc/protocol/reserved-inodes.ts";
 import type { NewFile, ReservedInode } from "../commit/operations.ts";
@@ -155,6 +155,7 @@ export class BufferedFile {
       gid,
       umask,
       data: this.data,
+      toDisk: this.#toDisk({ isFsync: as === "synced" }),
       changes: this.#changes,
       times: { atime, mtime, ctime },
       seenAt: effects.statuses[0]!.ctime,
@@ -167,8 +168,7 @@ export class BufferedFile {
       if (as === "visible") await client.commits.commitWrites(reserved.inode);
     };
     const commitToSync = async () => {
-      const toDisk = !isMemoryOnly(this.status);
-      this.handle = await client.commits.commitToSync(operation, { ...options, toDisk });
+      this.handle = await client.commits.commitToSync(operation, options);
     };
     const commitAlone = as === "finished" ? undefined : as === "synced" ? commitToSync : commitOpen;
     this.#host.queue.push({
@@ -178,6 +178,13 @@ export class BufferedFile {
       commitAlone,
       onEnded: (outcome) => this.#onEnded(outcome),
     });
+  }
+
+  /** An fsync goes on to sync the handle, and a deferred close promises nothing, so neither insists. */
+  #toDisk({ isFsync }: { readonly isFsync: boolean }): ToDisk | undefined {
+    if (isFsync) return isMemoryOnly(this.status) ? undefined : "preferred";
+    if (!this.creation.client.syncsAtClose) return undefined;
+    return this.#host.queue.isOrdered ? "preferred" : "required";
   }
 
   #onEnded(outcome: FileStatus | WeirError | undefined): void {

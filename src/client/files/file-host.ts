@@ -125,6 +125,7 @@ export function makeWriteTargets(
     synced: versions.synced,
     defaultWriteReplicas: writeReplicas,
     strictWriteReplicas,
+    riskPowerLoss: config.client.riskPowerLoss,
     chain: async (request) => {
       if (request.attempt > 0) await workers.refresh();
       const found = await candidates();

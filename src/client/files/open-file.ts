@@ -408,7 +408,13 @@ export class OpenFile implements FileHandle {
       this.#file.writer?.draft.holders.size === 1;
     const completes = mayComplete && (await isLastClose?.()) !== false;
     const endDraft = completes ? "complete" : undefined;
-    await this.#publish({ release: true, sync: false, endDraft });
+    const closes = isLastClose !== undefined && this.#wrote && this.draft === "overwrite";
+    await this.#publish({ release: true, sync: false, endDraft, closes });
+  }
+
+  /** Like `flush`, but an overwrite stays unfinished whatever its write type. */
+  async flushUnfinished(): Promise<void> {
+    await this.#publish({ release: true, sync: false });
   }
 
   async sync(): Promise<void> {
@@ -430,9 +436,16 @@ export class OpenFile implements FileHandle {
       return;
     }
     if (!isOurs && synced.get(inode) === version) return;
-    const syncedVersion = await this.#host.syncDirtyData(inode, { isUnnamed });
-    synced.set(inode, syncedVersion);
-    writer?.synced(syncedVersion);
+    await this.#syncCommitted();
+  }
+
+  /** Puts all committed data of the file on a disk, or else in the UFS. */
+  async #syncCommitted(): Promise<void> {
+    const { writer, inode } = this.#file;
+    const isUnnamed = this.#options.unnamed === true;
+    const version = await this.#host.syncDirtyData(inode, { isUnnamed });
+    this.#host.writes.synced.set(inode, version);
+    writer?.synced(version);
   }
 
   async #latest(): Promise<FileStatus> {
@@ -564,7 +577,11 @@ export class OpenFile implements FileHandle {
     if (writer === undefined) return;
     await writer.flush({ ...options, mayReopen: !isWriteThrough(this.#writeType) });
     this.#throwFailure();
-    if (options.release && writer.draft.kind === undefined) await this.#untilPersisted();
+    if (!options.release || writer.draft.kind !== undefined) return;
+    await this.#untilPersisted();
+    const mayWait = !isWriteThrough(this.#writeType) && this.#options.durable !== "diskOnly";
+    const isAbandoned = (options.endDraft ?? "complete") !== "complete";
+    if (this.#wrote && mayWait && !isAbandoned && writer.owesSync) await this.#syncCommitted();
   }
 
   get #writeType(): WriteType {

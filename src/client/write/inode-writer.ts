@@ -9,13 +9,15 @@
  *    part. Once modified, it can no longer be recomputed.
  * 3. After a failure, all uncommitted data is dropped, writes are rejected and handles get the
  *    error.
+ * 4. Data is synced before the commit that refers to it, so a power loss at any moment leaves a
+ *    committed version whole. `#staysDurable` and `#mustSpill` have the exceptions.
  */
 import { assert } from "../../lib/assert.ts";
 import { hasCode, toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { maxObjectBytes } from "../../lib/s3-limits.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
-import { isMemoryOnly, prefersDisk } from "../../rpc/protocol/durability.ts";
+import { isMemoryOnly, isSyncedByClose, prefersDisk } from "../../rpc/protocol/durability.ts";
 import type { FileStatus, Timestamp } from "../../rpc/protocol/namespace.ts";
 import { timeOfChange } from "../../rpc/inode-rules/change-times.ts";
 import { laterOf, timestampAt } from "../../rpc/inode-rules/relatime.ts";
@@ -47,6 +49,8 @@ export interface FlushOptions {
   readonly endDraft?: DraftOutcome | undefined;
   /** The program may open the file again at once, so a spare lease can pay off. */
   readonly mayReopen?: boolean;
+  /** The flush stands for a close(2) of a descriptor that has written. */
+  readonly closes?: boolean;
 }
 
 export interface TruncateOptions {
@@ -124,6 +128,10 @@ export class InodeWriter {
    * fsync must then sync that content too.
    */
   #isBaseUnsynced: boolean;
+  /** Set if the file has had content that a close or an fsync may have promised to keep. */
+  #hasPromisedData: boolean;
+  /** The last version that the masters know to be closed, during an overwrite. */
+  #closedVersion = 0;
   /** Monotonic time at which another client last asked, or may have asked, for the write lease. */
   #recalledMs = Number.NEGATIVE_INFINITY;
 
@@ -135,6 +143,7 @@ export class InodeWriter {
     this.#size = status.size;
     this.#policy = status;
     this.#isBaseUnsynced = this.#mayBeUnsynced(status);
+    this.#hasPromisedData = status.size > 0;
     this.#requestedReplicas = options.writeReplicas;
     this.#isPart = options.blockFileInode !== undefined;
     this.draft = new Draft(inode, targets, () => {
@@ -172,7 +181,7 @@ export class InodeWriter {
       isMemoryOnly: () => isMemoryOnly(this.#status),
       prefersDisk: () =>
         prefersDisk(this.#status, lease.writtenBytes, {
-          willSync: this.#syncsEveryCommit || targets.synced.has(inode),
+          willSync: this.#staysDurable({ release: false }),
         }),
     });
   }
@@ -216,6 +225,11 @@ export class InodeWriter {
    */
   get isSynced(): boolean {
     return !this.#isBaseUnsynced && !this.#upload.hasUnsynced;
+  }
+
+  /** Whether a close must still wait for the UFS, because no disk has taken some of the writes. */
+  get owesSync(): boolean {
+    return this.#isSyncedByClose && this.#upload.hasUnsynced;
   }
 
   /** Implements `OpenOptions.durable`. */
@@ -366,12 +380,22 @@ export class InodeWriter {
     await this.#exclusively(async () => {
       this.draft.check();
       const { end } = this.#log;
-      await this.#commit(options);
+      const closes = options.closes === true && this.#mustReportClose;
+      // A writer that was idle has given up its lease, and only a commit can report the close.
+      if (closes && this.#lease.held === undefined) await this.#lease.take();
+      await this.#commit({ ...options, closes });
+      if (closes) this.#closedVersion = this.#status.version;
+      if (options.release || options.sync) this.#hasPromisedData ||= this.#size > 0;
       const laterBytes = this.#log.end - end;
       assert(this.#upload.unpublishedBytes <= laterBytes, "a flush leaves a write uncommitted");
       if (options.endDraft !== undefined) await this.#endDraft(options.endDraft);
     });
     this.#throwFailure();
+  }
+
+  get #mustReportClose(): boolean {
+    if (this.draft.kind !== "overwrite" || this.#targets.session.clusterVersion < 18) return false;
+    return this.busy || this.#closedVersion !== this.#status.version;
   }
 
   /**
@@ -495,6 +519,7 @@ export class InodeWriter {
   #checkBaseSynced(status: FileStatus): void {
     if (status.version === this.#status.version) return;
     this.#isBaseUnsynced = this.#mayBeUnsynced(status);
+    this.#hasPromisedData ||= status.size > 0;
   }
 
   /**
@@ -693,11 +718,18 @@ export class InodeWriter {
     try {
       const { release } = options;
       const sync = options.sync || this.#staysDurable(options);
-      const spills = sync && this.#spills && !this.#syncsLater;
+      const spills = sync && this.#mustSpill;
       const endsDraft = options.endDraft === "complete" && this.draft.kind !== undefined;
       const wantsSpare = release && options.mayReopen === true && this.#lease.isRepeated;
       const mayBeWhole = options.sync && !this.#syncsEveryCommit && !this.#isLogging(batch);
-      const common = { size, mtime, release, ...(endsDraft && { endsDraft }) };
+      const closes = options.closes === true && !endsDraft;
+      const common = {
+        size,
+        mtime,
+        release,
+        ...(endsDraft && { endsDraft }),
+        ...(closes && { closes }),
+      };
       const { status, writeId, token, ...at } = nothing
         ? await this.#sendCommit({ ...common, extents: [], holders: [] })
         : await this.#upload.publish(
@@ -752,8 +784,8 @@ export class InodeWriter {
   }
 
   /**
-   * Returns whether a commit must sync its data unasked, as it must once the file has been fsynced.
-   * Otherwise a power loss could leave committed metadata that points to lost data.
+   * Returns whether a commit must sync its data unasked, as it must if a close promises that, or once
+   * the file has been fsynced. Otherwise a power loss could leave metadata that points to lost data.
    */
   #staysDurable({ release }: { readonly release: boolean }): boolean {
     if (isMemoryOnly(this.#status)) return false;
@@ -761,7 +793,21 @@ export class InodeWriter {
     // An HTTP upload writes an unnamed file, which is synced as a whole before it gets its name. A
     // power loss before then loses nothing that was acknowledged. Its last commit therefore leaves
     // the sync until the block file is closed, when it can share an fsync with others.
-    return this.#syncsEveryCommit && !(release && this.#syncsLater);
+    return this.#syncsEveryCommit ? !(release && this.#syncsLater) : this.#isSyncedByClose;
+  }
+
+  /**
+   * Whether data that no disk accepts goes to the UFS before its commit. A new file endangers nothing,
+   * and would be uploaded twice, so its close waits for write-back instead.
+   */
+  get #mustSpill(): boolean {
+    if (this.#syncsEveryCommit) return this.#spills && !this.#syncsLater;
+    return this.#isSyncedByClose && (this.#hasPromisedData || this.draft.kind === "overwrite");
+  }
+
+  /** Nobody could open a file without a name after a power loss. */
+  get #isSyncedByClose(): boolean {
+    return this.#status.nlink > 0 && isSyncedByClose(this.#status, this.#targets);
   }
 
   /** Whether the file will be synced or spilled as a whole. A part has no layout for that. */

@@ -16,7 +16,7 @@ import type { BlockToken } from "../../security/block-tokens.ts";
 import type { RetryLimits } from "../retry-while-busy.ts";
 
 export interface WriteTargets extends RetryLimits {
-  readonly session: Pick<Session, "current" | "ensure" | "mutate" | "execute">;
+  readonly session: Pick<Session, "current" | "clusterVersion" | "ensure" | "mutate" | "execute">;
   readonly blockFiles: Pick<BlockFileOpener, "openBlockFile">;
   readonly logger: Logger;
   readonly budget: WriteBudget;
@@ -28,6 +28,8 @@ export interface WriteTargets extends RetryLimits {
   readonly defaultWriteReplicas: number;
   /** Whether a write fails if there are too few replicas. */
   readonly strictWriteReplicas: boolean;
+  /** The setting `client.riskPowerLoss`. */
+  readonly riskPowerLoss: boolean;
   /** Chooses the workers that will store a new block file, in replication order. */
   chain(request: Pick<ChainRequest, "inode" | "writeReplicas" | "attempt">): Promise<WorkerId[]>;
   /**

@@ -490,6 +490,11 @@ export const configSchema = z
          */
         strictWriteReplicas: z.boolean().default(false),
         /**
+         * Lets close return while the data is only in the workers' memory. A power loss before
+         * write-back then destroys files that were closed but not fsynced.
+         */
+        riskPowerLoss: z.boolean().default(false),
+        /**
          * Selects workers for writes. `local` prefers a co-located worker, `space` the most free
          * space, `hash` a capacity-weighted hash of the file, and `round-robin` rotates. Additional
          * replicas go to other machines if possible.

@@ -12,6 +12,7 @@ const flags: Readonly<Record<string, Settings>> = {
   root_squash: { "fuse.rootSquash": true },
   all_squash: { "fuse.allSquash": true },
   defer_commits: { "fuse.deferCommits": true },
+  risk_power_loss: { "client.riskPowerLoss": true },
   noleases: { "fuse.leases": false },
   noexec: { "fuse.noExec": true },
   exec: { "fuse.noExec": false },

@@ -355,6 +355,11 @@ export const clientCommands = {
      * replaces the present lease, and no write-back is queued.
      */
     leasesAgain: appended(boolean),
+    /**
+     * With `release`: a program has closed a descriptor of the file that it is overwriting. If the
+     * session ends before the next write, the overwrite is complete instead of interrupted.
+     */
+    closes: fieldSince(18, boolean),
   }),
   releaseLease: returning(["status"], {
     inode,

@@ -26,6 +26,17 @@ export function isMemoryOnly(file: Pick<FileStatus, "writeType" | "lineageId">):
   return file.writeType === "MUST_CACHE" && file.lineageId === undefined;
 }
 
+/**
+ * Returns whether a close must leave the file's data on a disk or in the UFS. Job outputs are written
+ * as MUST_CACHE, and can be recomputed until they are persisted.
+ */
+export function isSyncedByClose(
+  file: Pick<FileStatus, "writeType">,
+  { riskPowerLoss }: { readonly riskPowerLoss: boolean },
+): boolean {
+  return !riskPowerLoss && file.writeType !== "MUST_CACHE";
+}
+
 /** From this size on, data that is certain to be synced is written straight to a disk tier. */
 export const syncedToDiskBytes = 1024 ** 2;
 

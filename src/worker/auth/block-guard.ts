@@ -143,7 +143,7 @@ export class BlockGuard implements BlockService {
     });
   }
 
-  async putWhole({ files, token: given }: BlockPut): Promise<void> {
+  async putWhole({ files, token: given, toDisk }: BlockPut): Promise<boolean> {
     const { service, clock } = this.#options;
     const blockFiles = files.map(({ blockFile }) => blockFile);
     try {
@@ -157,10 +157,10 @@ export class BlockGuard implements BlockService {
         throw new WeirError("LeaseLost", "Cannot write: the inode id is no longer reserved");
       }
       for (const name of names) this.#opened.set(name, true);
-      await service.putWhole!({ files, token });
+      return await service.putWhole!({ files, token, toDisk });
     } catch (error) {
       if (files.length > 0) this.#audit("writeBlock", blockFiles[0]!, given, error);
-      this.#rethrow(error);
+      return this.#rethrow(error);
     }
   }
 

@@ -14,6 +14,7 @@ function setUp() {
     openBlockFile: () => assert.fail("not opened"),
     putWhole: async ({ files }: BlockPut) => {
       stored.push(...files.map(({ bytes }) => Buffer.from(bytes).toString()));
+      return false;
     },
   });
   const put = async (lengths: number[], { crc = crc32(payload), user = "a" } = {}) => {

@@ -201,7 +201,10 @@ describe("a short-circuit write", () => {
       [messages, examined, clock] = [[], [], new ManualClock()];
       writes = new SmallWrites({
         blocks: {
-          putWhole: async (worker, { files }) => void messages.push([worker, files.length]),
+          putWhole: async (worker, { files, toDisk = false }) => {
+            messages.push([worker, files.length]);
+            return toDisk;
+          },
         },
         reservations: { token: async () => undefined },
         workers: { distrustUnresponsive: async (ids) => void examined.push(...ids) },

@@ -84,12 +84,15 @@ class FakeFile {
   busy = 0;
   /** Applies only part of the next commit, then gives the lease to another session. */
   isCutShort = false;
+  /** Most tests tell a flush from an fsync, as only this setting does. */
+  riskPowerLoss = true;
   #index = 10;
 
   get targets(): WriteTargets {
     return {
       session: {
         current: this.session,
+        clusterVersion: 18,
         ensure: async () => this.session,
         execute: async (command, operation, options) => {
           const { results, ...at } = await this.#mutate([command], options?.session);
@@ -105,6 +108,7 @@ class FakeFile {
       synced: this.synced,
       defaultWriteReplicas: 2,
       strictWriteReplicas: false,
+      riskPowerLoss: this.riskPowerLoss,
       chain: async ({ writeReplicas: wanted }) => {
         this.chains.push(wanted);
         return this.workers.slice(0, wanted);
@@ -208,6 +212,7 @@ class FakeFile {
     if (command.holders.some((each) => this.refused.has(each))) {
       return { ok: false, code: "Stale", detail: "it is to keep nothing new" };
     }
+    if (command.sealOnly === true) return { ok: true, status: this.status };
     this.commits++;
     if (this.isCutShort) {
       this.lease = undefined;
@@ -720,6 +725,54 @@ describe("the writer of a file", () => {
     }
     assert.deepEqual(commitsBeforeMove, [0, 1]);
     assert(writer.isSynced);
+  });
+
+  describe("with default settings", () => {
+    /** Returns a writer whose syncs and spills are recorded among the commands. */
+    function durableWriter({ hasDisk }: { hasDisk: boolean }, status: Partial<FileStatus> = {}) {
+      file.status = { ...file.status, nlink: 1, ...status };
+      const targets: WriteTargets = {
+        ...file.targets,
+        riskPowerLoss: false,
+        moveToDisk: async (_id, _length, workers) => {
+          file.commands.push("sync");
+          return hasDisk ? [...workers] : [];
+        },
+        stageSealed: async () => void file.commands.push("spill"),
+      };
+      writer = new InodeWriter(targets, file.status);
+    }
+    async function writeAndFlush(release: boolean) {
+      file.commands.length = 0;
+      await writer.write(0, Buffer.from("data"));
+      await writer.flush({ release, sync: false });
+      return file.commands.filter((each) => each !== "lease").join(" ");
+    }
+
+    it("syncs before every commit, also before one that no close has asked for", async () => {
+      durableWriter({ hasDisk: true });
+      assert.equal(await writeAndFlush(false), "sync commit");
+      assert.equal(await writeAndFlush(true), "commit");
+      assert.equal(await writeAndFlush(true), "sync commit");
+      assert(writer.isSynced && !writer.owesSync);
+    });
+
+    it("without a disk, leaves a new file to write-back, and spills what replaces it", async () => {
+      durableWriter({ hasDisk: false });
+      assert.equal(await writeAndFlush(true), "sync commit");
+      assert(writer.owesSync);
+      writer.synced(file.status.version);
+      assert.equal(await writeAndFlush(true), "sync commit spill commit");
+      assert(!writer.owesSync);
+    });
+
+    for (const status of [{ writeType: "MUST_CACHE" }, { nlink: 0 }] as const) {
+      it(`syncs nothing of a file with ${JSON.stringify(status)}`, async () => {
+        durableWriter({ hasDisk: true }, status);
+        assert.equal(await writeAndFlush(true), "commit");
+        assert(!writer.owesSync);
+      });
+    }
   });
 
   it("commits earlier when many files are written, to stay within the mount's memory limit", async () => {

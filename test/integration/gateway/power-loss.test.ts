@@ -1,4 +1,4 @@
-/** Acknowledged uploads survive the loss of all memory tiers while write-back is failing. */
+/** Acknowledged uploads and closed files survive the loss of all memory tiers while write-back is failing. */
 import assert from "node:assert/strict";
 import { randomBytes, randomUUID } from "node:crypto";
 import { rm } from "node:fs/promises";
@@ -129,8 +129,28 @@ describe("A power loss on workers with a disk tier [needs: s3]", function () {
     for (const key of ["append", "closed", "flushed"]) await world.assertObject(key);
   });
 
-  it("loses an unsynced file only if its upload has not reached the UFS", async () => {
+  it("keeps closed files of any size, and their later changes", async () => {
+    const { admin } = world.parts;
+    const large = randomBytes(3_000_000);
+    world.refuse(isWriteback);
+    for (const size of [1, 100_000, large.length])
+      await admin.writeFile(`/data/closed-${size}`, large.subarray(0, size));
+    await admin.writeFile("/data/rewritten", large);
+    await admin.writeFile("/data/rewritten", content);
+    await world.cutPower();
+    for (const size of [1, 100_000, large.length])
+      await world.assertObject(`closed-${size}`, large.subarray(0, size));
+    await world.assertObject("rewritten");
+  });
+
+  it("with riskPowerLoss, loses a file only if its upload has not reached the UFS", async () => {
     const { tap, parts } = world;
+    const { config } = parts.cluster;
+    const risky = await WeirClient.connect({
+      config: { ...config, client: { ...config.client, riskPowerLoss: true } },
+      logger: silentLogger,
+      name: "risky",
+    });
     world.refuse((each) => isWriteback(each) && each.path.endsWith("/lost"));
     const uploaded = new Promise<void>((resolve) => {
       tap.afterCall = async (each) => {
@@ -140,7 +160,8 @@ describe("A power loss on workers with a disk tier [needs: s3]", function () {
         await new Promise(() => undefined);
       };
     });
-    for (const name of ["lost", "uploaded"]) await parts.admin.writeFile(`/data/${name}`, content);
+    for (const name of ["lost", "uploaded"]) await risky.writeFile(`/data/${name}`, content);
+    await risky.close();
     const { inode } = await parts.admin.stat("/data");
     const options = { mode: 0o600, uid: 0, gid: 0, exclusive: true, unnamed: true };
     const unfinished = await parts.admin.inodes.create(inode, "unfinished", options);
@@ -163,6 +184,17 @@ describe("A power loss on workers with only a memory tier [needs: s3]", function
   this.timeout(180_000);
   const world = useBucket(["MEM"]);
   itKeepsUploads(world);
+
+  it("has a new file in the UFS when its close returns, and keeps a later overwrite", async () => {
+    const { admin } = world.parts;
+    world.refuse(() => false);
+    await admin.writeFile("/data/closed", Buffer.from("first"));
+    assert.equal((await admin.stat("/data/closed")).persistence, "persisted");
+    world.refuse(isWriteback);
+    await admin.writeFile("/data/closed", content);
+    await world.cutPower();
+    await world.assertObject("closed");
+  });
 
   it("keeps a file readable if it strikes during an append", async () => {
     const { parts } = world;

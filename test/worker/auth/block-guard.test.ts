@@ -19,7 +19,7 @@ const leaseLost = { code: "LeaseLost" };
 /** Accepts every write, like a worker that has no replica to compare with. */
 const service: BlockService = {
   read: () => assert.fail("not read"),
-  putWhole: async () => undefined,
+  putWhole: async () => false,
   openBlockFile: async (_, { resumeAt }) => ({
     length: resumeAt,
     append: async () => undefined,

@@ -119,9 +119,22 @@ export function endDraft(context: Context, { inode, version, outcome }: EndDraft
   return { status: statusOf(inodeOf(context.state, inode)!) };
 }
 
-/** Ends a file's draft (unfinished write) as interrupted, because its writer is gone. */
+/** Records that the session has closed a descriptor of the file that it is overwriting. */
+export function noteClose(context: Context, id: InodeId): void {
+  const { unfinished, version } = inodeOf(context.state, id)!;
+  if (unfinished?.kind === "overwrite" && unfinished.session === context.session)
+    transition(context, id, { kind: "draftClosed", closedVersion: version });
+}
+
+/**
+ * Ends a file's draft (unfinished write) because its writer is gone. The kernel tells a mount that a
+ * close was the last one only after that close has returned. If the power fails in between, the
+ * program was told that its file is safe, so an overwrite that ended with a close is complete.
+ */
 export function abandonDraft(context: Context, id: InodeId): void {
-  settleDraft(context, id, "interrupted");
+  const file = inodeOf(context.state, id)!;
+  const isClosed = draftOf(file)!.closedVersion === file.version;
+  settleDraft(context, id, isClosed ? "complete" : "interrupted");
 }
 
 function settleDraft(context: Context, id: InodeId, outcome: EndDraft["outcome"]): void {

@@ -15,7 +15,9 @@ import {
   patchInternal,
   refuse,
   patchInode,
+  transition,
 } from "../context/context.ts";
+import { draftOf } from "../core/file-states.ts";
 import { leaseKey, uploadLeaseKey } from "../core/keys.ts";
 import { type Inode, presence } from "../core/model.ts";
 import { blockFileInodeOf, blockFileOf, inodeOf } from "../core/queries.ts";
@@ -53,6 +55,9 @@ export function grantLease(context: Context, id: InodeId): WriteId {
     lease: { session, writeId },
   });
   context.state.put(leaseKey(session, id), presence);
+  // The close of an overwritten file was not its last.
+  if (draftOf(inode)?.closedVersion !== undefined && draftOf(inode)?.session === session)
+    transition(context, id, { kind: "draftClosed", closedVersion: undefined });
   endTurn(context, inode);
   indexPartLease(context, inode, writeId);
   if (inode.writeType === undefined && context.usage.tree.defaults > 0) {

@@ -79,6 +79,8 @@ type Events = {
   draftBegun: Pick<Draft, "session" | "version" | "previous"> & { as: Draft["kind"] };
   /** A new draft was renamed over a file whose object must now survive until the draft ends. */
   draftReplaces: { oldObject: OldObject | undefined };
+  /** The writer has closed a descriptor at this version, or, without one, begins to write again. */
+  draftClosed: Pick<Draft, "closedVersion">;
   draftEnded: object;
   /** A write was committed that is not part of the draft, or of the overwrite that has failed. */
   laterWrite: object;
@@ -191,6 +193,9 @@ export function statesAfter(
         unfinished: { ...unfinished, kind: "overwrite", previous: undefined },
         content: withOldObject(content, event.oldObject),
       };
+    case "draftClosed":
+      assert(unfinished?.kind === "overwrite", "a file is closed that is not being overwritten");
+      return { unfinished: { ...unfinished, closedVersion: event.closedVersion } };
     case "draftEnded":
       assert(draftOf(now) !== undefined, "a draft ends that has not begun");
       return { unfinished: undefined };

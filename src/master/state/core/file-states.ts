@@ -9,6 +9,7 @@
  *
  * Only file-events.ts changes them. docs/internals/file-states.md draws the transitions.
  */
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -126,6 +127,8 @@ const draftFields = {
   /** Another session has written to the file too. */
   isShared: boolean,
   previous: appended(previousContent),
+  /** The file's version when the writer last closed a descriptor, unless it has written since. */
+  closedVersion: fieldSince(18, unsigned()),
 };
 
 /** The first two are *drafts*, which belong to a session (content/drafts.ts). */

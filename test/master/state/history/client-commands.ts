@@ -395,6 +395,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       sealOnly: present.once(10),
       endsDraft: present.once(4),
       leasesAgain: present.once(4),
+      closes: present.once(2),
       wanted: present.perhaps(1 + present.below(3)),
       seenAt: present.perhaps({ sec: inode.ctime.sec + present.below(20) - 5, nsec: 1 }),
       ...(inode.multipart?.kind !== "part" || present.once(5)

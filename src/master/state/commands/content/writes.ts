@@ -31,6 +31,7 @@ import {
   beginDraft,
   contentToKeep,
   endDraft,
+  noteClose,
   noteCommit,
   requireOverwritable,
 } from "../../content/drafts.ts";
@@ -152,6 +153,7 @@ export function commit(
   if (command.mtime !== undefined) patchInode(context, inode.id, { mtime: command.mtime });
   if (inode.unfinished !== undefined) noteCommit(context, inode, command.release);
   if (command.release) endLease(context, inode.id);
+  if (command.release && command.closes === true) noteClose(context, inode.id);
   if (command.endsDraft === true)
     endDraft(context, { inode: inode.id, version: command.baseVersion, outcome: "complete" });
   // Most commits have just queued an upload, which will replace the outdated object.

@@ -128,17 +128,12 @@ export const boolean: Schema<boolean> = {
   weigh: () => wordBytes,
 };
 
-/** Replaces lone surrogates, as a round trip through UTF-8 would. */
-function wellFormed(value: string): string {
-  return value.replace(/\p{Surrogate}/gu, "\ufffd");
-}
-
-/** Human-readable text, encoded as UTF-8. For file names use `name`. */
+/** Human-readable text, encoded as UTF-8, in which a lone surrogate becomes U+FFFD. For file names use `name`. */
 export const text: Schema<string> = {
   layout: ["text"],
   toWire: (value) => value,
   fromWire: (wire, at) =>
-    typeof wire === "string" ? wellFormed(wire) : fail(at, "a string", wire),
+    typeof wire === "string" ? wire.toWellFormed() : fail(at, "a string", wire),
   weigh: (value) => objectBytes + value.length,
 };
 
@@ -282,6 +277,7 @@ function compiled<T>(fields: Fields, kind?: string): Compiled<T> {
   const entries = Object.entries(fields);
   const tag = kind === undefined ? [] : [`kind: ${JSON.stringify(kind)}`];
   const [encoded, decoded, copied] = [[] as string[], [...tag], [...tag]];
+  const lengths: string[] = [];
   const weights = [String(objectBytes + wordBytes * (entries.length + tag.length))];
   const schemas = entries.map(([field, schema], i) => {
     const inner = optionals.get(schema as Schema<never>);
@@ -290,6 +286,7 @@ function compiled<T>(fields: Fields, kind?: string): Compiled<T> {
     const ifAbsent = (tested: string, result: string) =>
       inner === undefined ? "" : `${tested} === undefined ? ${result} : `;
     encoded.push(`${ifAbsent(value, "null")}schema${i}.toWire(${value})`);
+    lengths.unshift(`${value} !== undefined ? ${i + 1} : `);
     decoded.push(
       `${key}: ${ifAbsent(`(${wire} ?? undefined)`, "undefined")}schema${i}.fromWire(${wire}, ${key})`,
     );
@@ -301,10 +298,11 @@ function compiled<T>(fields: Fields, kind?: string): Compiled<T> {
   const required = entries.findLastIndex(([, each]) => !optionals.has(each as Schema<never>)) + 1;
   const code = `return {
     toWire(value) {
-      const wire = [${encoded.join(", ")}];
-      let { length } = wire;
-      while (length > ${required} && wire[length - 1] === null) length--;
-      return length === wire.length ? wire : wire.slice(0, length);
+      const length = ${lengths.slice(0, entries.length - required).join("")}${required};
+      if (length === ${required}) return [${encoded.slice(0, required).join(", ")}];
+      const wire = new Array(length);
+      ${encoded.map((each, i) => `${i < required ? "" : `if (length === ${i}) return wire; `}wire[${i}] = ${each};`).join("\n")}
+      return wire;
     },
     fromWire(wire, at) {
       if (!Array.isArray(wire)) fail(at, "a list of fields", wire);

@@ -108,6 +108,9 @@ class LevelMetastore implements Metastore {
   readonly #overlay: Overlay;
   readonly #flusher: Flusher;
   readonly #rows: RowTable;
+  /** The rows that were added in encoded form by the current log entry, and by the last one. */
+  #added: Cell[] = [];
+  #addedBefore: Cell[] = [];
   readonly #pins = new PinnedRanges();
   blockingReadCount = 0;
   /** While a snapshot is being installed nothing is applied or flushed. */
@@ -251,7 +254,10 @@ class LevelMetastore implements Metastore {
     const { weight } = cell;
     this.#overlay.begin(cell);
     if (isReadSoon === true) cell.set(schema, value);
-    else cell.setEncoded(schema, value);
+    else {
+      cell.setEncoded(schema, value);
+      this.#added.push(cell);
+    }
     this.#overlay.grew(cell.weight - weight);
     this.#rows.set(cell);
   }
@@ -268,6 +274,8 @@ class LevelMetastore implements Metastore {
   applied(index: number, term: number): void {
     assert(this.#installing === undefined, "applied within an install");
     this.#overlay.applied(index, term);
+    for (const cell of this.#addedBefore) cell.dropDecoded();
+    [this.#addedBefore, this.#added] = [this.#added, []];
     this.#flusher.wake();
   }
 

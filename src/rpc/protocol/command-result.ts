@@ -96,7 +96,8 @@ export const commandResult: Schema<CommandResult> = {
         ? failure
         : { ...failure, queued: leaseWait.fromWire(queued, at) };
     }
-    return { ok: true, ...resultFields.fromWire(first, at) };
+    // A spread would copy all fields one by one, which takes longer than decoding them.
+    return Object.assign(resultFields.fromWire(first, at), { ok: true } as const);
   },
   weigh: (result) => (result.ok ? resultFields.weigh(result) : 100 + result.detail.length),
 };

@@ -5,7 +5,8 @@
  *
  * Invariants
  * 1. A cell has the latest contents: in `encoded` if set, otherwise in `value`. `value` is null
- *    for an absent row, and raw bytes if `schema` is undefined.
+ *    for an absent row, and raw bytes if `schema` is undefined. Beside `encoded`, it is null or the
+ *    same record.
  * 2. `low`, `high` and `isStored` describe the version included in the metastore's running hash,
  *    which is on disk or being flushed.
  */
@@ -72,12 +73,21 @@ export class Cell implements Contents {
     this.weight = cellBytes + this.key.length + weightOf(schema, value);
   }
 
-  /** Stores a record in encoded form, which the garbage collector need not traverse. */
+  /**
+   * Stores a record in encoded form, which the garbage collector need not traverse. The change feed and
+   * the response read a new row at once, so the record itself stays until `dropDecoded`.
+   */
   setEncoded(schema: Schema<unknown>, value: unknown): void {
     this.encoded = encode(schema, value);
+    this.schema = schema;
+    this.value = value;
+    this.weight = cellBytes + this.key.length + 2 * this.encoded.length;
+  }
+
+  dropDecoded(): void {
+    if (this.encoded === undefined) return;
     this.schema = undefined;
     this.value = null;
-    this.weight = cellBytes + this.key.length + 2 * this.encoded.length;
   }
 
   restore(contents: Contents): void {

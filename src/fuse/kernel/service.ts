@@ -38,6 +38,7 @@ import { CachedAcls } from "./caching/cached-acls.ts";
 import { CachedAttributes } from "./caching/cached-attributes.ts";
 import { CachedListings } from "./caching/cached-listings.ts";
 import { CachedNames } from "./caching/cached-names.ts";
+import { FileEnds } from "./caching/file-ends.ts";
 import { ListedAttributes } from "./caching/listed-attributes.ts";
 import { Callers, protectsHardLinks } from "./callers.ts";
 import { type Device, maxBytes } from "./device.ts";
@@ -156,6 +157,7 @@ export class Service {
   readonly #rootGeneration: number;
   readonly #callers: Callers;
   readonly #pages: PageCache;
+  readonly #ends: FileEnds;
   readonly #cachedAttributes: CachedAttributes;
   readonly #cachedNames: CachedNames;
   readonly #cachedListings: CachedListings;
@@ -206,6 +208,7 @@ export class Service {
     this.#callers = new Callers(operations, clock);
     this.#pages = new PageCache((inode, from, to) => operations.files.isOwn(inode, from, to));
     this.#dropper = dropper;
+    this.#ends = new FileEnds((inode) => dropper.drop(inode), clock);
     const onNewNode = (inode: InodeId) => this.#pages.forget(inode);
     const passthrough =
       passing && new Passthrough({ ...passing, clock, nameMs: lifetimes.nameMs, onNewNode }, state);
@@ -219,7 +222,7 @@ export class Service {
     );
     const fileMsOf = (status: FileStatus) => {
       const grantedMs = this.#cachedAttributes.grant(status);
-      return this.#owners?.areMixed === true ? 0 : grantedMs;
+      return this.#owners?.areMixed === true || this.#ends.isHeld(status) ? 0 : grantedMs;
     };
     this.#cachedNames = new CachedNames(lifetimes.nameMs, clock, state);
     this.#acls = new CachedAcls(operations.files, lifetimes.nameMs, clock);
@@ -235,14 +238,14 @@ export class Service {
     const onLocked = async (handle: number, status: FileStatus) => {
       passthrough?.onLocked(handle, status);
       if (passthrough?.has(handle) === true) return;
-      await this.#pages.renew(status, () => dropper.drop(status.inode));
+      await this.#pages.renew(status, () => this.#drop(status.inode));
     };
     this.#locks = new KernelLocks(operations, onLocked, state);
     // Another client has written in place. The kernel would serve the old pages without asking.
     operations.files.onEdited((inode, version) => {
       if (!this.#pages.lagsBehind({ inode, version })) return;
       // If this fails, the next open drops the pages.
-      this.#pages.renew({ inode, version }, () => dropper.drop(inode)).catch(() => undefined);
+      this.#pages.renew({ inode, version }, () => this.#drop(inode)).catch(() => undefined);
     });
   }
 
@@ -265,6 +268,8 @@ export class Service {
     if (id !== undefined) this.#passthrough?.restore(handle, { id, node, version });
     if (id !== undefined || isControlFile(node.inode)) return true;
     this.#pages.restore(handle, node.inode, { ...this.#useOf(handle, flags), isDirect });
+    const reads = (flags & accessMode) !== writeOnly;
+    this.#ends.opened(this.#own.opened(handle), { reads, keepsPages: true });
     if (isDirect) this.#direct.add(handle);
     if ((flags & syncsData) !== 0) this.#synchronous.add(handle);
     return !saved.state.isDirty && this.#own.opened(handle).version === version;
@@ -291,15 +296,15 @@ export class Service {
     if (this.#mayHaveLeft(node, body)) await this.#keptNodes!.check(node);
     switch (body.kind) {
       case "read":
-        this.#pages.used(node, body.handle);
+        this.#noteRead(node, body);
         return this.#read(node, body);
-      case "write": {
-        this.#pages.used(node, body.handle);
-        const range = { file: node, from: body.offset, to: body.offset + body.data.length };
-        return this.#order.write(range, () => this.#write(node, body));
+      case "write":
+        return this.#write(node, body);
+      case "getattr": {
+        const status = await this.#statusOf(node, body.handle);
+        if (!this.#dropper.isShell(pid)) await this.#ends.prepare(status);
+        return this.#attributes(header, status);
       }
-      case "getattr":
-        return this.#attributes(header, await this.#statusOf(node, body.handle));
       case "lookup":
         return this.#lookup(header, body.name);
       case "open":
@@ -311,6 +316,7 @@ export class Service {
       case "release":
         if (body.handle === dropperHandle) return done;
         if (this.#pages.close(body.handle)) this.#dropPages(node);
+        if (!this.#pages.isOpen(node)) this.#ends.closed(node);
         this.#passthrough?.closed(body.handle);
         this.#privileges.closed(body.handle);
         this.#direct.delete(body.handle);
@@ -399,6 +405,7 @@ export class Service {
         return done;
       case "fallocate":
         await this.#own.allocate(body.handle, body);
+        this.#ends.extend(node, Math.min(body.offset + body.length, this.#own.sizeOf(body.handle)));
         return done;
       case "lseek": {
         const offset = await this.#own.seek(body.handle, body.offset, body.wanted);
@@ -418,10 +425,16 @@ export class Service {
    * Tries a zero-copy read (see `FileHandle.readInPlace`). Returns false if that is not possible,
    * or if a write to the range is in flight.
    */
-  readInPlace(node: InodeId, { handle, offset, size }: ReadBody, take: BytesTaker): boolean {
-    this.#pages.used(node, handle);
+  readInPlace(node: InodeId, body: ReadBody, take: BytesTaker): boolean {
+    const { handle, offset, size } = body;
+    this.#noteRead(node, body);
     const isInTurn = !this.#order.isWritten({ file: node, from: offset, to: offset + size });
     return isInTurn && this.#own.readInPlace(handle, { offset, length: size }, take);
+  }
+
+  #noteRead(node: InodeId, { handle, offset, size }: ReadBody): void {
+    this.#pages.used(node, handle);
+    if (!this.#direct.has(handle)) this.#ends.read(node, offset + size);
   }
 
   async #flush({ node, pid }: Header, { handle, owner }: BodyOf<"flush">): Promise<void> {
@@ -471,6 +484,29 @@ export class Service {
   }
 
   async #write(node: InodeId, body: WriteBody): Promise<KernelResponse> {
+    const { handle, offset, data } = body;
+    const range = { file: node, from: offset, to: offset + data.length };
+    this.#pages.used(node, handle);
+    const isLonger = this.#ends.extend(node, range.to);
+    await this.#order.write(range, () => this.#store(node, body));
+    // A reply with the size from before this write may have undone the first call.
+    this.#ends.extend(node, range.to);
+    const reply = sizeReply(data.length);
+    // If another client appended first, the kernel has cached this data at the wrong offset, so the
+    // cached pages must be dropped. Unless a reader could see them, that is done after the reply,
+    // because the last one may be locked until then.
+    const isMisplaced = body.isAppended && this.#own.sizeOf(handle) !== range.to;
+    // The kernel drops the pages of a direct write before it sends it, and some never do so again.
+    if (body.isDirect || this.#direct.has(handle)) this.#ends.disturb(node);
+    const repair = isLonger ? this.#ends.repair(node, { isMisplaced }) : undefined;
+    if (repair === undefined)
+      return isMisplaced ? { reply, onDone: () => this.#dropPages(node) } : { reply };
+    this.#pages.forget(node);
+    await repair;
+    return { reply };
+  }
+
+  async #store(node: InodeId, body: WriteBody): Promise<void> {
     const { handle, offset, isAppended, data, killsSetId, loan } = body;
     await this.#privileges.beforeWrite(handle, killsSetId);
     // A program appends "occasional\n" 8 bytes before the end of a page that is not cached. The kernel
@@ -484,12 +520,6 @@ export class Service {
     // Sync an O_SYNC write here only if it used direct I/O. After a write through the page cache,
     // the kernel sends a separate FSYNC.
     if (body.isSynchronous && this.#direct.has(handle)) await this.#own.sync(handle);
-    const reply = sizeReply(data.length);
-    const isAtKernelOffset = !isAppended || this.#own.sizeOf(handle) === offset + data.length;
-    // If another client appended first, the kernel has cached this data at the wrong offset, so the
-    // cached pages must be dropped. That is done after the reply, because they are locked until
-    // then.
-    return isAtKernelOffset ? { reply } : { reply, onDone: () => this.#dropPages(node) };
   }
 
   /**
@@ -499,8 +529,14 @@ export class Service {
   async #copy(header: Header, body: BodyOf<"copyFileRange">): Promise<KernelResponse> {
     await this.#privileges.beforeWrite(body.to.handle, header.uid !== 0);
     const count = await this.#own.copyRange(body.from, body.to, body.length);
+    this.#ends.extend(this.#own.opened(body.to.handle).inode, body.to.offset + count);
     if (this.#synchronous.has(body.to.handle)) await this.#own.sync(body.to.handle);
     return { reply: sizeReply(count) };
+  }
+
+  #drop(node: InodeId): Promise<void> {
+    this.#ends.disturb(node);
+    return this.#dropper.drop(node);
   }
 
   /** Invalidates the cached pages of an open file in the background. */
@@ -510,7 +546,7 @@ export class Service {
     this.#dropping.set(node, isInFlight);
     if (isInFlight) return;
     // If this fails, the next open drops the pages.
-    const dropped = this.#dropper.drop(node).catch(() => undefined);
+    const dropped = this.#drop(node).catch(() => undefined);
     void dropped.then(() => {
       const isMore = this.#dropping.get(node) === true;
       this.#dropping.delete(node);
@@ -750,7 +786,11 @@ export class Service {
   }
 
   #openFlags(handle: number, flags: number): number {
-    const cache = this.#pages.open(handle, this.#own.opened(handle), this.#useOf(handle, flags));
+    const status = this.#own.opened(handle);
+    const cache = this.#pages.open(handle, status, this.#useOf(handle, flags));
+    const reads = (flags & accessMode) !== writeOnly;
+    this.#ends.opened(status, { reads, keepsPages: (cache & openFlag.keepCache) !== 0 });
+    if ((flags & truncates) !== 0) this.#ends.resized(status.inode, status.size);
     if ((cache & openFlag.directIo) !== 0) this.#direct.add(handle);
     if ((flags & syncsData) !== 0) this.#synchronous.add(handle);
     return cache | this.#flushFlag(handle, flags);
@@ -768,7 +808,9 @@ export class Service {
 
   /** Closes a handle that the kernel never received. */
   #abandon(handle: number): void {
+    const inode = this.#pages.inodeOf(handle);
     this.#pages.close(handle, { isUndelivered: true });
+    if (inode !== undefined && !this.#pages.isOpen(inode)) this.#ends.closed(inode);
     this.#direct.delete(handle);
     this.#synchronous.delete(handle);
     this.#passthrough?.closed(handle);
@@ -785,6 +827,7 @@ export class Service {
       if (handle === undefined)
         status = await this.#openRetries.track(pid, node, this.#truncateNamed(header, size));
       else await this.#own.truncateOpen(handle, size);
+      this.#ends.resized(node, size);
     }
     const changes = this.#changesOf(body);
     if (Object.values(changes).some((each) => each !== undefined)) {
@@ -936,7 +979,8 @@ export class Service {
   }
 
   #shown(header: Header, status: FileStatus): FileStatus {
-    return this.#squashed?.shownTo(this.#owners!.ownerFor(header, status), status) ?? status;
+    const owned = this.#squashed?.shownTo(this.#owners!.ownerFor(header, status), status);
+    return this.#ends.shown(owned ?? status);
   }
 
   #asCaller(header: Header): PosixOperations {

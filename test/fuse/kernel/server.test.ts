@@ -40,6 +40,8 @@ class ServedFiles {
   content = Buffer.alloc(0);
   /** Files whose page cache was invalidated. */
   readonly dropped: InodeId[] = [];
+  /** The length of `dropped` at the last reply. */
+  droppedAtReply = 0;
   /** Whether the caller is still waiting for replies. */
   isHeard = true;
   readonly #server: KernelServer;
@@ -64,6 +66,7 @@ class ServedFiles {
       const errno = reply.readInt32LE(outHeader.error);
       this.answers.set(unique, { errno, bytes: reply.length });
       this.content = Buffer.from(reply.subarray(outHeader.bytes));
+      this.droppedAtReply = this.dropped.length;
       return this.isHeard;
     };
     this.#server = new KernelServer({
@@ -231,6 +234,75 @@ describe("The FUSE request server", () => {
     assert.deepEqual([first.keeps, second.keeps], [false, false]);
     await served.ask(opcode.read, inode, second.body);
     assert.ok((await openCached(served, inode)).keeps);
+  });
+
+  describe("with a reader at the end of a file", () => {
+    const sizeIn = (reply: Buffer, attributesAt: number) => reply.readUInt32LE(attributesAt + 8);
+    async function following() {
+      const served = new ServedFiles();
+      served.files.isOwn = () => true;
+      const inode = await served.make("file");
+      await served.files.truncate(inode, 10);
+      const reader = (await openCached(served, inode)).body;
+      reader.writeUInt32LE(4096, 16);
+      const read = () => served.ask(opcode.read, inode, reader);
+      await read();
+      const { body } = await openCached(served, inode, constants.O_WRONLY);
+      /** Returns the number of drops before the reply. */
+      const append = async (kernelSize: number, flags = 0) => {
+        body.writeUInt32LE(kernelSize, 8);
+        body.writeUInt32LE(1, 16);
+        body.writeUInt32LE(constants.O_WRONLY | constants.O_APPEND | flags, 32);
+        await served.ask(opcode.write, inode, Buffer.concat([body, Buffer.from("x")]));
+        return served.droppedAtReply;
+      };
+      const size = async () => {
+        await served.ask(opcode.getattr, inode, Buffer.alloc(16));
+        return sizeIn(served.content, 16);
+      };
+      return { served, inode, read, append, size };
+    }
+
+    it("drops no pages for this mount's appends", async () => {
+      const { served, read, append, size } = await following();
+      for (const at of [10, 11, 12]) {
+        await append(at);
+        assert.equal(await size(), at + 1);
+        await read();
+      }
+      assert.deepEqual(served.dropped, []);
+    });
+
+    it("drops the pages once before it shows another mount's append", async () => {
+      const { served, inode, size } = await following();
+      await served.files.truncate(inode, 20);
+      await served.lookUp("file");
+      assert.equal(sizeIn(served.content, 40), 10);
+      assert.deepEqual([await size(), served.droppedAtReply], [20, 1]);
+      assert.deepEqual([await size(), served.droppedAtReply], [20, 1]);
+    });
+
+    it("drops a page that may have been read again before it confirms an append", async () => {
+      const { served, inode, read, append } = await following();
+      served.files.isOwn = () => false;
+      assert.equal((await openCached(served, inode)).keeps, false);
+      await read();
+      assert.equal(await append(10), 1);
+      await read();
+      assert.equal(await append(11), 1);
+    });
+
+    it("drops the pages before it confirms an append that has bypassed them", async () => {
+      const { append } = await following();
+      assert.equal(await append(10), 0);
+      assert.equal(await append(11, constants.O_DIRECT), 1);
+    });
+
+    it("drops the pages before it confirms an append at an outdated offset", async () => {
+      const { served, inode, append } = await following();
+      await served.files.truncate(inode, 20);
+      assert.equal(await append(10), 1);
+    });
   });
 
   it("drops the pages that were read during an O_DIRECT write at the next open", async () => {

@@ -32,6 +32,41 @@ const counter = String.raw`
   }
   close($f) or die "close: $!";`;
 
+/** Reads the end of a file in several processes, through the page cache, while others append. */
+const racing = String.raw`
+import os, sys, time
+path, *appended = sys.argv[1:]
+line, start = b"x" * 30 + b"\n", 8 << 20
+with open(path, "wb") as file:
+    file.write(b"x" * start)
+size = start + len(line) * 60 * len(appended)
+
+def append(path):
+    for _ in range(60):
+        with open(path, "ab", 0) as file:
+            file.write(line)
+        time.sleep(0.005)
+
+def follow(is_caching):
+    file, at = os.open(path, os.O_RDONLY), start
+    while at < size:
+        # The kernel takes longer to drop many pages, and drops the last one last.
+        if is_caching: os.pread(file, 1 << 20, 0)
+        data = os.pread(file, 4096, at)
+        assert b"\0" not in data, f"zeros at {at}"
+        at += len(data)
+        time.sleep(0.001)
+
+def fork(work, argument):
+    child = os.fork()
+    if child == 0:
+        work(argument)
+        os._exit(0)
+    return child
+
+children = [fork(follow, each == 0) for each in range(3)] + [fork(append, each) for each in appended]
+sys.exit(any([os.waitpid(child, 0)[1] for child in children]))`;
+
 /** Keeps a file open on one mount while appending to it on the other. */
 const growing = String.raw`
 import mmap, os, sys, time
@@ -171,6 +206,14 @@ sys.exit("the lock was always refused")`;
   it("see all data that others append to their open files", async () => {
     await run("python3", ["-c", growing, at("one", "growing"), at("two", "growing")]);
   });
+
+  for (const writers of [["one"], ["two"], ["one", "two"]] as const) {
+    it(`read no zeros on mount one while a file grows on ${writers.join(" and ")}`, async () => {
+      const name = `raced-${writers.join("-")}`;
+      const paths = (["one", ...writers] as const).map((mount) => at(mount, name));
+      await run("python3", ["-c", racing, ...paths]);
+    });
+  }
 
   describe("when one mount is killed", () => {
     let holder: ChildProcess;

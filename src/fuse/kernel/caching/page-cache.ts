@@ -75,6 +75,10 @@ export class PageCache {
     return this.#open.has(inode);
   }
 
+  inodeOf(handle: number): InodeId | undefined {
+    return this.#files.get(handle)?.inode;
+  }
+
   /** Returns whether the cached pages are valid for this version. */
   has({ inode, version }: FileVersion): boolean {
     const cached = this.#cached.get(inode);

@@ -273,7 +273,7 @@ fi
 if [ "$failed" = no ] && lacks_fuse_binding; then
   echo "Compiling fuse-native …"
   sh scripts/build-fuse-native.sh "$fuse_binding" ||
-    complain "Warning: without fuse-native, mounts cannot fall back to libfuse"
+    complain "Warning: without fuse-native, mounts cannot use transport=native"
 fi
 
 # --- the FUSE device ---

@@ -193,7 +193,10 @@ function writeDirtyPages(mountPoint: string, timeoutMs: number): Promise<unknown
   });
 }
 
-/** Mounts with the configured transport. `auto` tries the kernel transport, then libfuse. */
+/**
+ * Mounts with the configured transport. `auto` is the kernel transport, and falls back to libfuse only
+ * with `locks=mount`. Otherwise two hosts could each get the lock on a database, and corrupt it.
+ */
 async function mount(
   config: Config,
   parts: {
@@ -218,6 +221,7 @@ async function mount(
       "Cannot mount with passthrough=always: it requires root. Hint: use -o passthrough=auto",
     );
   }
+  const mayFallBack = configured === "auto" && options.locks === "mount";
   let reason = configured === "native" ? "selected by fuse.transport" : kernelUnavailableReason();
   if (reason === undefined) {
     try {
@@ -235,13 +239,13 @@ async function mount(
       logger.info({ transport: "kernel" }, "mounted through the kernel transport");
       return { transport: "kernel", operations, connection };
     } catch (error) {
-      if (configured === "kernel") throw error;
+      if (!mayFallBack) throw error;
       reason = toWeirError(error, "Cannot mount").message;
     }
-  } else if (configured === "kernel") {
+  } else if (configured !== "native" && !mayFallBack) {
     throw new WeirError(
       "NotSupported",
-      `Cannot mount with fuse.transport "kernel": ${reason}; choose "auto" or "native"`,
+      `Cannot mount with the kernel transport: ${reason}. Hint: -o transport=native uses libfuse, whose locks do not exclude other mounts`,
     );
   } else if (start.descriptor !== undefined) closeSync(start.descriptor);
   if (options.allSquash) {

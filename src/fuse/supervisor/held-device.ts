@@ -29,7 +29,7 @@ export interface DeviceSocket {
   receive(): HeldDevice | undefined;
 }
 
-/** Returns undefined without koffi, in which case the serving process falls back to libfuse. */
+/** Returns undefined without koffi, in which case the kernel transport needs root. */
 export async function openDeviceSocket(): Promise<DeviceSocket | undefined> {
   const library = await loadCLibrary().catch(() => undefined);
   if (library === undefined) return undefined;

@@ -3,6 +3,7 @@ import { mkdtemp, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { WeirClient } from "../../../src/client/client.ts";
+import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { detachAll } from "../../../src/lib/os/unmount.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
@@ -29,11 +30,15 @@ describe("a mount on a Node without pipe_wrap [needs: fuse]", function () {
   let preload: string;
   let mountPoint: string;
 
-  async function start(transport: string): Promise<void> {
-    const environment = { NODE_OPTIONS: `--require ${preload}`, WEIR_FUSE_TRANSPORT: transport };
-    mount = cluster.process(`fuse-${transport}`, "fuse", [], environment);
+  function launch(name: string, settings: Record<string, string>): ControlledProcess {
+    const environment = { NODE_OPTIONS: `--require ${preload}`, ...settings };
+    mount = cluster.process(`fuse-${name}`, "fuse", [], environment);
     mount.start();
-    assert.equal((await mount.ready())["transport"], "native");
+    return mount;
+  }
+
+  async function start(name: string, settings: Record<string, string>): Promise<void> {
+    assert.equal((await launch(name, settings).ready())["transport"], "native");
   }
 
   async function ofLeader() {
@@ -67,8 +72,15 @@ describe("a mount on a Node without pipe_wrap [needs: fuse]", function () {
     await cluster.close();
   });
 
-  it("falls back to libfuse, which is one problem for as long as it runs", async () => {
-    await start("auto");
+  it("is refused, because the locks of libfuse would not exclude other mounts", async () => {
+    const refused = launch("default", {});
+    assert.notEqual(await refused.gone(), 0);
+    assert.match(await refused.log(), /Hint: -o transport=native/);
+    assert.equal(await mountedAt(mountPoint), undefined);
+  });
+
+  it("falls back to libfuse with local locks, which is one problem while it runs", async () => {
+    await start("auto", { WEIR_FUSE_LOCKS: "mount" });
     await eventually("the leader reports it", async () => (await ofLeader()).length > 0);
     assert.deepEqual(await ofLeader(), [[mountPoint]]);
     assert.deepEqual(degradedPaths(await client.problems()), [[mountPoint]]);
@@ -77,7 +89,7 @@ describe("a mount on a Node without pipe_wrap [needs: fuse]", function () {
   });
 
   it("is no problem if libfuse was chosen", async () => {
-    await start("native");
+    await start("native", { WEIR_FUSE_TRANSPORT: "native" });
     assert.deepEqual(degradedPaths(await client.problems()), []);
   });
 });

@@ -30,7 +30,7 @@ import { fingerprintOf } from "../../src/ufs/local/stat.ts";
 import * as keys from "../../src/ufs/object-store/keys.ts";
 import { nameOf, objectNameOf, parseName } from "../../src/ufs/object-store/names.ts";
 import { hiddenCopyMetadata, objectFingerprint } from "../../src/ufs/object-store/responses.ts";
-import { unionFingerprint } from "../../src/ufs/union/layers.ts";
+import { unionFingerprint } from "../../src/ufs/union/fingerprints.ts";
 import { putProvenance, putWhiteout } from "../../src/ufs/union/whiteouts.ts";
 import { withTempDir } from "../support/temp-dir.ts";
 

@@ -8,7 +8,8 @@
 import { hasCode } from "../../lib/errors.ts";
 import { rightsOf } from "../permissions.ts";
 import type { Move, OperationControl, UnderFileSystem } from "../types.ts";
-import { type VisibleEntry, parseUnionFingerprint, type UnionLayers } from "./layers.ts";
+import { parseUnionFingerprint } from "./fingerprints.ts";
+import type { UnionLayers, VisibleEntry } from "./layers.ts";
 import { entryPages } from "../entry-pages.ts";
 
 /**
@@ -66,12 +67,11 @@ export async function copyUpTree(
       return false;
     }
   }
-  await layers.dropHidden(
-    path,
-    kind === "directory" ? "emptyDirectory" : "file",
-    control,
-    found.stat,
-  );
+  if (kind === "directory") await layers.hidden.dropEmptyDirectories(path, control);
+  else {
+    const stat = found.layer === write ? found.stat : await layers.statIn(write, path);
+    if (stat) await layers.hidden.dropFiles(path, { path, layer: write, stat }, control);
+  }
   // Remove the path's whiteout if it no longer hides anything. Otherwise it would be renamed with
   // the tree and never be cleaned up.
   if (layers.all[0] !== write) await layers.dropUnusedWhiteout(path, control);

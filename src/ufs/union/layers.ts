@@ -2,13 +2,11 @@
  * The layers of a union, in priority order: path lookup and copying between layers. Writes go to
  * the write layer, and only that layer's whiteouts (whiteouts.ts) take effect.
  */
-import { copyName } from "../../lib/copy-names.ts";
 import { buffer } from "node:stream/consumers";
 import { hasCode, toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { areSameBytes, requireExpected, requireMetadata } from "../conditions.ts";
-import { changeSecondsOf, secondsOf } from "../local/stat.ts";
-import { internalComponentsOf, joinPath, quoteUfsPath, splitPath } from "../paths.ts";
+import { internalComponentsOf, quoteUfsPath, splitPath } from "../paths.ts";
 import { withoutObjectAcl, rightsOf } from "../permissions.ts";
 import type {
   Conditional,
@@ -21,7 +19,6 @@ import type {
 } from "../types.ts";
 import {
   dropWhiteout,
-  dropProvenance,
   previousFingerprints,
   hasWhiteout,
   isCopyOf,
@@ -35,15 +32,8 @@ import {
 import { isUnreachable } from "../errors.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import { guardingLower, isMoreOpen } from "./directory-rights.ts";
-
-export interface UnionLayer {
-  /**
-   * The layer's name. It is part of the fingerprints of the layer's files, so it must never be
-   * reused for another UFS in the same union.
-   */
-  readonly name: string;
-  readonly ufs: UnderFileSystem;
-}
+import { parseUnionFingerprint, unionFingerprint, type UnionLayer } from "./fingerprints.ts";
+import { HiddenFiles, type LayerEntry } from "./hidden-files.ts";
 
 /** The entry that a union mount shows at a path, and the layer that it comes from. */
 export interface VisibleEntry {
@@ -51,6 +41,8 @@ export interface VisibleEntry {
   readonly stat: UfsStat;
   /** The layers that contribute to the entry. Only a directory can have several. */
   readonly contributing: readonly UnionLayer[];
+  /** The files and links that the layers have at the path, visible or not. */
+  readonly versions?: readonly LayerEntry[];
   /** The directories on the path, top down, that only another layer keeps private. */
   readonly openDirectories?: readonly OpenDirectory[];
 }
@@ -75,6 +67,7 @@ type Incoming = { readonly [Key in "size" | "mtime" | "target"]?: UfsStat[Key] |
 export class UnionLayers {
   readonly all: readonly UnionLayer[];
   readonly write: UnionLayer;
+  readonly hidden: HiddenFiles = new HiddenFiles(this);
   readonly #uri: string;
 
   constructor(uri: string, all: readonly UnionLayer[], writeLayer: string) {
@@ -115,6 +108,10 @@ export class UnionLayers {
         mayBeMasked ? this.hasWhiteout(prefix) : false,
         Promise.all(contributing.map((layer) => this.statIn(layer, prefix, hint))),
       ]);
+      const versions = contributing.flatMap((layer, at) => {
+        const stat = all[at];
+        return stat === undefined || stat.kind === "directory" ? [] : { path: prefix, layer, stat };
+      });
       const stats = masked ? [all[contributing.indexOf(this.write)]] : all;
       if (masked) contributing = [this.write];
       if (prefix === "") this.#requireRoots(stats, operation);
@@ -134,7 +131,7 @@ export class UnionLayers {
         stat.kind === "directory"
           ? contributing.filter((_, at) => stats[at]?.kind === "directory")
           : [layer];
-      found = { layer, stat: shown, contributing, openDirectories };
+      found = { layer, stat: shown, contributing, versions, openDirectories };
     }
     return found;
   }
@@ -188,41 +185,7 @@ export class UnionLayers {
     if (hidden === undefined) return null;
     if (isResultOf(incoming, hidden)) return hidden.fingerprint;
     const control = { signal, permit, onStillRunning };
-    return this.rescueHidden(path, { layer: this.write, hidden, visible: found }, control);
-  }
-
-  /**
-   * Saves a file or link that another layer shadows by renaming it to `.NAME.hidden-N`, unless it is
-   * a duplicate of the visible one. Returns the fingerprint of whatever is left at the path in that
-   * layer, or null if nothing is.
-   */
-  async rescueHidden(
-    path: string,
-    versions: { layer: UnionLayer; hidden: UfsStat; visible: Pick<VisibleEntry, "layer" | "stat"> },
-    control: OperationControl,
-  ): Promise<Expected> {
-    const { layer, hidden, visible } = versions;
-    const read = ({ ufs }: UnionLayer, { size, fingerprint }: UfsStat) =>
-      ufs.read(path, { offset: 0, length: size, fingerprint, signal: control.signal });
-    const source = hidden.fingerprint;
-    if (hidden.kind === "directory") return source;
-    if (hidden.kind === "symlink" && hidden.target === visible.stat.target) return source;
-    const shown = unionFingerprint(visible.layer, visible.stat.fingerprint);
-    const isDuplicate =
-      hidden.kind === "file" &&
-      visible.stat.kind === "file" &&
-      hidden.size === visible.stat.size &&
-      ((await this.isKnownAs(path, unionFingerprint(layer, source), visible.layer, visible.stat)) ||
-        (await this.isKnownAs(path, shown, layer, hidden)) ||
-        (await areSameBytes(read(layer, hidden), read(visible.layer, visible.stat))));
-    if (isDuplicate) return source;
-    for (let number = 1; ; number++) {
-      const to = joinPath(splitPath(path).parent, copyName(path, "hidden", number));
-      const stats = await Promise.all(this.all.map((each) => this.statIn(each, to)));
-      if (stats.some((stat) => stat !== undefined) || (await this.hasWhiteout(to))) continue;
-      await layer.ufs.rename(path, to, { ...control, of: "file", source, expected: null });
-      return null;
-    }
+    return this.hidden.rescue({ path, layer: this.write, stat: hidden }, found, control);
   }
 
   /** Treats a layer with a missing root as unavailable, so that its files do not appear deleted. */
@@ -285,22 +248,6 @@ export class UnionLayers {
     await dropWhiteout(this.write.ufs, path, control);
   }
 
-  /** Deletes shadowed entries from the other layers, except files newer than `shownStat`. */
-  async dropHidden(
-    path: string,
-    of: "file" | "emptyDirectory",
-    control: OperationControl,
-    shownStat?: UfsStat,
-  ): Promise<void> {
-    const writable = this.others.filter(({ ufs }) => !ufs.readOnly);
-    for (const { ufs } of await this.having(writable, path, (stat) => !isNewer(stat, shownStat))) {
-      // First delete the marker that records where the file was copied from. Once the file is gone,
-      // a retry would no longer look for that marker.
-      if (of === "file") await dropProvenance(ufs, path, control);
-      await ufs.delete(path, { of, ...control });
-    }
-  }
-
   /** Creates a path's missing parents in a layer, with the rights that the union shows. */
   async makeParents(path: string, control: OperationControl, layer = this.write): Promise<void> {
     const { parent } = splitPath(path);
@@ -355,13 +302,10 @@ export class UnionLayers {
     const isUpward = this.all.indexOf(target) < this.all.indexOf(source);
     const isMasked = isUpward && source === this.write && (await this.hasWhiteout(path));
     const hidden = isUpward && !isMasked ? undefined : await this.statIn(target, path);
-    // A hidden file that is newer, or is in the write layer, was written outside Weir. Save it
-    // under another name instead of overwriting it.
     const visible = { layer: source, stat };
-    const expected =
-      hidden !== undefined && (target === this.write || isNewer(hidden, stat))
-        ? await this.rescueHidden(path, { layer: target, hidden, visible }, control)
-        : (hidden?.fingerprint ?? null);
+    const expected = hidden
+      ? await this.hidden.rescue({ path, layer: target, stat: hidden }, visible, control)
+      : null;
     if (stat.kind === "symlink") {
       await target.ufs.symlink(path, stat.target!, { ...control, expected, attributes: stat });
       return undefined;
@@ -391,6 +335,7 @@ export class UnionLayers {
       unionFingerprint(source, fingerprint),
     ];
     await putProvenance(target.ufs, path, { former, now }, control);
+    if (hidden !== undefined) await this.hidden.forgetIfAlone(path, [source, target], control);
     return now;
   }
 
@@ -528,20 +473,6 @@ async function propertiesIn(
 }
 
 /**
- * Returns whether a hidden file is newer than the visible one. Old copies that Weir leaves behind
- * are never newer, so such a file was written outside Weir and must not be deleted. An mtime that
- * was set to the future says nothing about the order, so then any other mtime counts as newer.
- */
-export function isNewer(hidden: UfsStat, visible: UfsStat | undefined): boolean {
-  if (hidden.kind !== "file" || visible?.kind !== "file") return false;
-  const shown = secondsOf(visible.mtime);
-  const lead = secondsOf(hidden.mtime) - shown;
-  const changed = changeSecondsOf(visible.fingerprint) ?? Date.now() / 1000;
-  const isPostdated = visible.isPostdated ?? shown > changed + 1;
-  return (isPostdated ? Math.abs(lead) : lead) > 0.001;
-}
-
-/**
  * Returns whether a file fails the time test, and so was written again with the same bytes. Only in
  * an object store can such a version have the same fingerprint.
  */
@@ -593,23 +524,6 @@ export function checkPath(path: string, operation: string): void {
 export function prefixesOf(path: string): string[] {
   const names = path.split("/");
   return names.map((_, end) => names.slice(0, end + 1).join("/"));
-}
-
-/** Prefixes a file's fingerprint with its layer's name, making it unique within the union. */
-export function unionFingerprint(layer: UnionLayer, fingerprint: string): string {
-  return `${layer.name}:${fingerprint}`;
-}
-
-/** Returns the file status with the layer's name prefixed to its fingerprint and directory id. */
-export function inUnion<S extends UfsStat>(layer: UnionLayer, stat: S): S {
-  const shown = { ...stat, fingerprint: unionFingerprint(layer, stat.fingerprint) };
-  if (stat.directoryId === undefined) return shown;
-  return { ...shown, directoryId: unionFingerprint(layer, stat.directoryId) };
-}
-
-export function parseUnionFingerprint(fingerprint: string): { layer: string; own: string } {
-  const colon = fingerprint.indexOf(":");
-  return { layer: fingerprint.slice(0, colon), own: fingerprint.slice(colon + 1) };
 }
 
 /** Returns whether an overwritten version is still readable. */

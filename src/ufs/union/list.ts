@@ -11,7 +11,8 @@
 import { isEscaped, mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import { escapedSortKey } from "../object-store/names.ts";
 import type { ListOptions, UfsListEntry } from "../types.ts";
-import { inUnion, withLayerName, type UnionLayer } from "./layers.ts";
+import { inUnion, type UnionLayer } from "./fingerprints.ts";
+import { withLayerName } from "./layers.ts";
 import { isPublic } from "./directory-rights.ts";
 
 export interface MergedNames {

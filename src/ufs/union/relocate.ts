@@ -2,14 +2,8 @@
 import { WeirError } from "../../lib/errors.ts";
 import { quoteUfsPath, splitPath } from "../paths.ts";
 import type { OperationControl, TimeTest, UfsStat } from "../types.ts";
-import {
-  isRewritten,
-  parseUnionFingerprint,
-  prefixesOf,
-  unionFingerprint,
-  type UnionLayer,
-  type UnionLayers,
-} from "./layers.ts";
+import { parseUnionFingerprint, unionFingerprint, type UnionLayer } from "./fingerprints.ts";
+import { isRewritten, prefixesOf, type UnionLayers } from "./layers.ts";
 import { dropWhiteout, dropProvenance, hasSameSizeAndMtime, isCopyOf } from "./whiteouts.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 
@@ -78,8 +72,8 @@ export async function relocate(
     if (isLater === true || !(await layers.isKnownAs(path, fingerprint, source, stat))) {
       // An earlier attempt's copy hides a later version. That attempt may have deleted the source
       // before the later version was created, so a copy with other bytes is renamed, not deleted.
-      const versions = { layer: target, hidden: found.stat, visible: { layer: source, stat } };
-      const duplicate = await layers.rescueHidden(path, versions, control);
+      const copy = { path, layer: target, stat: found.stat };
+      const duplicate = await layers.hidden.rescue(copy, { layer: source, stat }, control);
       if (duplicate) await remove(target, path, duplicate, control);
       else await dropProvenance(target.ufs, path, control);
       throw replaced();

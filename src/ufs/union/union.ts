@@ -50,16 +50,17 @@ import type {
 } from "../types.ts";
 import { copyUpTree, movedAtOnce } from "./copy-up.ts";
 import {
-  checkPath,
-  type VisibleEntry,
   inUnion,
-  isNewer,
-  isRewritten,
-  withLayerName,
-  requireVisibleVersion,
   parseUnionFingerprint,
   unionFingerprint,
   type UnionLayer,
+} from "./fingerprints.ts";
+import {
+  checkPath,
+  type VisibleEntry,
+  isRewritten,
+  withLayerName,
+  requireVisibleVersion,
   UnionLayers,
 } from "./layers.ts";
 import { mergedNames } from "./list.ts";
@@ -67,6 +68,7 @@ import {
   changeAttributes,
   dropMarksIn,
   dropProvenance,
+  dropReplacedVersions,
   previousFingerprints,
   whiteoutsIn,
   putProvenance,
@@ -243,6 +245,7 @@ export class UnionFileSystem implements UnderFileSystem {
       operation,
     );
     await this.#layers.makeParents(path, controlOf(options));
+    await this.#layers.hidden.recordReplaced(old, controlOf(options));
     // `keeps` names an old version that a retry may need to read. If the write layer has a copy of
     // it, retain that copy, because it may be the only one left.
     const keeps =
@@ -297,7 +300,7 @@ export class UnionFileSystem implements UnderFileSystem {
     // The directory is not visible, but an earlier attempt may have hidden it with a whiteout and
     // then stopped. Finish deleting it from the other layers.
     if (found === undefined)
-      await this.#layers.dropHidden(path, "emptyDirectory", controlOf(options));
+      await this.#layers.hidden.dropEmptyDirectories(path, controlOf(options));
     if (found?.stat.kind !== "directory") return { movedToUnlinkedPath: false };
     await this.#deleteEmpty(path, options);
     return { movedToUnlinkedPath: false };
@@ -369,6 +372,7 @@ export class UnionFileSystem implements UnderFileSystem {
     const incoming = { target };
     const expected = await this.#layers.prepareWrite(path, { found, incoming }, control, operation);
     await this.#layers.makeParents(path, controlOf(control));
+    await this.#layers.hidden.recordReplaced(found, controlOf(control));
     await this.#layers.write.ufs.symlink(path, target, { ...control, expected });
     await this.#layers.exposeWriteLayer(path, controlOf(control));
   }
@@ -485,40 +489,39 @@ export class UnionFileSystem implements UnderFileSystem {
       await layers.copyUp(path, found, control);
       found = (await layers.find(path, cannot(this, "delete", path))) ?? found;
     }
-    const visible = fingerprint === undefined ? undefined : found.stat;
-    // The write layer may have a newer file at this path, written outside Weir and shadowed by the
-    // file being deleted. Whiteouts do not hide files in the write layer, and deleting it would
-    // lose data, so rename it.
+    const shown = { path, layer: found.layer, stat: found.stat };
+    // Whiteouts do not hide files in the write layer, so one that the deleted file hides must go
+    // first. Otherwise it would become visible.
     const hidden =
       found.layer === layers.write ? undefined : await layers.statIn(layers.write, path);
-    if (hidden !== undefined && isNewer(hidden, visible)) {
-      await layers.rescueHidden(path, { layer: layers.write, hidden, visible: found }, control);
+    if (hidden !== undefined) {
+      const entry = { path, layer: layers.write, stat: hidden };
+      const left = await layers.hidden.rescue(entry, shown, control);
+      if (left) await layers.write.ufs.delete(path, { of: "file", fingerprint: left, ...control });
     }
-    const stays = await layers.having(
-      layers.others,
-      path,
-      (stat, { ufs }) => ufs.readOnly || stat.kind === "directory" || isNewer(stat, visible),
-    );
-    if (stays.length > 0) {
-      // First delete any hidden file in the write layer, which would become visible once the
-      // whiteout hides the other layers.
-      if (found.layer !== layers.write)
-        await layers.write.ufs.delete(path, { of: "file", ...control });
-      await layers.addWhiteout(path, control);
+    const having = await layers.having(layers.others, path);
+    const how = { ...control, isUnconditional: fingerprint === undefined };
+    const obsolete = new Map<UnionLayer, Partial<FileRemoval>>();
+    for (const layer of having.filter((each) => each !== shown.layer && !each.ufs.readOnly)) {
+      const stat = await layers.statIn(layer, path);
+      if (stat && (await layers.hidden.isObsolete({ path, layer, stat }, shown, how)))
+        obsolete.set(layer, { fingerprint: stat.fingerprint });
     }
+    if (!shown.layer.ufs.readOnly)
+      obsolete.set(shown.layer, { unlinked, fingerprint: shown.stat.fingerprint });
+    if (having.some((layer) => !obsolete.has(layer))) await layers.addWhiteout(path, control);
     // Delete from the lowest priority up, so that no shadowed file becomes visible.
     let movedToUnlinkedPath = false;
-    for (const layer of [...layers.all].reverse()) {
-      if (layer.ufs.readOnly) continue;
-      const isShown = layer === found.layer;
-      const masked =
-        !isShown && stays.includes(layer) ? await layers.statIn(layer, path) : undefined;
-      if (masked !== undefined && isNewer(masked, visible)) continue;
-      const removal = isShown ? { unlinked, fingerprint: found.stat.fingerprint } : {};
-      const done = await layer.ufs.delete(path, { of: "file", ...removal, ...control });
-      movedToUnlinkedPath ||= done.movedToUnlinkedPath;
+    for (const layer of layers.all.toReversed()) {
+      const removal = obsolete.get(layer);
+      if (removal !== undefined) {
+        const done = await layer.ufs.delete(path, { ...removal, of: "file", ...control });
+        movedToUnlinkedPath ||= done.movedToUnlinkedPath;
+      } else if (layer.ufs.readOnly || having.includes(layer)) continue;
       await dropProvenance(layer.ufs, path, control);
     }
+    if (having.some((layer) => layer !== shown.layer))
+      await dropReplacedVersions(layers.write.ufs, path, control);
     return { movedToUnlinkedPath };
   }
 
@@ -590,6 +593,7 @@ export class UnionFileSystem implements UnderFileSystem {
       options,
       operation,
     );
+    await layers.hidden.recordReplaced(target.found, control);
     const moved = await write.ufs.rename(from, to, {
       ...options,
       expected,
@@ -609,7 +613,8 @@ export class UnionFileSystem implements UnderFileSystem {
     await layers.exposeWriteLayer(to, control);
     if (options.of === "directory") return;
     await dropProvenance(layers.write.ufs, from, control);
-    await layers.dropHidden(from, "file", control, await layers.statIn(layers.write, to));
+    const stat = await layers.statIn(layers.write, to);
+    if (stat) await layers.hidden.dropFiles(from, { path: to, layer: layers.write, stat }, control);
   }
 
   /**

@@ -6,6 +6,8 @@
  * - A *provenance* marker, `.weir-layer-from-HASH`, lists the fingerprints that a file had before
  *   it was copied from another layer, so that readers of the original can switch to the copy. It is
  *   valid only while the copy is unchanged.
+ * - A *replacement* marker, `.weir-layer-over-HASH` in the write layer, lists the versions in other
+ *   layers that were replaced through the union. See hidden-files.ts.
  *
  * HASH is the hash of the entry's name, which keeps markers within the name length limit.
  */
@@ -18,6 +20,7 @@ import { Readable } from "node:stream";
 import { json } from "node:stream/consumers";
 
 const provenancePrefix = `${markPrefix}from-`;
+const replacementPrefix = `${markPrefix}over-`;
 /** Maximum number of previous fingerprints per copy. The oldest are dropped. */
 const maxFormer = 8;
 const pageLength = 1000;
@@ -207,11 +210,39 @@ export async function dropProvenance(
 }
 
 async function provenanceOf(ufs: UnderFileSystem, path: string): Promise<Provenance | undefined> {
+  const value = await readMark(ufs, markPath(provenancePrefix, path));
+  const { former, now, next } = (value ?? {}) as Partial<Provenance>;
+  return Array.isArray(former) && typeof now === "string" ? { former, now, next } : undefined;
+}
+
+/** Returns the union's fingerprints of the versions at `path` that were replaced. */
+export async function replacedVersions(ufs: UnderFileSystem, path: string): Promise<string[]> {
+  const value = await readMark(ufs, markPath(replacementPrefix, path));
+  return Array.isArray(value) ? value.filter((each) => typeof each === "string") : [];
+}
+
+export async function putReplacedVersions(
+  ufs: UnderFileSystem,
+  path: string,
+  versions: readonly string[],
+  control: OperationControl,
+): Promise<void> {
+  const content = Buffer.from(JSON.stringify(versions));
+  await putMark(ufs, markPath(replacementPrefix, path), content, control).catch(ifTooLong);
+}
+
+export async function dropReplacedVersions(
+  ufs: UnderFileSystem,
+  path: string,
+  control: OperationControl,
+): Promise<void> {
+  await ufs.delete(markPath(replacementPrefix, path), { of: "file", ...control }).catch(ifTooLong);
+}
+
+/** Returns a marker's JSON value, or undefined if it is missing or damaged. */
+async function readMark(ufs: UnderFileSystem, path: string): Promise<unknown> {
   try {
-    const range = { offset: 0, length: maxMarkBytes };
-    const value = await json(ufs.read(markPath(provenancePrefix, path), range));
-    const { former, now, next } = value as Partial<Provenance>;
-    return Array.isArray(former) && typeof now === "string" ? { former, now, next } : undefined;
+    return await json(ufs.read(path, { offset: 0, length: maxMarkBytes }));
   } catch (thrown) {
     if (hasCode(thrown, "NotFound", "NotDirectory", "NameTooLong") || thrown instanceof SyntaxError)
       return;

@@ -201,6 +201,56 @@ describe("a union UFS", () => {
       assert.equal(await text(ufs, ".f.hidden-1"), "someone else's");
     });
 
+    describe("with an older file in a lower layer", () => {
+      const everything = async (layer: UnderFileSystem, path = ""): Promise<string[]> => {
+        const found: string[] = [];
+        for (const { name, kind } of (await layer.list(path, { limit: 100 })).entries) {
+          const at = path === "" ? name : `${path}/${name}`;
+          if (kind === "directory") found.push(...(await everything(layer, at)));
+          else if (!name.startsWith(".weir-")) found.push(await text(layer, at));
+        }
+        return found;
+      };
+      const changes: Record<string, () => Promise<unknown>> = {
+        "a delete": async () => {
+          const { fingerprint } = (await ufs.stat("d/f"))!;
+          await ufs.delete("d/f", { of: "file", fingerprint });
+          assert.equal(await ufs.stat("d/f"), undefined);
+        },
+        "a rename": () => move(ufs, "d/f", "g"),
+        "a rename of its directory": () => move(ufs, "d", "e"),
+        "a move between layers": () => ufs.relocate("d/f", { from: "hot", to: "cold" }),
+      };
+      beforeEach(async () => {
+        await put(cold, "d/f", "older");
+        await cold.setAttributes("d/f", { mtime: { sec: 5, nsec: 0 } });
+      });
+
+      for (const [name, change] of Object.entries(changes)) {
+        it(`keeps one that the union has never shown after ${name}`, async () => {
+          await put(hot, "d/f", "other");
+          await put(ufs, "d/f", "shown");
+          await change();
+          assert.ok((await everything(cold)).includes("older"));
+        });
+
+        it(`drops one that was replaced through the union after ${name}`, async () => {
+          await put(ufs, "d/f", "first");
+          await put(ufs, "d/f", "shown");
+          await change();
+          assert.ok(!(await everything(cold)).includes("older"));
+        });
+
+        it(`drops a duplicate of a replaced file after ${name}`, async () => {
+          await put(hot, "d/f", "older");
+          await put(ufs, "g", "shown");
+          await move(ufs, "g", "d/f");
+          await change();
+          assert.ok(!(await everything(cold)).includes("older"));
+        });
+      }
+    });
+
     it("removes from all writable layers and hides the rest", async () => {
       for (const layer of [hot, cold, archive]) await put(layer, "d/f", "x");
       await put(archive, "d/g", "x");

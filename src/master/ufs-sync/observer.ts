@@ -40,6 +40,7 @@ import { Listings, nextPage } from "./listings.ts";
 import { LookupBatcher } from "./lookup-batcher.ts";
 import { LookupHistory } from "./lookup-history.ts";
 import { Lookups, type NameOptions } from "./lookups.ts";
+import { MovingDirectories } from "./moving-directories.ts";
 import { loadPaths, type LoadPathsOptions, type PathToLoad } from "./paths/load.ts";
 import { pageLength } from "./prices.ts";
 import { Properties } from "./properties.ts";
@@ -89,6 +90,7 @@ export class UfsObserver {
   readonly #reconciler: Reconciler;
   readonly #listings: Listings;
   readonly #lookups: Lookups;
+  readonly #moving: MovingDirectories;
   readonly #treeLoad: TreeLoad;
   readonly #trees: TreeRefresh;
   readonly #ranges: RangeRefresh;
@@ -123,6 +125,7 @@ export class UfsObserver {
     const treeLoad = (this.#treeLoad = new TreeLoad({ ...syncs, lister, listings }));
     this.#trees = new TreeRefresh({ ...requests, cached, freshness, waits, order, listings });
     this.#lookups = new Lookups({ ...syncs, history, listings, ranges, treeLoad });
+    this.#moving = new MovingDirectories(requests);
     this.#prefetch = new ListingPrefetch({ ...options, listings });
     this.attributes = new Attributes({ ...requests, reconciler, history, firstReads, batcher });
     this.properties = new Properties({ ...requests, reconciler, waits });
@@ -239,8 +242,9 @@ export class UfsObserver {
     if (inode?.kind !== "directory" || isFresh()) return;
     if (name === undefined && !inode.loaded) return this.#listings.forgetPages(directory, signal);
     if (name !== undefined && this.cached.isUnknown(directory, name)) return;
-    if (this.cached.isMoving(directory)) return;
     const refresh = async () => {
+      const isMoving = this.cached.isMoving(directory);
+      if (isMoving && !(await this.#moving.isChanged(directory, name, sinceMs))) return;
       this.#trees.chargeDue(inode, { sinceMs, isLookup: name !== undefined });
       // A reader spends part of `syncWaitMs` on a running listing of the tree, and the rest on its own
       // directory. A directory of several pages may need the whole time, so it does not wait for the tree.

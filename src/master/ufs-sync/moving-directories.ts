@@ -1,0 +1,153 @@
+/**
+ * Looks for outside changes in a directory whose rename is waiting for write-back.
+ *
+ * Such a directory cannot be synced, because its entries are spread over two paths. Nor can all its
+ * readers wait, because a rename in a bucket may take hours. So expired metadata is compared with the
+ * old path, where other programs still find the files. Nothing is proposed: a reader goes on if there
+ * is no difference, and otherwise waits for the rename and an ordinary sync.
+ */
+import { lru } from "../../lib/collections/lru.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
+import type { StateReader } from "../metastore/types.ts";
+import { namesBelow } from "../reads/listings.ts";
+import { isRefreshable } from "../state/commands/namespace/load.ts";
+import { sourceOf } from "../state/core/file-states.ts";
+import { arrivalKey, tombstoneKey } from "../state/core/keys.ts";
+import type { Link, Mount } from "../state/core/model.ts";
+import { edgeOf, inodeOf, isPrimaryLink, mountOf } from "../state/core/queries.ts";
+import { bucketObjectOf } from "../state/mounts/object-stores.ts";
+import { isValidName } from "../state/namespace/links.ts";
+import { isReserved } from "../state/writeback/reserved-entries.ts";
+import { showsOtherRights } from "../state/writeback/ufs-rights.ts";
+import { possiblePaths } from "./cached-tree.ts";
+import { compareEntry } from "./comparison.ts";
+import { pageLength } from "./prices.ts";
+import type { MovesOf, UfsLister } from "./ufs-lister.ts";
+
+const maxChecks = 100_000;
+
+interface MovingDirectoriesOptions {
+  readonly reader: StateReader;
+  readonly lister: UfsLister;
+  readonly movesOf: MovesOf;
+  readonly clusterTimeMs: () => number;
+  readonly leaderTerm: { readonly signal: AbortSignal };
+}
+
+interface Move {
+  readonly directory: InodeId;
+  readonly mount: Mount;
+  readonly from: string;
+  readonly to: string;
+}
+
+export class MovingDirectories {
+  readonly #options: MovingDirectoriesOptions;
+  /** The latest check of each directory and name, with the cluster time at which it began. */
+  readonly #checks = lru<string, { atMs: number; isChanged: Promise<boolean> }>(maxChecks);
+
+  constructor(options: MovingDirectoriesOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns whether a check since `sinceMs` has found the directory, or its entry `name`, changed.
+   * @throws WeirError the UFS's error
+   */
+  async isChanged(directory: InodeId, name: string | undefined, sinceMs: number): Promise<boolean> {
+    const whole = this.#checks.get(`${directory}/`);
+    if (name !== undefined && whole && whole.atMs >= sinceMs && !(await whole.isChanged))
+      return false;
+    const key = `${directory}/${name ?? ""}`;
+    const earlier = this.#checks.get(key);
+    if (earlier !== undefined && earlier.atMs >= sinceMs) return earlier.isChanged;
+    const atMs = this.#options.clusterTimeMs();
+    const isChanged = this.#check(directory, name);
+    this.#checks.set(key, { atMs, isChanged });
+    isChanged.catch(() => this.#checks.delete(key));
+    return isChanged;
+  }
+
+  async #check(directory: InodeId, only: string | undefined): Promise<boolean> {
+    const move = this.#moveOf(directory);
+    if (move === undefined) return false;
+    const seen = new Set<string>();
+    for await (const entry of this.#entriesAt(move.mount, move.from, only)) {
+      seen.add(entry.name);
+      if (await this.#differs(move, entry)) return true;
+    }
+    const missing = new Set<string>();
+    for await (const name of only === undefined ? this.#namesIn(directory) : [only])
+      if (!seen.has(name) && this.#isExpected({ parent: directory, name })) missing.add(name);
+    // The rename copies an entry before it deletes it, so one that was moved shows at the new path.
+    if (missing.size > 0)
+      for await (const { name } of this.#entriesAt(move.mount, move.to, only)) missing.delete(name);
+    return missing.size > 0;
+  }
+
+  /** A union copies the tree to its write layer first, which changes the fingerprints at the old path. */
+  #moveOf(directory: InodeId): Move | undefined {
+    const { reader, movesOf } = this.#options;
+    const inode = inodeOf(reader, directory);
+    const mount = inode && mountOf(reader, inode.mountId);
+    if (inode === undefined || mount === undefined || mount.layers !== undefined) return undefined;
+    const [from, to] = possiblePaths(reader, inode, movesOf(mount.id));
+    return from === undefined || to === undefined ? undefined : { directory, mount, from, to };
+  }
+
+  async #differs({ directory, mount, from }: Move, entry: UfsEntry): Promise<boolean> {
+    const { reader, lister, leaderTerm } = this.#options;
+    const link = { parent: directory, name: entry.name };
+    if (this.#isQueued(link) || entry.name.startsWith(temporaryPrefix)) return false;
+    const edge = edgeOf(reader, directory, entry.name);
+    const inode = edge && inodeOf(reader, edge.child);
+    if (inode === undefined) return isValidName(entry.name);
+    if (inode.mountPoint || inode.attributesOp !== undefined) return false;
+    if (compareEntry(reader, inode, link, entry) === "gone") return true;
+    if (showsOtherRights(reader, inode, link, entry)) return true;
+    if (!isRefreshable(inode) || !isPrimaryLink(reader, inode, link)) return false;
+    const fingerprint = sourceOf(inode)?.fingerprint;
+    if (entry.fingerprint === fingerprint) return false;
+    if (bucketObjectOf(reader, inode)?.size !== entry.size) return true;
+    // An earlier copy of Weir's may have changed the ETag. It keeps the mtime, which a listing omits.
+    const request = { only: entry.name };
+    const { entries } = await lister.listAt({ mount, path: from }, request, leaderTerm.signal);
+    return entries.some(({ mtime }) => mtime.sec !== inode.mtime.sec);
+  }
+
+  /** Returns whether a sync would remove the entry if the UFS lacked it. */
+  #isExpected(link: Link): boolean {
+    const { reader } = this.#options;
+    const edge = edgeOf(reader, link.parent, link.name);
+    const inode = edge && inodeOf(reader, edge.child);
+    if (inode === undefined || this.#isQueued(link)) return false;
+    return compareEntry(reader, inode, link, undefined) === "gone";
+  }
+
+  #isQueued(link: Link): boolean {
+    const { reader } = this.#options;
+    const keys = [tombstoneKey(link.parent, link.name), arrivalKey(link.parent, link.name)];
+    return keys.some((key) => reader.get(key) !== undefined) || isReserved(reader, link);
+  }
+
+  async *#entriesAt(mount: Mount, path: string, only: string | undefined): AsyncIterable<UfsEntry> {
+    const { lister, leaderTerm } = this.#options;
+    for (let after: string | undefined; ;) {
+      const page = await lister.listAt({ mount, path }, { after, only }, leaderTerm.signal);
+      yield* page.entries;
+      after = page.after ?? page.entries.at(-1)?.name;
+      if (page.last || only !== undefined || after === undefined) return;
+    }
+  }
+
+  async *#namesIn(directory: InodeId): AsyncIterable<string> {
+    for (let after: string | undefined; ;) {
+      const page = await namesBelow(this.#options.reader, directory, pageLength, after);
+      yield* page.map(({ name }) => name);
+      if (page.length < pageLength) return;
+      after = page.at(-1)!.name;
+    }
+  }
+}

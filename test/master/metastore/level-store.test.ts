@@ -192,12 +192,16 @@ describe("LevelDB metastore", () => {
     const metastore = await open();
     const record = struct({ count: unsigned() });
     const [unused, read, changed] = ["inode/1", "inode/2", "inode/3"];
-    for (const key of [unused, read, changed]) metastore.add(record, key, { count: 1 });
-    metastore.read(record, read);
+    const values = new Map([unused, read, changed].map((key) => [key, { count: 1 }]));
+    for (const [key, value] of values) metastore.add(record, key, value);
     metastore.applied(1, 1);
+    // The change feed reads every new row at once, which is no sign of further use.
+    assert.equal(metastore.read(record, unused), values.get(unused));
+    metastore.applied(2, 1);
+    metastore.read(record, read);
     const flushing = metastore.flush();
     metastore.write(record, changed, { count: 2 });
-    metastore.applied(2, 1);
+    metastore.applied(3, 1);
     await flushing;
     assert.deepEqual(metastore.read(record, read), { count: 1 });
     assert.deepEqual(metastore.read(record, changed), { count: 2 });

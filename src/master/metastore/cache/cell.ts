@@ -60,7 +60,7 @@ export class Cell implements Contents {
 
   /**
    * Whether the row is unlikely to be needed again, because it was only prefetched, or was written
-   * and never read.
+   * and not read after `dropDecoded`.
    */
   get isUnlikelyReused(): boolean {
     return this.encoded !== undefined || this.isReadAhead;

@@ -51,9 +51,10 @@ export class BackupSaves {
       const from = await files.lookup(target.parent, backup.name);
       const to = await files.lookup(source.parent, source.name);
       if (from.kind !== "file" || to.kind !== "file" || from.inode === to.inode) return undefined;
-      properties = await files.propertiesOf(from.inode);
-      if (properties?.headers === undefined || areDefaults(properties, target.name))
-        return undefined;
+      const found = await files.propertiesOf(from.inode);
+      if (found?.headers === undefined || areDefaults(found, target.name)) return undefined;
+      // The rest, such as the checksum, describes the backup's bytes.
+      properties = { headers: found.headers, tags: found.tags };
       await files.update(to.inode, { kind: "setProperties", properties });
       return undefined;
     } catch (error) {

@@ -64,6 +64,10 @@ export async function schemaLayouts(
   const define = (value: unknown): string => {
     if (isSchema(value)) {
       const [kind, ...parts] = value.layout;
+      // A response that had no fields was `nothing`, which is shared and so cannot be extended.
+      const fields = kind === "struct" ? Object.values(parts[0] as Record<string, object>) : [];
+      if (fields.length > 0 && fields.every((each) => addedIn(each) > version))
+        return "rpc.nothing";
       const known = parts.filter((part) => wordAddedIn(value, part as string) <= version);
       return `${kind}(${known.map(mention).join(", ")})`;
     }

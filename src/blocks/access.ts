@@ -3,7 +3,9 @@
  * block file. This module builds the grant that a read needs, and checks a read against a token.
  */
 import { bisect } from "../lib/collections/sorted-ids.ts";
+import { rootMountId } from "../lib/ids.ts";
 import { type BlockToken, type Grant, grantFor, locationDigest } from "../security/block-tokens.ts";
+import { tagOfBlockFile } from "../security/object-ids.ts";
 import type { BlockGet, BlockRead } from "./types.ts";
 
 /** Returns the grant for reading a block file up to the end of the given block. */
@@ -37,6 +39,9 @@ export function allowsRead(
   const blockOffset = read.blockIndex * blockSizeBytes;
   const from = blockOffset + read.offset;
   if (grant === undefined || !coversBytes(grant, { from, to: from + read.length })) return false;
+  // An id without a tag passes for a part of the index, whose rights nobody checks.
+  const isPart = token.dataSet !== undefined && tagOfBlockFile(read.blockFile.inode) === 0;
+  if (isPart && (read.ufs?.mountId ?? rootMountId) !== rootMountId) return false;
   // The worker caches a block that it loads from the UFS and serves it to other readers. The
   // request must therefore give the block's true offset and length, or it could poison the cache.
   return (

@@ -50,8 +50,8 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
   const { sharing } = local;
   const transfers = new Transfers(reads, blocks);
   const scans = prefetcher && options.dataSets && new Scans(options.dataSets, transfers);
-  const grants = config.client.readType === "CACHE" ? options.dataSets : undefined;
-  const smallFiles = grants && new SmallFiles({ ...reads, grants, scans });
+  const [grants, { readType }] = [options.dataSets, config.client];
+  const smallFiles = grants && new SmallFiles({ ...reads, grants, scans, transfers, readType });
   const files = new SharedFiles();
   const versions = new OwnVersions();
   const cleanup = new WriterCleanup();

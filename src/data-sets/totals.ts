@@ -4,6 +4,8 @@ import type { Totals } from "../rpc/protocol/data-sets.ts";
 import type { Row } from "./page.ts";
 
 const digestModulus = 2 ** 48;
+/** For `IndexPart.writtenSum`. */
+export const writtenModulus = 2 ** 48;
 
 export const noRows: Totals = { rows: 0, files: 0, bytes: 0, upLinks: 0, digest: 0 };
 

@@ -75,6 +75,18 @@ export function defaultRightsOf(ufs: {
   };
 }
 
+interface Ufs {
+  readonly uri: string;
+  readonly options: Options;
+}
+
+/** Returns whether a mount, or a layer of it, takes rights from the metadata of objects. */
+export function storesRights(mount: Ufs & { readonly layers?: readonly Ufs[] | undefined }) {
+  return (mount.layers ?? [mount]).some(
+    (ufs) => capabilitiesOf(ufs).ownership === "metadata" && ufs.options["attributes"] !== "false",
+  );
+}
+
 /** Returns the owner, group and mode of an entry that stores none. */
 export function rightsByDefault(
   { uid, gid, fileMode, directoryMode }: DefaultRights,

@@ -3,6 +3,7 @@
  * of block files with HMAC-SHA256. Workers share the key, so they verify tokens by themselves.
  */
 import { createHmac, createSecretKey, hash, hkdfSync, timingSafeEqual } from "node:crypto";
+import { fieldSince } from "../lib/codec/additions.ts";
 import type { Clock } from "../lib/clock.ts";
 import {
   appended,
@@ -23,6 +24,7 @@ import { WeirError } from "../lib/errors.ts";
 import type { InodeId, MountId, WriteId } from "../lib/ids.ts";
 import { type Keyring, oncePerSecret } from "./keyring.ts";
 import { blockFileOfObject, objectId, tagOfBlockFile } from "./object-ids.ts";
+import { shifted, unmarked } from "./public-copies.ts";
 
 /** Access to one block file. Its write id and size identify the bytes of one file version. */
 const grant = struct({
@@ -70,8 +72,14 @@ const claimFields = {
    */
   dataSet: appended(unsigned<MountId>()),
 };
+/** A claim with `dataSet`: of its objects, only the public copies may be read (public-copies.ts). */
+const isPublicOnly = fieldSince(18, boolean);
 /** The signature also covers the `Origin`, which the token itself does not carry. */
-const claims = struct({ clusterId: text, restoredAt: unsigned(), claims: struct(claimFields) });
+const claims = struct({
+  clusterId: text,
+  restoredAt: unsigned(),
+  claims: struct({ ...claimFields, isPublicOnly }),
+});
 
 /**
  * The cluster and the restore in which a token's ids have their meaning. A new cluster often has the
@@ -89,6 +97,7 @@ export const blockToken = struct({
   ...claimFields,
   signature: text,
   extension: appended(extension),
+  isPublicOnly,
 });
 export type BlockToken = Infer<typeof blockToken>;
 
@@ -110,13 +119,19 @@ export function withExtension(token: BlockToken, { expiresAtMs, key }: Extension
   return { ...token, extension: { expiresAtMs, signature } };
 }
 
-/** Returns a 132-bit digest of a UFS location, so that long paths do not enlarge tokens. */
+/**
+ * Returns a 132-bit digest of a UFS location, so that long paths do not enlarge tokens. That of a public
+ * copy is the object's own, from which a worker recomputes its id, followed by the time in its mark.
+ */
 export function locationDigest(location: {
   readonly mountId: MountId;
   readonly path: string;
   readonly fingerprint: string;
 }): string {
   const { mountId, path, fingerprint } = location;
+  const plain = unmarked(fingerprint);
+  if (plain !== undefined)
+    return `${locationDigest({ mountId, path, fingerprint: plain.fingerprint })}@${plain.writtenSec}`;
   const text = `${mountId} ${path.length} ${path}${fingerprint}`;
   return hash("sha256", text, "base64").slice(0, 22);
 }
@@ -142,7 +157,7 @@ export function allowsCreate(
 
 type Rights = Pick<
   BlockToken,
-  "mode" | "owner" | "grants" | "mayLoad" | "termStartedMs" | "dataSet"
+  "mode" | "owner" | "grants" | "mayLoad" | "termStartedMs" | "dataSet" | "isPublicOnly"
 >;
 
 /** Remembers the last signature, because consecutive checks usually concern the same token. */
@@ -213,6 +228,7 @@ export class BlockTokens {
       termStartedMs,
       dataSet: rights.dataSet,
       signature: "",
+      ...(rights.isPublicOnly === true && { isPublicOnly: true }),
     };
     token.signature = this.#sign(token, secret);
     return token;
@@ -266,12 +282,16 @@ export class BlockTokens {
     return signer;
   }
 
-  #hasOwnObjects({ dataSet, grants }: BlockToken): boolean {
+  #hasOwnObjects({ dataSet, grants, isPublicOnly: isLimited }: BlockToken): boolean {
     const { objectKey } = this;
     if (objectKey === undefined) return false;
     return grants.every(({ inode, writeId, size, ufs = "" }) => {
-      const id = objectId(objectKey, dataSet!, size, ufs);
-      const proven = blockFileOfObject(id, tagOfBlockFile(inode) === 0 ? undefined : dataSet);
+      const [digest = "", writtenSec] = ufs.split("@");
+      const id = objectId(objectKey, dataSet!, size, digest);
+      const isPart = tagOfBlockFile(inode) === 0;
+      const plain = blockFileOfObject(id, isPart ? undefined : dataSet);
+      if (writtenSec === undefined && isLimited === true && !isPart) return false;
+      const proven = writtenSec === undefined ? plain : shifted(plain, Number(writtenSec), 1);
       return proven.inode === inode && proven.writeId === writeId;
     });
   }

@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { Readable } from "node:stream";
 import { text } from "node:stream/consumers";
 import { WeirClient } from "../../src/client/client.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
@@ -84,6 +85,29 @@ export function describeMountContract(target: () => Target): void {
       await assert.rejects(read("new"), { code: "NotFound" });
       await client.sync("/set");
       assert.deepEqual([await read("a/c"), await read("new")], ["replaced", "new"]);
+    });
+  });
+}
+
+/** For a UFS that keeps rights in the metadata of objects. */
+export function describeSharedDataSet(target: () => Target): void {
+  it("is shared as a data set, with its links and without its private files", () => {
+    const { uri, options } = target();
+    return withCluster({ uri, options }, async (client, ufs) => {
+      const write = (path: string, mode: number) =>
+        ufs.write(`shared/${path}`, Readable.from([Buffer.from(path)]), {
+          size: path.length,
+          attributes: { mode, uid: 2001, gid: 2001 },
+        });
+      await ufs.mkdir("shared/closed", { mode: 0o700, uid: 2001, gid: 2001 });
+      await Promise.all([write("closed/f", 0o644), write("open", 0o644), write("secret", 0o600)]);
+      await ufs.symlink("shared/link", "open");
+      await client.mounts.add("/set", `${uri}/shared`, { options, immutable: true, shared: true });
+      const read = (uid: number, file: string) =>
+        text(client.as({ uid, gid: uid, groups: [] }).readFile(`/set/${file}`));
+      assert.deepEqual([await read(2002, "link"), await read(2001, "secret")], ["open", "secret"]);
+      await assert.rejects(read(2002, "secret"), { code: "PermissionDenied" });
+      await assert.rejects(read(2002, "closed/f"), { code: "NotFound" });
     });
   });
 }

@@ -1,10 +1,17 @@
 import assert from "node:assert/strict";
 import { createSecretKey, randomBytes } from "node:crypto";
+import { allowsRead } from "../../src/blocks/access.ts";
 import { withTokenRenewal } from "../../src/client/token-renewal.ts";
 import { systemClock } from "../../src/lib/clock.ts";
-import { type BlockToken, BlockTokens, withExtension } from "../../src/security/block-tokens.ts";
+import {
+  type BlockToken,
+  BlockTokens,
+  locationDigest,
+  withExtension,
+} from "../../src/security/block-tokens.ts";
 import { type MountId, rootInodeId } from "../../src/lib/ids.ts";
 import { blockFileOfObject, objectId } from "../../src/security/object-ids.ts";
+import { plainCopyOf, publicCopyOf } from "../../src/security/public-copies.ts";
 import { Keyring } from "../../src/security/keyring.ts";
 import { activeEntry, retiredEntry, Revocations } from "../../src/security/revocations.ts";
 import { secretFingerprint } from "../../src/security/tls/credentials.ts";
@@ -32,8 +39,9 @@ describe("A block token that is renewed during a rotation", () => {
 });
 
 describe("The token for a data set", () => {
+  const secrets = [createSecretKey(randomBytes(32))];
+
   it("opens the objects in its index, and nothing else", () => {
-    const secrets = [createSecretKey(randomBytes(32))];
     const keyring = new Keyring(() => secrets, new Revocations());
     const tokens = new BlockTokens(keyring, 60_000, systemClock, () => undefined);
     tokens.objectKey = "secret";
@@ -60,6 +68,37 @@ describe("The token for a data set", () => {
       assert.ok(!tokens.isAuthentic({ ...token, grants: [indexed, grant] }));
     assert.ok(!tokens.isAuthentic({ ...token, dataSet: other, grants: [forged[0]!] }));
     assert.ok(!tokens.isAuthentic({ ...token, dataSet: undefined, grants: [indexed] }));
+  });
+
+  it("opens only public copies to a user whose rights are checked", () => {
+    const keyring = new Keyring(() => secrets, new Revocations());
+    const tokens = new BlockTokens(keyring, 60_000, systemClock, () => undefined);
+    tokens.objectKey = "secret";
+    const mountId = 7 as MountId;
+    const rights = { mode: "read", owner: "ann", grants: [], dataSet: mountId } as const;
+    const token = tokens.issue({ ...rights, isPublicOnly: true });
+    const id = objectId(
+      "secret",
+      mountId,
+      5,
+      locationDigest({ mountId, path: "f", fingerprint: "e" }),
+    );
+    const plain = { blockFile: blockFileOfObject(id, mountId), fingerprint: "e" };
+    const copy = publicCopyOf(plain, 1_700_000_000);
+    assert.deepEqual(plainCopyOf(copy), { ...plain, writtenSec: 1_700_000_000 });
+    const opens = ({ blockFile, fingerprint }: typeof plain, given = token) => {
+      const ufs = { mountId, path: "f", fingerprint, blockOffset: 0 };
+      const sent = { ...given, grants: [{ ...blockFile, size: 5, ufs: locationDigest(ufs) }] };
+      const read = { blockFile, blockIndex: 0, blockLength: 5, offset: 0, length: 5, ufs };
+      return tokens.isAuthentic(sent) && allowsRead(sent, read, 1024);
+    };
+    assert.ok(opens(copy));
+    assert.ok(opens(plain, tokens.issue(rights)));
+    assert.ok(!opens(plain));
+    assert.ok(!opens(plain, { ...token, isPublicOnly: undefined }));
+    assert.ok(!opens({ ...plain, fingerprint: copy.fingerprint }));
+    assert.ok(!opens({ ...copy, fingerprint: plain.fingerprint }));
+    assert.ok(!opens({ ...plain, blockFile: blockFileOfObject(id, undefined) }));
   });
 });
 

@@ -119,14 +119,14 @@ for (const insecure of [false, true]) {
 
     if (insecure) return;
 
-    it("an administrator shares all files of the time, or those of a list", async () => {
+    it("an administrator shares the public files of the time, or those of a list", async () => {
       const options = { options: bucket.options, asOf, shared: true };
       await bucket.put("list.txt", "file\n");
       const source = { kind: "list", uri: `${bucket.uri}/list.txt` } as const;
       await scene.admin.mounts.add("/open", bucket.uri, options);
       await scene.admin.mounts.add("/listed", bucket.uri, { ...options, source });
-      const found = [await read("/open/own"), await read("/listed/file")];
-      assert.deepEqual(found, [secret, secret]);
+      const found = [await read("/open/file"), await read("/open/own"), await read("/listed/file")];
+      assert.deepEqual(found, [secret, undefined, secret]);
 
       const [own, other] = [
         await firstReadOf(user, "/listed/file"),

@@ -16,6 +16,7 @@ import { type FileStatus, isSameTime } from "../../rpc/protocol/namespace.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import type { MetadataCache } from "../metadata/cache.ts";
 import { type Access, type IndexedGeneration, Snapshot, type SnapshotSources } from "./snapshot.ts";
+import { StoredAttributes } from "./stored-attributes.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { quoted } from "../../lib/truncate-text.ts";
@@ -40,7 +41,6 @@ export interface GrantOptions extends Pick<SnapshotSources, "read"> {
 }
 
 export interface Grant extends Access {
-  readonly masters: MasterConnection;
   readonly current: InodeId;
   /** Monotonic times. */
   readonly renewAtMs: number;
@@ -52,12 +52,14 @@ export interface Grant extends Access {
 
 export class Grants {
   readonly #options: GrantOptions;
-  readonly #sources: SnapshotSources;
+  readonly #sources: Omit<SnapshotSources, "stored">;
   /** By user and root. */
   readonly #grants = lru<string, Grant>(10_000);
   readonly #requests = new Map<string, Promise<Grant>>();
   /** By the first inode id. */
   readonly #generations = lru<number, IndexedGeneration & { readonly root: InodeId }>(256);
+  /** By the first inode id. A renewed grant brings its generation anew, but these stay. */
+  readonly #stored = lru<InodeId, StoredAttributes>(16);
   /** The paths at which data sets were last seen, by their roots. */
   readonly #roots = new Map<InodeId, string>();
   /** The generations that were used since the last report to the leader. */
@@ -104,7 +106,11 @@ export class Grants {
     this.#cancelReport ??= this.#reportSoon(grant);
     const known = grant.snapshots.get(revision);
     if (known !== undefined) return known;
-    const snapshot = new Snapshot(grant, found, this.#sources);
+    const stored =
+      this.#stored.get(first) ??
+      new StoredAttributes(found.generation, this.#options.operationTimeoutMs);
+    this.#stored.set(first, stored);
+    const snapshot = new Snapshot(grant, found, { ...this.#sources, stored });
     grant.snapshots.set(revision, snapshot);
     return snapshot;
   }

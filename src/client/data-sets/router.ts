@@ -24,6 +24,7 @@ import type { Access, Snapshot } from "./snapshot.ts";
 import pMap from "p-map";
 import { maxSymlinks, resolveIn, tooManyLinks } from "../../data-sets/selection.ts";
 import { unpinFingerprint } from "../../lib/pinned-fingerprints.ts";
+import { unmarked } from "../../security/public-copies.ts";
 import { cachedBytesIn } from "../../rpc/protocol/cached-bytes.ts";
 import { noPolicy } from "../../rpc/protocol/path-policy.ts";
 
@@ -86,6 +87,7 @@ export class DataSetRouter implements CallRouter {
       }
       const entry = name.includes("/") ? undefined : await snapshot.index.lookUp(key + name);
       if (entry === undefined) throw missing(name);
+      await snapshot.prepare([entry]);
       const layout = request.withLayout && isFile(entry) && snapshot.layoutOf(entry);
       return {
         appliedIndex: snapshot.access.appliedIndex,
@@ -114,6 +116,8 @@ export class DataSetRouter implements CallRouter {
           continue;
         }
         const parent = await snapshot.parentOf(entry);
+        // A program that only reads the file needs no request for its attributes.
+        if (request.forReading !== true || request.xattrs) await snapshot.prepare([entry]);
         const hasLayout = request.forReading === true && request.withLayout === true;
         return {
           ...at(snapshot),
@@ -141,13 +145,14 @@ export class DataSetRouter implements CallRouter {
       const key = await directoryKey(snapshot, directory);
       const limit = Math.min(Math.max(request.limit, 1), maxPageSize);
       const children = await snapshot.index.children(key, after, limit + 1);
+      if (request.namesOnly !== true) await snapshot.prepare(children.slice(0, limit));
       const entries = children.slice(0, limit).map((entry) => ({
         name: entry.key.slice(key.length, entry.object ? undefined : -1),
         status: request.xattr
           ? withEtag(snapshot, entry, directory)
           : snapshot.statusOf(entry, directory),
       }));
-      const own = await statusOf(snapshot, directory);
+      const own = await statusOf(snapshot, directory, { isPrepared: request.namesOnly !== true });
       // The S3 API shows only an empty directory as a key of its own.
       const status =
         after === "" && entries.length === 0 ? own : { ...own, prefix: "implicit" as const };
@@ -175,20 +180,18 @@ export class DataSetRouter implements CallRouter {
     layout: (masters, { inode, offset, access = 0, changed, verified }) =>
       this.#ifIndexed(masters, inode, async (snapshot) => {
         const entry = await snapshot.entryOf(inode);
-        const operation = `Cannot read ${quoted(pathOf(snapshot, entry))}`;
+        const operation = `Cannot read ${quoted(snapshot.pathOf(entry))}`;
         if (entry.object === undefined)
           throw new WeirError("IsDirectory", `${operation}: it is a directory`);
         if (!isFile(entry))
           throw new WeirError("InvalidArgument", `${operation}: it is a symbolic link`);
         if (changed !== undefined) {
-          const isPinned =
-            snapshot.access.hasEtags && unpinFingerprint(entry.object.fingerprint).versionId;
-          const reason = isPinned
-            ? "its version has expired, or was deleted from the bucket"
-            : 'its object has changed since the data set was indexed; run "weir fs sync" on it';
-          throw new WeirError("Conflict", `${operation}: ${reason}`);
+          // A worker also refuses a public copy in this way if the file is private.
+          if (unmarked(changed) === undefined) throw snapshot.changed(entry);
+          await snapshot.admit(entry);
         }
-        const layout = snapshot.layoutOf(entry, offset);
+        if ((access & permission.execute) !== 0) await snapshot.prepare([entry]);
+        const layout = snapshot.ownLayoutOf(entry, offset);
         requireReadOnly(layout.status, access);
         if (verified !== true) return { ...at(snapshot), layout };
         const [located] = await locate(masters, [layout]);
@@ -232,7 +235,7 @@ export class DataSetRouter implements CallRouter {
 
     pathOf: (masters, { inode }) =>
       this.#ifIndexed(masters, inode, async (snapshot) => ({
-        path: pathOf(snapshot, await snapshot.entryOf(inode)),
+        path: snapshot.pathOf(await snapshot.entryOf(inode)),
       })),
 
     isWithin: (masters, request, send) =>
@@ -399,13 +402,14 @@ function at({ access }: Snapshot): { appliedIndex: number } {
   return { appliedIndex: access.appliedIndex };
 }
 
-function pathOf({ access }: Snapshot, { key }: Entry): string {
-  return `${access.path}/${key.replace(/\/$/, "")}`;
-}
-
-async function statusOf(snapshot: Snapshot, inode: InodeId): Promise<FileStatus> {
+async function statusOf(
+  snapshot: Snapshot,
+  inode: InodeId,
+  { isPrepared = true } = {},
+): Promise<FileStatus> {
   if (!isDataSetId(inode)) return snapshot.access.root;
   const entry = await snapshot.entryOf(inode);
+  if (isPrepared) await snapshot.prepare([entry]);
   return snapshot.statusOf(entry, entry.object ? undefined : await snapshot.parentOf(entry));
 }
 
@@ -436,7 +440,7 @@ function requireReadOnly({ inode, mode }: FileStatus, access: number): void {
   const operation = `Cannot open inode ${inode}`;
   if ((access & permission.write) !== 0)
     throw new WeirError("ReadOnly", `${operation}: its mount is read-only`);
-  if ((access & ~mode & permission.execute) !== 0)
+  if ((access & permission.execute) !== 0 && (mode & 0o111) === 0)
     throw new WeirError("PermissionDenied", `${operation}: it is not executable`);
 }
 

@@ -3,22 +3,27 @@
  * layouts, versions and read-ahead of an ordinary handle would be most of the cost. Such a file never
  * changes and is read as a whole: from its pack if it is cached, or else with one call to the worker.
  *
- * Invariant: nothing is retried or reported here. After any failure, an ordinary handle takes over.
+ * It also checks the opens of all files of a shared data set, where the user's rights need that. The check
+ * is the first read: whoever gets bytes of the public copy may have them (security/public-copies.ts).
+ *
+ * Invariant: no read is retried or reported here. After any failure, an ordinary handle takes over.
  */
 import { LRUCache } from "lru-cache";
-import type { BlockFileId } from "../../blocks/types.ts";
+import { shortEarlyReadBytes } from "../../blocks/pages.ts";
 import type { Entry } from "../../data-sets/index-reader.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import { blockFileOfObject } from "../../security/object-ids.ts";
+import type { ReadType } from "../../rpc/protocol/path-policy.ts";
+import { piecesOf, type Transfers } from "../batch/transfers.ts";
+import { readAs } from "../read/layouts.ts";
 import { type FileHandle, minLocalFileBytes, type OpenOptions } from "../file-system.ts";
 import type { ReadSources } from "../read/file-reader.ts";
 import type { Grants } from "./grants.ts";
 import type { Scans } from "./scans.ts";
-import type { Snapshot } from "./snapshot.ts";
+import type { Copy, Snapshot } from "./snapshot.ts";
 
 /** For the files that are being read in pieces. */
 const keptBytes = 32 * 1024 ** 2;
@@ -27,6 +32,8 @@ interface Sources
   extends Pick<ReadSources, "local" | "pages" | "owners" | "blocks" | "readBytes" | "byMount"> {
   readonly grants: Pick<Grants, "with">;
   readonly scans: Scans | undefined;
+  readonly transfers: Pick<Transfers, "read">;
+  readonly readType: ReadType;
 }
 
 /** The user's means to open a file. */
@@ -49,18 +56,76 @@ export class SmallFiles {
 
   /** Opens an entry of a data set. Returns undefined if it needs an ordinary handle. @throws as `open` */
   async open(user: Opener, inode: InodeId, options: OpenOptions): Promise<FileHandle | undefined> {
-    const { grants, local } = this.sources;
-    const onlyReads = options.read && !options.write && options.truncate !== true;
-    if (!onlyReads || ((options.access ?? 0) & ~permission.read) !== 0) return undefined;
-    if (!local.sharing.hasProven) return undefined;
+    const { grants, local, readType } = this.sources;
+    // A data set is read-only, so any other open fails.
+    if (!options.read || options.write || options.truncate === true) return undefined;
     return await grants.with(user.masters, inode, async (snapshot) => {
       const { cache, promote, blockSizeBytes } = snapshot.access;
       const entry = await snapshot.entryOf(inode);
+      // The kernel may ask a handle for its attributes.
+      if (options.sharesPageCache === true) await snapshot.prepare([entry]);
       const { kind = "symlink", size = 0 } = entry.object ?? {};
+      const onlyReads = ((options.access ?? 0) & ~permission.read) === 0;
       const isSmall = size > 0 && size < Math.min(minLocalFileBytes, blockSizeBytes);
-      if (kind === "symlink" || !isSmall || cache === false || promote === true) return undefined;
-      return new SmallFile(this, { user, options, snapshot, entry });
+      const isCached = readType === "CACHE" && cache !== false && promote !== true;
+      const isOwn =
+        kind !== "symlink" && onlyReads && isSmall && isCached && local.sharing.hasProven;
+      const opening = { user, options, snapshot, entry };
+      const isChecked = options.resumed === undefined && snapshot.needsCheck(entry);
+      if (!isChecked) return isOwn ? new SmallFile(this, opening) : undefined;
+      const start = await (isOwn ? this.load(opening) : this.#readStart(opening));
+      if (start === undefined) await snapshot.admit(entry);
+      else snapshot.stored.notePublic(entry.position);
+      if (!onlyReads || start?.length !== size) return undefined;
+      const file = new SmallFile(this, opening, isOwn);
+      this.contents.set(file, start);
+      return file;
     });
+  }
+
+  /** Returns the whole content of a small file from a worker on this machine, or undefined after a failure. */
+  async load({ snapshot, entry }: Opening): Promise<Uint8Array | undefined> {
+    const { pages } = this.sources;
+    const { hasPublicCopies, seesPrivate } = snapshot.access;
+    const copies = [snapshot.copyOf(entry)];
+    if (hasPublicCopies === true && seesPrivate) copies.push(snapshot.plainCopyOf(entry));
+    const content = Buffer.allocUnsafe(entry.object!.size);
+    for (const { blockFile } of copies)
+      if (await pages.readObject(blockFile, content)) return content;
+    for (const copy of copies) {
+      const fetched = await this.#fetch(snapshot, copy).catch(() => undefined);
+      if (fetched !== undefined) return fetched;
+      if (await pages.readObject(copy.blockFile, content)) return content;
+    }
+    return undefined;
+  }
+
+  /** Asks the worker that rule 2 of read/routes.ts chooses. */
+  async #fetch(snapshot: Snapshot, copy: Copy): Promise<Uint8Array | undefined> {
+    const { pages, owners, blocks } = this.sources;
+    const { blockFile, size: length, mountId, path, fingerprint } = copy;
+    const { blockSizeBytes } = snapshot.access;
+    await owners.ready();
+    for (const worker of owners.local({ inode: blockFile.inode, offset: 0, blockSizeBytes })) {
+      const shared = await owners.shared(worker);
+      if (shared === undefined) continue;
+      const ufs = { mountId, path, fingerprint, blockOffset: 0 };
+      const range = { blockFile, blockIndex: 0, blockLength: length, offset: 0, length, ufs };
+      const token = snapshot.tokenOf(copy);
+      const tokens = token && [(await blocks.currentToken?.(token)) ?? token];
+      return pages.fetchObject(shared, range, tokens);
+    }
+    return undefined;
+  }
+
+  /** Reads all of a file that would be fetched in one piece anyway, or else its first byte. */
+  async #readStart({ snapshot, entry }: Opening): Promise<Uint8Array | undefined> {
+    const { transfers, readType } = this.sources;
+    const { size } = entry.object!;
+    const range = { offset: 0, length: size <= shortEarlyReadBytes ? size : 1 };
+    const [piece] = piecesOf(readAs(snapshot.layoutOf(entry), readType), range);
+    await transfers.read([piece!]);
+    return piece!.content;
   }
 }
 
@@ -76,19 +141,20 @@ class SmallFile implements FileHandle {
   readonly size: number;
   readonly #all: SmallFiles;
   readonly #opening: Opening;
-  readonly #blockFile: BlockFileId;
+  /** Whether `SmallFiles.load` serves it. Otherwise it has only the bytes that its open has read. */
+  readonly #isLocal: boolean;
   /** The kernel may send the reads of one file at once. */
   #loading: Promise<Uint8Array | undefined> | undefined;
   #ordinary: Promise<FileHandle> | undefined;
   #hasRead = false;
 
-  constructor(all: SmallFiles, opening: Opening) {
+  constructor(all: SmallFiles, opening: Opening, isLocal = true) {
     const { snapshot, entry } = opening;
     this.#all = all;
     this.#opening = opening;
     this.status = snapshot.statusOf(entry, undefined);
     this.size = this.status.size;
-    this.#blockFile = blockFileOfObject(entry.object!.id, snapshot.access.origin);
+    this.#isLocal = isLocal;
     all.handles.add(this);
   }
 
@@ -110,41 +176,22 @@ class SmallFile implements FileHandle {
     if (content === undefined) return (await this.#openOrdinary()).readInto(target, offset);
     target.set(content.subarray(offset, offset + length));
     if (length < this.size && handles.has(this)) contents.set(this, content);
-    sources.readBytes.local += length;
-    const counts = sources.byMount.of(this.#opening.snapshot.access.origin);
-    counts.readBytes += length;
+    // `Transfers` has counted the bytes of any other file.
+    const counts = this.#isLocal && sources.byMount.of(this.#opening.snapshot.access.origin);
+    if (counts) {
+      sources.readBytes.local += length;
+      counts.readBytes += length;
+    }
     if (this.#hasRead) return length;
     this.#hasRead = true;
-    counts.readRequests++;
+    if (counts) counts.readRequests++;
     // Even a reader of headers has the whole file fetched, so prefetching wastes nothing.
     sources.scans?.onRead(this.#opening.user.masters, this.status);
     return length;
   }
 
-  /** Returns the whole content, or undefined after a failure. */
   async #load(): Promise<Uint8Array | undefined> {
-    const { pages } = this.#all.sources;
-    const content = Buffer.allocUnsafe(this.size);
-    if (await pages.readObject(this.#blockFile, content)) return content;
-    const fetched = await this.#fetch().catch(() => undefined);
-    return fetched ?? ((await pages.readObject(this.#blockFile, content)) ? content : undefined);
-  }
-
-  /** Asks the worker that rule 2 of read/routes.ts chooses. */
-  async #fetch(): Promise<Uint8Array | undefined> {
-    const { pages, owners, blocks } = this.#all.sources;
-    const [{ snapshot, entry }, blockFile, length] = [this.#opening, this.#blockFile, this.size];
-    const { blockSizeBytes } = snapshot.access;
-    await owners.ready();
-    for (const worker of owners.local({ inode: blockFile.inode, offset: 0, blockSizeBytes })) {
-      const shared = await owners.shared(worker);
-      if (shared === undefined) continue;
-      const { ufs, token } = snapshot.sourceOf(entry, blockFile);
-      const range = { blockFile, blockIndex: 0, blockLength: length, offset: 0, length, ufs };
-      const tokens = token && [(await blocks.currentToken?.(token)) ?? token];
-      return pages.fetchObject(shared, range, tokens);
-    }
-    return undefined;
+    return this.#isLocal ? this.#all.load(this.#opening) : undefined;
   }
 
   #openOrdinary(): Promise<FileHandle> {

@@ -5,7 +5,6 @@ import {
   IndexReader,
   type Spans,
 } from "../../data-sets/index-reader.ts";
-import type { IndexedObject } from "../../data-sets/page.ts";
 import { type InodeId, type MountId, rootMountId } from "../../lib/ids.ts";
 import type { Generation, IndexPart } from "../../rpc/protocol/data-sets.ts";
 import type { FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -15,12 +14,20 @@ import { objectWindow } from "../read/layouts.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import { WeirError } from "../../lib/errors.ts";
-import type { BlockFileId } from "../../blocks/types.ts";
+import { lru } from "../../lib/collections/lru.ts";
+import { quoted } from "../../lib/truncate-text.ts";
+import { unpinFingerprint } from "../../lib/pinned-fingerprints.ts";
+import { withoutAcls } from "../../rpc/inode-rules/rights.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
+import { publicCopyOf } from "../../security/public-copies.ts";
+import type { StoredAttributes } from "./stored-attributes.ts";
 
 /** What the masters have said about a data set to one user. */
 export interface Access
   extends Omit<Infer<typeof masterApi.openDataSet.response>, "current" | "generation" | "parts"> {
   readonly root: FileStatus;
+  /** Calls them as this user. */
+  readonly masters: MasterConnection;
 }
 
 export interface IndexedGeneration {
@@ -30,7 +37,15 @@ export interface IndexedGeneration {
 
 export interface SnapshotSources {
   readonly pages: IndexCache;
+  readonly stored: StoredAttributes;
   readonly read: (layout: FileLayout, offset: number, length: number) => Promise<Buffer>;
+}
+
+/** A version of an object, and the block file that caches it. */
+export interface Copy extends ReturnType<typeof publicCopyOf> {
+  readonly mountId: MountId;
+  readonly path: string;
+  readonly size: number;
 }
 
 const maxRecent = 4096;
@@ -41,16 +56,22 @@ export class Snapshot {
   readonly generation: Generation;
   /** The inode id of the first row, which also identifies the generation. */
   readonly first: InodeId;
+  readonly stored: StoredAttributes;
   /** By position. */
   readonly #recent = new Map<number, Entry>();
+  /** The files without a public copy that this user may read, with their tokens. By position. */
+  readonly #admitted = lru<number, { token: BlockToken | undefined }>(maxRecent);
 
   constructor(access: Access, { generation, parts }: IndexedGeneration, sources: SnapshotSources) {
     this.access = access;
     this.generation = generation;
     this.first = generation.first;
+    this.stored = sources.stored;
     const read = (part: IndexPart, offset: number, length: number) => {
       const status = { ...access.root, size: part.size };
-      return sources.read(this.#layout(status, undefined, part.path, part, offset), offset, length);
+      const blockFile = blockFileOfObject(part.id, undefined);
+      const copy = { ...part, mountId: rootMountId, blockFile };
+      return sources.read(this.#layout(status, copy, offset), offset, length);
     };
     const bytes = parts.all.reduce((sum, { size }) => sum + size, 0);
     this.index = new IndexReader(parts, read, sources.pages, {
@@ -80,11 +101,48 @@ export class Snapshot {
     return (this.first + (await this.index.find(above))!.position) as InodeId;
   }
 
-  /**
-   * The root alone decides who may read, so the modes of entries never change and the kernel can keep
-   * them. `parent` matters only for a directory.
-   */
-  statusOf({ position, mtimeSec, object }: Entry, parent: InodeId | undefined): FileStatus {
+  /** Makes `statusOf` show the stored attributes of these entries, where a data set does that. */
+  async prepare(entries: readonly Entry[]): Promise<void> {
+    if (this.access.attributes !== "shown") return;
+    await this.stored.load(
+      this.access.masters,
+      entries.map(({ position }) => position),
+    );
+  }
+
+  /** The status of an entry never changes, so the kernel can keep it. `parent` matters only for a directory. */
+  statusOf(entry: Entry, parent: InodeId | undefined): FileStatus {
+    const status = this.#listedStatusOf(entry, parent);
+    return this.access.attributes === "shown" ? this.#withStored(status, entry) : status;
+  }
+
+  /** Returns a status with the attributes that the UFS has stored, and the ACLs that go with them. */
+  async storedOf(entry: Entry) {
+    const status = this.#listedStatusOf(entry, undefined);
+    if (this.access.attributes === undefined) return { status, acls: undefined };
+    await this.stored.load(this.access.masters, [entry.position]);
+    const stored = this.stored.peek(entry.position);
+    const acls = typeof stored === "object" ? stored.acls : undefined;
+    return { status: this.#withStored(status, entry), acls };
+  }
+
+  #withStored(status: FileStatus, { position }: Entry): FileStatus {
+    const stored = this.stored.peek(position);
+    if (stored === undefined) return { ...status, attributesPending: true };
+    const isLink = status.kind === "symlink";
+    // Its bytes may still be cached. A copy of them must not be more open than the original was.
+    if (stored === "gone") return isLink ? status : { ...status, mode: status.mode & 0o700 };
+    const { mode, uid, gid } = withoutAcls(stored);
+    return {
+      ...status,
+      mode: isLink ? status.mode : mode,
+      uid,
+      gid,
+      mtime: stored.mtime ?? status.mtime,
+    };
+  }
+
+  #listedStatusOf({ position, mtimeSec, object }: Entry, parent: InodeId | undefined): FileStatus {
     const { uid, gid, mountId } = this.access.root;
     const isLink = object?.kind === "symlink";
     const time = { sec: mtimeSec, nsec: 0 };
@@ -116,15 +174,75 @@ export class Snapshot {
 
   /** Returns the window of a file's layout that contains `offset`. */
   layoutOf(entry: Entry, offset = 0): FileLayout {
-    const status = this.statusOf(entry, undefined);
-    return this.#layout(status, this.access.origin, entry.key, entry.object!, offset);
+    return this.#layout(this.statusOf(entry, undefined), this.copyOf(entry), offset);
   }
 
-  /** Returns where a worker finds the first block of a file, and the token for that. */
-  sourceOf({ key: path, object }: Entry, { inode, writeId }: BlockFileId) {
-    const { size, fingerprint } = object!;
-    const ufs = { mountId: this.access.origin, path, fingerprint, blockOffset: 0 };
-    return { ufs, token: this.#token([{ inode, writeId, size, ufs: locationDigest(ufs) }]) };
+  /** Like `layoutOf`, but for the plain copy of a file once `admit` has returned. */
+  ownLayoutOf(entry: Entry, offset: number): FileLayout {
+    const admitted = this.#admitted.get(entry.position);
+    if (admitted === undefined) return this.layoutOf(entry, offset);
+    const layout = this.#layout(this.statusOf(entry, undefined), this.plainCopyOf(entry), offset);
+    return admitted.token === undefined ? layout : { ...layout, tokens: [admitted.token] };
+  }
+
+  /** Returns the copy of a file that is tried first. Every user of the data set may ask for it. */
+  copyOf(entry: Entry): Copy {
+    const plain = this.plainCopyOf(entry);
+    if (this.access.hasPublicCopies !== true) return plain;
+    return { ...plain, ...publicCopyOf(plain, entry.mtimeSec) };
+  }
+
+  plainCopyOf({ key: path, object }: Entry): Copy {
+    const [{ id, size, fingerprint }, { origin: mountId }] = [object!, this.access];
+    return { mountId, path, fingerprint, size, blockFile: blockFileOfObject(id, mountId) };
+  }
+
+  /**
+   * Returns whether an open must find out if its user may read the file. A mount or a gateway shares
+   * its caches, and the kernel's, among its users, so a read need not reach a worker that would refuse it.
+   */
+  needsCheck({ position, object }: Entry): boolean {
+    const { hasPublicCopies, seesPrivate, token } = this.access;
+    if (hasPublicCopies !== true || seesPrivate || token?.isPublicOnly === true) return false;
+    if (object === undefined || object.kind === "symlink" || object.size === 0) return false;
+    return !this.stored.isPublic(position) && !this.#admitted.has(position);
+  }
+
+  /**
+   * Gets this user the right to read a file whose public copy could not be read.
+   * @throws WeirError `PermissionDenied`; `Conflict` if the UFS no longer has the object
+   */
+  async admit(entry: Entry): Promise<void> {
+    const { position } = entry;
+    const { seesPrivate, masters } = this.access;
+    if (seesPrivate) this.#admitted.set(position, { token: undefined });
+    if (this.#admitted.has(position)) return;
+    const { inode } = this.plainCopyOf(entry).blockFile;
+    const { entries, mayRead, token } = await this.stored.fetch(masters, [position], inode);
+    if (entries[0] === undefined) throw this.changed(entry);
+    if (!mayRead) {
+      const text = `Cannot read ${quoted(this.pathOf(entry))}: this user may not read it`;
+      throw new WeirError("PermissionDenied", text);
+    }
+    this.#admitted.set(position, { token });
+  }
+
+  /** Returns the error for a file whose object the UFS no longer has. */
+  changed(entry: Entry): WeirError {
+    const isPinned = this.access.hasEtags && unpinFingerprint(entry.object!.fingerprint).versionId;
+    const reason = isPinned
+      ? "its version has expired, or was deleted from the bucket"
+      : 'its object has changed since the data set was indexed; run "weir fs sync" on it';
+    return new WeirError("Conflict", `Cannot read ${quoted(this.pathOf(entry))}: ${reason}`);
+  }
+
+  pathOf({ key }: Entry): string {
+    return `${this.access.path}/${key.replace(/\/$/, "")}`;
+  }
+
+  /** Returns the token for a copy. */
+  tokenOf(copy: Copy): BlockToken | undefined {
+    return this.#token([{ ...copy.blockFile, size: copy.size, ufs: locationDigest(copy) }]);
   }
 
   /** Returns a token for the files of these layouts. */
@@ -136,25 +254,19 @@ export class Snapshot {
     return this.access.token && { ...this.access.token, grants };
   }
 
-  /** Without `dataSet`, the object is a part of the index. */
-  #layout(
-    status: FileStatus,
-    dataSet: MountId | undefined,
-    path: string,
-    { id, size, fingerprint }: Omit<IndexedObject, "kind">,
-    offset: number,
-  ): FileLayout {
-    const { inode, writeId } = blockFileOfObject(id, dataSet);
-    const ufs = { mountId: dataSet ?? rootMountId, path, fingerprint, writeId };
-    const token = this.#token([{ inode, writeId, size, ufs: locationDigest(ufs) }]);
+  #layout(status: FileStatus, copy: Copy, offset: number): FileLayout {
+    const { mountId, path, fingerprint } = copy;
+    const { inode, writeId } = copy.blockFile;
+    const ufs = { mountId, path, fingerprint, writeId };
+    const [token, isPart] = [this.tokenOf(copy), mountId === rootMountId];
     const { blockSizeBytes, cache, promote } = this.access;
     const layout = {
       status,
       blockSizeBytes,
       segments: [],
       ufs,
-      cache: dataSet === undefined || cache,
-      promote: dataSet === undefined ? undefined : promote,
+      cache: isPart || cache,
+      promote: isPart ? undefined : promote,
       objectHolders: [],
       tokens: token && [token],
       blockInode: inode,

@@ -1,5 +1,6 @@
 /** Reads and writes POSIX ACLs, stored as extended attributes in the kernel's format. */
 import { WeirError, undefinedOn } from "../../lib/errors.ts";
+import { isDataSetId } from "../../lib/ids.ts";
 import {
   accessAclName,
   type Acl,
@@ -31,12 +32,14 @@ export async function readAcls(
 /**
  * Returns the mode with which to create a copy, before the umask. As with cp(1), that is the source's
  * mode without set-id bits. The group bits of a file with an ACL are its mask, which may grant far
- * more than the group has, so such a mode is narrowed. Only then does this send a request.
+ * more than the group has, so such a mode is narrowed. Only then, and for the stored mode of a data
+ * set's entry, does this send a request.
  */
 export async function modeOfCopy(
-  inodes: Pick<InodeClient, "getXattr">,
-  source: FileStatus,
+  inodes: Pick<InodeClient, "getXattr" | "storedOf">,
+  shown: FileStatus,
 ): Promise<number> {
+  const source = isDataSetId(shown.inode) ? (await inodes.storedOf(shown)).status : shown;
   const acl = source.hasAcl === true ? await readAcl(inodes, source, accessAclName) : undefined;
   return modeWithoutAcl(acl, source.mode) & (source.kind === "directory" ? 0o1777 : 0o777);
 }

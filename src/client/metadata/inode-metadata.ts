@@ -17,7 +17,7 @@
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { type InodeId, isDataSetId, rootInodeId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
-import { accessAclName } from "../../rpc/inode-rules/acl.ts";
+import { accessAclName, type EncodedAcls } from "../../rpc/inode-rules/acl.ts";
 import { capabilitiesXattr } from "../../rpc/inode-rules/xattr.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
@@ -339,7 +339,8 @@ export abstract class InodeMetadata {
     });
     for await (const { entries, at } of pages) {
       if (entries.some(({ status }) => isDataSetId(status.inode))) {
-        for (const entry of entries) yield entry;
+        for (const entry of entries)
+          yield entry.status.attributesPending === true ? { ...entry, isDated: true } : entry;
         continue;
       }
       // Cache the whole page before yielding, because the consumer may be slow.
@@ -353,6 +354,20 @@ export abstract class InodeMetadata {
         yield { name, status: this.overlaid(present ?? status), isDated: present === undefined };
       }
     }
+  }
+
+  /**
+   * Returns what a copy of an entry should get. The status of a data set's entry may have defaults, so
+   * this asks the UFS for its owner, mode, mtime and ACLs. Any other status is returned as it is.
+   */
+  async storedOf(
+    status: FileStatus,
+  ): Promise<{ status: FileStatus; acls?: EncodedAcls | undefined }> {
+    const { dataSets, masters } = this.options;
+    if (dataSets === undefined || !isDataSetId(status.inode)) return { status };
+    return dataSets.with(masters, status.inode, async (snapshot) =>
+      snapshot.storedOf(await snapshot.entryOf(status.inode)),
+    );
   }
 
   async getXattr(inode: InodeId, name: string): Promise<Uint8Array> {

@@ -46,6 +46,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   useGenerations: readers,
   checkIndex: readersAndWorkers,
   locateIndexed: readers,
+  describeIndexed: readers,
   generationParts: workers,
   getStatus: readers,
   isWithin: readers,

@@ -34,6 +34,7 @@ const isAddress: Record<RequestFields, boolean> = {
   /** Generations, about which the responses reveal nothing. */
   first: false,
   firsts: false,
+  toRead: false,
 };
 const addressFields = Object.entries(isAddress).flatMap(([field, is]) => (is ? field : []));
 

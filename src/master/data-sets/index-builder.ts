@@ -10,9 +10,16 @@ import { Retry } from "../../lib/retry/retry.ts";
 import { type IndexPart, type IndexWork, workKey } from "../../rpc/protocol/data-sets.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { StateEvent } from "../state/context/context.ts";
-import { buildOf, builtPartsOf, dataSetsOf, type GenerationOf } from "../state/core/data-sets.ts";
+import {
+  buildOf,
+  builtPartsOf,
+  type DataSet,
+  dataSetsOf,
+  type GenerationOf,
+  hasMarks,
+} from "../state/core/data-sets.ts";
 import type { IndexBuild } from "../state/core/index-rows.ts";
-import { mountOf, mountTargetOf, ufsOwnerOf, workersOf } from "../state/core/queries.ts";
+import { clusterOf, mountOf, mountTargetOf, ufsOwnerOf, workersOf } from "../state/core/queries.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
@@ -138,9 +145,15 @@ export class IndexBuilder {
     const overlaps = ({ firstKey, lastKey }: IndexPart) =>
       work.kind === "range" && lastKey > work.after && firstKey <= (work.upTo ?? firstKey);
     const share = Math.floor(build.totals.rows * rowsPerPart.ofTotal);
+    const dataSet = mountOf(reader, mount) as DataSet;
+    // A repair must find the rows that the generation's own build has found.
+    const generation = dataSet.index.generations.find(
+      ({ number }) => number === build.repairs?.number,
+    );
+    const readsMarks = generation ? hasMarks(reader, { mount: dataSet, generation }) : true;
     return {
       kind: "buildIndex",
-      mount: mountTargetOf(mountOf(reader, mount)!),
+      mount: mountTargetOf(dataSet),
       work,
       source: build.source,
       runs: builtPartsOf(reader, mount, 0, build.sortResults).filter(overlaps),
@@ -149,6 +162,7 @@ export class IndexBuilder {
       omitsPrivate: build.omitsPrivate,
       untilMs: build.repairs?.untilMs,
       owner: ufsOwnerOf(reader),
+      readsMarks: (readsMarks && clusterOf(reader)!.version >= 18) || undefined,
     } as const;
   }
 }

@@ -5,7 +5,7 @@ import type { CachedDataSet, DataSetShare } from "../../rpc/protocol/data-sets.t
 import type { InodeUsage } from "../../rpc/protocol/namespace.ts";
 import { newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import type { PointReader } from "../metastore/types.ts";
-import { buildOf, type DataSet, dataSetsOf } from "../state/core/data-sets.ts";
+import { buildOf, type DataSet, dataSetsOf, hasPublicCopies } from "../state/core/data-sets.ts";
 import { nearestValue } from "../state/core/path-policies.ts";
 import { ancestorsOf, inodeUsageOf, pathOf, workersOf } from "../state/core/queries.ts";
 import type { IndexBuilder } from "./index-builder.ts";
@@ -54,7 +54,12 @@ export function cachedDataSets(reader: PointReader): CachedDataSet[] {
     .filter(({ index }) => index.origin === undefined)
     .map((mount) => {
       const views = shown.filter(({ index }) => index.origin!.mount === mount.id);
-      return { id: mount.id, pins: [mount, ...views].flatMap(pinOf) };
+      const pins = [mount, ...views].flatMap(pinOf);
+      return {
+        id: mount.id,
+        pins,
+        ...(hasPublicCopies(reader, mount) && { hasPublicCopies: true }),
+      };
     });
 }
 

@@ -1,11 +1,16 @@
 /** The RPC handlers that grant a client a data set, and that report on its generations. */
+import { isAsOf } from "../../lib/as-of.ts";
 import { sleepOn } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, isDataSetId } from "../../lib/ids.ts";
-import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
-import { permission } from "../../rpc/inode-rules/access.ts";
+import { anyLayer, capabilitiesOf } from "../../lib/ufs-capabilities.ts";
+import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
+import { accessAclOf } from "../../rpc/inode-rules/rights.ts";
+import { Placement } from "../../rpc/placement.ts";
+import { maxDescribed } from "../../rpc/protocol/data-sets.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Actor, Segment } from "../../rpc/protocol/namespace.ts";
+import { ordinaryUserOf } from "../../security/principal.ts";
 import { requireAccess, requireReachable } from "../auth/read-permissions.ts";
 import { runsByGeneration } from "../data-sets/collector.ts";
 import { cacheFlagsOf } from "../reads/layouts.ts";
@@ -15,20 +20,26 @@ import {
   type DataSet,
   type GenerationOf,
   generationWith,
+  hasHiddenRights,
+  hasPublicCopies,
   isDataSet,
   originOf,
   seesPrivate,
   withDataSet,
   withParts,
 } from "../state/core/data-sets.ts";
+import type { Mount } from "../state/core/model.ts";
 import {
   ancestorsOf,
   clusterOf,
   inodeOf,
   mountOf,
+  mountTargetOf,
   pathOf,
   statusOf,
+  workersOf,
 } from "../state/core/queries.ts";
+import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import { ownerOf } from "./block-tokens.ts";
 import {
   existingInode,
@@ -86,13 +97,13 @@ export function serveDataSets(server: MasterServer, parts: MasterParts): void {
     const [current, build] = [currentOf(mount), buildOf(metastore, mount)];
     const generation = isDataSetId(inode) ? existing(inode).generation : current;
     const isHidden = generation?.hasPrivate === true && !seesPrivate(mount, caller);
-    if (isHidden || (!current && !build && mount.index.generations.length > 0)) {
-      const reason = "its index has files that not everyone may read";
-      throw new WeirError("PermissionDenied", `Cannot read the data set: ${reason}`);
-    }
+    if (isHidden || (!current && !build && mount.index.generations.length > 0)) throw isPrivate();
     const origin = mount.index.origin?.mount ?? mount.id;
     const owner = ownerOf(parts, call.principal, caller);
     const { cache, promote } = cacheFlagsOf(metastore, mount.root);
+    const isChecked = hasHiddenRights(metastore, mount) && !seesPrivate(mount, caller);
+    // A mount or a gateway acts for many users, and checks them itself.
+    const isPublicOnly = isChecked && ordinaryUserOf(call.principal) !== undefined;
     return {
       appliedIndex: metastore.appliedIndex,
       path: pathOf(metastore, mount.root)!,
@@ -110,9 +121,43 @@ export function serveDataSets(server: MasterServer, parts: MasterParts): void {
       generation: undefined,
       parts: undefined,
       ...(generation && withParts(metastore, { mount, generation }, known)),
-      token: blockTokens?.issue({ mode: "read", owner, grants: [], dataSet: origin }),
+      token: blockTokens?.issue({ mode: "read", owner, grants: [], dataSet: origin, isPublicOnly }),
       error: build ? parts.leading()?.indexBuilder.errorOf(build) : mount.index.error,
+      attributes: attributesOf(mountOf(metastore, origin)!, clusterOf(metastore)!.version),
+      hasPublicCopies: isChecked || hasPublicCopies(metastore, mount) || undefined,
     };
+  });
+
+  server.handle(masterApi.describeIndexed, async ({ first, positions, toRead, caller }, call) => {
+    const { dispatcher } = await parts.leader(call.signal);
+    await readBarrier(parts, "linearizable", call);
+    const [mount, found] = [readable(first, caller), existing(first)];
+    if (found.generation.hasPrivate && !seesPrivate(mount, caller)) throw isPrivate();
+    const { mount: origin, generation } = originOf(metastore, found);
+    const { blockSizeBytes, version } = clusterOf(metastore)!;
+    const operation = "Cannot get the attributes of a data set's files";
+    if (attributesOf(origin, version) === undefined)
+      throw new WeirError("NotSupported", `${operation}: it has none`);
+    if (positions.length > maxDescribed || positions.some((each) => each >= generation.rows))
+      throw new WeirError("InvalidArgument", `${operation}: expected up to ${maxDescribed} rows`);
+    const owner =
+      toRead &&
+      new Placement(workersOf(metastore)).owner({ inode: toRead, offset: 0, blockSizeBytes });
+    const result = await dispatcher.run(
+      { kind: "describeRows", mount: mountTargetOf(origin), first: generation.first, positions },
+      { urgent: true, prefer: owner === undefined ? [] : [owner] },
+      call.signal,
+    );
+    if (result.kind !== "rowsDescribed") throw failureOf(result, operation);
+    const { entries, grant } = result;
+    const [stored] = toRead === undefined || grant === undefined ? [] : entries;
+    const mayRead =
+      stored !== undefined &&
+      mayAccess(caller, { kind: "file", ...stored }, permission.read, accessAclOf(stored));
+    if (!mayRead) return { entries, mayRead, token: undefined };
+    const user = ownerOf(parts, call.principal, caller);
+    const token = blockTokens?.issue({ mode: "read", owner: user, grants: [grant!] });
+    return { entries, mayRead, token };
   });
 
   server.handle(masterApi.generations, async ({ root, caller, withUsers }, { signal }) => {
@@ -154,7 +199,11 @@ export function serveDataSets(server: MasterServer, parts: MasterParts): void {
 
   server.handle(masterApi.generationParts, async ({ inode, known }, call) => {
     await readBarrier(parts, "linearizable", call);
-    return withParts(metastore, existing(inode), known);
+    const found = existing(inode);
+    return {
+      ...withParts(metastore, found, known),
+      hasPublicCopies: hasPublicCopies(metastore, found.mount) || undefined,
+    };
   });
 
   server.handle(masterApi.locateIndexed, async ({ layouts }, { signal }) => {
@@ -177,4 +226,16 @@ export function serveDataSets(server: MasterServer, parts: MasterParts): void {
     );
     return { layouts: await Promise.all(located) };
   });
+}
+
+/** An as-of mount is for restoring files, which needs their attributes even from `cp -a`. */
+function attributesOf(origin: Mount, clusterVersion: number) {
+  if (clusterVersion < 18 || !anyLayer(origin, ({ ownership }) => ownership !== "none"))
+    return undefined;
+  return isAsOf(origin) ? ("shown" as const) : ("stored" as const);
+}
+
+function isPrivate(): WeirError {
+  const reason = "its index has files that not everyone may read";
+  return new WeirError("PermissionDenied", `Cannot read the data set: ${reason}`);
 }

@@ -15,7 +15,7 @@ import type { JobAssignment } from "./job-attempts.ts";
 import { extentsPerInput, type RecoverySurvey } from "./recovery/survey.ts";
 import type { InputLayout } from "../../rpc/protocol/lineage/job-files.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
-import { generationWith } from "../state/core/data-sets.ts";
+import { generationWith, hasHiddenRights, seesPrivate } from "../state/core/data-sets.ts";
 import { callerOf } from "../state/lineage/input-commands.ts";
 import { mayTraverse } from "../state/access/visibility.ts";
 
@@ -91,6 +91,7 @@ export class AttemptInputs {
         kind,
         indexed,
         mode: file.mode,
+        ...(indexed && checkedReaderOf(reader, record, indexed.first)),
         layout: undefined,
         ...((kind ?? indexed) ? undefined : await this.sourceOf(record, { ...file, input }, max)),
       })),
@@ -120,6 +121,14 @@ export class AttemptInputs {
     }
     return [...held.keys()].sort((a, b) => held.get(b)! - held.get(a)! || a - b);
   }
+}
+
+/** Names the job's owner, if the worker must compare that user with the rights of each file. */
+function checkedReaderOf(reader: PointReader, record: Lineage, first: InodeId) {
+  const [{ mount }, caller] = [generationWith(reader, first)!, callerOf(reader, record)];
+  if (caller === "superuser" || seesPrivate(mount, caller)) return undefined;
+  const { uid, gid, groups } = caller;
+  return hasHiddenRights(reader, mount) ? { reader: { uid, gid, groups } } : undefined;
 }
 
 function requireGeneration(reader: PointReader, record: Lineage, { path, indexed }: LineageInput) {

@@ -1,16 +1,20 @@
 /** Wire types of data sets, whose files are in an index instead of the masters' rows. */
+import { fieldSince } from "../../lib/codec/additions.ts";
 import {
+  appended,
   boolean,
   type Infer,
   list,
   name,
   optional,
+  signed,
   struct,
   text,
   union,
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
+import { encodedAcls } from "./acls.ts";
 import { inodeId, mountId } from "./ids.ts";
 
 /** Sums over consecutive rows of an index. */
@@ -41,6 +45,11 @@ export const indexPart = struct({
   /** See security/object-ids.ts. */
   id: text,
   footerOffset: unsigned(),
+  /**
+   * Where objects store their rights, the sum of their times modulo 2^48, and else 0. A chmod changes
+   * nothing else that a listing shows. Absent if the build has not looked for links and private directories.
+   */
+  writtenSum: fieldSince(18, unsigned()),
 });
 export type IndexPart = Infer<typeof indexPart>;
 export const indexParts = list(indexPart);
@@ -114,6 +123,19 @@ export const indexRange = struct({
 });
 export type IndexRange = Infer<typeof indexRange>;
 
+/** The attributes that a UFS has stored for an entry. */
+export const storedEntry = struct({
+  mode: unsigned(),
+  uid: unsigned(),
+  gid: unsigned(),
+  acls: appended(encodedAcls),
+  mtime: optional(struct({ sec: signed, nsec: unsigned() })),
+});
+export type StoredEntry = Infer<typeof storedEntry>;
+
+/** The most entries that one request may ask about. */
+export const maxDescribed = 512;
+
 /** The files of a data set that a job reads. */
 export const indexedInput = struct({
   /** The generation's `first`. */
@@ -132,6 +154,8 @@ export const cachedDataSet = struct({
   pins: list(
     struct({ first: inodeId, replicas: unsigned(), medium: optional(word("MEM", "SSD", "HDD")) }),
   ),
+  /** Its objects are cached as public copies (security/public-copies.ts). */
+  hasPublicCopies: fieldSince(18, boolean),
 });
 export type CachedDataSet = Infer<typeof cachedDataSet>;
 

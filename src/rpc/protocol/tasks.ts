@@ -25,6 +25,7 @@ import { localDisks } from "./disks.ts";
 import { baseVersion, knownDirectory, objectVersion, ufsObstacle } from "./conflicts.ts";
 import { attemptOutput, ufsEntry } from "./leader-commands.ts";
 import {
+  caller,
   diskTrouble,
   fileLayout,
   job,
@@ -57,6 +58,7 @@ import {
   indexRange,
   indexSource,
   indexWork,
+  storedEntry,
 } from "./data-sets.ts";
 
 const loadedObject = struct({
@@ -356,6 +358,8 @@ export const task = union({
         indexed: appended(indexedInput),
         /** A file's permission bits. */
         mode: appended(unsigned()),
+        /** With `indexed`: the user whose rights to each file must be checked. */
+        reader: fieldSince(18, caller),
       }),
     ),
     outputs: list(lineageOutput),
@@ -505,6 +509,8 @@ export const task = union({
     untilMs: optional(unsigned()),
     /** The cluster id in the names of the new parts. */
     owner: text,
+    /** Look for the links and private directories of a bucket. */
+    readsMarks: fieldSince(18, boolean),
   },
   /** Reads a whole part from the root mount's UFS, and verifies its checksums. */
   checkPart: { taskId: unsigned(), part: indexPart },
@@ -534,6 +540,13 @@ export const task = union({
     /** The job's Python environment. */
     prefix: optional(text),
     owner: jobOwner,
+  }),
+  /** Asks the UFS for the attributes of rows of a generation. */
+  describeRows: variantSince(18, {
+    taskId: unsigned(),
+    mount: mountTarget,
+    first: inodeId,
+    positions: list(unsigned()),
   }),
 });
 export type Task = Infer<typeof task>;
@@ -726,6 +739,12 @@ export const taskResult = union({
   },
   /** One error code per object of `checkVersions`; absent if it is readable. */
   versionsChecked: { taskId: unsigned(), errors: list(optional(text)) },
+  rowsDescribed: variantSince(18, {
+    taskId: unsigned(),
+    entries: list(optional(storedEntry)),
+    /** What a token for the first row must grant, if that is a file. */
+    grant: optional(struct({ inode: inodeId, writeId, size: unsigned(), ufs: text })),
+  }),
 });
 export type TaskResult = Infer<typeof taskResult>;
 

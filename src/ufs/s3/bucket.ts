@@ -212,7 +212,7 @@ export class Bucket extends ObjectStore {
     const ifMatch = etag === undefined ? undefined : `"${etag}"`;
     try {
       const object = { Bucket: this.#name, Key: key, VersionId, Range: range, IfMatch: ifMatch };
-      const isPlain = buffered && ifMatch !== undefined && onAttributes === undefined;
+      const isPlain = buffered && ifMatch !== undefined;
       const directBytes = isPlain ? length : undefined;
       const control = { abortSignal: signal, isShortRead: buffered, directBytes };
       const input = controlled(object, control);

@@ -44,6 +44,7 @@ interface Response {
 const commonHeaders = ["host", "user-agent", "x-amz-content-sha256", "x-amz-request-payer"];
 /** S3 closes a connection that has been idle for about 20 s. */
 const keepAliveTimeout = 15_000;
+const metadataPrefix = "x-amz-meta-";
 const maxErrorBytes = 64 * 1024;
 
 /** Applies to the GETs with `RequestControl.directBytes`. Call it after adding the other middleware. */
@@ -175,11 +176,18 @@ function send(
   });
 }
 
-/** Returns the fields of the SDK's output that describe the content. */
+/** Returns the fields of the SDK's output that describe the content and the file's attributes. */
 function outputOf({ statusCode, headers, chunks }: Response) {
+  const Metadata: HeaderValues = {};
+  for (const name in headers)
+    if (name.startsWith(metadataPrefix))
+      Metadata[name.slice(metadataPrefix.length)] = headers[name]!;
+  const modified = headers["last-modified"];
   return {
     $metadata: { httpStatusCode: statusCode },
     ETag: headers["etag"],
+    LastModified: modified === undefined ? undefined : new Date(modified),
+    Metadata,
     ContentRange: headers["content-range"],
     ContentLength: chunks.reduce((sum, { length }) => sum + length, 0),
     Body: bodyOf(chunks),

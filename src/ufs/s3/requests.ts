@@ -31,8 +31,8 @@ export interface RequestControl {
   /** Receives the document of a successful short read, and returns what the SDK is to parse. */
   readonly onDocument?: (xml: string) => string;
   /**
-   * The length of a GET with `Range` and `IfMatch`, whose caller needs only the bytes, the ETag and the
-   * sizes. See direct-gets.ts.
+   * The length of a GET with `Range` and `IfMatch`, whose caller needs only the bytes, the ETag, the
+   * sizes, the time and the metadata. See direct-gets.ts.
    */
   readonly directBytes?: number | undefined;
   /** Serves as the response to the next attempt, which has been made already. */

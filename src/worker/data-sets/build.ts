@@ -10,6 +10,8 @@ import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { isDamage, type ReadPart } from "../../data-sets/index-reader.ts";
 import { PartWriter, verifyPart } from "../../data-sets/part.ts";
+import { writtenModulus } from "../../data-sets/totals.ts";
+import { storesRights } from "../../lib/default-rights.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { rootMountId } from "../../lib/ids.ts";
 import { indexPath, temporaryPrefix } from "../../lib/reserved-names.ts";
@@ -21,6 +23,7 @@ import { objectId } from "../../security/object-ids.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import type { UfsMounts } from "../tasks/ufs-mounts.ts";
 import { bucketKeys, type Key, type KeySource, walkedKeys, withoutHidden } from "./keys.ts";
+import { withMarks } from "./marked-keys.ts";
 import { listedKeys, mergedKeys } from "./runs.ts";
 import { readList, readManifest, readReport, type SourceRow } from "./source-files.ts";
 
@@ -66,13 +69,16 @@ function keysOf(task: BuildTask, mounts: Mounts, { read, signal }: Output): KeyS
   const hasModes = (mount.layers ?? [mount]).some(({ uri }) =>
     ["worker", "mountUser"].includes(capabilitiesOf({ uri }).ownership),
   );
-  const listing = { ufs: mounts.use(mount), hasModes, omitsPrivate, untilMs, signal };
-  if (source === undefined)
-    return canSeek ? withoutHidden(bucketKeys(listing)) : walkedKeys(listing);
-  const merged = mergedKeys(runs, read);
-  return withoutHidden(
-    source.kind === "list" ? listedKeys(merged, listing, { uri: source.uri, canSeek }) : merged,
+  const hasMarkers = task.readsMarks === true && storesRights(mount);
+  const listing = { ufs: mounts.use(mount), hasModes, hasMarkers, omitsPrivate, untilMs, signal };
+  if (source === undefined && !canSeek) return walkedKeys(listing);
+  const named = source && mergedKeys(runs, read);
+  const keys = withoutHidden(
+    source?.kind === "list"
+      ? listedKeys(named!, listing, { uri: source.uri, canSeek })
+      : (named ?? bucketKeys(listing)),
   );
+  return canSeek && task.readsMarks ? withMarks(keys, listing, source?.kind ?? "listing") : keys;
 }
 
 /** Returns what is left of the range. */
@@ -99,7 +105,8 @@ async function indexRange(task: BuildTask, range: Range, source: KeySource, outp
     if (!isDone) break;
   }
   // The bound may have been deleted since it was listed. The next range relies on its directories.
-  if (isDone && upTo !== undefined) output.addDirectories(upTo, 0);
+  if (isDone && upTo !== undefined)
+    output.addDirectories((await source.shownOf?.(upTo)) ?? upTo, 0);
   if (!isDone) rest.unshift({ kind: "range", after, upTo });
   await output.store(output.writer);
   return rest;
@@ -113,6 +120,7 @@ class Output {
   skipped = 0;
   hasPrivate = false;
   lastKey = "";
+  #writtenSum = 0;
   readonly #task: BuildTask;
   readonly #secret: string;
   readonly #root: UnderFileSystem;
@@ -140,6 +148,7 @@ class Output {
     const id = this.#idOf({ mountId: this.#task.mount.id, path: key, fingerprint }, size);
     this.writer.add({ key, mtimeSec, object: { size, fingerprint, kind, id } });
     this.lastKey = key;
+    this.#writtenSum = (this.#writtenSum + mtimeSec) % writtenModulus;
   }
 
   /** Adds the missing rows of the directories on the way to `key`. */
@@ -180,7 +189,9 @@ class Output {
         throw new WeirError("Unavailable", cause.message, { cause });
       });
     const id = this.#idOf({ mountId: rootMountId, path, fingerprint }, span.size);
-    this.parts.push({ ...span, path, fingerprint, id });
+    const writtenSum = storesRights(this.#task.mount) ? this.#writtenSum : 0;
+    const marks = this.#task.readsMarks === true && { writtenSum };
+    this.parts.push({ ...span, path, fingerprint, id, ...marks });
   }
 
   #idOf(location: Parameters<typeof locationDigest>[0], size: number): string {

@@ -1,9 +1,13 @@
 /** The ways to find the keys of a data set in its UFS. All yield them in byte order. */
+import pMap from "p-map";
 import { sharedLength } from "../../data-sets/page.ts";
+import { isPublic } from "../../data-sets/rights.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
 import { hasCode } from "../../lib/errors.ts";
-import type { ListedKey, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
+import type { ListedKey, UfsListEntry, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
+import { requestConcurrency } from "../../ufs/resilience/retries.ts";
+import { lastCharacter } from "./stored.ts";
 
 export interface Key extends ListedKey {
   /** Default: "file". The fingerprint of a symbolic link is its target. */
@@ -17,6 +21,8 @@ export interface KeySource {
   pagesAfter(after: string): AsyncIterable<{ keys: readonly Key[]; more: boolean }>;
   /** Returns existing keys that divide what follows a page, up to `upTo`, if there is much of it. */
   splitPoints(page: readonly Key[], upTo: string | undefined): Promise<string[]>;
+  /** Returns a key, or its directories up to the first that is left out. Default: the key. */
+  shownOf?(key: string): Promise<string>;
 }
 
 export interface Listing {
@@ -24,13 +30,13 @@ export interface Listing {
   /** Whether the modes that the UFS lists are real, and whether to leave out what they make private. */
   readonly hasModes: boolean;
   readonly omitsPrivate: boolean;
+  /** Whether directories have their rights in markers, which a listing does not show. */
+  readonly hasMarkers: boolean;
   readonly untilMs: number | undefined;
   readonly signal: AbortSignal;
 }
 
 export const pageSize = 1000;
-/** U+10FFFD in UTF-8. It sorts after nearly every character, and stores accept it in a key. */
-const lastCharacter = "\xf4\x8f\xbf\xbd";
 const maxProbes = 16;
 
 /** Lists a bucket whose listings can start at any key. */
@@ -137,29 +143,34 @@ async function keysIn(listing: Listing, directory: string): Promise<Key[]> {
     (name?: string) => ufs.list(directory.slice(0, -1), { after: name, limit: pageSize, signal }),
     (page) => (page.last ? undefined : (page.after ?? page.entries.at(-1)?.name)),
   );
+  const describe = async (entry: UfsListEntry) => {
+    const path = directory + entry.name;
+    const isMarked = listing.hasMarkers && entry.kind === "directory" && entry.attributesPending;
+    return keyOf(listing, path, (isMarked && (await ufs.stat(path, "directory"))) || entry);
+  };
   for await (const { entries } of pages)
-    for (const entry of entries) keys.push(keyOf(listing, directory + entry.name, entry));
+    keys.push(...(await pMap(entries, describe, requestConcurrency)));
   return keys.sort((a, b) => (a.key < b.key ? -1 : 1));
 }
 
-function directoryOf(path: string): string {
+export function directoryOf(path: string): string {
   return path.slice(0, path.lastIndexOf("/") + 1);
 }
 
 /** Describes a path for an index. Devices, pipes and omitted private entries are not shown. */
-export function keyOf({ hasModes, omitsPrivate }: Listing, path: string, stat: UfsStat): Key {
-  const { kind, size, mode, mtime, target, acls = {} } = stat;
+export function keyOf(listing: Listing, path: string, stat: UfsStat): Key {
+  const { hasModes, hasMarkers, omitsPrivate } = listing;
+  const { kind, size, mode, mtime, target } = stat;
   const key = kind === "directory" ? `${path}/` : path;
-  // The bits of the owner and the group apply to them instead of the others', so they can deny too.
-  const everyone = kind === "directory" ? 0o555 : 0o444;
-  const isOpen = (mode & everyone) === everyone && !("access" in acls && acls.access !== undefined);
-  const isPrivate = hasModes && kind !== "symlink" && !isOpen;
+  const hasRights = hasModes || (hasMarkers && kind === "directory" && !stat.hasDefaultRights);
+  const isPrivate = hasRights && kind !== "symlink" && !isPublic(stat);
   const isShown = ["file", "directory", "symlink"].includes(kind) && !(isPrivate && omitsPrivate);
   return {
     key,
     shown: isShown ? key : directoryOf(path),
     size: target?.length ?? size,
-    mtimeSec: mtime.sec,
+    // The time of a public copy must change with a chmod (security/public-copies.ts).
+    mtimeSec: (hasMarkers ? stat.writtenSec : undefined) ?? mtime.sec,
     fingerprint: target ?? stat.fingerprint,
     kind: kind === "symlink" ? kind : hasModes && (mode & 0o111) !== 0 ? "executable" : "file",
     isPrivate,

@@ -107,7 +107,9 @@ export function listedKeys(
     },
     // The directories of a bound get rows, which would reveal those that are private.
     splitPoints: (page, upTo) =>
-      listing.hasModes ? Promise.resolve([]) : wanted.splitPoints(page, upTo),
+      listing.hasModes || (listing.hasMarkers && !canSeek)
+        ? Promise.resolve([])
+        : wanted.splitPoints(page, upTo),
   };
 }
 
@@ -143,7 +145,7 @@ function oneByOne(listing: Listing): Find {
     };
     const find = async ({ key }: Key): Promise<Key | undefined> => {
       let isPrivate = false;
-      for (const { index } of listing.hasModes ? key.matchAll(/\//g) : []) {
+      for (const { index } of listing.hasModes || listing.hasMarkers ? key.matchAll(/\//g) : []) {
         const path = key.slice(0, index);
         if (!directories.has(path)) directories.set(path, describe(path));
         const above = await directories.get(path);

@@ -26,6 +26,7 @@ import { tagOfBlockFile, tagOfDataSet } from "../../security/object-ids.ts";
 import type { BlockFile } from "../storage/block-file.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
+import { NotPublic } from "../ufs-load/object-rights.ts";
 import {
   type Generations,
   type OpenGeneration,
@@ -132,14 +133,15 @@ export class Shares {
       blockStore.space.pinned.byTag.delete(tagOfDataSet(id));
       await this.#markPinned(id);
     }
-    for (const { id, pins } of wanted) {
-      const [goal, known] = [[pins, this.#view().placement], this.#pinned.get(id)];
+    for (const dataSet of wanted) {
+      const { id, pins } = dataSet;
+      const [goal, known] = [[dataSet, this.#view().placement], this.#pinned.get(id)];
       if (isDeepStrictEqual(goal, known?.goal)) continue;
       known?.ending.abort();
       const pinned = { goal, ending: new AbortController() };
       this.#pinned.set(id, pinned);
       blockStore.space.pinned.byTag.set(tagOfDataSet(id), pins[0]!.medium);
-      void this.#keep({ id, pins }, pinned);
+      void this.#keep(dataSet, pinned);
     }
     const tags = new Set(all.map(({ id }) => tagOfDataSet(id)));
     const unknown = [...blockStore.index.bytesByTag.keys()].filter((tag) => !tags.has(tag));
@@ -160,7 +162,7 @@ export class Shares {
   }
 
   /** Loads the share of the pinned generations, and repeats that after an outage. Never rejects. */
-  async #keep({ id, pins }: CachedDataSet, pinned: Pinned): Promise<void> {
+  async #keep({ id, pins, hasPublicCopies }: CachedDataSet, pinned: Pinned): Promise<void> {
     const { generations, blockStore, onPinned } = this.#options;
     const { signal } = pinned.ending;
     const eachPin = async <T>(use: (open: OpenGeneration, work: Work) => Promise<T>) => {
@@ -181,28 +183,33 @@ export class Shares {
       }
       return results;
     };
+    const dropOthers = async () => {
+      const needed = new IdSet();
+      await eachPin(async (open, work) => {
+        for await (const { object } of this.#ownStripes(open, work, {
+          matched: 0,
+          matchedBytes: 0,
+        })) {
+          const cached = [object, object.plain].find((each) => each && isCached(blockStore, each));
+          if (cached !== undefined) needed.add(cached.blockFile.writeId);
+        }
+      });
+      const tag = tagOfDataSet(id);
+      await blockStore.dropCache(
+        (each) =>
+          !signal.aborted && tagOfBlockFile(each.id.inode) === tag && !needed.has(each.id.writeId),
+      );
+    };
     for (const retry = new Retry(policies.background, { signal }); !signal.aborted;) {
       try {
         await this.#markPinned(id);
         // Replaced objects go first, or they would take the space of their successors.
-        const needed = new IdSet();
-        await eachPin(async (open, work) => {
-          for await (const { object } of this.#ownStripes(open, work, {
-            matched: 0,
-            matchedBytes: 0,
-          }))
-            if (isCached(blockStore, object)) needed.add(object.blockFile.writeId);
-        });
-        const tag = tagOfDataSet(id);
-        await blockStore.dropCache(
-          (each) =>
-            !signal.aborted &&
-            tagOfBlockFile(each.id.inode) === tag &&
-            !needed.has(each.id.writeId),
-        );
+        await dropOthers();
         const failures = (await eachPin((open, work) => this.#process(open, work, signal))).flatMap(
           (each) => each.failures,
         );
+        // A joined file outlives the public copies that were made of it.
+        if (hasPublicCopies === true) await dropOthers();
         onPinned();
         pinned.failure = failures[0]?.detail;
         // A replaced object stays replaced, so asking for it again would only cost requests.
@@ -279,7 +286,8 @@ export class Shares {
     };
     if (work.replicas === 0) {
       for await (const objects of this.#selected(open, work, done))
-        for (const object of objects) done.movedBytes += await free(blockStore, object);
+        for (const object of objects.flatMap((each) => (each.plain ? [each, each.plain] : each)))
+          done.movedBytes += await free(blockStore, object);
       await blockStore.settle();
       return done;
     }
@@ -287,7 +295,8 @@ export class Shares {
     const failed = new WeakSet<StoredObject>();
     const heldBytes = new WeakMap<StoredObject, number>();
     let askedBytes = 0;
-    const load = async ({ object, stripe }: { object: StoredObject; stripe: Stripe }) => {
+    const load = async (each: { object: StoredObject; stripe: Stripe }): Promise<void> => {
+      const { object, stripe } = each;
       const { offset, length, ufs } = stripe;
       const cached = blockStore.stripes.find(stripe, offset, offset + length);
       const isThere = cached?.end === offset + length;
@@ -317,6 +326,13 @@ export class Shares {
         if (heldBytes.get(object) === size) await joinLoaded(blockStore, { id, size, signal });
       } catch (thrown) {
         signal.throwIfAborted();
+        if (thrown instanceof NotPublic) {
+          const plain = object.plain!;
+          const from = ufs.blockOffset + offset;
+          const [same] = stripesOf(plain, blockStore.blockSizeBytes, { from, to: from + length });
+          if (!blockStore.space.pinned.has(stripe.blockFile.inode)) done.ownBytes -= length;
+          return load({ object: plain, stripe: same! });
+        }
         if (failed.has(object)) return;
         failed.add(object);
         onFailed?.(object);

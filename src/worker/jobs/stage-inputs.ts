@@ -50,7 +50,10 @@ export async function stageInputs(
   attempt: JobAttempt,
   staging: Staging,
 ): Promise<Pick<JobAttempt, "inputs" | "inputMounts"> & { copyable: string[]; tree: InputTree }> {
-  const [directory, tree] = [treeOf(attempt.root), new InputTree(new InputReader(staging))];
+  const [directory, tree] = [
+    treeOf(attempt.root),
+    new InputTree(new InputReader(staging, declared)),
+  ];
   const inTree = (paths: readonly string[]) =>
     paths.flatMap((path) => pathBelow(directory, path) ?? []).map(latin1Of);
   const roots = inTree(attempt.inputs.map(({ path }) => path));

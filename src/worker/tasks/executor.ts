@@ -44,6 +44,7 @@ import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { checkVersions, findVersions } from "../jobs/bucket-versions.ts";
 import { buildIndex, checkPart } from "../data-sets/build.ts";
+import type { Generations } from "../data-sets/generations.ts";
 import type { Shares } from "../data-sets/shares.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
@@ -57,6 +58,7 @@ export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly jobSlots: number;
   readonly earlyReads: Pick<EarlyReads, "stat">;
   readonly logs: LogStore;
+  readonly generations: Pick<Generations, "with" | "read" | "select" | "describe">;
   readonly queues: QueuePoller;
   readonly logger: Logger;
 }
@@ -153,6 +155,10 @@ export class TaskExecutor {
         return buildIndex(task, this.#options.mounts, signal);
       case "checkPart":
         return checkPart(task, this.#options.mounts, signal);
+      case "describeRows": {
+        const { generations, mounts } = this.#options;
+        return generations.describe(task, mounts.use(task.mount), signal);
+      }
       case "select":
         return this.#options.generations.select(task, signal);
       case "share":

@@ -12,8 +12,10 @@
  *    from other workers. Two workers that miss the same page would wait for each other.
  * 5. For the same reason, a forwarded fetch waits only for fetches with fewer `Hops`, and each number
  *    has its own queue. Two workers may each take the other for the owner or for a relay.
+ * 6. No byte is served or stored as part of a public copy before the object's rights allow that.
  */
 import { setMaxListeners } from "node:events";
+import { buffer } from "node:stream/consumers";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import {
   type BlockRead,
@@ -22,12 +24,14 @@ import {
   type Sent,
   type UfsSource,
 } from "../../blocks/types.ts";
+import { isPublic } from "../../data-sets/rights.ts";
 import { waitAtMost } from "../../lib/clock.ts";
 import { noteRateLimit, noteUfsWait, waitForUfs } from "../../lib/waits.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isDataSetId, type MountId, rootMountId, type WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { plainCopyOf } from "../../security/public-copies.ts";
 import type { MissReason } from "../eviction/cache-uses.ts";
 import { markSecondCopy, noteHandover } from "../eviction/second-copies.ts";
 import { type BlockStore, notHere } from "../storage/block-store.ts";
@@ -35,6 +39,13 @@ import type { BlockFile } from "../storage/block-file.ts";
 import { Fetch, FetchQueue, follow, type Hops } from "./fetch.ts";
 import { FetchTable } from "./fetch-table.ts";
 import { HintedRanges } from "./hinted-ranges.ts";
+import {
+  NotPublic,
+  ObjectRights,
+  type PlainObject,
+  requirePublic,
+  type Seen,
+} from "./object-rights.ts";
 import type { Peers } from "./peers.ts";
 import { type Source, UfsReads, type UfsReadsOptions } from "./ufs-reads.ts";
 import type { Priority } from "../../lib/ufs-rate-limits.ts";
@@ -73,6 +84,7 @@ interface Miss extends Pick<BlockRead, "holders" | "isRedirected"> {
 }
 
 export class BlockLoader {
+  readonly rights: ObjectRights;
   readonly #options: BlockLoaderOptions;
   readonly #fetches = new FetchTable();
   readonly #running = new Set<Promise<unknown>>();
@@ -92,6 +104,7 @@ export class BlockLoader {
 
   constructor(options: BlockLoaderOptions) {
     this.#options = options;
+    this.rights = new ObjectRights(options.mounts);
     this.#ufs = new UfsReads(options, options.blockStore.blockSizeBytes);
     setMaxListeners(0, this.#closing.signal);
   }
@@ -575,6 +588,14 @@ export class BlockLoader {
       yield hinted;
       return;
     }
+    const isObject = isDataSetId(inode) && source.mountId !== rootMountId;
+    const copy = isObject ? plainCopyOf({ ...block, fingerprint: source.fingerprint }) : undefined;
+    const plain = copy && { mountId: source.mountId, path: source.path, ...copy };
+    const converted = plain && (await this.#fromPlainCopy(block, range, plain, signal));
+    if (converted) {
+      yield converted;
+      return;
+    }
     let got = 0;
     try {
       for await (const chunk of others?.(range, signal) ?? []) {
@@ -587,11 +608,52 @@ export class BlockLoader {
     }
     from.onUfs?.();
     const offset = source.blockOffset + range.offset + got;
-    const isLast =
-      isDataSetId(inode) && block.blockLength < this.#options.blockStore.blockSizeBytes;
-    const size =
-      isLast && source.mountId !== rootMountId ? source.blockOffset + block.blockLength : undefined;
-    yield* this.#ufs.read(inode, source, { offset, length: range.length - got, size }, signal);
+    const isLast = isObject && block.blockLength < this.#options.blockStore.blockSizeBytes;
+    const size = isLast ? source.blockOffset + block.blockLength : undefined;
+    const rest = { offset, length: range.length - got, size };
+    if (!isObject) {
+      yield* this.#ufs.read(inode, source, rest, signal);
+      return;
+    }
+    let seen: Seen | undefined;
+    const { blockFile, fingerprint } = plain ?? { ...block, fingerprint: source.fingerprint };
+    const onAttributes = (attributes: Seen) => this.rights.note(blockFile, (seen = attributes));
+    const chunks = this.#ufs.read(inode, { ...source, fingerprint, onAttributes }, rest, signal);
+    const refused: Uint8Array[] = [];
+    for await (const chunk of chunks) {
+      const isOpen = !plain || isPublic((seen ??= await this.rights.find(plain, signal)));
+      if (isOpen && refused.length === 0) yield chunk;
+      else refused.push(chunk);
+    }
+    if (refused.length === 0) return;
+    // If the reader has the right, it asks for the plain copy next, and needs no second download.
+    const kept = { offset: range.offset + got, length: rest.length };
+    await this.#hinted.add(this.#stripeKey({ ...block, blockFile }, range.offset), kept, {
+      enqueue: (work) => work(),
+      fetch: () => Promise.resolve(Buffer.concat(refused)),
+    });
+    throw new NotPublic();
+  }
+
+  /**
+   * Returns a range of a public copy, if it was cached while its data set was private.
+   * @throws NotPublic, also for an object that is known to be private
+   */
+  async #fromPlainCopy(block: Block, range: Range, plain: PlainObject, signal: AbortSignal) {
+    const { blockStore } = this.#options;
+    requirePublic(this.rights.known(plain));
+    const [own, end] = [{ ...block, blockFile: plain.blockFile }, range.offset + range.length];
+    if (!blockStore.isScanned) await this.#lookUp(own, range.offset).catch(() => undefined);
+    const cached = blockStore.stripes.find(own, range.offset, end);
+    if (cached?.end !== end) return undefined;
+    requirePublic(await this.rights.find(plain, signal));
+    const { blockFile, index, offset } = cached;
+    const read = async () =>
+      buffer(blockStore.read(blockFile.id, index, { offset, length: range.length }));
+    const bytes = await read().catch(() => undefined);
+    if (bytes?.length !== range.length) return undefined;
+    if (blockFile.bytes <= range.length) blockStore.dropClean(blockFile);
+    return bytes;
   }
 
   async #store(fetch: Fetch, block: Block): Promise<void> {

@@ -8,7 +8,7 @@ import { openUfs } from "../../../src/ufs/open.ts";
 import { latin1Of } from "../../../src/ufs/paths.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { describeSweepContract } from "../../contract/sweep.ts";
-import { describeMountContract } from "../../contract/mounted-ufs.ts";
+import { describeMountContract, describeSharedDataSet } from "../../contract/mounted-ufs.ts";
 import { describeControlKeys } from "../../contract/control-keys.ts";
 import { chunksOf, describeUfsContract, put, readWhole } from "../../contract/ufs.ts";
 import { controlNames } from "../../support/control-names.ts";
@@ -61,6 +61,7 @@ describe("An Azure container as UFS", function () {
     describeSweepContract(() => openUfs({ ...target(), readOnly: false })));
 
   describeMountContract(target);
+  describeSharedDataSet(target);
   describeControlKeys(
     async () => ({
       ufs: await openUfs({ ...target(), readOnly: false }),

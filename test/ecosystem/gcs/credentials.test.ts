@@ -12,7 +12,7 @@ import { withoutCredentials } from "../../../src/rpc/protocol/credentials.ts";
 import { mountRefusal } from "../../../src/ufs/errors.ts";
 import { authorizerFor } from "../../../src/ufs/gcs/credentials.ts";
 import { validateUri } from "../../../src/ufs/open.ts";
-import { describeMountContract } from "../../contract/mounted-ufs.ts";
+import { describeMountContract, describeSharedDataSet } from "../../contract/mounted-ufs.ts";
 import { type FakeGcs, startFakeGcs } from "../../support/servers/fake-gcs.ts";
 import { S3Tap } from "../../support/servers/s3-tap.ts";
 
@@ -88,8 +88,10 @@ describe("The credentials of a Google Cloud Storage mount", function () {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  describe("a bucket that needs a key", () =>
-    describeMountContract(() => ({ uri, options: optionsWith() })));
+  describe("a bucket that needs a key", () => {
+    describeMountContract(() => ({ uri, options: optionsWith() }));
+    describeSharedDataSet(() => ({ uri, options: optionsWith() }));
+  });
 
   it("reports a wrong key, a missing bucket and an unknown certificate", async () => {
     await assert.rejects(validateUri(uri, optionsWith({ client_email: "x" })), {

@@ -11,7 +11,7 @@ describe("the build of an index", () => {
   const results = () => machine.state.entries("indexresult/").length;
 
   /** Records the next task. Returns the bytes of the rows that it has written. */
-  function addPart(isLast = false): number {
+  function addPart(isLast = false, writtenSum?: number): number {
     const { id: mount } = dataSet();
     const build = buildOf(machine.state, { id: mount })!;
     const key = `k${String(build.results).padStart(4, "0")}`;
@@ -23,7 +23,7 @@ describe("the build of an index", () => {
       mount,
       build: build.id,
       work: workKey(build.pending[0]!),
-      parts: [{ firstKey: key, lastKey: key, ...totals, ...file }],
+      parts: [{ firstKey: key, lastKey: key, ...totals, ...file, writtenSum }],
       rest: isLast ? [] : [{ kind: "range", after: key, upTo: undefined }],
       skipped: 0,
       hasPrivate: false,
@@ -36,7 +36,7 @@ describe("the build of an index", () => {
 
   beforeEach(() => {
     machine = Machine.make();
-    const place = { parent: rootInodeId, name: "set", uri: "file:///set", options: {} };
+    const place = { parent: rootInodeId, name: "set", uri: "s3://set", options: {} };
     machine.done({ kind: "mount", ...place, readOnly: true, immutable: true });
   });
 
@@ -47,6 +47,34 @@ describe("the build of an index", () => {
     addPart(true);
     assert.deepEqual([dataSet().index.generations[0]!.files, results()], [101, 0]);
   });
+
+  it("makes a generation if only the times of objects differ, as after a chmod", () => {
+    const numberAfter = (writtenSum: number) => {
+      machine.done({ kind: "syncDataSet", mount: dataSet().id, source: undefined, listsAll: true });
+      addPart(true, writtenSum);
+      return dataSet().index.generations.at(-1)!.number;
+    };
+    assert.deepEqual([5, 5, 6].map(numberAfter), [1, 1, 2]);
+  });
+
+  for (const [age, writtenSum] of [
+    ["format 17", undefined],
+    ["this format", 5],
+  ] as const) {
+    it(`is repeated for sharing only if it may have missed private directories: ${age}`, () => {
+      addPart(true, writtenSum);
+      machine.done({
+        kind: "updateMount",
+        mount: dataSet().id,
+        set: {},
+        unset: [],
+        readOnly: undefined,
+        overlap: undefined,
+        shared: true,
+      });
+      assert.equal(buildOf(machine.state, dataSet())?.omitsPrivate, writtenSum ? undefined : true);
+    });
+  }
 
   it("drops its results if it starts again with another source", () => {
     addPart();

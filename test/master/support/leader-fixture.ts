@@ -198,6 +198,7 @@ export function obey(task: Task): TaskResult {
     case "listTree":
     case "buildIndex":
     case "checkPart":
+    case "describeRows":
     case "select":
     case "share":
     case "pollQueues":

@@ -59,6 +59,7 @@ describe("the build of an index", function () {
       maxRows,
       omitsPrivate,
       untilMs: undefined,
+      readsMarks: true,
     };
     let [skipped, hasPrivate] = [0, false];
     const partsOf = async (pending: IndexWork[], runs: IndexPart[]) => {
@@ -158,6 +159,37 @@ describe("the build of an index", function () {
       assert.deepEqual(listed.keys, rowsOf(wanted));
     };
     await fc.assert(fc.property(groups, fc.constantFrom(1, 1e6), check), { numRuns: 6 });
+  });
+
+  it("omits the private directories of a bucket, however the ranges are divided", async () => {
+    const modes = new Map([
+      ["a/", 0o755],
+      ["a/3/", 0o750],
+      ["b/", 0o700],
+      ["b/1/", 0o755],
+    ]);
+    const files = ["a", "b", "c"].flatMap((top) =>
+      Array.from({ length: 6000 }, (_, n) => `${top}/${n % 5}/${n}`),
+    );
+    const all = [...files, ...modes.keys()].sort();
+    const listKeys = async (_: string, options: ListOptions & { only?: { key: string } }) => {
+      const { after = "", limit, only } = options;
+      if (only !== undefined) {
+        const stat = { kind: "directory", mode: modes.get(only.key)!, hasDefaultRights: false };
+        return { keys: [{ stat }], last: true };
+      }
+      const from = bisect(all.length, (i) => all[i]! <= after);
+      const listed = (key: string) => ({ key, shown: key, size: 0, mtimeSec: 1, fingerprint: "f" });
+      return { keys: all.slice(from, from + limit).map(listed), last: from + limit >= all.length };
+    };
+    const ufs = { listKeys } as unknown as UnderFileSystem;
+    const expected = rowsOf(files.filter((key) => !/^(a\/3|b)\//.test(key)));
+    for (const list of ["", files.join("\n")]) {
+      const shared = await build("s3://bucket", ufs, { maxRows: 1000, list, omitsPrivate: true });
+      assert.deepEqual([shared.keys, shared.hasPrivate], [expected, false]);
+      const own = await build("s3://bucket", ufs, { maxRows: 1000, list });
+      assert.deepEqual([own.keys, own.hasPrivate], [rowsOf(files), true]);
+    }
   });
 
   it("walks a local directory, and resumes the walk in each part", async () => {

@@ -2,6 +2,7 @@
 import type { WeirClient } from "../../../client/client.ts";
 import { modeOfCopy, readAcls, writeAcls } from "../../../client/metadata/acls.ts";
 import { undefinedOn, WeirError } from "../../../lib/errors.ts";
+import { accessAclName, defaultAclName } from "../../../rpc/inode-rules/acl.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { attempt } from "../../attempt.ts";
 import { showPath, isWithin } from "../../paths.ts";
@@ -71,7 +72,7 @@ export async function copyTree(
     async ({ path, status }) => {
       const at = to + path.slice(above);
       await attempt(["copy", showPath(path)], async () => {
-        if (status.kind === "symlink") await replaceSymlink(client, status.target ?? "", at);
+        if (status.kind === "symlink") await copySymlink(client, at, status, options);
         if (status.kind !== "file") return;
         const existing = await client.stat(at, { follow: true }).catch(undefinedOn("NotFound"));
         if (existing?.inode === status.inode) {
@@ -121,6 +122,14 @@ async function closeToOthers(client: Copier, path: string, { mode }: FileStatus)
   if ((mode & 0o077) !== 0) await client.setAttributes(path, { mode: mode & 0o700 });
 }
 
+async function copySymlink(client: Copier, to: string, source: FileStatus, options: CopyOptions) {
+  await replaceSymlink(client, source.target ?? "", to);
+  if (!options.preserve) return;
+  const { uid, gid, atime, mtime } = (await client.inodes.storedOf(source)).status;
+  const { inode } = await client.stat(to, { follow: false });
+  await client.inodes.setAttributes(inode, { uid, gid, atime, mtime });
+}
+
 async function copyFile(
   client: Copier,
   from: string,
@@ -141,7 +150,8 @@ async function copyFile(
   return created.size;
 }
 
-async function copyAttributes(client: Copier, path: string, source: FileStatus): Promise<void> {
+async function copyAttributes(client: Copier, path: string, shown: FileStatus): Promise<void> {
+  const { status: source, acls } = await client.inodes.storedOf(shown);
   const { kind, mode, uid, gid, atime, mtime } = source;
   // The mode is the mask of an ACL, so the ACLs go first, and replace any inherited ones.
   const target = await client.stat(path, { follow: true });
@@ -155,4 +165,12 @@ async function copyAttributes(client: Copier, path: string, source: FileStatus):
     );
   }
   await client.setAttributes(path, { mode, uid, gid, atime, mtime });
+  // The status of a data set's entry has the mode that grants no more than these.
+  for (const [name, value] of [
+    [accessAclName, acls?.access],
+    [defaultAclName, acls?.defaults],
+  ] as const) {
+    if (value !== undefined)
+      await client.inodes.update(target.inode, { kind: "setXattr", name, value, how: "set" });
+  }
 }

@@ -93,9 +93,10 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
       parseTime,
     )
     .addOption(
-      new Option("--shared", "For a data set, let all users read all of its files").conflicts(
-        "private",
-      ),
+      new Option(
+        "--shared",
+        "For a data set, admit all users, subject to file permissions",
+      ).conflicts("private"),
     )
     .option(
       "--private",
@@ -268,7 +269,7 @@ async function dataSetLines(
     const hint = `it is mounted all the same; see weir data-set ls ${path}, and retry with weir fs sync`;
     throw new WeirError(code, `${partsOf(message).reason}; ${hint}`, { cause: thrown });
   };
-  const hint = `Only you can read this data set. To share all of it: weir fs update-mount ${path} --shared`;
+  const hint = `Only you can read this data set. To share it: weir fs update-mount ${path} --shared`;
   const index = options.background
     ? []
     : [await awaitIndex(context, options, client, fromApiPath(path)).catch(stays)];

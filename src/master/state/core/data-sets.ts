@@ -3,6 +3,7 @@
  * in an index, which clients and workers read (data-sets/). It is unrelated to the path policy
  * `immutable`, which forbids changes through Weir.
  */
+import { storesRights } from "../../../lib/default-rights.ts";
 import type { InodeId, MountId } from "../../../lib/ids.ts";
 import {
   type Generation,
@@ -15,7 +16,7 @@ import type { PointReader } from "../../metastore/types.ts";
 import { type IndexBuild, indexBuild, type MountIndex } from "./index-rows.ts";
 import { generationKey, indexBuildKey, indexResultKey } from "./keys.ts";
 import type { Mount } from "./model.ts";
-import { isDataSetRoot, mountOf, mountsOf } from "./queries.ts";
+import { clusterOf, isDataSetRoot, mountOf, mountsOf } from "./queries.ts";
 
 export type DataSet = Mount & { readonly index: MountIndex };
 
@@ -79,6 +80,28 @@ export function withParts(reader: PointReader, found: GenerationOf, known: reado
 /** Returns whether a user may read the generations that were built while the data set was private. */
 export function seesPrivate({ owner }: Mount, caller: Actor): boolean {
   return caller === "superuser" || caller.uid === owner?.uid;
+}
+
+/** Returns whether the files of a data set have rights that only a read of them reveals. */
+export function hasHiddenRights(reader: PointReader, mount: DataSet): boolean {
+  const origin = mount.index.origin ? mountOf(reader, mount.index.origin.mount)! : mount;
+  return clusterOf(reader)!.version >= 18 && storesRights(origin);
+}
+
+/**
+ * Returns whether a data set is cached in public copies (security/public-copies.ts). Its mounted
+ * generations share its cache, so it is if any of them is shared.
+ */
+export function hasPublicCopies(reader: PointReader, mount: DataSet): boolean {
+  const originId = ({ id, index }: DataSet) => index.origin?.mount ?? id;
+  const isShared = (each: DataSet) =>
+    originId(each) === originId(mount) && each.sharedMode === undefined;
+  return hasHiddenRights(reader, mount) && dataSetsOf(reader).some(isShared);
+}
+
+/** Returns whether the build of a generation has looked for links and private directories. */
+export function hasMarks(reader: PointReader, found: GenerationOf): boolean {
+  return withParts(reader, found).parts!.every(({ writtenSum }) => writtenSum !== undefined);
 }
 
 /** Marks the status of a data set's root for a client. Its number of subdirectories is unknown. */

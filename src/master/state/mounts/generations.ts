@@ -10,12 +10,13 @@
  * 2. The files of a generation never change, and no other generation has its inode ids.
  * 3. A data set has a build while a sync has not ended, or a damaged index may be repaired.
  */
-import { noRows, sumAll } from "../../../data-sets/totals.ts";
+import { noRows, sumAll, writtenModulus } from "../../../data-sets/totals.ts";
 import { isAsOf } from "../../../lib/as-of.ts";
 import { firstDataSetId, type InodeId, type MountId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import {
   type Generation,
+  type IndexPart,
   indexParts,
   type IndexSource,
   type IndexWork,
@@ -28,6 +29,8 @@ import {
   type DataSet,
   dataSetsOf,
   type GenerationOf,
+  hasHiddenRights,
+  hasMarks,
   isDataSet,
   originOf,
 } from "../core/data-sets.ts";
@@ -75,8 +78,23 @@ export function beginDataSet(context: Context, id: MountId, source: IndexSource 
 export function showGeneration(context: Context, id: MountId, shown: GenerationOf): void {
   const { mount, generation } = originOf(context.state, shown);
   const own = { ...generation, first: reserveInodes(context, generation.rows), name: undefined };
+  if (mount.sharedMode !== undefined && mayHavePrivate(context, shown)) own.hasPrivate = true;
   const origin = { mount: mount.id, first: generation.first };
   patchMount(context, id, { index: { ...noIndex, generations: [own], origin } });
+}
+
+/** Format 17 indexed the private directories of a bucket without knowing that they are. */
+function mayHavePrivate({ state }: Context, found: GenerationOf): boolean {
+  return hasHiddenRights(state, found.mount) && !hasMarks(state, found);
+}
+
+/** Call when a data set becomes shared. Keeps others out of the generations that `mayHavePrivate`. */
+export function closeUnmarkedGenerations(context: Context, id: MountId): void {
+  const mount = requireDataSet(context, id);
+  for (const generation of mount.index.generations) {
+    if (mayHavePrivate(context, { mount, generation }))
+      patchGeneration(context, id, generation.number, { hasPrivate: true });
+  }
 }
 
 /** Removes a data set's generations, because it is unmounted or becomes an ordinary mount. */
@@ -230,7 +248,10 @@ function seal(context: Context, id: MountId, build: IndexBuild): string | undefi
     : generations.at(-1);
   const isSame = old?.rows === totals.rows && old.digest === totals.digest;
   // Keeping the generation keeps its inode ids, and with them the working directories of programs.
-  if (isSame && (repairs !== undefined || old.hasPrivate === hasPrivate)) {
+  const hasSameRights = () =>
+    old!.hasPrivate === hasPrivate &&
+    writtenSumOf(state.read(indexParts, generationKey(old!.first))!) === writtenSumOf(parts);
+  if (isSame && (repairs !== undefined || hasSameRights())) {
     if (old.damage !== undefined) state.write(indexParts, generationKey(old.first), parts);
     const repaired = old.damage && { revision, damage: undefined };
     patchGeneration(context, id, old.number, { skipped, source, ...repaired });
@@ -253,6 +274,10 @@ function seal(context: Context, id: MountId, build: IndexBuild): string | undefi
   patchIndex(context, id, { generations: [...generations, generation] });
   patchInode(context, root, { mtime: wallTime, ctime: wallTime });
   return undefined;
+}
+
+function writtenSumOf(parts: readonly IndexPart[]): number {
+  return parts.reduce((sum, { writtenSum = 0 }) => (sum + writtenSum) % writtenModulus, 0);
 }
 
 /** The counter of ordinary inodes leaps at a restore, so these ids are never reused either. */

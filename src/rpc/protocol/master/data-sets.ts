@@ -1,4 +1,5 @@
 /** The masters' RPC methods for data sets. None of them is needed to read a file. */
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import {
   boolean,
   list,
@@ -7,10 +8,11 @@ import {
   struct,
   text,
   unsigned,
+  word,
 } from "../../../lib/codec/schema.ts";
 import { blockToken } from "../../../security/block-tokens.ts";
 import { method } from "../../tcp/method.ts";
-import { generation, indexParts } from "../data-sets.ts";
+import { generation, indexParts, storedEntry } from "../data-sets.ts";
 import { inodeId, lineageId, mountId } from "../ids.ts";
 import { fileLayout, fileStatus } from "../namespace.ts";
 import { appliedIndex, holder, optionalCaller } from "./fields.ts";
@@ -54,6 +56,10 @@ export const dataSetMethods = {
       token: optional(blockToken),
       /** Why the last build has failed, or why the running one makes no progress. */
       error: optional(text),
+      /** Whether `describeIndexed` has anything to tell, and whether every status should include that. */
+      attributes: fieldSince(18, word("stored", "shown")),
+      /** Whether to read the public copies of files (security/public-copies.ts). */
+      hasPublicCopies: fieldSince(18, boolean),
     }),
   ),
   /** Lists the generations of a data set, oldest first, and reports on its builds. */
@@ -87,10 +93,33 @@ export const dataSetMethods = {
     struct({ layouts: list(fileLayout) }),
     struct({ layouts: list(fileLayout) }),
   ),
+  /** Has a worker ask the UFS for the attributes of rows of a generation. */
+  describeIndexed: method(
+    "describeIndexed",
+    struct({
+      first: inodeId,
+      positions: list(unsigned()),
+      /** Asks to read the first row. It is the inode id of its block file, whose owner may know its rights. */
+      toRead: optional(inodeId),
+      caller: optionalCaller,
+    }),
+    struct({
+      /** Absent where the UFS no longer has the entry. */
+      entries: list(optional(storedEntry)),
+      /** With `toRead`, if the caller may: a token for the object's plain block file. */
+      token: optional(blockToken),
+      mayRead: boolean,
+    }),
+  ),
   /** Returns the index of the generation that has an inode id, for a worker. */
   generationParts: method(
     "generationParts",
     struct({ inode: inodeId, known: list(unsigned()) }),
-    struct({ origin: mountId, generation, parts: optional(indexParts) }),
+    struct({
+      origin: mountId,
+      generation,
+      parts: optional(indexParts),
+      hasPublicCopies: fieldSince(18, boolean),
+    }),
   ),
 };

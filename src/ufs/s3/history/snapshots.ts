@@ -2,8 +2,10 @@
  * Lists a versioned bucket as it is or was, with the version id of each object. A key has its newest
  * version that is not later than the time, and does not exist if that is a delete marker or there is none.
  */
-import type { ListedPage } from "../../object-store/responses.ts";
-import { type KeyRange, pageLimit, type SnapshotControl } from "../../object-store/store.ts";
+import { ignoreRefusal } from "../../../lib/ufs-failures.ts";
+import type { OneVersion } from "../../object-store/key-listing.ts";
+import type { Head, ListedPage } from "../../object-store/responses.ts";
+import { type KeyRange, pageLimit } from "../../object-store/store.ts";
 import { canPinVersions, type VersionedBucket } from "./check.ts";
 import { type Connection, listVersions, type Marker, type Version } from "./versions.ts";
 
@@ -28,9 +30,10 @@ export class Snapshots {
   /** Implements `ObjectStore.listSnapshot`. */
   async list(
     { prefix, startAfter, limit: wanted }: KeyRange,
-    control: SnapshotControl,
+    control: OneVersion,
     operation: string,
   ): Promise<ListedPage | undefined> {
+    if (control.versionId !== undefined) return this.#one(prefix, control.versionId, operation);
     if (this.#asOfMs === undefined && !(await this.#canPin(operation))) return undefined;
     const untilMs = this.#asOfMs ?? control.untilMs ?? Infinity;
     // The last key whose state is known. Its remaining versions are older, and Ceph lists them again.
@@ -58,6 +61,15 @@ export class Snapshots {
         : page.next;
       await control.pace?.();
     }
+  }
+
+  /** A version whose metadata is refused cannot be read either, and counts as missing. */
+  async #one(key: string, versionId: string, operation: string): Promise<ListedPage> {
+    const asking = this.#bucket.head(key, operation, undefined, versionId);
+    const head = (await asking.catch(ignoreRefusal)) as Head | undefined;
+    const { ETag: etag = "", ContentLength: size = 0, LastModified: modified } = head ?? {};
+    const keys = head === undefined ? [] : [{ key, size, etag, modified, head }];
+    return { keys, prefixes: [], lastKey: key, token: undefined };
   }
 
   #canPin(operation: string): Promise<boolean> {

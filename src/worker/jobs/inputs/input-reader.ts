@@ -4,7 +4,7 @@
  * Invariant: a read returns the recorded bytes or fails, whatever has happened to the file since.
  */
 import { buffer } from "node:stream/consumers";
-import { UnreadablePart } from "../../../data-sets/index-reader.ts";
+import { type Entry, UnreadablePart } from "../../../data-sets/index-reader.ts";
 import { lru } from "../../../lib/collections/lru.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import type { InodeId } from "../../../lib/ids.ts";
@@ -12,6 +12,7 @@ import { policies } from "../../../lib/retry/policies.ts";
 import { withRetries } from "../../../lib/retry/retry.ts";
 import type { InputLayout } from "../../../rpc/protocol/lineage/job-files.ts";
 import type { FileLayout } from "../../../rpc/protocol/namespace.ts";
+import type { RunJobTask } from "../../../rpc/protocol/tasks.ts";
 import { textOf } from "../../../ufs/paths.ts";
 import type { Generations, OpenGeneration, StoredObject } from "../../data-sets/generations.ts";
 import type { AttemptLeader } from "../attempt-leader.ts";
@@ -61,14 +62,16 @@ const scansKept = 256;
 
 export class InputReader {
   readonly #sources: InputSources;
+  readonly #inputs: RunJobTask["inputs"];
   readonly #generations = new Map<InodeId, OpenGeneration>();
   /** By file id and index. */
   readonly #windows = lru<string, Promise<Buffer>>(windowsKept);
   /** The consecutive bytes [from, to) that were last read from a file, by its id. */
   readonly #scans = lru<number, { from: number; to: number }>(scansKept);
 
-  constructor(sources: InputSources) {
+  constructor(sources: InputSources, inputs: RunJobTask["inputs"]) {
     this.#sources = sources;
+    this.#inputs = inputs;
   }
 
   /** Calls `use` with a generation, and again after an outage or a repair of its index. */
@@ -77,7 +80,9 @@ export class InputReader {
     const reopen = () => {
       const retryIf = (error: unknown) => error instanceof UnreadablePart || isOutage(error);
       return withRetries(policies.restart, { signal, timeoutMs: outageMs, retryIf }, () =>
-        generations.with(first, signal, (open) => {
+        generations.with(first, signal, (found) => {
+          const { reader } = this.#inputs.find(({ indexed }) => indexed?.first === first) ?? {};
+          const open = { ...found, objectOf: (entry: Entry) => found.objectOf(entry, reader) };
           this.#generations.set(first, open);
           return use(open);
         }),
@@ -170,6 +175,8 @@ export class InputReader {
     try {
       yield* generations.read(object, range, signal);
     } catch (error) {
+      if (hasCode(error, "PermissionDenied") && object.reader !== undefined)
+        throw new WeirError("JobFailed", error.message, { cause: error });
       if (!hasCode(error, "Stale", "NotFound")) throw error;
       const reason = "its object has changed since the data set was indexed; run weir fs sync";
       const text = `Cannot read "${textOf(object.path)}" of a data set: ${reason}`;

@@ -71,9 +71,9 @@ export function entryOf(
   return encode(entryPayload, { ...time, requests: [{ ...request, caller: "superuser" }] });
 }
 
-/** Formats results as text, omitting undefined fields. */
+/** Formats results as text, omitting undefined fields. A decoded result has `ok` in another place. */
 export function answerOf(results: readonly CommandResult[]): string {
-  return JSON.stringify(results);
+  return JSON.stringify(results.map(({ ok, ...fields }) => ({ ok, ...fields })));
 }
 
 /** Error codes with which the session table rejects outdated requests. */

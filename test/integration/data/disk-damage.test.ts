@@ -27,8 +27,8 @@ describe("corruption on a worker's disk", function () {
   };
 
   /** Returns the path of a worker's block file for an inode. */
-  async function copyAt(worker: string, inode: number): Promise<string> {
-    const blockFiles = join(directory, worker, "mem", "block-files");
+  async function copyAt(worker: string, inode: number, tier = "mem"): Promise<string> {
+    const blockFiles = join(directory, worker, tier, "block-files");
     const names = (await readdir(blockFiles)).filter((name) => /^\d+\.\d+$/.test(name));
     return join(blockFiles, names.find((name) => name.startsWith(`${String(inode)}.`))!);
   }
@@ -107,7 +107,7 @@ describe("corruption on a worker's disk", function () {
     const { inode } = await client.writeFile("/stored", content, { writeType: "CACHE_THROUGH" });
     let replicas = 0;
     for (const { name } of cluster.workers) {
-      const copy = await copyAt(name, inode).catch(() => undefined);
+      const copy = await copyAt(name, inode, "ssd").catch(() => undefined);
       if (copy === undefined) continue;
       await flipByte(copy, MiB + 5);
       replicas++;

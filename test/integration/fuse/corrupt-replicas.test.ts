@@ -47,8 +47,10 @@ describe("a flipped byte in a co-located replica [needs: fuse] [needs: root]", f
   /** Finds the intact copies of `content` in block files and packs. */
   async function replicasOf(content: Buffer) {
     const found: { path: string; offset: number }[] = [];
-    for (const worker of cluster.workers) {
-      const tier = join(directory, worker.name, "mem", "block-files");
+    const tiers = cluster.workers.flatMap(({ name }) =>
+      ["mem", "ssd"].map((tier) => join(directory, name, tier, "block-files")),
+    );
+    for (const tier of tiers) {
       for (const name of await readdir(tier)) {
         const path = join(tier, name);
         const offset = (await readFile(path).catch(() => Buffer.alloc(0))).indexOf(content);

@@ -617,7 +617,7 @@ export const configSchema = z
         mountPoint: z.string().startsWith("/").default("/mnt/weir"),
         /**
          * `kernel` uses /dev/fuse directly, and requires root or fusermount. `native` uses
-         * libfuse 2. `auto` tries them in that order.
+         * libfuse 2. `auto` is `kernel`, and falls back to `native` only with `locks: mount`.
          */
         transport: z.enum(["auto", "kernel", "native"]).default("auto"),
         /** Lets users other than the one who mounted access the mount. */

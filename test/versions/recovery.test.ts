@@ -157,6 +157,29 @@ for (const [name, start] of Object.entries(stores)) {
       assert.equal(await checkout(id, "/from-set"), "old");
     });
 
+    it("follows an output's links into a data set that the job declares too", async () => {
+      const set = await scene.bucket("/linked");
+      for (const key of ["in/a", "in/d/e/b"]) await set.put(key, key);
+      const { mounts, jobs } = scene.admin;
+      await mounts.add("/linked", `s3://${set.name}`, { options: set.options, immutable: true });
+      const job = shellJob("cd {out}; ln -s {in}/a file; ln -s {in}/d tree", {
+        captureStdout: false,
+      });
+      await jobs.run({ inputs: ["/linked/in"], outputs: ["/chosen/"], job });
+      const script = "cd $WEIR_IN_0; cat file tree/e/b";
+      await assert.rejects(
+        scene.run("/undeclared", ["/chosen"], script),
+        /link into the data set "\/linked"; declare that/,
+      );
+      const id = await scene.run("/followed", ["/chosen", "/linked/in"], script);
+      assert.equal(await scene.read("/followed"), "in/ain/d/e/b");
+      const isStale = async () => (await jobs.status({ job: id })).at(-1)!.stale;
+      assert.equal(await isStale(), false);
+      await set.put("in/a", "new");
+      await scene.admin.sync("/linked");
+      assert.equal(await isStale(), true);
+    });
+
     it("records the version at the new key once an input has been renamed", async () => {
       await bucket.put("first-name", "1");
       await scene.json("fs", "sync", "/b");

@@ -62,7 +62,9 @@ export async function inputDigestsOf(
 }
 
 /** Identifies a file's content by its hash or, if that is unknown, by its inode and version. */
-function contentOf(reader: PointReader, { inode, version, hash, isDirectory }: InputFile): string {
+function contentOf(reader: PointReader, entry: InputFile): string {
+  const { inode, version, hash, isDirectory, linkedPath } = entry;
+  if (linkedPath !== undefined) return `link to ${linkedPath}`;
   if (isDirectory === true) return "directory";
   const file = inodeOf(reader, inode);
   const isAsRead = file !== undefined && isAsRecorded(file, { version });

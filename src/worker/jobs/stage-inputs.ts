@@ -133,7 +133,7 @@ async function listInputs(
   for (let page = 1; !isDone; page++) {
     const reply = await leader.inputPage(page);
     isDone = reply.last;
-    for (const { input, ...entry } of reply.files) {
+    for (const { input, linkedPath, ...entry } of reply.files) {
       // Resolving against "/" first keeps ".." from escaping the directory.
       const below = join("/", relative(baseOf(declared[input]!), entry.path)).slice(1);
       if (below === "") {
@@ -142,7 +142,8 @@ async function listInputs(
       }
       globs[input]?.add(below);
       const path = joinPath(roots[input]!, below);
-      if ((entry.layout ?? entry.pinned) === undefined) tree.addDirectory(path);
+      if (linkedPath !== undefined) await tree.addLink(path, linkedPath);
+      else if ((entry.layout ?? entry.pinned) === undefined) tree.addDirectory(path);
       else {
         tree.addFile(path, { ...entry, page });
         files[input]!.push(below);

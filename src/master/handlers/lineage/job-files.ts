@@ -51,8 +51,8 @@ export function serveJobFiles(server: RpcServer, parts: MasterParts): void {
     const recorded = inputPageOf(metastore, record, page);
     const maxExtents = Math.ceil(layoutPageExtents / recorded.length);
     const files = recorded.map(async (file) => {
-      const { input, path, mode } = file;
-      if (file.isDirectory === true) return { input, path, layout: undefined };
+      const { input, path, mode, linkedPath } = file;
+      if (file.isDirectory === true) return { input, path, layout: undefined, linkedPath };
       const source = await recovery.inputSource(record, file, maxExtents);
       if (source !== undefined) return { input, path, mode, ...source };
       const reason = "it was changed or lost after the job had started";

@@ -150,7 +150,7 @@ function keyOf({ input, path }: Place): string {
 /** Returns whether the file is still the very version that the job read. */
 function isSameVersion({ reader }: NamespaceView, read: InputFile, now: InputFile): boolean {
   if (read.isDirectory === true || now.isDirectory === true) {
-    return read.isDirectory === now.isDirectory;
+    return read.isDirectory === now.isDirectory && read.linkedPath === now.linkedPath;
   }
   const file = read.inode === now.inode ? inodeOf(reader, read.inode) : undefined;
   if (file === undefined) return false;

@@ -21,14 +21,17 @@ import { namePages } from "../../reads/listings.ts";
 import { inodeKey } from "../../state/core/keys.ts";
 import type { Inode, Lineage } from "../../state/core/model.ts";
 import {
+  type Found,
   inodeOf,
   isDataSetRoot,
   isReachable,
   isUncomputed,
   lineageOf,
   may,
+  pathOf,
 } from "../../state/core/queries.ts";
 import { producersOf } from "../../state/lineage/inputs.ts";
+import { DataSetLinks } from "./data-set-links.ts";
 import type { NamespaceView } from "./namespace-view.ts";
 
 const pageLimit = 500;
@@ -38,7 +41,7 @@ const maxManifestBytes = 32 * 2 ** 20;
 const maxListings = 5;
 
 export interface InputListing {
-  /** Regular files and empty subdirectories. */
+  /** Regular files, empty subdirectories, and links into data sets. */
   readonly files: InputFile[];
   /** The jobs that produce the inputs, each with one of its outputs. */
   readonly producers: Map<LineageId, Pick<InputFile, "input" | "path">>;
@@ -64,7 +67,7 @@ export async function listInputs(
   record: Lineage,
 ): Promise<InputListing> {
   for (let listings = 0; listings < maxListings; listings++) {
-    const walk = new InputWalk(view, record.origin ?? id);
+    const walk = new InputWalk(view, record.origin ?? id, new DataSetLinks(view, record.inputs));
     for (const [index, input] of record.inputs.entries()) {
       if (input.kind !== undefined && input.indexed === undefined) await walk.add(index, input);
     }
@@ -94,6 +97,7 @@ class InputWalk {
     absent: [],
   };
   readonly #view: NamespaceView;
+  readonly #links: DataSetLinks;
   /** The first version of the job. */
   readonly #origin: LineageId;
   readonly #downstream = new Map<LineageId, boolean>();
@@ -103,7 +107,8 @@ class InputWalk {
   #entries = 0;
   #bytes = 0;
 
-  constructor(view: NamespaceView, origin: LineageId) {
+  constructor(view: NamespaceView, origin: LineageId, links: DataSetLinks) {
+    this.#links = links;
     this.#view = view;
     this.#origin = origin;
   }
@@ -141,7 +146,10 @@ class InputWalk {
   }
 
   async #resolve(path: string): Promise<Inode | undefined> {
-    const found = await this.#view.resolve(path);
+    return this.#inodeIn(await this.#view.resolve(path), path);
+  }
+
+  #inodeIn(found: Found, path: string): Inode | undefined {
     if (found.found) return found.inode;
     if (found.indexed !== undefined) throw inDataSet(path);
     if (found.code === "PermissionDenied") throw this.#denied(path);
@@ -169,8 +177,8 @@ class InputWalk {
       const entry = inodeOf(this.#view.reader, child);
       // Look the name up again if its inode is gone, because it may have been replaced.
       const isDirect = entry !== undefined && entry.kind !== "symlink";
-      const target = isDirect ? entry : await this.#resolve(below);
-      if (target !== undefined) await this.#visit(target, below, selection, isSelected);
+      if (isDirect) await this.#visit(entry, below, selection, isSelected);
+      else await this.#follow(child, below, selection, isSelected);
     }
     this.#open.delete(node.id);
     if (isEmpty && isMatch && this.#open.size > 0) {
@@ -182,6 +190,24 @@ class InputWalk {
         isDirectory: true,
       });
     }
+  }
+
+  async #follow(link: InodeId, path: string, selection: Selection, isMatch: boolean) {
+    const found = await this.#view.resolve(path);
+    const place = isMatch ? this.#links.placeOf(found) : undefined;
+    if (place === undefined) {
+      const target = this.#inodeIn(found, path);
+      if (target !== undefined) await this.#visit(target, path, selection, isMatch);
+      return;
+    }
+    const linkedPath = await this.#links.declaredPathOf(place);
+    if (linkedPath === undefined) {
+      const dataSet = quoted(pathOf(this.#view.reader, place.root.id) ?? "");
+      const reason = `it is a link into the data set ${dataSet}; declare that, or the part with the link's target, as an input too`;
+      throw inputError("InvalidArgument", path, reason);
+    }
+    const { input } = selection;
+    this.#addFile({ input, path, inode: link, version: 0, isDirectory: true, linkedPath });
   }
 
   async *#entriesOf(directory: InodeId, path: string) {

@@ -38,6 +38,11 @@ export const inputFile = struct({
   isReleased: appended(boolean),
   /** As in `lineageInput`. */
   mode: appended(unsigned()),
+  /**
+   * For a symbolic link into a data set: the path of its target within another input of the job, which
+   * records the content. Only the paths matter, so `isDirectory` is set too.
+   */
+  linkedPath: fieldSince(18, name),
 });
 export type InputFile = Infer<typeof inputFile>;
 

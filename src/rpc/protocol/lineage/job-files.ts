@@ -3,6 +3,7 @@
  * leader. A job may have too many files for one message, so they travel in pages. Every call is
  * idempotent and may be repeated at a new leader. All fail with `Stale` once the attempt has ended.
  */
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -47,6 +48,8 @@ const inputLayout = struct({
   layout: optional(fileLayout),
   pinned: appended(pinnedObject),
   mode: appended(unsigned()),
+  /** As in `inputFile`. */
+  linkedPath: fieldSince(18, name),
 });
 export type InputLayout = Infer<typeof inputLayout>;
 

@@ -29,7 +29,7 @@ export interface InputNode extends TreeStatus {
 }
 
 interface IndexedDirectory extends Pick<IndexedInput, "first" | "key"> {
-  /** The keys of the symbolic links that led to it. */
+  /** The keys of the symbolic links that led to it, or the absolute path of one outside the data set. */
   readonly links: readonly string[];
 }
 
@@ -97,6 +97,14 @@ export class InputTree implements ReadOnlyTree {
       }
       return matches;
     });
+  }
+
+  /** Shows an entry of a data set that was added before at `path` too, unless it is missing. */
+  async addLink(path: string, target: string): Promise<void> {
+    const { size, mode, content, indexed } = (await this.find(target)) ?? this.root;
+    if (content !== undefined) this.#add(path, { size, mode, content });
+    else if (indexed !== undefined)
+      this.addDirectory(path).indexed = { ...indexed, links: [...indexed.links, `/${path}`] };
   }
 
   #add(path: string, file: File | undefined): InputNode {

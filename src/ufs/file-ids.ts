@@ -14,6 +14,12 @@ export function isSameFile(one: string, other: string): boolean {
   return id !== undefined && id === fileIdOf(other);
 }
 
+/** Returns whether two fingerprints of local files have one inode number and birth time, if any. */
+export function haveSameInode(one: string | undefined, other: string): boolean {
+  const inodeOf = (fingerprint = "") => /^\d+--?\d+-(\d+--?\d+)--?\d+$/.exec(fingerprint)?.[1];
+  return inodeOf(other) !== undefined && inodeOf(one) === inodeOf(other);
+}
+
 function fileIdOf(fingerprint: string): string | undefined {
   const [, layer = "", id = ""] = local.exec(fingerprint) ?? hdfs.exec(fingerprint) ?? [];
   return id === "" ? undefined : layer + id;

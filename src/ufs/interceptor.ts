@@ -45,6 +45,7 @@ const calls: { readonly [Name in CallName]: CallTraits<Name> } = {
   stat: { ...stats, controlAt: 3 },
   propertiesOf: stats,
   intendedOwnerOf: stats,
+  isEditOf: stats,
   clientPropertiesOf: stats,
   previousFingerprints: { ...stats, fallback: () => [] },
   versionOf: stats,
@@ -54,6 +55,7 @@ const calls: { readonly [Name in CallName]: CallTraits<Name> } = {
   write: { kind: "upload", verb: "write", controlAt: 2 },
   createFiles: { kind: "upload", verb: `write ${batch}`, controlAt: 1, fallback: () => [] },
   mkdir: { kind: "change", verb: "make directory", controlAt: 2 },
+  link: { kind: "change", verb: "make hard link", controlAt: 2, fallback: () => undefined },
   forgetReplaced: { kind: "change", verb: "delete the previous version of" },
   setClientProperties: {
     kind: "change",

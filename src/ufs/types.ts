@@ -8,6 +8,7 @@
 import type { WeirError } from "../lib/errors.ts";
 import type { ObjectTimes } from "../rpc/inode-rules/object-versions.ts";
 import type { EncodedAcls } from "../rpc/inode-rules/acl.ts";
+import type { XattrChange } from "../lib/mirrored-xattrs.ts";
 import type { ClientProperties } from "../lib/object-properties.ts";
 import type { Priority } from "../lib/ufs-rate-limits.ts";
 import type { Rights, RightsPatch } from "../rpc/inode-rules/rights.ts";
@@ -45,8 +46,10 @@ export interface UfsStat extends Rights {
   readonly target: string | undefined;
   /** Bytes of a sparse file that take no space. */
   readonly holes?: number | undefined;
-  /** The file has other hard links in the UFS, which share its attributes. */
-  readonly hasHardLinks?: true;
+  /** The device and inode number of a local file that has other hard links. */
+  readonly hostFile?: string | undefined;
+  /** The `user` attributes of a local entry, if it has any. */
+  readonly xattrs?: readonly XattrChange[] | undefined;
   /**
    * From `stat` of a directory in an object store that keeps attributes: whether it has a marker.
    * Without one, its mode and owner are only defaults.
@@ -204,6 +207,8 @@ export interface UfsAttributes extends RightsPatch {
    */
   readonly acls?: EncodedAcls | undefined;
   readonly mtime?: UfsTimestamp | undefined;
+  /** Only a local UFS applies these, as far as its file system allows. */
+  readonly xattrs?: readonly XattrChange[] | undefined;
   /** See `UfsStat`. Only object stores record it. */
   readonly isCopiedTime?: true | undefined;
 }
@@ -389,6 +394,11 @@ export interface WriteOptions extends Conditional {
    * retry of the write may read from it. Best effort.
    */
   readonly keeps?: string | undefined;
+  /**
+   * The source is a new version of the file `expected`, and not another file that takes its name. A local
+   * UFS then keeps the inode for an append, or if it has other hard links. Such a write is not atomic.
+   */
+  readonly isEdit?: boolean | undefined;
   /** The bytes that the new file shares with the version `keeps`. A UFS may copy them by itself. */
   readonly unchanged?: Unchanged | undefined;
   /** Gets the status of the replaced file if the UFS reads that anyway. Throws to refuse the write. */
@@ -567,6 +577,11 @@ export interface UnderFileSystem {
    * owner (intended-owner.ts). Undefined if there is none, or the file no longer has `fingerprint`.
    */
   intendedOwnerOf?(path: string, fingerprint: string): Promise<number | undefined>;
+  /**
+   * Returns whether the file, which has the fingerprint `now`, is what a write with `isEdit` has made of
+   * the version `base`. That write may have been interrupted.
+   */
+  isEditOf?(path: string, versions: { base: string; now: string }): Promise<boolean | undefined>;
   /** Returns an object's or marker's properties without Weir's own; undefined if it is missing. */
   clientPropertiesOf?(path: string, of: Move["of"]): Promise<FoundProperties | undefined>;
   /**
@@ -640,6 +655,15 @@ export interface UnderFileSystem {
   ): Promise<{ movedToUnlinkedPath: boolean }>;
   mkdir(path: string, attributes?: DirectoryAttributes, control?: MkdirOptions): Promise<void>;
   symlink(path: string, target: string, control?: LinkOptions): Promise<void>;
+  /**
+   * Makes `path` a hard link of the file `from`, and returns its fingerprint. Returns undefined if `from`
+   * lacks the fingerprint `source`, or cannot be linked.
+   */
+  link?(
+    path: string,
+    from: string,
+    options: Conditional & { readonly source: string },
+  ): Promise<string | undefined>;
   /** Sets attributes. Returns the new fingerprint, or undefined if attributes do not affect it. */
   setAttributes(
     path: string,

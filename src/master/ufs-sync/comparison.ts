@@ -14,6 +14,8 @@ import { baseRightsOf, showsOtherRights } from "../state/writeback/ufs-rights.ts
 import { isValidName } from "../state/namespace/links.ts";
 import { hasNewStoreTime, hasUnrecordedTime } from "../state/writeback/base-versions.ts";
 import { hasDiverged } from "../state/writeback/hard-links.ts";
+import { showsChangeOf } from "../state/writeback/host-links.ts";
+import { outsideXattrs } from "../state/writeback/host-xattrs.ts";
 import { sourceOf, uploadOpOf } from "../state/core/file-states.ts";
 
 export type Verdict =
@@ -47,7 +49,7 @@ export function compareEntry(
   const isChanged =
     isRefreshable(inode) &&
     sourceOf(inode)?.fingerprint !== entry.fingerprint &&
-    isPrimaryLink(reader, inode, link);
+    (isPrimaryLink(reader, inode, link) || showsChangeOf(reader, inode, link, entry));
   if (isChanged || isCacheDirectory(inode)) {
     // In some buckets, Weir's own rename or chmod copies the object and so changes its fingerprint.
     // A listing shows just that new fingerprint and the same size. Only a lookup can tell that from
@@ -57,6 +59,9 @@ export function compareEntry(
     return mayBeCopy || lacksAttributes ? "inexact" : "changed";
   }
   if (!inode.mountPoint && showsOtherRights(reader, inode, link, entry)) return "changed";
+  const isOwnEntry =
+    inode.kind === "directory" || (isRefreshable(inode) && isPrimaryLink(reader, inode, link));
+  if (isOwnEntry && outsideXattrs(reader, inode, entry).length > 0) return "changed";
   const isGuessed = entry.attributesPending && baseRightsOf(reader, inode, link)?.hasGuessedRights;
   if (isGuessed) return "guessed";
   if (mayHaveOtherRights(reader, inode, link, entry)) return "inexact";

@@ -38,6 +38,8 @@ import { unlistedMoveOf } from "../state/tree-ops/migrations.ts";
 import { isUnpersisted } from "../state/core/usage.ts";
 import { hasUnrecordedTime } from "../state/writeback/base-versions.ts";
 import type { ChangedNames } from "./changed-names.ts";
+import { showsOnlyCtime } from "../state/writeback/host-links.ts";
+import { LinkSightings } from "./link-sightings.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
 import { type Flights, nameKey, noCounts, type SyncCounts, type SyncEnd } from "./flights.ts";
 import type { FirstReads, WillRead } from "./first-reads.ts";
@@ -118,6 +120,7 @@ interface Difference {
 }
 
 export class Reconciler {
+  readonly #sightings = new LinkSightings();
   readonly #options: ReconcilerOptions;
 
   constructor(options: ReconcilerOptions) {
@@ -478,6 +481,7 @@ export class Reconciler {
     );
     for (const { name, child } of known) {
       let entry = listed.get(name);
+      if (entry !== undefined) this.#sightings.note(run.directory, entry);
       const isHidden = entry?.kind === "directory" && inodeOf(reader, child)?.kind === "file";
       if (addsOnly && !isHidden) {
         listed.delete(name);
@@ -657,13 +661,15 @@ export class Reconciler {
     const retimed = entries.filter((entry) => {
       const link = { parent: directory, name: entry.name };
       const edge = edgeOf(reader, directory, entry.name);
-      if (edge === undefined || !hasUnrecordedTime(reader, link, entry)) return false;
-      return !showsOtherRights(reader, inodeOf(reader, edge.child)!, link, entry);
+      const inode = edge && inodeOf(reader, edge.child);
+      if (inode === undefined) return false;
+      const hasNewTime = hasUnrecordedTime(reader, link, entry) || showsOnlyCtime(inode, entry);
+      return hasNewTime && !showsOtherRights(reader, inode, link, entry);
     });
     const command: Command = {
       kind: "loadPage",
       directory,
-      entries,
+      entries: entries.map((entry) => this.#sightings.note(directory, entry)),
       listedAtIndex: listing.listedAtIndex,
       last: isLast,
       missing,

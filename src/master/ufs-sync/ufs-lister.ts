@@ -13,7 +13,14 @@ import type { EarlyProperties, LookupHint, Task, TaskResult } from "../../rpc/pr
 import type { StateReader } from "../metastore/types.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 import type { Mount, WritebackOp } from "../state/core/model.ts";
-import { edgeOf, inodeOf, mountOf, mountTargetOf, workersOf } from "../state/core/queries.ts";
+import {
+  clusterOf,
+  edgeOf,
+  inodeOf,
+  mountOf,
+  mountTargetOf,
+  workersOf,
+} from "../state/core/queries.ts";
 import { disksWith } from "../state/mounts/disks.ts";
 import { bucketObjectOf } from "../state/mounts/object-stores.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
@@ -22,6 +29,7 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { runListing } from "./disk-workers.ts";
 import type { ReadRoute } from "./first-reads.ts";
 import { pageLength } from "./prices.ts";
+import { inFormat17 } from "../../rpc/protocol/older-listings.ts";
 import { remainingNames, withRemaining } from "./remaining-entries.ts";
 import type { WaitPolicy } from "./wait-policy.ts";
 import { type MountTimers, withMountTimeout } from "../rate-limits/mount-timeout.ts";
@@ -475,7 +483,7 @@ export class UfsLister {
     );
     if (result.kind === "listed")
       for (const found of result.properties ?? []) this.#early.set(found.inode, { ...found, atMs });
-    return result;
+    return (clusterOf(this.#options.reader)?.version ?? 0) >= 18 ? result : inFormat17(result);
   }
 
   #checkWorkers(): void {

@@ -39,12 +39,12 @@ import {
   knownDirectoriesOf,
   laterVersion,
   objectOf,
-  workOf,
   parentRightsOf,
 } from "./task-builder.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { WritebackPacer } from "./pacer.ts";
 import type { EarlyDelete } from "./early-deletes.ts";
+import { completeWorkOf } from "./host-work.ts";
 import { findUpload } from "./lost-uploads.ts";
 import { handoverOf, maxSaveOps } from "./next-save.ts";
 import { executeBatch } from "./small-batch.ts";
@@ -216,7 +216,7 @@ export class WritebackAttempts {
       }
       const work = isSuperseded(reader, op)
         ? undefined
-        : await workOf(this.#options, op, () => layoutOf(op));
+        : await completeWorkOf(this.#options, op, () => layoutOf(op));
       const mount = mountOf(reader, op.mountId);
       if (work === undefined || mount === undefined) {
         if (isFileDeleted(reader, op)) this.#forgetInterruption(op, { isStored: false });

@@ -673,9 +673,9 @@ export class MountQueue {
       this.#attributeChanges.delete(pending);
       const { id, action, grants, revokes } = pending.op;
       if (action.kind !== "setAttributes" || (grants && revokes)) continue;
-      const side = sidePathOf(action.path);
+      const sides = pathsOf(pending.op).map(sidePathOf);
       // Later operations may rely on a revocation, and a grant on what earlier ones remove or hide.
-      this.#order.put(id, revokes ? [action.path, side] : [side], grants ? "beside" : "none");
+      this.#order.put(id, revokes ? [action.path, ...sides] : sides, grants ? "beside" : "none");
     }
   }
 

@@ -15,6 +15,7 @@ import { targetPathOf } from "../state/writeback/base-versions.ts";
 import { fileToUpload, isSuperseded } from "../state/writeback/superseded.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import { completeWorkOf } from "./host-work.ts";
 import type { PendingWriteback } from "./pending-op.ts";
 import {
   assertSealed,
@@ -23,7 +24,6 @@ import {
   isUnchanged,
   knownDirectoriesOf,
   laterVersion,
-  workOf,
   type WritebackWork,
 } from "./task-builder.ts";
 import { sourceOf } from "../state/core/file-states.ts";
@@ -120,7 +120,7 @@ async function prepare(
   options: BatchOptions,
 ): Promise<WritebackWork | "unusual" | undefined> {
   if (isSuperseded(options.reader, op)) return undefined;
-  const work = await workOf(options, op, () => options.layoutOf(op));
+  const work = await completeWorkOf(options, op, () => options.layoutOf(op));
   if (work?.action.kind === "persist" && work.action.retainAt !== undefined) return "unusual";
   // The file may have grown since the operation was queued.
   return isSmall(options.reader, op) ? work : "unusual";

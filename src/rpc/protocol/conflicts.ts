@@ -1,4 +1,5 @@
 /** Wire types for detecting and reporting conflicts with UFS changes made outside Weir. */
+import { fieldSince } from "../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -55,8 +56,8 @@ export const baseVersion = struct({
     }),
   ),
   /**
-   * Each additional hard link of a file is written to the UFS as a separate object. For such an
-   * object, this is the version of the file that it contains.
+   * Each additional hard link of a file has a base version of its own. For its object, this is the
+   * version of the file that it contains.
    */
   copyOf: appended(unsigned()),
   /**
@@ -70,6 +71,10 @@ export const baseVersion = struct({
   rights: appended(rights),
   /** The object's file was deleted, and the delete left it to a later operation on its path. */
   isDeleted: appended(boolean),
+  /** The fingerprint of a local file to which an unconfirmed attempt may have linked this name. */
+  linked: fieldSince(18, text),
+  /** Only in a task for a further hard link in a local UFS: the object of the primary link. */
+  linkTo: fieldSince(18, struct({ path: name, fingerprint: text })),
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 

@@ -1,5 +1,6 @@
 /** Commands that the leader proposes itself, for client, worker and UFS events and housekeeping. */
 import type { SessionId, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
+import { fieldSince } from "../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -14,7 +15,7 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
-import { encodedAcls, rights } from "./acls.ts";
+import { encodedAcls, rights, xattrChanges } from "./acls.ts";
 import { localDisks } from "./disks.ts";
 import { objectVersion, ufsObstacle } from "./conflicts.ts";
 import { inodeId as inode, lineageId, workerId, writeId, mountId } from "./ids.ts";
@@ -65,6 +66,12 @@ export const ufsEntry = struct({
   markerSec: appended(unsigned()),
   /** The UFS shows no time for the entry, so `mtime` is 0. */
   lacksMtime: appended(boolean),
+  /** The `user` attributes of a local entry, if it has any. */
+  xattrs: fieldSince(18, xattrChanges),
+  /** The device and inode number of a local file that has other hard links. */
+  hostFile: fieldSince(18, text),
+  /** Other names under which the leader has seen `hostFile`. */
+  otherNames: fieldSince(18, list(struct({ parent: inode, name }))),
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 

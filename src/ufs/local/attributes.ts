@@ -1,5 +1,5 @@
 /**
- * Sets the mode, ACLs, owner and mtime of local files, as far as the process has permission.
+ * Sets the mode, ACLs, owner, mtime and `user` attributes of local files, as far as the process has permission.
  *
  * Invariant: a file whose mode or owner was set here has neither setuid nor setgid.
  */
@@ -9,8 +9,9 @@ import { ignoring } from "../../lib/os/file-io.ts";
 import { intendedOwnerName } from "../intended-owner.ts";
 import type { UfsAttributes } from "../types.ts";
 import { writeAcls } from "./acls.ts";
-import { descriptorPath, hasDescriptorPaths, withEntry } from "./anchor.ts";
+import { descriptorPath, hasDescriptorPaths, type OpenEntry, withEntry } from "./anchor.ts";
 import { secondsOf, timestampOf } from "./stat.ts";
+import { writeUserXattrs } from "./user-xattrs.ts";
 import { setXattr } from "./xattr-calls.ts";
 import { modeForOtherGroup } from "../permissions.ts";
 
@@ -50,6 +51,7 @@ export async function applyToHandle(handle: FileHandle, attributes: UfsAttribute
     if ((stat.mode & 0o200) === 0) await handle.chmod(0o600);
     await setXattr(file.path, intendedOwnerName, Buffer.from(String(uid))).catch(() => undefined);
   }
+  await writeUserXattrs(file.path, attributes.xattrs);
   await handle.chmod(await writeAcls(file, storedMode(granted, file), acls));
   if (mtime !== undefined) await handle.utimes(stat.atimeMs / 1000, secondsOf(mtime));
 }
@@ -64,39 +66,47 @@ export function applyToEntry(
   attributes: UfsAttributes,
   check: (stat: BigIntStats) => void,
 ): Promise<BigIntStats> {
+  return withEntry(host, (entry) => applyToOpenEntry(entry, attributes, check));
+}
+
+/** Like `applyToEntry`, for a file that is open. */
+export async function applyToOpenEntry(
+  { path, stat: statNow }: OpenEntry,
+  attributes: UfsAttributes,
+  check?: (stat: BigIntStats) => void,
+): Promise<BigIntStats> {
   // Using the /proc/self/fd path is safe even for a symbolic link: it resolves to the link itself,
   // so the link's target is never changed.
   const [setOwner, setTimes] = hasDescriptorPaths ? [chown, utimes] : [lchown, lutimes];
-  return withEntry(host, async ({ path, stat: statNow }) => {
-    const stat = await statNow();
-    check(stat);
-    const { uid = Number(stat.uid), gid = Number(stat.gid), mode, acls, mtime } = attributes;
-    const bits = stat.isDirectory() ? directoryBits : fileBits;
-    let lacksGroup = false;
-    if (uid !== Number(stat.uid) || gid !== Number(stat.gid)) {
-      // Clear setuid and setgid before changing the owner, because chown(2) does not clear them in
-      // every case or on every file system.
-      const before = Number(stat.mode) & 0o7777;
-      if ((before & bits) !== before) await ignoreEperm(chmod(path, before & bits));
-      const set = await setOwnerOrGroup((id) => setOwner(path, id, gid), stat, { uid, gid });
-      lacksGroup = !set.hasGroup;
+  const stat = await statNow();
+  check?.(stat);
+  const { uid = Number(stat.uid), gid = Number(stat.gid), mode, acls, mtime } = attributes;
+  const bits = stat.isDirectory() ? directoryBits : fileBits;
+  if (!stat.isSymbolicLink()) await writeUserXattrs(path, attributes.xattrs);
+  let lacksGroup = false;
+  if (uid !== Number(stat.uid) || gid !== Number(stat.gid)) {
+    // Clear setuid and setgid before changing the owner, because chown(2) does not clear them in
+    // every case or on every file system.
+    const before = Number(stat.mode) & 0o7777;
+    if ((before & bits) !== before) await ignoreEperm(chmod(path, before & bits));
+    const set = await setOwnerOrGroup((id) => setOwner(path, id, gid), stat, { uid, gid });
+    lacksGroup = !set.hasGroup;
+  }
+  const setModeAndTime = async () => {
+    if (mode !== undefined && !stat.isSymbolicLink()) {
+      const file = { path, isDirectory: stat.isDirectory() };
+      const stored = storedMode(lacksGroup ? modeForOtherGroup({ mode, acls }) : mode, file);
+      await chmod(path, acls === undefined ? stored : await writeAcls(file, stored, acls));
     }
-    const setModeAndTime = async () => {
-      if (mode !== undefined && !stat.isSymbolicLink()) {
-        const file = { path, isDirectory: stat.isDirectory() };
-        const stored = storedMode(lacksGroup ? modeForOtherGroup({ mode, acls }) : mode, file);
-        await chmod(path, acls === undefined ? stored : await writeAcls(file, stored, acls));
-      }
-      if (mtime === undefined) return;
-      await setTimes(path, secondsOf(timestampOf(stat.atimeNs)), secondsOf(mtime));
-    };
-    // Ignore EPERM for a directory: on a shared file system it is often writable but owned by
-    // another user. Failing here would block the write-back of everything below it. A chgrp
-    // repeats the mode, which must not make it fail on another user's file.
-    const isChgrp = lacksGroup && mtime === undefined && mode === Number(stat.mode & 0o7777n);
-    await (stat.isDirectory() || isChgrp ? ignoreEperm(setModeAndTime()) : setModeAndTime());
-    return statNow();
-  });
+    if (mtime === undefined) return;
+    await setTimes(path, secondsOf(timestampOf(stat.atimeNs)), secondsOf(mtime));
+  };
+  // Ignore EPERM for a directory: on a shared file system it is often writable but owned by
+  // another user. Failing here would block the write-back of everything below it. A chgrp
+  // repeats the mode, which must not make it fail on another user's file.
+  const isChgrp = lacksGroup && mtime === undefined && mode === Number(stat.mode & 0o7777n);
+  await (stat.isDirectory() || isChgrp ? ignoreEperm(setModeAndTime()) : setModeAndTime());
+  return statNow();
 }
 
 /** Calls chown(2) if needed, and again for the group alone if that is refused. */

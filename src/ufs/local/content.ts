@@ -16,7 +16,7 @@ import { differInChangeTime, fingerprintOf, statMatchesFingerprint } from "./sta
 import type { HiddenKey } from "../object-store/encrypting-store.ts";
 import { applyProperties, readProperties } from "./xattrs.ts";
 import { assertLength } from "../paths.ts";
-import type { Conditional, Expected, ReadOptions, WriteOptions } from "../types.ts";
+import type { ByteRange, Conditional, Expected, ReadOptions, WriteOptions } from "../types.ts";
 
 const readChunkBytes = 1024 ** 2;
 /** The usual file system block size. A smaller hole saves no space. */
@@ -94,29 +94,7 @@ export async function replaceFile(
   const handle = await open(hidden, flags, 0o600);
   let placed = false;
   try {
-    // Fail early if the file system does not support this size.
-    await handle.truncate(options.size);
-    let offset = 0;
-    let skippedBytes = 0;
-    for await (const chunk of source) {
-      refuseIfAborted(options.signal, operation);
-      if (offset + chunk.length > options.size) {
-        assertLength(offset + chunk.length, options.size, operation);
-      }
-      if (!isHole(chunk)) {
-        await writeAll(handle, chunk, offset);
-        offset += chunk.length;
-        continue;
-      }
-      offset += chunk.length;
-      skippedBytes += chunk.length;
-      if (skippedBytes < skippedPerTurnBytes) continue;
-      // Skipping holes does no I/O, so yield to avoid blocking the event loop.
-      await nextTurn();
-      skippedBytes = 0;
-    }
-    assertLength(offset, options.size, operation);
-    refuseIfAborted(options.signal, operation);
+    await writeSparse(handle, source, { from: 0, to: options.size }, { ...options, operation });
     const properties =
       options.properties ?? (await readProperties(anchor.child(name), options.hiddenKey));
     if (properties !== undefined) await applyProperties(handle, properties, options.hiddenKey);
@@ -138,6 +116,41 @@ export async function replaceFile(
     await handle.close();
     if (!placed) await unlink(hidden).catch(() => undefined);
   }
+}
+
+/** Writes the source to the last range of a file, and returns the parts that it has not left as holes. */
+export async function writeSparse(
+  handle: FileHandle,
+  source: AsyncIterable<Uint8Array>,
+  { from, to }: ByteRange,
+  { signal, operation }: { readonly signal?: AbortSignal | undefined; readonly operation: string },
+): Promise<ByteRange[]> {
+  // Fail early if the file system does not support this size.
+  await handle.truncate(to);
+  const written: { from: number; to: number }[] = [];
+  let offset = from;
+  let skippedBytes = 0;
+  for await (const chunk of source) {
+    refuseIfAborted(signal, operation);
+    const start = offset;
+    offset += chunk.length;
+    if (offset > to) assertLength(offset - from, to - from, operation);
+    if (!isHole(chunk)) {
+      await writeAll(handle, chunk, start);
+      const last = written.at(-1);
+      if (last?.to === start) last.to = offset;
+      else written.push({ from: start, to: offset });
+      continue;
+    }
+    skippedBytes += chunk.length;
+    if (skippedBytes < skippedPerTurnBytes) continue;
+    // Skipping holes does no I/O, so yield to avoid blocking the event loop.
+    await nextTurn();
+    skippedBytes = 0;
+  }
+  assertLength(offset - from, to - from, operation);
+  refuseIfAborted(signal, operation);
+  return written;
 }
 
 /**

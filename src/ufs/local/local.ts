@@ -3,7 +3,8 @@
  *
  * Invariants
  * 1. Nothing outside the root is accessed: ".." is rejected and symbolic links are never followed.
- * 2. Writes are atomic and durable: write a temporary file, fsync, rename, fsync the directory.
+ * 2. Writes are atomic and durable: write a temporary file, fsync, rename, fsync the directory. Appends,
+ *    and edits of a file with other hard links, are restartable instead of atomic (in-place.ts).
  * 3. `read` verifies the file's fingerprint after reading each chunk and before yielding it.
  * 4. An operation on a disk that is absent fails with `Unavailable` (disks.ts).
  *
@@ -11,10 +12,10 @@
  * double, about a quarter of a microsecond.
  */
 import { opendir, rename, symlink, unlink, writeFile } from "node:fs/promises";
-import { toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
+import { hasCode, toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath, temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { HiddenKey } from "../object-store/encrypting-store.ts";
-import type { Anchor } from "./anchor.ts";
+import { type Anchor, hasDescriptorPaths } from "./anchor.ts";
 import { requireExpected } from "../conditions.ts";
 import { requirePermit, refuseIfAborted } from "../errors.ts";
 import { applyToEntry, unfinishedDirectoryMode } from "./attributes.ts";
@@ -29,12 +30,15 @@ import {
 } from "./content.ts";
 import { LocalDirectories } from "./directories.ts";
 import { absentDisk, LocalDisks } from "./disks.ts";
+import { EditRecord } from "./edit-record.ts";
+import { editFile, isEditOf, readKeptVersion } from "./in-place.ts";
+import { areLinked, linkFile } from "./hard-links.ts";
 import { createFiles } from "./batch-create.ts";
 import { removeFiles } from "./batch-delete.ts";
 import { readIntendedOwner, exportProperties } from "./xattrs.ts";
 import { LocalListing } from "./listing.ts";
 import { sweepDirectory } from "./sweep.ts";
-import { entryOf, fingerprintOf } from "./stat.ts";
+import { entryOf, fingerprintOf, sizeOf } from "./stat.ts";
 import { dropReplaced, moveReplaced, openVersion } from "./replaced.ts";
 import { isNearlyFull, isPresent, retainRenameTarget, removeEmpty, removeFile } from "./removal.ts";
 import {
@@ -76,7 +80,7 @@ import { syncPath } from "../../lib/os/file-io.ts";
 
 /** Number of concurrent stat calls per listing. */
 const listingConcurrency = 32;
-/** A page ends early once its ACLs reach this size, so that it fits in a message. */
+/** A page ends early once its ACLs and other attributes reach this size, so that it fits in a message. */
 const maxPageAclBytes = 256 * 1024;
 
 interface OpenDirectory {
@@ -169,6 +173,8 @@ export class LocalFileSystem implements UnderFileSystem {
       const stats = await Promise.all(batch.map((name) => this.#listed(directory, name)));
       for (const [index, stat] of stats.entries()) {
         if (stat !== undefined) entries.push({ name: batch[index]!, ...stat });
+        for (const { name, value } of stat?.xattrs ?? [])
+          aclBytes += name.length + (value?.length ?? 0);
         aclBytes += (stat?.acls?.access?.length ?? 0) + (stat?.acls?.defaults?.length ?? 0);
       }
     }
@@ -211,6 +217,14 @@ export class LocalFileSystem implements UnderFileSystem {
       .catch(undefinedOn("NotFound", "NotDirectory"));
   }
 
+  isEditOf(path: string, versions: { base: string; now: string }): Promise<boolean> {
+    const operation = cannot(this, "stat", path);
+    return this.#directories
+      .at(path, operation, (_, anchor, name) => isEditOf({ anchor, name, operation }, versions))
+      .catch(undefinedOn("NotFound", "NotDirectory", "InvalidArgument"))
+      .then((isEdit) => isEdit === true);
+  }
+
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const operation = cannot(this, "read", path);
     const openAt = (at: Buffer) => openRegular(at, operation);
@@ -224,8 +238,21 @@ export class LocalFileSystem implements UnderFileSystem {
     );
     // Moving a file to a hidden path changes its ctime, and nobody records that.
     const isExact = options.isExact === true && !isSaved && !path.includes(temporaryPrefix);
+    let { offset, length } = options;
     try {
-      yield* readOpened(handle, { ...options, isExact }, operation);
+      try {
+        for await (const chunk of readOpened(handle, { ...options, isExact }, operation)) {
+          [offset, length] = [offset + chunk.length, length - chunk.length];
+          yield chunk;
+        }
+      } catch (thrown) {
+        if (!hasCode(thrown, "Stale") || options.fingerprint === undefined) throw thrown;
+        await using record = await this.#directories.at(path, operation, (_, anchor, name) =>
+          EditRecord.open(anchor, name),
+        );
+        if (record?.keeps(options.fingerprint) !== true) throw thrown;
+        yield* readKeptVersion(record, handle, { ...options, offset, length }, thrown);
+      }
     } catch (thrown) {
       throw toWeirError(thrown, operation);
     } finally {
@@ -250,13 +277,16 @@ export class LocalFileSystem implements UnderFileSystem {
           must: true,
         });
       }
-      return replaceFile(
-        anchor,
-        name,
-        source,
-        { ...options, hiddenKey: this.#hiddenKey, inPlace: isStagingPath(path) },
-        operation,
-      );
+      const placing = { ...options, hiddenKey: this.#hiddenKey, inPlace: isStagingPath(path) };
+      const replace = (bytes: AsyncIterable<Uint8Array>) =>
+        replaceFile(anchor, name, bytes, placing, operation);
+      const { isEdit = false, expected, retainAt, keeps: fingerprint = "", signal } = options;
+      // A retained file is a hard link, which must keep the old bytes.
+      if (!isEdit || !expected || retainAt !== undefined || !hasDescriptorPaths)
+        return replace(source);
+      const readKept = () =>
+        this.read(path, { offset: 0, length: sizeOf(fingerprint), fingerprint, signal });
+      return editFile({ anchor, name, operation }, source, options, { replace, readKept });
     });
   }
 
@@ -348,7 +378,10 @@ export class LocalFileSystem implements UnderFileSystem {
           await moveReplaced([sourceAnchor, source.name], [targetAnchor, target.name]);
           await check();
           requirePermit(options, operation);
-          await rename(sourceAnchor.child(source.name), targetAnchor.child(target.name));
+          const [old, next] = [sourceAnchor.child(source.name), targetAnchor.child(target.name)];
+          // On a file system that ignores case, two spellings of one name would pass for two links.
+          const mayBeLinked = present.hostFile !== undefined && !isSameSpelling(from, to);
+          await (mayBeLinked && (await areLinked(old, next)) ? unlink(old) : rename(old, next));
           await syncPath(targetAnchor.self);
           if (source.parent !== target.parent) await syncPath(sourceAnchor.self);
         }),
@@ -403,6 +436,23 @@ export class LocalFileSystem implements UnderFileSystem {
     });
   }
 
+  async link(
+    path: string,
+    from: string,
+    options: Conditional & { readonly source: string },
+  ): Promise<string | undefined> {
+    const operation = cannot(this, "make hard link", path);
+    rejectExchangePath(path, operation);
+    const { parent, name } = this.#target(path, operation);
+    if ((await this.stat(from)) === undefined) return undefined;
+    await this.#directories.makeParents(parent, operation, options);
+    return this.#directories.at(from, operation, (host) =>
+      this.#directories.changing(parent, operation, (anchor) =>
+        linkFile(host, { anchor, name }, options, operation),
+      ),
+    );
+  }
+
   async setAttributes(
     path: string,
     attributes: UfsAttributes,
@@ -436,6 +486,11 @@ export class LocalFileSystem implements UnderFileSystem {
     this.#directories.requireVisible(path, operation);
     return splitPath(path);
   }
+}
+
+function isSameSpelling(one: string, other: string): boolean {
+  const fold = (path: string) => Buffer.from(path, "latin1").toString().normalize().toLowerCase();
+  return fold(one) === fold(other);
 }
 
 function replacedError(operation: string): WeirError {

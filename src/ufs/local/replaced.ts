@@ -1,7 +1,8 @@
 /**
  * Keeps the previous version of an overwritten file as a hidden hard link. Write-back of a partly
  * modified file copies the unmodified ranges from that version. If it succeeds but its response is
- * lost, the retry needs to read them again.
+ * lost, the retry needs to read them again. After a write in place, the hidden name has its record
+ * instead (edit-record.ts).
  *
  * Invariants
  * 1. At most one previous version is kept per name.
@@ -13,12 +14,21 @@
  */
 import { type FileHandle, link, lstat, rename, unlink } from "node:fs/promises";
 import type { Anchor } from "./anchor.ts";
+import { EditRecord } from "./edit-record.ts";
 import { fingerprintOf, statMatchesFingerprint } from "./stat.ts";
 import { replacedName } from "../paths.ts";
 import { ignoring } from "../../lib/os/file-io.ts";
 
 /** Errors of link(2) which mean that the file cannot be hard-linked. */
-const noLink = ["EPERM", "EACCES", "EMLINK", "ENOTSUP", "EOPNOTSUPP", "ENOSYS", "EXDEV"];
+export const noLinkCodes = [
+  "EPERM",
+  "EACCES",
+  "EMLINK",
+  "ENOTSUP",
+  "EOPNOTSUPP",
+  "ENOSYS",
+  "EXDEV",
+];
 
 /**
  * Hard-links the file to a hidden name before it is overwritten, if it has fingerprint `expected`.
@@ -33,7 +43,7 @@ export async function keepReplaced(
   const retained = anchor.child(replacedName(name));
   await ignoring(unlink(retained), "ENOENT");
   if (expected === undefined) return;
-  await ignoring(link(anchor.child(name), retained), ...noLink);
+  await ignoring(link(anchor.child(name), retained), ...noLinkCodes);
 }
 
 /**
@@ -46,7 +56,10 @@ export async function dropReplaced(
   expected: string | undefined,
 ): Promise<void> {
   const retained = anchor.child(replacedName(name));
-  if (expected !== undefined && !(await hasFingerprint(retained, expected))) return;
+  if (expected !== undefined && !(await hasFingerprint(retained, expected))) {
+    await using record = await EditRecord.open(anchor, name);
+    if (record?.keeps(expected) !== true) return;
+  }
   await ignoring(unlink(retained), "ENOENT");
 }
 

@@ -3,6 +3,7 @@ import type { BigIntStats } from "node:fs";
 import { readlink } from "node:fs/promises";
 import { readPermissions } from "./acls.ts";
 import { type Anchor, withEntry } from "./anchor.ts";
+import { readUserXattrs } from "./user-xattrs.ts";
 import type { UfsStat, UfsTimestamp } from "../types.ts";
 
 /** Returns the status of an entry in an open directory, or undefined if it is missing. */
@@ -15,7 +16,11 @@ export async function entryOf(anchor: Anchor, name: string): Promise<UfsStat | u
       if (stat.isSymbolicLink()) return toStat(stat, await readlink(host, { encoding: "latin1" }));
       const status = toStat(stat, undefined);
       const file = { path: entry.path, isDirectory: stat.isDirectory() };
-      return { ...status, ...(await readPermissions(file, status.mode)) };
+      const [permissions, xattrs] = await Promise.all([
+        readPermissions(file, status.mode),
+        readUserXattrs(entry.path).catch(() => undefined),
+      ]);
+      return { ...status, ...permissions, ...(xattrs && { xattrs }) };
     });
   } catch (thrown) {
     // The entry was deleted or replaced after the directory was read.
@@ -38,7 +43,7 @@ function toStat(stat: BigIntStats, target: string | undefined): UfsStat {
     target,
     ...(stat.isDirectory() ? { directoryId: `${stat.ino}-${stat.birthtimeNs}` } : {}),
     ...(holes > 0 ? { holes } : {}),
-    ...(stat.isFile() && stat.nlink > 1n ? { hasHardLinks: true } : {}),
+    ...(stat.isFile() && stat.nlink > 1n ? { hostFile: `${stat.dev}-${stat.ino}` } : {}),
   };
 }
 
@@ -57,7 +62,9 @@ function kindOf(stat: BigIntStats): UfsStat["kind"] {
  * ctime is the only sign of a write whose mtime was set back. Syncs and reads for the cache compare it.
  * Preconditions do not, because a chmod, a rename or another hard link changes it too.
  */
-export function fingerprintOf(stat: BigIntStats): string {
+export function fingerprintOf(
+  stat: Pick<BigIntStats, "size" | "mtimeNs" | "ino" | "birthtimeNs" | "ctimeNs">,
+): string {
   return `${stat.size}-${stat.mtimeNs}-${stat.ino}-${stat.birthtimeNs}-${stat.ctimeNs}`;
 }
 
@@ -75,9 +82,21 @@ export function contentPart(fingerprint: string): string {
   return withChangeTime.exec(fingerprint)?.[1] ?? fingerprint;
 }
 
+/** Returns the size in a fingerprint of `fingerprintOf`. */
+export function sizeOf(fingerprint: string): number {
+  return Number.parseInt(fingerprint, 10);
+}
+
+/** Returns the inode number and the birth time in a fingerprint of `fingerprintOf`. */
+export function identityOf(fingerprint: string): string {
+  return contentPart(fingerprint).replace(/^\d+--?\d+-/, "");
+}
+
 /** Returns whether two fingerprints differ in their ctime alone, so that the bytes may differ or not. */
 export function differInChangeTime(known: string, now: string): boolean {
-  return known !== now && withChangeTime.test(known) && contentPart(known) === contentPart(now);
+  // Masters use the ctime 0 for an unknown one (master/state/writeback/host-links.ts).
+  const isKnown = (changeSecondsOf(known) ?? 0) !== 0;
+  return known !== now && isKnown && contentPart(known) === contentPart(now);
 }
 
 /**

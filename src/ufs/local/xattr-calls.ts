@@ -24,6 +24,7 @@ async function load() {
     listxattr: library.func("long listxattr(void *, void *, size_t)"),
     getxattr: library.func("long getxattr(void *, void *, void *, size_t)"),
     setxattr: library.func("int setxattr(void *, void *, void *, size_t, int)"),
+    removexattr: library.func("int removexattr(void *, void *)"),
   };
 }
 
@@ -31,7 +32,7 @@ let loading: Promise<Awaited<ReturnType<typeof load>> | undefined> | undefined;
 
 /** Returns the call's result, or the name of its errno. */
 async function call(
-  name: "listxattr" | "getxattr" | "setxattr",
+  name: "listxattr" | "getxattr" | "setxattr" | "removexattr",
   ...args: (Uint8Array | number)[]
 ): Promise<number | string> {
   if (process.platform !== "linux") return "ENOTSUP";
@@ -71,6 +72,12 @@ export function getXattr(path: Buffer, name: string): Promise<Buffer | undefined
 export async function setXattr(path: Buffer, name: string, value: Uint8Array): Promise<void> {
   const result = await call("setxattr", terminated(path), terminated(name), value, value.length, 0);
   if (typeof result === "string") throw systemError(result, "setxattr");
+}
+
+/** Succeeds if the file has no such attribute. */
+export async function removeXattr(path: Buffer, name: string): Promise<void> {
+  const result = await call("removexattr", terminated(path), terminated(name));
+  if (typeof result === "string" && result !== "ENODATA") throw systemError(result, "removexattr");
 }
 
 let fsetxattr: ((...args: unknown[]) => number) | undefined;

@@ -20,6 +20,7 @@ import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import type { RpcClient } from "../../rpc/tcp/client.ts";
+import { sendResults } from "../../rpc/protocol/older-listings.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { ResourceOffer } from "../../rpc/protocol/lineage/job-resources.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
@@ -464,7 +465,9 @@ export class WorkerHeartbeat {
       try {
         const { worker } = this.#registration!;
         const options = { deadlineMs: 5000, signal, idempotent: true };
-        await masters.call(masterApi.taskResults, { worker, results }, options);
+        await sendResults(results, (each) =>
+          masters.call(masterApi.taskResults, { worker, results: each }, options),
+        );
         this.#tasks.delivered(results);
         failures.succeeded();
       } catch (thrown) {

@@ -8,6 +8,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { sendResults } from "../../rpc/protocol/older-listings.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { RpcClient } from "../../rpc/tcp/client.ts";
@@ -55,7 +56,9 @@ function send(source: LookupSource, results: readonly TaskResult[]): void {
   for (const { taskId } of results) table.endLookup(taskId);
   // A poll that stayed open would attract lookups that a stopping worker never runs.
   const limits = { deadlineMs, signal: stopping };
-  master.call(masterApi.pollLookups, { worker, incarnation, term, results }, limits).then(
+  sendResults(results, (each) =>
+    master.call(masterApi.pollLookups, { worker, incarnation, term, results: each }, limits),
+  ).then(
     ({ tasks }) => runLookups(source, tasks),
     (err: unknown) => logger.debug({ err }, "failed to poll for lookups"),
   );

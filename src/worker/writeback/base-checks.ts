@@ -35,9 +35,10 @@ import {
   mayBeUnfinished,
 } from "./rights-checks.ts";
 import { pickRights, type Rights, withoutAcls } from "../../rpc/inode-rules/rights.ts";
+import { appliedChanges } from "../../lib/mirrored-xattrs.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
-import { isSameFile } from "../../ufs/file-ids.ts";
+import { haveSameInode, isSameFile } from "../../ufs/file-ids.ts";
 import { changeSecondsOf, differInChangeTime } from "../../ufs/local/stat.ts";
 import type { ReadObject } from "../read/layout-source.ts";
 import { entryPages } from "../../ufs/entry-pages.ts";
@@ -48,6 +49,16 @@ export interface Seen extends UfsStat {
 }
 
 const pageLength = 1000;
+
+/**
+ * Returns whether the file is still the further hard link that `base` describes. Write-back changes it
+ * through the primary link, so it may have any content. Moving or removing this name destroys none.
+ */
+export function isAliasOf(seen: UfsStat, base: BaseVersion | undefined): boolean {
+  if (base === undefined || seen.hostFile === undefined) return false;
+  if (haveSameInode(base.linked, seen.fingerprint)) return true;
+  return base.copyOf !== undefined && haveSameInode(base.object?.fingerprint, seen.fingerprint);
+}
 
 export class BaseChecks {
   readonly #ufs: UnderFileSystem;
@@ -138,9 +149,26 @@ export class BaseChecks {
 
   /**
    * Returns whether a UFS object is the version that Weir last saw, a copy that Weir made of that
-   * version, or the result of one of Weir's uploads.
+   * version, or the result of one of Weir's uploads, which may have stopped halfway in a local file.
    */
-  async isOurs(seen: Seen, { object, target, uploads, observed }: BaseVersion): Promise<boolean> {
+  async isOurs(seen: Seen, base: BaseVersion): Promise<boolean> {
+    if (isAliasOf(seen, base)) return true;
+    return (await this.isWholeVersion(seen, base)) || this.#isEdited(seen, base);
+  }
+
+  async #isEdited({ kind, path, fingerprint }: Seen, { object }: BaseVersion): Promise<boolean> {
+    if (kind !== "file" || object === undefined || changeSecondsOf(fingerprint) === undefined)
+      return false;
+    const ufs = this.#ufs;
+    const holder = ufs instanceof UnionFileSystem ? ufs.layerWith(fingerprint) : ufs;
+    const inLayer = (each: string) => each.slice(each.indexOf(":") + 1);
+    const versions = { base: inLayer(object.fingerprint), now: inLayer(fingerprint) };
+    return (await holder?.isEditOf?.(path, versions)) === true;
+  }
+
+  /** Like `isOurs`, but false for a file that only the record of a write in place shows as Weir's. */
+  async isWholeVersion(seen: Seen, base: BaseVersion): Promise<boolean> {
+    const { object, target, uploads, observed } = base;
     if (seen.kind === "directory") return false;
     if (seen.kind === "symlink" && seen.target === target) return true;
     if (observed?.some((each) => each.fingerprint === seen.fingerprint) === true) return true;
@@ -158,9 +186,9 @@ export class BaseChecks {
     if (seen.kind !== "file" || mtime === undefined || !hasGivenTime(mtime, seen)) return false;
     if (object?.size === seen.size) {
       if (isSameFile(object.fingerprint, seen.fingerprint)) return true;
-      // The file is another one. It may be the copy by which a hard-linked file gets its mtime, or a
-      // user's imitation, and only the owner tells which. That fails if a worker may have written
-      // the file under its own account, because all users' files then have that owner.
+      // The file system has no birth times, or the file is a user's imitation, and only the owner tells
+      // which. That fails if a worker may have written the file under its own account, because all
+      // users' files then have that owner.
       const ufs = this.#ufs;
       const holder = ufs instanceof UnionFileSystem ? ufs.layerWith(seen.fingerprint) : ufs;
       const mayBeWorkers =
@@ -260,9 +288,9 @@ export class BaseChecks {
    */
   async storedRights(
     { path, kind }: Pick<Seen, "path" | "kind">,
-    wanted: Rights,
+    wanted: Rights & Pick<UfsAttributes, "xattrs">,
     fingerprint?: string,
-  ): Promise<Rights> {
+  ): Promise<Rights & Pick<UfsAttributes, "xattrs">> {
     if (capabilitiesOf(this.#ufs).ownership === "metadata")
       return withoutAcls({ ...wanted, mode: storableMode(wanted.mode, kind) });
     const seen = await (fingerprint === undefined
@@ -271,7 +299,8 @@ export class BaseChecks {
     const isUnchanged =
       seen !== undefined && (fingerprint ?? seen.fingerprint) === seen.fingerprint;
     const isStored = isUnchanged && seen.hasDefaultRights !== true && !seen.lacksMetadata;
-    return pickRights(isStored ? seen : wanted);
+    const xattrs = wanted.xattrs && seen && appliedChanges(wanted.xattrs, seen.xattrs);
+    return { ...pickRights(isStored ? seen : wanted), ...(xattrs && { xattrs }) };
   }
 
   /** Returns the precondition for replacing `seen`, or false unless it is the version `wanted`. */

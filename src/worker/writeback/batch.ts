@@ -91,6 +91,7 @@ async function createNewFiles(
   const read = async (action: UfsAction) => {
     if (!isReadable || action.kind !== "persist" || action.base?.object !== undefined) return;
     const { path, layout, rights, mtime } = action;
+    if ((rights.xattrs ?? action.base?.linkTo) !== undefined) return;
     const chunks: Uint8Array[] = [];
     for await (const chunk of readFile(layout, attempt.signal)) chunks.push(chunk);
     const bytes = chunks.length === 1 ? chunks[0]! : Buffer.concat(chunks);

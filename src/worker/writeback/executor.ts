@@ -23,6 +23,8 @@ import {
   isExpectedVersion,
   pickVersion,
 } from "../../rpc/inode-rules/object-versions.ts";
+import { appliedChanges } from "../../lib/mirrored-xattrs.ts";
+import { haveSameInode } from "../../ufs/file-ids.ts";
 import { isRefusal } from "../../lib/ufs-failures.ts";
 import type { WriteId } from "../../lib/ids.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
@@ -42,20 +44,18 @@ import {
   type FileToRemove,
   type OperationControl,
   type TimeTest,
-  type UfsAttributes,
   type UfsStat,
   type UnderFileSystem,
 } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import type { ReadObject } from "../read/layout-source.ts";
 import { mayActFirst } from "./act-first.ts";
-import { BaseChecks, type Seen } from "./base-checks.ts";
+import { BaseChecks, isAliasOf, type Seen } from "./base-checks.ts";
 import { portableOf } from "../../ufs/object-store/client-properties.ts";
 import { afterChange, hasWorkersOwner, outsideRights } from "./rights-checks.ts";
 import {
   areSameRights,
   changesRights,
-  patchRights,
   pickRights,
   type Rights,
 } from "../../rpc/inode-rules/rights.ts";
@@ -259,7 +259,8 @@ export class WritebackExecutor {
     // file of the same size and mtime there. Taking it for the upload would tie Ann's file, and
     // any of its data that turns up again, to an object that Bob owns.
     if (seen?.kind !== "file" || seen.uid !== uid) return {};
-    if (!(await checks.isOurs(seen, wanted)) || (await checks.isOurs(seen, others))) return {};
+    if (!(await checks.isWholeVersion(seen, wanted))) return {};
+    if (await checks.isWholeVersion(seen, others)) return {};
     return { fingerprint: seen.fingerprint, stored: versionOf(seen) };
   }
 
@@ -304,6 +305,8 @@ export class WritebackExecutor {
   async #persist(action: ActionOf<"persist">, actsFirst: boolean): Promise<Outcome> {
     const { layout, path } = action;
     const source = layout.ufs;
+    const linked = await this.#link(action);
+    if (linked !== undefined) return linked;
     const direct = await this.#upload(action, layout, { actsFirst });
     if (!("readError" in direct)) return direct;
     if (source === undefined || !(await this.#checks.isGone(source))) throw direct.readError;
@@ -322,6 +325,31 @@ export class WritebackExecutor {
     if (lost !== undefined || !hasCode(cached.readError, "Unavailable", "Corrupt"))
       throw cached.readError;
     return { obstacle: { reason: "baseLost", path } };
+  }
+
+  /** Makes the path a hard link of the primary link's object. Returns undefined if it needs a copy. */
+  async #link({ path, base, layout }: ActionOf<"persist">): Promise<Outcome | undefined> {
+    if (base?.linkTo === undefined) return undefined;
+    const { path: from, fingerprint: known } = base.linkTo;
+    const [primary, seen] = await Promise.all([this.#checks.stat(from), this.#checks.stat(path)]);
+    if (primary === undefined || contentPart(primary.fingerprint) !== contentPart(known))
+      return undefined;
+    const outcomeOf = (fingerprint: string) => ({
+      fingerprint,
+      stored: versionOf({ ...primary, fingerprint }),
+      rights: pickRights(primary),
+    });
+    if (seen?.hostFile !== undefined && seen.hostFile === primary.hostFile)
+      return outcomeOf(primary.fingerprint);
+    const isOurs = seen !== undefined && (await this.#checks.isWholeVersion(seen, base));
+    // Another program has changed or removed this link. The file has its other names, and the next sync
+    // takes this one from it.
+    const wasLink = base.copyOf !== undefined && base.inode === layout.status.inode;
+    if (!isOurs && wasLink && base.isDeleted !== true) return {};
+    if (!isOurs && seen !== undefined) return undefined;
+    const conditions = { expected: seen?.fingerprint ?? null, source: known };
+    const fingerprint = await this.#ufs.link?.(path, from, { ...conditions, ...this.#attempt });
+    return fingerprint === undefined ? undefined : outcomeOf(fingerprint);
   }
 
   /** Uploads a file. Read errors are returned as `readError`; UFS write errors are thrown. */
@@ -411,6 +439,9 @@ export class WritebackExecutor {
         attributes: { ...wanted, mtime },
         retainAt: await this.#pathToRetainAt(action),
         keeps,
+        isEdit: isEdit(action),
+        // A new file does not inherit the extended attributes of a deleted one.
+        ...(base?.isDeleted && capabilitiesOf(this.#ufs).isHostDirectory && { properties: {} }),
         unchanged: {
           ranges: keeps === undefined || readObject ? [] : unchangedRanges(layout),
           omit: (ranges: readonly ByteRange[]) => void (copied = ranges),
@@ -466,7 +497,8 @@ export class WritebackExecutor {
   ): Promise<string | undefined | FileDeleteResult> {
     if (base === undefined) return undefined;
     const known = base.object?.fingerprint;
-    if ((base.target ?? base.observed) === undefined && base.uploads.length === 0)
+    const mayBeAlias = base.copyOf !== undefined && capabilitiesOf(this.#ufs).isHostDirectory;
+    if ((base.target ?? base.observed) === undefined && base.uploads.length === 0 && !mayBeAlias)
       return known ?? { movedToUnlinkedPath: false };
     const seen = await this.#checks.statSourceWithMetadata(path, base);
     if (seen === undefined) return known ?? { movedToUnlinkedPath: false };
@@ -544,6 +576,12 @@ export class WritebackExecutor {
           );
       if (expected === false) return occupied(to);
       const { fingerprint, head } = source;
+      // The rename stands for the removal of a primary link, and must not bring back the next link, which
+      // another program has removed.
+      if (expected === null && isNextLink(source, action)) {
+        const end = await ufs.delete(from, { of: "file", fingerprint, ...this.#attempt });
+        return end.isChanged === true ? skipped : { stored: versionOf(source) };
+      }
       const isCurrent =
         action.fingerprint === fingerprint &&
         base?.object?.fingerprint === fingerprint &&
@@ -586,7 +624,10 @@ export class WritebackExecutor {
     const ufs = this.#ufs;
     // The copy has kept the rights from an outside chmod. Without its time, the next sync reads them.
     const hasOtherRights = outsideRights(moved, base?.rights, {}) !== undefined;
-    const stored = versionOf(hasOtherRights ? { ...moved, writtenSec: undefined } : moved);
+    // An alias may have any content, which must not pass for the version that it had.
+    const stored = isAliasOf(moved, base)
+      ? base?.object
+      : versionOf(hasOtherRights ? { ...moved, writtenSec: undefined } : moved);
     if (ufs instanceof UnionFileSystem) {
       return {
         stored,
@@ -691,13 +732,12 @@ export class WritebackExecutor {
       onWritten,
     };
     const hasMarker = (!capabilitiesOf(this.#ufs).hasDirectories && seen.hasMarker) || undefined;
-    const changedTo =
-      seen.hasHardLinks && mtime !== undefined
-        ? await this.#replaceWithCopy(seen, { ...patchRights(seen, patch), mtime })
-        : await this.#ufs.setAttributes(path, { ...patch, mtime, hasMarker }, options);
+    const changedTo = await this.#ufs.setAttributes(path, { ...patch, mtime, hasMarker }, options);
     // If the entry had these attributes already, an earlier attempt may have changed its ctime.
     const isDone =
-      (isRetried || action.mtime === undefined) && areSameRights(seen, afterChange(seen, patch));
+      (isRetried || action.mtime === undefined) &&
+      areSameRights(seen, afterChange(seen, patch)) &&
+      appliedChanges(patch.xattrs, seen.xattrs).length === (patch.xattrs?.length ?? 0);
     const known = isDone ? undefined : base?.object?.fingerprint;
     const fingerprint = keepingTouch({ known, seen }, changedTo);
     // A mount without attributes changes nothing, and returns no fingerprint.
@@ -706,36 +746,34 @@ export class WritebackExecutor {
       ? withExpectedTimes(seen, base)
       : { ...seen, ...written, ...(mtime && !isIgnored && { mtime }) };
     const stored = versionOf({ ...now, fingerprint: changedTo ?? seen.fingerprint });
-    const isCopied = seen.hasHardLinks === true && mtime !== undefined;
     const marker = hasMarker && markerTime(written);
-    if (!changesRights(patch) && !isCopied) {
+    if (!changesRights(patch) && patch.xattrs === undefined) {
       const { baseRights: rights } = action;
       const hasBaseRights = marker && rights && areSameRights(rights, seen);
       return { fingerprint, stored, ...(hasBaseRights && { rights, ...marker }) };
     }
     const rights = await this.#checks.storedRights(
       { path, kind: seen.kind },
-      afterChange(seen, patch),
+      { ...afterChange(seen, patch), xattrs: patch.xattrs },
       stored && changedTo,
     );
     return { fingerprint, stored, rights, ...marker };
   }
+}
 
-  /**
-   * Replaces a hard-linked UFS file with an independent copy that has the new attributes. Setting
-   * its mtime in place would also change the other links, which Weir tracks as separate files and
-   * would then consider modified by another program.
-   */
-  #replaceWithCopy(seen: Seen, attributes: UfsAttributes): Promise<string> {
-    const { path, size, fingerprint } = seen;
-    const range = { offset: 0, length: size, fingerprint, signal: this.#attempt.signal };
-    return this.#ufs.write(path, this.#ufs.read(path, range), {
-      size,
-      expected: fingerprint,
-      attributes,
-      ...this.#attempt,
-    });
-  }
+/** Returns whether the upload is a new version of the file whose object is at its path. */
+function isEdit({ base, layout, salvage, isConditional }: ActionOf<"persist">): boolean {
+  if (base?.inode !== layout.status.inode || base.copyOf !== undefined) return false;
+  return (base.isDeleted ?? base.observed ?? salvage ?? isConditional ?? false) === false;
+}
+
+/** Returns whether the target of a rename was a hard link of its source. */
+function isNextLink(source: Seen, { base, targetBase }: ActionOf<"rename">): boolean {
+  if (targetBase?.copyOf === undefined || targetBase.isDeleted === true) return false;
+  return (
+    targetBase.inode === base?.inode &&
+    haveSameInode(targetBase.object?.fingerprint, source.fingerprint)
+  );
 }
 
 /** A UFS call without a condition would replace or delete an object that was written outside Weir. */

@@ -5,7 +5,7 @@
  */
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
-import { link as hardLink, mkdtemp, rm } from "node:fs/promises";
+import { appendFile, link as hardLink, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Readable } from "node:stream";
@@ -33,11 +33,12 @@ let writeLayer: UnderFileSystem;
 let lowerLayer: UnderFileSystem;
 
 async function local(): Promise<UnderFileSystem> {
-  return openUfs({
-    uri: `file://${await mkdtemp(join(directory, "ufs-"))}`,
-    readOnly: false,
-    options: {},
-  });
+  const uri = `file://${await mkdtemp(join(directory, "ufs-"))}`;
+  const ufs = await openUfs({ uri, readOnly: false, options: {} });
+  // In a `World`, each version has other bytes throughout, also after an append.
+  const write = ufs.write.bind(ufs);
+  ufs.write = (path, source, options) => write(path, source, { ...options, unchanged: undefined });
+  return ufs;
 }
 
 async function bucket(): Promise<UnderFileSystem> {
@@ -473,7 +474,9 @@ for (const [title, open] of Object.entries(stores)) {
       await world.settle();
       const ours = write("a");
       await outside("b");
-      await expect({ a: ours, b: "theirs", "b~": ours, c: ours }, ["copy"]);
+      // A local link is no copy, so it has nothing that the other names lack.
+      if (open === local) await expect({ a: ours, b: "theirs", c: ours }, []);
+      else await expect({ a: ours, b: "theirs", "b~": ours, c: ours }, ["copy"]);
     });
 
     let syncCount = 0;
@@ -780,7 +783,41 @@ for (const [title, open] of Object.entries(stores)) {
     });
 
     if (open === local) {
-      it("touches one of the hard links that the UFS had without changing the others", async () => {
+      it("leaves all hard links with a version that was appended to outside", async () => {
+        const old = await linked();
+        const ours = write("a");
+        await appendFile(join(new URL(ufs.uri).pathname, "b"), "theirs");
+        const theirs = `${old}theirs`;
+        await expect({ a: theirs, "a~": ours, b: theirs, c: theirs }, ["copy"]);
+        await sync();
+        assert.equal(await world.read(inode("b")), theirs);
+      });
+
+      it("keeps the mode of a hard-linked file whose uploads are superseded before a chmod", async () => {
+        await linked();
+        mkdir("d");
+        const chmod = (mode: number) =>
+          world.machine.done({
+            kind: "setAttributes",
+            inode: inode("d"),
+            mode,
+            mtime: undefined,
+            uid: undefined,
+            gid: undefined,
+            atime: undefined,
+          });
+        chmod(0o700);
+        await world.settle();
+        write("a");
+        chmod(0o755);
+        const ours = write("a");
+        await expect({ a: ours, b: ours, c: ours }, []);
+        await sync();
+        const modes = [world.machine.inode(inode("a")).mode, (await ufs.stat("b"))?.mode];
+        assert.deepEqual(modes, [0o644, 0o644]);
+      });
+
+      it("touches all hard links that the UFS had through one of them", async () => {
         const root = new URL(ufs.uri).pathname;
         await outside("a");
         for (const name of ["b", "c"]) await hardLink(join(root, "a"), join(root, name));
@@ -789,7 +826,7 @@ for (const [title, open] of Object.entries(stores)) {
         await world.settle();
         unlink("b");
         await expect({ a: "theirs", c: "theirs" }, []);
-        assert.equal((await ufs.stat("a"))?.mtime.sec, 5);
+        assert.equal((await ufs.stat("c"))?.mtime.sec, 5);
         for (const name of ["a", "c"]) assert.equal(await world.read(inode(name)), "theirs");
       });
     }

@@ -389,6 +389,7 @@ export function patchInternal(
       | "extentCount"
       | "properties"
       | "baseRights"
+      | "baseXattrs"
       | "defaultRights"
       | "plainVersion"
       | "syncedAtMs"

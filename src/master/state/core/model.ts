@@ -414,6 +414,8 @@ export const inode = struct({
   hasCapabilities: appended(boolean),
   /** The latest run of edits in place. `editsOf` tells whether it still leads to the current version. */
   edits: fieldSince(18, editRun),
+  /** The `user` attributes that Weir last saw or left in a local UFS (writeback/host-xattrs.ts). */
+  baseXattrs: fieldSince(18, list(struct({ name, checksum: unsigned() }))),
 });
 export type Inode = Infer<typeof inode>;
 
@@ -862,7 +864,7 @@ export const writebackOp = struct({
   ),
   /** Counts merged attribute changes. A task that was built for an earlier revision must not run. */
   revision: appended(unsigned()),
-  /** The paths of the operations that this one stands for. They only order it. */
+  /** Paths that only order this operation: those of operations that it stands for, or a primary link. */
   formerPaths: appended(list(name)),
   /**
    * Set on a delete whose client had just compared the name with the UFS. Another object there was

@@ -43,6 +43,23 @@ export function isSameHostFile(before: string, after: string): boolean {
   return localFile.test(before) && identityOf(before) === identityOf(after);
 }
 
+/** Returns a local file's fingerprint with the ctime 0, which means that it is unknown. */
+export function withUnknownCtime(fingerprint: string): string {
+  return localFile.exec(fingerprint)?.[6] === undefined
+    ? fingerprint
+    : `${partsOf(fingerprint)[0]}${partsOf(fingerprint).slice(1).join("-")}-0`;
+}
+
+export function hasUnknownCtime(fingerprint: string | undefined): boolean {
+  return localFile.exec(fingerprint ?? "")?.[6] === "0";
+}
+
+/** Returns whether both are fingerprints of local files, and the first has the later ctime. */
+export function hasLaterCtime(one: string, other: string): boolean {
+  const [a, b] = [one, other].map((each) => localFile.exec(each)?.[6]);
+  return a !== undefined && b !== undefined && BigInt(a) > BigInt(b);
+}
+
 /**
  * Returns the union mount layer that an object is in. Its fingerprint starts with `<layer>:`
  * (ufs/union/union.ts).

@@ -27,6 +27,8 @@ import { baseKey, conflictKey, tombstoneKey, writebackOpKey } from "../core/keys
 import { conflict, type Link, type WritebackOp, writebackOp } from "../core/model.ts";
 import { edgeOf, fileRemovedBy, writebackOpOf, inodeOf } from "../core/queries.ts";
 import type { Rights } from "../../../rpc/inode-rules/rights.ts";
+import { sourceOf } from "../core/file-states.ts";
+import { mirrorsHost } from "./host-mirror.ts";
 import { seal } from "./sealing.ts";
 
 const absent: BaseVersion = { object: undefined, target: undefined, uploads: [] };
@@ -181,7 +183,11 @@ export function ufsAttempt(
   const base = baseOf(context.state, link);
   const uploads = [...base.uploads, { size, mtime, op: id, version, uid }];
   if (uploads.length > 2 * rememberedUploads) uploads.splice(rememberedUploads, 1);
-  putBase(context, link, { ...base, uploads });
+  const mayLink = !op.action.primary && mirrorsHost(context.state, op.mountId);
+  const linked = mayLink
+    ? sourceOf(inodeOf(context.state, op.action.inode))?.fingerprint
+    : undefined;
+  putBase(context, link, { ...base, uploads, linked: linked ?? base.linked });
 }
 
 /**

@@ -1,5 +1,6 @@
 /**
- * Write-back of hard links. A UFS has no links, so each link of a file has its own object.
+ * Write-back of hard links. In most kinds of UFS, each link of a file has its own object. host-links.ts
+ * has the exceptions for a local one.
  *
  * Invariants
  * 1. The primary link's object is the file's content. The other links' objects are copies, which
@@ -20,6 +21,7 @@ import { mayBeSameObject } from "../mounts/fingerprints.ts";
 import { arrivalKey, writebackOpKey } from "../core/keys.ts";
 import { type Inode, type Link, storedId, type WritebackOp, writebackOp } from "../core/model.ts";
 import { edgeOf, inodeOf, linksOf, mountOf } from "../core/queries.ts";
+import { isSharedObject } from "./host-links.ts";
 import { storedRightsOf } from "./ufs-rights.ts";
 
 /** Updates a mount's hard link count, unless the mount no longer exists. */
@@ -52,6 +54,7 @@ export function hasDiverged(
   if (file.kind !== "file" || file.nlink < 2) return false;
   const { object, rights } = baseOf(reader, { parent, name: entry.name });
   if (object === undefined) return true;
+  if (isSharedObject(reader, file, { parent, name: entry.name }, entry)) return false;
   // Ignore a different mtime while the mount has queued write-back, because Weir's own attribute
   // update may have changed it.
   const hasNewTime = mountOf(reader, file.mountId)?.pendingOps !== 0;

@@ -24,6 +24,7 @@ import { type Context, patchMount, transition } from "../context/context.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
 import { baseOf, targetNameOf, targetPathOf } from "./base-versions.ts";
+import { mayBeAliasBase } from "./host-links.ts";
 import { admitsMore, precedes } from "./overtaking.ts";
 import { dequeueOp, putOp } from "./queue-rows.ts";
 import { oldObjectIn, uploadOpOf } from "../core/file-states.ts";
@@ -89,6 +90,8 @@ export function hideOldObject(context: Context, op: WritebackOp): void {
   // was lost may have left an object that the base version does not show.
   if (base.uploads.length === 0 && (base.inode === undefined || (mode & 0o77) === 0)) return;
   const [file, owner] = [inodeOf(state, action.inode!), inodeOf(state, inode)];
+  // An alias has the object of the primary link, whose own operation hides it.
+  if (file !== undefined && mayBeAliasBase(state, file, base)) return;
   // After a revert, the old object is the file's content again. No upload would restore its rights.
   // The object of a further hard link does get one (`refreshCopies`).
   const isCopy = action.kind === "persist" && !action.primary && action.version !== file?.version;

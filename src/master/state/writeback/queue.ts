@@ -37,6 +37,7 @@ import {
   writebackOp,
   type WritebackOpAction,
 } from "../core/model.ts";
+import { mirrorsHost } from "./host-mirror.ts";
 import { isHeldBack } from "./superseded.ts";
 import {
   isFirstUpload,
@@ -179,8 +180,13 @@ export function queueDelete(
   if (path === undefined || !isWritable(context, child.mountId)) return;
   const isLast = of === "file" && isOnlyName(context, child, link);
   const inode = isLast && sourceOf(child) !== undefined ? child.id : undefined;
+  // The link may be an alias, which shows all that is written through the primary link. Only while that
+  // exists does removing the alias destroy nothing. So the delete stays in order with its operations.
+  const mayBeAlias = child.kind === "file" && !isLast && mirrorsHost(context.state, child.mountId);
+  const primaryPath = mayBeAlias ? ufsPathOf(context.state, child) : undefined;
   const op = queue(context, {
     mountId: child.mountId,
+    formerPaths: primaryPath === undefined || primaryPath === path ? undefined : [primaryPath],
     action: {
       kind: "delete",
       path,
@@ -531,10 +537,15 @@ export function queueAttributes(
   if (isPlain && mergeAttributes(context, inode.id, change, access)) return;
   const mergeable =
     isPlain && inode.kind === "directory" ? mergeableOn(context, inode.mountId) : undefined;
+  // The update of an alias does nothing, so it must not end before that of the primary link. A chmod that
+  // opens the alias's directory waits only for the former.
+  const [primary] = paths[0]!;
+  const mayHaveAliases = others.length > 0 && mirrorsHost(context.state, inode.mountId);
   for (const [path, link] of paths) {
     if (path === undefined) continue;
     const op = queue(context, {
       mountId: inode.mountId,
+      formerPaths: mayHaveAliases && primary && primary !== path ? [primary] : undefined,
       action: { kind: "setAttributes", path, inode: inode.id, ...change },
       directories: link === undefined || inode.mountPoint ? [] : [link.parent],
       mergeable,

@@ -43,6 +43,7 @@ import {
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import { inodeOf, mountOf, nextId, rightsOf } from "../core/queries.ts";
 import { baseOf, patchBase, sourceNameOf } from "./base-versions.ts";
+import { copiesOf } from "./host-links.ts";
 import { type AttributeChange, limitedToVersion } from "./private-objects.ts";
 import { queueAttributes, queueCreate } from "./queue.ts";
 import { noteOwnRights } from "../mounts/default-rights.ts";
@@ -275,7 +276,8 @@ export function mergeOutsideRights(context: Context, inode: Inode, seen: Sightin
   const { directoryId } = isInOtherLayer(base, theirs) && hasUnpersisted() ? base : theirs;
   setBaseRights(context, inode, { ...seen, rights: pickRights({ ...theirs, directoryId }) });
   // An upload in flight and the objects of other hard links still have the earlier rights.
-  const hasCopies = inode.kind === "file" && (inode.nlink > 1 || uploadOpOf(inode) !== undefined);
+  const hasCopies =
+    inode.kind === "file" && (copiesOf(state, inode).length > 0 || uploadOpOf(inode) !== undefined);
   const isStored =
     merged.uid === theirs.uid && merged.gid === theirs.gid && haveSamePermissions(merged, theirs);
   if (hasCopies || ((isDirty || isPending) && !isStored)) queueRights(context, id);

@@ -33,14 +33,30 @@ import {
 } from "../../context/context.ts";
 import { currentDefaults, noteDefaultRights } from "../../mounts/default-rights.ts";
 import { mayBeSameObject, isSameHostFile, layerOf } from "../../mounts/fingerprints.ts";
-import { currentLinkObjects, hasDiverged, failedLinkWrite } from "../../writeback/hard-links.ts";
+import {
+  countHardLink,
+  currentLinkObjects,
+  hasDiverged,
+  failedLinkWrite,
+} from "../../writeback/hard-links.ts";
+import {
+  awaitsName,
+  copiesOf,
+  showsChangeOf,
+  showsOnlyCtime,
+  updateAliases,
+} from "../../writeback/host-links.ts";
+import { mirrorsHost } from "../../writeback/host-mirror.ts";
+import { adoptXattrs } from "../../writeback/host-xattrs.ts";
 import { arrivalKey, counterKey, tombstoneKey } from "../../core/keys.ts";
 import {
   addEdge,
+  addLink,
   forgetDirectory,
   forgetFileLink,
   isValidName,
   makePrimaryLink,
+  maxLinks,
   maxTargetBytes,
 } from "../../namespace/links.ts";
 import { requireDepthToLoad } from "../../namespace/heights.ts";
@@ -167,7 +183,7 @@ function mergeEntry(
   if (existing === undefined) {
     if (id !== undefined && (id >= nextId(context.state, "Inode") || inodeOf(context.state, id)))
       refuse("InvalidArgument", `inode id ${id} is in use or was not reserved`);
-    addEntry(context, at, entry, id);
+    if (!joinFile(context, at, entry)) addEntry(context, at, entry, id);
     return;
   }
   if (hasArrival(context, at, entry.name)) return;
@@ -182,11 +198,13 @@ function mergeEntry(
     hasDiverged(state, inode, directory.id, entry) ||
     isOthersFile(state, inode, entry)
   ) {
-    if (removeIfClean(context, at, entry.name, { inode: inode.id, isReplaced: true }))
-      addEntry(context, at, successor);
+    const isRemoved = removeIfClean(context, at, entry.name, { inode: inode.id, isReplaced: true });
+    if (isRemoved && !joinFile(context, at, entry)) addEntry(context, at, successor);
   } else if (inode.kind === "directory") {
-    if (admitDirectory(context, inode, entry, at.listedAtIndex)) markInUfs(context, inode);
-    else if (edgeOf(state, directory.id, entry.name) === undefined) addEntry(context, at, entry);
+    if (admitDirectory(context, inode, entry, at.listedAtIndex)) {
+      markInUfs(context, inode);
+      adoptXattrs(context, inode.id, entry);
+    } else if (edgeOf(state, directory.id, entry.name) === undefined) addEntry(context, at, entry);
   } else {
     if (isRefreshable(inode) && recordsTime(context, inode, link, entry))
       patchBase(context, link, { object: pickVersion(entry) });
@@ -197,8 +215,50 @@ function mergeEntry(
         index: at.listedAtIndex,
       });
     }
-    if (isPrimaryLink(state, inode, link)) refresh(context, inodeOf(state, inode.id)!, successor);
+    if (!isPrimaryLink(state, inode, link) && !showsChangeOf(state, inode, link, entry)) return;
+    refresh(context, inodeOf(state, inode.id)!, successor);
+    if (isRefreshable(inode)) adoptXattrs(context, inode.id, entry);
   }
+}
+
+/** Makes a new entry a hard link of the file that Weir knows under one of its other names, if any. */
+function joinFile(context: Context, { directory }: ListedDirectory, entry: UfsEntry): boolean {
+  const { state } = context;
+  if (entry.otherNames === undefined || !mirrorsHost(state, directory.mountId)) return false;
+  const fits = (file: Inode | undefined) =>
+    file?.mountId === directory.mountId &&
+    isRefreshable(file) &&
+    file.trash === undefined &&
+    file.nlink < maxLinks &&
+    isSameHostFile(sourceOf(file)!.fingerprint, entry.fingerprint) &&
+    isReachable(state, primaryLinkOf(state, file.id)!.parent);
+  const file = entry.otherNames
+    .map(({ parent, name }) => edgeOf(state, parent, name))
+    .map((edge) => edge && inodeOf(state, edge.child))
+    .find(fits);
+  if (file === undefined) return false;
+  const link: Link = { parent: directory.id, name: entry.name };
+  addLink(context, file, link);
+  countHardLink(context, file.mountId, 1);
+  const joined = patchInode(context, file.id, { nlink: file.nlink + 1, hasOtherObjects: true });
+  const { fingerprint, size } = sourceOf(file)!;
+  putBase(context, link, {
+    object: { fingerprint, size, mtime: file.mtime },
+    rights: pickRights(entry),
+    inode: file.id,
+    copyOf: file.persistedVersion,
+  });
+  keepTimes(context, directory);
+  if (showsChangeOf(state, joined, link, entry)) {
+    refresh(context, joined, entry);
+    adoptXattrs(context, file.id, entry);
+  }
+  return true;
+}
+
+/** Undoes the new timestamps of a directory during its first load, which is not a modification. */
+function keepTimes(context: Context, { id, loaded, mtime, ctime }: Inode): void {
+  if (!loaded) patchInode(context, id, { mtime, ctime });
 }
 
 /**
@@ -296,10 +356,8 @@ function addEntry(
   const isFile = kind === "file";
   const writeId = context.position as number as WriteId;
   const since = context.wallTime.sec;
-  // Save the parent directory's timestamps, because `addEdge` below overwrites them.
   // The new inode stores the current time in `source.since` or `movedAt`, so that its TTL counts
   // from when Weir discovered it.
-  const { mtime: modified, ctime: changed } = directory;
   const link: Link = { parent: directory.id, name: entry.name };
   const created = createInode(
     context,
@@ -329,11 +387,8 @@ function addEntry(
     setBaseRights(context, created, { link, rights, index: listedAtIndex });
   if (entry.hasDefaultRights) noteDefaultRights(context, created, layer);
   settlePrefix(context, created.id, entry.hasMarker);
-  // Adding the entry updated the directory's timestamps. Undo that during the first load, because
-  // discovering an existing entry is not a modification.
-  if (!directory.loaded) {
-    patchInode(context, directory.id, { mtime: modified, ctime: changed });
-  }
+  if (entry.xattrs !== undefined) adoptXattrs(context, created.id, entry);
+  keepTimes(context, directory);
 }
 
 /**
@@ -363,10 +418,13 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   else if (isNewContent)
     patchInode(context, inode.id, { mode: inode.mode & ((stored?.mode ?? 0) | 0o1777) });
   adoptBase(context, link, entry, { inode: inode.id, rights: stored ?? base });
-  if (inode.nlink > 1 && !isNewContent) {
+  const hasCopies = copiesOf(context.state, inode).length > 0;
+  const mayBeOwnChange = inode.nlink > 1 && (hasCopies || awaitsName(context.state, inode));
+  if (showsOnlyCtime(inode, entry) || (mayBeOwnChange && !isNewContent)) {
     // Only the object's ctime changed, so just record the new fingerprint. Treating it as new
-    // content would upload the file again for each of its other hard links.
+    // content would upload the file again for each of its copies.
     transition(context, inode.id, { kind: "sourceChanged", patch: { fingerprint } });
+    updateAliases(context, inode.id);
     return;
   }
   assert(inode.extentCount === 0, "a UFS listing replaces unpersisted data");
@@ -374,7 +432,8 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   const now = inodeOf(context.state, inode.id)!;
   if (entry.hasDefaultRights && inode.defaultRights?.version === inode.version)
     noteDefaultRights(context, now, layerOf(fingerprint));
-  for (const each of linksOf(context.state, inode.id).slice(1)) queueHardLink(context, now, each);
+  updateAliases(context, inode.id);
+  for (const each of copiesOf(context.state, now)) queueHardLink(context, now, each);
 }
 
 /** Makes the given UFS object the next version of a file that has no unpersisted changes. */
@@ -464,6 +523,8 @@ export function promoteHardLink(context: Context, file: Inode): boolean {
   if (successor === undefined) return true;
   const object = baseOf(state, successor).object!;
   makePrimaryLink(context, file, successor);
+  if (mirrorsHost(state, file.mountId))
+    putBase(context, successor, { ...baseOf(state, successor), copyOf: undefined });
   if (current === undefined) adoptContent(context, file, object);
   else
     transition(context, file.id, {

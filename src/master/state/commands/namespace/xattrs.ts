@@ -28,8 +28,10 @@ import {
 import type { Inode } from "../../core/model.ts";
 import { statusResult } from "./entries.ts";
 import { requirePrivate } from "../../mounts/private-mounts.ts";
-import { rightsOf, xattrOf } from "../../core/queries.ts";
+import { inodeOf, rightsOf, xattrOf } from "../../core/queries.ts";
 import { trackChange } from "../../core/output-rows.ts";
+import { isMirroredXattr } from "../../../../lib/mirrored-xattrs.ts";
+import { mirrorsHost } from "../../writeback/host-mirror.ts";
 import { queueAttributes } from "../../writeback/queue.ts";
 import { xattrRefusal } from "../../access/xattr-permissions.ts";
 import { putXattr } from "../../access/xattrs.ts";
@@ -93,7 +95,15 @@ export function setXattr(context: Context, command: CommandOf<"setXattr">): Stat
     ...putXattr(context, inode, name, value),
     ctime: context.wallTime,
   });
+  queueXattr(context, inode.id, name);
   return statusResult(context, inode.id);
+}
+
+/** Queues an attribute update, whose task takes the changes from the inode. */
+function queueXattr(context: Context, id: Inode["id"], name: string): void {
+  const inode = inodeOf(context.state, id)!;
+  if (isMirroredXattr(name) && mirrorsHost(context.state, inode.mountId))
+    queueAttributes(context, inode, {});
 }
 
 /** Removes an extended attribute and returns the inode's status. */
@@ -109,6 +119,7 @@ export function removeXattr(context: Context, command: CommandOf<"removeXattr">)
   if (name.startsWith("system.")) return setAcl(context, inode, name, undefined);
   const fields = putXattr(context, inode, name, undefined);
   patchInode(context, inode.id, { ...fields, ctime: context.wallTime });
+  queueXattr(context, inode.id, name);
   return statusResult(context, inode.id);
 }
 

@@ -60,6 +60,9 @@ import {
   sourceOf,
   uploadOpOf,
 } from "../../core/file-states.ts";
+import { afterLinkedChange, linkedFilesOf } from "../../writeback/host-links.ts";
+import { advanceBaseXattrs } from "../../writeback/host-xattrs.ts";
+import { pickRights } from "../../../../rpc/inode-rules/rights.ts";
 import { withSameEtag } from "../../mounts/buckets.ts";
 
 function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"] }): WritebackOp {
@@ -80,11 +83,22 @@ export function ufsDone(context: Context, done: CommandOf<"ufsDone">): void {
   ufsChanged(context, [op]);
 }
 
-function finish(
-  context: Context,
-  op: WritebackOp,
-  done: Omit<CommandOf<"ufsDone">, "kind" | "op">,
-): void {
+/** Records the attributes that an operation has stored in a local UFS, which are no part of the rights. */
+function withoutXattrs(context: Context, op: WritebackOp, done: Result): Result {
+  if (done.rights?.xattrs === undefined) return done;
+  const { action } = op;
+  const base = baseOf(context.state, sourceNameOf(op));
+  const isCopy = action.kind === "persist" ? !action.primary : base.copyOf !== undefined;
+  const inode = action.inode && inodeOf(context.state, action.inode);
+  if (inode !== undefined && !isCopy) advanceBaseXattrs(context, inode.id, done.rights.xattrs);
+  return { ...done, rights: pickRights(done.rights) };
+}
+
+type Result = Omit<CommandOf<"ufsDone">, "kind" | "op">;
+
+function finish(context: Context, op: WritebackOp, result: Result): void {
+  const done = withoutXattrs(context, op, result);
+  const linked = linkedFilesOf(context.state, op);
   const base = baseOf(context.state, sourceNameOf(op));
   const { object, target } = base;
   if (done.movedToUnlinkedPath === true) predecessorMoved(context, op, done);
@@ -100,6 +114,7 @@ function finish(
   if (op.action.kind === "persist" || op.action.kind === "rename")
     releaseName(context, targetNameOf(op));
   settle(context, op, { ...done, actedOn: done.stored && object?.fingerprint });
+  for (const id of linked) afterLinkedChange(context, id);
   const hasRun = op.action.kind === "rename" ? !done.skipped : done.fingerprint !== undefined;
   settleAge(context, op, { isStored: hasRun && done.error === undefined });
   if (node?.kind === "file") trackDefaultHeaders(context, op, node, base);
@@ -447,7 +462,7 @@ function isSameObject(
   // worker verifies the object before renaming it, so no comparison is needed here.
   if (action.kind === "rename" && mount?.layers !== undefined) return true;
   const hasNewTime = action.kind === "setAttributes" && action.mtime !== undefined;
-  // To set the mtime of a hard-linked local file, the worker copies it, which changes its inode
+  // To set the mtime of a hard-linked local file, a worker of format 17 copies it, which changes its inode
   // number. Compare with the fingerprint that the worker saw before the copy.
   if (
     hasNewTime &&

@@ -1,0 +1,81 @@
+/** Completes the task of a write-back operation for a local UFS with hard links and `user` attributes. */
+import { xattrBytesOf } from "../../rpc/inode-rules/xattr.ts";
+import { isMirroredXattr, maxMirroredBytes } from "../../lib/mirrored-xattrs.ts";
+import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
+import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { UfsAction } from "../../rpc/protocol/tasks.ts";
+import type { PointReader, StateReader } from "../metastore/types.ts";
+import { xattrNames } from "../reads/listings.ts";
+import { sourceOf } from "../state/core/file-states.ts";
+import type { Inode, WritebackOp } from "../state/core/model.ts";
+import { inodeOf, xattrOf } from "../state/core/queries.ts";
+import { baseOf, sourceNameOf } from "../state/writeback/base-versions.ts";
+import { isAliasBase, mayBeAliasBase } from "../state/writeback/host-links.ts";
+import { mirrorsHost } from "../state/writeback/host-mirror.ts";
+import { changesFromBase } from "../state/writeback/host-xattrs.ts";
+import { type TaskContext, workOf, type WritebackWork } from "./task-builder.ts";
+
+/** Like `workOf`. An alias needs no work, because the operation of the primary link changes it too. */
+export async function completeWorkOf(
+  context: TaskContext,
+  op: WritebackOp,
+  layoutOf: () => Promise<FileLayout | undefined>,
+): Promise<WritebackWork | undefined> {
+  const { reader } = context;
+  if (!mirrorsHost(reader, op.mountId)) return workOf(context, op, layoutOf);
+  const { action: queued } = op;
+  const inode = queued.inode && inodeOf(reader, queued.inode);
+  const base = baseOf(reader, sourceNameOf(op));
+  // Of the attribute updates, only those of further links are ordered with another path.
+  const isLinkUpdate = queued.kind === "setAttributes" && op.formerPaths !== undefined;
+  const isLinkUpload = queued.kind === "persist" && !queued.primary;
+  if (isLinkUpdate && inode && mayBeAliasBase(reader, inode, base)) return undefined;
+  if (isLinkUpload && inode && isAliasBase(reader, inode, base)) return undefined;
+  const names = inode?.xattrCount === undefined ? [] : await xattrNames(reader, inode.id);
+  const work = await workOf(context, op, layoutOf);
+  if (work === undefined) return undefined;
+  let { action } = work;
+  const linkTo = primaryObjectOf(reader, op);
+  if (linkTo && action.kind === "persist" && action.base)
+    action = { ...action, base: { ...action.base, linkTo } };
+  const now = inode && inodeOf(reader, inode.id);
+  return { ...work, action: now && !op.hides ? withXattrs(reader, action, now, names) : action };
+}
+
+/** Returns the object of which a further link can be an alias, because it has the link's version. */
+function primaryObjectOf(reader: PointReader, { action }: WritebackOp): BaseVersion["linkTo"] {
+  if (action.kind !== "persist" || action.reads === undefined) return undefined;
+  const file = inodeOf(reader, action.inode);
+  const fingerprint = sourceOf(file)?.fingerprint;
+  if (fingerprint === undefined || file!.persistedVersion < action.version) return undefined;
+  return { path: action.reads, fingerprint };
+}
+
+function withXattrs(
+  reader: StateReader,
+  action: UfsAction,
+  inode: Inode,
+  names: readonly string[],
+): UfsAction {
+  if (!("rights" in action) || (inode.xattrCount ?? inode.baseXattrs) === undefined) return action;
+  let leftBytes = maxMirroredBytes;
+  const own = names.filter(isMirroredXattr).flatMap((name) => {
+    const value = xattrOf(reader, inode.id, name);
+    if (value === undefined) return [];
+    const fits = xattrBytesOf(name, value) <= leftBytes;
+    if (fits) leftBytes -= xattrBytesOf(name, value);
+    return { name, value: fits ? value : undefined };
+  });
+  // Only the inode's own entry has its base attributes. Any other gets all of them.
+  const base = action.kind === "mkdir" ? undefined : action.base;
+  const isOwn =
+    inode.kind === "file"
+      ? base?.inode === inode.id && base.copyOf === undefined
+      : action.kind === "setAttributes";
+  const changes = changesFromBase(inode, own);
+  const xattrs = isOwn
+    ? changes
+    : [...changesFromBase({}, own), ...changes.filter(({ value }) => value === undefined)];
+  if (xattrs.length === 0) return action;
+  return { ...action, rights: { ...action.rights, xattrs } } as UfsAction;
+}

@@ -556,7 +556,10 @@ export class FileReader {
     const returned = this.#returned;
     const isAppended = (after.status.appendBase?.version ?? Infinity) <= version;
     const wouldMix =
-      returned.to > 0 && !isAppended && before && !samePlaces(before, after, offset, end);
+      returned.ranges.length > 0 &&
+      !isAppended &&
+      before &&
+      !samePlaces(before, after, offset, end);
     if (wouldMix) {
       if (this.#comparison?.version !== after.status.version)
         this.#comparison = {
@@ -571,7 +574,8 @@ export class FileReader {
       }
     }
     this.adopt(after.status);
-    if (wouldMix || isAppended) this.#returned.add(returned.from, returned.to);
+    if (wouldMix || isAppended)
+      for (const { from, to } of returned.ranges) this.#returned.add(from, to);
     this.#windows.set(window, after);
   }
 
@@ -586,20 +590,25 @@ export class FileReader {
     const readers = [status, next].map((each) => new FileReader(this.#sources, each));
     const [old, now] = readers as [FileReader, FileReader];
     for (const [window, layout] of this.#windows) old.#windows.set(window, layout);
-    const { from } = returned;
-    for (const each of readers) each.expect({ offset: from, length: returned.to - from });
+    const compared = new ReturnedBytes(Infinity);
+    const nextRange = () => returned.ranges.find(({ from, to }) => !compared.covers(from, to));
     try {
-      // Other reads may extend the range meanwhile.
-      for (let at = from; at < returned.to;) {
-        const length = Math.min(pageBytes, returned.to - at);
-        const [before, after] = [Buffer.allocUnsafeSlow(length), Buffer.allocUnsafeSlow(length)];
-        await old.#readOnce(before, at);
-        await now.readInto(after, at);
-        if (this.#closed || !before.equals(after)) return false;
-        at += length;
+      // Other reads may add ranges meanwhile.
+      for (let range = nextRange(); range !== undefined; range = nextRange()) {
+        const { from } = range;
+        const to = Math.min(range.to, status.size);
+        for (const each of readers) each.expect({ offset: from, length: to - from });
+        for (let at = from; at < to; at += pageBytes) {
+          const length = Math.min(pageBytes, to - at);
+          if (compared.covers(at, at + length)) continue;
+          const [before, after] = [Buffer.allocUnsafeSlow(length), Buffer.allocUnsafeSlow(length)];
+          await old.#readOnce(before, at);
+          await now.readInto(after, at);
+          if (this.#closed || !before.equals(after)) return false;
+        }
+        compared.add(from, range.to);
       }
-      const isSteady = old.status.version === status.version && now.status.version === next.version;
-      return isSteady && returned.from === from;
+      return old.status.version === status.version && now.status.version === next.version;
     } catch {
       return false;
     } finally {

@@ -242,6 +242,16 @@ describe("An external change to a UFS", function () {
       await handle.close();
     });
 
+    it("lets a reader continue after a chmod if it has skipped a part of the file", async () => {
+      await fill("A");
+      await mount();
+      const handle = await begin();
+      assert.equal(await letterAt(handle, size - 1), "A");
+      await chmod(join(store, "f"), 0o755);
+      assert.equal(await letterAt(handle, size / 2), "A");
+      await handle.close();
+    });
+
     it("is noticed after Weir has renamed the file", async () => {
       await fill("A", 4);
       await mount();

@@ -74,8 +74,7 @@ export class UfsReads {
     const buffered = range.length <= pageBytes;
     const { offset, length, size } = range;
     // These bytes join others that were cached earlier, so the file must not have changed at all.
-    // A data set cannot adopt the ctime of a chmod, so it ignores that where one read fetches the object.
-    const version = { fingerprint, isExact: offset > 0 || length !== size, size };
+    const version = { fingerprint, isExact: true, size };
     const options = { signal, buffered, onAttributes, priority, offset, length, ...version };
     const start = await this.early.take(
       { ufs, mountId: source.mountId, path: source.path },

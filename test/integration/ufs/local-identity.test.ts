@@ -144,14 +144,6 @@ describe("A file of a local UFS", function () {
     assert.deepEqual(await fs.readdir(store), ["d"]);
   });
 
-  it("stays readable in a data set after a chmod and a new hard link", async () => {
-    await client.mounts.update(top, { immutable: true });
-    await client.dataSets.wait(top);
-    await fs.chmod(host("a"), 0o755);
-    await fs.link(host("a"), host("b"));
-    assert.equal(await shown("a"), "old\n");
-  });
-
   describe("and its extended attributes", () => {
     const path = (name: string) => Buffer.from(host(name));
     const inUfs = async (name: string, key: string) =>

@@ -20,7 +20,7 @@ import type { Anchor } from "./anchor.ts";
 import { contentPart, identityOf, statMatchesFingerprint } from "./stat.ts";
 
 export const headerBytes = 4096;
-const magic = "weir edit 1\n";
+const magic = "weir-edit 1\n";
 const chunkBytes = 1024 ** 2;
 /** The owner of what root creates on NFS with `root_squash`. */
 const nobody = 65_534;

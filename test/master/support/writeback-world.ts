@@ -25,7 +25,7 @@ import type { CommandResult } from "../../../src/rpc/protocol/command-result.ts"
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
 import { writebackLeaseMsOf, type Task, type TaskResult } from "../../../src/rpc/protocol/tasks.ts";
-import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import type { ByteRange, UnderFileSystem } from "../../../src/ufs/types.ts";
 import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
 import { TaskExecutor } from "../../../src/worker/tasks/executor.ts";
 import { WorkerTasks } from "../../../src/worker/tasks/task-table.ts";
@@ -152,7 +152,8 @@ class WorkerProcess {
         wrongClockOf: () => undefined,
         useOnce: (_: unknown, use: (ufs: unknown) => unknown) => use(world.mounted),
       },
-      readFile: (layout: FileLayout) => bytesOf(world, layout),
+      readFile: (layout: FileLayout, _signal: unknown, _lost: unknown, omitted?: ByteRange[]) =>
+        bytesOf(world, layout, omitted),
       holeBytesOf: async () => 0,
       jobs: false,
       jobSlots: 0,
@@ -241,10 +242,11 @@ class WorkerProcess {
 }
 
 /** Reads data without a holder from the UFS, as if clean replicas were evicted immediately. */
-async function* bytesOf(world: World, layout: FileLayout): AsyncIterable<Uint8Array> {
+async function* bytesOf(world: World, layout: FileLayout, omitted: readonly ByteRange[] = []) {
   const { status, segments, ufs } = layout;
   const content = Buffer.from(world.contentOf(status.inode, status.version));
   for (const { block, locations, fileOffset, length } of segments) {
+    if (omitted.some(({ from, to }) => from <= fileOffset && fileOffset + length <= to)) continue;
     if (block === undefined || locations.length > 0) {
       // A salvaged file is shorter than its content. `writeEnd` gives bytes their offsets in blocks too.
       const isPacked = block !== undefined && status.size < content.length;

@@ -252,6 +252,8 @@ export interface Conditional extends OperationControl {
   readonly onWritten?: ((writtenSec: number, lacksMtime?: boolean) => void) | undefined;
   /** The file's `UfsStat.head`, from a `stat` just before, which `setAttributes` then does not repeat. */
   readonly head?: Head | undefined;
+  /** For `setAttributes` in a local UFS: the entry must be this version's file, with any content. */
+  readonly sameFileAs?: string | undefined;
 }
 
 /** Requests that a deleted or replaced file be retained for clients that have it open. */

@@ -1,6 +1,7 @@
 /**
  * Writes a new version of a local file into its inode, so that programs that have it open, and its other
- * hard links, stay with it. That is done for an append, and for any edit of a file with other links.
+ * hard links, stay with it. That is done for an append, for emptying the file as logrotate does, and for any
+ * edit of a file with other links.
  *
  * A write compares the source with the file. If the file is a prefix of it, only the rest is appended,
  * which also continues an interrupted write. A file with other links is otherwise truncated first. The
@@ -88,7 +89,7 @@ export async function editFile(
   const isCurrent = keeps !== undefined && statMatchesFingerprint(keeps, stat);
   const isRecorded = keeps !== undefined && earlier?.keeps(keeps) === true;
   // A replacement would take the kept version from a retry, if that is a part of this inode.
-  const mustStay = stat.nlink > (previous?.ino === stat.ino ? 2n : 1n) || isRecorded;
+  const mustStay = stat.nlink > (previous?.ino === stat.ino ? 2n : 1n) || isRecorded || size === 0;
   // An attempt has replaced the file, so nobody has this inode open, and a record would displace the
   // kept version.
   const isReplaced = keeps !== undefined && !isCurrent && !isRecorded;

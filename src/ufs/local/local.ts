@@ -16,7 +16,7 @@ import { hasCode, toWeirError, undefinedOn, WeirError } from "../../lib/errors.t
 import { isStagingPath, isUnlinkedPath, temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { HiddenKey } from "../object-store/encrypting-store.ts";
 import { type Anchor, hasDescriptorPaths } from "./anchor.ts";
-import { requireExpected } from "../conditions.ts";
+import { conflictError, requireExpected } from "../conditions.ts";
 import { requirePermit, refuseIfAborted } from "../errors.ts";
 import { applyToEntry, unfinishedDirectoryMode } from "./attributes.ts";
 import { type HostBoundary, resolveRoot } from "./boundary.ts";
@@ -38,7 +38,7 @@ import { removeFiles } from "./batch-delete.ts";
 import { readIntendedOwner, exportProperties } from "./xattrs.ts";
 import { LocalListing } from "./listing.ts";
 import { sweepDirectory } from "./sweep.ts";
-import { entryOf, fingerprintOf, sizeOf } from "./stat.ts";
+import { areOfOneFile, entryOf, fingerprintOf, sizeOf } from "./stat.ts";
 import { dropReplaced, moveReplaced, openVersion } from "./replaced.ts";
 import { isNearlyFull, isPresent, retainRenameTarget, removeEmpty, removeFile } from "./removal.ts";
 import {
@@ -461,7 +461,10 @@ export class LocalFileSystem implements UnderFileSystem {
     const operation = cannot(this, "change attributes of", path);
     return this.#directories.at(path, operation, async (host) => {
       const changed = await applyToEntry(host, attributes, (stat) => {
-        requireExpected(control.expected, fingerprintOf(stat), operation);
+        const { expected, sameFileAs } = control;
+        requireExpected(expected, fingerprintOf(stat), operation);
+        if (sameFileAs !== undefined && !areOfOneFile(sameFileAs, fingerprintOf(stat)))
+          throw conflictError(operation);
         requirePermit(control, operation);
       });
       return fingerprintOf(changed);

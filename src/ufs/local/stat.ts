@@ -92,6 +92,16 @@ export function identityOf(fingerprint: string): string {
   return contentPart(fingerprint).replace(/^\d+--?\d+-/, "");
 }
 
+/**
+ * Returns whether two fingerprints are of one local file, whatever was written to it. Without a birth
+ * time, as on NFS, the inode number may have been reused.
+ */
+export function areOfOneFile(known: string, now: string): boolean {
+  if (changeSecondsOf(known) === undefined || changeSecondsOf(now) === undefined) return false;
+  const [before, after] = [known, now].map((each) => identityOf(each.replace(/^[a-z0-9-]+:/, "")));
+  return before === after && !before!.endsWith("-0");
+}
+
 /** Returns whether two fingerprints differ in their ctime alone, so that the bytes may differ or not. */
 export function differInChangeTime(known: string, now: string): boolean {
   // Masters use the ctime 0 for an unknown one (master/state/writeback/host-links.ts).

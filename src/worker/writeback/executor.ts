@@ -35,7 +35,12 @@ import {
 } from "../../rpc/protocol/conflicts.ts";
 import { type FileLayout, replacedSource, unchangedRanges } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult, UfsAction } from "../../rpc/protocol/tasks.ts";
-import { contentPart, differInChangeTime, withChangeTimeOf } from "../../ufs/local/stat.ts";
+import {
+  areOfOneFile,
+  contentPart,
+  differInChangeTime,
+  withChangeTimeOf,
+} from "../../ufs/local/stat.ts";
 import {
   type ByteRange,
   defaultDirectory,
@@ -716,7 +721,7 @@ export class WritebackExecutor {
         ? seen.kind === "directory"
         : (await this.#checks.isOurs(seen, base)) ||
           (await this.#checks.isRetimed(seen, base, { ...patch, mtime: action.mtime }));
-    if (!isOurs) return skipped;
+    if (!isOurs) return this.#setRightsOfWritten(action, seen);
     // An upload with new rights may have succeeded without its result being recorded. `baseRights`
     // then describe the object that it replaced, and a difference from them is no outside change.
     const isBase =
@@ -758,6 +763,22 @@ export class WritebackExecutor {
       stored && changedTo,
     );
     return { fingerprint, stored, rights, ...marker };
+  }
+
+  /**
+   * Gives a local file its new rights although another program has written to it. A log that is made
+   * private would otherwise stay readable. The new content remains an outside change, with its own mtime.
+   */
+  async #setRightsOfWritten(action: ActionOf<"setAttributes">, seen: Seen): Promise<Outcome> {
+    const { path, base, rights: patch } = action;
+    const sameFileAs = base?.object?.fingerprint;
+    if (sameFileAs === undefined || !areOfOneFile(sameFileAs, seen.fingerprint)) return skipped;
+    if (!changesRights(patch) && patch.xattrs === undefined) return skipped;
+    const changed = outsideRights(seen, action.baseRights, patch);
+    if (changed !== undefined) return otherRights(path, changed);
+    await this.#ufs.setAttributes(path, patch, { ...this.#attempt, sameFileAs });
+    const wanted = { ...afterChange(seen, patch), xattrs: patch.xattrs };
+    return { rights: await this.#checks.storedRights({ path, kind: seen.kind }, wanted) };
   }
 }
 

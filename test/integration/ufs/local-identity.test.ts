@@ -76,6 +76,34 @@ describe("A file of a local UFS", function () {
     await eventually("no hidden file", async () => (await fs.readdir(store)).length === 2);
   });
 
+  it("keeps the later lines of a program that has it open when it is emptied", async () => {
+    await using log = await fs.open(host("a"), "a");
+    await write("a", "", "w");
+    await log.write("after\n");
+    assert.equal(await stored("a"), "after\n");
+  });
+
+  it("gets a new mode although a program appends before write-back, but not if it replaces the file", async () => {
+    await fs.writeFile(host("b"), "old\n");
+    await sync();
+    const modeOf = async (name: string) => (await fs.stat(host(name))).mode & 0o777;
+    for (const mode of [0o600, 0o640]) {
+      await client.setAttributes(at("a"), { mode });
+      await fs.appendFile(host("a"), "theirs\n");
+      await settle();
+      assert.equal(await modeOf("a"), mode);
+    }
+    await fs.writeFile(host("new"), "theirs\n");
+    await fs.chmod(host("new"), 0o644);
+    await client.setAttributes(at("b"), { mode: 0o666 });
+    await fs.rename(host("new"), host("b"));
+    await settle();
+    await sync();
+    assert.equal(await modeOf("b"), 0o644);
+    assert.equal(await shown("a"), "old\ntheirs\ntheirs\n");
+    assert.equal((await client.stat(at("a"))).mode, 0o640);
+  });
+
   it("is appended to in place if it is empty", async () => {
     await using log = await fs.open(host("empty"), "a");
     await write("empty", "weir\n", "a");

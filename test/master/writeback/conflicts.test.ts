@@ -468,6 +468,8 @@ for (const [title, open] of Object.entries(stores)) {
     });
 
     it("checks each hard link against its own base version", async () => {
+      // The masters take the world's root for a local directory, whose links are no copies.
+      if (open === bucket) world.mountAsBucket();
       write("a");
       for (const path of ["b", "c"])
         world.machine.done({ kind: "link", inode: inode("a"), ...link(path) });

@@ -7,6 +7,7 @@ import { runCommand, runMocha } from "../../scripts/tests/execute.ts";
 import type { Selection } from "../../scripts/tests/mocha-main.ts";
 import { needsOf, switchedOff } from "../../scripts/tests/needs.ts";
 import { precompile } from "../../scripts/tests/precompile.ts";
+import { suites } from "../../scripts/tests/suites.ts";
 import { totalsLine } from "../../scripts/tests/tally.ts";
 import { withTempDir } from "../support/temp-dir.ts";
 
@@ -53,11 +54,11 @@ describe("the test runner", () => {
     const args = ["--import=tsx", "scripts/run-tests.ts", "examples", "faults", ...late];
     const env = { ...process.env, WEIR_TEST_WITHOUT: "netns" };
     const { stdout, status } = spawnSync(process.execPath, args, { encoding: "utf8", env });
-    assert.match(
-      stdout,
-      /WITHOUT=netns: faults 11.*minute 55:\n {2}examples: all: 1.*Oldest pass/s,
-    );
-    assert.ok(stdout.endsWith("\n0 passed, 0 failed, 12 skipped\n"), stdout);
+    const workloads = suites.find(({ name }) => name === "faults")!.commands!;
+    const count = Object.keys(workloads).length;
+    assert.match(stdout, new RegExp(`WITHOUT=netns: faults ${count}\\n`));
+    assert.match(stdout, /minute 55:\n {2}examples: all: 1.*Oldest pass/s);
+    assert.ok(stdout.endsWith(`\n0 passed, 0 failed, ${count + 1} skipped\n`), stdout);
     assert.equal(status, 1);
   });
 

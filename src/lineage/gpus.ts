@@ -36,18 +36,25 @@ const busyGpus: RetryPolicy = { firstMs: 50, maxMs: 500, hasJitter: true };
  * @param visible The worker's own CUDA_VISIBLE_DEVICES, which narrows the result.
  * @param root The directory that has `proc` and `dev`.
  */
-export async function detectGpus(visible: string | undefined, root = "/"): Promise<Gpu[]> {
+export async function detectGpus(
+  visible: string | undefined,
+  root = "/",
+  openDevice = (path: string): Promise<AsyncDisposable> => open(path, "r+"),
+): Promise<Gpu[]> {
   const driver = join(root, "proc/driver/nvidia/gpus");
   const found: Gpu[] = [];
   for (const address of (await readdir(driver).catch(() => [])).sort()) {
-    const text = await readFile(join(driver, address, "information"), "utf8").catch(() => "");
-    const minor = /^Device Minor:\s*(\d+)/m.exec(text)?.[1];
-    const id = /^GPU UUID:\s*(GPU-[\da-f-]+)$/m.exec(text)?.[1];
-    if (minor === undefined || id === undefined) continue;
+    const information = () =>
+      readFile(join(driver, address, "information"), "utf8").catch(() => "");
+    const minor = /^Device Minor:\s*(\d+)/m.exec(await information())?.[1];
+    if (minor === undefined) continue;
     const device = join(root, `dev/nvidia${minor}`);
-    const file = await open(device, "r+").catch(() => undefined);
-    await file?.close();
-    if (file !== undefined) found.push({ id, device });
+    await using file = await openDevice(device).catch(() => undefined);
+    if (file === undefined) continue;
+    // Without persistence mode, the driver initializes a GPU only while its device is open. Until
+    // then it may omit the UUID, or show question marks.
+    const id = /^GPU UUID:\s*(GPU-[\da-f-]+)$/m.exec(await information())?.[1];
+    if (id !== undefined) found.push({ id, device });
   }
   if (visible === undefined) return found;
   const names = visible.split(",").map((each) => each.trim());

@@ -30,6 +30,22 @@ describe("a host's GPUs", () => {
       assert.deepEqual(await detectGpus("", root), []);
     }));
 
+  it("include one that has a UUID only while its device is open", () =>
+    withTempDir(async (root) => {
+      const show = (uuid: string) =>
+        writeFiles(root, {
+          "proc/driver/nvidia/gpus/0000:1a:00.0/information": `${uuid}Device Minor: \t 0\n`,
+        });
+      for (const idle of ["", "GPU UUID: \t GPU-????????-????-????-????-????????????\n"]) {
+        await show(idle);
+        const found = await detectGpus(undefined, root, async () => {
+          await show("GPU UUID: \t GPU-aa\n");
+          return { [Symbol.asyncDispose]: () => show(idle) };
+        });
+        assert.deepEqual(found, [{ id: "GPU-aa", device: join(root, "dev/nvidia0") }]);
+      }
+    }));
+
   it("go to one job at a time, even from two workers", async () => {
     const gpus = ["a", "b"].map((id) => ({ id, device: `/dev/test-${process.pid}-${id}` }));
     const [one, two] = [new GpuPool(gpus), new GpuPool(gpus)];

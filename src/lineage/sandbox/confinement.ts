@@ -15,7 +15,7 @@ import { sandboxTmp } from "../temporary-directory.ts";
 
 /** Host resources that jobs can access in addition to their own files. */
 export interface JobView {
-  /** Directories that are mounted read-only. */
+  /** Directories that are mounted read-only, with the mounts below them. */
   readonly paths: readonly string[];
   /** Files and directories that appear empty even if they are below `paths`. */
   readonly hidden?: readonly string[];
@@ -176,7 +176,8 @@ function inView(
     ...(view.network ? [resolverPath] : []),
     ...(devices.length > 0 ? ["/sys"] : []),
   ];
-  const shown = [mount?.tree ?? "", mount?.point ?? "", ...paths, "--", ...(view.hidden ?? [])];
+  const hidden = [...(view.hidden ?? []), ...(devices.length > 0 ? ["/sys/fs/cgroup"] : [])];
+  const shown = [mount?.tree ?? "", mount?.point ?? "", ...paths, "--", ...hidden];
   const owned = [String(user.uid), asUser([], user).join(" "), ...(view.environments ?? [])];
   const lists = [shown, owned, devices].flatMap((list) => [...list, "--"]);
   const narrowed = ["/bin/sh", "-c", narrowView, root, ...lists, ...command];
@@ -224,6 +225,10 @@ const joinGroup = 'echo 0 > "$0/cgroup.procs" && exec "$@"';
  * `--` and the command. A device's copy is open to all, because only the job can reach it.
  * The shell remains as PID 1, because a job with that PID would ignore unhandled signals.
  *
+ * A recursive bind mount makes only its top read-only, and `ro=recursive` needs util-linux 2.39 and
+ * Linux 5.12. `protect` therefore remounts each writable mount below a directory. That may fail only
+ * for a mount that another one covers. The view is unbindable, so that it never contains itself.
+ *
  * An environment is checked and mounted as ".", because its owner could replace its path with a
  * link at any moment. It is mounted last, so that root never follows a link inside it.
  *
@@ -235,27 +240,36 @@ set -e
 umask 022
 trap 'echo "weir: cannot set up the sandbox of the job" >&2' EXIT
 keyctl --version >/dev/null
-new="$0/view" tree=$1 point=$2
+protect() {
+  sed -En 's/\\\\/&0/g; s,^([^ ]+ ){4}([^ ]*/view/[^ ]*) rw.*,\\2,p' /proc/self/mountinfo |
+  while read -r path; do
+    case $path in *\\\\*) path=$(printf %b. "$path"); path=\${path%.} ;; esac
+    case $path in "$1"/*)
+      problem=$(mount --no-canonicalize -i -o remount,bind,ro "$path" 2>&1) ||
+        ! mountpoint -q "$path" || { echo "$problem" >&2; exit 1; } ;;
+    esac
+  done
+}
+mkdir -p "$0/view"
+cd -P "$0/view"
+new=$PWD tree=$1 point=$2
 shift 2
-mkdir -p "$new"
-mount -t tmpfs -o mode=755 weir "$new"
+mount -t tmpfs -o mode=755 --make-unbindable weir "$new"
 while [ "$1" != -- ]; do
   if [ -L "$1" ]; then
     [ -d "$new\${1%/*}" ] || mkdir -p "$new\${1%/*}"
     cp -P "$1" "$new$1"
   elif [ -d "$1" ]; then
     mkdir -p "$new$1"
-    mount -o bind,ro "$1" "$new$1"
+    mount -o rbind,ro "$1" "$new$1"
   fi
   shift
 done
 shift
+protect "$new"
 while [ "$1" != -- ]; do
-  if [ -d "$new$1" ]; then
-    mount -t tmpfs -o mode=755 weir "$new$1"
-  elif [ -e "$new$1" ]; then
-    mount --bind /dev/null "$new$1"
-  fi
+  mount --no-canonicalize -t tmpfs -o mode=755 weir "$new$1" 2>/dev/null ||
+    [ ! -e "$new$1" ] || mount --bind /dev/null "$new$1"
   shift
 done
 uid=$2 as_user=$3
@@ -275,7 +289,8 @@ while [ "$1" != -- ]; do
     $as_user test "$1" -ef . && ls -d pyvenv.cfg conda-meta lib/python3*/os.py 2>/dev/null | grep -q .
   then
     mkdir -p "$new$1"
-    mount --no-canonicalize -o bind,ro . "$new$1"
+    mount --no-canonicalize -o rbind,ro . "$new$1"
+    protect "$new$1"
   else
     echo "weir: $1 is not a Python environment of user $uid, or its path has a symbolic link" >&2
     exit 1

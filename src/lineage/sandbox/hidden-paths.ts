@@ -1,8 +1,15 @@
 /** Finds the worker's private files among the directories that sandboxed jobs can read. */
 import { lstat, realpath } from "node:fs/promises";
 import { join } from "node:path";
+import { type Mounted, mountTable } from "../../lib/os/mount-table.ts";
 import type { JobView } from "./confinement.ts";
 import { pathBelow } from "./mount-tree.ts";
+
+/**
+ * File systems that stay out of the sandbox if they are mounted below a visible directory. A Weir
+ * mount may act for another user, and its reads would be missing from the job's lineage.
+ */
+const privateTypes = new Set(["fuse.weir", "fuse.weir-tree", "proc"]);
 
 /**
  * Translates `view.hidden`, the files that jobs must not see, to the paths at which they would
@@ -11,19 +18,45 @@ import { pathBelow } from "./mount-tree.ts";
  */
 export async function locateHidden(view: JobView): Promise<JobView> {
   const resolved = (view.hidden ?? []).map((path) => realpath(path).catch(() => path));
-  const targets = await Promise.all(resolved);
-  const hidden: string[] = [];
+  const mounts = mountTable();
+  const places = (await Promise.all(resolved)).map((path) => placesOf(path, mounts));
+  const targets = places.flatMap(({ whole }) => whole);
+  const privateMounts = [
+    ...places.flatMap(({ parts }) => parts),
+    ...mounts.filter(({ type }) => privateTypes.has(type)).map(({ mountPoint }) => mountPoint),
+  ];
+  const hidden = new Set<string>();
   for (const path of view.paths) {
     // Only real directories can expose private files. For a symbolic link, the sandbox copies the
     // link and does not mount its target.
     if ((await lstat(path).catch(() => undefined))?.isDirectory() !== true) continue;
+    // Entering the directory triggers an automount, which the sandbox's private namespace cannot.
+    await lstat(`${path}/.`).catch(() => undefined);
     const source = await realpath(path);
-    for (const target of targets) {
+    for (const target of [...targets, ...privateMounts.filter((each) => each !== source)]) {
       const below = pathBelow(source, target);
-      if (below !== undefined) hidden.push(await firstClosed(path, below));
+      if (below !== undefined) hidden.add(await firstClosed(path, below));
     }
   }
-  return { ...view, hidden };
+  return { ...view, hidden: [...hidden] };
+}
+
+/** Returns the paths at which bind mounts show all of `path`, including itself, or parts of it. */
+function placesOf(path: string, mounts: readonly Mounted[]): { whole: string[]; parts: string[] } {
+  const own = mounts
+    .filter(({ mountPoint }) => pathBelow(mountPoint, path) !== undefined)
+    .toSorted((a, b) => a.mountPoint.length - b.mountPoint.length)
+    .at(-1);
+  const places = { whole: [path], parts: [] as string[] };
+  if (own === undefined) return places;
+  const inFileSystem = join(own.root ?? "/", pathBelow(own.mountPoint, path)!);
+  for (const { device, root = "/", mountPoint } of mounts) {
+    if (device !== own.device) continue;
+    const below = pathBelow(root, inFileSystem);
+    if (below !== undefined) places.whole.push(join(mountPoint, below));
+    else if (pathBelow(inFileSystem, root) !== undefined) places.parts.push(mountPoint);
+  }
+  return places;
 }
 
 /**
@@ -33,10 +66,11 @@ export async function locateHidden(view: JobView): Promise<JobView> {
  */
 async function firstClosed(directory: string, below: string): Promise<string> {
   let path = directory;
-  for (const name of below.split("/")) {
+  // The last name is not examined, because it may be a mount that hangs.
+  for (const name of below.split("/").slice(0, -1)) {
     path = join(path, name);
     const stat = await lstat(path).catch(() => undefined);
-    if (stat !== undefined && (stat.mode & 0o011) === 0) break;
+    if (stat !== undefined && (stat.mode & 0o011) === 0) return path;
   }
-  return path;
+  return join(directory, below);
 }

@@ -161,7 +161,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "overwrites whatever the UFS has, without comparing it with the base version",
-      file: "src/worker/writeback/executor.ts",
+      file: "src/worker/writeback/base-checks.ts",
       find: "(isOurs || (await isIdentical(seen))) && seen.fingerprint",
       replace: "seen.fingerprint",
     },

@@ -87,7 +87,7 @@ export const writebackMutants: readonly Mutant[] = [
   },
   {
     name: "creates a file in the UFS without a condition",
-    file: "src/worker/writeback/executor.ts",
+    file: "src/worker/writeback/base-checks.ts",
     find: "if (seen === undefined) return null;",
     replace: "if (seen === undefined) return undefined;",
     suites: ["test/master/writeback/conflicts.test.ts"],

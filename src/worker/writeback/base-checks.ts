@@ -303,6 +303,20 @@ export class BaseChecks {
     return { ...pickRights(isStored ? seen : wanted), ...(xattrs && { xattrs }) };
   }
 
+  /** Returns the precondition for writing `path`, or false if another program's file is there. */
+  async conditionToReplace(
+    path: string,
+    base: BaseVersion | undefined,
+    isIdentical: (seen: Seen) => boolean | Promise<boolean>,
+    size?: number,
+  ): Promise<Expected | false> {
+    if (base === undefined) return undefined;
+    const seen = await this.statTargetWithMetadata(path, base, size);
+    if (seen === undefined) return null;
+    const isOurs = await this.isOurs(seen, base);
+    return (isOurs || (await isIdentical(seen))) && seen.fingerprint;
+  }
+
   /** Returns the precondition for replacing `seen`, or false unless it is the version `wanted`. */
   async conditionForExactly(
     seen: Seen | undefined,

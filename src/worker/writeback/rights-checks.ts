@@ -2,6 +2,7 @@
  * Tells the rights that Weir left on a UFS entry from those set by other programs. A worker only
  * reports a difference; master/state/writeback/ufs-rights.ts decides what follows from it.
  */
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import {
   haveSamePermissions,
   patchRights,
@@ -12,7 +13,7 @@ import {
   withoutAcls,
 } from "../../rpc/inode-rules/rights.ts";
 import { storedMode, unfinishedDirectoryMode } from "../../ufs/local/attributes.ts";
-import type { UfsStat } from "../../ufs/types.ts";
+import type { UfsStat, UnderFileSystem } from "../../ufs/types.ts";
 import { modeForOtherGroup } from "../../ufs/permissions.ts";
 
 /** The owner of what root creates on NFS with `root_squash`, and an unknown HDFS user. */
@@ -72,4 +73,8 @@ export function mayBeUnfinished(seen: UfsStat, wanted: Rights): boolean {
 
 export function hasUnfinishedMode({ mode }: Rights): boolean {
   return (mode & 0o1077) === (unfinishedDirectoryMode & 0o1077);
+}
+
+export function hasRightsInMetadata(ufs: UnderFileSystem): boolean {
+  return capabilitiesOf(ufs).ownership === "metadata";
 }

@@ -10,7 +10,7 @@ import { type Task, type TaskResult, unmountedId } from "../../rpc/protocol/task
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import type { Attempt } from "../tasks/task-table.ts";
 import type { UfsMounts } from "../tasks/ufs-mounts.ts";
-import type { FileSources } from "./executor.ts";
+import type { FileSources } from "./actions.ts";
 import type { StageOutput } from "../jobs/output-store.ts";
 
 /** Only the worker's own user may read a staging object. */

@@ -2,7 +2,8 @@ import assert from "node:assert/strict";
 import { utimes, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { openUfs } from "../../../src/ufs/open.ts";
-import { type FileSources, WritebackExecutor } from "../../../src/worker/writeback/executor.ts";
+import type { FileSources } from "../../../src/worker/writeback/actions.ts";
+import { WritebackExecutor } from "../../../src/worker/writeback/executor.ts";
 import { never, temporaryDirectory } from "../tools.ts";
 
 describe("The search for a lost file's upload", () => {

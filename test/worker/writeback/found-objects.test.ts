@@ -11,7 +11,8 @@ import type { BaseVersion, ObjectVersion } from "../../../src/rpc/protocol/confl
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
-import { type FileSources, WritebackExecutor } from "../../../src/worker/writeback/executor.ts";
+import type { FileSources } from "../../../src/worker/writeback/actions.ts";
+import { WritebackExecutor } from "../../../src/worker/writeback/executor.ts";
 import { s3Server } from "../../support/servers/s3-server.ts";
 import { never } from "../tools.ts";
 

@@ -145,7 +145,7 @@ export class Container extends ObjectStore {
     return { chunks, length: head.ContentLength ?? 0, fingerprint: objectFingerprint(head), head };
   }
 
-  list(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {
+  listPage(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {
     return this.#lister.list(range, operation, signal);
   }
 

@@ -140,7 +140,7 @@ export class GcsBucket extends ObjectStore {
     return download(this.#api, { key, generation, offset, length }, call);
   }
 
-  async list(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {
+  async listPage(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {
     const { prefix, delimiter, startAfter, limit } = range;
     // Unlike `startAfter`, `startOffset` is inclusive.
     const maxResults = Math.min(pageLimit, limit + (startAfter === undefined ? 0 : 1));

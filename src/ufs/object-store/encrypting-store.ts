@@ -57,7 +57,7 @@ class EncryptingStore extends ObjectStore {
 
   head: ObjectStore["head"] = (...all) => this.#inner.head(...all);
   override describe: ObjectStore["describe"] = (...all) => this.#inner.describe(...all);
-  list: ObjectStore["list"] = (...all) => this.#inner.list(...all);
+  listPage: ObjectStore["listPage"] = (...all) => this.#inner.listPage(...all);
   putEmpty: ObjectStore["putEmpty"] = (...all) => this.#inner.putEmpty(...all);
   delete: ObjectStore["delete"] = (...all) => this.#inner.delete(...all);
   override deleteMany: ObjectStore["deleteMany"] = (...all) => this.#inner.deleteMany(...all);

@@ -80,20 +80,15 @@ export async function listKeysBelow(
   options: OneKey,
   operation: string,
 ): Promise<KeyPage> {
-  const { after, limit, signal, onProgress, pace } = options;
+  const { after, limit, signal } = options;
   const prefix = below(key);
   if (options.only !== undefined)
     return { keys: await describe(store, prefix, options, operation), last: true };
   const startAfter = after ? prefix + textOf(after) : undefined;
   const range = { prefix, startAfter, limit: Math.min(limit, pageLimit) };
-  let page =
+  const page =
     (await store.listSnapshot?.(range, options, operation)) ??
     (await store.list(range, operation, signal));
-  while (page.keys.length === 0 && page.token !== undefined) {
-    onProgress?.();
-    await pace?.();
-    page = await store.list({ ...range, token: page.token }, operation, signal);
-  }
   const unsafe = store.unsafeNames();
   const keys = page.keys.map((object) => listedKeyOf(object, prefix.length, unsafe));
   return { keys, last: page.token === undefined };

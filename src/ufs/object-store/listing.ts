@@ -38,6 +38,13 @@ export async function listBelow(
   operation: string,
 ): Promise<UfsPage | undefined> {
   const { limit, signal } = options;
+  if (limit === 0 && key === store.root) {
+    // This checks a mount's health, for which any page will do, even an empty one.
+    const page = await store.listPage({ prefix: below(key), limit: 1 }, operation, signal);
+    return page.keys.length > 0 || page.token !== undefined
+      ? { entries: [], last: false }
+      : undefined;
+  }
   if (limit === 0) {
     const isPresent = await store.hasBelow(key, operation, signal);
     return isPresent ? { entries: [], last: false } : undefined;

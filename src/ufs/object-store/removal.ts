@@ -1,6 +1,9 @@
 /** Deletes objects, optionally retaining a hidden copy for clients that have the file open. */
+import pMap from "p-map";
+import { pagesOf } from "../../lib/collections/pages.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { requirePermit } from "../errors.ts";
+import { requestConcurrency } from "../resilience/retries.ts";
 import type { FileDeleteResult, OperationControl, TimeTest } from "../types.ts";
 import { below, noteKey, replacedKey } from "./keys.ts";
 import { hasOrHadTime, isKnownAs, retainHiddenCopy } from "./previous-fingerprints.ts";
@@ -14,7 +17,7 @@ import {
 import type { ObjectStore } from "./store.ts";
 
 /**
- * How many keys to list when checking that a directory is empty apart from its marker object and
+ * How many keys to list at a time when checking that a directory is empty apart from its marker object and
  * Weir's hidden objects.
  */
 const emptyDirectoryKeys = 100;
@@ -108,20 +111,28 @@ export async function removeEmpty(
   operation: string,
 ): Promise<void> {
   const range = { prefix: below(key), limit: emptyDirectoryKeys };
-  const { keys, token } = await store.list(range, operation, control.signal);
   const isOurs = ({ key: each, size }: ListedObject) => {
     const name = each.slice(below(key).length);
     if (name === "") return size === 0;
     return name.startsWith(temporaryPrefix) && !name.includes("/");
   };
-  if (token !== undefined || !keys.every(isOurs)) return;
+  const fetch = (token?: string) => store.list({ ...range, token }, operation, control.signal);
+  const keys: ListedObject[] = [];
+  for await (const page of pagesOf(fetch, ({ token }) => token)) {
+    if (!page.keys.every(isOurs)) return;
+    keys.push(...page.keys);
+  }
   const remove = async (each: ListedObject) => {
     requirePermit(control, operation);
     await store.delete(each.key, operation, listedFingerprint(each));
   };
   // The hidden objects are earlier versions of the directory's files, so its marker goes last.
   const marker = keys.find((each) => each.key === below(key));
-  await Promise.all(keys.filter((each) => each !== marker).map(remove));
+  await pMap(
+    keys.filter((each) => each !== marker),
+    remove,
+    requestConcurrency,
+  );
   if (marker !== undefined) await remove(marker);
   await store.pruneDirectories?.(key, control, operation);
 }

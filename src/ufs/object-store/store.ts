@@ -15,6 +15,7 @@ import type {
   Unchanged,
   WriteOptions,
 } from "../types.ts";
+import { fullPage } from "./full-pages.ts";
 import { below } from "./keys.ts";
 import type { StoreOptions } from "./options.ts";
 import type { ObjectProperties, PropertyRequests } from "./properties.ts";
@@ -76,8 +77,8 @@ export abstract class ObjectStore {
   /** Starts a ranged read, or returns undefined past the end. Pass its failures to `toError`. */
   abstract get(key: string, options: ReadOptions): Promise<Download | undefined>;
   abstract toError(thrown: unknown, operation: string, signal?: AbortSignal): WeirError;
-  /** Lists keys in byte order. A page may be shorter or longer than `range.limit`. */
-  abstract list(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage>;
+  /** Sends a request for `list`. The page may be short or empty although it has a token. */
+  abstract listPage(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage>;
   /** Uploads a stream as one object and returns its fingerprint. */
   abstract put(
     key: string,
@@ -111,6 +112,16 @@ export abstract class ObjectStore {
   abstract delete(key: string, operation: string, fingerprint?: string): Promise<void>;
   abstract checkWritable(operation: string): Promise<void>;
   abstract close(): void;
+
+  /**
+   * Lists keys in byte order. A page with a token has at least `range.limit` entries, or about
+   * `pageLimit`. It may have more, and the token does not prove that another entry follows.
+   */
+  list(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {
+    const fetch = (token: string | undefined, limit: number) =>
+      this.listPage({ ...range, token, limit }, operation, signal);
+    return fullPage(fetch, { ...range, pageLimit }, operation);
+  }
 
   /** Aborts the multipart upload of a record in `uploadsDirectory`. Only S3 has such records. */
   async abortUpload(_record: string, _operation: string): Promise<void> {}

@@ -2,7 +2,8 @@
  * Wraps a UFS with timeouts, a circuit breaker and a concurrency limit. Opens it on first use.
  *
  * Invariants
- * 1. Every call terminates. Short calls have a timeout, and reads and writes have one per chunk.
+ * 1. Every call terminates. Short calls have a timeout, which each page of a listing restarts. Reads
+ *    and writes have one per chunk.
  *    Deletes and renames may take hours, so they run as long as the UFS responds to probes.
  * 2. While the UFS is unhealthy, it receives only probes, one at a time.
  * 3. The number of reads and lookups in flight is bounded. Cancelled calls that still hang count
@@ -10,7 +11,6 @@
  * 4. Throttling lowers that bound, and each success raises it again (AIMD). Throttled reads and
  *    lookups are repeated here, because a program waits for them. Write-back repeats changes.
  */
-import { AsyncLocalStorage } from "node:async_hooks";
 import { joinSignals, linkAbort, raced, withTimeout } from "../../lib/abort.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { removeItem } from "../../lib/collections/lists.ts";
@@ -20,6 +20,7 @@ import { cancellation, refuseIfAborted } from "../errors.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
 import { cannot } from "../paths.ts";
 import { CircuitBreaker } from "./circuit-breaker.ts";
+import { withProgress } from "./progress.ts";
 import { type CompleteUfs, intercept, type UfsCall } from "../interceptor.ts";
 import type {
   CreateOptions,
@@ -65,17 +66,6 @@ type LazySignal = Pick<AbortController, "signal">;
 
 /** Stops a call's timeout during a wait for the rate limit, and then restarts it. */
 type Untimed = (waiting: Promise<void> | undefined) => Promise<void> | undefined;
-
-/** Restarts the timeout of the lookup that is running. */
-const lookupProgress = new AsyncLocalStorage<() => void>();
-
-/**
- * Call before each HTTP request. A lookup in a bucket can take three in a row. With one timeout for all
- * of them, a store that needs 4 s for each would never complete it.
- */
-export function noteRequest(): void {
-  lookupProgress.getStore()?.();
-}
 
 interface GuardOptions {
   readonly uri: string;
@@ -213,7 +203,9 @@ class Guard {
       const ufs = await raced(this.#opened(), controller.signal);
       const untimed = <T>(waiting: Promise<T>) => watch.untimed(waiting);
       const chunks = watch.over(source, this.#onWritten);
-      const written = ufs.write(path, chunks, { ...options, signal, untimed });
+      const written = withProgress({ onPage: () => watch.extend() }, () =>
+        ufs.write(path, chunks, { ...options, signal, untimed }),
+      );
       reportIfStillRunning(options, written, controller.signal);
       // If the caller cancels, still wait for the write, so that it can clean up before we reject.
       const fingerprint = await raced(written, controller.signal);
@@ -302,7 +294,8 @@ class Guard {
     const lookUp = async (own: LazySignal, onProgress: () => void, untimed: Untimed) => {
       const paced = call.traits.isPaced && { signal: own.signal, pace: () => untimed(pace?.()) };
       const ufs = await this.#opened();
-      return lookupProgress.run(onProgress, () => call.run(ufs, { onProgress, ...paced }));
+      const listener = { onPage: onProgress, onRequest: onProgress };
+      return withProgress(listener, () => call.run(ufs, { onProgress, ...paced }));
     };
     return this.#whileThrottled(operation, signal, () =>
       this.#step(operation, this.#limits.callMs, signal, lookUp),
@@ -311,8 +304,9 @@ class Guard {
 
   async #change(call: UfsCall): Promise<unknown> {
     const { control } = call;
-    const changing = async ({ signal }: LazySignal) => {
-      const change = call.run(await this.#opened(), { signal });
+    const changing = async ({ signal }: LazySignal, onPage: () => void) => {
+      const ufs = await this.#opened();
+      const change = withProgress({ onPage }, () => call.run(ufs, { signal }));
       reportIfStillRunning(control, change, signal);
       return change;
     };
@@ -533,7 +527,8 @@ class WriteTimeout {
   readonly #clock: Clock;
   readonly #limitMs: number;
   readonly #onLate: () => void;
-  #cancel: () => void = () => undefined;
+  /** Cancels the timeout, if it is running. */
+  #timer: (() => void) | undefined;
   #ended = false;
   sourceFailed = false;
 
@@ -581,6 +576,11 @@ class WriteTimeout {
     }
   }
 
+  /** Restarts the timeout, unless it is stopped. */
+  extend(): void {
+    if (this.#timer !== undefined) this.#start();
+  }
+
   end(): void {
     this.#cancel();
     this.#ended = true;
@@ -588,7 +588,12 @@ class WriteTimeout {
 
   #start(): void {
     this.#cancel();
-    if (!this.#ended) this.#cancel = this.#clock.after(this.#limitMs, this.#onLate);
+    if (!this.#ended) this.#timer = this.#clock.after(this.#limitMs, this.#onLate);
+  }
+
+  #cancel(): void {
+    this.#timer?.();
+    this.#timer = undefined;
   }
 }
 

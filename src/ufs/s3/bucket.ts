@@ -5,7 +5,6 @@
 import type { S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
-import { pinFingerprint, unpinFingerprint } from "../../lib/pinned-fingerprints.ts";
 import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
 import { requireExpected } from "../conditions.ts";
 import {
@@ -25,7 +24,6 @@ import {
   isUsableEtag,
   type ListedPage,
   objectFingerprint,
-  objectMatchesFingerprint,
   overwriteDelayMs,
   statOf,
   withMtime,
@@ -42,18 +40,18 @@ import {
 import type { Conditional, OperationControl, ReadOptions } from "../types.ts";
 import { ConditionProbe } from "./condition-probe.ts";
 import { describeObject } from "./describe.ts";
+import { getObject, headObject } from "./download.ts";
 import { type Assumed, Fence, type Guard } from "./fence.ts";
 import type { Sdk } from "./middleware.ts";
 import { MinioVersions } from "./minio.ts";
 import { MultipartUploads, type MultipartUploadsOptions } from "./multipart.ts";
 import type { BucketOptions } from "./options.ts";
 import { BucketProperties, copyDirectives, type PropertiesOptions } from "./properties.ts";
-import { controlled, type ResponseBody } from "./requests.ts";
+import { controlled } from "./requests.ts";
 import { copySource, requireListing, splitListing, toPage } from "./responses.ts";
 import { type ServerKind, watchServerKind } from "./server-kind.ts";
 import { type Upload, upload } from "./upload.ts";
 import { planUpload } from "./upload-plan.ts";
-import { versionError } from "./version-errors.ts";
 import { Versioning } from "./versioning.ts";
 import { Snapshots } from "./history/snapshots.ts";
 
@@ -70,6 +68,7 @@ export class Bucket extends ObjectStore {
   readonly properties: BucketProperties;
   protected readonly serverKind: () => ServerKind | undefined;
   readonly #minioVersions: MinioVersions;
+  readonly #connection: MultipartUploadsOptions;
   readonly #sdk: Sdk;
   readonly #client: S3Client;
   readonly #name: string;
@@ -100,6 +99,7 @@ export class Bucket extends ObjectStore {
     this.#minioVersions = new MinioVersions(options);
     this.#putProbe = new ConditionProbe(options, "put");
     this.#copyProbe = new ConditionProbe(options, "copy");
+    this.#connection = options;
     this.#sdk = options.sdk;
     this.#client = options.client;
     this.#versioning = new Versioning(options);
@@ -172,9 +172,7 @@ export class Bucket extends ObjectStore {
     VersionId?: string,
   ): Promise<Head | undefined> {
     try {
-      const object = { Bucket: this.#name, Key: key, VersionId };
-      const input = controlled(object, { abortSignal: signal, isShortRead: true });
-      return await this.#client.send(new this.#sdk.HeadObjectCommand(input));
+      return await headObject(this.#connection, { Key: key, VersionId }, operation, signal);
     } catch (thrown) {
       if (isNoSuchObject(thrown)) return undefined;
       throw s3Error(thrown, operation, signal);
@@ -188,9 +186,7 @@ export class Bucket extends ObjectStore {
   override async describeWithChecksum(key: string, operation: string): Promise<Head | undefined> {
     if (key.endsWith("/")) return this.describe(key, operation);
     try {
-      const object = { Bucket: this.#name, Key: key, ChecksumMode: "ENABLED" } as const;
-      const input = controlled(object, { isShortRead: true });
-      return await this.#client.send(new this.#sdk.HeadObjectCommand(input));
+      return await headObject(this.#connection, { Key: key, ChecksumMode: "ENABLED" }, operation);
     } catch (thrown) {
       if (isNoSuchObject(thrown)) return undefined;
       // The checksum of an object with a KMS key needs the permission kms:Decrypt.
@@ -204,43 +200,9 @@ export class Bucket extends ObjectStore {
   }
 
   async get(key: string, wanted: ReadOptions): Promise<Download | undefined> {
-    const { offset, length, signal, buffered = false, onAttributes } = wanted;
-    const { fingerprint, versionId: VersionId } =
-      wanted.fingerprint === undefined ? {} : unpinFingerprint(wanted.fingerprint);
-    const range = `bytes=${offset}-${offset + length - 1}`;
-    const etag = conditionOf(fingerprint);
-    const ifMatch = etag === undefined ? undefined : `"${etag}"`;
-    try {
-      const object = { Bucket: this.#name, Key: key, VersionId, Range: range, IfMatch: ifMatch };
-      const isPlain = buffered && ifMatch !== undefined;
-      const directBytes = isPlain ? length : undefined;
-      const control = { abortSignal: signal, isShortRead: buffered, directBytes };
-      const input = controlled(object, control);
-      const response = await this.#client.send(new this.#sdk.GetObjectCommand(input));
-      const body = response.Body as ResponseBody;
-      const all = Number(response.ContentRange?.split("/")[1] ?? response.ContentLength);
-      const { ETag, LastModified, Metadata } = response;
-      const print = objectFingerprint({ ETag, LastModified, Metadata, ContentLength: all });
-      // A server or a proxy may ignore the condition. Others return the same dummy ETag for every
-      // object, so there was none, and versions must be told apart by size and mtime.
-      const canCompare = fingerprint !== undefined && (etag === undefined || isUsableEtag(ETag));
-      const isOther = canCompare && !objectMatchesFingerprint(print, fingerprint);
-      const hasOtherSize = wanted.size !== undefined && all >= 0 && all !== wanted.size;
-      if (isOther || hasOtherSize) {
-        body.destroy?.();
-        throw new WeirError("Stale", `Cannot read "${key}": it has changed`);
-      }
-      onAttributes?.(statOf(response, this.options));
-      return {
-        chunks: body,
-        length: response.ContentLength ?? 0,
-        fingerprint: VersionId === undefined ? print : pinFingerprint(print, VersionId),
-        head: response,
-      };
-    } catch (thrown) {
-      if (httpStatusOf(thrown) === 416) return undefined;
-      throw VersionId === undefined ? thrown : versionError(thrown, key, VersionId);
-    }
+    const download = await getObject(this.#connection, key, wanted);
+    if (download !== undefined) wanted.onAttributes?.(statOf(download.head, this.options));
+    return download;
   }
 
   async put(
@@ -501,7 +463,7 @@ export class Bucket extends ObjectStore {
     });
   }
 
-  async list(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {
+  async listPage(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {
     const input = {
       Bucket: this.#name,
       Prefix: range.prefix,
@@ -518,17 +480,13 @@ export class Bucket extends ObjectStore {
     };
     const control = { abortSignal: signal, isShortRead: true, onDocument };
     const command = new this.#sdk.ListObjectsV2Command(controlled(input, control));
-    const page = await this.#run(operation, signal, async () => {
+    return this.#run(operation, signal, async () => {
       const response = await this.#client.send(command).catch((thrown: unknown) => {
         if (!isImpossibleKey(thrown) || range.prefix === below(this.root)) throw thrown;
         return {};
       });
       return toPage(response, split?.objects);
     });
-    // S3 sends empty pages while it skips delete markers. Callers would take one for the end.
-    const { keys, prefixes, token } = page;
-    const isSkipping = token !== undefined && keys.length + prefixes.length === 0;
-    return isSkipping ? this.list({ ...range, token }, operation, signal) : page;
   }
 
   /**

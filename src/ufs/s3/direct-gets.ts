@@ -188,6 +188,7 @@ function outputOf({ statusCode, headers, chunks }: Response) {
     ETag: headers["etag"],
     LastModified: modified === undefined ? undefined : new Date(modified),
     Metadata,
+    VersionId: headers["x-amz-version-id"],
     ContentRange: headers["content-range"],
     ContentLength: chunks.reduce((sum, { length }) => sum + length, 0),
     Body: bodyOf(chunks),

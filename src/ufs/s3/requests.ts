@@ -24,6 +24,8 @@ export interface RequestControl {
   readonly abortSignal?: AbortSignal | undefined;
   /** The response is short. Such requests have their own connections, which no download can hold. */
   readonly isShortRead?: boolean;
+  /** Sends `Accept-Encoding: gzip`. See download.ts. */
+  readonly acceptsGzip?: boolean;
   /** Throws to prevent an attempt. */
   readonly beforeAttempt?: () => void;
   /** Receives the `Date` of a successful response, in seconds. */
@@ -116,6 +118,8 @@ export class ControlledHandler extends NodeHttpHandler {
     const { abortSignal, isShortRead = false, onDocument, firstResponse } = control;
     control.firstResponse = undefined;
     if (firstResponse !== undefined) return { response: firstResponse };
+    // The header is not signed, because Google's front end changes it.
+    if (control.acceptsGzip === true) request.headers["accept-encoding"] = "gzip";
     const options = abortSignal === undefined ? given : { abortSignal };
     if (!isShortRead) return super.handle(request, options);
     const { response } = await this.#shortReads.handle(request, options);

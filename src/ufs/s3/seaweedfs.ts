@@ -80,9 +80,9 @@ export class SeaweedAwareBucket extends Bucket {
     }
   }
 
-  override async list(...[range, ...rest]: Parameters<Bucket["list"]>) {
+  override async listPage(...[range, ...rest]: Parameters<Bucket["listPage"]>) {
     const directory = range.prefix.replace(/[^/]*$/, "");
-    if (!this.#isSeaweed || !ambiguousKey.test(directory)) return super.list(range, ...rest);
+    if (!this.#isSeaweed || !ambiguousKey.test(directory)) return super.listPage(range, ...rest);
     return { keys: [], prefixes: [], lastKey: "", token: undefined };
   }
 

@@ -11,8 +11,8 @@ import {
   type GuardedUfs,
   type GuardLimits,
   guardUfs,
-  noteRequest,
 } from "../../ufs/resilience/guarded.ts";
+import { noteRequest } from "../../ufs/resilience/progress.ts";
 import { StoreClock } from "../../ufs/object-store/clock.ts";
 import type { HiddenKey } from "../../ufs/object-store/encrypting-store.ts";
 import { timedView, type UfsObserver } from "../../ufs/timed.ts";

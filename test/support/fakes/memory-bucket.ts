@@ -73,7 +73,7 @@ export class MemoryBucket extends ObjectStore {
     return { chunks: Readable.from([part]), length: part.length, fingerprint: head.ETag! };
   }
 
-  async list({ prefix, delimiter, startAfter, token, limit }: KeyRange): Promise<ListedPage> {
+  async listPage({ prefix, delimiter, startAfter, token, limit }: KeyRange): Promise<ListedPage> {
     this.requests.push(`LIST ${prefix}`);
     const groupOf = (key: string) => {
       const at = delimiter === undefined ? -1 : key.indexOf(delimiter, prefix.length);

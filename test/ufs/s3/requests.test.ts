@@ -147,7 +147,10 @@ describe("an S3 request", () => {
       const wanted = { offset: 0, length: 3, fingerprint, buffered: true, signal };
       return text((await bucket.get(key, wanted))!.chunks);
     };
-    const serve = () => ({ status: 206, body: "abc" });
+    const serve: typeof respond = (response) => {
+      response.setHeader("content-range", "bytes 0-2/3");
+      return { status: 206, body: "abc" };
+    };
     const areDirect = () => requests.map(({ headers }) => !("amz-sdk-request" in headers));
 
     it("bypasses the SDK after the first, with the same address, condition and signer", async () => {
@@ -194,7 +197,7 @@ describe("an S3 request", () => {
     for (const [name, fault] of Object.entries(faults)) {
       it(`is repeated by the SDK after ${name}`, async () => {
         const bucket = await open();
-        respond = (response) => (requests.length === 2 ? fault(response) : serve());
+        respond = (response) => (requests.length === 2 ? fault(response) : serve(response));
         for (let i = 0; i < 3; i++) assert.equal(await get(bucket), "abc");
         assert.deepEqual([areDirect(), counted], [[false, true, false, true], 4]);
       });
@@ -238,7 +241,7 @@ describe("an S3 request", () => {
         respond = () => ({
           body: `<ListBucketResult>${rest}${contents}${prefixes}</ListBucketResult>`,
         });
-        const page = await bucket.list({ prefix: "", limit: 9 }, "");
+        const page = await bucket.listPage({ prefix: "", limit: 9 }, "");
         assert.deepEqual(
           page.keys.map((each) => [each.key, each.size, +each.modified!, fingerprintOf(each.etag)]),
           keys.map((each) => [each, 7, Date.parse("2024-01-01T00:00:01Z"), "e-1"]),
@@ -260,6 +263,7 @@ describe("an S3 request", () => {
   });
 
   describe("for a short read", () => {
+    const range = { "content-range": "bytes 0-8/9" };
     const get = async (bucket: Bucket, signal?: AbortSignal) =>
       (await bucket.get(key, { offset: 0, length: 9, buffered: true, signal }))!.chunks;
 
@@ -284,7 +288,9 @@ describe("an S3 request", () => {
       it(`reports a reset if a body with ${framing.split(":")[0]} is cut off`, async () => {
         const bucket = await open();
         respond = ({ socket }) =>
-          void socket!.end(`HTTP/1.1 200 OK\r\nConnection: close\r\n${framing}abc`);
+          void socket!.end(
+            `HTTP/1.1 206 OK\r\nContent-Range: bytes 0-8/9\r\nConnection: close\r\n${framing}abc`,
+          );
         await assert.rejects(get(bucket).then(text), { code: "ECONNRESET" });
       });
     }
@@ -294,7 +300,7 @@ describe("an S3 request", () => {
       const closes: Promise<unknown>[] = [];
       respond = (response) => {
         closes.push(once(response, "close"));
-        return void response.write("a");
+        return void response.writeHead(206, range).write("a");
       };
       await assert.rejects(get(bucket, AbortSignal.abort()), { name: "AbortError" });
       const controller = new AbortController();
@@ -307,8 +313,8 @@ describe("an S3 request", () => {
     it("gives up on a body that is far too long", async () => {
       const bucket = await open();
       const pieces = new Array<Buffer>(65).fill(Buffer.alloc(1024 ** 2));
-      respond = (response) => void Readable.from(pieces).pipe(response);
-      await assert.rejects(text(await get(bucket)), { code: "UfsRejected" });
+      respond = (response) => void Readable.from(pieces).pipe(response.writeHead(206, range));
+      await assert.rejects(text(await get(bucket)), { code: "ProtocolError" });
     });
   });
 });

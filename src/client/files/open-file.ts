@@ -408,7 +408,10 @@ export class OpenFile implements FileHandle {
       this.#file.writer?.draft.holders.size === 1;
     const completes = mayComplete && (await isLastClose?.()) !== false;
     const endDraft = completes ? "complete" : undefined;
-    const closes = isLastClose !== undefined && this.#wrote && this.draft === "overwrite";
+    // For `program > file`, a shell closes a duplicate before the program has begun. A crash at that
+    // point must restore the old content, but one after `: > file` must not.
+    const isOverwrite = isLastClose !== undefined && this.draft === "overwrite";
+    const closes = isOverwrite && (this.#wrote || (await isLastClose()));
     await this.#publish({ release: true, sync: false, endDraft, closes });
   }
 

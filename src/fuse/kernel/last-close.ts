@@ -22,11 +22,11 @@ export async function isLastClose(pid: number, inode: InodeId): Promise<boolean>
 }
 
 async function isOpenInFamily(pid: number, inode: InodeId): Promise<boolean> {
-  for (let ancestor = await parentOf(pid); ancestor > 0; ancestor = await parentOf(ancestor)) {
-    if (await isOpenIn(ancestor, inode)) return true;
+  for (let each = pid; each > 0; each = await parentOf(each)) {
+    if (await isOpenIn(each, inode)) return true;
   }
   const children = (await procFile(pid, `task/${pid}/children`)).match(/\d+/g) ?? [];
-  for (const each of [pid, ...children.map(Number)]) {
+  for (const each of children.map(Number)) {
     if (await isOpenIn(each, inode)) return true;
   }
   return false;

@@ -46,6 +46,21 @@ describe("an open file", () => {
     assert.equal(waits, 1);
   });
 
+  it("reports the close of an overwrite without writes, unless a duplicate stays open", async () => {
+    const inode = 5 as InodeId;
+    const file = new SharedFile(inode);
+    const host = { reads: {} } as unknown as FileHost;
+    const options = { read: false, write: true };
+    const handle = new OpenFile(host, file, { inode, size: 0, version: 2 } as FileStatus, options);
+    const reported: boolean[] = [];
+    const flush = async ({ closes }: { closes: boolean }) => void reported.push(closes);
+    const overwrite = { kind: "overwrite", holders: new Set([options]) };
+    file.writer = { draft: overwrite, flush } as unknown as InodeWriter;
+    await handle.flush(async () => false);
+    await handle.flush(async () => true);
+    assert.deepEqual(reported, [false, true]);
+  });
+
   it("syncs the writes of other handles, even if it is read-only", async () => {
     const inode = 5 as InodeId;
     const file = new SharedFile(inode);

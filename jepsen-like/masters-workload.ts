@@ -52,6 +52,23 @@ export interface ClientOptions<Input, Output> extends Omit<ClientStart, "record"
 /** The result of a completed operation. */
 export type Answer<Output> = Extract<Result<Output>, { kind: "ok" }>;
 
+/** Like `perform`, for system calls, whose errors leave the outcome unknown. Returns true on success. */
+export async function performOnMount<Input, Output>(
+  options: ClientOptions<Input, Output>,
+  input: Input,
+  call: () => Promise<Output>,
+): Promise<boolean> {
+  await options.rateLimit();
+  const calledNs = process.hrtime.bigint();
+  const result = await call().then(
+    (output) => ({ kind: "ok", output, position: 0 }) as const,
+    (error: unknown) => ({ kind: "unknown", code: (error as { code: string }).code }) as const,
+  );
+  const returnedNs = process.hrtime.bigint();
+  options.record({ client: options.client, input, calledNs, returnedNs, result });
+  return result.kind === "ok";
+}
+
 /** Does one operation and records it. */
 export async function perform<Input, Output>(
   {

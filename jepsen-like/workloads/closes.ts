@@ -14,7 +14,12 @@ import { silentLogger } from "../../src/lib/logger.ts";
 import { eventually } from "../../test/support/eventually.ts";
 import { remoteMount } from "../data-threads.ts";
 import type { Operation, Violation } from "../history.ts";
-import { type ClientOptions, directoryOf, type MastersWorkload } from "../masters-workload.ts";
+import {
+  type ClientOptions,
+  directoryOf,
+  type MastersWorkload,
+  performOnMount,
+} from "../masters-workload.ts";
 
 interface Change {
   readonly kind: "create" | "append" | "overwrite" | "edit" | "replace";
@@ -69,8 +74,9 @@ async function runProgram(options: Options, program: number): Promise<void> {
       const wanted = lengths[random.below(lengths.length)]!;
       const length = kind === "edit" ? Math.min(wanted, maxEditBytes) : wanted;
       const change = { kind, file, seed: `${file} ${step}`, length } as const;
-      await options.rateLimit();
-      if (await record(options, change, () => perform(change, join(options.mountPoint!, file))))
+      if (
+        await performOnMount(options, change, () => apply(change, join(options.mountPoint!, file)))
+      )
         continue;
       await sleep(500);
       break;
@@ -79,7 +85,7 @@ async function runProgram(options: Options, program: number): Promise<void> {
   }
 }
 
-async function perform(change: Change, path: string): Promise<Output> {
+async function apply(change: Change, path: string): Promise<Output> {
   const bytes = bytesOf(change);
   if (change.kind === "append") await appendFile(path, bytes);
   else if (change.kind === "edit") {
@@ -102,18 +108,6 @@ function contentAfter(before: Buffer, change: Change): Buffer {
   return change.kind === "edit" ? Buffer.concat([bytes, before.subarray(bytes.length)]) : bytes;
 }
 
-/** Returns whether the call succeeded. */
-async function record(options: Options, input: Input, call: () => Promise<Output>) {
-  const calledNs = process.hrtime.bigint();
-  const result = await call().then(
-    (output) => ({ kind: "ok", output, position: 0 }) as const,
-    (error: unknown) => ({ kind: "unknown", code: (error as { code: string }).code }) as const,
-  );
-  const returnedNs = process.hrtime.bigint();
-  options.record({ client: options.client, input, calledNs, returnedNs, result });
-  return result.kind === "ok";
-}
-
 async function lastLook(options: Options, history: readonly Op[]): Promise<void> {
   const { config } = options;
   const client = await WeirClient.connect({ config, logger: silentLogger, name: "last-look" });
@@ -128,7 +122,7 @@ async function lastLook(options: Options, history: readonly Op[]): Promise<void>
     const isDrained = async () => (await client.writeback.count()) === 0;
     await eventually("write-back to end", isDrained, recoveryMs).catch(() => undefined);
     for (const file of files) {
-      await record(options, { kind: "read", file }, () =>
+      await performOnMount(options, { kind: "read", file }, () =>
         buffer(client.readFile(`/${file}`)).then(
           (bytes) => ({ size: bytes.length, hash: hash("sha256", bytes) }),
           (error: unknown) => toWeirError(error, "Cannot read").code,

@@ -15,7 +15,7 @@ import { silentLogger } from "../../src/lib/logger.ts";
 import { remoteMount, withThreads } from "../data-threads.ts";
 import { mayBeKilled, mountFaults } from "../faults/kinds.ts";
 import { type Operation, type Violation } from "../history.ts";
-import type { ClientOptions, MastersWorkload } from "../masters-workload.ts";
+import { type ClientOptions, type MastersWorkload, performOnMount } from "../masters-workload.ts";
 
 export type Input =
   | { readonly kind: "append"; readonly file: string; readonly lines: readonly string[] }
@@ -48,7 +48,7 @@ export const descriptors: MastersWorkload<Input, string> = {
     const client = await WeirClient.connect({ config, logger: silentLogger, name: "last-look" });
     const files = new Set(history.flatMap(({ input }) => ("file" in input ? input.file : [])));
     for (const file of files) {
-      await record(options, { kind: "read-log", file }, async () =>
+      await performOnMount(options, { kind: "read-log", file }, async () =>
         (await client.exists(`/${file}`)) ? text(client.readFile(`/${file}`)) : "",
       );
     }
@@ -67,7 +67,7 @@ async function useSmallFiles(options: Options): Promise<void> {
   for (let turn = 0; isRunning(); turn++) {
     const file = `log-${client}-${Math.floor(turn / appendsPerFile)}`;
     const lines = Array.from({ length: 1 + random.below(4) }, (_, i) => `${client}.${turn}.${i}`);
-    await record(options, { kind: "append", file, lines }, async () => {
+    await performOnMount(options, { kind: "append", file, lines }, async () => {
       const log = await open(path(file), "a");
       try {
         for (const line of lines) {
@@ -80,11 +80,11 @@ async function useSmallFiles(options: Options): Promise<void> {
       }
       return "";
     });
-    await record(options, { kind: "read-unlinked" }, async () => {
+    await performOnMount(options, { kind: "read-unlinked" }, async () => {
       const { buffer, bytesRead } = await unlinked.read({ position: 0 });
       return buffer.toString("utf8", 0, bytesRead);
     });
-    await record(options, { kind: "mkdir-rmdir" }, async () => {
+    await performOnMount(options, { kind: "mkdir-rmdir" }, async () => {
       await mkdir(path(`directory-${client}-${turn}`));
       await rmdir(path(`directory-${client}-${turn}`));
       return "";
@@ -100,9 +100,9 @@ async function useLargeFiles(options: Options): Promise<void> {
     const path = join(options.mountPoint!, `large-${client}-${turn}`);
     const content = createHash("shake128", { outputLength: largeBytes }).update(path).digest();
     const write = () => writeFile(path, content).then(() => "");
-    const isWritten = await record(options, { kind: "write-large" }, write);
+    const isWritten = await performOnMount(options, { kind: "write-large" }, write);
     for (let left = isWritten ? readsPerLargeFile : 0; left > 0; left--) {
-      await record(options, { kind: "read-large" }, async () => {
+      await performOnMount(options, { kind: "read-large" }, async () => {
         const file = await open(path, constants.O_DIRECT);
         const { bytesRead } = await file.read({ buffer, position: 0 }).finally(() => file.close());
         return content.equals(buffer.subarray(0, bytesRead)) ? "" : `${bytesRead} other bytes`;
@@ -112,23 +112,6 @@ async function useLargeFiles(options: Options): Promise<void> {
     await unlink(path).catch(() => undefined);
     await sleep(random.below(200));
   }
-}
-
-/** Returns whether the call succeeded. */
-async function record(
-  options: Options,
-  input: Input,
-  call: () => Promise<string>,
-): Promise<boolean> {
-  await options.rateLimit();
-  const calledNs = process.hrtime.bigint();
-  const result = await call().then(
-    (output) => ({ kind: "ok", output, position: 0 }) as const,
-    (error: unknown) => ({ kind: "unknown", code: (error as { code: string }).code }) as const,
-  );
-  const returnedNs = process.hrtime.bigint();
-  options.record({ client: options.client, input, calledNs, returnedNs, result });
-  return result.kind === "ok";
 }
 
 function wrongAppends(history: readonly Op[]): Violation[] {

@@ -17,6 +17,7 @@ import { sourceOf } from "../state/core/file-states.ts";
 import { arrivalKey, tombstoneKey } from "../state/core/keys.ts";
 import type { Link, Mount } from "../state/core/model.ts";
 import { edgeOf, inodeOf, isPrimaryLink, mountOf } from "../state/core/queries.ts";
+import { layerOf } from "../state/mounts/fingerprints.ts";
 import { bucketObjectOf } from "../state/mounts/object-stores.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import { isReserved } from "../state/writeback/reserved-entries.ts";
@@ -87,12 +88,11 @@ export class MovingDirectories {
     return missing.size > 0;
   }
 
-  /** A union copies the tree to its write layer first, which changes the fingerprints at the old path. */
   #moveOf(directory: InodeId): Move | undefined {
     const { reader, movesOf } = this.#options;
     const inode = inodeOf(reader, directory);
     const mount = inode && mountOf(reader, inode.mountId);
-    if (inode === undefined || mount === undefined || mount.layers !== undefined) return undefined;
+    if (inode === undefined || mount === undefined) return undefined;
     const [from, to] = possiblePaths(reader, inode, movesOf(mount.id));
     return from === undefined || to === undefined ? undefined : { directory, mount, from, to };
   }
@@ -110,8 +110,12 @@ export class MovingDirectories {
     if (!isRefreshable(inode) || !isPrimaryLink(reader, inode, link)) return false;
     const fingerprint = sourceOf(inode)?.fingerprint;
     if (entry.fingerprint === fingerprint) return false;
-    if (bucketObjectOf(reader, inode)?.size !== entry.size) return true;
-    // An earlier copy of Weir's may have changed the ETag. It keeps the mtime, which a listing omits.
+    // An earlier copy of Weir's may have changed the ETag, and a union copies the tree to its write
+    // layer before it renames it. Both copies keep the mtime, which a bucket's listing omits.
+    const layer = layerOf(entry.fingerprint);
+    const isCopiedUp = layer === mount.writeLayer && layer !== layerOf(fingerprint ?? "");
+    const original = isCopiedUp ? sourceOf(inode) : bucketObjectOf(reader, inode);
+    if (original?.size !== entry.size) return true;
     const request = { only: entry.name };
     const { entries } = await lister.listAt({ mount, path: from }, request, leaderTerm.signal);
     return entries.some(({ mtime }) => mtime.sec !== inode.mtime.sec);

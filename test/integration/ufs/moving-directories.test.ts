@@ -23,7 +23,7 @@ const limits = { deadlineMs: 30_000, idempotent: true };
 const pastIntervalMs = 5;
 const shortMs = 300;
 
-describe("A directory in a bucket that waits to be renamed [needs: s3]", function () {
+describe("A directory that waits to be renamed [needs: s3]", function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -34,6 +34,7 @@ describe("A directory in a bucket that waits to be renamed [needs: s3]", functio
   /** Each test mounts its own prefix of the bucket here. */
   let root: string;
   let mounts = 0;
+  let isUnion: boolean;
 
   before(async () => {
     const { endpoint, accessKey, secretKey } = await s3Server();
@@ -63,9 +64,14 @@ describe("A directory in a bucket that waits to be renamed [needs: s3]", functio
   async function mount(names: readonly string[], intervalMs: number): Promise<void> {
     await pMap(names, (name) => put(name), { concurrency: 8 });
     const interval = { [syncIntervalOption]: String(intervalMs) };
-    await admin.mounts.add(root, `s3://${Bucket}${root}`, {
-      options: { ...options, ...interval },
-    });
+    const uri = `s3://${Bucket}${root}`;
+    const layers = [
+      { name: "new", uri: `${uri}-new`, options },
+      { name: "old", uri, options },
+    ];
+    if (isUnion)
+      await admin.mounts.addUnion(root, { layers, writeLayer: "new", options: interval });
+    else await admin.mounts.add(root, uri, { options: { ...options, ...interval } });
   }
 
   /** Asks the master, since a client would answer from its cache. */
@@ -109,32 +115,41 @@ describe("A directory in a bucket that waits to be renamed [needs: s3]", functio
     return read;
   }
 
-  it("does not wait for the rename if nothing has changed", () =>
-    whileMoving(
-      () => put("d/f", "replaced"),
-      async () => {
-        assert.equal((await resolve("e/same")).status.size, "d/same".length);
-        await assertMissing("e/removed");
-        await put("d/f");
-        assert.deepEqual(await namesIn("e"), ["f", "gone", "same"]);
-      },
-    ));
+  for (const kind of ["a bucket", "a union's lower layer"]) {
+    describe(`in ${kind}`, () => {
+      before(() => {
+        isUnion = kind !== "a bucket";
+      });
 
-  it("sees an object that was replaced", () =>
-    whileMoving(
-      () => put("d/f", "replaced"),
-      async (go) => assert.equal((await early(resolve("e/f"), go)).status.size, 8),
-    ));
+      it("does not wait for the rename if nothing has changed", () =>
+        whileMoving(
+          () => put("d/f", "replaced"),
+          async () => {
+            assert.equal((await resolve("e/same")).status.size, "d/same".length);
+            await assertMissing("e/removed");
+            await put("d/f");
+            assert.deepEqual(await namesIn("e"), ["f", "gone", "same"]);
+          },
+        ));
 
-  it("sees an object that was deleted", () =>
-    whileMoving(
-      () => sdk.send(new library.DeleteObjectCommand({ Bucket, Key: keyOf("d/gone") })),
-      (go) => early(assertMissing("e/gone"), go),
-    ));
+      it("sees an object that was replaced", () =>
+        whileMoving(
+          () => put("d/f", "replaced"),
+          async (go) => assert.equal((await early(resolve("e/f"), go)).status.size, 8),
+        ));
 
-  it("lists an object that was added", () =>
-    whileMoving(
-      () => put("d/new"),
-      async (go) => assert.deepEqual(await early(namesIn("e"), go), ["f", "gone", "new", "same"]),
-    ));
+      it("sees an object that was deleted", () =>
+        whileMoving(
+          () => sdk.send(new library.DeleteObjectCommand({ Bucket, Key: keyOf("d/gone") })),
+          (go) => early(assertMissing("e/gone"), go),
+        ));
+
+      it("lists an object that was added", () =>
+        whileMoving(
+          () => put("d/new"),
+          async (go) =>
+            assert.deepEqual(await early(namesIn("e"), go), ["f", "gone", "new", "same"]),
+        ));
+    });
+  }
 });

@@ -76,6 +76,8 @@ export class WeirError extends Error {
   declare readonly redirectTo?: WorkerId;
   /** Set on a `LeaseConflict` if the masters have queued the session. */
   declare readonly queued?: LeaseWait;
+  /** Set on a lookup's `NotFound`: the time until the name is due for a sync with the UFS. */
+  declare readonly freshForMs?: number;
 
   constructor(
     code: ErrorCode,
@@ -85,6 +87,7 @@ export class WeirError extends Error {
       outcome?: Outcome;
       redirectTo?: WorkerId | undefined;
       queued?: LeaseWait | undefined;
+      freshForMs?: number | undefined;
     } = {},
   ) {
     super(message, options.cause === undefined ? undefined : { cause: options.cause });
@@ -93,6 +96,7 @@ export class WeirError extends Error {
     this.outcome = options.outcome ?? "notApplied";
     if (options.redirectTo !== undefined) this.redirectTo = options.redirectTo;
     if (options.queued !== undefined) this.queued = options.queued;
+    if (options.freshForMs !== undefined) this.freshForMs = options.freshForMs;
   }
 }
 

@@ -107,7 +107,8 @@ async function resolve(client: Client, options: InodeClientOptions, { parent, pa
       const { name, status, cover, appliedIndex: index } = lookup;
       if (cover.own === undefined) continue;
       keep({ parent: cover.parentStatus.inode, name }, lookup);
-      cache.putLookup(cover.parentStatus.inode, name, status, { index, requestedAtMs });
+      const at = { index, requestedAtMs, freshForMs: cover.own.freshForMs };
+      cache.putLookup(cover.parentStatus.inode, name, status, at);
     }
     for (const layout of response.layouts) leaseHolder.onLayout(layout, response.token);
     return response;

@@ -40,6 +40,8 @@ export interface ResponseFreshness {
    * acknowledged before then.
    */
   readonly requestedAtMs: number;
+  /** The time from then until the response's names are due for a sync with the UFS. */
+  readonly freshForMs?: number | undefined;
 }
 
 export type PostOpAttributesListener = (
@@ -293,9 +295,9 @@ export class MetadataCache implements ChangeListener {
       this.forgetName(parent, name);
       return;
     }
-    const { index, requestedAtMs } = at;
+    const { index, requestedAtMs, freshForMs } = at;
     const watch = this.#watches.forCache(directoryTopic(parent), index);
-    this.#names.set(nameKey(parent, name), { value, index, requestedAtMs, watch });
+    this.#names.set(nameKey(parent, name), { value, index, requestedAtMs, freshForMs, watch });
     this.#places.set(value, { parent, index });
   }
 
@@ -305,24 +307,19 @@ export class MetadataCache implements ChangeListener {
     this.putStatus(status, at);
   }
 
-  putName(
-    parent: InodeId,
-    name: string,
-    inode: InodeId,
-    { index, requestedAtMs }: ResponseFreshness,
-  ): void {
+  putName(parent: InodeId, name: string, inode: InodeId, at: ResponseFreshness): void {
     const key = nameKey(parent, name);
-    if (index < this.#changed.get(key).index) return;
-    if (index < (this.#names.get(key)?.index ?? 0)) return;
-    this.#setName(parent, name, inode, { index, requestedAtMs });
+    if (at.index < this.#changed.get(key).index) return;
+    if (at.index < (this.#names.get(key)?.index ?? 0)) return;
+    this.#setName(parent, name, inode, at);
   }
 
   /** Caches that a name does not exist, unless the name has changed since the lookup was sent. */
-  putAbsence(parent: InodeId, name: string, { changeCount, requestedAtMs, index }: Mark): void {
+  putAbsence(parent: InodeId, name: string, mark: Mark, freshForMs?: number): void {
     const key = nameKey(parent, name);
-    if (this.#validity.isFeedLive && this.#changed.get(key).changeCount <= changeCount) {
-      const watch = this.#watches.forCache(directoryTopic(parent), index);
-      this.#names.set(key, { value: undefined, index, requestedAtMs, changeCount, watch });
+    if (this.#validity.isFeedLive && this.#changed.get(key).changeCount <= mark.changeCount) {
+      const watch = this.#watches.forCache(directoryTopic(parent), mark.index);
+      this.#names.set(key, { value: undefined, ...mark, freshForMs, watch });
     }
   }
 

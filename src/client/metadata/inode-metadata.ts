@@ -133,9 +133,10 @@ export abstract class InodeMetadata {
     }
     const mark = this.cache.mark();
     try {
-      const { status, appliedIndex, layout } = await this.#ask({ parent, name }, mark, isMiss);
+      const response = await this.#ask({ parent, name }, mark, isMiss);
+      const { status, appliedIndex, layout, freshForMs } = response;
       if (isDataSetId(status.inode)) return status;
-      const at = { index: appliedIndex, requestedAtMs: mark.requestedAtMs };
+      const at = { index: appliedIndex, requestedAtMs: mark.requestedAtMs, freshForMs };
       this.cache.putLookup(parent, name, status, at);
       if (layout !== undefined) {
         this.layouts.adopt(layout);
@@ -147,7 +148,7 @@ export abstract class InodeMetadata {
       return this.overlaid(status);
     } catch (error) {
       if (hasCode(error, "NotFound") && !this.options.dataSets?.covers(parent))
-        this.cache.putAbsence(parent, name, mark);
+        this.cache.putAbsence(parent, name, mark, error.freshForMs);
       throw error;
     }
   }
@@ -331,11 +332,11 @@ export abstract class InodeMetadata {
     } as const;
     const pages = directoryPages(async (name = after) => {
       const { requestedAtMs } = this.cache.mark();
-      const { entries, more, appliedIndex } = await this.read(masterApi.list, {
+      const { entries, more, appliedIndex, freshForMs } = await this.read(masterApi.list, {
         ...request,
         after: name,
       });
-      return { entries, more, at: { index: appliedIndex, requestedAtMs } };
+      return { entries, more, at: { index: appliedIndex, requestedAtMs, freshForMs } };
     });
     for await (const { entries, at } of pages) {
       if (entries.some(({ status }) => isDataSetId(status.inode))) {

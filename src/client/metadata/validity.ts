@@ -5,6 +5,8 @@
  * - by the change feed, for `feedLifetimeMs`, while the feed is current and watches its topic;
  * - by a lease, until the lease ends or its listing or name is due for a sync with the UFS.
  *
+ * A name is never valid once it is due for a sync, because only a request makes the masters sync it.
+ *
  * Invariant: a valid entry is at most `blindLifetimeMs` out of date, and one that is valid by a lease
  * is current. Validity is checked on access, not by a timer.
  */
@@ -28,6 +30,8 @@ export interface CacheEntry<T> {
   /** The value reflects changes up to this log index. */
   readonly index: number;
   readonly requestedAtMs: number;
+  /** Only for names: the time from `requestedAtMs` until the name is due for a sync with the UFS. */
+  readonly freshForMs?: number | undefined;
   readonly watch: Watch;
   /** For a status that is watched through a directory: the log index at which it was linked there. */
   readonly linkedAtIndex?: number;
@@ -79,8 +83,8 @@ export class Validity {
   }
 
   /** Returns the time after which not even the feed keeps an entry valid, or 0. */
-  leftMs({ requestedAtMs }: CacheEntry<unknown>): number {
-    const lifetimeMs = this.isFeedLive ? feedLifetimeMs : blindLifetimeMs;
+  leftMs({ requestedAtMs, freshForMs = Infinity }: CacheEntry<unknown>): number {
+    const lifetimeMs = Math.min(freshForMs, this.isFeedLive ? feedLifetimeMs : blindLifetimeMs);
     return Math.max(0, requestedAtMs + lifetimeMs - this.#clock.monotonicMs());
   }
 

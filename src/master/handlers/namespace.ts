@@ -88,7 +88,7 @@ import { isKnownOwner } from "../auth/session-owners.ts";
 import { listedLayouts, visibleLayout, withLayout, withReadTokens } from "./block-tokens.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
 import { isHidden, mayTraverse } from "../state/access/visibility.ts";
-import { acquireForListing, listedLease } from "./directory-leases.ts";
+import { acquireForListing, lifetimesOf, listedLease } from "./directory-leases.ts";
 import { revalidatePath, revalidateWithLikelyNext } from "./fresh-paths.ts";
 import { leaseBarrier, treeBarrier, withBarriers } from "./lease-barrier.ts";
 import { lookupCoverOf } from "./lookup-covers.ts";
@@ -123,11 +123,14 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     const { parent, name, consistency, caller, holder } = request;
     const respond = (found: Found) => {
       if (!found.found && found.indexed) return atDataSet(found.indexed);
-      if (!found.found) throw missing(found.code, `Cannot look up ${quoted(name)}`, caller);
+      const freshForMs = freshForMsOf(parts, parent, name);
+      if (!found.found)
+        throw missing(found.code, `Cannot look up ${quoted(name)}`, caller, freshForMs);
       return {
         appliedIndex: appliedIndex(),
         status: withDataSet(metastore, statusOf(found.inode)),
         cover: lookupCoverOf(parts, request, found.inode, call.principal),
+        freshForMs,
       };
     };
     checkLength(name);
@@ -365,6 +368,8 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
             : await withXattr(metastore, entries, request.xattr, caller),
         more: more || upTo !== undefined,
         status: statusOf(inodeOf(metastore, directory) ?? found),
+        // A directory that is still loading has a time only for the names that have arrived.
+        freshForMs: freshForMsOf(parts, directory, upTo),
         ...listedLease(parts, request, leaseId),
       };
       if (request.withLayouts !== true) return page;
@@ -741,14 +746,26 @@ export function checkTrailingSlash(path: string, { kind }: { readonly kind: File
 
 type Missing = Extract<Found, { found: false }>["code"];
 
-export function missing(code: Missing, operation: string, caller: Actor): WeirError {
+/** Returns the time until a directory, or its entry `name`, is due for a sync, if it ever is. */
+function freshForMsOf(parts: MasterParts, directory: InodeId, name?: string): number | undefined {
+  const inode = isNeverSynced(parts) ? undefined : inodeOf(parts.metastore, directory);
+  return inode?.kind === "directory" ? lifetimesOf(parts, inode, name).freshForMs : undefined;
+}
+
+export function missing(
+  code: Missing,
+  operation: string,
+  caller: Actor,
+  freshForMs?: number,
+): WeirError {
   const reasons = {
     NotFound: "no such file or directory",
     NotDirectory: "a path component is not a directory",
     PermissionDenied: `${describeCaller(caller)} may not search a directory of the path, or follow a link in it`,
     InvalidArgument: "it leads through too many symbolic links",
   };
-  return new WeirError(code, `${operation}: ${reasons[code]}`);
+  const options = code === "NotFound" ? { freshForMs } : {};
+  return new WeirError(code, `${operation}: ${reasons[code]}`, options);
 }
 
 async function cacheContents({ metastore, registry }: MasterParts) {

@@ -233,10 +233,11 @@ function fieldsOf(frame: Frame): unknown[] {
     case "bookmark":
       return [unpack(frame.body)];
     case "error": {
-      const { code, outcome } = frame.error;
+      const { code, outcome, freshForMs } = frame.error;
       const message = shortenedWithJobOutput(frame.error.message, longestMessage);
       const fields = [code, message, outcome, leaderAddressOf(frame.error) ?? null];
-      return frame.error instanceof VersionMismatch ? [...fields, true] : fields;
+      if (frame.error instanceof VersionMismatch) return [...fields, true];
+      return freshForMs === undefined ? fields : [...fields, false, freshForMs];
     }
     case "credit":
       return [frame.count];
@@ -270,7 +271,7 @@ export function decodeFrame(payload: Uint8Array, peer: string, maxValues = Infin
     );
   }
   if (!Array.isArray(wire)) return malformed(peer, "a list");
-  const [number, id, first, second, third, fourth, fifth] = wire as unknown[];
+  const [number, id, first, second, third, fourth, fifth, sixth] = wire as unknown[];
   const kind = typeof number === "number" ? kinds[number] : undefined;
   if (kind === undefined) return malformed(peer, "a known kind of message");
   if (!isCount(id)) return malformed(peer, "the id of a call");
@@ -291,7 +292,8 @@ export function decodeFrame(payload: Uint8Array, peer: string, maxValues = Infin
       const outcome: Outcome = third === "notApplied" ? "notApplied" : "unknown";
       const leaderAddress = typeof fourth === "string" ? fourth : undefined;
       const cause = new RemoteCause(peer, leaderAddress);
-      return { kind, id, error: new WeirError(knownCode(first), second, { cause, outcome }) };
+      const options = { cause, outcome, freshForMs: typeof sixth === "number" ? sixth : undefined };
+      return { kind, id, error: new WeirError(knownCode(first), second, options) };
     }
     case "credit":
       if (!isCount(first)) return malformed(peer, "a number of items");

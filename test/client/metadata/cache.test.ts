@@ -41,6 +41,19 @@ describe("the metadata cache", () => {
     assert.equal(cache.status(inode), undefined);
   });
 
+  it("keeps no name beyond the time at which it is due for a sync", () => {
+    const { cache, pass, at } = set();
+    cache.onLive(true, 4);
+    cache.onConfirmed(0);
+    cache.putName(root, "found", inode, { ...at(5), freshForMs: 300 });
+    cache.putAbsence(root, "missing", cache.mark(), 300);
+    const names = () => [cache.name(root, "found"), cache.name(root, "missing")];
+    pass(299);
+    assert.deepEqual([...names(), cache.nameLeftMs(root, "found")], [inode, "absent", 1]);
+    pass(1);
+    assert.deepEqual(names(), [undefined, undefined]);
+  });
+
   it("drops invalidated entries, and all entries after a gap or loss of the feed", () => {
     const { cache, pass, at } = set();
     cache.onLive(true, 4);

@@ -5,6 +5,7 @@ import {
   mkdir,
   mkdtemp,
   readFile,
+  rename,
   rm,
   symlink,
   unlink,
@@ -26,7 +27,7 @@ import { WeirClient } from "../../../src/client/client.ts";
 import type { TreeSyncProgress } from "../../../src/client/admin/tree-sync.ts";
 import type { FileHandle } from "../../../src/client/file-system.ts";
 import { sleep } from "../../../src/lib/clock.ts";
-import { hasCode } from "../../../src/lib/errors.ts";
+import { hasCode, undefinedOn } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
@@ -134,6 +135,23 @@ describe("An external change to a UFS", function () {
     await client.policies.clear(`${at}/slow`, ["syncIntervalMs"]);
     await writeFile(join(store, "slow/y"), "1");
     assert.deepEqual(await names(`${at}/slow`), ["x", "y"]);
+  });
+
+  it("is not hidden beyond the sync interval by a client's cached names", async () => {
+    await writeFile(join(store, "old"), "1");
+    await mount({ syncIntervalMs: "1000" });
+    const { inode } = await client.stat(at);
+    const exists = (name: string) =>
+      client.inodes.lookup(inode, name).then(Boolean, undefinedOn("NotFound"));
+    const found = async () => [await exists("old"), await exists("new")];
+    // A client caches a missing name only once it has connected to the change feed.
+    for (let turn = 0; turn < 5; turn++) {
+      assert.deepEqual(await found(), [true, undefined]);
+      await sleep(100);
+    }
+    await rename(join(store, "old"), join(store, "new"));
+    await sleep(1050);
+    assert.deepEqual(await found(), [undefined, true]);
   });
 
   it("A14: is never served from stale blocks: a read that detects it reloads and continues", async () => {

@@ -1,5 +1,6 @@
 /** The master's RPC methods that read the namespace and locate file data. */
 import type { Position } from "../../../lib/ids.ts";
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -33,6 +34,9 @@ const lookupCover = struct({
 });
 export type LookupCover = Infer<typeof lookupCover>;
 
+/** The time until a response's names are due for a sync with the UFS. No client keeps them longer. */
+const freshForMs = fieldSince(18, unsigned());
+
 export const namespaceMethods = {
   lookup: method(
     "lookup",
@@ -57,6 +61,7 @@ export const namespaceMethods = {
       cover: appended(lookupCover),
       /** See `resolve`. */
       rest: appended(name),
+      freshForMs,
     }),
   ),
   /**
@@ -240,6 +245,7 @@ export const namespaceMethods = {
       lease: appended(leaseGrant),
       /** The directory's own status. */
       status: appended(fileStatus),
+      freshForMs,
     }),
   ),
   /**

@@ -97,12 +97,12 @@ export function estimateOf(steps: readonly LineageNode[]): Omit<RecoveryPlan, "s
   const endMs = new Map<number, number>();
   let totalMs = 0;
   for (const { id, parents, durationMs = 0 } of steps) {
-    const startMs = Math.max(0, ...parents.map((parent) => endMs.get(parent) ?? 0));
+    const startMs = parents.reduce((last, parent) => Math.max(last, endMs.get(parent) ?? 0), 0);
     endMs.set(id, startMs + durationMs);
     totalMs += durationMs;
   }
   const unknown = steps.filter(({ durationMs }) => durationMs === undefined).length;
-  return { totalMs, longestChainMs: Math.max(0, ...endMs.values()), unknown };
+  return { totalMs, longestChainMs: endMs.values().reduce((a, b) => Math.max(a, b), 0), unknown };
 }
 
 export function planOf(steps: readonly LineageNode[]): RecoveryPlan {

@@ -1,24 +1,37 @@
 /** Converts entries of the trash to their JSON form. */
 import type { TrashEntry as Entry } from "../client/trash/entries.ts";
+import type { ScannedEntry } from "../client/trash/scan.ts";
 import { epochMsOf, pick } from "./fields.ts";
 import { toApiPath } from "./paths.ts";
 import type { TrashEntry } from "./schemas/trash.ts";
 
 /** @param maxFiles How many of the files inside a directory to list. */
 export function trashEntryOf({ top, items }: Entry, maxFiles: number): TrashEntry {
-  const files = items.filter(({ kind }) => kind !== "directory");
-  const listed = top.kind === "directory" && maxFiles > 0 ? files : undefined;
+  const byPath = maxFiles > 0 ? items.toSorted((a, b) => (a.path < b.path ? -1 : 1)) : [];
+  const contents = trashContentsOf({ top, items: byPath }, maxFiles);
+  return { ...trashTotalsOf({ top, items }), contents: contents?.toArray() };
+}
+
+export function trashTotalsOf({ top, items }: ScannedEntry): Omit<TrashEntry, "contents"> {
+  const totals = { files: 0, directories: 0, bytes: 0, remainingMs: Infinity };
+  for (const { kind, size, remainingMs } of items) {
+    totals[kind === "directory" ? "directories" : "files"]++;
+    totals.bytes += size;
+    totals.remainingMs = Math.min(totals.remainingMs, remainingMs);
+  }
   return {
     ...pick(top, "id", "kind", "uid", "user"),
     path: toApiPath(top.path),
-    files: files.length,
-    directories: items.length - files.length,
-    bytes: items.reduce((sum, { size }) => sum + size, 0),
+    ...totals,
     deletedAtMs: epochMsOf(top.deletedAt),
-    remainingMs: items.reduce((least, each) => Math.min(least, each.remainingMs), Infinity),
-    contents: listed
-      ?.sort((a, b) => (a.path < b.path ? -1 : 1))
-      .slice(0, maxFiles)
-      .map(({ path, kind, size }) => ({ path: toApiPath(path), kind, bytes: size })),
   };
+}
+
+/** Returns the first files inside a deleted directory, or undefined if none are to be listed. */
+export function trashContentsOf({ top, items }: ScannedEntry, maxFiles: number) {
+  if (top.kind !== "directory" || maxFiles === 0) return undefined;
+  return Iterator.from(items)
+    .filter(({ kind }) => kind !== "directory")
+    .take(maxFiles)
+    .map(({ path, kind, size }) => ({ path: toApiPath(path), kind, bytes: size }));
 }

@@ -8,9 +8,10 @@ import type { WeirClient } from "../client/client.ts";
 import { hasCode, partsOf, toWeirError, undefinedOn, WeirError } from "../lib/errors.ts";
 import { type CliContext, type CommonOptions, withClient } from "./context.ts";
 import type { Output } from "./format/output.ts";
-import { lastPart, showMessage } from "./paths.ts";
+import { lastPart } from "./paths.ts";
 import { fromText } from "../client/path-names.ts";
-import { printNotice } from "./progress/progress.ts";
+import { printLive } from "./progress/progress.ts";
+import { errorText } from "./format/error-text.ts";
 
 /** Names an operation in error messages: `create "/a"` or `rename "/a" to "/b"`. */
 export type OperationName =
@@ -91,7 +92,7 @@ export async function forEachOperand<T, R>(
     try {
       done.push(await attempt(operation(item), () => use(item)));
     } catch (thrown) {
-      if (failure !== undefined) printNotice(stderr, showMessage(failure.message));
+      if (failure !== undefined) printLive(stderr, `${errorText(failure)}\n`);
       failure = thrown as Error;
       if (hasCode(thrown, "Unavailable", "DeadlineExceeded", "Cancelled", "NotLeader")) break;
     }

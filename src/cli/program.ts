@@ -28,7 +28,6 @@ import { registerUsers } from "./commands/cluster/users.ts";
 import { registerWorkers } from "./commands/cluster/workers.ts";
 import { type CliContext, fullName, commandsBelow } from "./context.ts";
 import { groupByTask } from "./help.ts";
-import { showMessage } from "./paths.ts";
 import { registerCompletion } from "./completion/command.ts";
 import { translateOperands } from "./path-operands.ts";
 import { registerDashboard } from "./commands/cluster/dashboard.ts";
@@ -38,6 +37,8 @@ import { registerJoinToken } from "./commands/host/join-token.ts";
 import { registerSlurm } from "./commands/host/slurm.ts";
 import { registerTrash } from "./commands/fs/trash.ts";
 import { registerDataSet } from "./commands/mounts/data-set.ts";
+import { errorText } from "./format/error-text.ts";
+import { printable } from "../lib/printable.ts";
 
 const usageExitCode = 64;
 
@@ -94,9 +95,8 @@ export function buildProgram(context: CliContext, version: string): Command {
       outputError: (text, write) => {
         const [first = "", ...hints] = text.trim().split("\n");
         const hint = hints.length === 0 ? "" : ` ${hints.join(" ")}`;
-        write(
-          `Cannot run weir: ${first.replace(/^error: /, "")}${hint} (see ${fullName(command)} --help)\n`,
-        );
+        const reason = printable(first.replace(/^error: /, "") + hint);
+        write(`Cannot run weir: ${reason} (see ${fullName(command)} --help)\n`);
       },
     });
   });
@@ -117,7 +117,7 @@ export async function runProgram(
   } catch (error) {
     if (error instanceof CommanderError) return error.exitCode === 0 ? 0 : usageExitCode;
     const failure = toWeirError(error, "Cannot continue");
-    context.stderr.write(`${showMessage(failure.message)}\n`);
+    context.stderr.write(`${errorText(failure)}\n`);
     return exitCodeOf[failure.code];
   }
 }

@@ -12,6 +12,7 @@ import { type AccessDetails, type AccessLine, roundTimes } from "../lib/access-l
 import type { LatencyHistogram } from "../metrics/histogram.ts";
 import type { Metrics } from "../metrics/registry.ts";
 import { type PathSource, Tracer } from "./access-log/tracer.ts";
+import { printableJson } from "../lib/printable.ts";
 
 interface Counters {
   count: number;
@@ -87,7 +88,7 @@ export class Activity {
     };
     this.#tracer.trace(call, ms, (trace) => {
       const line: AccessLine = { ...call, ...trace };
-      const text = Buffer.from(`${JSON.stringify(line, roundTimes)}\n`);
+      const text = Buffer.from(`${printableJson(JSON.stringify(line, roundTimes))}\n`);
       for (const reader of this.#readers) reader.take(text);
     });
   }

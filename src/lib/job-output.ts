@@ -5,6 +5,7 @@
  * Invariant: a quotation extends to the end of its string, so no output can end it early.
  */
 import { shortened } from "./truncate-text.ts";
+import { withoutControls } from "./printable.ts";
 
 const opening = "(; its standard (?:error|output) ended with: )";
 const inMessage = new RegExp(`${opening}.*`, "s");
@@ -23,14 +24,13 @@ export function beforeJobOutput(message: string): string {
 
 // oxlint-disable-next-line no-control-regex
 const escapeSequence = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b\n]*(?:\x07|\x1b\\)/g;
-const control = /[^\P{Cc}\t\n\r]|[\u202a-\u202e\u2066-\u2069]/gu;
 
 /**
  * Removes escape sequences, direction overrides and all control characters but tab, line feed and
  * carriage return. A job could otherwise rewrite the screen or the clipboard of an admin.
  */
 export function plainText(text: string): string {
-  return text.replace(escapeSequence, "").replace(control, "");
+  return withoutControls(text.replace(escapeSequence, ""));
 }
 
 /** Like `shortened`, but never cuts the words that open a quotation. */

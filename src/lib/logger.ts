@@ -4,6 +4,7 @@ import { jsonWithoutJobOutput } from "./job-output.ts";
 import { LineOutput } from "./os/output.ts";
 import { LogBuffer, type LogLevel } from "./log-buffer.ts";
 import { RepeatSummary } from "./logs/repeats.ts";
+import { printableJson } from "./printable.ts";
 
 export interface Logger {
   debug(fields: object, message: string): void;
@@ -51,7 +52,7 @@ export function createLogger(component: string, level = "info"): Logger {
     base: { component, pid: process.pid },
     timestamp: pino.stdTimeFunctions.isoTime,
   };
-  const write = (record: string) => processLog.append(jsonWithoutJobOutput(record));
+  const write = (record: string) => processLog.append(printableJson(jsonWithoutJobOutput(record)));
   const logger = pino(options, { write });
   current = logger;
   const summary = new RepeatSummary(logger);

@@ -16,6 +16,7 @@ import type { Logger } from "../lib/logger.ts";
 import { rotateByRename } from "../lib/logs/rotation.ts";
 import { ignoring } from "../lib/os/file-io.ts";
 import type { Principal } from "./principal.ts";
+import { printableJson } from "../lib/printable.ts";
 
 export type AuditCategory = "admin" | "denied" | "files";
 type Settings = SecurityConfig["audit"];
@@ -138,7 +139,7 @@ function lineOf(fields: object): string {
     const isLong = Array.isArray(value) && value.length > maxListLength;
     return isLong ? [...(value as unknown[]).slice(0, maxListLength), "…"] : value;
   };
-  return `${JSON.stringify({ time: new Date().toISOString(), ...fields }, bounded)}\n`;
+  return `${printableJson(JSON.stringify({ time: new Date().toISOString(), ...fields }, bounded))}\n`;
 }
 
 class RotatingFile {

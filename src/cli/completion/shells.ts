@@ -3,6 +3,7 @@
  * `weir __complete`, which prints `files` or `words` and then one candidate per line. The scripts
  * never evaluate that text, because it can contain file names chosen by other users.
  */
+import { isPrintable } from "../../lib/printable.ts";
 
 export const scripts = {
   bash: `_weir() {
@@ -99,7 +100,7 @@ export function candidateLine(
 ): string | undefined {
   // Skip candidates with control characters, which the terminal might interpret and which would
   // break the output format of one candidate per line.
-  if (/[\p{Cc}\p{Bidi_Control}]/u.test(rest)) return undefined;
+  if (!isPrintable(rest)) return undefined;
   const word = line.words.at(-1)! + rest;
   if (shell === "fish") return description ? `${word}\t${description}` : word;
   if (shell === "zsh") {

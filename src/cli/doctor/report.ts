@@ -2,6 +2,8 @@
 import { shortened } from "../../lib/truncate-text.ts";
 import { isWarning, type Problem } from "../../rpc/protocol/problems.ts";
 import { countOf, joinParts, type Output, paint } from "../format/output.ts";
+import { printable, quoteName } from "../../lib/printable.ts";
+import { errorLines } from "../format/error-text.ts";
 
 const checkNames = [
   "configuration",
@@ -134,7 +136,7 @@ const colours = { ok: "green", skipped: "dim", warning: "yellow", error: "red" }
 
 export function reportText(output: Output, { checks, findings }: Report): string {
   const lines = checks.flatMap(({ name, status, summary }) => [
-    `${paint(output, colours[status], status.padEnd(7))}  ${name.padEnd(13)}  ${summary}`.trimEnd(),
+    `${paint(output, colours[status], status.padEnd(7))}  ${name.padEnd(13)}  ${printable(summary)}`.trimEnd(),
     ...findings.filter(({ check }) => check === name).flatMap(findingLines),
   ]);
   const errors = findings.filter(({ severity }) => severity === "error").length;
@@ -150,11 +152,11 @@ export function reportText(output: Output, { checks, findings }: Report): string
 
 function findingLines({ message, hint, examples = [] }: Finding): string[] {
   const lines = [
-    ...`- ${message}`.split("\n"),
-    ...examples.map(({ path, detail }) => `    ${shortened(path, 100)}: ${shortened(detail, 300)}`),
+    ...errorLines(`- ${message}`),
+    ...examples.map(
+      ({ path, detail }) => `    ${quoteName(shortened(path, 100))}: ${shortened(detail, 300)}`,
+    ),
     `  Fix: ${hint}`,
   ];
-  // Replace control characters, so that a malicious file name cannot send escape sequences to the
-  // administrator's terminal.
-  return lines.map((line) => `         ${line.replace(/\p{Cc}/gu, "?")}`);
+  return lines.map((line) => `         ${printable(line)}`);
 }

@@ -114,11 +114,7 @@ export function summaryText(summary: Summary): string {
   const headline = `${period}: ${countOf(all.count, "call")}${lost}\n`;
   if (all.count === 0) return headline;
   const headings = ["CALLS", "ERRORS", "TOTAL MS", "MOUNT", "MASTERS", "WORKERS", "UFS"];
-  const cellsOf = (row: Row) => [
-    ...fields.map((field) => Math.round(row[field])),
-    // Other users choose these names, and root's terminal shows them.
-    row.name.replace(/[\p{Cc}\p{Bidi_Control}]/gu, "?"),
-  ];
+  const cellsOf = (row: Row) => [...fields.map((field) => Math.round(row[field])), row.name];
   return [
     headline,
     table([...headings, "OPERATION"], [{ ...all, name: "(all)" }, ...operations].map(cellsOf)),

@@ -8,6 +8,8 @@ import { type Clock, systemClock } from "../../lib/clock.ts";
 import type { CliContext, CommonOptions } from "../context.ts";
 import { showMessage } from "../paths.ts";
 import { type Amounts, Estimator, reportText } from "./estimate.ts";
+import { printable } from "../../lib/printable.ts";
+import { jsonText } from "../format/output.ts";
 
 type Place = Pick<CliContext, "stderr" | "environment">;
 type Format = { readonly json?: CommonOptions["json"] | false };
@@ -36,7 +38,7 @@ const drawn = new WeakSet<Place["stderr"]>();
 /** The streams whose last line is unfinished output of a job. Reports wait until it ends. */
 const midLine = new WeakSet<Place["stderr"]>();
 
-/** Writes a job's output to standard error, first erasing any progress line. */
+/** Writes formatted text, such as a job's output, to standard error, first erasing any progress line. */
 export function printLive(stderr: Place["stderr"], text: string): void {
   if (text === "") return;
   stderr.write(`${drawn.delete(stderr) ? eraseLine : ""}${text}`);
@@ -44,9 +46,9 @@ export function printLive(stderr: Place["stderr"], text: string): void {
   else midLine.add(stderr);
 }
 
-/** Writes a message to standard error, first erasing any progress line. */
+/** Writes a message as one line to standard error, first erasing any progress line. */
 export function printNotice(stderr: Place["stderr"], line: string): void {
-  stderr.write(`${drawn.delete(stderr) ? eraseLine : ""}${line}\n`);
+  stderr.write(`${drawn.delete(stderr) ? eraseLine : ""}${printable(line)}\n`);
 }
 
 /** Reports progress while `use` runs. Print the command's result afterwards. */
@@ -98,7 +100,7 @@ export class Progress {
 
   /** Sets the reason for the wait, which may quote a UFS's error and file names. */
   waitsFor(reason: string | undefined): void {
-    this.#amounts.waitsFor = reason && showMessage(reason).replace(/\p{Cc}/gu, " ");
+    this.#amounts.waitsFor = reason && showMessage(reason);
   }
 
   add(count: number): void {
@@ -136,13 +138,13 @@ export class Progress {
       ...this.#estimator.sample(elapsedMs, this.#amounts),
       elapsedMs,
     };
-    if (this.#style === "json") this.#stderr.write(`${JSON.stringify({ progress })}\n`);
-    else if (this.#style === "lines") this.#stderr.write(`${reportText(progress)}\n`);
+    if (this.#style === "json") this.#stderr.write(`${jsonText({ progress })}\n`);
+    else if (this.#style === "lines") this.#stderr.write(`${printable(reportText(progress))}\n`);
     else {
       // Cut the line to the terminal's width, because a wrapped line could not be erased later.
       const width = (this.#stderr.columns || 80) - 1;
       // The end of a long line is kept too, because the cause of an error comes last.
-      const text = reportText(progress);
+      const text = printable(reportText(progress));
       const keepsEnd = progress.waitsFor !== undefined && text.length > width;
       const end = keepsEnd ? `…${text.slice(-Math.ceil(width * 0.6))}` : "";
       this.#stderr.write(eraseLine + text.slice(0, width - end.length) + end);

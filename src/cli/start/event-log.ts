@@ -3,9 +3,10 @@
  * terminal, except during the --tour demonstration.
  */
 import { appendFileSync } from "node:fs";
-import { type Output, paint } from "../format/output.ts";
+import { type Output, paint, jsonText } from "../format/output.ts";
 import { type Layout, logOf } from "../../lib/config/local-layout.ts";
 import { RotatedLog, type Rotation } from "../../lib/logs/rotation.ts";
+import { printable } from "../../lib/printable.ts";
 
 export class EventLog {
   /** If true, events are written only to the file. */
@@ -19,12 +20,12 @@ export class EventLog {
   }
 
   add(line: string): void {
-    const stamped = `${new Date().toISOString()} ${line}\n`;
+    const stamped = `${new Date().toISOString()} ${printable(line)}\n`;
     if (this.#file === undefined) this.#early.push(stamped);
     else this.#append(stamped);
     if (this.quiet) return;
-    if (this.#output.json) this.#output.write(`${JSON.stringify({ event: line })}\n`);
-    else this.#output.write(paint(this.#output, "dim", `· ${line}\n`));
+    if (this.#output.json) this.#output.write(`${jsonText({ event: line })}\n`);
+    else this.#output.write(paint(this.#output, "dim", `· ${printable(line)}\n`));
   }
 
   /** Starts logging to `supervisor.log`, beginning with the events buffered so far. */

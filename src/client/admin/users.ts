@@ -30,15 +30,18 @@ export class Users {
     await this.#paths.execute({ kind: "removeUser", name }, `Cannot remove user "${name}"`);
   }
 
-  /** Lists users by name, with the ids of their valid tokens. */
-  async list(): Promise<UserInfo[]> {
-    const all: UserInfo[] = [];
+  /** Returns all results of `all`. */
+  list(): Promise<UserInfo[]> {
+    return Array.fromAsync(this.all());
+  }
+
+  /** Yields users by name, with the ids of their valid tokens. */
+  async *all(): AsyncGenerator<UserInfo> {
     const pages = pagesOf(
       (after?: string) => this.#paths.read(masterApi.users, { after }),
       ({ users, more }) => (more ? users.at(-1)?.name : undefined),
     );
-    for await (const { users } of pages) all.push(...users);
-    return all;
+    for await (const { users } of pages) yield* users;
   }
 
   /**

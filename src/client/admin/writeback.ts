@@ -36,9 +36,7 @@ export class Writeback {
 
   /** Yields outstanding operations; with `onlyFailed`, only those that failed permanently. */
   async *all(options: { readonly onlyFailed: boolean }): AsyncGenerator<WritebackEntry, void> {
-    const { onlyFailed } = options;
-    const fetch = (after?: WritebackCursor) => this.page({ after, onlyFailed, limit: pageLimit });
-    for await (const page of pagesOf(fetch, ({ next }) => next)) yield* page.writeback;
+    for await (const page of this.pages(options)) yield* page.writeback;
   }
 
   /** Returns the first 100,000 results of `all`. */
@@ -48,18 +46,13 @@ export class Writeback {
     return found;
   }
 
-  /** Yields the pages of `page`, until they have had 100,000 entries. */
-  async *pages(options: {
+  /** Yields all pages of `page`. */
+  pages(options: {
     readonly onlyFailed: boolean;
     readonly path?: string | undefined;
   }): AsyncGenerator<WritebackListing, void> {
     const fetch = (after?: WritebackCursor) => this.page({ ...options, after, limit: pageLimit });
-    let count = 0;
-    for await (const page of pagesOf(fetch, ({ next }) => next)) {
-      yield page;
-      count += page.writeback.length + page.unqueued.length;
-      if (count >= maxListed) return;
-    }
+    return pagesOf(fetch, ({ next }) => next);
   }
 
   /**
@@ -96,12 +89,15 @@ export class Writeback {
     return this.#paths.read(masterApi.conflicts, { after });
   }
 
-  /** Lists conflicts with changes made directly in a UFS. @throws WeirError `NotPermitted` */
-  async conflicts(): Promise<ConflictInfo[]> {
-    const all: ConflictInfo[] = [];
+  /** Yields the conflicts with changes made directly in a UFS. @throws WeirError `NotPermitted` */
+  async *allConflicts(): AsyncGenerator<ConflictInfo> {
     const fetch = (after?: string) => this.conflictsPage(after);
-    for await (const page of pagesOf(fetch, ({ next }) => next)) all.push(...page.conflicts);
-    return all;
+    for await (const page of pagesOf(fetch, ({ next }) => next)) yield* page.conflicts;
+  }
+
+  /** Returns all results of `allConflicts`. */
+  conflicts(): Promise<ConflictInfo[]> {
+    return Array.fromAsync(this.allConflicts());
   }
 
   /**

@@ -18,30 +18,59 @@ export interface TrashEntry {
   readonly series: number;
 }
 
+export interface SeenDirectory extends Pick<TrashItem, "path" | "treeOp"> {
+  /** Its position among all items, because one directory can be deleted repeatedly. */
+  readonly rank: number;
+  readonly entry: number;
+  readonly series: number;
+}
+
+/** The state of `assignEntries` that grows with the trash. */
+export interface SeenItems {
+  readonly directories: {
+    get(inode: number): SeenDirectory | undefined;
+    set(inode: number, seen: SeenDirectory): unknown;
+  };
+  /** The names that belong to a directory's entry, as `RANK/NAME`. */
+  readonly names: { has(name: string): boolean; add(name: string): unknown };
+}
+
 /** Returns the entries, newest first. */
 export function entriesOf(items: readonly TrashItem[]): TrashEntry[] {
-  const entries: TrashEntry[] = [];
-  const latest = new Map<number, { item: TrashItem; series: number }>();
-  const directories = new Map<number, { item: TrashItem; entry: TrashEntry; names: Set<string> }>();
+  const entries: (TrashEntry & { items: TrashItem[] })[] = [];
   // One command can delete a file and then prune its parents, which have shorter paths.
-  for (const item of items.toSorted((a, b) => b.id - a.id || a.path.length - b.path.length)) {
+  const sorted = items.toSorted((a, b) => b.id - a.id || a.path.length - b.path.length);
+  const seen = { directories: new Map<number, SeenDirectory>(), names: new Set<string>() };
+  for (const { item, entry, series } of assignEntries(sorted, seen))
+    (entries[entry] ??= { top: item, items: [], series }).items.push(item);
+  return entries;
+}
+
+/**
+ * Yields each item with the number of its entry, counted from 0.
+ * @param items Ordered by descending id, and then by the length of the path.
+ */
+export function* assignEntries(items: Iterable<TrashItem>, { directories, names }: SeenItems) {
+  const latest = new Map<number, { item: TrashItem; series: number }>();
+  let [entryCount, rank] = [0, 0];
+  for (const item of items) {
+    const { path, treeOp } = item;
     const later = latest.get(item.uid);
-    const series = later && isOneSeries(item, later.item) ? later.series : entries.length;
+    const series = later && isOneSeries(item, later.item) ? later.series : entryCount;
     latest.set(item.uid, { item, series });
     const parent = directories.get(item.parent);
-    const name = item.path.slice(item.path.lastIndexOf("/") + 1);
+    const name = path.slice(path.lastIndexOf("/") + 1);
     const isPart =
-      parent?.entry.series === series &&
-      item.path === `${parent.item.path}/${name}` &&
-      (parent.item.treeOp ?? item.treeOp) === item.treeOp &&
-      !parent.names.has(name);
-    const entry = isPart ? parent.entry : { top: item, items: [], series };
-    if (isPart) parent.names.add(name);
-    else entries.push(entry);
-    (entry.items as TrashItem[]).push(item);
-    if (item.kind === "directory") directories.set(item.inode, { item, entry, names: new Set() });
+      parent?.series === series &&
+      path === `${parent.path}/${name}` &&
+      (parent.treeOp ?? treeOp) === treeOp &&
+      !names.has(`${parent.rank}/${name}`);
+    if (isPart) names.add(`${parent.rank}/${name}`);
+    const entry = isPart ? parent.entry : entryCount++;
+    if (item.kind === "directory")
+      directories.set(item.inode, { path, treeOp, rank: rank++, entry, series });
+    yield { item, entry, series, isTop: !isPart };
   }
-  return entries;
 }
 
 function isOneSeries(earlier: TrashItem, later: TrashItem): boolean {

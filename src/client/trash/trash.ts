@@ -9,6 +9,7 @@ import { maxEmptiedItems, type TrashItem, type TrashItemName } from "../../rpc/p
 import { splitPath } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
 import { entriesOf, entryWithId, lastDeletionOf, type TrashEntry } from "./entries.ts";
+import { type ScannedEntry, scanEntries } from "./scan.ts";
 
 /** Number of concurrent requests. */
 const concurrency = 32;
@@ -44,6 +45,11 @@ export class Trash {
   /** Returns the entries at and below `path` that the caller may restore, newest first. */
   async list(path: string): Promise<TrashEntry[]> {
     return entriesOf(await this.#items(await this.#canonical(path)));
+  }
+
+  /** Like `list`, in bounded memory. */
+  async *scan(path: string): AsyncGenerator<ScannedEntry> {
+    yield* scanEntries(this.#stream(await this.#canonical(path)));
   }
 
   /**
@@ -103,14 +109,16 @@ export class Trash {
     return { done, left: all.length - done };
   }
 
-  async #items(path: string, isExact = false): Promise<TrashItem[]> {
-    const items: TrashItem[] = [];
+  #items(path: string, isExact = false): Promise<TrashItem[]> {
+    return Array.fromAsync(this.#stream(path, isExact));
+  }
+
+  async *#stream(path: string, isExact = false): AsyncGenerator<TrashItem> {
     const pages = pagesOf(
       (after?: TrashItemName) => this.#paths.read(masterApi.listTrash, { path, isExact, after }),
       (page) => (page.more ? itemName(page.items.at(-1)!) : undefined),
     );
-    for await (const page of pages) items.push(...page.items);
-    return items;
+    for await (const page of pages) yield* page.items;
   }
 
   /** Resolves the symbolic links in the existing directories above a path. */

@@ -5,3 +5,10 @@ export function batchesOf<T>(items: readonly T[], size: number): T[][] {
     batches.push(items.slice(from, from + size));
   return batches;
 }
+
+/** Like `batchesOf`, for a stream. Reads no further than the batch that it yields. */
+export async function* batchesFrom<T>(items: AsyncIterable<T>, size: number): AsyncGenerator<T[]> {
+  const batch: T[] = [];
+  for await (const item of items) if (batch.push(item) === size) yield batch.splice(0);
+  if (batch.length > 0) yield batch;
+}

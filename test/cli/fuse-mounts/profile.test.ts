@@ -29,6 +29,6 @@ describe("a mount's profile", () => {
   it("sends no control characters of a name to the terminal", () => {
     const profile = new Profile({ top: 1 });
     profile.add({ ...call, path: "/\u001b[2J", process: "a\nb[1]" });
-    assert.match(summaryText(profile.summary("total")), /a\?b\[1\].*\/\?\[2J/s);
+    assert.match(summaryText(profile.summary("total")), /\$'a\\nb\[1\]'.*\$'\/\\033\[2J'/s);
   });
 });

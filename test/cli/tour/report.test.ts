@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
-import type { Output } from "../../../src/cli/format/output.ts";
+import { outputTo } from "../../../src/cli/format/output.ts";
 import { failedRecord, stepText, summaryText } from "../../../src/cli/tour/report.ts";
 import { StepFailure } from "../../../src/cli/tour/step.ts";
 
-const plain: Output = { json: false, colour: false, write: () => undefined };
+const plain = outputTo({ write: () => undefined }, { json: false, environment: {} });
 
 describe("the tour's output", () => {
   const step = { number: 2, title: "A real tree, read back", durationMs: 8420 };

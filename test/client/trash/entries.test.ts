@@ -1,5 +1,8 @@
 import assert from "node:assert/strict";
+import { Readable } from "node:stream";
+import * as fc from "fast-check";
 import { entriesOf, entryWithId, lastDeletionOf } from "../../../src/client/trash/entries.ts";
+import { scanEntries } from "../../../src/client/trash/scan.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import type { TrashItem } from "../../../src/rpc/protocol/trash.ts";
 
@@ -32,6 +35,25 @@ const restored = (items: TrashItem[], isDirectory = false) =>
     .sort();
 
 describe("The entries of the trash", () => {
+  it("are the same in a scan as in memory", async () => {
+    const deletion = fc.tuple(
+      fc.constantFrom("/d/", "/d/a", "/d/é", "/d/e/", "/d/e/a", "/d/e/b", "/f"),
+      fc.constantFrom(0, 1, 100),
+      fc.record({ uid: fc.constantFrom(7, 7, 8), id: fc.nat(20) }),
+    );
+    const idsOf = (items: Iterable<TrashItem>) =>
+      Array.from(items, ({ path, id }) => `${path} ${id}`).sort();
+    const isSame = fc.asyncProperty(fc.array(deletion, { size: "medium" }), async (all) => {
+      const items = deleted(...all);
+      const scanned = [];
+      for await (const each of scanEntries(Readable.from(items)))
+        scanned.push([idsOf([each.top]), idsOf(each.items)]);
+      const entries = entriesOf(items).map((each) => [idsOf([each.top]), idsOf(each.items)]);
+      assert.deepEqual(scanned, entries);
+    });
+    await fc.assert(isSame, { seed: 1, numRuns: 50 });
+  });
+
   it("join a tree that was deleted name by name, without what was deleted long before", () => {
     const items = deleted(["/d/old", 0], ["/d/e/a", 500], ["/d/e/", 540], ["/d/", 580]);
     assert.deepEqual(restored(items), [2, 3, 4]);

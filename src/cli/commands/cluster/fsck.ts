@@ -101,7 +101,7 @@ async function online(
   });
 }
 
-function textOf(end: FsckEnd): string {
+function textOf(end: FsckEnd): string[] {
   const { findings, found, inodes, index, master } = end;
   const lines = findings.map(lineOf);
   const left = found - findings.length;
@@ -110,7 +110,7 @@ function textOf(end: FsckEnd): string {
   const verdict =
     found === 0 ? "no findings" : `${countOf(found, "finding")}: ${counts.join(", ")}`;
   lines.push(`${verdict}; ${countOf(inodes, "inode")}, index ${countText(index)}, by ${master}`);
-  return lines.join("\n");
+  return lines;
 }
 
 function lineOf({ check, path, subject, is, wanted, hint }: Finding): string {

@@ -14,8 +14,10 @@ import {
   configOf,
   outputOf,
 } from "../../context.ts";
-import { type Output, paint, printResult, table } from "../../format/output.ts";
+import { type Output, paint, printResult, table, jsonText } from "../../format/output.ts";
 import { parseNumber } from "../../format/units.ts";
+import { printNotice } from "../../progress/progress.ts";
+import { printable } from "../../../lib/printable.ts";
 
 const followEveryMs = 500;
 const pageLines = 2000;
@@ -33,9 +35,13 @@ export function registerLogs(program: Command, context: CliContext): void {
     (options: CommonOptions) =>
       withProcesses(context, options, async (processes, output) => {
         const listed = await processes.list();
-        const rows = listed.map(({ id, isUp, host, address, metricsUrl = "" }) =>
-          [id, isUp ? "up" : "not responding", host, address, metricsUrl].map(printable),
-        );
+        const rows = listed.map(({ id, isUp, host, address, metricsUrl = "" }) => [
+          id,
+          isUp ? "up" : "not responding",
+          host,
+          address,
+          metricsUrl,
+        ]);
         printResult(output, listed.map(processOf), () =>
           table(["ID", "STATE", "HOST", "ADDRESS", "METRICS"], rows),
         );
@@ -67,7 +73,7 @@ export function registerLogs(program: Command, context: CliContext): void {
         if (options.level !== undefined) {
           if (options.level !== true) await processes.setLogLevel(process, options.level);
           const { level } = await processes.logs(process, { limit: 0 });
-          printResult(output, { level }, () => `${process.id}: ${level}`);
+          printResult(output, { level }, () => [`${process.id}: ${level}`]);
           return;
         }
         const { records, cursor } = await processes.logs(process, { limit: options.lines });
@@ -111,7 +117,8 @@ async function follow(
       isReachable = true;
     } catch (error) {
       if (!hasCode(error, "Unavailable", "NotFound")) throw error;
-      if (isReachable) context.stderr.write(`Waiting for ${start.id}, which does not respond\n`);
+      if (isReachable)
+        printNotice(context.stderr, `Waiting for ${start.id}, which does not respond`);
       isReachable = false;
     }
     await sleepOn(systemClock, followEveryMs, signal);
@@ -119,22 +126,13 @@ async function follow(
 }
 
 function printRecords(output: Output, records: readonly LogRecord[]): void {
-  for (const record of records) {
-    printResult(output, record, ({ time, level, message, fields }) => {
-      const details = Object.entries(fields).map(([key, each]) => `${key}=${JSON.stringify(each)}`);
-      const label = level.toUpperCase().padEnd(5);
-      const shown = level === "warn" || level === "error" ? paint(output, "red", label) : label;
-      return `${printable(time)} ${shown} ${printable([message, ...details].join(" "))}\n`;
-    });
-  }
+  for (const record of records)
+    output.write(`${output.json ? jsonText(record) : recordText(output, record)}\n`);
 }
 
-/**
- * Escapes control characters, so that a logged file name cannot inject terminal escape sequences.
- */
-function printable(text: string): string {
-  return text.replace(
-    /\p{Cc}/gu,
-    (each) => `\\x${each.charCodeAt(0).toString(16).padStart(2, "0")}`,
-  );
+function recordText(output: Output, { time, level, message, fields }: LogRecord): string {
+  const details = Object.entries(fields).map(([key, each]) => `${key}=${jsonText(each)}`);
+  const label = level.toUpperCase().padEnd(5);
+  const shown = level === "warn" || level === "error" ? paint(output, "red", label) : label;
+  return `${printable(time)} ${shown} ${printable([message, ...details].join(" "))}`;
 }

@@ -8,7 +8,7 @@ import { WeirClient } from "../../../client/client.ts";
 import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
 import { silentLogger } from "../../../lib/logger.ts";
 import { type CliContext, type CommonOptions, insecureOption, outputOf } from "../../context.ts";
-import { type Output, paint } from "../../format/output.ts";
+import { type Output, paint, jsonText } from "../../format/output.ts";
 import { EventLog } from "../../start/event-log.ts";
 import { findHome } from "../../../lib/config/find-config.ts";
 import { LocalCluster } from "../../start/local-cluster.ts";
@@ -21,6 +21,7 @@ import {
   linkTtlMs,
   signInLink,
 } from "../../start/sign-in.ts";
+import { errorLines } from "../../format/error-text.ts";
 
 interface StartOptions extends CommonOptions {
   readonly tour?: true;
@@ -245,8 +246,9 @@ async function connectAndRunTour(
 
 /** Prints a status line, or a JSON event with --json. */
 function printEvent(output: Output, line: string, colour?: "dim"): void {
-  if (output.json) output.write(`${JSON.stringify({ event: line })}\n`);
-  else output.write(`${colour === undefined ? line : paint(output, colour, line)}\n`);
+  const shown = errorLines(line).join("\n");
+  if (output.json) output.write(`${jsonText({ event: line })}\n`);
+  else output.write(`${colour === undefined ? shown : paint(output, colour, shown)}\n`);
 }
 
 function readyText(cluster: LocalCluster): string {

@@ -76,7 +76,7 @@ export function registerStop(program: Command, context: CliContext): void {
       printResult(
         outputOf(context, options),
         { stopped: supervisor.pid, ...report },
-        ({ messages }) => [...messages, "Stopped"].join("\n"),
+        ({ messages }) => [...messages, "Stopped"],
       );
       context.setExitCode(report.isSafe ? 0 : 1);
     });

@@ -12,6 +12,7 @@ import { addGroup, type CliContext, type CommonOptions, commandsBelow } from "..
 import { countOf, printResult, sheet, table } from "../../format/output.ts";
 import { integerUpTo } from "../../format/units.ts";
 import { withLeader } from "./leader.ts";
+import { printable } from "../../../lib/printable.ts";
 
 const callOptions = { deadlineMs: 30_000, idempotent: true };
 
@@ -88,6 +89,8 @@ function nextStep(status: UpgradeStatus): string {
       if (blockers.length === 0) {
         return "Restart the remaining servers. These releases share a format, so there is nothing to finalize.";
       }
-      return [`Version ${targetVersion} cannot be finalized yet:`, ...blockers].join("\n  ");
+      return [`Version ${targetVersion} cannot be finalized yet:`, ...blockers.map(printable)].join(
+        "\n  ",
+      );
   }
 }

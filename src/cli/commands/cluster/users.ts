@@ -16,11 +16,12 @@ import {
   configOf,
   withClient,
 } from "../../context.ts";
-import { printResult, table } from "../../format/output.ts";
+import { printResult } from "../../format/output.ts";
 import { parseDuration } from "../../format/units.ts";
 import { spanText } from "../../../lib/units.ts";
 import { localUsers, parseCaller } from "../../users.ts";
 import { createS3Key } from "./s3-key.ts";
+import { printTable } from "../../format/listing.ts";
 
 interface CreateOptions extends CommonOptions {
   readonly ttl?: number;
@@ -77,12 +78,10 @@ function registerUser(program: Command, context: CliContext): void {
 
   command("ls", "List users", ["ls"]).action((options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
-      printResult(output, await client.users.list(), (users) =>
-        table(
-          ["USER", "ROLE", "UID:GIDS", "TOKENS"],
-          users.map((user) => [user.name, user.role, idsText(user), user.tokens.length]),
-        ),
-      );
+      await printTable(output, client.users.all(), {
+        headings: ["USER", "ROLE", "UID:GIDS", "TOKENS"],
+        rows: (user) => [[user.name, user.role, idsText(user), user.tokens.length]],
+      });
     }),
   );
 
@@ -156,20 +155,16 @@ eval "$(weir token create --s3)".`,
   command("ls", "List the ids of valid tokens and S3 keys", ["ls"]).action(
     (options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
-        const users = await client.users.list();
-        const all = users.flatMap(({ name, tokens }) =>
-          tokens.map((token) => ({
-            user: name,
-            kind: isAccessKeyId(token.id) ? "s3-key" : "token",
-            ...token,
-          })),
-        );
-        printResult(output, all, () =>
-          table(
-            ["ID", "USER", "EXPIRES", "KIND"],
-            all.map(({ id, user, expiresAtMs, kind }) => [id, user, timeText(expiresAtMs), kind]),
-          ),
-        );
+        const all = async function* () {
+          for await (const { name, tokens } of client.users.all()) {
+            for (const token of tokens)
+              yield { user: name, kind: isAccessKeyId(token.id) ? "s3-key" : "token", ...token };
+          }
+        };
+        await printTable(output, all(), {
+          headings: ["ID", "USER", "EXPIRES", "KIND"],
+          rows: ({ id, user, expiresAtMs, kind }) => [[id, user, timeText(expiresAtMs), kind]],
+        });
       }),
   );
 

@@ -3,7 +3,7 @@ import { resolve } from "node:path";
 import { type Command, Option } from "commander";
 import { type CliContext, type CommonOptions, commandsBelow, outputOf } from "../../context.ts";
 import { reportText } from "../../doctor/report.ts";
-import { printResult } from "../../format/output.ts";
+import { jsonText } from "../../format/output.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { parseDuration } from "../../format/units.ts";
 
@@ -45,7 +45,9 @@ async function runDoctor(context: CliContext, options: DoctorOptions): Promise<v
   const bundle = name === undefined ? undefined : resolve(context.cwd, name);
   const ok = !report.findings.some(({ severity }) => severity === "error" || options.strict);
   const output = outputOf(context, options);
-  printResult(output, { ok, ...report, bundle }, () => reportText(output, report));
+  output.write(
+    output.json ? `${jsonText({ ok, ...report, bundle })}\n` : reportText(output, report),
+  );
   context.setExitCode(ok ? 0 : 1);
   if (bundle === undefined) return;
   const { writeBundle } = await import("../../doctor/bundle.ts");

@@ -16,6 +16,7 @@ import { withPaths } from "../../attempt.ts";
 import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
 import { type Output, printResult } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
+import { isPrintable, quoteName } from "../../../lib/printable.ts";
 
 interface XattrOptions extends CommonOptions {
   readonly name?: string;
@@ -70,7 +71,7 @@ async function showXattrs(client: WeirClient, output: Output, path: string, opti
     values.map(([name, value]) => [showPath(name), base64(value)]),
   );
   printResult(output, { path, attributes }, () =>
-    values.map(([name, value]) => `${showPath(name)}=${shownValue(value)}\n`).join(""),
+    values.map(([name, value]) => `${quoteName(showPath(name))}=${shownValue(value)}`),
   );
 }
 
@@ -80,7 +81,7 @@ function shownValue(value: Uint8Array): string {
   const text = bytes.toString("utf8");
   // Decoding replaces invalid UTF-8, so the value is valid text only if encoding it again gives the
   // original bytes.
-  const isText = Buffer.from(text, "utf8").equals(bytes) && !/\p{Cc}/u.test(text);
+  const isText = Buffer.from(text, "utf8").equals(bytes) && isPrintable(text);
   return isText ? JSON.stringify(text) : `0s${bytes.toString("base64")}`;
 }
 
@@ -142,7 +143,7 @@ async function showAcls(client: WeirClient, output: Output, path: string): Promi
   const { uid, gid } = status;
   printResult(output, { path, uid, gid, access, defaults: defaults ?? [] }, () =>
     [
-      `# file: ${path}`,
+      `# file: ${quoteName(path)}`,
       `# owner: ${uid}`,
       `# group: ${gid}`,
       ...aclLines(access),

@@ -13,8 +13,10 @@ import type {
   WorkerInfo,
 } from "../../../rpc/protocol/namespace.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { type Output, sheet, table, joinParts } from "../../format/output.ts";
+import { type Output, sheet, table, joinParts, jsonText } from "../../format/output.ts";
 import { joinPath, lastPart, showPath } from "../../paths.ts";
+import { quoteName } from "../../../lib/printable.ts";
+import { jsonArray, listedName, printLines, printParts } from "../../format/listing.ts";
 
 /** Converts a file's status for `--json`. `path` is a namespace path. */
 export function fileJson(path: string, status: FileStatus): FileInfo {
@@ -38,7 +40,9 @@ export function statusSheet(
     ["inode", status.inode],
     [
       "kind",
-      status.target === undefined ? status.kind : `${status.kind} to ${showPath(status.target)}`,
+      status.target === undefined
+        ? status.kind
+        : `${status.kind} to ${quoteName(showPath(status.target))}`,
     ],
     ["mode", `${modeText(status)} (${status.mode.toString(8).padStart(4, "0")})`],
     ["device", status.rdev === undefined ? undefined : deviceText(status.rdev)],
@@ -79,27 +83,22 @@ export interface ListFlags {
   readonly long?: boolean;
 }
 
+/** `at` is the path of a file that is listed by itself. */
+type Listed = DirectoryEntry & { readonly at?: string };
+
 /** Prints one file, or streams a directory's entries as they arrive. */
-export async function listTo(
+export function listTo(
   output: Output,
   client: WeirClient,
   path: string,
   flags: ListFlags,
 ): Promise<void> {
   const entries = entriesOf(client, path, flags);
-  // Fetch the first entry before printing, so that an error leaves no partial JSON array.
-  let next = await entries.next();
-  if (output.json) output.write("[");
-  for (let first = true; next.done !== true; first = false) {
-    const { name, status, at } = next.value;
-    if (output.json) {
-      const value = JSON.stringify(fileJson(at ?? joinPath(path, name), status));
-      output.write(`${first ? "" : ","}\n${value}`);
-    } else output.write(`${listLine(name, status)}\n`);
-    next = await entries.next();
-    if (next.done === true && output.json) output.write("\n");
-  }
-  if (output.json) output.write("]\n");
+  if (!output.json) return printLines(output, entries, (entry) => listLine(output, entry));
+  const jsonOf = ({ name, status, at = joinPath(path, name) }: Listed) => [
+    jsonText(fileJson(at, status)),
+  ];
+  return printParts(output, jsonArray(entries, jsonOf, "\n"));
 }
 
 /** Returns whether `path` is a symlink to a directory; false for a dangling link. */
@@ -119,7 +118,7 @@ async function* entriesOf(
   client: WeirClient,
   path: string,
   { recursive = false, long = false }: ListFlags,
-): AsyncGenerator<DirectoryEntry & { readonly at?: string }> {
+): AsyncGenerator<Listed> {
   const status = await client.stat(path);
   const isDirectory = status.kind === "directory" || (await leadsToDirectory(client, path, status));
   if (!isDirectory) {
@@ -136,16 +135,17 @@ async function* entriesOf(
   }
 }
 
-function listLine(name: string, status: FileStatus): string {
+function listLine(output: Output, { name, status }: Listed): string {
+  const shown = (bytes: string) => listedName(output, showPath(bytes));
   const size = status.kind === "file" ? bytesText(status.size) : "-";
   const state = status.kind === "file" ? status.persistence : status.mountPoint ? "mount" : "";
-  const target = status.target === undefined ? "" : ` -> ${showPath(status.target)}`;
+  const target = status.target === undefined ? "" : ` -> ${shown(status.target)}`;
   const [mode, owner, time] =
     status.attributesPending === true
       ? [kindLetters[status.kind].padEnd(10, "?"), "?", "?"]
       : [modeText(status), `${status.uid}:${status.gid}`, isoTime(status.mtime)];
   const more = status.hasAcl === true ? "+" : " ";
-  return `${mode}${more} ${owner.padEnd(9)}  ${size.padStart(8)}  ${time.slice(0, 19).padEnd(19)}  ${state.padEnd(9)}  ${showPath(name)}${target}`;
+  return `${mode}${more} ${owner.padEnd(9)}  ${size.padStart(8)}  ${time.slice(0, 19).padEnd(19)}  ${state.padEnd(9)}  ${shown(name)}${target}`;
 }
 
 const kindLetters = {
@@ -188,6 +188,6 @@ export function locationsText(value: FileLocations, all: readonly WorkerInfo[]):
   const ufsLine =
     value.ufs === undefined
       ? `in the UFS: not yet (${value.persistence})`
-      : `in the UFS: mount ${value.ufs.mountId}, ${value.ufs.path}`;
+      : `in the UFS: mount ${value.ufs.mountId}, ${quoteName(value.ufs.path)}`;
   return `${table(["WORKER", "ADDRESS", "STATE", "BYTES"], rows)}${ufsLine}\n`;
 }

@@ -16,7 +16,7 @@ import {
   writeStdout,
 } from "../../context.ts";
 import { withPaths, forEachOperand } from "../../attempt.ts";
-import { type Output, printResult } from "../../format/output.ts";
+import { type Output, printResult, jsonText } from "../../format/output.ts";
 import { parsePath } from "../../paths.ts";
 import { parseReplicas, parseSize, writeTypes } from "../../format/units.ts";
 import { registerAcls, registerXattrs } from "./attributes.ts";
@@ -49,6 +49,7 @@ import {
 import { withProgress } from "../../progress/progress.ts";
 import { readingTask } from "../../progress/tasks.ts";
 import type { WeirClient } from "../../../client/client.ts";
+import { listedName } from "../../format/listing.ts";
 
 export function registerFs(program: Command, context: CliContext): void {
   const fs = addGroup(
@@ -180,10 +181,9 @@ function registerReading(command: AddCommand, context: CliContext): void {
       await withProgress(context, options, task, async (progress) => {
         for await (const chunk of progress.count(client.readFile(at))) hash.update(chunk);
       });
-      printResult(
-        output,
-        { path, sha256: hash.digest("hex") },
-        (value) => `${value.sha256}  ${value.path}`,
+      const sha256 = hash.digest("hex");
+      output.write(
+        `${output.json ? jsonText({ path, sha256 }) : `${sha256}  ${listedName(output, path)}`}\n`,
       );
     }),
   );

@@ -16,6 +16,7 @@ import { forEachOperand } from "../../attempt.ts";
 import { type Progress, withProgress } from "../../progress/progress.ts";
 import { walkingTask } from "../../progress/tasks.ts";
 import { untilFinished } from "../policy/data-jobs.ts";
+import { quoteName } from "../../../lib/printable.ts";
 
 interface ChangeOptions extends CommonOptions {
   readonly recursive?: true;
@@ -98,12 +99,10 @@ async function changeTree(
   return { path, done: op.done, failed: op.failed, failures };
 }
 
-function textOf(changed: readonly Changed[]): string {
-  return changed
-    .flatMap(({ path, done, failed, failures }) => [
-      `${path}: ${countOf(done, "inode")} changed${failed === 0 ? "" : `, ${failed} failed`}`,
-      ...failures.map((each) => `  ${each.path}: ${each.detail}`),
-      ...(failed > failures.length ? [`  and ${failed - failures.length} more`] : []),
-    ])
-    .join("\n");
+function textOf(changed: readonly Changed[]): string[] {
+  return changed.flatMap(({ path, done, failed, failures }) => [
+    `${quoteName(path)}: ${countOf(done, "inode")} changed${failed === 0 ? "" : `, ${failed} failed`}`,
+    ...failures.map((each) => `  ${quoteName(each.path)}: ${each.detail}`),
+    ...(failed > failures.length ? [`  and ${failed - failures.length} more`] : []),
+  ]);
 }

@@ -2,18 +2,23 @@
 import type { Command } from "commander";
 import { fromApiPath } from "../../../api/paths.ts";
 import type { TrashEntry } from "../../../api/schemas/trash.ts";
-import { trashEntryOf } from "../../../api/trash.ts";
+import { trashContentsOf, trashTotalsOf } from "../../../api/trash.ts";
+import type { ScannedEntry } from "../../../client/trash/scan.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { durationText } from "../../../lib/units.ts";
 import { withPaths } from "../../attempt.ts";
 import { addGroup, type CliContext, type CommonOptions, commandsBelow } from "../../context.ts";
-import { countOf, countText, printResult, table } from "../../format/output.ts";
+import { countOf, countText, printResult, jsonText } from "../../format/output.ts";
 import { parseNumber } from "../../format/units.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { localUserNames } from "../../users.ts";
 import { timeText } from "../policy/data-job-text.ts";
+import { jsonArray, printParts, printTable } from "../../format/listing.ts";
+import { quoteName } from "../../../lib/printable.ts";
 
 type Selection = CommonOptions & { readonly id?: number };
+
+type Shown = Omit<TrashEntry, "contents"> & { contents: ReturnType<typeof trashContentsOf> };
 
 const shownFiles = 100;
 
@@ -39,16 +44,23 @@ export function registerTrash(program: Command, context: CliContext): void {
     .action((path: string | undefined, options: CommonOptions & { all?: true }) =>
       withPaths(context, options, ["list the trash of", path ?? "/"], async (client, output) => {
         const maxFiles = options.all ? Infinity : path === undefined ? 0 : shownFiles;
-        const found = await client.trash.list(parsePath(path ?? "/"));
+        const found = client.trash.scan(parsePath(path ?? "/"));
         const accounts = await localUserNames();
-        const entries = found.map((each) => ({
-          ...trashEntryOf(each, maxFiles),
+        const shown = (each: ScannedEntry): Shown => ({
+          ...trashTotalsOf(each),
           user: each.top.user ?? accounts.get(each.top.uid),
-        }));
-        const headings = ["ID", "DELETED", "BY", "FILES", "SIZE", "EXPIRES IN", "PATH"];
-        printResult(output, entries, (all) =>
-          all.length === 0 ? "The trash is empty" : table(headings, all.flatMap(rowsOf)),
-        );
+          contents: trashContentsOf(each, maxFiles),
+        });
+        if (output.json)
+          return printParts(
+            output,
+            jsonArray(found, (each) => jsonOf(shown(each))),
+          );
+        return printTable(output, found, {
+          headings: ["ID", "DELETED", "BY", "FILES", "SIZE", "EXPIRES IN", "PATH"],
+          empty: "The trash is empty",
+          rows: (each) => rowsOf(shown(each)),
+        });
       }),
     );
 
@@ -87,24 +99,32 @@ export function registerTrash(program: Command, context: CliContext): void {
     );
 }
 
-/** Returns the row of an entry, and one for each listed file inside it. */
-function rowsOf(entry: TrashEntry): string[][] {
+/** Yields an entry's JSON in parts, because one directory can hold millions of files. */
+function* jsonOf({ contents, ...totals }: Shown): Generator<string> {
+  if (contents === undefined) return yield jsonText(totals);
+  yield `${jsonText(totals).slice(0, -1)},"contents":[`;
+  yield* contents.map((file, index) => (index === 0 ? "" : ",") + jsonText(file));
+  yield "]}";
+}
+
+/** Yields the row of an entry, and one for each listed file inside it. */
+function* rowsOf(entry: Shown): Generator<string[]> {
   const { id, deletedAtMs, user, uid, files, bytes, remainingMs, path, kind, contents } = entry;
-  const inside = (size: string, text: string) => ["", "", "", "", size, "", `  ${text}`];
-  const unlisted = files - (contents?.length ?? files);
-  return [
-    [
-      String(id),
-      timeText({ sec: Math.floor(deletedAtMs / 1000), nsec: 0 }),
-      user ?? String(uid),
-      countText(files),
-      bytesText(bytes),
-      durationText(remainingMs),
-      showPath(fromApiPath(path)) + (kind === "directory" ? "/" : ""),
-    ],
-    ...(contents ?? []).map((each) =>
-      inside(bytesText(each.bytes), showPath(fromApiPath(each.path))),
-    ),
-    ...(unlisted > 0 ? [inside("", `and ${countText(unlisted)} more; use --all`)] : []),
+  yield [
+    String(id),
+    timeText({ sec: Math.floor(deletedAtMs / 1000), nsec: 0 }),
+    user ?? String(uid),
+    countText(files),
+    bytesText(bytes),
+    durationText(remainingMs),
+    showPath(fromApiPath(path)) + (kind === "directory" ? "/" : ""),
   ];
+  if (contents === undefined) return;
+  const inside = (size: string, text: string) => ["", "", "", "", size, "", `  ${text}`];
+  let unlisted = files;
+  for (const each of contents) {
+    yield inside(bytesText(each.bytes), quoteName(showPath(fromApiPath(each.path))));
+    unlisted--;
+  }
+  if (unlisted > 0) yield inside("", `and ${countText(unlisted)} more; use --all`);
 }

@@ -2,20 +2,25 @@
 import type { WeirClient } from "../../../client/client.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { FileStatus, InodeUsage } from "../../../rpc/protocol/namespace.ts";
-import { attempt } from "../../attempt.ts";
+import { attempt, operationError } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { printResult, countText, type Output, sheet, table } from "../../format/output.ts";
+import { printResult, countText, type Output, sheet } from "../../format/output.ts";
 import { joinPath, parsePath, showPath } from "../../paths.ts";
 import { parseNumber } from "../../format/units.ts";
+import { printTable } from "../../format/listing.ts";
+import { batchesFrom } from "../../../lib/collections/batches.ts";
 
 /** Maximum number of inodes per usage request. */
 const batchSize = 500;
 
-interface Line extends InodeUsage {
+interface Place {
   readonly path: string;
+  readonly inode: InodeId;
   readonly kind: FileStatus["kind"];
 }
+
+type Line = Place & InodeUsage;
 
 export function registerUsage(command: AddCommand, context: CliContext): void {
   command("du [path...]", "Show the space used and the number of files under directories", [
@@ -32,19 +37,23 @@ export function registerUsage(command: AddCommand, context: CliContext): void {
     .action(
       (paths: string[], options: CommonOptions & { depth: number; all?: true; bytes?: true }) =>
         withClient(context, options, async (client, output) => {
-          const lines: Line[] = [];
+          const tops: Place[] = [];
           for (const path of paths.length === 0 ? ["/"] : paths) {
             await attempt(["measure", path], async () => {
               const at = parsePath(path);
               const { inode, kind } = await client.stat(at, { follow: true });
-              const depth = kind === "directory" ? options.depth : 0;
-              const below = { depth, all: options.all === true };
-              lines.push(...(await usagesBelow(client, { path: at, inode, kind }, below)));
+              tops.push({ path: at, inode, kind });
             });
           }
-          printResult(output, lines.map(lineValue), () =>
-            duTable(lines, options.bytes ? String : bytesText),
-          );
+          const places = async function* () {
+            for (const top of tops) yield* placesFrom(client, top, options);
+          };
+          await printTable(output, usagesOf(client, places()), {
+            headings: ["SIZE", "NOT PERSISTED", "KEPT", "FILES", "DIRECTORIES", "PATH"],
+            optional: "KEPT",
+            rows: (line) => [rowOf(line, options.bytes ? String : bytesText)],
+            json: lineValue,
+          });
         }),
     );
   command("df", "Show what fills the cache, its free space, and the size of the namespace", [
@@ -56,64 +65,56 @@ export function registerUsage(command: AddCommand, context: CliContext): void {
   );
 }
 
-/** Returns the usage of a path and its descendants down to `depth`, in pre-order. */
-async function usagesBelow(
+/** Yields a path and its descendants down to `depth`, in pre-order. */
+async function* placesFrom(
   client: WeirClient,
-  top: { readonly path: string; readonly inode: InodeId; readonly kind: FileStatus["kind"] },
-  { depth, all }: { readonly depth: number; readonly all: boolean },
-): Promise<Line[]> {
-  const found = [top];
-  if (depth > 0) {
-    for await (const { name, status } of client.list(top.path, { namesOnly: true })) {
-      if (status.kind !== "directory" && !all) continue;
-      found.push({ path: joinPath(top.path, name), inode: status.inode, kind: status.kind });
-    }
+  top: Place,
+  { depth, all = false }: { readonly depth: number; readonly all?: boolean },
+): AsyncGenerator<Place> {
+  yield top;
+  if (depth <= 0 || top.kind !== "directory") return;
+  for await (const { name, status } of childrenOf(client, top.path)) {
+    const place = { path: joinPath(top.path, name), inode: status.inode, kind: status.kind };
+    if (place.kind === "directory") yield* placesFrom(client, place, { depth: depth - 1, all });
+    else if (all) yield place;
   }
-  const lines = await usagesOf(client, found);
-  if (depth <= 1) return lines;
-  const deeper: Line[] = lines.slice(0, 1);
-  for (const line of lines.slice(1)) {
-    if (line.kind !== "directory") deeper.push(line);
-    else deeper.push(...(await usagesBelow(client, line, { depth: depth - 1, all })));
+}
+
+async function* childrenOf(client: WeirClient, path: string) {
+  try {
+    yield* client.list(path, { namesOnly: true });
+  } catch (error) {
+    throw operationError(["measure", showPath(path)], error);
   }
-  return deeper;
 }
 
 /** Fetches usage in batches, omitting inodes that were deleted meanwhile. */
-async function usagesOf(
-  client: WeirClient,
-  entries: readonly { path: string; inode: InodeId; kind: FileStatus["kind"] }[],
-): Promise<Line[]> {
-  const lines: Line[] = [];
-  for (let from = 0; from < entries.length; from += batchSize) {
-    const page = entries.slice(from, from + batchSize);
-    const usages = await client.policies.usageOf(page.map(({ inode }) => inode));
+async function* usagesOf(client: WeirClient, places: AsyncIterable<Place>): AsyncGenerator<Line> {
+  for await (const batch of batchesFrom(places, batchSize)) {
+    const usages = await attempt(["measure", showPath(batch[0]!.path)], () =>
+      client.policies.usageOf(batch.map(({ inode }) => inode)),
+    );
     const byInode = new Map(usages.map((each) => [each.inode, each]));
-    for (const each of page) {
+    for (const each of batch) {
       const usage = byInode.get(each.inode);
-      if (usage !== undefined) lines.push({ ...each, ...usage });
+      if (usage !== undefined) yield { ...each, ...usage };
     }
   }
-  return lines;
 }
 
 function lineValue({ path, kind, usage, complete, kept }: Line): Record<string, unknown> {
   return { path: showPath(path), kind, ...usage, complete, kept };
 }
 
-function duTable(lines: readonly Line[], sizeText: (bytes: number) => string): string {
-  const hasKept = lines.some(({ kept }) => kept !== undefined);
-  return table(
-    ["SIZE", "NOT PERSISTED", ...(hasKept ? ["KEPT"] : []), "FILES", "DIRECTORIES", "PATH"],
-    lines.map(({ path, kind, usage, complete, kept }) => [
-      `${complete ? "" : "at least "}${sizeText(usage.bytes)}`,
-      sizeText(usage.unpersistedBytes),
-      ...(hasKept ? [kept === undefined ? "-" : sizeText(kept.bytes)] : []),
-      kind === "directory" ? countText(usage.files) : "-",
-      kind === "directory" ? countText(usage.directories) : "-",
-      showPath(path),
-    ]),
-  );
+function rowOf({ path, kind, usage, complete, kept }: Line, sizeText: (bytes: number) => string) {
+  return [
+    `${complete ? "" : "at least "}${sizeText(usage.bytes)}`,
+    sizeText(usage.unpersistedBytes),
+    kept === undefined ? "-" : sizeText(kept.bytes),
+    kind === "directory" ? countText(usage.files) : "-",
+    kind === "directory" ? countText(usage.directories) : "-",
+    showPath(path),
+  ];
 }
 
 async function showSpace(client: WeirClient, output: Output): Promise<void> {

@@ -16,7 +16,7 @@ import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
 import { type FuseMountStatus, listFuseMounts } from "../../fuse-mounts/list.ts";
 import { unmountAndWait } from "../../fuse-mounts/unmount.ts";
 import { remount, restartMount } from "../../fuse-mounts/restart.ts";
-import { printResult, table } from "../../format/output.ts";
+import { printResult, table, linesText } from "../../format/output.ts";
 import { registerMountHelper } from "./mount-helper.ts";
 import { registerProfile } from "./profile.ts";
 import { pathInTable } from "../../../lib/os/mount-table.ts";
@@ -128,7 +128,7 @@ export function mountsText(mounts: readonly FuseMountStatus[]): string {
     state,
   ]);
   const hints = mounts.flatMap(({ directory, state, hint }) =>
-    hint === undefined ? [] : [`${directory} is ${state}. To clean up: ${hint}\n`],
+    hint === undefined ? [] : [`${directory} is ${state}. To clean up: ${hint}`],
   );
-  return table(["DIRECTORY", "CLUSTER", "TRANSPORT", "PROCESS", "STATE"], rows) + hints.join("");
+  return table(["DIRECTORY", "CLUSTER", "TRANSPORT", "PROCESS", "STATE"], rows) + linesText(hints);
 }

@@ -18,6 +18,7 @@ import {
   type Summary,
   summaryText,
 } from "../../fuse-mounts/profile.ts";
+import { printableJson } from "../../../lib/printable.ts";
 
 interface Flags extends CommonOptions, Partial<ProfileOptions> {
   readonly interval?: number;
@@ -81,7 +82,8 @@ async function follow(log: FileHandle, context: CliContext, flags: Flags): Promi
   const { interval = 2000, duration = Infinity } = flags;
   const { stdout } = context;
   const print = (summary: Summary) => {
-    if (flags.json === true) stdout.write(`${JSON.stringify(summary, roundTimes)}\n`);
+    if (flags.json === true)
+      stdout.write(`${printableJson(JSON.stringify(summary, roundTimes))}\n`);
     else stdout.write((stdout.isTTY && interval > 0 ? clearScreen : "") + summaryText(summary));
   };
   const newProfile = () => new Profile({ top: 8, ...flags });

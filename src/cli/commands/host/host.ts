@@ -17,6 +17,7 @@ import { dirOption, foregroundOption, type HostOptions } from "../../host/option
 import { supervise } from "../../host/supervisor.ts";
 import { withLeader } from "../cluster/leader.ts";
 import { runnerOf, setUpHost } from "./join.ts";
+import { printNotice } from "../../progress/progress.ts";
 
 export function registerHost(program: Command, context: CliContext): void {
   const group = addGroup(program, "host", "Manage the hosts that have joined", ["ls", "stop"]);
@@ -88,9 +89,7 @@ export function registerHost(program: Command, context: CliContext): void {
   local("stop", "Stop this host's gateway, mount, worker and master, in that order").action(
     async (options: HostOptions) => {
       const failures = await runnerOf(filesOf(options)).stop();
-      printResult(outputOf(context, options), { failures }, () =>
-        [...failures, "Stopped"].join("\n"),
-      );
+      printResult(outputOf(context, options), { failures }, () => [...failures, "Stopped"]);
       context.setExitCode(failures.length === 0 ? 0 : 1);
     },
   );
@@ -100,7 +99,7 @@ export function registerHost(program: Command, context: CliContext): void {
     .action(async (options: HostOptions & { agentOnly?: true }) => {
       const files = filesOf(options);
       const log = (line: string) =>
-        void context.stderr.write(`${new Date().toISOString()} ${line}\n`);
+        printNotice(context.stderr, `${new Date().toISOString()} ${line}`);
       const failures = await (options.agentOnly ? runAgent : supervise)(
         files,
         log,

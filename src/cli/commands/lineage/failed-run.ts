@@ -3,13 +3,13 @@ import { resolve } from "node:path";
 import { failedRunOf } from "../../../api/failed-runs.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
-import { plainText } from "../../../lib/job-output.ts";
 import { shellWord } from "../../../lib/shell-word.ts";
 import { durationText } from "../../../lib/units.ts";
 import { attempt } from "../../attempt.ts";
 import type { Connected } from "../../context.ts";
 import { countOf, printResult, sheet, table } from "../../format/output.ts";
 import { showPath } from "../../paths.ts";
+import { errorLines } from "../../format/error-text.ts";
 
 /** Explains that a job which was not found has only failed runs. Returns other errors unchanged. */
 export async function withFailureHint(
@@ -42,7 +42,7 @@ export async function showFailedRun(
       ["attempt", info.attempt],
       ["started", new Date(info.startedMs).toISOString()],
       ["duration", durationText(info.durationMs)],
-      ["error", info.error],
+      ...errorLines(info.error).map((line, i): [string, string] => [i === 0 ? "error" : "", line]),
     ];
     if (run.omitted > 0) {
       const limits = "master.failedRunBytes, 1,000 files or a minute";
@@ -52,6 +52,6 @@ export async function showFailedRun(
       rows.push(["saved", `log.txt and ${countOf(run.files.length, "file")} in ${save}`]);
     const files = run.files.map(({ path, size }) => [showPath(path), size]);
     const list = files.length === 0 ? "" : `\n${table(["PATH", "BYTES"], files)}`;
-    return plainText(sheet(rows) + list);
+    return sheet(rows) + list;
   });
 }

@@ -4,7 +4,7 @@ import { estimateOf, graphOf, planOf } from "../../../api/lineage.ts";
 import type { LineageNode } from "../../../rpc/protocol/namespace.ts";
 import { withPaths } from "../../attempt.ts";
 import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
-import { printResult, countOf, type Output, table } from "../../format/output.ts";
+import { printResult, countOf, type Output, table, jsonText } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { durationText } from "../../../lib/units.ts";
 
@@ -30,7 +30,7 @@ export function registerLineageGraph(command: AddCommand, context: CliContext): 
         const at = parsePath(path);
         if (output.json || options.format === "json") {
           const statuses = await client.lineages.statuses({ path: at, limit: 10_000 });
-          output.write(`${JSON.stringify(graphOf(statuses))}\n`);
+          output.write(`${jsonText(graphOf(statuses))}\n`);
         } else {
           const graph = await client.lineages.graph(at);
           const states = await client.jobs.states(graph.map(({ id }) => id));
@@ -77,7 +77,7 @@ function planText(steps: readonly LineageNode[]): string {
 export function dotOf(nodes: readonly ShownNode[]): string {
   const shown = new Set(nodes.map(({ id }) => id));
   const lines = nodes.flatMap((node) => [
-    `  ${node.id} [label=${JSON.stringify(`${node.id}: ${labelOf(node)}`)}, tooltip="${node.state}"];`,
+    `  ${node.id} [label=${jsonText(`${node.id}: ${labelOf(node)}`)}, tooltip="${node.state}"];`,
     ...node.parents
       .filter((parent) => shown.has(parent))
       .map((parent) => `  ${parent} -> ${node.id};`),

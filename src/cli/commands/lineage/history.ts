@@ -12,8 +12,9 @@ import { durationText } from "../../../lib/units.ts";
 import { type AddCommand, type CliContext, type CommonOptions, withClient } from "../../context.ts";
 import { printResult, table } from "../../format/output.ts";
 import { parsePath } from "../../paths.ts";
-import { withProgress } from "../../progress/progress.ts";
+import { withProgress, printNotice } from "../../progress/progress.ts";
 import { printWarnings } from "./warnings.ts";
+import { printableLayout } from "../../../lib/printable.ts";
 
 /** Limit on the columns for parameters, and on those for metrics. `--json` has them all. */
 const maxColumns = 6;
@@ -26,7 +27,7 @@ interface ChangeOptions extends CommonOptions {
 
 export function registerHistory(command: AddCommand, context: CliContext): void {
   const warn = (warnings: readonly string[]) => {
-    for (const warning of warnings) context.stderr.write(`weir: warning: ${printable(warning)}\n`);
+    for (const warning of warnings) printNotice(context.stderr, `weir: warning: ${warning}`);
   };
   command(
     "log <path|job>",
@@ -80,7 +81,7 @@ export function registerHistory(command: AddCommand, context: CliContext): void 
             ? `Run ${id} of ${job} is already in place`
             : `Checked out run ${id} of ${job} (${result === "restored" ? "copied" : "recomputed"})`,
         );
-        printResult(output, checkoutOf(done), () => printable(lines.join("\n")));
+        printResult(output, checkoutOf(done), () => lines);
         if (!output.json) warn(done.warnings);
       }),
     );
@@ -106,7 +107,7 @@ export function registerHistory(command: AddCommand, context: CliContext): void 
           ...done.kept.map((each) => `Kept upstream run ${each.id} of ${labelOf(each)}`),
           `Tagged run ${done.run.id} of ${labelOf(done.run)} as ${name}`,
         ];
-        printResult(output, taggedOf(done), () => printable(lines.join("\n")));
+        printResult(output, taggedOf(done), () => lines);
         if (!output.json) warn(done.warnings);
       }),
     );
@@ -122,11 +123,6 @@ type Value = LineageRun["metrics"][string] | undefined;
 function valueText(value: Value): string {
   if (typeof value !== "number") return value === undefined ? "-" : String(value);
   return String(Number.isInteger(value) ? value : Number(value.toPrecision(6)));
-}
-
-/** An admin may be reading another user's code or metrics, which must not control the terminal. */
-function printable(text: string): string {
-  return text.replace(/[^\P{Cc}\n\t]/gu, "?");
 }
 
 /** @param options.all The job's whole history, which decides the columns. */
@@ -159,7 +155,7 @@ export function logTable(
     ]),
   );
   const hidden = keys.flat().length - columns.length;
-  return printable(hidden === 0 ? text : `${text.trimEnd()}\n${hidden} more in --json`);
+  return hidden === 0 ? text : `${text.trimEnd()}\n${hidden} more in --json`;
 }
 
 /** Fits a value into one line of 40 characters. */
@@ -213,5 +209,5 @@ export function diffText({
     ...section(["FILE", "CHANGE", "PATH"], files),
     ...code.flatMap(({ patch }) => patch?.trimEnd() ?? []),
   ];
-  return printable(sections.join("\n\n")) || `Runs ${from} and ${to} do not differ`;
+  return printableLayout(sections.join("\n\n")) || `Runs ${from} and ${to} do not differ`;
 }

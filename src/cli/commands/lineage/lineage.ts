@@ -4,7 +4,6 @@ import { attemptsOf, jobOf } from "../../../api/lineage.ts";
 import { type RunSummary, summaryOf } from "../../../client/lineage/history/summaries.ts";
 import { declaredPath, warningsOf } from "../../../client/lineage/incremental-runs/definition.ts";
 import { undefinedOn, WeirError } from "../../../lib/errors.ts";
-import { plainText } from "../../../lib/job-output.ts";
 import type { Job, LineageInfo, RecoveryBound } from "../../../rpc/protocol/namespace.ts";
 import { packagesOf } from "../../../rpc/protocol/lineage/job-runtime.ts";
 import {
@@ -31,6 +30,9 @@ import { persistingTask } from "../../progress/tasks.ts";
 import { jobsTask } from "./job-progress.ts";
 import { parseEpoch, registerJobLogs } from "./logs.ts";
 import { showFailedRun, withFailureHint } from "./failed-run.ts";
+import { quoteName } from "../../../lib/printable.ts";
+import { errorLines } from "../../format/error-text.ts";
+import { listJobs } from "./list.ts";
 
 export function registerLineage(program: Command, context: CliContext): void {
   const lineage = addGroup(
@@ -44,24 +46,9 @@ export function registerLineage(program: Command, context: CliContext): void {
   command("ls", "List the recorded jobs", ["ls", "ls --label stage=map"])
     .option("--label <key=value>", "List only jobs with this label (repeatable)", collectPairs)
     .action((options: CommonOptions & { readonly label?: Record<string, string> }) =>
-      withClient(context, options, async (client, output) => {
-        const all: LineageInfo[] = [];
-        for await (const each of client.lineages.all(options.label)) all.push(each);
-        const states = output.json ? undefined : await client.jobs.states(all.map(({ id }) => id));
-        printResult(output, all.map(jobOf), () =>
-          table(
-            ["LINEAGE", "NAME", "STATE", "OUTPUTS", "INPUTS", "JOB"],
-            all.map((each) => [
-              each.id,
-              each.name ?? "-",
-              states?.get(each.id) ?? each.state,
-              each.outputs.map(declaredPath).map(showPath).join(" "),
-              each.inputs.map(declaredPath).map(showPath).join(" ") || "-",
-              plainText(each.job.argv.join(" ")),
-            ]),
-          ),
-        );
-      }),
+      withClient(context, options, (client, output) =>
+        listJobs({ client, context, output }, options.label),
+      ),
     );
   command(
     "show <job>",
@@ -233,34 +220,42 @@ export function lineageSheet(
     ...versionRows(lineage),
     ...(run === undefined ? [] : runRows(run)),
     ["owner", lineage.owner.isAdmin ? "admin" : `uid ${lineage.owner.uid}`],
-    ["job", lineage.job.argv.join(" ")],
+    ["job", lineage.job.argv.map(quoteName).join(" ")],
     ...jobRows(lineage.job),
     ...runtimeRows(lineage),
     ...lineage.inputs.map(({ path, kind, version, versionId }) => {
       const id = versionId === undefined ? "" : `, version id ${versionId}`;
-      return ["input", `${showPath(path)} (${kind ?? `version ${version}`}${id})`] as const;
+      return [
+        "input",
+        `${quoteName(showPath(path))} (${kind ?? `version ${version}`}${id})`,
+      ] as const;
     }),
     ...lineage.outputs.map((output) => {
       const { size, hash, files } = output;
       const count = files === undefined ? "" : `${countOf(files, "file")}, `;
       const content = hash === undefined ? "" : ` (${count}${String(size)} bytes, blake3 ${hash})`;
-      return ["output", showPath(declaredPath(output)) + content] as const;
+      return ["output", quoteName(showPath(declaredPath(output))) + content] as const;
     }),
   ]);
-  if (lineage.attempts.length === 0) return plainText(head);
+  if (lineage.attempts.length === 0) return head;
   const attempts = table(
     ["ATTEMPT", "EPOCH", "WORKER", "STARTED", "DURATION", "EXIT", "ERROR"],
-    lineage.attempts.map(({ epoch, worker, startedWallMs, durationMs, exitCode, error }, index) => [
-      index + 1,
-      epoch,
-      worker,
-      startedWallMs === undefined ? "-" : new Date(startedWallMs).toISOString(),
-      durationMs === undefined ? "-" : durationText(durationMs),
-      exitCode === undefined ? "-" : String(exitCode),
-      error ?? "",
-    ]),
+    lineage.attempts.flatMap(
+      ({ epoch, worker, startedWallMs, durationMs, exitCode, error }, index) => {
+        const [first = "", ...more] = errorLines(error ?? "");
+        const row = [
+          index + 1,
+          epoch,
+          worker,
+          startedWallMs === undefined ? "-" : new Date(startedWallMs).toISOString(),
+          durationMs === undefined ? "-" : durationText(durationMs),
+          exitCode === undefined ? "-" : String(exitCode),
+        ];
+        return [[...row, first], ...more.map((line) => [...row.map(() => ""), line])];
+      },
+    ),
   );
-  return plainText(`${head}\n${attempts}`);
+  return `${head}\n${attempts}`;
 }
 
 function versionRows({ id, name, replaces, replacedBy, diverged, history }: LineageInfo) {

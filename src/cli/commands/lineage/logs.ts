@@ -14,6 +14,8 @@ import {
 } from "../../context.ts";
 import { LogText, type PrintedEntry } from "../../format/log-text.ts";
 import { printLive } from "../../progress/progress.ts";
+import { jsonText } from "../../format/output.ts";
+import { printable } from "../../../lib/printable.ts";
 
 export interface LiveOptions extends CommonOptions {
   readonly quiet?: true;
@@ -45,7 +47,7 @@ export function registerJobLogs(command: AddCommand, context: CliContext): void 
         const text = new LogText({ prefix, redraws: context.stdout.isTTY === true });
         const entries = client.failedRuns.readLog(job, options, () => client.runs.resolve(job));
         for await (const entry of entries) {
-          await writeStdout(context, options.json ? `${JSON.stringify(entry)}\n` : text.add(entry));
+          await writeStdout(context, options.json ? `${jsonText(entry)}\n` : text.add(entry));
         }
         await writeStdout(context, text.end());
       }),
@@ -92,12 +94,12 @@ async function withPrinter<T>(
   use: (print: (entry: PrintedEntry) => void) => Promise<T>,
 ): Promise<T> {
   const text = new LogText({
-    prefix: ({ label }) => `${label} | `,
+    prefix: ({ label }) => `${printable(label)} | `,
     redraws: stderr.isTTY === true,
   });
   try {
     return await use((output) =>
-      printLive(stderr, json ? `${JSON.stringify({ output })}\n` : text.add(output)),
+      printLive(stderr, json ? `${jsonText({ output })}\n` : text.add(output)),
     );
   } finally {
     printLive(stderr, text.end());

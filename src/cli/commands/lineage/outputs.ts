@@ -4,7 +4,6 @@ import { mkdir } from "node:fs/promises";
 import { posix, resolve } from "node:path";
 import { pipeline } from "node:stream/promises";
 import { jobOf, outputFileOf } from "../../../api/lineage.ts";
-import type { ManifestPage } from "../../../api/schemas/lineage.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { bytesOf } from "../../../client/files/file-streams.ts";
 import { fromText } from "../../../client/path-names.ts";
@@ -18,9 +17,10 @@ import {
   type Connected,
   withClient,
 } from "../../context.ts";
-import { printResult, table } from "../../format/output.ts";
+import { printResult } from "../../format/output.ts";
 import { showPath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
+import { printTable } from "../../format/listing.ts";
 
 export interface FilesOptions extends CommonOptions {
   readonly files?: true;
@@ -37,34 +37,33 @@ export async function listFiles(
   id: LineageId,
   options: FilesOptions,
 ): Promise<void> {
-  const files: ManifestPage["files"] = [];
   const { save } = options;
-  for await (const file of client.lineages.manifest(id, options)) {
-    const path = showPath(file.path);
-    if (save !== undefined)
-      await attempt(["save", path], () => saveFile(client, file, resolve(context.cwd, save)));
-    files.push(outputFileOf(file));
-  }
-  printResult(output, files, () =>
-    table(
-      ["PATH", "BYTES", "BLAKE3"],
-      files.map(({ path, size, blake3 }) => [path, size ?? "-", blake3 ?? "-"]),
-    ),
-  );
+  const files = async function* () {
+    for await (const file of client.lineages.manifest(id, options)) {
+      const path = showPath(file.path);
+      if (save !== undefined)
+        await attempt(["save", path], () => saveFile(client, file, resolve(context.cwd, save)));
+      yield outputFileOf(file);
+    }
+  };
+  // With --save, print at the end: a reader that leaves early, such as head, ends the process. A
+  // manifest's length is limited.
+  await printTable(output, save === undefined ? files() : await Array.fromAsync(files()), {
+    headings: ["PATH", "BYTES", "BLAKE3"],
+    rows: ({ path, size, blake3 }) => [[path, size ?? "-", blake3 ?? "-"]],
+  });
 }
 
 /** Prints the files that a job read. */
 export async function listInputs({ client, output }: Connected, id: LineageId): Promise<void> {
-  const files: (ManifestPage["files"][number] & { versionId: string | undefined })[] = [];
-  for await (const { path, size, hash, versionId } of client.lineages.inputFiles(id)) {
-    files.push({ ...outputFileOf({ path, size, hash }), versionId });
-  }
-  printResult(output, files, () =>
-    table(
-      ["PATH", "BYTES", "BLAKE3", "VERSION ID"],
-      files.map((each) => [each.path, each.size ?? "-", each.blake3 ?? "-", each.versionId ?? "-"]),
-    ),
-  );
+  const files = async function* () {
+    for await (const { path, size, hash, versionId } of client.lineages.inputFiles(id))
+      yield { ...outputFileOf({ path, size, hash }), versionId };
+  };
+  await printTable(output, files(), {
+    headings: ["PATH", "BYTES", "BLAKE3", "VERSION ID"],
+    rows: (each) => [[each.path, each.size ?? "-", each.blake3 ?? "-", each.versionId ?? "-"]],
+  });
 }
 
 export function registerAccept(command: AddCommand, context: CliContext): void {

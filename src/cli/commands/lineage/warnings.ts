@@ -1,5 +1,6 @@
 /** Prints the warnings of jobs. */
 import type { CliContext } from "../../context.ts";
+import { printNotice } from "../../progress/progress.ts";
 
 interface Warned {
   readonly id: number | undefined;
@@ -10,6 +11,6 @@ interface Warned {
 export function printWarnings({ stderr }: CliContext, jobs: readonly Warned[]): void {
   for (const { id, name, warnings } of jobs) {
     const job = name === undefined ? `job ${id ?? "-"}` : `job "${name}"`;
-    for (const warning of warnings) stderr.write(`weir: warning: ${job} ${warning}\n`);
+    for (const warning of warnings) printNotice(stderr, `weir: warning: ${job} ${warning}`);
   }
 }

@@ -7,16 +7,19 @@ import type { WeirClient } from "../../../client/client.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import type { Generation, IndexSource } from "../../../rpc/protocol/data-sets.ts";
 import { withPaths } from "../../attempt.ts";
+import { addGroup, type CliContext, type CommonOptions, commandsBelow } from "../../context.ts";
 import {
-  addGroup,
-  type CliContext,
-  type CommonOptions,
-  commandsBelow,
-  writeStdout,
-} from "../../context.ts";
-import { countOf, countText, joinParts, printResult, table } from "../../format/output.ts";
+  countOf,
+  countText,
+  joinParts,
+  printResult,
+  table,
+  jsonText,
+} from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
+import { listedName, printLines } from "../../format/listing.ts";
+import { printable } from "../../../lib/printable.ts";
 
 export interface SourceFlags {
   readonly fromList?: string;
@@ -25,7 +28,6 @@ export interface SourceFlags {
 
 type Flags = CommonOptions & { readonly generation?: string };
 
-const linesPerWrite = 1000;
 const marks = { added: "A", changed: "M", removed: "D" };
 
 export function registerDataSet(program: Command, context: CliContext): void {
@@ -54,11 +56,9 @@ export function registerDataSet(program: Command, context: CliContext): void {
     .action((path: string, name: string, options: Flags) =>
       withPaths(context, options, ["name a generation of", path], async (client, output) => {
         const { number } = await client.dataSets.name(parsePath(path), name, options.generation);
-        printResult(
-          output,
-          { number, name },
-          () => `Named generation ${number} of ${path} "${name}"`,
-        );
+        printResult(output, { number, name }, () => [
+          `Named generation ${number} of ${path} "${name}"`,
+        ]);
       }),
     );
 
@@ -67,7 +67,7 @@ export function registerDataSet(program: Command, context: CliContext): void {
   ]).action((path: string, name: string, options: CommonOptions) =>
     withPaths(context, options, ["remove a name of", path], async (client, output) => {
       const { number } = await client.dataSets.unname(parsePath(path), name);
-      printResult(output, { number }, () => `Generation ${number} of ${path} has no name now`);
+      printResult(output, { number }, () => [`Generation ${number} of ${path} has no name now`]);
     }),
   );
 
@@ -87,12 +87,9 @@ export function registerDataSet(program: Command, context: CliContext): void {
             await client.dataSets.mount(parsePath(path), generation, parsePath(at), {
               shared: options.shared === true,
             });
-            printResult(
-              output,
-              { path: at },
-              () =>
-                `Mounted generation ${generation} of ${path} at ${at}, ${options.shared ? "for all users" : "only for you"}`,
-            );
+            printResult(output, { path: at }, () => [
+              `Mounted generation ${generation} of ${path} at ${at}, ${options.shared ? "for all users" : "only for you"}`,
+            ]);
           },
         ),
     );
@@ -103,10 +100,10 @@ export function registerDataSet(program: Command, context: CliContext): void {
     ["diff /images v1", "diff /images 3 4"],
   ).action((path: string, from: string, to: string | undefined, options: CommonOptions) =>
     withPaths(context, options, ["compare the generations of", path], (client, output) =>
-      printLines(context, client.dataSets.compare(parsePath(path), from, to), ({ kind, key }) =>
+      printLines(output, client.dataSets.compare(parsePath(path), from, to), ({ kind, key }) =>
         output.json
-          ? JSON.stringify({ change: kind, path: showPath(key) })
-          : `${marks[kind]} ${showPath(key)}`,
+          ? jsonText({ change: kind, path: showPath(key) })
+          : `${marks[kind]} ${listedName(output, showPath(key))}`,
       ),
     ),
   );
@@ -122,27 +119,15 @@ export function registerDataSet(program: Command, context: CliContext): void {
     .action((path: string, options: Flags) =>
       withPaths(context, options, ["list the files of", path], async (client, output) =>
         printLines(
-          context,
+          output,
           await client.dataSets.fileList(parsePath(path), options.generation),
           (file) =>
             output.json
-              ? JSON.stringify({ path: showPath(file.path), size: file.size })
-              : showPath(file.path),
+              ? jsonText({ path: showPath(file.path), size: file.size })
+              : listedName(output, showPath(file.path)),
         ),
       ),
     );
-}
-
-async function printLines<T>(
-  context: CliContext,
-  items: AsyncIterable<T>,
-  lineOf: (item: T) => string,
-) {
-  const lines: string[] = [];
-  const flush = () => writeStdout(context, Buffer.from(lines.splice(0).join("")));
-  for await (const item of items)
-    if (lines.push(`${lineOf(item)}\n`) === linesPerWrite) await flush();
-  await flush();
 }
 
 function generationsText({ generations, build, error }: DataSet): string {
@@ -163,7 +148,10 @@ function generationsText({ generations, build, error }: DataSet): string {
   const state = build
     ? `Building: ${countOf(build.files, "file")} so far${build.error ? `; ${build.error}` : ""}`
     : error && `The last build has failed: ${error}`;
-  return [table(["GENERATION", "NAME", "BUILT", "FILES", "SIZE", "NOTES"], rows), state]
+  return [
+    table(["GENERATION", "NAME", "BUILT", "FILES", "SIZE", "NOTES"], rows),
+    state && printable(state),
+  ]
     .filter(Boolean)
     .join("\n");
 }

@@ -147,9 +147,7 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         const notes = mount.immutable
           ? await dataSetLines(context, options, client, mount)
           : owners;
-        printResult(output, mount, () =>
-          [`Mounted ${source}${time} at ${path}`, ...notes].join("\n"),
-        );
+        printResult(output, mount, () => [`Mounted ${source}${time} at ${path}`, ...notes]);
       });
     });
   withUfsOptions(
@@ -227,7 +225,7 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         const updated = (output.json || mayBuild) && mountOf(await client.mounts.get(at));
         const notes =
           updated && mayBuild ? await dataSetLines(context, options, client, updated) : [];
-        printResult(output, updated, () => [`Updated the mount at ${path}`, ...notes].join("\n"));
+        printResult(output, updated, () => [`Updated the mount at ${path}`, ...notes]);
       }),
     );
   command("unmount <path>", "Remove a mount; its files stay in the UFS", [
@@ -244,7 +242,7 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         );
         const lost =
           discarded === 0 ? "" : `, and discarded ${countOf(discarded, "unpersisted change")}`;
-        printResult(output, { discarded }, () => `Unmounted ${path}${lost}`);
+        printResult(output, { discarded }, () => [`Unmounted ${path}${lost}`]);
       }),
     );
   command("mounts", "List the UFS mounts and their health", ["mounts"]).action(

@@ -3,11 +3,12 @@ import type { TreeSyncProgress } from "../../../client/admin/tree-sync.ts";
 import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
 import { withPaths } from "../../attempt.ts";
 import { printResult, countOf, countText, joinParts } from "../../format/output.ts";
-import { parsePath, showPath } from "../../paths.ts";
+import { parsePath, showPath, showMessage } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { walkingTask } from "../../progress/tasks.ts";
 import { Option } from "commander";
 import { type SourceFlags, sourceOf, withSourceOptions } from "./data-set.ts";
+import { quoteName } from "../../../lib/printable.ts";
 
 type SyncFlags = CommonOptions & SourceFlags & { recursive?: true; fromListing?: true };
 
@@ -67,15 +68,13 @@ async function walk(
       return client.sync(at, { recursive, known, source, signal, onProgress });
     });
     const failures = done.failures.map((each) => ({ ...each, path: showPath(each.path) }));
-    printResult(output, { path, ...done, failures }, () =>
-      [
-        summaryOf(done),
-        ...failures.map((each) => `${each.path}: ${each.message}`),
-        ...(done.failed > failures.length
-          ? [`and ${countText(done.failed - failures.length)} more`]
-          : []),
-      ].join("\n"),
-    );
+    printResult(output, { path, ...done, failures }, () => [
+      summaryOf(done),
+      ...failures.map((each) => `${quoteName(each.path)}: ${showMessage(each.message)}`),
+      ...(done.failed > failures.length
+        ? [`and ${countText(done.failed - failures.length)} more`]
+        : []),
+    ]);
     if (done.failed > 0) context.setExitCode(1);
   });
 }

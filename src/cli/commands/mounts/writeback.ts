@@ -14,9 +14,12 @@ import {
   type AddCommand,
   addGroup,
 } from "../../context.ts";
-import { printResult, countOf, table } from "../../format/output.ts";
+import { printResult, countOf } from "../../format/output.ts";
 import { parsePath } from "../../paths.ts";
 import { forEachOperand } from "../../attempt.ts";
+import { printTable } from "../../format/listing.ts";
+import { quoteName } from "../../../lib/printable.ts";
+import { batchesFrom } from "../../../lib/collections/batches.ts";
 
 export function registerWriteback(program: Command, context: CliContext): void {
   const writeback = addGroup(
@@ -51,10 +54,14 @@ export function registerWriteback(program: Command, context: CliContext): void {
     .action((given: string | undefined, options: CommonOptions & { failed?: true }) =>
       withClient(context, options, async (client, output) => {
         const path = given === undefined ? undefined : parsePath(given);
-        const found: WritebackOperation[] = [];
         const pages = client.writeback.pages({ onlyFailed: options.failed === true, path });
-        for await (const page of pages) found.push(...changesOf(page));
-        printResult(output, found, changesText);
+        const changes = async function* () {
+          for await (const page of pages) yield* changesOf(page);
+        };
+        await printTable(output, changes(), {
+          headings: ["ID", "OPERATION", "PATH", "STATE", "ATTEMPTS", "AGE", "REASON", "ERROR"],
+          rows: (change) => [rowOf(change)],
+        });
       }),
     );
   registerRetryOrDiscard(command, context, {
@@ -73,20 +80,17 @@ export function registerWriteback(program: Command, context: CliContext): void {
   registerConflicts(command, context);
 }
 
-function changesText(changes: readonly WritebackOperation[]): string {
-  return table(
-    ["ID", "OPERATION", "PATH", "STATE", "ATTEMPTS", "AGE", "REASON", "ERROR"],
-    changes.map(({ id, kind, path, to, state, attempts, ageMs, detail, error }) => [
-      id ?? "-",
-      kind,
-      to === undefined ? path : `${path} → ${to}`,
-      state,
-      attempts,
-      ageMs === undefined ? "" : durationText(ageMs),
-      detail,
-      error ?? "",
-    ]),
-  );
+function rowOf({ id, kind, path, to, state, attempts, ageMs, detail, error }: WritebackOperation) {
+  return [
+    id ?? "-",
+    kind,
+    to === undefined ? path : `${quoteName(path)} → ${quoteName(to)}`,
+    state,
+    attempts,
+    ageMs === undefined ? "" : durationText(ageMs),
+    detail,
+    error ?? "",
+  ];
 }
 
 function registerConflicts(command: AddCommand, context: CliContext): void {
@@ -99,8 +103,8 @@ function registerConflicts(command: AddCommand, context: CliContext): void {
       const reverted = await client.writeback.revert(parsePath(path));
       printResult(output, { finished: reverted }, () =>
         reverted
-          ? `${path} has its UFS version; weir writeback conflicts lists any newer content`
-          : `${path} returns to its UFS version after earlier write-back; see weir writeback ls`,
+          ? `${quoteName(path)} has its UFS version; weir writeback conflicts lists any newer content`
+          : `${quoteName(path)} returns to its UFS version after earlier write-back; see weir writeback ls`,
       );
     }),
   );
@@ -112,14 +116,16 @@ function registerConflicts(command: AddCommand, context: CliContext): void {
     .option("--dismiss", "Stop reporting the listed conflicts; conflict copies are kept")
     .action((options: CommonOptions & { dismiss?: true }) =>
       withClient(context, options, async (client, output) => {
-        const found = await client.writeback.conflicts();
-        if (options.dismiss === true) await client.writeback.dismiss(found);
-        printResult(output, found.map(conflictOf), (all) =>
-          table(
-            ["PATH", "TIME", "DETAIL"],
-            all.map(({ path, atMs, detail }) => [path, new Date(atMs).toISOString(), detail]),
-          ),
-        );
+        const conflicts = async function* () {
+          for await (const batch of batchesFrom(client.writeback.allConflicts(), 1000)) {
+            if (options.dismiss === true) await client.writeback.dismiss(batch);
+            yield* batch.map(conflictOf);
+          }
+        };
+        await printTable(output, conflicts(), {
+          headings: ["PATH", "TIME", "DETAIL"],
+          rows: ({ path, atMs, detail }) => [[path, new Date(atMs).toISOString(), detail]],
+        });
       }),
     );
 }

@@ -2,8 +2,10 @@
 import type { Timestamp, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { durationText } from "../../../lib/units.ts";
-import { countOf, countText, joinParts } from "../../format/output.ts";
+import { countOf, countText, joinParts, linesText } from "../../format/output.ts";
 import { showPath } from "../../paths.ts";
+import { toApiMessage } from "../../../api/paths.ts";
+import { quoteName } from "../../../lib/printable.ts";
 
 type Progress = Pick<
   TreeOpInfo,
@@ -82,14 +84,17 @@ export function detailsText(
   { isDryRun }: { readonly isDryRun: boolean },
 ): string {
   const lines = [
-    ...samples.map((path) => `  ${isDryRun ? "would migrate" : "found"}: ${showPath(path)}`),
+    ...samples.map(
+      (path) => `  ${isDryRun ? "would migrate" : "found"}: ${quoteName(showPath(path))}`,
+    ),
     ...(samples.length > 0 && matched > samples.length
       ? [`  … and ${countText(matched - samples.length)} more`]
       : []),
     ...failures.map(
-      ({ path, detail }) => `  failed: ${path === "" ? "(removed)" : showPath(path)}: ${detail}`,
+      ({ path, detail }) =>
+        `  failed: ${path === "" ? "(removed)" : quoteName(showPath(path))}: ${toApiMessage(detail)}`,
     ),
     ...(failed > failures.length ? [`  … and ${countText(failed - failures.length)} more`] : []),
   ];
-  return lines.map((line) => `${line}\n`).join("");
+  return linesText(lines);
 }

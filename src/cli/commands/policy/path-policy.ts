@@ -28,6 +28,8 @@ import { effectiveSheet, keyNames, policyLines, printPathPolicy, syncText } from
 import { replicasText } from "../fs/file-text.ts";
 import { hasAnyField, type PolicyParts, setPolicy } from "../../../client/admin/policy-parts.ts";
 import { registerMigration } from "./migration.ts";
+import { printTable } from "../../format/listing.ts";
+import { sortedByPath } from "../../../lib/collections/scratch-database.ts";
 
 const media = ["MEM", "SSD", "HDD"] as const;
 const ttlActions = ["free", "delete"] as const;
@@ -85,22 +87,15 @@ function registerReading(command: AddCommand, context: CliContext): void {
         }
         const above = parsePath(path ?? "/");
         await client.stat(above);
-        const found: { path: string; policy: PathPolicy }[] = [];
-        for await (const { path: at, policy } of client.policies.all()) {
-          if (isWithin(at, above)) found.push({ path: at, policy });
-        }
-        found.sort((a, b) => (a.path < b.path ? -1 : 1));
-        printResult(
-          output,
-          found.map((each) => ({ ...each, path: toApiPath(each.path) })),
-          () =>
-            table(
-              ["PATH", "KEY", "VALUE"],
-              found.flatMap((each) =>
-                policyLines(each.policy).map(([name, value]) => [showPath(each.path), name, value]),
-              ),
-            ),
-        );
+        const found = async function* () {
+          for await (const { path: at, policy } of client.policies.all())
+            if (isWithin(at, above)) yield { path: at, policy };
+        };
+        await printTable(output, sortedByPath(found()), {
+          headings: ["PATH", "KEY", "VALUE"],
+          rows: (each) => policyLines(each.policy).map((line) => [showPath(each.path), ...line]),
+          json: (each) => ({ ...each, path: toApiPath(each.path) }),
+        });
       }),
     );
 }

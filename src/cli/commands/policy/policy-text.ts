@@ -14,6 +14,7 @@ import { countText, type Output, printResult, sheet, joinParts } from "../../for
 import { showPath } from "../../paths.ts";
 import { replicasText } from "../fs/file-text.ts";
 import { durationText, spanText } from "../../../lib/units.ts";
+import { quoteName } from "../../../lib/printable.ts";
 
 /** The command-line name of each policy key. */
 export const keyNames: Readonly<Record<PolicyKey, string>> = {
@@ -91,7 +92,7 @@ export function effectiveSheet(
 
 /** Describes the sync interval in effect, which may come from a mount or the configuration. */
 export function syncText({ intervalMs, setOn, ageMs }: SyncIntervalInfo): string {
-  const source = setOn === undefined ? "master.syncIntervalMs" : `set on ${setOn}`;
+  const source = setOn === undefined ? "master.syncIntervalMs" : `set on ${quoteName(setOn)}`;
   return joinParts([
     `${intervalMs > 0 ? "synced after" : "synced"} ${texts.syncIntervalMs(intervalMs)} (${source})`,
     ageMs !== undefined && `last listed ${durationText(ageMs)} ago`,

@@ -4,8 +4,10 @@ import type { KeptUsage, Quota, Usage } from "../../../rpc/protocol/namespace.ts
 import { withPaths } from "../../attempt.ts";
 import type { AddCommand, CliContext, CommonOptions } from "../../context.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { printResult, countText, type Output, table } from "../../format/output.ts";
+import { countText } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
+import { printTable } from "../../format/listing.ts";
+import { sortedByPath } from "../../../lib/collections/scratch-database.ts";
 
 /** A directory's quota and current usage. */
 interface Limit {
@@ -25,20 +27,26 @@ export function registerQuota(command: AddCommand, context: CliContext): void {
     .addHelpText("after", "\nSet one with: weir policy set PATH --quota-bytes SIZE")
     .action((path: string | undefined, options: CommonOptions) =>
       withPaths(context, options, ["show the quotas of", path ?? "/"], async (client, output) => {
-        const limits = path === undefined ? allLimits(client) : limitsOf(client, parsePath(path));
-        printLimits(output, await limits);
+        const limits =
+          path === undefined
+            ? sortedByPath(allLimits(client))
+            : await limitsOf(client, parsePath(path));
+        await printTable(output, limits, {
+          headings: ["PATH", "BYTES", "USED", "INODES", "USED", "KEPT"],
+          optional: "KEPT",
+          rows: (limit) => [rowOf(valueOf(limit))],
+          json: valueOf,
+        });
       }),
     );
 }
 
-async function allLimits(client: WeirClient): Promise<Limit[]> {
-  const limits: Limit[] = [];
+async function* allLimits(client: WeirClient): AsyncGenerator<Limit> {
   for await (const { path, inode, policy } of client.policies.all()) {
     if (policy.quota === undefined || path === "") continue;
     const [found] = await client.policies.usageOf([inode]);
-    if (found !== undefined) limits.push({ path, quota: policy.quota, ...found });
+    if (found !== undefined) yield { path, quota: policy.quota, ...found };
   }
-  return limits.sort((a, b) => (a.path < b.path ? -1 : 1));
 }
 
 /** Returns the quotas of a path and its ancestors, nearest first. */
@@ -53,8 +61,8 @@ async function limitsOf(client: WeirClient, path: string): Promise<Limit[]> {
   }
 }
 
-function printLimits(output: Output, limits: readonly Limit[]): void {
-  const values = limits.map(({ path, quota, usage, complete, kept }) => ({
+function valueOf({ path, quota, usage, complete, kept }: Limit) {
+  return {
     path: showPath(path),
     bytes: quota.bytes,
     usedBytes: usage.bytes,
@@ -62,19 +70,17 @@ function printLimits(output: Output, limits: readonly Limit[]): void {
     usedInodes: usage.files + usage.directories,
     complete,
     kept,
-  }));
-  const hasKept = limits.some(({ kept }) => kept !== undefined);
-  printResult(output, values, (all) =>
-    table(
-      ["PATH", "BYTES", "USED", "INODES", "USED", ...(hasKept ? ["KEPT"] : [])],
-      all.map(({ path, bytes, usedBytes, inodes, usedInodes, complete, kept }) => [
-        path,
-        bytes === undefined ? "-" : bytesText(bytes),
-        `${complete ? "" : "at least "}${bytesText(usedBytes)}`,
-        inodes === undefined ? "-" : countText(inodes),
-        countText(usedInodes),
-        ...(hasKept ? [bytesText(kept?.bytes ?? 0)] : []),
-      ]),
-    ),
-  );
+  };
+}
+
+function rowOf(value: ReturnType<typeof valueOf>): string[] {
+  const { path, bytes, usedBytes, inodes, usedInodes, complete, kept } = value;
+  return [
+    path,
+    bytes === undefined ? "-" : bytesText(bytes),
+    `${complete ? "" : "at least "}${bytesText(usedBytes)}`,
+    inodes === undefined ? "-" : countText(inodes),
+    countText(usedInodes),
+    kept === undefined ? "-" : bytesText(kept.bytes),
+  ];
 }

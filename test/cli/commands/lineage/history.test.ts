@@ -20,6 +20,6 @@ describe("The text of weir lineage log and diff", () => {
     const changes = [{ name: escape, from: "a", to: escape }];
     const files = { code: [], inputs: [], outputs: [], upstream: [], packages: [] };
     const diff = diffText({ from: 1, to: 2, ...files, parameters: changes, metrics: changes });
-    for (const text of [log, diff]) assert.equal(text.split("?[2J").length, 5);
+    for (const text of [log, diff]) assert.equal(text.split("\\033[2J").length, 5);
   });
 });

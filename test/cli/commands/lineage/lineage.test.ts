@@ -31,8 +31,8 @@ describe("a lineage", () => {
     assert.equal(attemptsOf(lineage).attempts[0]?.startedMs, 1_700_000_000_000);
   });
 
-  it("is shown without the escape sequences in its command", () => {
+  it("is shown with the escape sequences in its command quoted", () => {
     const job = { ...lineage.job, argv: ["sort\u001b]52;c;eA==\u0007"] };
-    assert.match(lineageSheet({ ...lineage, job }), / sort\n/);
+    assert.match(lineageSheet({ ...lineage, job }), / \$'sort\\033\]52;c;eA==\\a'\n/);
   });
 });

@@ -1,5 +1,5 @@
 /** Parses a YAML pipeline file into jobs in dependency order. Errors include line numbers. */
-import { isMap, isScalar, isSeq, LineCounter, parseDocument, visit } from "yaml";
+import { isMap, isScalar, isSeq, LineCounter, parseDocument } from "yaml";
 import * as z from "zod";
 import { withMetrics } from "../../client/lineage/incremental-runs/definition.ts";
 import { atMountPoint } from "../../client/lineage/lineages.ts";
@@ -8,6 +8,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { validateJob } from "../../rpc/protocol/lineage/job-validation.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
 import { parsePath } from "../paths.ts";
+import { isSameKey, restoreText } from "./as-typed.ts";
 import { type Place, Template, type ValidationError } from "./template.ts";
 import { parseDuration, parseSize } from "../format/units.ts";
 
@@ -52,26 +53,36 @@ const measure = (parse: (text: string) => number) =>
     });
 const plain = z.union([z.string(), z.number(), z.boolean()], "expected a string");
 const texts = z.record(z.string(), plain.transform(String));
+/** `True` and `1.0` arrive as text, as do the values of `--param`. */
+const flag = z.union(
+  [z.boolean(), z.stringbool({ truthy: ["true"], falsy: ["false"] })],
+  "expected true or false",
+);
+const numeric = (schema: z.ZodNumber) =>
+  z.preprocess(
+    (value) => (typeof value === "string" && value.trim() ? Number(value) : value),
+    schema,
+  );
 
 const options = z.strictObject({
   env: texts.optional(),
   labels: texts.optional(),
   timeout: measure(parseDuration).optional(),
-  stdout: z.boolean().optional(),
-  directory: z.string().optional(),
+  stdout: flag.optional(),
+  directory: plain.transform(String).optional(),
   mountPoint: z.string().optional(),
-  deterministic: z.boolean().optional(),
-  resumable: z.boolean().optional(),
-  copyInputs: z.boolean().optional(),
+  deterministic: flag.optional(),
+  resumable: flag.optional(),
+  copyInputs: flag.optional(),
   checkpoint: z.enum(["eager", "lazy"]).optional(),
   code: oneOrMore(z.string()).optional(),
-  attempts: z.coerce.number().int().min(1).max(100).optional(),
-  cpus: z.coerce.number().min(0.01).optional(),
+  attempts: numeric(z.number().int().min(1).max(100)).optional(),
+  cpus: numeric(z.number().min(0.01)).optional(),
   memory: measure(parseSize).optional(),
-  gpus: z.coerce.number().int().min(0).optional(),
+  gpus: numeric(z.number().int().min(0)).optional(),
   partition: plain.transform(String).optional(),
   image: z.string().optional(),
-  keepRuns: z.coerce.number().int().min(0).max(99).optional(),
+  keepRuns: numeric(z.number().int().min(0).max(99)).optional(),
   keepFor: measure(parseDuration).optional(),
 });
 const jobSchema = options.extend({
@@ -80,16 +91,16 @@ const jobSchema = options.extend({
   metrics: path.optional(),
   params: oneOrMore(z.string()).default([]),
   run: z.union(
-    [z.string().min(1), z.array(plain.transform(String)).min(1)],
+    [z.string().min(1), z.boolean().transform(String), z.array(plain.transform(String)).min(1)],
     "expected a shell command, such as sort {in} > {out}, or a list of a program and its arguments",
   ),
 });
 const file = z.strictObject({
-  name: z.string().min(1).optional(),
+  name: plain.transform(String).pipe(z.string().min(1)).optional(),
   params: z.record(z.string(), z.unknown()).default({}),
   defaults: z.unknown().default({}),
   jobs: z
-    .record(z.string().min(1), z.unknown())
+    .record(z.string().min(1), z.unknown(), "expected at least one named job")
     .refine((jobs) => Object.keys(jobs).length > 0, "expected at least one named job"),
 });
 
@@ -104,7 +115,12 @@ export function parsePipeline(
   overrides: Readonly<Record<string, string>> = {},
 ): readonly PipelineJob[] {
   const lines = new LineCounter();
-  const document = parseDocument(text, { lineCounter: lines, prettyErrors: false });
+  const document = parseDocument(text, {
+    lineCounter: lines,
+    prettyErrors: false,
+    merge: true,
+    uniqueKeys: isSameKey,
+  });
   const refuse = (
     validationErrors: readonly { readonly line: number; readonly message: string }[],
   ) => {
@@ -114,21 +130,18 @@ export function parsePipeline(
       `Cannot use "${source}":\n${[...new Set(details)].join("\n")}`,
     );
   };
-  if (document.errors.length > 0) {
+  const syntaxErrors =
+    document.errors.length > 0
+      ? document.errors.map(({ pos, message }) => ({ offset: pos[0], message }))
+      : restoreText(document);
+  if (syntaxErrors.length > 0) {
     throw refuse(
-      document.errors.map(({ pos, message }) => ({ line: lines.linePos(pos[0]).line, message })),
+      syntaxErrors.map(({ offset, message }) => ({ line: lines.linePos(offset).line, message })),
     );
   }
   const offsetOf = (place: Place) => lines.linePos(keyOffset(document.contents, place)).line;
   const withLine = ({ place, message }: ValidationError) => ({ line: offsetOf(place), message });
-  // Keep numbers such as 01 and 3.10 as they were written, since they end up in paths and commands.
-  visit(document, {
-    Scalar(_, node) {
-      if (typeof node.value === "number" && String(node.value) !== node.source)
-        node.value = node.source;
-    },
-  });
-  const { jobs, errors } = expand(document.toJS(), overrides);
+  const { jobs, errors } = expand(document.toJS() ?? {}, overrides);
   const producers = new Producers<PipelineJob>();
   errors.push(...validateJobs(jobs), ...addOutputs(jobs, producers));
   if (errors.length > 0) throw refuse(errors.map(withLine));

@@ -1,5 +1,7 @@
 /** Substitutes `${params.NAME}` and `${item}` in a pipeline file, and expands `foreach`. */
+import { parseDocument } from "yaml";
 import { isPlainValue } from "../../client/lineage/history/parameters.ts";
+import { restoreText } from "./as-typed.ts";
 
 /** A path of keys into the YAML document. */
 export type Place = readonly PropertyKey[];
@@ -33,14 +35,13 @@ function withValue(at: unknown, [key, ...rest]: readonly string[], value: unknow
   return Array.isArray(at) ? entries.map(([, each]) => each) : Object.fromEntries(entries);
 }
 
+/** Returns undefined for a list that is not valid YAML. */
 function parseOverride(text: string, declared: unknown): unknown {
-  if (Array.isArray(declared)) {
-    // A list may also be written as in the pipeline file.
-    const inner = /^\[([^[\]]*)\]$/.exec(text)?.[1]?.trim();
-    if (inner !== undefined) return inner === "" ? [] : inner.split(/\s*,\s*/);
-    return text === "" ? [] : text.split(",");
-  }
-  return /^(true|false)$/.test(text) ? text === "true" : text;
+  if (!Array.isArray(declared)) return /^(true|false)$/.test(text) ? text === "true" : text;
+  if (!/^\[[^[\]]*\]$/.test(text)) return text === "" ? [] : text.split(",");
+  // A list may also be written as in the pipeline file.
+  const list = parseDocument(text, { schema: "failsafe" });
+  return list.errors.length + restoreText(list).length > 0 ? undefined : list.toJS();
 }
 
 /** Expands the parameter references and loops of one pipeline file, and collects the errors. */
@@ -58,10 +59,12 @@ export class Template {
       const keys = Object.hasOwn(params, key) ? [key] : key.split(".");
       const declared = valueAt(this.#params, keys);
       const refuse = (message: string) => this.errors.push({ place: ["params"], message });
+      const value = parseOverride(text, declared);
       if (declared === undefined) refuse(`"${key}" is not a parameter: declare it under "params"`);
       else if (isScope(declared) && !Array.isArray(declared)) {
         refuse(`"${key}" is a map: override one of its values, as in ${key}.NAME=VALUE`);
-      } else this.#params = withValue(this.#params, keys, parseOverride(text, declared)) as Scope;
+      } else if (value === undefined) refuse(`"${key}" is given an invalid list: quote its items`);
+      else this.#params = withValue(this.#params, keys, value) as Scope;
     }
   }
 

@@ -131,6 +131,47 @@ jobs:
     assert.match(refusal(text.replace("out: /all", "out: /days/01/x")), /both produce/);
   });
 
+  it("passes values to programs as they are typed", () => {
+    const numbers = ["1.10", "007", "1e3", "0x10", "+1", "-0", ".inf", "12345678901234567890"];
+    for (const value of [...numbers, "True", "FALSE", "no", "2026-01-02", "null", "~", "1:30"]) {
+      for (const version of ["", "%YAML 1.1\n---\n"]) {
+        const [{ name, job }] = parse(`${version}params: { p: ${value} }
+jobs:
+  a:
+    foreach: { ${value} : ${value} }
+    out: /a
+    env: { A: ${value}, B: "x\${params.p}" }
+    run: [echo, ${value}, "\${params.p}", "\${item}"]`) as [PipelineJob];
+        assert.deepEqual(
+          [name, job.argv, job.environment],
+          [`a@${value}`, ["echo", value, value, value], { A: value, B: `x${value}` }],
+        );
+      }
+    }
+  });
+
+  it("reads its own settings in any of YAML's spellings, and refuses the ambiguous ones", () => {
+    const file = (line: string) => `params: { on: TRUE, sizes: [1] }
+defaults: &shared { gpus: 02 }
+jobs:
+  a:
+    out: /\${key}
+    foreach: { 3.1: x, 3.10: y }
+    ${line}
+    run: [x, "\${params.sizes}"]`;
+    const jobWith = (line: string, overrides = {}) =>
+      parsePipeline(file(line), "p", overrides)[1]!.job;
+    assert.equal(jobWith("stdout: ${params.on}").captureStdout, true);
+    assert.equal(jobWith("deterministic: False").deterministic, false);
+    assert.equal(jobWith("<<: *shared").gpus, 2);
+    assert.deepEqual(jobWith("", { sizes: '["a,b", 007]' }).argv, ["x", "a,b", "007"]);
+    assert.throws(() => jobWith("", { sizes: "[*.csv]" }), /invalid list/);
+    const lines = ["keepRuns:", "gpus: true", "stdout: no", "image: null", "in: *.csv"];
+    for (const line of [...lines, "env: { A: ! grep x }"])
+      assert.match(refusal(file(line)), /line 7: /, line);
+    assert.match(refusal(""), /expected at least one named job/);
+  });
+
   it("overrides nested parameters, but not their aliases", () => {
     const text = `params: { train: &t { trees: 20, sizes: [1] }, test: *t }
 jobs: { a: { out: /a, run: [x, "\${params.train.trees}", "\${params.train.sizes}", "\${params.test.trees}"] } }`;

@@ -25,6 +25,23 @@ def test_uses_the_nearest_configuration(below):
     assert discover(below, {}).endpoints == ("http://near",)
 
 
+@pytest.mark.parametrize("token", ["007", "1.10", "no", "2026-01-02"])
+def test_keeps_a_token_as_it_is_typed(below, token):
+    (below / "weir.yaml").write_text(
+        f"gateway: {{publicUrl: '{URL}'}}\nsecurity: {{token: {token}}}"
+    )
+    assert discover(below, {}).token == token
+
+
+def test_reads_a_token_file_with_a_byte_order_mark_but_only_in_utf_8(below):
+    environment = {"WEIR_SECURITY_TOKEN_FILE": "token"}
+    (below / "token").write_text("secret\r\n", encoding="utf-8-sig")
+    assert discover(below, environment).token == "secret"
+    (below / "token").write_text("secret\r\n", encoding="utf-16")
+    with pytest.raises(WeirError, match='token": it is not UTF-8'):
+        discover(below, environment)
+
+
 def test_ignores_a_token_planted_beside_the_configuration(below, tmp_path):
     (tmp_path / "owner-token").write_text("planted")
     assert discover(below, {}).token is None

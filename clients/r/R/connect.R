@@ -162,10 +162,13 @@ exists_trusted <- function(path) {
 # Returns the section `security` of a configuration file, with the gateway's URL as `endpoint`,
 # and with the `access` and `loginFile` of a file from `weir cert issue client`.
 read_config <- function(file) {
-  force(file)
+  lines <- read_lines(file)
+  # Keep all values as text: a token 007 is no number, and the name "no" is no boolean.
+  types <- c("int", "int#hex", "int#oct", "float", "float#fix", "float#exp", "bool#yes", "bool#no")
+  as_typed <- sapply(types, function(type) identity)
   # Drop the parser's message, which may quote a secret.
   config <- tryCatch(
-    suppressWarnings(yaml::read_yaml(file, eval.expr = FALSE)),
+    suppressWarnings(yaml::yaml.load(lines, handlers = as_typed, eval.expr = FALSE)),
     error = function(cause) NULL
   )
   if (!is.list(config)) fail("ConfigInvalid", 'Cannot read "', file, '": expected a YAML mapping')
@@ -198,7 +201,19 @@ is_running <- function(state) {
 }
 
 read_token <- function(file) {
-  if (!is.null(file)) paste(readLines(file, warn = FALSE), collapse = "")
+  if (!is.null(file)) trimws(paste(read_lines(file), collapse = ""))
+}
+
+# Reads a file that the user supplies. Follows src/lib/user-text.ts.
+read_lines <- function(file) {
+  force(file)
+  refuse <- function(reason) fail("ConfigInvalid", 'Cannot read "', file, '": ', reason)
+  lines <- tryCatch(
+    readLines(file, encoding = "UTF-8", warn = FALSE),
+    warning = function(cause) refuse(conditionMessage(cause))
+  )
+  if (!all(validUTF8(lines))) refuse("it is not UTF-8 text; save it in that encoding")
+  sub("^\ufeff", "", lines)
 }
 
 variable <- function(name) {

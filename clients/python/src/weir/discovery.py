@@ -83,7 +83,7 @@ def _discover(cwd: Path, environment: Mapping[str, str]) -> Settings:
         if token_file is None and _state_of(file) and file.with_name("owner-token").exists():
             token_file = file.with_name("owner-token")
     if token is None and token_file:
-        token = token_file.read_text()
+        token = _read_text(token_file)
     if token is None:
         token = access.get("token")
 
@@ -109,7 +109,7 @@ def _login_token(cluster_name: str, ca_file: Path, gateway: str) -> str | None:
     expected = Path(f"{file}.gateway")
     if not (os.access(file, os.R_OK) and expected.exists()):
         return None
-    return file.read_text() if expected.read_text() == gateway else None
+    return _read_text(file) if _read_text(expected) == gateway else None
 
 
 def _xdg_directory(variable: str, default: str) -> Path:
@@ -216,10 +216,27 @@ def _is_running(state: Path) -> bool:
 
 
 def _load(file: Path) -> dict[str, Any]:
+    place = ""
     try:
-        config = yaml.safe_load(file.read_bytes()) or {}
-    except yaml.YAMLError:
+        # Keeps all values as text: a token 007 is no number, and the name "no" is no boolean.
+        config = yaml.load(_read_text(file), yaml.BaseLoader) or {}
+    except yaml.YAMLError as error:
         config = None  # The parser's message quotes the file, which may hold secrets.
+        if isinstance(error, yaml.MarkedYAMLError) and error.problem_mark:
+            place = f" at line {error.problem_mark.line + 1}"
     if not isinstance(config, dict):
-        raise WeirError("ConfigInvalid", f'Cannot read "{file}": expected a YAML mapping')
+        raise WeirError("ConfigInvalid", f'Cannot read "{file}"{place}: expected a YAML mapping')
+    for name in ("security", "access", "gateway"):
+        if not isinstance(config.get(name) or {}, dict):
+            raise WeirError("ConfigInvalid", f'Cannot read "{file}": expected keys below "{name}"')
     return config
+
+
+def _read_text(file: Path) -> str:
+    """Follows src/lib/user-text.ts."""
+    try:
+        return file.read_text(encoding="utf-8-sig")
+    except UnicodeDecodeError:
+        # The error holds the file's bytes, which may be secret.
+        reason = "it is not UTF-8 text; save it in that encoding"
+        raise WeirError("ConfigInvalid", f'Cannot read "{file}": {reason}') from None

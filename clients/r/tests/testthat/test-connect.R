@@ -36,6 +36,19 @@ test_that("another user's cluster is refused", {
   expect_equal(withr::with_dir("a", weir_connect())$token(), "owner-secret")
 })
 
+test_that("files are read as people save them, but only in UTF-8", {
+  skip_on_os("windows")
+  local_state()
+  writeBin(charToRaw("\ufeffsecret \r\n"), ".weir/owner-token")
+  expect_equal(weir_connect()$token(), "secret")
+  writeBin(as.raw(c(0xff, 0xfe, 0x61, 0)), ".weir/owner-token")
+  expect_error(weir_connect(), "not UTF-8", class = "weir_ConfigInvalid")
+  for (token in c("007", "0x10", "1.10", "no")) {
+    cat("gateway: {publicUrl: 'http://a'}\nsecurity: {token:", token, "}", file = ".weir/weir.yaml")
+    expect_identical(weir_connect()$token(), token)
+  }
+})
+
 test_that("a client does not show its token", {
   client <- weir_connect("http://gateway", token = "secret")
   expect_no_match(capture.output(print(client), str(client)), "secret")

@@ -4,8 +4,6 @@ import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.net.URI;
 import java.nio.charset.StandardCharsets;
-import java.nio.file.Files;
-import java.nio.file.Paths;
 import java.security.GeneralSecurityException;
 import java.security.KeyStore;
 import java.security.cert.CertificateFactory;
@@ -92,7 +90,7 @@ final class Settings {
       return token.trim();
     }
     if (tokenFile != null) {
-      return read(tokenFile).trim();
+      return UserText.read(tokenFile).trim();
     }
     return config == null ? null : config.token();
   }
@@ -105,7 +103,7 @@ final class Settings {
     try {
       KeyStore store = KeyStore.getInstance(KeyStore.getDefaultType());
       store.load(null, null);
-      String text = caFile == null ? config.ca() : read(caFile);
+      String text = caFile == null ? config.ca() : UserText.read(caFile);
       var pem = new ByteArrayInputStream(text.getBytes(StandardCharsets.UTF_8));
       for (var certificate : CertificateFactory.getInstance("X.509").generateCertificates(pem)) {
         store.setCertificateEntry("ca-" + store.size(), certificate);
@@ -123,14 +121,6 @@ final class Settings {
     } catch (GeneralSecurityException e) {
       String source = caFile == null ? config.source : caFile;
       throw new IOException("Cannot use \"" + source + "\": expected PEM certificates", e);
-    }
-  }
-
-  static String read(String file) throws IOException {
-    try {
-      return new String(Files.readAllBytes(Paths.get(file)), StandardCharsets.UTF_8);
-    } catch (IOException e) {
-      throw new IOException("Cannot read Weir's credentials from the local file " + file, e);
     }
   }
 

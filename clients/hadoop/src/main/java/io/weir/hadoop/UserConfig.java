@@ -2,7 +2,6 @@ package io.weir.hadoop;
 
 import com.google.gson.JsonParseException;
 import java.io.IOException;
-import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.Paths;
@@ -48,7 +47,7 @@ final class UserConfig {
     }
     try {
       byte[] text = Base64.getDecoder().decode(new String(encoded).replaceAll("\\s", ""));
-      return new UserConfig(CONTENT_KEY, false, new String(text, StandardCharsets.UTF_8));
+      return new UserConfig(CONTENT_KEY, false, UserText.decode(text, CONTENT_KEY));
     } catch (IllegalArgumentException e) {
       throw new IOException("Cannot use the property " + CONTENT_KEY + ": expected Base64");
     }
@@ -65,7 +64,7 @@ final class UserConfig {
   }
 
   private static UserConfig ofFile(String file) throws IOException {
-    return file == null ? null : new UserConfig(file, true, Settings.read(file));
+    return file == null ? null : new UserConfig(file, true, UserText.read(file));
   }
 
   /** Returns the gateways' URLs, separated by commas. */
@@ -83,7 +82,7 @@ final class UserConfig {
     if (!isFile) {
       return content.access.token;
     }
-    Access current = parse(Settings.read(source)).access;
+    Access current = parse(UserText.read(source)).access;
     // The user may have switched to another cluster, whose token must not go to this one.
     if (Collections.disjoint(current.endpoints, content.access.endpoints)) {
       current = content.access;
@@ -98,8 +97,8 @@ final class UserConfig {
     String file = logins.resolve(content.clusterName + "-" + digest.substring(0, 16)).toString();
     boolean isForTheseGateways =
         Files.exists(Paths.get(file + ".gateway"))
-            && Settings.read(file + ".gateway").equals(endpoints());
-    return isForTheseGateways ? Settings.read(file).trim() : null;
+            && UserText.read(file + ".gateway").equals(endpoints());
+    return isForTheseGateways ? UserText.read(file).trim() : null;
   }
 
   private Content parse(String text) throws IOException {

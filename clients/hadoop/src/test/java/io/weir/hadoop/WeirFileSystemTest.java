@@ -200,6 +200,12 @@ public class WeirFileSystemTest {
   }
 
   @Test
+  public void readsCredentialsWithAByteOrderMarkButOnlyInUtf8() throws IOException {
+    assertEquals("a", UserText.decode("\uFEFFa".getBytes("UTF-8"), "token"));
+    assertThrows(IOException.class, () -> UserText.decode("a".getBytes("UTF-16"), "token"));
+  }
+
+  @Test
   public void refusesAWrongTokenAndAHostInThePath() throws IOException {
     assertThrows(IOException.class, () -> new Path("weir://host/a").getFileSystem(conf));
     conf.set("fs.weir.token", "wrong");

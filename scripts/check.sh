@@ -1,5 +1,6 @@
 #!/bin/sh
-# Checks types, lint, imports, retry loops, UFS schemes and format. All checks run even if one fails.
+# Checks types, lint, imports, retry loops, UFS schemes, decoding and format. All checks run even if
+# one fails.
 cd "$(dirname "$0")/.." || exit 1
 PATH=$PWD/node_modules/.bin:$PATH
 status=0
@@ -23,6 +24,7 @@ check lint "" oxlint --type-aware --format unix
 check imports "" node --import tsx scripts/check-imports.ts
 check retries "use src/lib/retry" sh scripts/check-retries.sh
 check schemes "ask src/lib/ufs-capabilities.ts" sh scripts/check-schemes.sh
+check "user text" "use src/lib/user-text.ts" sh scripts/check-user-text.sh
 check docs "" node --import tsx scripts/generate-docs.ts --check
 check format "npm run format" biome format .
 exit $status

@@ -1,5 +1,4 @@
 /** Serves one port's connections: plain HTTP on loopback, and TLS on every other address. */
-import { readFileSync } from "node:fs";
 import * as http from "node:http";
 import * as https from "node:https";
 import { isIPv4, type Socket } from "node:net";
@@ -9,6 +8,7 @@ import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 import { policies } from "../lib/retry/policies.ts";
 import { pollUntil } from "../lib/retry/retry.ts";
+import { readTextFile } from "../lib/user-text.ts";
 import type { Credentials } from "../security/tls/credentials.ts";
 
 type Settings = Config["gateway"];
@@ -89,7 +89,7 @@ function certificateLoader(
 
 function readCertificate(certFile: string, keyFile: string): SecureContextOptions {
   try {
-    const files = { cert: readFileSync(certFile, "utf8"), key: readFileSync(keyFile, "utf8") };
+    const files = { cert: readTextFile(certFile), key: readTextFile(keyFile) };
     if (files.cert === "" || files.key === "") throw new Error("a file is empty");
     createSecureContext(files);
     return files;

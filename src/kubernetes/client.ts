@@ -22,6 +22,7 @@ import {
 } from "@kubernetes/client-node";
 import { timeoutSignal } from "../lib/clock.ts";
 import { type ErrorCode, WeirError } from "../lib/errors.ts";
+import { decodeText } from "../lib/user-text.ts";
 
 const requestTimeoutMs = 30_000;
 
@@ -178,11 +179,15 @@ function serverMessage({ body, code }: ApiException<unknown>): string {
   }
 }
 
-/** Returns a Secret's values as text. */
-export function secretText({ data = {} }: V1Secret): Record<string, string> {
-  return Object.fromEntries(
-    Object.entries(data).map(([key, value]) => [key, Buffer.from(value, "base64").toString()]),
-  );
+/** Returns a Secret's values as text. Each is decoded on use, as other keys may hold binary data. */
+export function secretText({ data = {}, metadata }: V1Secret): Record<string, string> {
+  const texts = {};
+  for (const [key, value] of Object.entries(data)) {
+    const operation = `Cannot read "${key}" of the Secret "${metadata?.name ?? ""}"`;
+    const get = () => decodeText(Buffer.from(value, "base64"), operation);
+    Object.defineProperty(texts, key, { get, enumerable: true });
+  }
+  return texts;
 }
 
 /**

@@ -7,13 +7,13 @@
  * 2. No response contains a path, a user name or an error message from another component.
  */
 import type { X509Certificate } from "node:crypto";
-import { readFileSync } from "node:fs";
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { Registry } from "prom-client";
 import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
 import { cpuUse, isStarved } from "../lib/os/cpu-starvation.ts";
 import { packageVersion } from "../lib/package.ts";
+import { readTextFile } from "../lib/user-text.ts";
 import { certificatesIn, isExpiring } from "../security/tls/certificates.ts";
 import type { Credentials } from "../security/tls/credentials.ts";
 import { Metrics } from "./registry.ts";
@@ -120,7 +120,7 @@ function collectCertificates(
 ): void {
   const byFile = (valueOf: (certificates: X509Certificate[]) => number | boolean) => () => {
     const { ca, cert: own } = credentials?.tls().options ?? {};
-    const https = httpsFile && readFileSync(httpsFile, "utf8");
+    const https = httpsFile && readTextFile(httpsFile);
     const files = Object.entries({ ca, own, https }).filter(([, pem]) => pem !== undefined);
     return Object.fromEntries(files.map(([label, pem]) => [label, valueOf(certificatesIn(pem!))]));
   };

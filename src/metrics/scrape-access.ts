@@ -3,10 +3,10 @@
  * metrics must stay available while no master can verify a token.
  */
 import { createHash, timingSafeEqual } from "node:crypto";
-import { readFileSync } from "node:fs";
 import type { IncomingMessage } from "node:http";
 import type { Config } from "../lib/config/config.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
+import { readTextFile } from "../lib/user-text.ts";
 
 const minTokenLength = 16;
 
@@ -20,7 +20,7 @@ export function readScrapeToken({ metrics: { tokenFile } }: Config): string | un
   const operation = `Cannot use metrics.tokenFile "${tokenFile}"`;
   let token: string;
   try {
-    token = readFileSync(tokenFile, "utf8").trim();
+    token = readTextFile(tokenFile, operation).trim();
   } catch (cause) {
     throw new WeirError("ConfigInvalid", toWeirError(cause, operation).message, { cause });
   }

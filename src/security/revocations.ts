@@ -17,6 +17,7 @@ import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { Logger } from "../lib/logger.ts";
 import { replaceFile } from "../lib/os/private-files.ts";
+import { readTextFile } from "../lib/user-text.ts";
 
 export const certificateIdPattern = /^[0-9a-f]{32}$/;
 
@@ -170,7 +171,7 @@ export class Revocations {
   /** Saves the entries in a server's directory, so that they apply after a restart. */
   keepIn(directory: string, logger: Logger): void {
     const path = join(directory, "revocations");
-    this.restore(existsSync(path) ? readFileSync(path, "utf8") : "");
+    this.restore(existsSync(path) ? readFileSync(path, "latin1") : "");
     this.onChange(() => {
       try {
         mkdirSync(directory, { recursive: true, mode: 0o700 });
@@ -196,5 +197,6 @@ export function sharedRevocations(cluster: Record<"clusterName" | "ca", string>)
 
 /** Returns the certificate ids that start the lines of an optional file. */
 export function readRevokedFile(path: string): string[] {
-  return existsSync(path) ? (readFileSync(path, "utf8").match(/^[0-9a-f]{32}\b/gm) ?? []) : [];
+  const text = existsSync(path) ? readTextFile(path).toLowerCase() : "";
+  return text.match(/(?<=^\s*)[0-9a-f]{32}\b/gm) ?? [];
 }

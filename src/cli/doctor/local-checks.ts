@@ -1,5 +1,5 @@
 /** The `weir doctor` checks that examine this machine and need no running cluster. */
-import { readFileSync, statSync } from "node:fs";
+import { statSync } from "node:fs";
 import { statfs } from "node:fs/promises";
 import { waitAtMost } from "../../lib/clock.ts";
 import { type Config, misspelledVariables } from "../../lib/config/config.ts";
@@ -8,6 +8,7 @@ import { newProblem } from "../../rpc/protocol/problems.ts";
 import { listFuseMounts } from "../fuse-mounts/list.ts";
 import { bytesText } from "../../lib/bytes-text.ts";
 import { shellWord } from "../../lib/shell-word.ts";
+import { readTextFile } from "../../lib/user-text.ts";
 import { countOf } from "../format/output.ts";
 import { secretsIn } from "./redaction.ts";
 import type { Results } from "./report.ts";
@@ -30,7 +31,7 @@ export function checkConfiguration(
   try {
     path = findConfig(place, flag);
     const config = readConfig(place, path);
-    const text = readFileSync(path, "utf8");
+    const text = readTextFile(path);
     if (
       (statSync(path).mode & 0o004) !== 0 &&
       secretsIn(config).some((each) => text.includes(each))

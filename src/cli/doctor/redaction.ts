@@ -2,7 +2,6 @@
  * Removes secrets from a support bundle: both the known credentials and any text that looks like a
  * secret. Weir does not log secrets itself, but its logs quote other programs that might.
  */
-import { readFileSync } from "node:fs";
 import { accessIn } from "../../lib/config/access.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { ConfigPlace } from "../../lib/config/find-config.ts";
@@ -10,6 +9,7 @@ import { withoutJobOutput } from "../../lib/job-output.ts";
 import { withoutCredentials } from "../../rpc/protocol/credentials.ts";
 import { certsLayout } from "../../security/tls/credentials.ts";
 import { secretLines } from "../../lib/config/cluster-secret.ts";
+import { readTextFile } from "../../lib/user-text.ts";
 
 const mask = "[redacted]";
 /**
@@ -58,7 +58,7 @@ function secretFilesOf({ security, metrics }: Config): string[] {
   return [secretFile, tokenFile, metrics.tokenFile].flatMap((path) => {
     try {
       if (path === undefined) return [];
-      const text = readFileSync(path, "utf8");
+      const text = readTextFile(path);
       const access = accessIn({ path, text });
       return access ? [access.token ?? "", access.s3SecretAccessKey ?? ""] : secretLines(text);
     } catch {

@@ -1,8 +1,8 @@
 /** Prepares a host that joins a cluster. It needs a token only for certificates that it lacks. */
-import { readFileSync } from "node:fs";
 import { resolve } from "node:path";
 import type { MasterAddress } from "../../lib/config/config.ts";
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { WeirError } from "../../lib/errors.ts";
+import { readTextFile } from "../../lib/user-text.ts";
 import {
   type HostRole,
   type JoinToken,
@@ -159,10 +159,11 @@ function tokenOf(
 ): JoinToken | undefined {
   let text = token ?? environment[tokenVariable];
   try {
-    if (tokenFile !== undefined) text = readFileSync(resolve(cwd, tokenFile), "utf8");
+    if (tokenFile !== undefined)
+      text = readTextFile(resolve(cwd, tokenFile), `Cannot read the token in "${tokenFile}"`);
   } catch (error) {
     // The file may have been deleted after the first run of the same command.
-    if (!isOptional) throw toWeirError(error, `Cannot read the token in "${tokenFile!}"`);
+    if (!isOptional) throw error;
   }
   return text ? parseJoinToken(text) : undefined;
 }

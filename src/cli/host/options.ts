@@ -8,8 +8,9 @@ import { hostname, networkInterfaces } from "node:os";
 import { join, resolve } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { type Command, InvalidArgumentError, Option } from "commander";
-import { parse, stringify } from "yaml";
+import { stringify } from "yaml";
 import { settingsOfOptions } from "../../lib/config/mount-options.ts";
+import { parseSetting } from "../../lib/config/config.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { natsCommand } from "../../lib/os/nats-program.ts";
 import { replaceFile } from "../../lib/os/private-files.ts";
@@ -145,7 +146,7 @@ export async function planHost(
 /** Returns the host's own settings, with those of `--set`. @throws WeirError `ConfigInvalid` */
 export function localSettingsOf(layout: HostLayout, { set = {} }: HostOptions): Values {
   const given = Object.entries(set).map(([key, text]) => {
-    const value: unknown = parse(text);
+    const value = parseSetting({ path: `--set ${key}`, text }, key.split("."));
     return key.split(".").reduceRight((below, part) => ({ [part]: below }), value) as Values;
   });
   return merged(readLocalSettings(layout), requireUnmanaged(merged(...given), "--set"));

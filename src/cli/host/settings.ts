@@ -1,5 +1,5 @@
 /** Generates a joined host's weir.yaml from the cluster's settings and the host's own. */
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { stringify } from "yaml";
 import {
@@ -8,7 +8,8 @@ import {
   type MasterAddress,
   parseConfigFile,
 } from "../../lib/config/config.ts";
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { WeirError } from "../../lib/errors.ts";
+import { readTextFile } from "../../lib/user-text.ts";
 import type { HostLayout, HostRecord } from "./layout.ts";
 
 export type Values = Record<string, unknown>;
@@ -60,12 +61,7 @@ export function requireUnmanaged(values: Values, source: string): Values {
 
 /** @throws WeirError `ConfigInvalid`, or the error of reading the file */
 export function readSettingsFile(path: string): Values {
-  let text: string;
-  try {
-    text = readFileSync(path, "utf8");
-  } catch (error) {
-    throw toWeirError(error, `Cannot read the settings "${path}"`);
-  }
+  const text = readTextFile(path, `Cannot read the settings "${path}"`);
   return requireUnmanaged(parseConfigFile({ path, text }), `"${path}"`);
 }
 

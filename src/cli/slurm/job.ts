@@ -9,7 +9,6 @@
 import { type ChildProcess, spawn } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
 import { constants, hostname } from "node:os";
 import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
@@ -22,6 +21,7 @@ import { nodeArguments } from "../../lib/package.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { pollUntil } from "../../lib/retry/retry.ts";
 import { durationText } from "../../lib/units.ts";
+import { readTextFile } from "../../lib/user-text.ts";
 import { readSettingsFile, type Values } from "../host/settings.ts";
 import { startingUser } from "../start/local-config.ts";
 import { inheritedEnvironment } from "../start/settings.ts";
@@ -155,9 +155,7 @@ async function issueClientConfig({ context, runWeir }: Cli, client: WeirClient, 
     ...["cert", "issue", "client", "--name", name, "--ttl", "365d", "--out", directory],
     ...["--config", jobLayoutOf(directory).master.config],
   ]);
-  return JSON.parse(
-    readFileSync(join(directory, "weir.yaml"), "utf8"),
-  ) as NodeOrder["clientConfig"];
+  return JSON.parse(readTextFile(join(directory, "weir.yaml"))) as NodeOrder["clientConfig"];
 }
 
 interface Nodes {

@@ -6,6 +6,7 @@ import { type Config, loadConfig, parseConfigFile } from "../../lib/config/confi
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { stateDirOf } from "../../lib/config/worker-state-dir.ts";
 import type { Layout } from "../../lib/config/local-layout.ts";
+import { readTextFile } from "../../lib/user-text.ts";
 import { convertMasters, requireConvertible } from "../../master/convert-directory.ts";
 import { checkTierFormats } from "../../worker/tiers/stored-format.ts";
 import { safeList } from "./leftovers.ts";
@@ -28,7 +29,7 @@ const storageSettings = [
  */
 export function savedConfig(layout: Layout): Config | undefined {
   if (!existsSync(layout.config)) return undefined;
-  const saved = parseConfigFile({ path: layout.config, text: readFileSync(layout.config, "utf8") });
+  const saved = parseConfigFile({ path: layout.config, text: readTextFile(layout.config) });
   const settings = storageSettings.map(([section, key]): [string, unknown] => [
     `${section}.${key}`,
     (saved[section] as Record<string, unknown> | undefined)?.[key],
@@ -124,7 +125,7 @@ export function recordStop(layout: Layout, report: ShutdownReport | undefined): 
  */
 export function changeTiers(layout: Layout, saved: Config, next: Config): void {
   const path = lastStopPath(layout);
-  const lastStop = existsSync(path) ? readFileSync(path, "utf8") : undefined;
+  const lastStop = existsSync(path) ? readTextFile(path) : undefined;
   const changes = workerNames.map((name) => {
     const [before, after] = [storageOf(layout, saved, name), storageOf(layout, next, name)];
     const dropped = (all: readonly string[]) =>

@@ -1,7 +1,6 @@
 /**
  * Reads the user's `./weir.yaml`, which overrides the configuration that `weir start` generates.
  */
-import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { stringify } from "yaml";
 import {
@@ -13,6 +12,7 @@ import {
 import { WeirError } from "../../lib/errors.ts";
 import { existsTrusted } from "../../lib/config/find-config.ts";
 import type { Layout } from "../../lib/config/local-layout.ts";
+import { readTextFile } from "../../lib/user-text.ts";
 
 /** A tier setting. Each worker uses a subdirectory of `directories`, or a default location. */
 export type TierSetting = Omit<TierConfig, "directories"> & { directories?: readonly string[] };
@@ -65,7 +65,7 @@ export function withSecurity(settings: Settings, insecure: boolean): Settings {
 export function readSettings(layout: Layout): Settings {
   const path = join(layout.home, "weir.yaml");
   if (!existsTrusted(path)) return {};
-  const settings = parseConfigFile({ path, text: readFileSync(path, "utf8") }) as Settings;
+  const settings = parseConfigFile({ path, text: readTextFile(path) }) as Settings;
   const tiers = settings.worker?.tiers;
   const flags = Array.isArray(tiers)
     ? { "worker.tiers": tiers.map((tier: object) => ({ directories: ["/"], ...tier })) }

@@ -2,13 +2,14 @@
  * Creates links that sign the administrator in to the dashboard. The token is in the URL's
  * fragment, which browsers do not send to servers or proxies.
  */
-import { existsSync, fstatSync, readFileSync } from "node:fs";
+import { existsSync, fstatSync } from "node:fs";
 import { join } from "node:path";
 import type { Users } from "../../client/admin/users.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { Layout } from "../../lib/config/local-layout.ts";
 import { undefinedOn } from "../../lib/errors.ts";
 import { replaceFile } from "../../lib/os/private-files.ts";
+import { readTextFile } from "../../lib/user-text.ts";
 import type { UserInfo } from "../../rpc/protocol/users.ts";
 import { isAccessKeyId } from "../../security/principal.ts";
 import type { CliContext } from "../context.ts";
@@ -60,7 +61,7 @@ export async function createOwnerToken(
 
 /** Returns the latest token of a local cluster. It may have expired. */
 export function savedOwnerToken(layout: Layout): string | undefined {
-  return existsSync(tokenFile(layout)) ? readFileSync(tokenFile(layout), "utf8") : undefined;
+  return existsSync(tokenFile(layout)) ? readTextFile(tokenFile(layout)) : undefined;
 }
 
 /** Whether a stream goes to a regular file that every user may read. */

@@ -1,5 +1,5 @@
 /** Creates a cluster from empty masters, which never do that by themselves. */
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { dirname } from "node:path";
 import type { Infer } from "../../lib/codec/schema.ts";
 import type { Config } from "../../lib/config/config.ts";
@@ -10,6 +10,7 @@ import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { partlyInitialized } from "../../lib/uninitialized.ts";
 import { durationText } from "../../lib/units.ts";
+import { readTextFile } from "../../lib/user-text.ts";
 import { askMaster } from "../../rpc/leader-discovery/ask-master.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -100,7 +101,7 @@ export async function initializeOnce(
     }
     return result;
   }
-  const recorded = readFileSync(recordPath, "utf8").trim();
+  const recorded = readTextFile(recordPath).trim();
   return await pollMasters(config, options, async ({ masters, absence }) => {
     const withData = masters.find(({ nodeId }) => nodeId !== "");
     if (withData !== undefined) return { clusterId: withData.clusterId || recorded, isNew: false };

@@ -3,9 +3,10 @@
  * cannot leak into logs or errors.
  */
 import { createSecretKey, type KeyObject } from "node:crypto";
-import { readFileSync, type Stats, statSync } from "node:fs";
+import { type Stats, statSync } from "node:fs";
 import { toWeirError, WeirError } from "../errors.ts";
 import { isPrivate } from "../os/private-files.ts";
+import { readTextFile } from "../user-text.ts";
 
 export type ClusterSecret = KeyObject;
 
@@ -23,7 +24,7 @@ export function readClusterSecrets(path: string): ClusterSecret[] {
   let stats: Stats;
   try {
     stats = statSync(path);
-    text = readFileSync(path, "utf8");
+    text = readTextFile(path, operation);
   } catch (cause) {
     throw new WeirError("ConfigInvalid", toWeirError(cause, operation).message, { cause });
   }

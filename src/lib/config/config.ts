@@ -14,6 +14,7 @@ import { capabilitiesByScheme } from "../ufs-capabilities.ts";
 import { engineSchema } from "./engine-config.ts";
 import { measure } from "./measure.ts";
 import { natsSchema } from "./nats-config.ts";
+import { isTextKey, restoreText } from "./text-keys.ts";
 import { accessIn } from "./access.ts";
 import { oidcSchema } from "./oidc-config.ts";
 import { WeirError } from "../errors.ts";
@@ -732,7 +733,8 @@ export function loadConfig(sources: ConfigSources): Config {
   for (const [variable, value] of Object.entries(sources.environment ?? {})) {
     if (!variable.startsWith("WEIR_") || value === undefined) continue;
     const path = keyOfVariable.get(variable);
-    if (path !== undefined) setKey(raw, path, isTextKey(path) ? value : parseScalar(value));
+    if (path !== undefined)
+      setKey(raw, path, isTextKey(configSchema, path) ? value : parseScalar(value));
   }
   for (const [path, value] of Object.entries(sources.flags ?? {})) {
     if (value !== undefined) setKey(raw, path.split("."), value);
@@ -776,25 +778,33 @@ function shownInput(issue: z.core.$ZodIssue): string {
 
 /** Parses the YAML without validating its keys. @throws WeirError `ConfigInvalid` */
 export function parseConfigFile(file: ConfigSources["file"]): Record<string, unknown> {
-  if (file === undefined) return {};
+  const value = file && parseSetting(file, []);
+  if (file === undefined || value === null) return {};
+  if (typeof value === "object" && !Array.isArray(value)) return value as Record<string, unknown>;
+  throw new WeirError(
+    "ConfigInvalid",
+    `Cannot use "${file.path}": expected keys and values at the top level`,
+  );
+}
+
+/** Parses YAML as the value of the configuration key `key`. @throws WeirError `ConfigInvalid` */
+export function parseSetting(
+  source: NonNullable<ConfigSources["file"]>,
+  key: readonly string[],
+): unknown {
   try {
-    const document = parseDocument(file.text, { logLevel: "error" });
+    const document = parseDocument(source.text, { logLevel: "error" });
     const [error] = [...document.errors, ...document.warnings];
     if (error !== undefined) throw error;
-    const value: unknown = document.toJS();
-    if (value === null || value === undefined) return {};
-    if (typeof value === "object" && !Array.isArray(value)) return value as Record<string, unknown>;
+    restoreText(configSchema, document.contents, key);
+    return document.toJS();
   } catch (cause) {
     // The parser's messages quote the file, which may hold secrets. Use only code and position.
     const { code, linePos } = cause instanceof YAMLError ? cause : { code: "BAD_ALIAS" };
     const place = linePos ? ` at line ${linePos[0].line}, column ${linePos[0].col}` : "";
     const reason = code.toLowerCase().replaceAll("_", " ") + place;
-    throw new WeirError("ConfigInvalid", `Cannot read "${file.path}" as YAML: ${reason}`);
+    throw new WeirError("ConfigInvalid", `Cannot read "${source.path}" as YAML: ${reason}`);
   }
-  throw new WeirError(
-    "ConfigInvalid",
-    `Cannot use "${file.path}": expected keys and values at the top level`,
-  );
 }
 
 function setKey(target: Record<string, unknown>, path: readonly string[], value: unknown): void {
@@ -805,22 +815,6 @@ function setKey(target: Record<string, unknown>, path: readonly string[], value:
     at = at[part] as Record<string, unknown>;
   }
   at[path[path.length - 1]!] = value;
-}
-
-/** Returns whether a key takes only text, so that `12345` must not be parsed as a number. */
-function isTextKey(path: readonly string[]): boolean {
-  let schema: unknown = configSchema;
-  for (const key of path) {
-    schema = (schema as z.ZodObject).shape[key];
-    if (
-      schema instanceof z.ZodPrefault ||
-      schema instanceof z.ZodDefault ||
-      schema instanceof z.ZodOptional
-    ) {
-      schema = schema.unwrap();
-    }
-  }
-  return schema instanceof z.ZodString;
 }
 
 function parseScalar(value: string): unknown {

@@ -7,14 +7,15 @@
  * A configuration decides where data and tokens go, so one that the user has not named must pass
  * git's ownership check. The Python and R clients follow the same rules.
  */
-import { existsSync, lstatSync, readFileSync } from "node:fs";
+import { existsSync, lstatSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
 import { pathToFileURL } from "node:url";
 import { type Config, type ConfigSources, loadConfig, parseConfigFile } from "./config.ts";
-import { toWeirError, WeirError } from "../errors.ts";
+import { WeirError } from "../errors.ts";
 import { layoutOf } from "./local-layout.ts";
 import { lockHolder } from "../os/pid-lock.ts";
 import { isWeirMount, mountTable } from "../os/mount-table.ts";
+import { readTextFile } from "../user-text.ts";
 
 export interface ConfigPlace {
   readonly cwd: string;
@@ -114,7 +115,7 @@ function ownerOf(path: string): number | undefined {
 }
 
 function listsMasters(path: string): boolean {
-  return "masters" in parseConfigFile({ path, text: readFileSync(path, "utf8") });
+  return "masters" in parseConfigFile({ path, text: readTextFile(path) });
 }
 
 /** Reads a configuration file and applies overrides from the environment, then `flags`. */
@@ -123,11 +124,6 @@ export function readConfig(
   path: string,
   flags?: ConfigSources["flags"],
 ): Config {
-  let text: string;
-  try {
-    text = readFileSync(path, "utf8");
-  } catch (error) {
-    throw toWeirError(error, `Cannot read the configuration "${path}"`);
-  }
+  const text = readTextFile(path, `Cannot read the configuration "${path}"`);
   return loadConfig({ file: { path, text }, environment: place.environment, flags });
 }

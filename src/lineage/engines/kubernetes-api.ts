@@ -5,6 +5,7 @@ import { join } from "node:path";
 import type { Kubernetes } from "../../kubernetes/client.ts";
 import type { EngineConfig } from "../../lib/config/engine-config.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
+import { decodeText } from "../../lib/user-text.ts";
 
 export type ApiSettings = Pick<EngineConfig<"kubernetes">, "server" | "namespace" | "accountDir">;
 
@@ -62,7 +63,7 @@ function serverOfPod(): string {
 
 async function accountFile({ accountDir }: ApiSettings, name: string): Promise<string> {
   try {
-    return (await readFile(join(accountDir, name), "utf8")).trim();
+    return decodeText(await readFile(join(accountDir, name)), `Cannot read "${name}"`).trim();
   } catch (cause) {
     throw new WeirError(
       "ConfigInvalid",

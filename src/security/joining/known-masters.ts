@@ -2,10 +2,11 @@
  * The list of masters on a joined host, which its agent keeps current. Running processes read it to
  * find the masters that have joined since they loaded their configuration.
  */
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import type { Config, MasterAddress } from "../../lib/config/config.ts";
+import { readTextFile } from "../../lib/user-text.ts";
 import { sharedFilesPath } from "./shared-files.ts";
 
 export const knownMastersPath = (certsDir: string) => join(certsDir, "masters.json");
@@ -13,7 +14,7 @@ export const knownMastersPath = (certsDir: string) => join(certsDir, "masters.js
 /** Returns none unless the directory is that of a joined host. */
 export function readKnownMasters(certsDir: string): MasterAddress[] {
   try {
-    return JSON.parse(readFileSync(knownMastersPath(certsDir), "utf8")) as MasterAddress[];
+    return JSON.parse(readTextFile(knownMastersPath(certsDir))) as MasterAddress[];
   } catch {
     return [];
   }

@@ -10,7 +10,7 @@ import {
   webcrypto,
   type X509Certificate,
 } from "node:crypto";
-import { existsSync, mkdirSync, readFileSync, appendFileSync } from "node:fs";
+import { existsSync, mkdirSync, appendFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { isIP } from "node:net";
 import type * as X509 from "@peculiar/x509";
@@ -27,6 +27,7 @@ import {
 import { certsLayout, credentialsError } from "./credentials.ts";
 import { type CertificateRole, certificateRoles } from "../principal.ts";
 import { keepsNewestSecret } from "../../lib/config/cluster-secret.ts";
+import { readTextFile } from "../../lib/user-text.ts";
 
 const algorithm = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
 const yearMs = 365 * dayMs;
@@ -280,7 +281,7 @@ export async function issueFiles(
     // cluster's UFS credentials.
     if (
       existsSync(to.secret) &&
-      !keepsNewestSecret({ before: readFileSync(to.secret, "utf8"), after: secret })
+      !keepsNewestSecret({ before: readTextFile(to.secret), after: secret })
     ) {
       throw new WeirError(
         "AlreadyExists",
@@ -348,7 +349,7 @@ async function addAuthority(directory: string, clusterName: string): Promise<str
 }
 
 function certificatesAt(path: string) {
-  return existsSync(path) ? certificatesIn(readFileSync(path, "utf8")) : [];
+  return existsSync(path) ? certificatesIn(readTextFile(path)) : [];
 }
 
 /** Returns whether a PEM text has a certificate and its key, of the type that Weir signs with. */
@@ -373,7 +374,7 @@ function readSigner(directory: string): string {
 }
 
 function readAuthorityFile(path: string): string {
-  if (existsSync(path)) return readFileSync(path, "utf8");
+  if (existsSync(path)) return readTextFile(path);
   throw new WeirError(
     "NotFound",
     `Cannot find "${path}". Hint: pass the CA's directory as --dir, or run weir cert init`,

@@ -3,20 +3,21 @@
  * are read again for each new connection, so replacing them needs no restart.
  */
 import { hkdfSync } from "node:crypto";
-import { accessSync, constants, existsSync, readFileSync, statSync } from "node:fs";
+import { accessSync, constants, existsSync, statSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
 import { isDeepStrictEqual } from "node:util";
 import { decodeJwt } from "jose/jwt/decode";
 import { type Access, accessIn } from "../../lib/config/access.ts";
 import type { Config } from "../../lib/config/config.ts";
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { WeirError } from "../../lib/errors.ts";
 import { isPrivate } from "../../lib/os/private-files.ts";
 import { loginFile } from "../login-file.ts";
 import type { CertificateRole, TokenPrincipal } from "../principal.ts";
 import { sharedFilesPath } from "../joining/shared-files.ts";
 import { certificateError, certificatesIn, certificateId } from "./certificates.ts";
 import { type ClusterSecret, readClusterSecrets } from "../../lib/config/cluster-secret.ts";
+import { readTextFile } from "../../lib/user-text.ts";
 import { readRevokedFile, type Revocations, sharedRevocations } from "../revocations.ts";
 
 /** Returns the paths of the files in a certificate directory (`security.certsDir`). */
@@ -284,8 +285,10 @@ export function readTrust(files: Files): Pick<Access, "ca" | "revoked"> {
 
 function read(path: string): string {
   try {
-    return readFileSync(path, "utf8");
+    return readTextFile(path, `Cannot read the credential "${path}"`);
   } catch (cause) {
+    const { code, message } = cause as WeirError;
+    if (code === "InvalidArgument") throw new WeirError("Unauthenticated", message, { cause });
     const directory = dirname(path);
     const isAdminOfHost =
       path === certsLayout(directory).certificate("admin") &&
@@ -293,10 +296,8 @@ function read(path: string): string {
     const hint = isAdminOfHost
       ? "run this on a master's host, as the user who joined it, or set WEIR_TOKEN (see weir token create)"
       : "set WEIR_TOKEN (see weir token create) or security.certsDir (see weir cert issue)";
-    throw new WeirError(
-      "Unauthenticated",
-      `${toWeirError(cause, `Cannot read the credential "${path}"`).message}. Hint: ${hint}, or run weir login`,
-      { cause },
-    );
+    throw new WeirError("Unauthenticated", `${message}. Hint: ${hint}, or run weir login`, {
+      cause,
+    });
   }
 }

@@ -2,9 +2,10 @@
 import { X509Certificate } from "node:crypto";
 import { createReadStream } from "node:fs";
 import { readFile, stat } from "node:fs/promises";
-import { text as readText } from "node:stream/consumers";
+import { buffer } from "node:stream/consumers";
 import { rootCertificates } from "node:tls";
 import type { WeirError } from "../../lib/errors.ts";
+import { decodeText } from "../../lib/user-text.ts";
 
 const maxBytes = 1024 ** 2;
 
@@ -21,7 +22,8 @@ export async function loadCaCertificates(
     // A device or a pipe may never end. Nor may some files in /proc, which have the size 0.
     const found = await stat(caFile);
     if (found.isFile() && found.size > 0 && found.size <= maxBytes) {
-      const text = await readText(createReadStream(caFile, { end: maxBytes }));
+      const bytes = await buffer(createReadStream(caFile, { end: maxBytes }));
+      const text = decodeText(bytes, `Cannot read "${caFile}"`);
       new X509Certificate(text);
       return [...rootCertificates, ...(await extraCertificates()), text];
     }
@@ -29,7 +31,7 @@ export async function loadCaCertificates(
     // A Dataset's author can choose the path, and must not learn which files a worker has.
   }
   throw refuse(
-    `the caFile "${caFile}" cannot be used, expected a readable PEM certificate file of at most 1 MiB on every worker`,
+    `the caFile "${caFile}" cannot be used, expected a readable PEM certificate file in UTF-8, of at most 1 MiB, on every worker`,
   );
 }
 
@@ -37,6 +39,6 @@ export async function loadCaCertificates(
 async function extraCertificates(): Promise<string[]> {
   const file = process.env["NODE_EXTRA_CA_CERTS"];
   // Node has already warned of an unreadable file.
-  const text = file && (await readFile(file, "utf8").catch(() => undefined));
-  return text ? [text] : [];
+  const read = async (path: string) => [decodeText(await readFile(path), `Cannot read "${path}"`)];
+  return file ? read(file).catch(() => []) : [];
 }

@@ -3,10 +3,10 @@
  * reports of an S3 Inventory. Neither need be sorted. They are turned into sorted runs, which the rest
  * of the build merges (runs.ts).
  */
-import { isUtf8 } from "node:buffer";
 import { pipeline, Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { createGunzip } from "node:zlib";
+import { csvParseRows } from "d3-dsv";
 import * as z from "zod";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { redactUri } from "../../lib/redact-uri.ts";
@@ -16,11 +16,12 @@ import type { IndexWork } from "../../rpc/protocol/data-sets.ts";
 import { type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
 import { below } from "../../ufs/object-store/keys.ts";
 import { listedKeyOf } from "../../ufs/object-store/key-listing.ts";
-import { latin1Of, textOf } from "../../ufs/paths.ts";
+import { latin1Of } from "../../ufs/paths.ts";
 import type { ListedKey } from "../../ufs/types.ts";
 import type { UfsMounts } from "../tasks/ufs-mounts.ts";
 import { asOfOption } from "../../lib/as-of.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
+import { decodeText, linesOf, listedPath } from "../../lib/user-text.ts";
 
 /** A row of a run. For a list, only `key` is known, and `size` holds the line number. */
 export type SourceRow = Omit<ListedKey, "shown">;
@@ -36,7 +37,6 @@ export interface SourceContext {
 
 /** A file is read in ranges of this size, so that no download is open while a run is stored. */
 const rangeBytes = 4 * 1024 ** 2;
-const maxLineBytes = 16 * 1024;
 const maxManifestBytes = 32 * 1024 ** 2;
 
 const manifestSchema = z.object({
@@ -47,8 +47,10 @@ const manifestSchema = z.object({
 });
 const requiredColumns = ["Key", "Size", "LastModifiedDate", "ETag"];
 
+const cannotUse = (uri: string) => `Cannot use "${redactUri(uri)}"`;
+
 export function badSource(uri: string, reason: string): WeirError {
-  return new WeirError("InvalidArgument", `Cannot use "${redactUri(uri)}": ${reason}`);
+  return new WeirError("InvalidArgument", `${cannotUse(uri)}: ${reason}`);
 }
 
 /** Reads about `maxRows` lines of a list. Returns the work for the rest. */
@@ -65,9 +67,7 @@ export function readList(
     for await (const lines of linesOf(bytesFrom(offset), () => bad("is too long"))) {
       const rows: SourceRow[] = [];
       for (const text of lines) {
-        const key = text
-          .replace(/\r$/, "")
-          .replace(line === 1 ? /^(\xef\xbb\xbf)?(\.\/)?/ : /^\.\//, "");
+        const key = listedPath(text, bad).replace(/^\.\//, "");
         const fault = key === "" ? undefined : faultOf(key);
         if (fault !== undefined) throw bad(`has ${quoted(key)}, expected ${fault}`);
         if (key !== "") rows.push({ key, size: line, mtimeSec: 0, fingerprint: "" });
@@ -87,8 +87,7 @@ function faultOf(key: string): string | undefined {
   if (/^\/|^\w+:\/\//.test(key)) return "a path that is relative to the data set";
   if (key.endsWith("/")) return "the path of a file";
   if (/(?:^|\/)\.{0,2}(?:\/|$)/.test(key)) return 'a path without "//", "." or ".."';
-  const isText = !key.includes("\0") && isUtf8(Buffer.from(key, "latin1"));
-  return isText ? undefined : "uncompressed UTF-8 text";
+  return undefined;
 }
 
 /** Returns the work for each report that an inventory's manifest names. */
@@ -101,7 +100,8 @@ export function readManifest(uri: string, context: SourceContext): Promise<Index
       "expected the manifest.json of an S3 Inventory, for a data set in a bucket",
     );
   return withFile(uri, context, async ({ size, bytesFrom }) => {
-    const text = size > maxManifestBytes ? "" : (await buffer(bytesFrom(0))).toString();
+    const text =
+      size > maxManifestBytes ? "" : decodeText(await buffer(bytesFrom(0)), cannotUse(uri));
     const { sourceBucket, fileFormat, fileSchema, files } = parsedManifest(uri, text);
     if (sourceBucket !== own.authority)
       throw badSource(
@@ -144,20 +144,24 @@ export function readReport(
     const bad = () => badSource(uri, `line ${line} is no row of ${columns.join(", ")}`);
     for await (const lines of linesOf(gunzipped(uri, bytesFrom(0)), bad)) {
       const rows: SourceRow[] = [];
-      for (const text of lines) {
+      // S3 URL-encodes the keys, so no field contains a line break, and a chunk's lines are whole rows.
+      const text = decodeText(Buffer.from(lines.join("\n"), "latin1"), cannotUse(uri));
+      for (const fields of csvParseRows(text)) {
         line++;
-        // S3 quotes every field and URL-encodes the keys, so no field contains a quote or a line break.
-        const fields = text.trimEnd().slice(1, -1).split('","');
+        if (fields.join("").trim() === "") continue;
         if (fields.length !== columns.length) throw bad();
-        if (fields[isLatest!] === "false" || fields[isDeleted!] === "true") continue;
+        const isOld = fields[isLatest!]?.toLowerCase() === "false";
+        if (isOld || fields[isDeleted!]?.toLowerCase() === "true") continue;
+        // A spreadsheet rounds sizes to 1.2E+11, and writes dates that are ambiguous.
+        if (!/^\d+$/.test(fields[size!]!) || !/^\d{4}-.*Z$/.test(fields[time!]!)) throw bad();
         const object = {
           key: decodedKey(fields[key!]!),
-          size: Number(fields[size!] || Number.NaN),
+          size: Number(fields[size!]),
           etag: fields[etag!]!,
           modified: new Date(fields[time!]!),
           pinnedVersion: fields[version!] || undefined,
         };
-        const isValid = Number.isSafeInteger(object.size) && object.size >= 0;
+        const isValid = Number.isSafeInteger(object.size);
         if (!isValid || object.key === "" || Number.isNaN(object.modified.getTime())) throw bad();
         if (!object.key.startsWith(prefix) || object.key === prefix) continue;
         const row = listedKeyOf(object, prefix.length);
@@ -173,7 +177,7 @@ export function readReport(
 /** Returns "" for an invalid encoding. */
 function decodedKey(field: string): string {
   try {
-    return decodeURIComponent(textOf(field).replaceAll("+", " "));
+    return decodeURIComponent(field.replaceAll("+", " "));
   } catch {
     return "";
   }
@@ -188,18 +192,6 @@ async function* gunzipped(
   } catch (error) {
     throw error instanceof WeirError ? error : badSource(uri, "it is not a complete gzip file");
   }
-}
-
-/** Yields the lines of each chunk, in latin1 and without their line feeds. */
-async function* linesOf(chunks: AsyncIterable<Uint8Array>, tooLong: () => Error) {
-  let rest = "";
-  for await (const { buffer: bytes, byteOffset, length } of chunks) {
-    const lines = (rest + Buffer.from(bytes, byteOffset, length).toString("latin1")).split("\n");
-    rest = lines.pop()!;
-    yield lines;
-    if (rest.length > maxLineBytes) throw tooLong();
-  }
-  if (rest !== "") yield [rest];
 }
 
 interface SourceFile {

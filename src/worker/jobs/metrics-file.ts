@@ -6,6 +6,7 @@ import { metricsPlaceOf } from "../../rpc/protocol/lineage/job-validation.ts";
 import type { RunJobTask } from "../../rpc/protocol/tasks.ts";
 import { textOf } from "../../ufs/paths.ts";
 import { OutputDirectory, openOutput, unusableOutput } from "./output-files.ts";
+import { decodeText } from "../../lib/user-text.ts";
 
 /** The file is parsed on the worker's event loop, so it must be small. */
 const maxFileBytes = 64 * 1024;
@@ -30,7 +31,7 @@ export async function readMetrics(
     const content = Buffer.alloc(Math.min(size, maxFileBytes));
     await file.read(content, 0, content.length, 0).finally(() => file.close());
     if (size > maxFileBytes) throw unusableOutput(shown, "a metrics file has at most 64 KiB");
-    return metricsOf(content.toString());
+    return metricsOf(decodeText(content, `Cannot read "${shown}"`));
   } catch (error) {
     const [reason = ""] = (error instanceof Error ? error.message : String(error)).split("\n");
     return JSON.stringify({ error: reason.slice(0, 300) });

@@ -76,12 +76,12 @@ client: { operationTimeoutMs: 2min }`;
 
   it("never prints a value that may be a secret", () => {
     for (const text of [
-      ...["987654", "[987654]", "*987654", "!987654", "|987654", '"987654'].map(
+      ...["{ a: 987654 }", "[987654]", "*987654", "!987654", "|987654", '"987654'].map(
         (value) => `security:\n  token: ${value}`,
       ),
       "security: { token:987654 }",
       "security: token=987654",
-      "master: { rootOptions: { secretKey: 987654 } }",
+      "master: { rootOptions: { secretKey: [987654] } }",
       "master: { rootOptions: { secretKey=987654 } }",
       "master: { rootOptions: { endpoint: 'http://a:987654@host' } }",
       "master: { rootUri: 's3://a:b/987654@bucket' }",

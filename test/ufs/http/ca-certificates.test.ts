@@ -26,7 +26,7 @@ describe("The mount option caFile", () => {
     for (const path of ["/no/such/file", "/etc/passwd", directory, large, pipe, "/dev/zero"]) {
       await assert.rejects(load(path), {
         code: "InvalidArgument",
-        message: `Cannot use s3://bucket: the caFile "${path}" cannot be used, expected a readable PEM certificate file of at most 1 MiB on every worker`,
+        message: `Cannot use s3://bucket: the caFile "${path}" cannot be used, expected a readable PEM certificate file in UTF-8, of at most 1 MiB, on every worker`,
       });
     }
   });

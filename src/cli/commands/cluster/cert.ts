@@ -1,9 +1,10 @@
 /** `weir cert`: manages the cluster's CA and certificates. */
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { resolve } from "node:path";
 import { Argument, type Command } from "commander";
 import type { Config } from "../../../lib/config/config.ts";
 import { WeirError } from "../../../lib/errors.ts";
+import { readTextFile } from "../../../lib/user-text.ts";
 import { sharedFilesPath } from "../../../security/joining/shared-files.ts";
 import {
   initAuthority,
@@ -178,7 +179,7 @@ function listCertificates({ clusterName, security }: Config) {
   for (const role of certificateRoles) {
     const path = security.certFile ?? certsLayout(security.certsDir).certificate(role);
     if (!existsSync(path)) continue;
-    const pem = readFileSync(path, "utf8");
+    const pem = readTextFile(path);
     const isOfRole = () => certificatesIn(pem)[0]?.subjectAltName?.includes(`/${role}/`) === true;
     if (security.certFile !== undefined && !isOfRole()) continue;
     rows.push(row(role, pem, credentialsError(security, clusterName, role)));

@@ -1,6 +1,6 @@
 /** `weir cert issue client`: writes the one file that a user needs for every kind of client. */
 import { once } from "node:events";
-import { chmodSync, existsSync, mkdirSync, readFileSync } from "node:fs";
+import { chmodSync, existsSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { connect, rootCertificates } from "node:tls";
 import { revokedCertificates } from "../../../client/admin/credentials.ts";
@@ -12,6 +12,7 @@ import { type Access, accessIn } from "../../../lib/config/access.ts";
 import type { Config } from "../../../lib/config/config.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { replaceFile } from "../../../lib/os/private-files.ts";
+import { readTextFile } from "../../../lib/user-text.ts";
 import { isLoopback } from "../../../metrics/scrape-access.ts";
 import { type CliContext, type CommonOptions, outputOf, withClient } from "../../context.ts";
 import { printResult } from "../../format/output.ts";
@@ -45,7 +46,7 @@ export async function issueClientConfig(
     const reason = "the file has no token. Hint: pass --name USER";
     throw new WeirError("InvalidArgument", `Cannot use --ttl: ${reason}`);
   }
-  if (existsSync(path) && accessIn({ path, text: readFileSync(path, "utf8") }) === undefined) {
+  if (existsSync(path) && accessIn({ path, text: readTextFile(path) }) === undefined) {
     throw new WeirError("AlreadyExists", `Cannot overwrite "${path}". Hint: choose another --out`);
   }
   if (mkdirSync(directory, { recursive: true }) !== undefined) chmodSync(directory, 0o755);

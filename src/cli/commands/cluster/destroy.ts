@@ -65,7 +65,7 @@ function tierDirectories(layout: Layout): string[] {
   } catch (error) {
     // The saved configuration is rejected if the state directory was copied from elsewhere. Its
     // cache directories then belong to the original cluster, so do not delete them.
-    if (hasCode(error, "ConfigInvalid")) return [];
+    if (hasCode(error, "ConfigInvalid", "InvalidArgument")) return [];
     throw error;
   }
 }

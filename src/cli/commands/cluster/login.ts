@@ -1,5 +1,5 @@
 /** `weir login` and `weir logout`: single sign-on with a device code (RFC 8628). */
-import { existsSync, readFileSync, rmSync } from "node:fs";
+import { existsSync, rmSync } from "node:fs";
 import { dirname } from "node:path";
 import type { Command } from "commander";
 import { connectWith } from "../../../client/monitoring/cluster-view.ts";
@@ -8,6 +8,7 @@ import { accessIn } from "../../../lib/config/access.ts";
 import type { Config } from "../../../lib/config/config.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import { makePrivateDirectory, replaceFile } from "../../../lib/os/private-files.ts";
+import { readTextFile } from "../../../lib/user-text.ts";
 import type { MasterConnection } from "../../../rpc/leader-discovery/master-connection.ts";
 import { publicApi } from "../../../rpc/protocol/master/logins.ts";
 import { Credentials, loginFileOf, tokenFileOf } from "../../../security/tls/credentials.ts";
@@ -69,7 +70,7 @@ export function registerLogin(program: Command, context: CliContext): void {
 
 /** Returns the URLs that the Python, R and Hadoop clients take from the same configuration. */
 function gatewaysOf({ gateway, security: { caFile: path } }: Config): string {
-  const access = path ? accessIn({ path, text: readFileSync(path, "utf8") }) : undefined;
+  const access = path ? accessIn({ path, text: readTextFile(path) }) : undefined;
   return access?.endpoints.join() ?? gateway.publicUrl ?? "";
 }
 
@@ -100,7 +101,7 @@ async function signIn(masters: MasterConnection, { stderr }: CliContext) {
 }
 
 function tokenIn(file: string): string | undefined {
-  return existsSync(file) ? readFileSync(file, "utf8").trim() : undefined;
+  return existsSync(file) ? readTextFile(file).trim() : undefined;
 }
 
 async function revoke(masters: MasterConnection, token: string | undefined): Promise<void> {

@@ -1,11 +1,11 @@
 /** `weir lineage apply`: records all jobs in a pipeline file. */
-import { readFile } from "node:fs/promises";
 import { dirname, resolve } from "node:path";
 import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import { withLocalCode } from "../../../client/lineage/code-snapshots/snapshot.ts";
 import type { Submitted } from "../../../client/lineage/incremental-runs/versions.ts";
-import { rethrowAs, toWeirError, WeirError } from "../../../lib/errors.ts";
+import { toWeirError, WeirError } from "../../../lib/errors.ts";
+import { readTextFile } from "../../../lib/user-text.ts";
 import { attempt } from "../../attempt.ts";
 import { type CliContext, withClient, type AddCommand } from "../../context.ts";
 import { printResult, table } from "../../format/output.ts";
@@ -101,7 +101,7 @@ export async function loadPipeline(
   { param }: PipelineOptions,
 ): Promise<PipelineJob[]> {
   const path = resolve(context.cwd, file);
-  const text = await readFile(path, "utf8").catch(rethrowAs(`Cannot read "${file}"`));
+  const text = readTextFile(path, `Cannot read "${file}"`);
   const jobs: PipelineJob[] = [];
   for (const each of parsePipeline(text, file, param)) {
     const local = { cwd: dirname(path), code: each.code, env: context.environment };

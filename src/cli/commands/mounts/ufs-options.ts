@@ -1,9 +1,10 @@
 /** Reads `key=value` UFS options from the command line, a file and the environment. */
-import { readFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { InvalidArgumentError } from "commander";
-import { toWeirError, WeirError } from "../../../lib/errors.ts";
+import { WeirError } from "../../../lib/errors.ts";
+import { readTextFile } from "../../../lib/user-text.ts";
 import type { CliContext } from "../../context.ts";
+import { readOptionFile } from "./option-file.ts";
 
 /**
  * Matches the names of options that hold secrets, whose values must not appear on a command line.
@@ -38,13 +39,17 @@ export function ufsOptions(
       `Cannot use the option "${key}": other users can see command lines. Hint: use ${key}=@env:NAME, ${key}=@file:PATH or --option-file`,
     );
   }
-  const all = { ...(file === undefined ? {} : optionsOf(resolve(context.cwd, file))), ...given };
+  const all = {
+    ...(file === undefined ? {} : readOptionFile(resolve(context.cwd, file))),
+    ...given,
+  };
   const prefix = "@env:";
   return Object.fromEntries(
     Object.entries(all).map(([key, value]) => {
       const [, path] = /^@file:(.*)/s.exec(value) ?? [];
       if (path !== undefined) {
-        return [key, textOf(resolve(context.cwd, path)).replace(/\r?\n$/, "")];
+        const operation = `Cannot read the option "${key}" from "${path}"`;
+        return [key, readTextFile(resolve(context.cwd, path), operation).trim()];
       }
       if (!value.startsWith(prefix)) return [key, value];
       const name = value.slice(prefix.length);
@@ -56,31 +61,6 @@ export function ufsOptions(
       );
     }),
   );
-}
-
-function optionsOf(file: string): Record<string, string> {
-  const options: Record<string, string> = {};
-  for (const [index, line] of textOf(file).split(/\r?\n/).entries()) {
-    if (/^\s*(#|$)/.test(line)) continue;
-    const pair = parsePair(line.trim());
-    if (pair === undefined) {
-      // Leave the line's text out of the error, because it may contain a secret.
-      throw new WeirError(
-        "InvalidArgument",
-        `Cannot use the options of "${file}": line ${index + 1} is not key=value`,
-      );
-    }
-    options[pair[0]] = pair[1];
-  }
-  return options;
-}
-
-function textOf(file: string): string {
-  try {
-    return readFileSync(file, "utf8");
-  } catch (error) {
-    throw toWeirError(error, `Cannot read the options of "${file}"`);
-  }
 }
 
 function parsePair(text: string): readonly [key: string, value: string] | undefined {

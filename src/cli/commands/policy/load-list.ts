@@ -5,12 +5,11 @@ import { resolve } from "node:path";
 import { Readable } from "node:stream";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { partsOf, toWeirError, WeirError } from "../../../lib/errors.ts";
+import { linesOf, listedPath } from "../../../lib/user-text.ts";
 import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
 import { countOf, printResult } from "../../format/output.ts";
 import { joinPath, parsePath, showMessage, showPath } from "../../paths.ts";
 import { printNotice, withProgress } from "../../progress/progress.ts";
-
-const maxLineBytes = 65_536;
 
 /** Loads the files that `list` names, a local file or `-`. Relative names start at `directory`. */
 export async function loadList(
@@ -23,7 +22,7 @@ export async function loadList(
   let listed: number | undefined;
   const paths = async function* () {
     let count = 0;
-    for await (const line of linesOf(context, list)) {
+    for await (const line of pathsOf(context, list)) {
       count++;
       yield base === undefined || line.startsWith("/") ? line : joinPath(base, line);
     }
@@ -56,24 +55,27 @@ function failureText(path: string, error: WeirError, isJson: boolean): string {
 /** Counts the names of a list, if it can be read twice. */
 async function countLines(context: CliContext, list: string, signal: AbortSignal) {
   if (list === "-" || !(await stat(resolve(context.cwd, list))).isFile()) return undefined;
-  return Readable.from(linesOf(context, list)).reduce((count: number) => count + 1, 0, { signal });
+  return Readable.from(pathsOf(context, list)).reduce((count: number) => count + 1, 0, { signal });
 }
 
-/** Yields the lines that are not empty, as latin1 strings like all namespace paths. */
-async function* linesOf({ stdin, cwd }: CliContext, list: string): AsyncGenerator<string> {
+/** Yields the lines that are not blank, as latin1 strings like all namespace paths. */
+async function* pathsOf({ stdin, cwd }: CliContext, list: string): AsyncGenerator<string> {
   const operation = `Cannot read the list "${list}"`;
   const chunks: typeof stdin = list === "-" ? stdin : createReadStream(resolve(cwd, list));
-  let rest = "";
+  const tooLong = () =>
+    new WeirError("InvalidArgument", `${operation}: expected one path per line`);
+  let number = 0;
+  const refuse = (reason: string) =>
+    new WeirError("InvalidArgument", `${operation}: line ${number} ${reason}`);
   try {
-    for await (const chunk of chunks) {
-      const lines = (rest + Buffer.from(chunk).toString("latin1")).split(/\r?\n/);
-      rest = lines.pop()!;
-      yield* lines.filter((line) => line !== "");
-      if (rest.length > maxLineBytes)
-        throw new WeirError("InvalidArgument", `${operation}: expected one path per line`);
+    for await (const lines of linesOf(chunks, tooLong)) {
+      for (const line of lines) {
+        number++;
+        const path = listedPath(line, refuse);
+        if (path !== "") yield path;
+      }
     }
   } catch (thrown) {
     throw toWeirError(thrown, operation);
   }
-  if (rest !== "") yield rest;
 }

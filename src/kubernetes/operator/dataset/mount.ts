@@ -134,10 +134,16 @@ export async function readOptions({ context, resource }: DatasetPass): Promise<C
       `Cannot find a Secret "${name}" of type ${secretType}. Hint: kubectl create secret generic ${name} --type ${secretType} --from-env-file FILE`,
     );
   }
-  // `kubectl create secret --from-file` keeps the file's final newline.
-  const entries = Object.entries(secretText(secret)).map(
-    ([key, value]) => [key, value.replace(/\r?\n$/, "")] as const,
-  );
+  // `kubectl create secret` keeps a file's final newline, and the spaces and quotes of a .env file.
+  const entries = Object.entries(secretText(secret)).map(([key, text]) => {
+    const value = text.trim();
+    if (!/^(["']).*\1$/s.test(value)) return [key, value] as const;
+    const reason = "kubectl has kept the quotes around the value. Hint: remove them";
+    throw new WeirError(
+      "InvalidArgument",
+      `Cannot use "${key}" of the Secret "${name}": ${reason}`,
+    );
+  });
   const version = secret.metadata!.resourceVersion!;
   return { options: { ...options, ...Object.fromEntries(entries) }, version };
 }

@@ -5,11 +5,11 @@
  * Each start creates a CA and publishes it in the webhook's configuration, so no key is stored.
  * The Operator Lifecycle Manager instead supplies a certificate, and restarts the pod to renew it.
  */
-import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import type { V1MutatingWebhookConfiguration, V1Pod } from "@kubernetes/client-node";
 import { fastify } from "fastify";
 import { sleepOn, systemClock } from "../../../lib/clock.ts";
+import { readTextFile } from "../../../lib/user-text.ts";
 import { createAuthority, issueCertificate } from "../../../security/tls/authority.ts";
 import { dayMs } from "../../../security/tls/certificates.ts";
 import type { OperatorContext } from "../resource.ts";
@@ -63,8 +63,8 @@ export async function runWebhook(
 
 async function credentialsOf(name: string, certsDir: string | undefined) {
   if (certsDir !== undefined) {
-    const read = (file: string) => readFile(join(certsDir, file), "utf8");
-    return { cert: await read("tls.crt"), key: await read("tls.key"), ca: undefined };
+    const read = (file: string) => readTextFile(join(certsDir, file));
+    return { cert: read("tls.crt"), key: read("tls.key"), ca: undefined };
   }
   const clusterName = "weir-webhook";
   const { certificate, signer } = await createAuthority(clusterName);

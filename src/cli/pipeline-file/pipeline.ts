@@ -195,7 +195,9 @@ function withDefaultOutput(definition: unknown): unknown {
 }
 
 function validationErrorOf(issue: z.core.$ZodIssue): ValidationError {
-  const shown = issue.path.slice(issue.path[0] === "jobs" ? 1 : 0).join(".");
+  const shown = issue.path
+    .slice(issue.path[0] === "jobs" && issue.path.length > 1 ? 1 : 0)
+    .join(".");
   if (issue.code === "unrecognized_keys") {
     const [key = ""] = issue.keys;
     const at = shown === "" ? "" : ` of "${shown}"`;

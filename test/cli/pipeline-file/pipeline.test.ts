@@ -169,7 +169,7 @@ jobs:
     const lines = ["keepRuns:", "gpus: true", "stdout: no", "image: null", "in: *.csv"];
     for (const line of [...lines, "env: { A: ! grep x }"])
       assert.match(refusal(file(line)), /line 7: /, line);
-    assert.match(refusal(""), /expected at least one named job/);
+    assert.match(refusal(""), /"jobs" is missing: expected at least one named job/);
   });
 
   it("overrides nested parameters, but not their aliases", () => {

@@ -7,7 +7,7 @@ import { packagesOf } from "../rpc/protocol/lineage/job-runtime.ts";
 import type { JobStatus } from "../rpc/protocol/lineage/status.ts";
 import type { LineageInfo, LineageNode, LineageOutput } from "../rpc/protocol/namespace.ts";
 import { pick } from "./fields.ts";
-import { toApiPath } from "./paths.ts";
+import { toApiPath, toApiMessage } from "./paths.ts";
 import type {
   JobAttempts,
   LineageGraph,
@@ -79,7 +79,7 @@ export function attemptsOf({ attempts, state }: LineageInfo): JobAttempts {
         ...pick(attempt, "worker", "durationMs", "exitCode"),
         state: isRunning ? "running" : outcome,
         startedMs: attempt.startedWallMs,
-        error: attempt.error && plainText(attempt.error),
+        error: attempt.error && plainText(toApiMessage(attempt.error)),
       };
     }),
   };

@@ -82,7 +82,7 @@ export function progressOf(progress: TreeOpInfo | DataPolicyRun) {
     failures: progress.failures.map(({ path, code, detail }) => ({
       path: toApiPath(path),
       code,
-      detail: toApiMessage(detail),
+      detail: toApiMessage(detail, path || undefined),
     })),
     samples: progress.samples.map(toApiPath),
   };

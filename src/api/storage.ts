@@ -48,7 +48,7 @@ export function operationOf(entry: WritebackEntry): WritebackOperation {
     ...pick(entry, "mountId", "kind", "state", "attempts", "ageMs"),
     path: toApiPath(path),
     to: to && toApiPath(to),
-    error: entry.error && toApiMessage(entry.error),
+    error: entry.error && toApiMessage(entry.error, path),
     ...entry.wait,
   };
 }
@@ -70,5 +70,11 @@ export const encodeId = (id: string) => Buffer.from(id, "latin1").toString("base
 export const decodeId = (id: string) => Buffer.from(id, "base64url").toString("latin1");
 
 export function conflictOf({ id, kind, path, detail, at }: ConflictInfo): Conflict {
-  return { id: encodeId(id), kind, path: toApiPath(path), detail, atMs: epochMsOf(at) };
+  return {
+    id: encodeId(id),
+    kind,
+    path: toApiPath(path),
+    detail: toApiMessage(detail, path),
+    atMs: epochMsOf(at),
+  };
 }

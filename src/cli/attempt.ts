@@ -12,6 +12,7 @@ import { lastPart } from "./paths.ts";
 import { fromText } from "../client/path-names.ts";
 import { printLive } from "./progress/progress.ts";
 import { errorText } from "./format/error-text.ts";
+import { atPath, withoutInodes } from "../lib/error-paths.ts";
 
 /** Names an operation in error messages: `create "/a"` or `rename "/a" to "/b"`. */
 export type OperationName =
@@ -45,9 +46,10 @@ export function operationError(operation: OperationName, thrown: unknown): WeirE
   const subjects = (target === undefined ? [operand] : [operand, target]).map(fromText);
   const prefix = `Cannot ${verb} "${subjects.join(`" ${preposition ?? ""} "`)}"`;
   const error = toWeirError(thrown, prefix);
-  if (error.message.startsWith(`${prefix}: `)) return error;
+  if (error.message.startsWith(`${prefix}: `)) return atPath(error);
   const { code, outcome } = error;
-  return new WeirError(code, `${prefix}: ${reasonOf(error.message, subjects)}`, {
+  const reason = withoutInodes(reasonOf(error.message, subjects));
+  return new WeirError(code, `${prefix}: ${reason}`, {
     cause: error,
     outcome,
   });

@@ -5,6 +5,7 @@ import type { Config } from "../lib/config/config.ts";
 import { localUsers, parseCaller } from "./users.ts";
 import { findConfig, readConfig } from "../lib/config/find-config.ts";
 import { type Output, outputTo } from "./format/output.ts";
+import { atPath } from "../lib/error-paths.ts";
 
 export interface CliContext {
   readonly cwd: string;
@@ -135,6 +136,8 @@ export async function withClient<T>(
   try {
     const acting = caller === undefined ? client : client.as(caller);
     return await use(acting, outputOf(context, options));
+  } catch (error) {
+    throw atPath(error);
   } finally {
     await client.close();
   }

@@ -13,6 +13,7 @@ import type { InodeClient } from "./inode-client.ts";
 import { type PathPlace, splitPath } from "./path-names.ts";
 import type { Session } from "./session/session.ts";
 import type { ClientProperties } from "../lib/object-properties.ts";
+import { atPath } from "../lib/error-paths.ts";
 
 /** Maximum number of symbolic links followed in one path. The masters use the same limit. */
 const maxLinks = 40;
@@ -142,13 +143,17 @@ export class Paths {
     const top = await this.stat(path, { follow });
     yield { path, status: top };
     const listed = (at: string, { inode }: FileStatus) => ({
+      at,
       prefix: at === "/" ? at : `${at}/`,
       entries: this.inodes.list(inode, undefined, namesOnly)[Symbol.asyncIterator](),
     });
     const open = top.kind === "directory" ? [listed(path, top)] : [];
     try {
       for (let last = open.at(-1); last !== undefined; last = open.at(-1)) {
-        const next = await last.entries.next();
+        const { at: directory, entries } = last;
+        const next = await entries.next().catch((thrown: unknown) => {
+          throw atPath(thrown, directory);
+        });
         if (next.done === true) {
           open.pop();
           continue;

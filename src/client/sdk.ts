@@ -63,6 +63,7 @@ import type { RunDifferences } from "./lineage/history/diff.ts";
 import { type RunOrder, sortRuns } from "./lineage/history/parameters.ts";
 import type { Checkout } from "./lineage/history/runs.ts";
 import { type RunSummary, summariesOf, summaryOf } from "./lineage/history/summaries.ts";
+import { errorAt, messageAt, withPathErrors } from "./path-errors.ts";
 export type {
   FailureSummary,
   JobFreshness,
@@ -250,6 +251,7 @@ export class Weir {
 
   constructor(client: WeirClient) {
     this.#client = client;
+    return withPathErrors(this);
   }
 
   /**
@@ -432,7 +434,7 @@ export class Weir {
       const path = toText(chunk.path);
       if (chunk.error !== undefined) {
         earlier.length = 0;
-        yield { path, error: chunk.error };
+        yield { path, error: errorAt(chunk.error, path) };
       } else if (!chunk.isLast) earlier.push(chunk.bytes);
       else if (earlier.length === 0) yield { path, bytes: chunk.bytes };
       else yield { path, bytes: Buffer.concat([...earlier.splice(0), chunk.bytes]) };
@@ -448,7 +450,10 @@ export class Weir {
     paths: Iterable<string> | AsyncIterable<string>,
   ): AsyncGenerator<{ path: string; error: WeirError | undefined }> {
     const outcomes = this.#client.cacheFiles(mapped(paths, fromText), "hint");
-    return mapped(outcomes, ({ path, error }) => ({ path: toText(path), error }));
+    return mapped(outcomes, ({ path, error }) => ({
+      path: toText(path),
+      error: errorAt(error, toText(path)),
+    }));
   }
 
   /**
@@ -480,8 +485,8 @@ export class Weir {
    * const head = await file.read(0, 4).finally(() => file.close());
    * ```
    */
-  open(path: string, mode: "r" | "r+" | "a" = "r"): Promise<FileHandle> {
-    return this.#client.open(fromText(path), mode);
+  async open(path: string, mode: "r" | "r+" | "a" = "r"): Promise<FileHandle> {
+    return withPathErrors(await this.#client.open(fromText(path), mode), path);
   }
 
   /**
@@ -509,7 +514,7 @@ export class Weir {
   async fileList(path: string, options: { generation?: number | string } = {}): Promise<FileList> {
     const list = await this.#client.dataSets.fileList(fromText(path), options.generation);
     const decode = (file: ListedFile) => ({ ...file, path: toText(file.path) });
-    return {
+    const files: FileList = {
       length: list.length,
       generation: list.generation,
       directory: toText(list.directory),
@@ -517,6 +522,7 @@ export class Weir {
       slice: (from, to, more) => list.slice(from, to, more).then(decodePaths),
       [Symbol.asyncIterator]: () => mapped(list, decode),
     };
+    return withPathErrors(files, path);
   }
 
   /** Mounts several UFSs as layers of one directory. @throws WeirError as `mount` */
@@ -866,7 +872,15 @@ function decodePaths<T extends { readonly path: string }>(items: readonly T[]): 
 }
 
 function decodeLineage(lineage: LineageInfo): LineageInfo {
-  return { ...lineage, inputs: decodePaths(lineage.inputs), outputs: decodePaths(lineage.outputs) };
+  const { inputs, outputs, attempts } = lineage;
+  return {
+    ...lineage,
+    inputs: decodePaths(inputs),
+    outputs: decodePaths(outputs),
+    attempts: attempts.map((each) =>
+      each.error ? { ...each, error: messageAt(each.error) } : each,
+    ),
+  };
 }
 
 function decodeStatus(status: FileStatus): FileStatus {

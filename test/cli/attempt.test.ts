@@ -11,6 +11,11 @@ describe("an error reworded for a command", () => {
     ['Cannot find "/a": no such file', 'cannot find "/a": no such file'],
     ['Cannot find "/a/dir": no such file', "no such file"],
     ["Cannot talk to 127.0.0.1:1: it is silent", "cannot talk to 127.0.0.1:1: it is silent"],
+    [
+      'Cannot create "dir" in directory 1: uid 7 may not write in directory 1',
+      "uid 7 may not write in the directory",
+    ],
+    ["Cannot load directory 12: it is busy", "cannot load the directory: it is busy"],
     ["Cannot go on", "cannot go on"],
     ['Cannot set attribute "user.x" of inode 4: "user.x" is absent', '"user.x" is absent'],
   ] as const) {

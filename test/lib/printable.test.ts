@@ -3,7 +3,9 @@ import { execFileSync } from "node:child_process";
 import * as fc from "fast-check";
 import { isPrintable, printableJson, quoteName } from "../../src/lib/printable.ts";
 
-const unit = fc.constantFrom(..."a7 '\\\"$`é😀\n\t\r\x07\x1b\x7f\x9b\u061c\u202e\u2066\u2028");
+const unit = fc.constantFrom(
+  ...Array.from("a7 '\\\"$`é😀\n\t\r\x07\x1b\x7f\x9b\u061c\u202e\u2066\u2028"),
+);
 
 describe("Other people's text", () => {
   let names: string[];

@@ -6,10 +6,10 @@
 import { setImmediate } from "node:timers/promises";
 import { type Clock, systemClock } from "../../lib/clock.ts";
 import type { CliContext, CommonOptions } from "../context.ts";
-import { showMessage } from "../paths.ts";
 import { type Amounts, Estimator, reportText } from "./estimate.ts";
 import { printable } from "../../lib/printable.ts";
 import { jsonText } from "../format/output.ts";
+import { toApiMessage } from "../../api/paths.ts";
 
 type Place = Pick<CliContext, "stderr" | "environment">;
 type Format = { readonly json?: CommonOptions["json"] | false };
@@ -100,7 +100,7 @@ export class Progress {
 
   /** Sets the reason for the wait, which may quote a UFS's error and file names. */
   waitsFor(reason: string | undefined): void {
-    this.#amounts.waitsFor = reason && showMessage(reason);
+    this.#amounts.waitsFor = reason && toApiMessage(reason);
   }
 
   add(count: number): void {

@@ -30,6 +30,7 @@ import { type Cli, type JobHost, startJobHost } from "./host.ts";
 import { jobLayoutOf, type NodeOrder, removeHost } from "./node.ts";
 import { persistAll, reportLeft } from "./persist.ts";
 import { JobEnd, TimeLimit } from "./time-limit.ts";
+import { printNotice } from "../progress/progress.ts";
 
 export interface JobOptions {
   readonly root: string;
@@ -54,7 +55,7 @@ export async function runJob(given: Cli, command: string[], options: JobOptions)
   delete environment["WEIR_ENDPOINT"];
   const cli = { ...given, context: { ...given.context, environment } };
   const { context } = cli;
-  const say = (line: string) => void context.stderr.write(`weir: ${line}\n`);
+  const say = (line: string) => printNotice(context.stderr, `weir: ${line}`);
   const { SLURM_JOB_ID: jobId, SLURM_JOB_NUM_NODES: nodeCount } = environment;
   if (jobId === undefined || nodeCount === undefined) {
     const hint = "Hint: run this command from a script that you submit with sbatch";

@@ -12,12 +12,14 @@ import type { MasterConnection } from "../../rpc/leader-discovery/master-connect
 import { connectMasters, connectWith } from "../../client/monitoring/cluster-view.ts";
 import { bytesText } from "../../lib/bytes-text.ts";
 import { countOf } from "../format/output.ts";
-import { showMessage, showPath } from "../paths.ts";
+import { showPath } from "../paths.ts";
 import type { SupervisedChild } from "./child.ts";
 import type { Layout } from "../../lib/config/local-layout.ts";
 import { removeIfEmpty, safeList } from "./leftovers.ts";
 import { abortConnection, detachAll } from "../../lib/os/unmount.ts";
 import { loadCredentials } from "../../security/tls/credentials.ts";
+import { quoteName } from "../../lib/printable.ts";
+import { toApiMessage } from "../../api/paths.ts";
 
 /** How long shutdown waits without progress. Allows for a leader election or a worker restart. */
 const stallMs = 8000;
@@ -157,7 +159,7 @@ export async function conflictsText(config: Config): Promise<string[]> {
   masters.close();
   return problems
     .flatMap(({ kind, examples }) => (kind === "conflicts" ? examples : []))
-    .map(({ path, detail }) => `Conflict at ${showPath(path)}: ${showMessage(detail)}`);
+    .map(({ path, detail }) => `Conflict at ${quoteName(showPath(path))}: ${toApiMessage(detail)}`);
 }
 
 /** Describes the data that is not in the UFS, in a few lines. */
@@ -170,13 +172,16 @@ export function leftText(left: FlushResult): string[] {
   ];
   if (queue.operations > 0) lines.push(`Write-back left: ${queueText(queue)}`);
   if (queue.waitsFor !== undefined) lines.push(`Reason: ${queue.waitsFor}`);
-  if (queue.error !== undefined) lines.push(`Last error: ${showMessage(queue.error)}`);
+  if (queue.error !== undefined) lines.push(`Last error: ${toApiMessage(queue.error)}`);
   return lines;
 }
 
 function filesText(title: string, { files, bytes, examples }: DirtyFiles["unpersisted"]): string[] {
   if (files === 0) return [];
-  const names = [...examples.map(showPath), ...(files > examples.length ? ["…"] : [])];
+  const names = [
+    ...examples.map(showPath).map(quoteName),
+    ...(files > examples.length ? ["…"] : []),
+  ];
   return [`${title}: ${countOf(files, "file")}, ${bytesText(bytes)} (${names.join(", ")})`];
 }
 

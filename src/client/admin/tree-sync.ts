@@ -15,6 +15,7 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Paths } from "../paths.ts";
 import { DataSets, type SyncOptions } from "../data-sets/data-sets.ts";
 import { join } from "node:path/posix";
+import { withoutInodes } from "../../lib/error-paths.ts";
 
 /** Directories in flight at once. */
 const concurrency = 8;
@@ -272,7 +273,7 @@ export class TreeSync {
     if (this.#failures.length < maxReportedFailures) {
       const error = toWeirError(thrown, `Cannot sync "${path}"`);
       this.#firstError ??= error;
-      this.#failures.push({ path, message: error.message });
+      this.#failures.push({ path, message: withoutInodes(error.message) });
     }
   }
 

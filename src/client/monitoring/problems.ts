@@ -17,6 +17,7 @@ import {
 } from "../../rpc/protocol/problems.ts";
 import { toText } from "../path-names.ts";
 import { findExpiringCertificates } from "./expiring-certificates.ts";
+import { messageAt } from "../path-errors.ts";
 
 const masterTimeoutMs = 1000;
 const mountTimeoutMs = 3000;
@@ -61,7 +62,11 @@ async function askLeader(
     const { problems } = await masters.call(masterApi.problems, { thorough }, options);
     return problems.map((problem) => ({
       ...problem,
-      examples: problem.examples.map(({ path, detail }) => ({ path: toText(path), detail })),
+      message: messageAt(problem.message),
+      examples: problem.examples.map(({ path, detail }) => ({
+        path: toText(path),
+        detail: messageAt(detail),
+      })),
     }));
   } catch (error) {
     if (!hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader")) throw error;

@@ -1,12 +1,13 @@
 /** Reports errors as `application/problem+json` (RFC 9457) with Weir's error code. */
 import { STATUS_CODES } from "node:http";
-import type { FastifyError, FastifyReply } from "fastify";
+import type { FastifyError, FastifyReply, FastifyRequest } from "fastify";
 import { httpStatusOf, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { TooManyRequests } from "../admission.ts";
 import { securityHeaders } from "./browser-policy.ts";
-import { toApiMessage } from "../../api/paths.ts";
+import { toApiMessage, fromApiPath } from "../../api/paths.ts";
 import type { ProblemDetails } from "../../api/schemas/common.ts";
+import { atPath } from "../../lib/error-paths.ts";
 
 export const problemType = "application/problem+json";
 
@@ -31,7 +32,14 @@ export function sendProblem(
   if (status === 401) reply.header("www-authenticate", 'Bearer realm="weir"');
   if (status === 429 || status === 503) reply.header("retry-after", "1");
   reply.code(status).headers(securityHeaders).type(problemType);
-  reply.send(Buffer.from(JSON.stringify(problemOf(error, status))));
+  reply.send(Buffer.from(JSON.stringify(problemOf(atPath(error, pathOf(reply.request)), status))));
+}
+
+/** Returns the path that a request is about. The request may not have been validated. */
+function pathOf({ query, body }: FastifyRequest): string | undefined {
+  const given = [query, body] as ({ path?: unknown } | null | undefined)[];
+  const path = given.map((each) => each?.path).find((each) => typeof each === "string");
+  return path?.startsWith("/") === true ? fromApiPath(path) : undefined;
 }
 
 /** Responds to anything that a route or the framework throws. */

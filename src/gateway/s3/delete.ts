@@ -74,7 +74,7 @@ async function deleteObjects(request: S3Request): Promise<S3Reply> {
   const observe = batchObserver(request, objects);
   const tryDelete = (object: Deletion) =>
     deleteKey(request, object, observe).catch((thrown: unknown) => {
-      const { code, message } = toS3Error(thrown);
+      const { code, message } = toS3Error(thrown, { bucket: request.bucket, key: object.Key });
       // Fail the whole request on a transient error. Clients retry a failed request, but not the
       // keys that a successful response lists as failed.
       if (code === "SlowDown" || code === "InternalError") throw thrown;

@@ -2,6 +2,7 @@
 import type { OutgoingHttpHeaders } from "node:http";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
 import { toApiMessage } from "../../api/paths.ts";
+import { fromText } from "../../client/path-names.ts";
 
 const statusOf = {
   AccessDenied: 403,
@@ -116,12 +117,19 @@ const s3CodeOf: Readonly<Record<ErrorCode, S3ErrorCode>> = {
   Internal: "InternalError",
 };
 
-/** Converts any thrown value. The message of an unexpected error is withheld. */
-export function toS3Error(thrown: unknown): S3Error {
+/**
+ * Converts any thrown value. The message of an unexpected error is withheld.
+ * @param subject The bucket and key of the request, for the message.
+ */
+export function toS3Error(
+  thrown: unknown,
+  subject?: { readonly bucket: string; readonly key: string },
+): S3Error {
   if (thrown instanceof S3Error) return thrown;
   if (!(thrown instanceof WeirError)) {
     return new S3Error("InternalError", "Cannot serve the request: see the gateway's log");
   }
   if (thrown.cause instanceof S3Error) return thrown.cause;
-  return new S3Error(s3CodeOf[thrown.code], toApiMessage(thrown.message));
+  const path = subject && fromText(`/${subject.bucket}/${subject.key}`.replace(/(?<=.)\/$/s, ""));
+  return new S3Error(s3CodeOf[thrown.code], toApiMessage(thrown.message, path));
 }

@@ -33,7 +33,7 @@ export function findFullCache({
       message: `${subject} do not fit in the cache: ${workers} no space for ${missingText(all)} more`,
       hint: `Run weir policy clear PATH ${policy}, or add cache space; loading then resumes. weir fs df shows what fills the cache`,
       examples: roots.map(([inode, some]) => ({
-        path: pathOf(reader, inode) ?? `inode ${inode}`,
+        path: pathOf(reader, inode) ?? "(removed)",
         detail: `${missingText(some)} not loaded`,
       })),
     });

@@ -156,7 +156,7 @@ function withPaths(reader: StateReader, failing: readonly Repetition[]) {
   // Look up only the paths that are shown.
   return failing.filter(isStuck).map((each, i) => ({
     ...each,
-    path: (i < maxExamples && pathOf(reader, each.inode)) || `inode ${each.inode}`,
+    path: (i < maxExamples && pathOf(reader, each.inode)) || "(removed)",
   }));
 }
 

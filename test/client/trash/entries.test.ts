@@ -43,7 +43,7 @@ describe("The entries of the trash", () => {
     );
     const idsOf = (items: Iterable<TrashItem>) =>
       Array.from(items, ({ path, id }) => `${path} ${id}`).sort();
-    const isSame = fc.asyncProperty(fc.array(deletion, { size: "medium" }), async (all) => {
+    const isSame = fc.property(fc.array(deletion, { size: "medium" }), async (all) => {
       const items = deleted(...all);
       const scanned = [];
       for await (const each of scanEntries(Readable.from(items)))

@@ -19,7 +19,7 @@ import {
   configOf,
   outputOf,
 } from "../../context.ts";
-import { printResult } from "../../format/output.ts";
+import { printResult, linesText } from "../../format/output.ts";
 
 const deadlineMs = 30_000;
 /** RFC 8628, section 3.5. */
@@ -83,7 +83,9 @@ function mastersOf(config: Config): MasterConnection {
 
 async function signIn(masters: MasterConnection, { stderr }: CliContext) {
   const begun = await masters.callPublic(publicApi.beginDeviceLogin, {}, deadlineMs);
-  stderr.write(`Open ${begun.url}\nin any browser, and confirm the code ${begun.userCode}\n`);
+  stderr.write(
+    linesText([`Open ${begun.url}`, `in any browser, and confirm the code ${begun.userCode}`]),
+  );
   let { intervalMs } = begun;
   for (const endMs = performance.now() + begun.lifetimeMs; performance.now() < endMs;) {
     await sleep(intervalMs);
@@ -93,7 +95,7 @@ async function signIn(masters: MasterConnection, { stderr }: CliContext) {
       if (polled.isTooFast) intervalMs += slowDownMs;
     } catch (error) {
       if (!hasCode(error, "Unavailable", "DeadlineExceeded", "Busy")) throw error;
-      stderr.write(`${error.message}; trying again\n`);
+      stderr.write(linesText([`${error.message}; trying again`]));
     }
   }
   const reason = "the code has expired. Hint: run weir login again";

@@ -17,6 +17,7 @@ import { type Progress, withProgress } from "../../progress/progress.ts";
 import { walkingTask } from "../../progress/tasks.ts";
 import { untilFinished } from "../policy/data-jobs.ts";
 import { quoteName } from "../../../lib/printable.ts";
+import { toApiMessage } from "../../../api/paths.ts";
 
 interface ChangeOptions extends CommonOptions {
   readonly recursive?: true;
@@ -95,7 +96,11 @@ async function changeTree(
 ): Promise<Changed> {
   const started = await client.treeOps.start(parsePath(path), change);
   const op = await untilFinished(client, started, progress);
-  const failures = op.failures.map((each) => ({ ...each, path: showPath(each.path) }));
+  const failures = op.failures.map((each) => ({
+    ...each,
+    path: showPath(each.path),
+    detail: toApiMessage(each.detail),
+  }));
   return { path, done: op.done, failed: op.failed, failures };
 }
 

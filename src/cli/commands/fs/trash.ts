@@ -101,7 +101,10 @@ export function registerTrash(program: Command, context: CliContext): void {
 
 /** Yields an entry's JSON in parts, because one directory can hold millions of files. */
 function* jsonOf({ contents, ...totals }: Shown): Generator<string> {
-  if (contents === undefined) return yield jsonText(totals);
+  if (contents === undefined) {
+    yield jsonText(totals);
+    return;
+  }
   yield `${jsonText(totals).slice(0, -1)},"contents":[`;
   yield* contents.map((file, index) => (index === 0 ? "" : ",") + jsonText(file));
   yield "]}";

@@ -33,6 +33,7 @@ import { showFailedRun, withFailureHint } from "./failed-run.ts";
 import { quoteName } from "../../../lib/printable.ts";
 import { errorLines } from "../../format/error-text.ts";
 import { listJobs } from "./list.ts";
+import { toApiMessage } from "../../../api/paths.ts";
 
 export function registerLineage(program: Command, context: CliContext): void {
   const lineage = addGroup(
@@ -242,7 +243,7 @@ export function lineageSheet(
     ["ATTEMPT", "EPOCH", "WORKER", "STARTED", "DURATION", "EXIT", "ERROR"],
     lineage.attempts.flatMap(
       ({ epoch, worker, startedWallMs, durationMs, exitCode, error }, index) => {
-        const [first = "", ...more] = errorLines(error ?? "");
+        const [first = "", ...more] = errorLines(toApiMessage(error ?? ""));
         const row = [
           index + 1,
           epoch,

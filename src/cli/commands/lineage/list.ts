@@ -42,7 +42,8 @@ export async function listJobs(
 
 async function hasTooManyJobs(client: WeirClient): Promise<boolean> {
   let count = 0;
-  for await (const _ of client.lineages.all()) if (++count > maxSurveyed) return true;
+  for await (const batch of batchesFrom(client.lineages.all(), 1000))
+    if ((count += batch.length) > maxSurveyed) return true;
   return false;
 }
 

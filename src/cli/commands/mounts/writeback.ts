@@ -16,10 +16,11 @@ import {
 } from "../../context.ts";
 import { printResult, countOf } from "../../format/output.ts";
 import { parsePath } from "../../paths.ts";
-import { forEachOperand } from "../../attempt.ts";
+import { forEachOperand, withPaths } from "../../attempt.ts";
 import { printTable } from "../../format/listing.ts";
 import { quoteName } from "../../../lib/printable.ts";
 import { batchesFrom } from "../../../lib/collections/batches.ts";
+import { atPath } from "../../../lib/error-paths.ts";
 
 export function registerWriteback(program: Command, context: CliContext): void {
   const writeback = addGroup(
@@ -56,7 +57,11 @@ export function registerWriteback(program: Command, context: CliContext): void {
         const path = given === undefined ? undefined : parsePath(given);
         const pages = client.writeback.pages({ onlyFailed: options.failed === true, path });
         const changes = async function* () {
-          for await (const page of pages) yield* changesOf(page);
+          try {
+            for await (const page of pages) yield* changesOf(page);
+          } catch (error) {
+            throw atPath(error, path);
+          }
         };
         await printTable(output, changes(), {
           headings: ["ID", "OPERATION", "PATH", "STATE", "ATTEMPTS", "AGE", "REASON", "ERROR"],
@@ -99,7 +104,7 @@ function registerConflicts(command: AddCommand, context: CliContext): void {
     "Revert a file to its version in the UFS; newer content is kept as .NAME.partial-N",
     ["revert /data/model.ckpt"],
   ).action((path: string, options: CommonOptions) =>
-    withClient(context, options, async (client, output) => {
+    withPaths(context, options, ["revert", path], async (client, output) => {
       const reverted = await client.writeback.revert(parsePath(path));
       printResult(output, { finished: reverted }, () =>
         reverted

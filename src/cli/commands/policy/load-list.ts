@@ -7,9 +7,10 @@ import { bytesText } from "../../../lib/bytes-text.ts";
 import { partsOf, toWeirError, WeirError } from "../../../lib/errors.ts";
 import { linesOf, listedPath } from "../../../lib/user-text.ts";
 import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
-import { countOf, printResult } from "../../format/output.ts";
-import { joinPath, parsePath, showMessage, showPath } from "../../paths.ts";
+import { countOf, printResult, jsonText } from "../../format/output.ts";
+import { joinPath, parsePath, showPath } from "../../paths.ts";
 import { printNotice, withProgress } from "../../progress/progress.ts";
+import { toApiMessage } from "../../../api/paths.ts";
 
 /** Loads the files that `list` names, a local file or `-`. Relative names start at `directory`. */
 export async function loadList(
@@ -48,8 +49,8 @@ export async function loadList(
 }
 
 function failureText(path: string, error: WeirError, isJson: boolean): string {
-  const message = `Cannot load "${path}": ${showMessage(partsOf(error.message).reason)}`;
-  return isJson ? JSON.stringify({ failure: { path, code: error.code, message } }) : message;
+  const message = `Cannot load "${path}": ${toApiMessage(partsOf(error.message).reason)}`;
+  return isJson ? jsonText({ failure: { path, code: error.code, message } }) : message;
 }
 
 /** Counts the names of a list, if it can be read twice. */

@@ -1,6 +1,6 @@
 /** `weir policy`: shows and sets path policies, such as pinning, replication, quotas and TTLs. */
 import { type Command, InvalidArgumentError, Option } from "commander";
-import { toApiPath } from "../../../api/paths.ts";
+import { toApiPath, toApiMessage } from "../../../api/paths.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Medium } from "../../../rpc/protocol/namespace.ts";
@@ -102,7 +102,11 @@ function registerReading(command: AddCommand, context: CliContext): void {
 
 async function listUnderReplicated(client: WeirClient, output: Output): Promise<void> {
   const { count, files } = await client.policies.listUnderReplicated();
-  const shown = files.map((each) => ({ ...each, path: showPath(each.path) }));
+  const shown = files.map((each) => ({
+    ...each,
+    path: showPath(each.path),
+    reason: toApiMessage(each.reason),
+  }));
   printResult(output, { count, files: shown }, () =>
     count === 0
       ? "No files are under-replicated"

@@ -20,6 +20,7 @@ import { fromText, toText } from "../../path-names.ts";
 import type { Paths } from "../../paths.ts";
 import type { Lineages } from "../lineages.ts";
 import type { JobLogs, LogEntry, ReadLogOptions } from "./job-logs.ts";
+import { messageAt } from "../../path-errors.ts";
 
 interface SetName {
   readonly place: JobPlace;
@@ -237,7 +238,7 @@ export function summaryOfFailure(run: FailedRun, textOf = toText): FailureSummar
     startedMs: run.startedWallMs,
     durationMs,
     exitCode,
-    error,
+    error: messageAt(error),
     files: run.files.map(({ path, size, mode, target }) => ({
       path: textOf(path),
       size,

@@ -12,6 +12,7 @@ import { write } from "../../exchange.ts";
 import type { Api } from "../api.ts";
 import { problemOf } from "../problem.ts";
 import { describeIn } from "./describe.ts";
+import { atPath } from "../../../lib/error-paths.ts";
 
 const describe = describeIn("files");
 const framesType = "application/vnd.weir.frames";
@@ -50,9 +51,10 @@ export function batchRoutes(api: Api, { logger }: Gateway): void {
     handler: async ({ client, body: { paths }, socket }) => {
       const errors = [];
       let index = 0;
-      for await (const { error } of client.cacheFiles(paths.map(fromApiPath), "hint")) {
+      for await (const { path, error } of client.cacheFiles(paths.map(fromApiPath), "hint")) {
         if (socket.destroyed) break;
-        if (error) errors.push({ index, code: error.code, detail: toApiMessage(error.message) });
+        if (error)
+          errors.push({ index, code: error.code, detail: toApiMessage(error.message, path) });
         index++;
       }
       return { errors };
@@ -89,7 +91,7 @@ function frameOf(chunk: Chunk): { header: Buffer; payload: Uint8Array } {
   const [kind, payload] =
     chunk.error === undefined
       ? [chunk.isLast ? frameKind.last : frameKind.more, chunk.bytes]
-      : [frameKind.error, Buffer.from(JSON.stringify(problemOf(chunk.error)))];
+      : [frameKind.error, Buffer.from(JSON.stringify(problemOf(atPath(chunk.error, chunk.path))))];
   const header = Buffer.allocUnsafe(5);
   header.writeUInt32BE(payload.length, header.writeUInt8(kind));
   return { header, payload };

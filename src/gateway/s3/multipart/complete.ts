@@ -25,6 +25,7 @@ import {
   requireOpenUpload,
   resultOf,
 } from "./upload.ts";
+import { toApiMessage } from "../../../api/paths.ts";
 
 const listedPart = z.looseObject({
   PartNumber: z.coerce.number().int(),
@@ -88,7 +89,7 @@ async function assemble(request: S3Request, listed: ListedPart[], etag: string):
     await storeObject(request, content, { metadata: upload.metadata, digest, mode });
   } catch (error) {
     if (!hasCode(error, "Lost")) throw error;
-    throw new S3Error("InvalidPart", `${error.message}. Hint: upload it again`);
+    throw new S3Error("InvalidPart", `${toApiMessage(error.message)}. Hint: upload it again`);
   }
   return { etag, checksum };
 }

@@ -57,10 +57,13 @@ export class S3Server {
     const startMs = performance.now();
     const responder = new Responder(response);
     let name: string | undefined;
+    let subject: ParsedRequest | undefined;
     let status: number;
     disconnectIfStalled(response);
     try {
       const parsed = parseRequest(raw, this.#domains);
+      // An error of a copy may be about its source.
+      if (parsed.headers["x-amz-copy-source"] === undefined) subject = parsed;
       const operation = route(operations, parsed);
       name = `s3:${operation.name}`;
       const caller = await this.#authenticate(parsed, response);
@@ -72,7 +75,7 @@ export class S3Server {
       await unlessQuorumLost(quorum, response, work);
       status = response.statusCode;
     } catch (thrown) {
-      const error = toS3Error(thrown);
+      const error = toS3Error(thrown, subject);
       status = error.status;
       if (status === 500) logger.error({ err: thrown, route: name }, "request failed");
       // A client that went away is not a failure of the gateway.

@@ -306,10 +306,10 @@ export class RecoverySurvey {
     return ++this.#examined % filesPerRest === 0 ? this.#options.rest() : undefined;
   }
 
-  /** Returns the file's quoted path, or its inode number, for messages. */
+  /** Returns the file's quoted path, for messages. */
   shownFile(inode: InodeId): string {
     const path = pathOf(this.#reader, inode);
-    return path === undefined ? `file ${inode}` : shownPath(path);
+    return path === undefined ? "a removed file" : shownPath(path);
   }
 
   /**

@@ -5,7 +5,10 @@
 import { isUtf8 } from "node:buffer";
 
 export const maxKeyBytes = 1024;
-export const maxObjectBytes = 5 * 2 ** 40;
+/** 10,000 parts of 5 GiB, which AWS calls 50 TB. */
+export const maxObjectBytes = 10_000 * 5 * 2 ** 30;
+/** The largest object that Weir writes to other object stores, and to S3 before format 18. */
+export const maxPortableObjectBytes = 5 * 2 ** 40;
 /** Only the last part of a multipart upload may be smaller. */
 export const minPartBytes = 5 * 1024 ** 2;
 /** Weir uploads a larger object in parts, unless a client has sent it whole. */

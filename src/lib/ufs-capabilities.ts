@@ -85,6 +85,8 @@ const table = {
   retainsDeleted: { file: yes, s3: no, gs: no, az: no, http: no, webhdfs: no, union: no },
   /** Names, link targets, objects and single uploads have the limits of s3-limits.ts. */
   hasS3Limits: { file: no, s3: yes, gs: yes, az: yes, http: no, webhdfs: no, union: no },
+  /** With `hasS3Limits`: an object can have `maxObjectBytes`, not just `maxPortableObjectBytes`. */
+  hasHugeObjects: { file: no, s3: yes, gs: no, az: no, http: no, webhdfs: no, union: no },
 
   /**
    * Who owns a file that a worker writes for a user.

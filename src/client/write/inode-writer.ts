@@ -15,7 +15,7 @@
 import { assert } from "../../lib/assert.ts";
 import { hasCode, toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { maxObjectBytes } from "../../lib/s3-limits.ts";
+import { maxObjectBytes, maxPortableObjectBytes } from "../../lib/s3-limits.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import { isMemoryOnly, isSyncedByClose, prefersDisk } from "../../rpc/protocol/durability.ts";
 import type { FileStatus, Timestamp } from "../../rpc/protocol/namespace.ts";
@@ -258,7 +258,8 @@ export class InodeWriter {
     // would reach a later call, and take the other buffered writes with it.
     const end = (offset ?? 0) + data.length;
     this.#requirePossibleSize(end);
-    if (end > maxObjectBytes && this.#size <= maxObjectBytes) await this.extend(end, {});
+    const limit = this.#size > maxPortableObjectBytes ? maxObjectBytes : maxPortableObjectBytes;
+    if (end > limit && this.#size <= limit) await this.extend(end, {});
     this.#lease.isMidWrite = mayContinue;
     this.draft.countWrite(data.length);
     if (this.#throttled === undefined && this.#fits(data.length))

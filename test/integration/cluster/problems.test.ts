@@ -175,13 +175,13 @@ function describeBucket(): void {
     assert.deepEqual(await keysBelow("pre/e"), []);
   });
 
-  it("refuses reserved names, long link targets and files beyond 5 TiB", async () => {
+  it("refuses reserved names, long link targets and files beyond 50 TB", async () => {
     await assert.rejects(client.writeFile("/s3/%S3%x", data), /reserved/);
     await assert.rejects(client.symlink("t".repeat(1601), "/s3/link"), tooLong);
     await client.symlink("t".repeat(1600), "/s3/link");
     const file = await client.open("/s3/f", "r+");
-    await assert.rejects(file.truncate(6 * 2 ** 40), { code: "FileTooLarge" });
-    await assert.rejects(file.write(6 * 2 ** 40, Buffer.from("x")), { code: "FileTooLarge" });
+    await assert.rejects(file.truncate(49 * 2 ** 40), { code: "FileTooLarge" });
+    await assert.rejects(file.write(49 * 2 ** 40, Buffer.from("x")), { code: "FileTooLarge" });
     await file.close();
     await drained();
   });

@@ -10,6 +10,7 @@ import { commandResult } from "../../../src/rpc/protocol/command-result.ts";
 import type { Command, Request } from "../../../src/rpc/protocol/commands.ts";
 import {
   blockSizeBytes,
+  bootstrapCommand,
   commitCommand,
   createCommand,
   entryOf,
@@ -64,6 +65,22 @@ describe("command validation", () => {
     machine.create("/f", {}, session);
     assert.equal(sessionOf(machine.state, session)?.expiresAtMs, largest);
   });
+
+  for (const [rootUri, version, maxBytes] of [
+    ["s3://bucket", 18, 50_000 * 2 ** 30],
+    ["s3://bucket", 17, 5 * 2 ** 40],
+    ["gs://bucket", 18, 5 * 2 ** 40],
+  ] as const) {
+    it(`limits a file in ${rootUri} to ${maxBytes} bytes in format ${version}`, () => {
+      const machine = new Machine();
+      machine.done({ ...bootstrapCommand, rootUri, version });
+      machine.done(pageOf(rootInodeId, [], { listedAtIndex: 1 }));
+      const session = machine.openSession();
+      const { inode } = machine.create("/f", {}, session);
+      machine.refused("FileTooLarge", { kind: "truncate", inode, size: maxBytes + 1 }, session);
+      machine.done({ kind: "truncate", inode, size: maxBytes }, session);
+    });
+  }
 
   it("refuses a commit whose block no block file can hold", () => {
     const machine = Machine.make();

@@ -128,7 +128,7 @@ export function changeContent(
   inode: Inode,
   change: ContentChange & { readonly unreferencedBytes?: number; readonly keepsExtents?: boolean },
 ): { readonly isWhole: boolean } {
-  requireStorableSize(context.state, inode, change.size);
+  requireStorableSize(context, inode, change.size);
   requireNoRetainedGrowth(context.state, inode, change.size);
   requireRoomIfUnlinked(context, inode, change.size);
   requireOutsideTail(inode, change.added);

@@ -9,6 +9,7 @@ import {
   encodeTarget,
   maxKeyBytes,
   maxObjectBytes,
+  maxPortableObjectBytes,
   maxTargetBytes,
   partOf,
 } from "../../../lib/s3-limits.ts";
@@ -17,7 +18,7 @@ import { markNameBytes, markPrefix } from "../../../lib/reserved-names.ts";
 import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import type { FileKind } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { refuse } from "../context/context.ts";
+import { type Context, refuse } from "../context/context.ts";
 import type { Inode, Link } from "../core/model.ts";
 import { edgeOf, mountOf } from "../core/queries.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
@@ -99,8 +100,15 @@ export function requireStorableName(
 }
 
 /** Refuses to grow a file beyond the largest object of its UFS. */
-export function requireStorableSize(reader: PointReader, file: Inode, size: number): void {
-  if (size <= Math.max(file.size, maxObjectBytes)) return;
-  if (prefixBytesOf(reader, file.mountId) === undefined) return;
-  refuse("FileTooLarge", `it would have ${size} bytes, expected at most 5 TiB in a bucket`);
+export function requireStorableSize(context: Context, file: Inode, size: number): void {
+  if (size <= Math.max(file.size, maxPortableObjectBytes)) return;
+  const mount = mountOf(context.state, file.mountId);
+  for (const ufs of mount === undefined ? [] : (mount.layers ?? [mount])) {
+    const { hasS3Limits, hasHugeObjects } = capabilitiesOf(ufs);
+    if (ufs.readOnly || !hasS3Limits) continue;
+    const isHuge = hasHugeObjects && context.clusterVersion >= 18;
+    if (isHuge && size <= maxObjectBytes) continue;
+    const limit = isHuge ? "50,000 GiB" : "5 TiB";
+    refuse("FileTooLarge", `it would have ${size} bytes, expected at most ${limit} in a bucket`);
+  }
 }

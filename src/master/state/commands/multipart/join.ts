@@ -84,7 +84,7 @@ export function joinParts(context: Context, command: CommandOf<"joinParts">): St
       size += extent.length;
     }
   }
-  requireStorableSize(state, file, size);
+  requireStorableSize(context, file, size);
   rows.settle();
   // Compaction would copy an object that has many small parts after all.
   const above = Math.max(compactionThreshold, 2 * rows.count);

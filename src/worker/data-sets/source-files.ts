@@ -159,7 +159,8 @@ export function readReport(
           size: Number(fields[size!]),
           etag: fields[etag!]!,
           modified: new Date(fields[time!]!),
-          pinnedVersion: fields[version!] || undefined,
+          // An object from before versioning has an empty id, and requests name it "null".
+          pinnedVersion: version === -1 ? undefined : fields[version!] || "null",
         };
         const isValid = Number.isSafeInteger(object.size);
         if (!isValid || object.key === "" || Number.isNaN(object.modified.getTime())) throw bad();

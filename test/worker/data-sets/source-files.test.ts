@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { Readable } from "node:stream";
 import { gzipSync } from "node:zlib";
+import { pinFingerprint } from "../../../src/lib/pinned-fingerprints.ts";
 import {
   readManifest,
   readReport,
@@ -43,6 +44,18 @@ describe("an S3 Inventory", () => {
       ["a,b", 1],
       ["c d", 3],
     ]);
+  });
+
+  it("pins the null version of an object with an empty version id", async () => {
+    const rows: SourceRow[] = [];
+    const work = { kind: "report", uri: "s3://r/0.csv.gz", columns } as const;
+    const versioned = { ...work, columns: [...columns, "VersionId"] };
+    await readReport(versioned, contextOf(gzipSync(`a,1,${time},e,true,""\n`), rows));
+    await readReport(work, contextOf(gzipSync(`a,1,${time},e,true\n`), rows));
+    assert.deepEqual(
+      rows.map(({ fingerprint }) => fingerprint),
+      [pinFingerprint("e", "null"), "e"],
+    );
   });
 
   it("is refused if a spreadsheet has rounded a size or rewritten a date", async () => {

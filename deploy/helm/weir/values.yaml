@@ -170,6 +170,7 @@ datasets:
   #     allowedUris: ["s3://photos"]
   #     allowWorkerIdentity: false # lets Datasets without credentials use the workers' identity
   #     allowAsOf: false # lets those Datasets read old versions too
+  #     allowPrivateFiles: false # lets those, and file:// ones, be data sets, which read all files
   #     allowShared: false
   #     allowPin: false
   namespaces: {}

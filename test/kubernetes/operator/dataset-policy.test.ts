@@ -50,7 +50,7 @@ describe("The policy for Datasets", () => {
     },
     team: { ...lists, allowedOwners: ["7:8"] },
     trusted: { ...lists, allowWorkerIdentity: true, allowShared: true, allowPin: true },
-    archive: { ...lists, allowWorkerIdentity: true, allowAsOf: true },
+    archive: { ...lists, allowWorkerIdentity: true, allowAsOf: true, allowPrivateFiles: true },
     other: { allowedUris: ["s3://other"] },
     removed: null,
   };
@@ -171,6 +171,20 @@ describe("The policy for Datasets", () => {
     refuses("trusted", { asOf }, /allowAsOf/);
     for (const namespace of ["weir", "archive"]) allows(namespace, { asOf });
     refuses("trusted", { options: { asOf } }, /"asOf" option/);
+  });
+
+  it("lets the workers' identity read other users' private files only on request", () => {
+    const specs = [{ immutable: true }, { options: { attributes: "false" } }];
+    for (const spec of specs) {
+      refuses("trusted", spec, /allowPrivateFiles/);
+      allows("team", { ...spec, options: { ...spec.options, ...options } });
+      allows("partner", { ...spec, options: { ...spec.options, ...role } });
+      for (const namespace of ["weir", "archive"]) allows(namespace, spec);
+    }
+    const uri = "file:///data/a";
+    allows("team", { uri, readOnly: true });
+    refuses("team", { uri, immutable: true }, /allowPrivateFiles/);
+    allows("archive", { uri, immutable: true });
   });
 
   it("lets no option choose another server, queue, account or identity", () => {

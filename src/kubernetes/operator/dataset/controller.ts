@@ -15,7 +15,14 @@ import { labelNodes, measureCache } from "./cache.ts";
 import { identityOf, pathOf } from "./identity.ts";
 import { listDatasets, readPolicy } from "./lookup.ts";
 import { ensureMount, findMount, readOptions, reportWriteback, requireHealthy } from "./mount.ts";
-import { accessOf, type DatasetPolicy, refusalOf, requireAllowed } from "./policy.ts";
+import {
+  type Access,
+  accessOf,
+  type DatasetPolicy,
+  refusalOf,
+  requireAllowed,
+  skipsRights,
+} from "./policy.ts";
 import { ensurePin, ensurePreload } from "./preload.ts";
 import { isActive, isInstalled, release } from "./release.ts";
 import { type DatasetPass, datasetPlural, refreshMs, type Settings, warn } from "./resource.ts";
@@ -94,13 +101,15 @@ async function applySpec(pass: DatasetPass, admin: Admin, policy: DatasetPolicy)
     return volume;
   } finally {
     const applied = recordOf(await findVolume(context, dataset))?.access;
-    const isAllowed = applied !== undefined && refusalOf(policy, dataset, applied) === undefined;
     // The record lags if the operator stopped after it had changed the mount, or if a backup was
     // restored. The sweep would then miss the removal of the mount's role from the policy.
     const mount = await findMount(client, dataset);
-    if (mount !== undefined && mount.options["roleArn"] !== applied?.role?.arn)
-      await revokeTokens(client, dataset);
-    else if (isAllowed) await ensureToken(context, admin, dataset);
+    const allows = (access: Access) => refusalOf(policy, dataset, access) === undefined;
+    const hasOtherRole = mount !== undefined && mount.options["roleArn"] !== applied?.role?.arn;
+    // Nor does the record tell if an administrator has made the mount a data set.
+    const isExposed = mount && skipsRights(mount) && !allows({ ...applied, skipsRights: true });
+    if (hasOtherRole || isExposed === true) await revokeTokens(client, dataset);
+    else if (applied !== undefined && allows(applied)) await ensureToken(context, admin, dataset);
   }
 }
 

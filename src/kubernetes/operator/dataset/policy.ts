@@ -34,6 +34,7 @@ const rulesSchema = z.object({
   allowedRoles: z.array(roleSchema).default([]),
   allowWorkerIdentity: flag,
   allowAsOf: flag,
+  allowPrivateFiles: flag,
   allowShared: flag,
   allowPin: flag,
 });
@@ -57,6 +58,8 @@ export interface Access {
   /** Whether the storage sees the workers' identity. With a role, only STS does. */
   readonly usesWorkerIdentity?: boolean;
   readonly isAsOf?: boolean;
+  /** Whether Weir would not check the stored rights of files against the Dataset's owner. */
+  readonly skipsRights?: boolean;
   readonly isShared?: boolean;
   readonly isPinned?: boolean;
 }
@@ -72,6 +75,14 @@ type Options = Readonly<Record<string, string | undefined>>;
 /** These would override the operator's choices, or select other credentials of the workers. */
 const reservedOptions = ["uid", "gid", asOfOption, "roleSessionName", "profile"];
 
+const allSwitches = {
+  allowWorkerIdentity: true,
+  allowAsOf: true,
+  allowPrivateFiles: true,
+  allowShared: true,
+  allowPin: true,
+};
+
 /** Reads the policy from the cluster's ConfigMap. A missing list allows nothing. */
 export function datasetPolicyOf(data: Options): DatasetPolicy {
   return policySchema.parse(JSON.parse(data["datasets.json"] ?? "{}"));
@@ -81,7 +92,8 @@ export function datasetPolicyOf(data: Options): DatasetPolicy {
  * Returns the access that a Dataset asks for with the options from its spec and Secret.
  * @throws WeirError `NotPermitted` for an option that no policy can allow
  */
-export function accessOf({ uri, asOf, shared, pin }: DatasetSpec, options: Options): Access {
+export function accessOf(spec: DatasetSpec, options: Options): Access {
+  const { uri, asOf, immutable, shared, pin } = spec;
   const { account, region = "", roleArn, externalId, stsEndpoint } = options;
   // The region becomes a part of the host name.
   const refused = /^[\w-]*$/.test(region)
@@ -100,9 +112,15 @@ export function accessOf({ uri, asOf, shared, pin }: DatasetSpec, options: Optio
     role: roleArn === undefined ? undefined : { arn: roleArn, externalId, stsEndpoint },
     usesWorkerIdentity: !hasOwnIdentity(uri, options),
     isAsOf: asOf !== undefined,
+    skipsRights: skipsRights({ immutable: immutable === true || asOf !== undefined, options }),
     isShared: shared,
     isPinned: pin !== undefined,
   };
+}
+
+/** The owner of a data set reads all of it. A mount without attributes gives all files to its owner. */
+export function skipsRights(mount: { immutable?: boolean | undefined; options: Options }): boolean {
+  return mount.immutable === true || mount.options["attributes"] === "false";
 }
 
 function hasOwnIdentity(uri: string, options: Options): boolean {
@@ -129,18 +147,19 @@ export function refusalOf(
       "NotPermitted",
       `Cannot ${action}: the cluster does not allow it. Hint: its administrator can allow it in ${setting}`,
     );
-  const rules = isTeam
-    ? teamRulesOf(policy, namespace)
-    : { ...policy, allowWorkerIdentity: true, allowAsOf: true, allowShared: true, allowPin: true };
+  const rules = isTeam ? teamRulesOf(policy, namespace) : { ...policy, ...allSwitches };
   if (rules === undefined) return refuse(`use a Dataset in the namespace "${namespace}"`, section);
 
-  const { isHostDirectory, identityOptions } = capabilitiesOf({ uri });
+  const { isHostDirectory, identityOptions, ownership } = capabilitiesOf({ uri });
   // A team could create a symbolic link in its directory, and then mount that link.
   const covers = isTeam && isHostDirectory ? isSameUrl : isUriWithin;
   const ids = `${owner.uid}:${owner.gid}`;
   const isEndpoint = (url: string | undefined) =>
     url === undefined || rules.allowedEndpoints.some((each) => isSameUrl(url, each));
   const { role, hdfsUser, usesWorkerIdentity, isAsOf, isShared, isPinned } = access;
+  // A team with its own credentials can read any object in the storage itself. The workers' can reach
+  // other users' files, and only Weir's checks keep the team from those.
+  const needsChecks = ownership !== "none" && (isHostDirectory || usesWorkerIdentity === true);
   const serverChecks: Check[] =
     role === undefined
       ? [
@@ -169,6 +188,11 @@ export function refusalOf(
       "allowAsOf",
       "read old versions with the workers' identity",
       rules.allowAsOf || isAsOf !== true || usesWorkerIdentity !== true,
+    ],
+    [
+      "allowPrivateFiles",
+      "read files with the workers' identity whatever their permissions, as immutable, asOf and the option attributes would",
+      rules.allowPrivateFiles || access.skipsRights !== true || !needsChecks,
     ],
     ["allowShared", "share the Dataset", rules.allowShared || isShared !== true],
     ["allowPin", "pin the Dataset", rules.allowPin || isPinned !== true],

@@ -183,6 +183,58 @@ describe("A checkpoint directory", function () {
     });
   }
 
+  for (const atStart of [{}, { config: "1" }]) {
+    it(`awaits the rest of a first checkpoint for minutes after an hour's work${atStart.config ? ", although a configuration was saved" : ""}`, async () => {
+      writeAll(atStart);
+      await rest();
+      await poll(1, 3_600_000);
+      writeAll({ model: "1" });
+      await poll(4, 200_000);
+      await directory.save(signal, { exitCode: 137 });
+      assert.deepEqual(await saved(), atStart);
+      writeAll({ optimizer: "1" });
+      await poll(6, 200_000);
+      assert.deepEqual(await saved(), { ...atStart, model: "1", optimizer: "1" });
+    });
+  }
+
+  for (const [what, beat] of [
+    ["a status file", (line: string) => writeFileSync(at("status"), line)],
+    ["a log with an unknown name", (line: string) => appendFileSync(at("status"), line.repeat(9))],
+  ] as const) {
+    it(`saves no half of a checkpoint beside ${what}`, async () => {
+      let beats = 0;
+      const work = async (count: number, everyMs = 10_000) => {
+        for (let i = 0; i < count; i++) {
+          beat(`${"#".repeat(1000 + beats++)}\n`);
+          await poll(1, everyMs);
+        }
+        const { model, optimizer } = await saved();
+        return [model, optimizer];
+      };
+      await work(4, 1000);
+      writeAll({ model: "1" });
+      assert.deepEqual(await work(2), [undefined, undefined]);
+      writeAll({ optimizer: "1" });
+      assert.deepEqual(await work(5), ["1", "1"]);
+      writeAll({ model: "22" });
+      assert.deepEqual(await work(6, 60_000), ["1", "1"]);
+      keepOpen("optimizer", "22");
+      assert.deepEqual(await work(6, 60_000), ["1", "1"]);
+      closeAll();
+      assert.deepEqual(await work(2), ["22", "22"]);
+    });
+  }
+
+  it("saves a small checkpoint that keeps changing, also beside an open database", async () => {
+    keepOpen("database", "open");
+    for (let step = 1; step <= 9; step++) {
+      writeAll({ step: "x".repeat(step) });
+      await poll(2, 10_000);
+    }
+    assert.deepEqual(await saved(), { step: "x".repeat(9) });
+  });
+
   it("learns the size of a checkpoint whose first one was saved in pieces", async () => {
     writeAll({ model: "1" });
     await rest();
@@ -207,7 +259,12 @@ describe("A checkpoint directory", function () {
 
   it("expects only the newest files of a restored directory again", () => {
     const rounds = new CheckpointRounds();
-    const file = (path: string, atMs: number) => ({ path, atMs, content: `${path} ${atMs}` });
+    const file = (path: string, atMs: number) => ({
+      path,
+      atMs,
+      size: 1,
+      content: `${path} ${atMs}`,
+    });
     const config = file("config", 0);
     rounds.restore([config, file("model", 600_000), file("optimizer", 610_000)]);
     rounds.note([config, file("optimizer", 610_000), file("model", 1)]);

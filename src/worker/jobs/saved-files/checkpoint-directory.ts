@@ -14,8 +14,8 @@
  *
  * A job may also pause between two files, while none is open. A checkpoint with fewer files than the
  * one before (checkpoint-rounds.ts) is therefore never saved. Where the job has not repeated a name yet,
- * only time can tell: the rest is awaited for `restMs`, if this is the first save, or if fewer files have
- * changed than for the previous one.
+ * only time can tell, because half of a checkpoint looks like a whole one with fewer files. The rest is
+ * awaited for half as long as the job has worked for it, between `restMs` and `maxRestMs`.
  *
  * Logs (open-logs.ts) are the exception. They hold nothing back, and every save includes them as far
  * as they go. They change all the time, so they cause a save of their own only every `logsMs`.
@@ -48,6 +48,7 @@ import { objectsAtOnce, type SavedStore } from "./store.ts";
 import { type JobEnd, laterMs, settleMs, UnsavedFiles } from "./unsaved-files.ts";
 
 const restMs = 30_000;
+const maxRestMs = 900_000;
 const logsMs = 30_000;
 /** A save uploads a log as a whole, so large logs are saved less often. */
 const logBytesPerMs = 1000;
@@ -93,6 +94,8 @@ export class CheckpointDirectory {
   #last = { stamps: "", isSame: false, dueSinceMs: undefined as number | undefined };
   /** How many files the previous checkpoint has changed, apart from logs. */
   #expectedCount = 0;
+  /** When the job began its last saved checkpoint, or else its work, and when it began the next. */
+  #work = { fromMs: performance.now(), toMs: undefined as number | undefined };
   /** When to look for changed logs, if nothing else has changed by then. */
   #logsDueMs = performance.now() + logsMs;
   /** The job's log does not mention a save of nothing but logs. */
@@ -107,7 +110,9 @@ export class CheckpointDirectory {
   private constructor(options: CheckpointOptions, directory: JobDirectory) {
     this.#options = options;
     this.#directory = directory;
-    this.#unsaved = new UnsavedFiles(options.listOpenFiles);
+    this.#unsaved = new UnsavedFiles(options.listOpenFiles, ({ entry }) =>
+      this.#rounds.isStatusFile(entry.path),
+    );
   }
 
   /**
@@ -127,7 +132,7 @@ export class CheckpointDirectory {
     if (user !== undefined) await chownTree(Buffer.from(path), user);
     const { found } = await directory.list();
     const stamps = new Map(found.map((it) => [it.entry.path, it.stamp]));
-    created.#expectedCount = created.#changedCount(found);
+    created.#expectedCount = created.#changed(found).length;
     created.#rounds.restore(writesAmong(found));
     for (const entry of entries)
       created.#saved.set(entry.path, { entry, stamp: stamps.get(entry.path), index: from! });
@@ -191,6 +196,8 @@ export class CheckpointDirectory {
       const differs = this.#noteChanges(found, busy);
       const finished = found.filter((each) => !busy.has(each));
       this.#rounds.note(writesAmong(finished, performance.now()));
+      const begun = this.#changed(finished).map((each) => this.#unsaved.begunMs(each));
+      this.#work.toMs = begun.length > 0 ? (this.#work.toMs ?? Math.min(...begun)) : undefined;
       const areLogsDue = end !== undefined || performance.now() >= this.#logsDueMs;
       if (!differs && !areLogsDue) return;
       const logs = await this.#findLogs(busy);
@@ -208,14 +215,17 @@ export class CheckpointDirectory {
         const limit = `${bytesText(this.#options.maxBytes)} (master.checkpointDirBytes)`;
         throw new WeirError("TooLarge", `it is larger than ${limit}`);
       }
-      const changedCount = differs ? this.#changedCount(found) : 0;
+      const changedCount = differs ? this.#changed(found).length : 0;
       const isWhole = differs && busy.size === logs.size;
       await this.#upload(
         isWhole ? toSave : this.#withoutEmpty(toSave, wanted),
         { busy, held },
         signal,
       );
-      if (changedCount > 0) this.#expectedCount = changedCount;
+      if (changedCount > 0) {
+        this.#expectedCount = changedCount;
+        this.#work = { fromMs: this.#work.toMs ?? performance.now(), toMs: undefined };
+      }
       this.#isQuietSave = !differs && end === undefined;
     } finally {
       await Promise.all([...held.values()].map((file) => file.close()));
@@ -301,13 +311,16 @@ export class CheckpointDirectory {
   #isDue(found: readonly FoundEntry[], busy: ReadonlySet<FoundEntry>, end: JobEnd | undefined) {
     const [nowMs, dueSinceMs] = [performance.now(), this.#last.dueSinceMs!];
     const [hasRemoved, isQuiet] = [this.#hasRemoved(found), busy.size === 0 && this.#last.isSame];
+    // A thread may keep a status file current while the job pauses between "model" and an open "optimizer".
+    // But if nothing else has changed, that file may be the whole checkpoint, and its save mixes nothing.
+    const by = hasRemoved || this.#work.toMs !== undefined ? "checkpoint" : "any";
     const holdsBack = (each: FoundEntry) => {
       const sinceMs = this.#unsaved.busySinceMs(each);
       // A job may also remove its old checkpoint before it has written the new one.
-      if (hasRemoved || this.#savedFile(each)) return !this.#unsaved.hasMovedOn(sinceMs);
+      if (hasRemoved || this.#savedFile(each)) return !this.#unsaved.hasMovedOn(sinceMs, by);
       // A job that adds one result after another always has some file open.
       const heldSinceMs = Math.min(sinceMs, dueSinceMs);
-      return this.#unsaved.mayBeOpen(each) && !this.#unsaved.hasMovedOn(heldSinceMs);
+      return this.#unsaved.mayBeOpen(each) && !this.#unsaved.hasMovedOn(heldSinceMs, by);
     };
     const holding = busy.values().find(holdsBack);
     if (holding !== undefined) {
@@ -327,23 +340,31 @@ export class CheckpointDirectory {
 
   /** Returns why the job may be between two files of a checkpoint, if it may be. */
   #doubtOf(found: readonly FoundEntry[], waitedMs: number): string | undefined {
-    const [rounds, changedCount] = [this.#rounds, this.#changedCount(found)];
+    const [rounds, changedCount] = [this.#rounds, this.#changed(found).length];
     const fewer = "it has fewer new files than the one before";
     if (changedCount === 0 && !this.#hasRemoved(found)) return undefined;
     if (rounds.isPartial) return fewer;
-    if (this.#expectedCount > 0)
-      return waitedMs < restMs && changedCount < this.#expectedCount ? fewer : undefined;
+    if (waitedMs < restMs && changedCount < this.#expectedCount) return fewer;
+    const { fromMs, toMs } = this.#work;
+    if (!rounds.isFirst || toMs === undefined) return undefined;
+    // A configuration that was saved at the start says nothing about the size of the first checkpoint.
+    const [nowMs, waitMs] = [
+      performance.now(),
+      Math.min(Math.max(restMs, (toMs - fromMs) / 2), maxRestMs),
+    ];
     // A job that adds one result after another never rests.
-    const mayGoOn = performance.now() - rounds.lastWriteMs < restMs && waitedMs < laterMs;
-    return rounds.isFirst && mayGoOn
-      ? "it is the first, so other files may belong to it"
-      : undefined;
+    const mayGoOn = nowMs - rounds.lastWriteMs < waitMs && waitedMs < Math.max(laterMs, 2 * waitMs);
+    return mayGoOn ? "it is the first, so other files may belong to it" : undefined;
   }
 
-  #changedCount(found: readonly FoundEntry[]): number {
+  /** Returns the unsaved entries that belong to checkpoints. */
+  #changed(found: readonly FoundEntry[]): FoundEntry[] {
     return found.filter(
-      (each) => isState(each) && this.#saved.get(each.entry.path)?.stamp !== each.stamp,
-    ).length;
+      (each) =>
+        isState(each) &&
+        !this.#rounds.isStatusFile(each.entry.path) &&
+        this.#saved.get(each.entry.path)?.stamp !== each.stamp,
+    );
   }
 
   #savedFile({ entry }: FoundEntry): Saved | undefined {
@@ -442,6 +463,7 @@ function writesAmong(found: readonly FoundEntry[], seenMs?: number): Written[] {
     .map(({ entry: { path, mtimeMs }, stat: { ino, size, mtimeNs } }) => ({
       path,
       content: `${ino} ${size} ${mtimeNs}`,
+      size: Number(size),
       atMs: seenMs ?? mtimeMs,
     }));
 }

@@ -8,6 +8,10 @@
  *
  * A round may be smaller for good, because only the first one wrote a configuration. It then never
  * counts as whole, but sets the size for the following one.
+ *
+ * A job may also rewrite "status.json" every few seconds. Each time would end a round, so "model" alone
+ * would seem whole. A file that gets several small writes in a row is therefore a *status file*. It belongs
+ * to no round, and the rounds are formed again without it.
  */
 import { laterMs } from "./unsaved-files.ts";
 
@@ -16,11 +20,17 @@ const numbers = /((?:shard|rank|proc|process|rng_state)[._-]?\d+|\d+[._-]of[._-]
 const temporaryName = /(^|[/._-])(te?mp|new)($|[/._-])|\.part(ial)?$/i;
 /** Files that are noted within this time were written together. */
 const burstMs = 500;
+const statusWrites = 3;
+/** The most that a write of a status file stores or appends. */
+const maxStatusBytes = 64 * 1024;
+/** Enough for two rounds of the largest directory. */
+const maxHistory = 20_000;
 
 export interface Written {
   readonly path: string;
   /** Differs after a write, but not after a rename or a chmod. */
   readonly content: string;
+  readonly size: number;
   readonly atMs: number;
 }
 
@@ -35,6 +45,9 @@ export class CheckpointRounds {
   #previous = new Round();
   #last = { family: "", atMs: -Infinity };
   #contents = new Set<string>();
+  /** The latest writes that count, oldest first. */
+  #history: Written[] = [];
+  readonly #statusFiles = new Set<string>();
 
   /** Whether the job has written fewer files since its last repetition than in the round before. */
   get isPartial(): boolean {
@@ -50,10 +63,14 @@ export class CheckpointRounds {
     return this.#last.atMs;
   }
 
+  isStatusFile(path: string): boolean {
+    return this.#statusFiles.has(path);
+  }
+
   /** Takes all finished files of the directory, oldest first. */
   note(files: readonly Written[]): void {
     const lasting = files.filter(({ path }) => !temporaryName.test(path));
-    for (const file of lasting) if (!this.#contents.has(file.content)) this.#add(file);
+    for (const file of lasting) if (!this.#contents.has(file.content)) this.#record(file);
     this.#contents = new Set(lasting.map(({ content }) => content));
   }
 
@@ -73,6 +90,27 @@ export class CheckpointRounds {
   /** Stops counting a file that has turned out to be a log. */
   forget(path: string): void {
     for (const { paths } of [this.#previous, this.#current]) paths.delete(path);
+    this.#history = this.#history.filter((each) => each.path !== path);
+  }
+
+  #record(file: Written): void {
+    const { path } = file;
+    if (this.#statusFiles.has(path)) return;
+    if (this.#history.push(file) > 2 * maxHistory) this.#history.splice(0, maxHistory);
+    const latest = this.#history.slice(-statusWrites);
+    const isSmall = ({ size }: Written, i: number) => {
+      const growth = size - (latest[i - 1]?.size ?? size - 1);
+      return size <= maxStatusBytes || (growth > 0 && growth <= maxStatusBytes);
+    };
+    const isStatus =
+      latest.length === statusWrites &&
+      latest.every((each, i) => each.path === path && isSmall(each, i));
+    if (!isStatus) return this.#add(file);
+    this.#statusFiles.add(path);
+    this.forget(path);
+    [this.#previous, this.#current] = [new Round(), new Round()];
+    this.#last = { family: "", atMs: -Infinity };
+    for (const each of this.#history) this.#add(each);
   }
 
   #add({ path, atMs }: Written): void {

@@ -23,6 +23,7 @@ interface Change {
   readonly stamp: string;
   /** When it was first seen with this stamp. */
   readonly sinceMs: number;
+  readonly begunMs: number;
   readonly busySinceMs: number | undefined;
   /** Undefined if that is unknown. */
   readonly isOpen: boolean | undefined;
@@ -33,12 +34,14 @@ export class UnsavedFiles {
   #changes = new Map<string, Change>();
   /** When each busy file was first seen, by its inode, because it may be renamed once it is finished. */
   #begunMs = new Map<string, number>();
-  /** When the job began the newest file that it has finished. */
-  #progressMs = -Infinity;
+  readonly #isStatusFile: (found: FoundEntry) => boolean;
+  /** When the job began the newest file that it has finished, and the newest that is no status file. */
+  readonly #progressMs = { any: -Infinity, checkpoint: -Infinity };
   /** The listing of the current look, once that has needed one. */
   #openFiles: Promise<OpenFiles | undefined> | undefined;
 
-  constructor(listOpenFiles: ListOpenFiles) {
+  constructor(listOpenFiles: ListOpenFiles, isStatusFile: (found: FoundEntry) => boolean) {
+    this.#isStatusFile = isStatusFile;
     this.#listOpenFiles = listOpenFiles;
   }
 
@@ -82,13 +85,21 @@ export class UnsavedFiles {
       if (isBusy) {
         busy.add(each);
         begun.set(inode, begunMs);
-      } else if (isNews && !hasMetricsName(each))
-        this.#progressMs = Math.max(this.#progressMs, begunMs);
+      } else if (isNews && !hasMetricsName(each)) {
+        const progress = this.#progressMs;
+        progress.any = Math.max(progress.any, begunMs);
+        if (!this.#isStatusFile(each)) progress.checkpoint = Math.max(progress.checkpoint, begunMs);
+      }
       const busySinceMs = isBusy ? (before?.busySinceMs ?? nowMs) : undefined;
-      changes.set(entry.path, { stamp, sinceMs, busySinceMs, isOpen });
+      changes.set(entry.path, { stamp, sinceMs, begunMs, busySinceMs, isOpen });
     }
     [this.#changes, this.#begunMs] = [changes, begun];
     return busy;
+  }
+
+  /** Returns when the job began a file that the last look has found finished for the first time. */
+  begunMs({ entry }: FoundEntry): number {
+    return this.#changes.get(entry.path)?.begunMs ?? performance.now();
   }
 
   /** Returns since when a busy file has been busy. */
@@ -103,8 +114,8 @@ export class UnsavedFiles {
   }
 
   /** Returns whether the job has begun and finished a later checkpoint than the one of that time. */
-  hasMovedOn(sinceMs: number): boolean {
-    return this.#progressMs - sinceMs >= laterMs;
+  hasMovedOn(sinceMs: number, by: "any" | "checkpoint" = "checkpoint"): boolean {
+    return this.#progressMs[by] - sinceMs >= laterMs;
   }
 
   /** Returns whether the job has a file open with O_APPEND, and in no other way. */

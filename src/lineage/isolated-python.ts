@@ -4,7 +4,7 @@
  *
  * Where such an interpreter begins the job's command, it gets a `-c` that installs the hook and then runs
  * the program. Anywhere else, rewriting the text could change the job's result, as in `echo python -I`.
- * Such a job's imports count as unknown.
+ * Such a job's imports count as unknown, as do those of one whose scripts replace `PYTHONPATH`.
  */
 import { inflateSync } from "node:zlib";
 import type { CodeFile } from "../rpc/protocol/lineage/job-code.ts";
@@ -19,6 +19,14 @@ const switches = /^-([bBdEIOPqRsSuv]*)([cm]?)$/;
 const mention =
   /(?:\bpython(?:3[\d.]*t?)?|\bsys\.executable|\$\{?PYTHON\}?)(?:["',\s]+(?:-[WX]["',\s]*[^\s"',]+|-[bBdOPqRsuv]+)){0,8}["',\s]+-[bBdOPqRsuv]*[EIS][bBdEIOPqRsSuv]*[cm]?(?![\w-])/;
 
+/** Commands that drop the inherited `PYTHONPATH`. A value that mentions the old one keeps it. */
+const replacesInShell =
+  /(?<![\w${])PYTHONPATH(=| *:?= )(?!.*PYTHONPATH)|\b(unset( +[\w-]+)*|env +-u) +PYTHONPATH\b|\benv +(-i?|--ignore-environment) .*python/;
+/** The same in Python, where a docstring often shows such a command, and a value may span lines. */
+const replacesInPython =
+  /(["']PYTHONPATH["'](\] *=(?!=)|:)|[(,[]\s*(f?["'])?PYTHONPATH=)(?!.{0,200}PYTHONPATH)|(pop\(|del [\w.]+\[)["']PYTHONPATH/s;
+const startsProcesses = /\b(subprocess|multiprocessing|os\.(system|popen|exec|spawn))/;
+
 /** Python code that runs the rest of a command line as the interpreter would, after `-c`. */
 export const runProgram = `\
 import runpy
@@ -26,6 +34,10 @@ from pkgutil import get_importer
 
 main = sys.modules["__main__"].__dict__
 first, *rest = sys.argv[1:] or [""]
+# After "PYTHONPATH=src python", the processes that the program starts would report nothing.
+inherited = os.environ.get("PYTHONPATH", "")
+if here not in inherited.split(":"):
+    os.environ["PYTHONPATH"] = here + (inherited and ":" + inherited)
 
 
 def search_first(path):
@@ -107,10 +119,14 @@ export function hidesImports({ argv, shell }: Job, code: readonly CodeFile[]): b
   const words = shell === true ? [...(argv[0] ?? "").split(" "), ...argv.slice(1)] : argv;
   const texts = code.flatMap(({ path, size, data, isExecutable }) =>
     data !== undefined && (isExecutable || /\.(py|sh|bash|mk)$|\/Makefile$/.test(path))
-      ? inflateSync(data, { maxOutputLength: size + 1 }).toString()
+      ? { path, text: inflateSync(data, { maxOutputLength: size + 1 }).toString() }
       : [],
   );
-  return [words.slice(startOf(words)?.count).join(" "), ...texts].some((text) =>
-    mention.test(text.replace(/^[ \t]*#(?!!).*$/gm, "")),
-  );
+  const command = { path: "", text: words.slice(startOf(words)?.count).join(" ") };
+  return [command, ...texts].some(({ path, text: commented }) => {
+    const text = commented.replace(/^[ \t]*#(?!!).*$/gm, "");
+    if (mention.test(text)) return true;
+    if (!path.endsWith(".py") && !/^#!.*python/.test(text)) return replacesInShell.test(text);
+    return replacesInPython.test(text) && startsProcesses.test(text);
+  });
 }

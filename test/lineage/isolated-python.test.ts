@@ -33,6 +33,8 @@ describe("A Python that ignores its environment", function () {
     ].map((rest) => ({ argv: [python, ...rest], shell: false }));
     for (const script of [`${python} -E main.py 'a  b'`, `A=1 PYTHONPATH=app ${python} main.py`])
       commands.push({ argv: [script], shell: true });
+    const parent = "import subprocess, sys; subprocess.run([sys.executable, 'main.py'])";
+    commands.push({ argv: [`PYTHONPATH=app ${python} -c "${parent}"`], shell: true });
     for (const command of commands) {
       const job = { ...shellJob(""), environment: {}, ...command };
       const root = mkdtempSync(join(directory, "root-"));
@@ -55,6 +57,17 @@ describe("A Python that ignores its environment", function () {
     ['run([sys.executable, "-S", "step.py"])', true],
     ["# python -I is not needed\npython train.py -I", false],
     ["python -m pip install -I x; python -u train.py", false],
+    ["export PYTHONPATH=src\npython train.py", true],
+    ["cd app && PYTHONPATH=. torchrun train.py", true],
+    ["unset PYTHONHOME PYTHONPATH; python train.py", true],
+    ["env -i PATH=/bin python train.py", true],
+    ["export PYTHONPATH := src", true],
+    ['export PYTHONPATH="src${PYTHONPATH:+:$PYTHONPATH}"; python train.py', false],
+    ["PYTHONPATH=$PYTHONPATH:src python train.py; MY_PYTHONPATH=x", false],
+    ['#!/bin/python\nsubprocess.run(step, env={"PYTHONPATH": "src"})', true],
+    ['#!/bin/python\nos.environ["PYTHONPATH"] = "src"\nos.system("python step.py")', true],
+    ['#!/bin/python\nenv["PYTHONPATH"] = (\n"src:" + env["PYTHONPATH"])\nos.system(x)', false],
+    ['#!/bin/python\n"""Usage: PYTHONPATH=. python run"""\nimport subprocess', false],
   ] as const) {
     it(`is ${hides ? "" : "not "}found in the script ${JSON.stringify(text)}`, () => {
       const file = { path: "/run", hash: "", size: text.length, isExecutable: true };

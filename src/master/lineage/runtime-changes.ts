@@ -94,7 +94,7 @@ export class RuntimeChanges {
       return [{ message: "no worker could check the modules that it imported", path: undefined }];
     if (!found.isComplete) {
       const message =
-        "its imports cannot be checked; install large packages without -e, and use python -I, -E or -S only at the start of the command";
+        "its imports cannot be checked; install large packages without -e, use python -I, -E or -S only at the start of the command, and keep $PYTHONPATH in a new PYTHONPATH";
       return [{ message, path: undefined }];
     }
     if (found.changed.length === 0) return undefined;

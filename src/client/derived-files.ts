@@ -19,7 +19,7 @@ import type {
   ReadBytes,
   RenameOptions,
 } from "./file-system.ts";
-import type { InodeId } from "../lib/ids.ts";
+import { type InodeId, isDataSetId } from "../lib/ids.ts";
 import type { ClientProperties } from "../lib/object-properties.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
 import type { Actor, FileStatus } from "../rpc/protocol/namespace.ts";
@@ -123,6 +123,12 @@ export abstract class DerivedFiles implements FileSystem {
 
   async listXattrs(inode: InodeId): Promise<readonly string[]> {
     return this.below.listXattrs(this.inward(inode));
+  }
+
+  async storedOf(shown: FileStatus): Promise<{ status: FileStatus }> {
+    if (!isDataSetId(shown.inode)) return { status: shown };
+    const { status } = await this.below.storedOf({ ...shown, inode: this.inward(shown.inode) });
+    return { status: this.outward(status) };
   }
 
   async propertiesOf(inode: InodeId): Promise<ClientProperties | undefined> {

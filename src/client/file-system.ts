@@ -366,6 +366,8 @@ export interface FileSystem {
   getXattr(inode: InodeId, name: string): Promise<Uint8Array>;
   /** Names of all extended attributes, in byte order. */
   listXattrs(inode: InodeId): Promise<readonly string[]>;
+  /** Returns what a copy of an entry should get. For that of a data set, this asks the UFS. */
+  storedOf(status: FileStatus): Promise<{ status: FileStatus }>;
   /**
    * Returns the S3 headers and tags of a file that the caller may read, if necessary from its bucket.
    * Returns undefined if the file moves meanwhile.

@@ -89,6 +89,7 @@ type DirectCalls = Pick<
   | "list"
   | "getXattr"
   | "listXattrs"
+  | "storedOf"
   | "syncDirectory"
   | "announce"
   | "lock"

@@ -3,7 +3,7 @@
  *
  * The descriptor is non-blocking and polled by the event loop. No read or reply blocks on the device,
  * so the process can exit at once. The supervisor then replaces it, or the kernel fails all
- * calls. For the same reason FUSE_NOTIFY_INVAL_… is never sent for a name or a file: it waits
+ * calls. For the same reason FUSE_NOTIFY_INVAL_… is never sent for a name or a file's pages: it waits
  * uninterruptibly for requests in flight while holding the device open. Killing the process at that
  * moment would hang every program on the mount forever. No request holds a directory's pages, so
  * `notify` may drop those. It is the one call that can block; see "When the FUSE process ends" in

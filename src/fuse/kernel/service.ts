@@ -34,6 +34,8 @@ import { isControlFile } from "../control-files.ts";
 import { ReadOrder } from "../read-order.ts";
 import { SavedState } from "../saved-state.ts";
 import type { Buffers } from "./buffers.ts";
+import { CopiedModes } from "./copied-modes.ts";
+import { accessAclName } from "../../rpc/inode-rules/acl.ts";
 import { CachedAcls } from "./caching/cached-acls.ts";
 import { CachedAttributes } from "./caching/cached-attributes.ts";
 import { CachedListings } from "./caching/cached-listings.ts";
@@ -61,6 +63,7 @@ import {
   emptyReply,
   entryReply,
   type Lifetimes,
+  attributesInvalidation,
   listingInvalidation,
   offsetReply,
   openReply,
@@ -162,6 +165,7 @@ export class Service {
   readonly #cachedNames: CachedNames;
   readonly #cachedListings: CachedListings;
   readonly #acls: CachedAcls;
+  readonly #copiedModes: CopiedModes;
   readonly #keptNodes: KeptNodes | undefined;
   readonly #listedAttributes = new ListedAttributes();
   readonly #order = new ReadOrder();
@@ -225,6 +229,10 @@ export class Service {
       return this.#owners?.areMixed === true || this.#ends.isHeld(status) ? 0 : grantedMs;
     };
     this.#cachedNames = new CachedNames(lifetimes.nameMs, clock, state);
+    this.#copiedModes = new CopiedModes({
+      isOpen: (file) => this.#isOpen(file),
+      invalidate: (node) => options.device.notify(attributesInvalidation(node)),
+    });
     this.#acls = new CachedAcls(operations.files, lifetimes.nameMs, clock);
     const nameMsOf = (status: FileStatus) => this.#cachedNames.grant(status);
     // Under `all_squash`, each caller is shown as the owner. Suppose that user A stats the root or
@@ -396,8 +404,9 @@ export class Service {
       case "getxattr":
         return this.#getXattr(header, body);
       case "listxattr": {
-        const stored = await this.#asCaller(header).files.listXattrs(node);
-        const names = stored.filter((name) => !this.#hidesXattr(name));
+        const { files } = this.#asCaller(header);
+        const names = (await files.listXattrs(node)).filter((name) => !this.#hidesXattr(name));
+        if (await this.#copiedModes.onList(header, files)) names.push(accessAclName);
         return sized(Buffer.from(names.map((name) => `${name}\0`).join(""), "latin1"), body.size);
       }
       case "removexattr":
@@ -882,7 +891,9 @@ export class Service {
     const isForKernel = name === capabilitiesXattr || name.startsWith(accessLists);
     if (!isForKernel)
       return sized(await this.#asCaller(header).files.getXattr(header.node, name), size);
-    const value = await this.#acls.xattr(await this.#own.files.getStatus(header.node), name);
+    const copied = name === accessAclName ? this.#copiedModes.aclFor(header) : undefined;
+    const value =
+      copied ?? (await this.#acls.xattr(await this.#own.files.getStatus(header.node), name));
     return value === undefined ? { ...done, errno: errnoOf.NoData } : sized(value, size);
   }
 
@@ -907,6 +918,7 @@ export class Service {
     // Let the open succeed even if the directory has been removed. READDIR reports the error later.
     const status = await this.#own.files.getStatus(header.node).catch(undefinedOn("NotFound"));
     if (status !== undefined) await this.#checkAccess(header, permission.read);
+    this.#copiedModes.onOpenDirectory(header);
     const { handle, flags } = this.#directories.open(header.node, this.#asCaller(header), status);
     const onLost = () => this.#directories.close(handle, { isUndelivered: true });
     return { reply: openReply(handle, flags), onLost };

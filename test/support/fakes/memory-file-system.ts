@@ -165,6 +165,10 @@ export class MemoryFileSystem implements FileSystem {
     return [...this.#get(inode).xattrs.keys()].sort();
   }
 
+  async storedOf(status: FileStatus): Promise<{ status: FileStatus }> {
+    return { status };
+  }
+
   async propertiesOf(): Promise<undefined> {
     return undefined;
   }

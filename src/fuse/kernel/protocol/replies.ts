@@ -147,6 +147,13 @@ export function listingInvalidation(node: Node): Buffer {
   return message;
 }
 
+/** Encodes a notification that drops an inode's attributes and ACLs. A negative offset spares its pages. */
+export function attributesInvalidation(node: Node): Buffer {
+  const message = listingInvalidation(node);
+  message.writeBigInt64LE(-1n, outHeader.bytes + output.invalidation.offset);
+  return message;
+}
+
 /** Encodes the result of LSEEK. */
 export function offsetReply(offset: number): Buffer {
   const reply = allocateReply(output.lseek.bytes);

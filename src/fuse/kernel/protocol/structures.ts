@@ -191,7 +191,7 @@ export const output = {
     bytes: 64,
   },
   /** struct fuse_notify_inval_inode_out. An offset and length of 0 select all pages. */
-  invalidation: { node: 0, bytes: 24 },
+  invalidation: { node: 0, offset: 8, bytes: 24 },
   /** struct fuse_dirent. The entry's name follows, padded to a multiple of 8 bytes. */
   dirent: { inode: 0, next: 8, nameBytes: 16, type: 20, bytes: 24 },
 } as const;

@@ -21,10 +21,11 @@ import {
 import type { ClusterSecret } from "../lib/config/cluster-secret.ts";
 import type { Config } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
-import type { InodeId, MountId, WriteId } from "../lib/ids.ts";
+import { type InodeId, isDataSetId, type MountId, type WriteId } from "../lib/ids.ts";
 import { type Keyring, oncePerSecret } from "./keyring.ts";
-import { blockFileOfObject, objectId, tagOfBlockFile } from "./object-ids.ts";
+import { blockFileOfObject, objectId, sealedPartId, tagOfBlockFile } from "./object-ids.ts";
 import { shifted, unmarked } from "./public-copies.ts";
+import { rowProof, splitSealed } from "./sealed-rows.ts";
 
 /** Access to one block file. Its write id and size identify the bytes of one file version. */
 const grant = struct({
@@ -74,11 +75,16 @@ const claimFields = {
 };
 /** A claim with `dataSet`: of its objects, only the public copies may be read (public-copies.ts). */
 const isPublicOnly = fieldSince(18, boolean);
+/**
+ * A claim with `dataSet`: only the rows of a sealed index prove anything (sealed-rows.ts). A user could
+ * otherwise send the digest of a guessed ETag, and learn from the response whether the guess is right.
+ */
+const isSealedOnly = fieldSince(18, boolean);
 /** The signature also covers the `Origin`, which the token itself does not carry. */
 const claims = struct({
   clusterId: text,
   restoredAt: unsigned(),
-  claims: struct({ ...claimFields, isPublicOnly }),
+  claims: struct({ ...claimFields, isPublicOnly, isSealedOnly }),
 });
 
 /**
@@ -98,6 +104,7 @@ export const blockToken = struct({
   signature: text,
   extension: appended(extension),
   isPublicOnly,
+  isSealedOnly,
 });
 export type BlockToken = Infer<typeof blockToken>;
 
@@ -122,6 +129,7 @@ export function withExtension(token: BlockToken, { expiresAtMs, key }: Extension
 /**
  * Returns a 132-bit digest of a UFS location, so that long paths do not enlarge tokens. That of a public
  * copy is the object's own, from which a worker recomputes its id, followed by the time in its mark.
+ * That of a sealed fingerprint begins with its proof.
  */
 export function locationDigest(location: {
   readonly mountId: MountId;
@@ -132,6 +140,13 @@ export function locationDigest(location: {
   const plain = unmarked(fingerprint);
   if (plain !== undefined)
     return `${locationDigest({ mountId, path, fingerprint: plain.fingerprint })}@${plain.writtenSec}`;
+  const sealed = splitSealed(fingerprint);
+  if (sealed !== undefined) return `${sealed.proof}:${digestOf(mountId, path, sealed.unproven)}`;
+  return digestOf(mountId, path, fingerprint);
+}
+
+/** The `locationDigest` of a fingerprint without a mark or a proof. */
+export function digestOf(mountId: MountId, path: string, fingerprint: string): string {
   const text = `${mountId} ${path.length} ${path}${fingerprint}`;
   return hash("sha256", text, "base64").slice(0, 22);
 }
@@ -157,7 +172,14 @@ export function allowsCreate(
 
 type Rights = Pick<
   BlockToken,
-  "mode" | "owner" | "grants" | "mayLoad" | "termStartedMs" | "dataSet" | "isPublicOnly"
+  | "mode"
+  | "owner"
+  | "grants"
+  | "mayLoad"
+  | "termStartedMs"
+  | "dataSet"
+  | "isPublicOnly"
+  | "isSealedOnly"
 >;
 
 /** Remembers the last signature, because consecutive checks usually concern the same token. */
@@ -229,6 +251,7 @@ export class BlockTokens {
       dataSet: rights.dataSet,
       signature: "",
       ...(rights.isPublicOnly === true && { isPublicOnly: true }),
+      ...(rights.isSealedOnly === true && { isSealedOnly: true }),
     };
     token.signature = this.#sign(token, secret);
     return token;
@@ -282,17 +305,24 @@ export class BlockTokens {
     return signer;
   }
 
-  #hasOwnObjects({ dataSet, grants, isPublicOnly: isLimited }: BlockToken): boolean {
-    const { objectKey } = this;
+  #hasOwnObjects(token: BlockToken): boolean {
+    const [{ objectKey }, dataSet] = [this, token.dataSet!];
     if (objectKey === undefined) return false;
-    return grants.every(({ inode, writeId, size, ufs = "" }) => {
+    return token.grants.every(({ size, ufs = "", ...copy }) => {
       const [digest = "", writtenSec] = ufs.split("@");
-      const id = objectId(objectKey, dataSet!, size, digest);
-      const isPart = tagOfBlockFile(inode) === 0;
-      const plain = blockFileOfObject(id, isPart ? undefined : dataSet);
-      if (writtenSec === undefined && isLimited === true && !isPart) return false;
-      const proven = writtenSec === undefined ? plain : shifted(plain, Number(writtenSec), 1);
-      return proven.inode === inode && proven.writeId === writeId;
+      const isPart = tagOfBlockFile(copy.inode) === 0;
+      if (writtenSec === undefined && token.isPublicOnly === true && !isPart) return false;
+      if (!isDataSetId(copy.writeId)) return false;
+      const plain = writtenSec === undefined ? copy : shifted(copy, Number(writtenSec), -1);
+      const [proof, proven] = digest.split(":");
+      if (proven !== undefined)
+        return proof === rowProof(objectKey, dataSet, { ...plain, size, ufs: proven });
+      const hasId = (idOf: typeof objectId) => {
+        const id = idOf(objectKey, dataSet, size, digest);
+        const { inode, writeId } = blockFileOfObject(id, isPart ? undefined : dataSet);
+        return inode === plain.inode && writeId === plain.writeId;
+      };
+      return (isPart && hasId(sealedPartId)) || (token.isSealedOnly !== true && hasId(objectId));
     });
   }
 

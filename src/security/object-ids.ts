@@ -17,6 +17,11 @@ export function objectId(key: string, dataSet: MountId, size: number, ufs: strin
   return hash("sha256", `weir-object-id ${key} ${dataSet} ${size} ${ufs}`, "hex").slice(0, 22);
 }
 
+/** Like `objectId`, for a part of a sealed index (sealed-rows.ts). No object's location gives such an id. */
+export function sealedPartId(key: string, dataSet: MountId, size: number, ufs: string): string {
+  return objectId(`${key} part`, dataSet, size, ufs);
+}
+
 const tagCount = 2 ** 20;
 
 /**

@@ -6,12 +6,14 @@ import { systemClock } from "../../src/lib/clock.ts";
 import {
   type BlockToken,
   BlockTokens,
+  digestOf,
   locationDigest,
   withExtension,
 } from "../../src/security/block-tokens.ts";
 import { type MountId, rootInodeId } from "../../src/lib/ids.ts";
 import { blockFileOfObject, objectId } from "../../src/security/object-ids.ts";
 import { plainCopyOf, publicCopyOf } from "../../src/security/public-copies.ts";
+import { rowKeyOf, rowProof, sealRow, unsealRow } from "../../src/security/sealed-rows.ts";
 import { Keyring } from "../../src/security/keyring.ts";
 import { activeEntry, retiredEntry, Revocations } from "../../src/security/revocations.ts";
 import { secretFingerprint } from "../../src/security/tls/credentials.ts";
@@ -99,6 +101,41 @@ describe("The token for a data set", () => {
     assert.ok(!opens({ ...plain, fingerprint: copy.fingerprint }));
     assert.ok(!opens({ ...copy, fingerprint: plain.fingerprint }));
     assert.ok(!opens({ ...plain, blockFile: blockFileOfObject(id, undefined) }));
+  });
+
+  it("opens sealed rows, and confirms no guess of their fingerprints", () => {
+    const keyring = new Keyring(() => secrets, new Revocations());
+    const tokens = new BlockTokens(keyring, 60_000, systemClock, () => undefined);
+    tokens.objectKey = "secret";
+    const [mountId, size, path] = [7 as MountId, 5, "f"];
+    const limits = { dataSet: mountId, isPublicOnly: true, isSealedOnly: true };
+    const token = tokens.issue({ mode: "read", owner: "ann", grants: [], ...limits });
+    const [rowKey, md5] = [rowKeyOf("secret", mountId), "0123456789abcdef".repeat(2)];
+    for (const fingerprint of [md5, `${md5}-3"version`, `layer:${md5}`, "0x8DÄ"]) {
+      const id = objectId("secret", mountId, size, digestOf(mountId, path, fingerprint));
+      const plain = { blockFile: blockFileOfObject(id, mountId), fingerprint };
+      const { blockFile } = plain;
+      const sealed = sealRow(rowKey, plain, (each) =>
+        rowProof("secret", mountId, { ...blockFile, size, ufs: digestOf(mountId, path, each) }),
+      );
+      assert.ok(!sealed.includes(md5));
+      assert.equal(unsealRow(rowKey, blockFile, sealed), fingerprint);
+      const opens = (object: typeof plain, other = {}) => {
+        const copy = publicCopyOf(object, 1_700_000_000);
+        const ufs = locationDigest({ mountId, path, fingerprint: copy.fingerprint, ...other });
+        return tokens.isAuthentic({
+          ...token,
+          grants: [{ ...copy.blockFile, size, ufs, ...other }],
+        });
+      };
+      const row = { blockFile, fingerprint: sealed };
+      assert.ok(opens(row));
+      assert.ok(!opens(row, { path: "g" }) && !opens(row, { size: 6 }));
+      assert.ok(!opens({ blockFile, fingerprint: `${sealed}A` }));
+      assert.ok(!opens({ ...row, blockFile: blockFileOfObject("0".repeat(22), mountId) }));
+      assert.ok(!opens(plain));
+      assert.ok(!opens({ fingerprint, blockFile: blockFileOfObject(id, undefined) }));
+    }
   });
 });
 

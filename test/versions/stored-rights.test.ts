@@ -1,13 +1,13 @@
 /** Tests that data sets and as-of mounts of a bucket show the links, and keep the rights, that Weir has stored. */
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { randomUUID } from "node:crypto";
+import { hash, randomUUID } from "node:crypto";
 import * as fs from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { promisify } from "node:util";
-import { GetObjectCommand } from "@aws-sdk/client-s3";
+import { GetObjectCommand, HeadObjectCommand, ListObjectsV2Command } from "@aws-sdk/client-s3";
 import { WeirClient } from "../../src/client/client.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
 import { unmount } from "../../src/lib/os/unmount.ts";
@@ -187,6 +187,40 @@ describe("What Weir has stored in a bucket [needs: fuse] [needs: root]", functio
     });
   }
 
+  for (const isVersioned of [false, true]) {
+    it(`shows the MD5 of a private file only to the creator of a data set${isVersioned ? " with versions" : ""}`, async () => {
+      const set = await bucketSet({ isVersioned });
+      const md5 = hash("md5", "1234");
+      await set.put("pin", "1234", rights(0o600));
+      await set.mount({ owner: { uid: member, gid: member } });
+      await set.share();
+      const etagsOf = async (uid: number) => {
+        const s3 = s3ClientOf(gateway, await s3KeyOf(cluster, { uid }));
+        const Bucket = set.top.slice(1);
+        const head = await s3.send(new HeadObjectCommand({ Bucket, Key: "pin" }));
+        const listing = await s3.send(new ListObjectsV2Command({ Bucket }));
+        s3.destroy();
+        return [head.ETag, listing.Contents![0]!.ETag];
+      };
+      set.taken();
+      const [shown, listed] = await etagsOf(stranger);
+      assert.match(shown!, /^"[\da-f]{32}-1"$/);
+      assert.equal(listed, shown);
+      assert.deepEqual(await etagsOf(member), [`"${md5}"`, `"${md5}"`]);
+      assert.deepEqual(set.taken(), []);
+      // Every user's client reads the index, and has the fingerprint in a layout.
+      const path = `${set.top}/pin`;
+      const { layout } = await withToken(stranger, (client) =>
+        client.resolve(path, { forReading: true, withLayout: true }),
+      );
+      assert.ok(!JSON.stringify(layout!.ufs!).includes(md5));
+      assert.equal(await withToken(owner, (client) => text(client.readFile(path))), "1234");
+      await set.put("younger", "x");
+      await admin.sync(set.top);
+      assert.deepEqual(await etagsOf(stranger), [shown, shown]);
+    });
+  }
+
   it("leaves private directories out of a shared data set, also if a list names their files", async () => {
     const set = await bucketSet();
     await set.put("closed/", "", rights(0o700));
@@ -306,6 +340,41 @@ describe("What Weir has stored in a bucket [needs: fuse] [needs: root]", functio
       assert.equal(await show(copy, ...names), before);
       assert.equal((await admin.stat(`${copy}/token`)).mtime.sec, Date.UTC(2020, 0) / 1000);
     }
+  });
+
+  it("reaches cp -a through a mount, but costs ls and cat nothing", async () => {
+    const set = await bucketSet();
+    const modes = { "closed/": 0o700, "closed/f": 0o644, "run.sh": 0o755, token: 0o600 };
+    for (const [key, mode] of Object.entries(modes))
+      await set.put(`d/${key}`, key.endsWith("/") ? "" : key, rights(mode));
+    await set.put("d/large", "x".repeat(sizes.large), rights(0o640, owner, member));
+    await set.mount();
+    set.taken();
+    const [source, copy] = [inFuse(`${set.top}/d`), join(home, "copy")];
+    await run("sh", ["-ec", `ls -lR ${source}; cat ${source}/token ${source}/large >/dev/null`]);
+    assert.deepEqual(
+      set.taken().filter((each) => !each.startsWith("GET")),
+      [],
+    );
+    const modesIn = async (directory: string, ...names: string[]) =>
+      (await run("env", ["-C", directory, "stat", "-c", "%a", ...names])).stdout.trim().split("\n");
+    for (const target of [copy, inFuse(`${set.top}-copy`)]) {
+      await run("cp", ["-a", source, target]);
+      const found = await modesIn(target, ...Object.keys(modes), "large");
+      assert.deepEqual(found, ["700", "644", "755", "600", "600"]);
+    }
+    // The ACL that the kernel has cached for one user's copy neither admits nor denies another.
+    await set.share();
+    await fs.mkdir(join(home, "own"));
+    await fs.chown(join(home, "own"), owner, owner);
+    await eventually(
+      "the shared generation",
+      async () => !(await fs.readdir(source)).includes("closed"),
+    );
+    await run("cp", ["-a", `${source}/large`, join(home, "own")], { uid: owner, gid: owner });
+    assert.deepEqual(await modesIn(join(home, "own"), "large"), ["600"]);
+    assert.equal((await catAs(member, `${set.top}/d/large`)).length, sizes.large);
+    await assert.rejects(catAs(stranger, `${set.top}/d/large`), /Permission denied/);
   });
 
   it("is fetched by a copy from a data set, also from one on a local disk", async () => {

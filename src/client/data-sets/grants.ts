@@ -58,7 +58,7 @@ export class Grants {
   readonly #requests = new Map<string, Promise<Grant>>();
   /** By the first inode id. */
   readonly #generations = lru<number, IndexedGeneration & { readonly root: InodeId }>(256);
-  /** By the first inode id. A renewed grant brings its generation anew, but these stay. */
+  /** By the first inode id. A renewed grant replaces its generation, but these stay. */
   readonly #stored = lru<InodeId, StoredAttributes>(16);
   /** The paths at which data sets were last seen, by their roots. */
   readonly #roots = new Map<InodeId, string>();

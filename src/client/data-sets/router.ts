@@ -23,7 +23,6 @@ import type { Grants } from "./grants.ts";
 import type { Access, Snapshot } from "./snapshot.ts";
 import pMap from "p-map";
 import { maxSymlinks, resolveIn, tooManyLinks } from "../../data-sets/selection.ts";
-import { unpinFingerprint } from "../../lib/pinned-fingerprints.ts";
 import { unmarked } from "../../security/public-copies.ts";
 import { cachedBytesIn } from "../../rpc/protocol/cached-bytes.ts";
 import { noPolicy } from "../../rpc/protocol/path-policy.ts";
@@ -432,7 +431,7 @@ async function directoryKey(snapshot: Snapshot, inode: InodeId): Promise<string>
 function withEtag(snapshot: Snapshot, entry: Entry, parent: InodeId): FileStatus {
   const status = snapshot.statusOf(entry, parent);
   if (!isFile(entry) || !snapshot.access.hasEtags) return status;
-  const etag = unpinFingerprint(entry.object!.fingerprint).fingerprint;
+  const etag = snapshot.etagOf(entry);
   return { ...status, ufsEtag: etag, firstEtag: etag };
 }
 

@@ -20,6 +20,7 @@ import { unpinFingerprint } from "../../lib/pinned-fingerprints.ts";
 import { withoutAcls } from "../../rpc/inode-rules/rights.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { publicCopyOf } from "../../security/public-copies.ts";
+import { splitSealed, unsealRow } from "../../security/sealed-rows.ts";
 import type { StoredAttributes } from "./stored-attributes.ts";
 
 /** What the masters have said about a data set to one user. */
@@ -170,6 +171,18 @@ export class Snapshot {
       isDiscovered: object ? undefined : true,
       isImmutable: object && true,
     };
+  }
+
+  /**
+   * Returns a file's ETag in its bucket. If some files may be private from this user, returns one that
+   * is made from the object's id instead, and so changes just as rarely. Its suffix says that it is no MD5.
+   */
+  etagOf(entry: Entry): string {
+    const { rowKey, hasPublicCopies } = this.access;
+    const { blockFile, fingerprint } = this.plainCopyOf(entry);
+    if (rowKey === undefined && (hasPublicCopies === true || splitSealed(fingerprint)))
+      return `${entry.object!.id.padEnd(32, "0")}-1`;
+    return unpinFingerprint(unsealRow(rowKey ?? "", blockFile, fingerprint)).fingerprint;
   }
 
   /** Returns the window of a file's layout that contains `offset`. */

@@ -11,8 +11,10 @@ import { maxDescribed } from "../../rpc/protocol/data-sets.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Actor, Segment } from "../../rpc/protocol/namespace.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
+import { rowKeyOf } from "../../security/sealed-rows.ts";
 import { requireAccess, requireReachable } from "../auth/read-permissions.ts";
 import { runsByGeneration } from "../data-sets/collector.ts";
+import type { PointReader } from "../metastore/types.ts";
 import { cacheFlagsOf } from "../reads/layouts.ts";
 import { withCachedLocations } from "../reads/cached-locations.ts";
 import {
@@ -21,6 +23,7 @@ import {
   type GenerationOf,
   generationWith,
   hasHiddenRights,
+  hasMarks,
   hasPublicCopies,
   isDataSet,
   originOf,
@@ -104,6 +107,10 @@ export function serveDataSets(server: MasterServer, parts: MasterParts): void {
     const isChecked = hasHiddenRights(metastore, mount) && !seesPrivate(mount, caller);
     // A mount or a gateway acts for many users, and checks them itself.
     const isPublicOnly = isChecked && ordinaryUserOf(call.principal) !== undefined;
+    const limits = { isPublicOnly, isSealedOnly: isPublicOnly && isSealed(metastore, mount) };
+    // The key also opens the other generations of a mounted one's data set.
+    const hasKey =
+      !hasHiddenRights(metastore, mount) || seesPrivate(mountOf(metastore, origin)!, caller);
     return {
       appliedIndex: metastore.appliedIndex,
       path: pathOf(metastore, mount.root)!,
@@ -121,10 +128,11 @@ export function serveDataSets(server: MasterServer, parts: MasterParts): void {
       generation: undefined,
       parts: undefined,
       ...(generation && withParts(metastore, { mount, generation }, known)),
-      token: blockTokens?.issue({ mode: "read", owner, grants: [], dataSet: origin, isPublicOnly }),
+      token: blockTokens?.issue({ mode: "read", owner, grants: [], dataSet: origin, ...limits }),
       error: build ? parts.leading()?.indexBuilder.errorOf(build) : mount.index.error,
       attributes: attributesOf(mountOf(metastore, origin)!, clusterOf(metastore)!.version),
       hasPublicCopies: isChecked || hasPublicCopies(metastore, mount) || undefined,
+      rowKey: hasKey ? rowKeyOf(clusterOf(metastore)!.hiddenKey, origin) : undefined,
     };
   });
 
@@ -233,6 +241,12 @@ function attributesOf(origin: Mount, clusterVersion: number) {
   if (clusterVersion < 18 || !anyLayer(origin, ({ ownership }) => ownership !== "none"))
     return undefined;
   return isAsOf(origin) ? ("shown" as const) : ("stored" as const);
+}
+
+/** Returns whether all generations that others may read have sealed rows. Those of format 17 come first. */
+function isSealed(reader: PointReader, mount: DataSet): boolean {
+  const generation = mount.index.generations.find(({ hasPrivate }) => !hasPrivate);
+  return generation === undefined || hasMarks(reader, { mount, generation });
 }
 
 function isPrivate(): WeirError {

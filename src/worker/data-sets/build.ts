@@ -9,6 +9,7 @@ import { randomUUID } from "node:crypto";
 import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { isDamage, type ReadPart } from "../../data-sets/index-reader.ts";
+import type { IndexedObject } from "../../data-sets/page.ts";
 import { PartWriter, verifyPart } from "../../data-sets/part.ts";
 import { writtenModulus } from "../../data-sets/totals.ts";
 import { storesRights } from "../../lib/default-rights.ts";
@@ -18,8 +19,9 @@ import { indexPath, temporaryPrefix } from "../../lib/reserved-names.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { IndexPart, IndexWork } from "../../rpc/protocol/data-sets.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
-import { locationDigest } from "../../security/block-tokens.ts";
-import { objectId } from "../../security/object-ids.ts";
+import { digestOf } from "../../security/block-tokens.ts";
+import { blockFileOfObject, objectId, sealedPartId } from "../../security/object-ids.ts";
+import { rowKeyOf, rowProof, sealRow } from "../../security/sealed-rows.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import type { UfsMounts } from "../tasks/ufs-mounts.ts";
 import { bucketKeys, type Key, type KeySource, walkedKeys, withoutHidden } from "./keys.ts";
@@ -123,11 +125,17 @@ class Output {
   #writtenSum = 0;
   readonly #task: BuildTask;
   readonly #secret: string;
+  /** Undefined unless the fingerprints are sealed. */
+  readonly #rowKey: string | undefined;
   readonly #root: UnderFileSystem;
 
   constructor(task: BuildTask, secret: string, root: UnderFileSystem, signal: AbortSignal) {
     this.#task = task;
     this.#secret = secret;
+    // Options and layers can change, so that any bucket or union may come to store rights.
+    const { mount, readsMarks } = task;
+    const mayHide = mount.layers !== undefined || capabilitiesOf(mount).ownership === "metadata";
+    this.#rowKey = mayHide && readsMarks === true ? rowKeyOf(secret, mount.id) : undefined;
     this.#root = root;
     this.signal = signal;
   }
@@ -138,15 +146,14 @@ class Output {
     );
 
   add(listed: Key): void {
-    const { key, shown, size, fingerprint, kind = "file", isPrivate } = listed;
+    const { key, shown, isPrivate } = listed;
     const mtimeSec = Math.max(0, listed.mtimeSec);
     this.addDirectories(shown, mtimeSec);
     // Weir's own files are nobody's data.
     if (shown !== key) this.skipped += key.includes(temporaryPrefix) ? 0 : 1;
     else this.hasPrivate ||= isPrivate === true;
     if (shown !== key || key <= this.lastKey) return;
-    const id = this.#idOf({ mountId: this.#task.mount.id, path: key, fingerprint }, size);
-    this.writer.add({ key, mtimeSec, object: { size, fingerprint, kind, id } });
+    this.writer.add({ key, mtimeSec, object: this.#objectOf(listed) });
     this.lastKey = key;
     this.#writtenSum = (this.#writtenSum + mtimeSec) % writtenModulus;
   }
@@ -188,14 +195,23 @@ class Output {
         if (!hasCode(cause, "NotFound")) throw cause;
         throw new WeirError("Unavailable", cause.message, { cause });
       });
-    const id = this.#idOf({ mountId: rootMountId, path, fingerprint }, span.size);
+    const idOf = this.#rowKey === undefined ? objectId : sealedPartId;
+    const ufs = digestOf(rootMountId, path, fingerprint);
+    const id = idOf(this.#secret, this.#task.mount.id, span.size, ufs);
     const writtenSum = storesRights(this.#task.mount) ? this.#writtenSum : 0;
     const marks = this.#task.readsMarks === true && { writtenSum };
     this.parts.push({ ...span, path, fingerprint, id, ...marks });
   }
 
-  #idOf(location: Parameters<typeof locationDigest>[0], size: number): string {
-    return objectId(this.#secret, this.#task.mount.id, size, locationDigest(location));
+  #objectOf({ key, size, fingerprint, kind = "file" }: Key): IndexedObject {
+    const dataSet = this.#task.mount.id;
+    const id = objectId(this.#secret, dataSet, size, digestOf(dataSet, key, fingerprint));
+    if (this.#rowKey === undefined || kind === "symlink") return { size, fingerprint, kind, id };
+    const blockFile = blockFileOfObject(id, dataSet);
+    const prove = (sealed: string) =>
+      rowProof(this.#secret, dataSet, { ...blockFile, size, ufs: digestOf(dataSet, key, sealed) });
+    const sealed = sealRow(this.#rowKey, { blockFile, fingerprint }, prove);
+    return { size, fingerprint: sealed, kind, id };
   }
 }
 

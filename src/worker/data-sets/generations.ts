@@ -171,9 +171,10 @@ export class Generations {
         return object.plain ?? { ...object, writtenSec: row.mtimeSec };
       });
       const describe = async (row: Entry, i: number) => {
-        const known = objects[i] && this.#options.loader.rights.known(objects[i]);
+        const [{ rights }, own] = [this.#options.loader, objects[i]];
+        const object = own && { ...row.object!, fingerprint: await rights.fingerprintOf(own) };
         const found: (Seen & Pick<UfsStat, "lacksMtime">) | undefined =
-          known ?? (await stored.of(row));
+          (own && rights.known(own)) ?? (await stored.of(object ? { ...row, object } : row));
         if (found === undefined) return undefined;
         const { mode, uid, gid, acls, mtime, lacksMtime } = found;
         return { mode: mode & 0o7777, uid, gid, acls, mtime: lacksMtime ? undefined : mtime };

@@ -616,7 +616,8 @@ export class BlockLoader {
       return;
     }
     let seen: Seen | undefined;
-    const { blockFile, fingerprint } = plain ?? { ...block, fingerprint: source.fingerprint };
+    const object = plain ?? { ...source, blockFile: block.blockFile };
+    const [{ blockFile }, fingerprint] = [object, await this.rights.fingerprintOf(object)];
     const onAttributes = (attributes: Seen) => this.rights.note(blockFile, (seen = attributes));
     const chunks = this.#ufs.read(inode, { ...source, fingerprint, onAttributes }, rest, signal);
     const refused: Uint8Array[] = [];

@@ -7,9 +7,11 @@ import type { BlockFileId, UfsSource } from "../../blocks/types.ts";
 import { isPublic } from "../../data-sets/rights.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { WeirError } from "../../lib/errors.ts";
-import type { MountId, WriteId } from "../../lib/ids.ts";
-import type { ReadAttributes, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
+import type { WriteId } from "../../lib/ids.ts";
+import { rowKeyOf, splitSealed, unsealRow } from "../../security/sealed-rows.ts";
+import type { ReadAttributes, UfsStat } from "../../ufs/types.ts";
 import { statOfVersion } from "../data-sets/stored.ts";
+import type { UfsReadsOptions } from "./ufs-reads.ts";
 
 /** Its code makes a client ask the masters for another layout, as it does for a changed object. */
 export class NotPublic extends WeirError {
@@ -30,11 +32,18 @@ export interface PlainObject extends Pick<UfsSource, "mountId" | "path" | "finge
 const maxRemembered = 2 ** 17;
 
 export class ObjectRights {
-  readonly #mounts: { get(id: MountId): Promise<UnderFileSystem> };
+  readonly #mounts: UfsReadsOptions["mounts"];
   readonly #seen = lru<WriteId, Seen>(maxRemembered);
 
-  constructor(mounts: { get(id: MountId): Promise<UnderFileSystem> }) {
+  constructor(mounts: UfsReadsOptions["mounts"]) {
     this.#mounts = mounts;
+  }
+
+  /** Returns the fingerprint by which the UFS knows an object of an index. It must reach no client. */
+  async fingerprintOf(object: Omit<PlainObject, "writtenSec">): Promise<string> {
+    const { mountId, blockFile, fingerprint } = object;
+    if (splitSealed(fingerprint) === undefined) return fingerprint;
+    return unsealRow(rowKeyOf(await this.#mounts.hiddenKey!(), mountId), blockFile, fingerprint);
   }
 
   note({ writeId }: BlockFileId, { mode, uid, gid, acls, mtime, writtenSec }: Seen): void {
@@ -52,7 +61,11 @@ export class ObjectRights {
     const known = this.known(object);
     if (known !== undefined) return known;
     const ufs = await this.#mounts.get(object.mountId);
-    const stat = await statOfVersion({ ufs, signal }, object.path, object.fingerprint);
+    const stat = await statOfVersion(
+      { ufs, signal },
+      object.path,
+      await this.fingerprintOf(object),
+    );
     if (stat === undefined)
       throw new WeirError("Stale", `Cannot read "${object.path}": it has changed`);
     this.note(object.blockFile, stat);

@@ -13,7 +13,8 @@ import type { ReadOptions, UnderFileSystem } from "../../ufs/types.ts";
 import { EarlyReads } from "./early-reads.ts";
 
 export interface UfsReadsOptions {
-  readonly mounts: { get(id: MountId): Promise<UnderFileSystem> };
+  /** Only data sets need `hiddenKey`. */
+  readonly mounts: { get(id: MountId): Promise<UnderFileSystem>; hiddenKey?(): Promise<string> };
   readonly clusterId: () => string;
   readonly keyring?: Keyring | undefined;
 }

@@ -60,6 +60,8 @@ export const dataSetMethods = {
       attributes: fieldSince(18, word("stored", "shown")),
       /** Whether to read the public copies of files (security/public-copies.ts). */
       hasPublicCopies: fieldSince(18, boolean),
+      /** Unseals the fingerprints (security/sealed-rows.ts). Only for a caller who may read all files. */
+      rowKey: fieldSince(18, text),
     }),
   ),
   /** Lists the generations of a data set, oldest first, and reports on its builds. */

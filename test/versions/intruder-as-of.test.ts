@@ -3,6 +3,7 @@
  * fail with security on. It must also succeed against an insecure cluster, which shows that it works.
  */
 import assert from "node:assert/strict";
+import { hash } from "node:crypto";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -11,6 +12,7 @@ import { GetObjectCommand, S3ServiceException } from "@aws-sdk/client-s3";
 import type { BlockRead } from "../../src/blocks/types.ts";
 import { WeirClient } from "../../src/client/client.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
+import { pinFingerprint } from "../../src/lib/pinned-fingerprints.ts";
 import { loadCredentials } from "../../src/security/tls/credentials.ts";
 import { intruderUid, type Scene } from "../integration/security/attack.ts";
 import { overNats, refused } from "../integration/security/attacks/blocks.ts";
@@ -87,7 +89,7 @@ for (const insecure of [false, true]) {
     const attacks: Record<string, () => Promise<string | undefined>> = {
       async "send a worker a pinned fingerprint with the token of the live file"() {
         const live = await firstReadOf(user, "/live/file");
-        const { fingerprint } = (await firstReadOf(scene.admin, "/past/file")).ufs!;
+        const fingerprint = pinFingerprint(hash("md5", secret), versionId);
         return readRaw({ ...live, ufs: { ...live.ufs!, fingerprint }, cache: false });
       },
       async "read a block of the as-of mount with the token of the live file"() {

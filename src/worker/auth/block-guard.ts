@@ -8,7 +8,7 @@
  * has expired. Likewise, a `create` token proves only that a new file's inode id was reserved at
  * the time.
  */
-import { allowsRead, readGrant } from "../../blocks/access.ts";
+import { allowsRead, readGrant, withRowProofs } from "../../blocks/access.ts";
 import {
   type BatchContents,
   type BatchRead,
@@ -104,7 +104,7 @@ export class BlockGuard implements BlockService {
     const { service, blockSizeBytes } = this.#options;
     let [current] = request.reads;
     try {
-      const token = await this.#verify(request.token);
+      const token = await this.#verify(withRowProofs(request.token, request.reads));
       if (request.keep === "load" && token.mayLoad !== true) throw notCovered();
       for (current of request.reads)
         if (!allowsRead(token, current, blockSizeBytes)) throw notCovered();
@@ -122,7 +122,7 @@ export class BlockGuard implements BlockService {
   ): AsyncIterable<Uint8Array | S> {
     const { service, blockSizeBytes } = this.#options;
     try {
-      const token = await this.#verify(request.token);
+      const token = await this.#verify(withRowProofs(request.token, [request]));
       // A user who claimed to be an owner could have sole copies evicted first.
       const mayClaim = token.owner === "" || (request.purpose ?? "probe") === "probe";
       if (!mayClaim || !allowsRead(token, request, blockSizeBytes)) throw notCovered();

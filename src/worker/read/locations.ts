@@ -2,7 +2,7 @@
  * Tells clients on this machine where ranges of blocks are in the tier files, so that they can read
  * them directly. No lease is taken, so the data may move afterwards.
  */
-import { allowsRead } from "../../blocks/access.ts";
+import { allowsRead, withRowProofs } from "../../blocks/access.ts";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -52,7 +52,7 @@ export function serveLocations(
     const mayLoad = (read: BlockRead) => {
       if (read.ufs === undefined || directories.size === 0) return false;
       if (maySeeTiers(principal)) return true;
-      valid ??= (request.tokens ?? []).filter(isValid);
+      valid ??= (request.tokens ?? []).map((token) => withRowProofs(token, ranges)).filter(isValid);
       return valid.some((token) => allowsRead(token, read, blockSizeBytes));
     };
     const load = async (range: PageRange) => {

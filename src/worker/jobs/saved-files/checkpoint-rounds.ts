@@ -105,7 +105,10 @@ export class CheckpointRounds {
     const isStatus =
       latest.length === statusWrites &&
       latest.every((each, i) => each.path === path && isSmall(each, i));
-    if (!isStatus) return this.#add(file);
+    if (!isStatus) {
+      this.#add(file);
+      return;
+    }
     this.#statusFiles.add(path);
     this.forget(path);
     [this.#previous, this.#current] = [new Round(), new Round()];

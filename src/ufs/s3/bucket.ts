@@ -458,9 +458,15 @@ export class Bucket extends ObjectStore {
     // The batch was refused, so delete the objects one by one. Ceph rejects batch deletes if the
     // credentials are restricted to a prefix, and older servers demand a Content-MD5.
     if (response === undefined) return super.deleteMany(objects, control, operation);
-    return (response.Errors ?? []).map(({ Key: key = "", Code: name, Message: message = "" }) => {
-      return { key, error: s3Error({ name, message: `${key}: ${message}` }, operation) };
+    const failures = (response.Errors ?? []).map(({ Key: key = "", Code: name, Message = "" }) => {
+      return { key, error: s3Error({ name, message: `${key}: ${Message}` }, operation) };
     });
+    // These errors arrive inside a success, so no retry has seen them. A single delete has retries.
+    const isPassing = ({ error }: { error: WeirError }) => hasCode(error, "Busy", "Unavailable");
+    const passing = new Set(failures.filter(isPassing).map(({ key }) => key));
+    const again = objects.filter(({ key }) => passing.has(key));
+    const lasting = failures.filter((each) => !isPassing(each));
+    return [...lasting, ...(await super.deleteMany(again, control, operation))];
   }
 
   async listPage(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {

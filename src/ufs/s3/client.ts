@@ -2,6 +2,7 @@
 import type { S3Client, S3ClientConfig } from "@aws-sdk/client-s3";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
 import { Retries } from "../resilience/retries.ts";
+import { repeatConflictingRequests } from "./conflicts.ts";
 import { connectionsOf } from "./connections.ts";
 import { sendMd5OnDemand } from "./content-md5.ts";
 import { credentialsOf } from "./credentials.ts";
@@ -80,6 +81,7 @@ export async function clientOf(
   controlRequests(client, onRequest);
   reloadRejectedCredentials(client);
   recognizeMissingKeys(sdk, client);
+  repeatConflictingRequests(client);
   learnRegion(client);
   sendMetadataAsUtf8(client);
   sendExpiresAsText(client);

@@ -42,5 +42,5 @@ export function ignoreRefusal(thrown: unknown): undefined {
 
 /** Returns whether an HTTP status reports throttling or an outage. */
 export function isRetryableStatus(status: number | undefined): boolean {
-  return status !== undefined && [429, 500, 502, 503, 504].includes(status);
+  return status !== undefined && [408, 429, 500, 502, 503, 504].includes(status);
 }

@@ -22,6 +22,8 @@ export interface HttpRequest {
   readonly signal?: AbortSignal | undefined;
   /** The pieces of the content, which must not change until the request has ended. */
   readonly body?: readonly Uint8Array[];
+  /** Receive a body of up to this size before returning, so that one that breaks off is retried. */
+  readonly bufferedBytes?: number | undefined;
   /** Called by `sendWithRetries` before each attempt. Throws to forbid it. */
   readonly beforeAttempt?: () => void;
 }
@@ -30,7 +32,7 @@ export interface HttpRequest {
 export interface HttpResponse {
   readonly status: number;
   readonly headers: IncomingHttpHeaders;
-  readonly body: Dispatcher.ResponseData["body"] | IncomingMessage;
+  readonly body: Dispatcher.ResponseData["body"] | Readable;
 }
 
 /** An Authorization header, and the only origin that may receive it. */
@@ -109,7 +111,10 @@ export class HttpClient {
       // Keep only the first value of each header, because proxies sometimes repeat single-valued
       // headers such as ETag.
       for (const [name, value] of Object.entries(headers)) headers[name] = [value].flat()[0];
-      return { status: statusCode, headers, body };
+      const response = { status: statusCode, headers, body };
+      if (request.bufferedBytes === undefined) return response;
+      const content = await readBody(response, request.bufferedBytes, operation, signal);
+      return { ...response, body: Readable.from([content]) };
     } catch (thrown) {
       throw connectionError(thrown, operation, signal);
     }
@@ -214,6 +219,7 @@ export async function readBody(
   { body }: HttpResponse,
   limitBytes: number,
   operation: string,
+  signal?: AbortSignal,
 ): Promise<Buffer> {
   const chunks: Buffer[] = [];
   let size = 0;
@@ -226,7 +232,7 @@ export async function readBody(
       }
     }
   } catch (thrown) {
-    throw connectionError(thrown, operation);
+    throw connectionError(thrown, operation, signal);
   }
   return Buffer.concat(chunks);
 }

@@ -1,8 +1,14 @@
 /**
  * Client for Hadoop's "WebHDFS REST API". Paths are Unicode strings. Errors of the namenode become
  * WeirErrors.
+ *
+ * Invariant: only a response in the API's own form counts as an answer. A gateway's redirect to a
+ * login page, or its 404 during a restart, proves neither a success nor that a file is missing.
  */
+import { pagesOf } from "../../lib/collections/pages.ts";
 import { type ErrorCode, hasCode, WeirError } from "../../lib/errors.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { codeOfStatus, partialOutage } from "../errors.ts";
 import {
   discard,
@@ -14,6 +20,8 @@ import {
 } from "../http/client.ts";
 import { escapedName } from "../http/names.ts";
 import { latin1Of, splitPath } from "../paths.ts";
+import { checkedRange } from "../ranged-reads.ts";
+import { notePage } from "../resilience/progress.ts";
 
 export interface FileStatus {
   /** The entry's name in a listing; "" for the requested path itself. */
@@ -69,6 +77,20 @@ const codeOfException: Readonly<Record<string, ErrorCode>> = {
 const maxResponseBytes = 64 * 1024 ** 2;
 type Query = Readonly<Record<string, string | number | undefined>>;
 
+/** An empty page has no name to continue from, so all that can be done is to ask again. */
+const emptyPages = { ...policies.transient, attempts: 6 };
+
+/** The entries of a page, and the number that follow it. Only a last page is empty. */
+export interface Batch {
+  readonly statuses: readonly FileStatus[];
+  readonly left: number;
+}
+
+interface DirectoryListing {
+  readonly partialListing?: { readonly FileStatuses?: { readonly FileStatus?: FileStatus[] } };
+  readonly remainingEntries?: number;
+}
+
 export class WebHdfs {
   readonly #http: HttpClient;
   /** `http://HOST:PORT`. */
@@ -89,7 +111,9 @@ export class WebHdfs {
   async status(path: string, operation: string): Promise<FileStatus | undefined> {
     try {
       const response = await this.#call("GET", path, { op: "GETFILESTATUS" }, operation);
-      return (response as { FileStatus: FileStatus }).FileStatus;
+      const status = response?.["FileStatus"];
+      if (isFileStatus(status)) return status;
+      throw foreignResponse(operation);
     } catch (thrown) {
       if (hasCode(thrown, "NotFound", "NotDirectory")) return undefined;
       // If an ancestor of the path is a file, the namenode tells ordinary users "access denied"
@@ -101,44 +125,77 @@ export class WebHdfs {
     }
   }
 
-  /** Returns a page of entries after `after` in signed byte order, and the number remaining. */
-  async list(
-    path: string,
-    after: string,
-    operation: string,
-    signal?: AbortSignal,
-  ): Promise<{ readonly statuses: readonly FileStatus[]; readonly left: number }> {
+  /** Returns a page of entries after `after` in signed byte order. */
+  async list(path: string, after: string, operation: string, signal?: AbortSignal): Promise<Batch> {
     // Hadoop 3.5 ignores the documented spelling, startAfter.
     const query = { op: "LISTSTATUS_BATCH", startafter: after === "" ? undefined : after };
-    const { DirectoryListing } = (await this.#call("GET", path, query, operation, signal)) as {
-      DirectoryListing: {
-        partialListing: { FileStatuses: { FileStatus: readonly FileStatus[] } };
-        remainingEntries: number;
-      };
-    };
-    const statuses = DirectoryListing.partialListing.FileStatuses.FileStatus;
-    // The caller would otherwise ask for the same page for ever.
-    if (statuses.some(({ pathSuffix }) => after !== "" && pathSuffix === after))
-      throw new WeirError(
-        "ProtocolError",
-        `${operation}: the server repeats a page of the listing`,
-      );
-    return { statuses, left: DirectoryListing.remainingEntries };
+    const retry = new Retry(emptyPages, { signal });
+    do {
+      const response = await this.#call("GET", path, query, operation, signal);
+      notePage();
+      const listing = response?.["DirectoryListing"] as DirectoryListing | undefined;
+      const statuses = listing?.partialListing?.FileStatuses?.FileStatus;
+      const left = listing?.remainingEntries;
+      if (!Array.isArray(statuses) || !statuses.every(isFileStatus) || left === undefined)
+        throw foreignResponse(operation);
+      // The caller would otherwise ask for the same page for ever.
+      if (statuses.some(({ pathSuffix }) => after !== "" && pathSuffix === after))
+        throw new WeirError(
+          "ProtocolError",
+          `${operation}: the server repeats a page of the listing`,
+        );
+      if (statuses.length > 0 || left === 0) return { statuses, left };
+    } while (await retry.again());
+    throw partialOutage(`${operation}: the server does not send the remaining entries`);
   }
 
-  /** Reads [offset, offset + length) from a datanode. The range must be within the file. */
-  async open(
+  /** Yields all entries of a directory, page by page. */
+  async *pages(
     path: string,
-    range: { readonly offset: number; readonly length: number },
     operation: string,
     signal?: AbortSignal,
-  ): Promise<HttpResponse> {
-    const url = this.#urlOf(path, { op: "OPEN", ...range });
-    const response = await this.#http.follow({ method: "GET", url, signal }, operation);
-    return requireSuccess(response, operation, "Unavailable").catch((thrown: unknown) => {
+  ): AsyncIterable<readonly FileStatus[]> {
+    const fetch = (after = "") => this.list(path, after, operation, signal);
+    const next = ({ statuses, left }: Batch) =>
+      left > 0 ? statuses.at(-1)!.pathSuffix : undefined;
+    for await (const { statuses } of pagesOf(fetch, next)) yield statuses;
+  }
+
+  /**
+   * Reads a range from a datanode. It must lie within a file of `size` bytes. `confirm` runs once the
+   * datanode has opened the file, and throws if that may be another version.
+   */
+  async open(
+    path: string,
+    { offset, length, size }: Readonly<Record<"offset" | "length" | "size", number>>,
+    confirm: () => Promise<void>,
+    operation: string,
+    signal?: AbortSignal,
+  ): Promise<AsyncIterable<Uint8Array>> {
+    const url = this.#urlOf(path, { op: "OPEN", offset, length });
+    const request = { url, headers: { "accept-encoding": "identity" }, signal };
+    const response = await this.#http.follow({ method: "GET", ...request }, operation);
+    await requireSuccess(response, operation, "Unavailable").catch((thrown: unknown) => {
       // One file's missing blocks must not make the whole mount unavailable.
       throw hasCode(thrown, "Unavailable") ? partialOutage(thrown.message) : thrown;
     });
+    await confirm().catch((thrown: unknown) => {
+      discard(response);
+      throw thrown;
+    });
+    const { status, headers, body } = response;
+    const { "content-encoding": encoding = "identity", "content-type": type = "" } = headers;
+    const sent = {
+      status,
+      // The range is in the query, so the response does not repeat it.
+      contentRange: headers["content-range"] ?? `bytes ${offset}-${offset + length - 1}/${size}`,
+      contentLength: headers["content-length"],
+      // The content of any file is application/octet-stream.
+      isConverted: encoding !== "identity" || /^(text\/html|application\/json)/.test(type),
+      body,
+      discard: () => discard(response),
+    };
+    return checkedRange({ offset, length, size }, sent, operation)!.chunks;
   }
 
   /** Creates a file and its parents. The namenode redirects the upload to a datanode. */
@@ -151,8 +208,9 @@ export class WebHdfs {
   ): Promise<void> {
     const url = this.#urlOf(path, { op: "CREATE", overwrite: "true", permission: "600" });
     const response = await this.#http.sendWithRetries({ method: "PUT", url, signal }, operation);
-    discard(await requireSuccess(response, operation, "Unavailable"));
     const datanode = redirectOf(response, url);
+    if (datanode === undefined) await requireSuccess(response, operation, "Unavailable");
+    discard(response);
     if (datanode === undefined) {
       throw new WeirError(
         "ProtocolError",
@@ -165,12 +223,9 @@ export class WebHdfs {
   }
 
   async makeDirectory(path: string, operation: string, { isPrivate = false } = {}): Promise<void> {
-    await this.#call(
-      "PUT",
-      path,
-      { op: "MKDIRS", permission: isPrivate ? "1700" : undefined },
-      operation,
-    );
+    const query = { op: "MKDIRS", permission: isPrivate ? "1700" : undefined };
+    if (!resultOf(await this.#call("PUT", path, query, operation), operation))
+      throw new WeirError("UfsRejected", `${operation}: the namenode did not create the directory`);
   }
 
   /** Renames, replacing the target. Not retried: after a lost response the caller must check. */
@@ -180,7 +235,9 @@ export class WebHdfs {
     const tryRename = async () => {
       const response = await this.#http.send({ method: "PUT", url }, operation);
       await requireSuccess(response, operation);
-      return (await jsonOf(response, operation))?.["boolean"] !== false;
+      // With options, the namenode answers without a body.
+      const result = await jsonOf(response, operation);
+      return result === undefined || resultOf(result, operation);
     };
     if (await tryRename()) return;
     // The rename also returns false if the source is missing. Rule that out before deleting the
@@ -198,7 +255,8 @@ export class WebHdfs {
 
   /** Deletes a path if it exists. @throws WeirError `NotEmpty` */
   async remove(path: string, operation: string): Promise<void> {
-    await this.#call("DELETE", path, { op: "DELETE", recursive: "false" }, operation);
+    const query = { op: "DELETE", recursive: "false" };
+    resultOf(await this.#call("DELETE", path, query, operation), operation);
   }
 
   async change(
@@ -229,7 +287,8 @@ export class WebHdfs {
     operation: string,
     signal?: AbortSignal,
   ): Promise<Record<string, unknown> | undefined> {
-    const request = { method, url: this.#urlOf(path, query), signal };
+    const bufferedBytes = maxResponseBytes;
+    const request = { method, url: this.#urlOf(path, query), signal, bufferedBytes };
     const response = await this.#http.sendWithRetries(request, operation);
     return jsonOf(await requireSuccess(response, operation), operation);
   }
@@ -255,11 +314,14 @@ async function requireSuccess(
   ioCode: ErrorCode = "UfsRejected",
 ): Promise<HttpResponse> {
   const { status } = response;
-  if (status < 400) return response;
+  if (status < 300) return response;
   const refusal = await jsonOf(response, operation).catch(() => undefined);
   const { exception, message } = (refusal?.["RemoteException"] ?? {}) as Record<string, string>;
   const isIoFailure = status === 403 && exception !== undefined;
-  const code = codeOfException[exception ?? ""] ?? (isIoFailure ? ioCode : codeOfStatus(status)!);
+  const byStatus = isIoFailure ? ioCode : codeOfStatus(status);
+  const isForeign = byStatus === undefined || (byStatus === "NotFound" && exception === undefined);
+  if (isForeign) throw foreignResponse(operation, status);
+  const code = codeOfException[exception ?? ""] ?? byStatus;
   const detail = message?.split("\n")[0] ?? `the server returned ${status}`;
   const hint =
     status === 401 || exception === "InvalidToken"
@@ -268,6 +330,24 @@ async function requireSuccess(
   throw new WeirError(code, `${operation}: ${detail}${hint}`, {
     outcome: status >= 500 ? "unknown" : "notApplied",
   });
+}
+
+function foreignResponse(operation: string, status = 200): WeirError {
+  const reason = `the response (${status}) is not from WebHDFS; check the address and any gateway`;
+  return new WeirError("ProtocolError", `${operation}: ${reason}`, { outcome: "unknown" });
+}
+
+function isFileStatus(value: unknown): value is FileStatus {
+  const { type, length, modificationTime } = (value ?? {}) as Partial<FileStatus>;
+  if (type !== "FILE") return type !== undefined;
+  return Number.isSafeInteger(length) && modificationTime !== undefined;
+}
+
+/** Returns the value of a "boolean JSON object". */
+function resultOf(response: Record<string, unknown> | undefined, operation: string): boolean {
+  const result = response?.["boolean"];
+  if (typeof result === "boolean") return result;
+  throw foreignResponse(operation);
 }
 
 async function jsonOf(

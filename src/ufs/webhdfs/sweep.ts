@@ -41,10 +41,10 @@ export async function sweepDirectory(
   const hasMore = batch.left > 0 && names.at(-1)?.startsWith(prefix) === true;
   // A crash between the two renames of a write leaves the previous version as the only one.
   const onlyVersions = new Set(options.unused?.filter((name) => name.startsWith(replacedPrefix)));
-  for (let after: string | undefined = ""; after !== undefined && onlyVersions.size > 0;) {
-    const { statuses, left } = await hdfs.list(place, after, operation, options.signal);
-    for (const { pathSuffix } of statuses) onlyVersions.delete(replacedName(latin1Of(pathSuffix)));
-    after = left > 0 ? statuses.at(-1)?.pathSuffix : undefined;
+  const pages = onlyVersions.size > 0 ? hdfs.pages(place, operation, options.signal) : [];
+  for await (const page of pages) {
+    for (const { pathSuffix } of page) onlyVersions.delete(replacedName(latin1Of(pathSuffix)));
+    if (onlyVersions.size === 0) break;
   }
   const unused = options.unused?.filter((name) => !onlyVersions.has(name)) ?? [];
   return {

@@ -35,7 +35,7 @@ import { deleteEach } from "../batch-delete.ts";
 import { HostUsers } from "./host-users.ts";
 import { maxHoleBytes, requireHolesWithinLimit } from "../holes.ts";
 import { intendedOwnerName, parseIntendedOwner } from "../intended-owner.ts";
-import { discard, HttpClient } from "../http/client.ts";
+import { HttpClient } from "../http/client.ts";
 import {
   assertLength,
   cannot,
@@ -184,13 +184,12 @@ class WebHdfsFileSystem implements UnderFileSystem {
         const { place, status } = await this.#versionOf(path, fingerprint, operation);
         length = Math.min(length, status.length - offset);
         if (length <= 0) return;
-        const response = await this.#hdfs.open(place, { offset, length }, operation, signal);
-        const opened = await this.#hdfs.status(place, operation);
-        if (opened === undefined || fingerprintOf(opened) !== fingerprintOf(status)) {
-          discard(response);
-          throw new WeirError("Unavailable", `${operation}: the file keeps being replaced`);
-        }
-        for await (const piece of response.body as AsyncIterable<Buffer>) {
+        const confirm = async () => {
+          if (fingerprintIfAny(await this.#hdfs.status(place, operation)) !== fingerprintOf(status))
+            throw new WeirError("Unavailable", `${operation}: the file keeps being replaced`);
+        };
+        const range = { offset, length, size: status.length };
+        for await (const piece of await this.#hdfs.open(place, range, confirm, operation, signal)) {
           fingerprint = fingerprintOf(status);
           received += piece.length;
           offset += piece.length;
@@ -223,6 +222,10 @@ class WebHdfsFileSystem implements UnderFileSystem {
       await this.#hdfs.create(hidden, counted(source, options, operation), size, operation, signal);
       const attributes = { ...options.attributes, mode: options.attributes?.mode ?? 0o644 };
       const written = await this.#change(hidden, attributes, operation, { isNewFile: true });
+      if (written.length !== size) {
+        const reason = `the server stored ${written.length} of ${size} bytes`;
+        throw new WeirError("ProtocolError", `${operation}: ${reason}`);
+      }
       const present = await this.#hdfs.status(place, operation);
       requireExpected(options.expected, fingerprintIfAny(present), operation);
       if (present?.type === "FILE" && options.retainAt !== undefined) {
@@ -531,12 +534,14 @@ class WebHdfsFileSystem implements UnderFileSystem {
 
   /** Deletes the directory if it contains only Weir's hidden files. */
   async #removeEmpty(place: string, control: OperationControl, operation: string): Promise<void> {
-    const { statuses, left } = await this.#hdfs.list(place, "", operation);
-    if (left > 0 || statuses.some(({ pathSuffix }) => !pathSuffix.startsWith(temporaryPrefix)))
-      return;
-    for (const { pathSuffix } of statuses) {
+    const hidden: string[] = [];
+    for await (const page of this.#hdfs.pages(place, operation, control.signal)) {
+      if (page.some(({ pathSuffix }) => !pathSuffix.startsWith(temporaryPrefix))) return;
+      hidden.push(...page.map(({ pathSuffix }) => pathSuffix));
+    }
+    for (const name of hidden) {
       requirePermit(control, operation);
-      await this.#hdfs.remove(`${place}/${pathSuffix}`, operation);
+      await this.#hdfs.remove(`${place}/${name}`, operation);
     }
     requirePermit(control, operation);
     // Leave the directory in place if another client has just created an entry in it.

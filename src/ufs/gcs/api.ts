@@ -6,7 +6,7 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import { maxKeyBytes } from "../../lib/s3-limits.ts";
-import { codeOfStatus, refuseIfAborted, requirePermit } from "../errors.ts";
+import { codeOfStatus, requirePermit } from "../errors.ts";
 import { type HttpClient, type HttpRequest, type HttpResponse, readBody } from "../http/client.ts";
 import { clockHint, type StoreClock } from "../object-store/clock.ts";
 import { withGrace } from "../object-store/parts.ts";
@@ -22,7 +22,7 @@ interface ErrorBody {
 
 export type Query = Readonly<Record<string, string | number | undefined>>;
 
-interface ApiRequest extends Pick<HttpRequest, "method" | "headers" | "body"> {
+interface ApiRequest extends Pick<HttpRequest, "method" | "headers" | "body" | "bufferedBytes"> {
   readonly path: string;
   readonly query: Query;
   /** A status of 300 or more that is not an error. */
@@ -42,6 +42,7 @@ interface Connection {
 
 export class JsonApi {
   readonly bucket: string;
+  readonly bucketPath: string;
   /** The path of the bucket's collection of objects. */
   readonly objectsPath: string;
   readonly #connection: Connection;
@@ -49,7 +50,8 @@ export class JsonApi {
   constructor(connection: Connection) {
     this.#connection = connection;
     this.bucket = connection.bucket;
-    this.objectsPath = `/storage/v1/b/${this.bucket}/o`;
+    this.bucketPath = `/storage/v1/b/${this.bucket}`;
+    this.objectsPath = `${this.bucketPath}/o`;
   }
 
   close(): void {
@@ -86,7 +88,7 @@ export class JsonApi {
     onResponse?.(response.headers);
     const { status } = response;
     if (status < 300 || status === request.acceptedStatus) return response;
-    const body = await jsonOf<ErrorBody>(response, call).catch(() => null);
+    const body = (await parse(response, call).catch(() => null)) as ErrorBody | null;
     const detail = body?.error?.message ?? "the request failed";
     // Some rate limits have the status 403.
     const isLimited = /(rateLimit|quota)Exceeded$/i.test(body?.error?.errors?.[0]?.reason ?? "");
@@ -100,7 +102,9 @@ export class JsonApi {
 
   /** Like `send`, but returns the parsed body. */
   async json<T = Resource>(request: ApiRequest, call: Call): Promise<T> {
-    return jsonOf(await this.send(request, call), call);
+    // A change whose response breaks off has been applied, and its precondition would now fail.
+    const bufferedBytes = request.method === "GET" ? maxResponseBytes : undefined;
+    return jsonOf(await this.send({ ...request, bufferedBytes }, call), call);
   }
 }
 
@@ -114,14 +118,24 @@ export function jsonBody(value: object): Pick<HttpRequest, "headers" | "body"> {
   return { headers, body: [Buffer.from(JSON.stringify(value))] };
 }
 
+/** Returns the body of a success. @throws WeirError `ProtocolError` if it reports a failure instead */
 export async function jsonOf<T = Resource>(response: HttpResponse, call: Call): Promise<T> {
-  const { operation, signal } = call;
-  const body = await readBody(response, maxResponseBytes, operation).catch((thrown: unknown) => {
-    refuseIfAborted(signal, operation);
-    throw thrown;
+  const body = await parse(response, call);
+  // Anything else would pass for an empty listing, which is just `{}`.
+  if (body?.constructor === Object && !("error" in body)) return body as T;
+  throw unexpectedResponse(call);
+}
+
+export function unexpectedResponse({ operation }: Call): WeirError {
+  return new WeirError("ProtocolError", `${operation}: the response does not match the request`, {
+    outcome: "unknown",
   });
+}
+
+async function parse(response: HttpResponse, { operation, signal }: Call): Promise<object | null> {
+  const body = await readBody(response, maxResponseBytes, operation, signal);
   try {
-    return JSON.parse(body.toString()) as T;
+    return JSON.parse(body.toString()) as object | null;
   } catch {
     throw new WeirError("ProtocolError", `${operation}: the response is not JSON`, {
       outcome: "unknown",

@@ -32,10 +32,18 @@ import {
   pageLimit,
   type PutOptions,
 } from "../object-store/store.ts";
-import type { Conditional, ReadOptions, Warn } from "../types.ts";
+import type { Conditional, OperationControl, ReadOptions, Warn } from "../types.ts";
 import { AclKeeper } from "./acls.ts";
-import { type Call, isValidKey, type JsonApi, jsonBody, type Query } from "./api.ts";
+import {
+  type Call,
+  isValidKey,
+  type JsonApi,
+  jsonBody,
+  type Query,
+  unexpectedResponse,
+} from "./api.ts";
 import { download } from "./download.ts";
+import { Folders } from "./folders.ts";
 import {
   fingerprintAt,
   type GcsHead,
@@ -73,6 +81,7 @@ export class GcsBucket extends ObjectStore {
   override readonly enforces = () => Promise.resolve(true);
   readonly #api: JsonApi;
   readonly #acls: AclKeeper;
+  readonly #folders: Folders;
 
   readonly properties: PropertyRequests = {
     of: ({ head }) => Promise.resolve(propertiesOf((head as GcsHead).resource)),
@@ -90,6 +99,7 @@ export class GcsBucket extends ObjectStore {
   constructor(api: JsonApi, root: string, options: StoreOptions, warn: Warn) {
     super();
     this.#api = api;
+    this.#folders = new Folders(api);
     this.root = root;
     this.options = options;
     const warning = `Cannot keep ACLs in gs://${api.bucket}, so objects that are changed through Weir become private. Hint: grant roles/storage.objectAdmin`;
@@ -126,7 +136,7 @@ export class GcsBucket extends ObjectStore {
   }
 
   async get(key: string, wanted: ReadOptions): Promise<Download | undefined> {
-    const { offset, length, fingerprint, signal } = wanted;
+    const { fingerprint, signal } = wanted;
     const operation = `Cannot read "${key}" in gs://${this.#api.bucket}`;
     const call = { operation, signal };
     let generation = fingerprint && generationOf(key, fingerprint);
@@ -137,7 +147,7 @@ export class GcsBucket extends ObjectStore {
         throw new WeirError("Stale", `${operation}: the object has changed`);
       generation = String(found.generation);
     }
-    return download(this.#api, { key, generation, offset, length }, call);
+    return download(this.#api, { ...wanted, key, generation }, call);
   }
 
   async listPage(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {
@@ -148,7 +158,7 @@ export class GcsBucket extends ObjectStore {
     const keys: ListedObject[] = [];
     const prefixes = new Set<string>();
     let { token } = range;
-    let isFull: boolean;
+    let isOverlong: boolean;
     do {
       const {
         items = [],
@@ -162,11 +172,9 @@ export class GcsBucket extends ObjectStore {
         if (item.name !== startAfter) keys.push({ ...listedObjectOf(item), head: headOf(item) });
       for (const each of found) prefixes.add(each);
       token = nextPageToken || undefined;
-      // The service may send short and even empty pages. Emulators send overlong ones, with the
-      // prefixes of later pages, whose objects callers would then skip.
-      const isOverlong = items.length + found.length > maxResults;
-      isFull = keys.length + prefixes.size >= Math.min(limit, pageLimit - 1) && !isOverlong;
-    } while (token !== undefined && !isFull);
+      // Emulators add the prefixes of later pages, whose objects callers would then skip.
+      isOverlong = items.length + found.length > maxResults;
+    } while (token !== undefined && isOverlong);
     const lastKey = [keys.at(-1)?.key ?? "", ...prefixes].sort(compareKeys).at(-1)!;
     return { keys, prefixes: [...prefixes], lastKey, token };
   }
@@ -259,15 +267,20 @@ export class GcsBucket extends ObjectStore {
       .then(discard, undefinedOn("NotFound", "Stale"));
   }
 
+  override pruneDirectories(key: string, control: OperationControl, operation: string) {
+    return this.#folders.prune(below(key), { ...control, operation });
+  }
+
   async #find(key: string, call: Call): Promise<Resource | undefined> {
     if (!isValidKey(key)) return undefined;
     // The full projection has the ACL, if there is one and the credentials may read it.
-    return this.#api
+    const found = await this.#api
       .json(
         { method: "GET", path: this.#api.pathOf(key, call), query: { projection: "full" } },
         call,
       )
       .catch(undefinedOn("NotFound"));
+    return found && described(key, found, call);
   }
 
   #putWhole(key: string, properties: ObjectProperties, body: Buffer, call: Call & Conditional) {
@@ -348,7 +361,8 @@ export class GcsBucket extends ObjectStore {
     const retry = new Retry({ ...policies.costlyRace, attempts });
     do {
       try {
-        const { generation, timeCreated } = await send(seen?.generation ?? 0, seen);
+        const made = await send(seen?.generation ?? 0, seen);
+        const { generation, timeCreated } = described(key, made, call);
         if (timeCreated) call.onWritten?.(Math.floor(Date.parse(timeCreated) / 1000));
         return fingerprintAt(key, generation);
       } catch (thrown) {
@@ -361,6 +375,12 @@ export class GcsBucket extends ObjectStore {
     } while (await retry.again());
     throw new WeirError("Busy", `${call.operation}: other clients keep overwriting the object`);
   }
+}
+
+/** @throws WeirError `ProtocolError` unless the resource is a generation of the object at `key` */
+function described(key: string, resource: Resource | undefined, call: Call): Resource {
+  if (resource?.name === key && resource.generation !== undefined) return resource;
+  throw unexpectedResponse(call);
 }
 
 function noSuchObject({ operation }: Call): WeirError {

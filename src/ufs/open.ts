@@ -153,14 +153,7 @@ function openAt(address: UfsAddress, target: OpenOptions): Promise<UnderFileSyst
     case "s3":
       return openS3({ bucket: authority, prefix }, options, Date.now, target.warn, target);
     case "az":
-      return openAzure(
-        { container: authority, prefix },
-        options,
-        target.warn,
-        target.hiddenKey,
-        target.storeClock,
-        target.onRequest,
-      );
+      return openAzure({ container: authority, prefix }, options, target);
     case "gs":
       return openGcs(
         { bucket: authority, prefix },

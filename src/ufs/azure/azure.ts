@@ -12,18 +12,27 @@ import { flagReader, readDefaults } from "../object-store/options.ts";
 import { maxSockets } from "../http/bulk-agents.ts";
 import type { UnderFileSystem, Warn } from "../types.ts";
 import { Container } from "./container.ts";
+import { requireFlatAccount } from "./data-lake.ts";
 import { defaultCredential, proxyOptions } from "./identity.ts";
 
 type Options = Readonly<Record<string, string>>;
 
-/** Opens the UFS without contacting it. @throws WeirError `InvalidArgument` for bad options */
+interface Surroundings {
+  readonly warn?: Warn;
+  readonly hiddenKey?: HiddenKey | undefined;
+  readonly storeClock?: StoreClock | undefined;
+  readonly onRequest?: (() => void) | undefined;
+  readonly isTrial?: boolean | undefined;
+}
+
+/**
+ * Opens the UFS. Only a trial contacts it.
+ * @throws WeirError `InvalidArgument` for bad options, `NotSupported` for a Data Lake account
+ */
 export async function openAzure(
   { container, prefix }: { readonly container: string; readonly prefix: string },
   options: Options,
-  warn: Warn = () => undefined,
-  hiddenKey?: HiddenKey,
-  storeClock?: StoreClock,
-  onRequest?: () => void,
+  { warn = () => undefined, hiddenKey, storeClock, onRequest, isTrial }: Surroundings = {},
 ): Promise<UnderFileSystem> {
   const uri = prefix === "" ? `az://${container}` : `az://${container}/${prefix}`;
   const refuse = mountRefusal(uri);
@@ -58,6 +67,12 @@ export async function openAzure(
   // this worker may still write to the UFS.
   const pipeline = { agent, proxyOptions, retryOptions: { maxTries: 1 } };
   const client = new sdk.ContainerClient(url.href, credential, pipeline);
+  if (isTrial === true) {
+    await requireFlatAccount(client, `Cannot use ${uri}`).catch((thrown: unknown) => {
+      agent.destroy();
+      throw thrown;
+    });
+  }
   const blobs = new Container({ client, agent, root: prefix, warn }, { attributes, defaults });
   const store = withEncryption(blobs, hiddenKey, options, refuse);
   return new ObjectFileSystem(uri, store, maxHoleBytes(options, refuse));

@@ -8,24 +8,17 @@
 import type { Agent } from "node:http";
 import { isDeepStrictEqual } from "node:util";
 import type { BlobRequestConditions, BlockBlobClient, ContainerClient } from "@azure/storage-blob";
-import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import { unsafeInAzure } from "../../lib/escaped-names.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
-import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
+import { isRefusal } from "../../lib/ufs-failures.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { requireExpected } from "../conditions.ts";
-import { refuseIfAborted, requirePermit } from "../errors.ts";
+import { requirePermit } from "../errors.ts";
 import { below, timestampOf } from "../object-store/keys.ts";
 import type { StoreOptions } from "../object-store/options.ts";
-import {
-  digestOf,
-  type PartOptions,
-  sendParts,
-  sendWhole,
-  smallestPartBytes,
-  withGrace,
-} from "../object-store/parts.ts";
+import { sendWhole, smallestPartBytes, withGrace } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import {
   fingerprintOf,
@@ -42,9 +35,11 @@ import {
   type PutOptions,
 } from "../object-store/store.ts";
 import type { Conditional, ReadOptions, Warn } from "../types.ts";
+import { stageBlocks } from "./blocks.ts";
+import { download } from "./download.ts";
 import { BlobLister } from "./listing.ts";
 import { BlobProperties, creationOptions, headersOf, headOf } from "./properties.ts";
-import { azureError, blobAt, ignoreServiceCodes, request } from "./requests.ts";
+import { azureError, blobAt, ifMatch, ignoreServiceCodes, request } from "./requests.ts";
 
 interface Connection {
   readonly client: ContainerClient;
@@ -86,16 +81,10 @@ export class Container extends ObjectStore {
   }
 
   async checkWritable(operation: string): Promise<void> {
-    const account = await request(operation, undefined, (options) =>
-      this.#client.getAccountInfo(options),
-    ).catch(ignoreRefusal);
-    if (account?.isHierarchicalNamespaceEnabled === true) {
-      const reason = "accounts with a hierarchical namespace (Data Lake Storage) are not supported";
-      throw new WeirError("NotSupported", `${operation}: ${reason}`);
-    }
     const key = `${below(this.root)}${temporaryPrefix}probe`;
     await this.putEmpty(key, {}, operation);
-    await this.delete(key, operation);
+    // In an empty container, only this blob can show that the account is a Data Lake.
+    await this.hasPrefix(key, operation).finally(() => this.delete(key, operation));
   }
 
   close(): void {
@@ -110,11 +99,13 @@ export class Container extends ObjectStore {
     return found && headOf(found);
   }
 
-  #find(key: string, operation: string, signal: AbortSignal | undefined) {
+  async #find(key: string, operation: string, signal: AbortSignal | undefined) {
     const blob = blobAt(this.#client, key, operation);
-    return request(operation, signal, (options) =>
+    const found = await request(operation, signal, (options) =>
       blob.getProperties(options).catch(ignoreServiceCodes("BlobNotFound")),
     );
+    if (found === undefined || (found.etag && found.contentLength !== undefined)) return found;
+    throw new WeirError("ProtocolError", `${operation}: the response does not describe a blob`);
   }
 
   override describesDownloads(): boolean {
@@ -122,27 +113,16 @@ export class Container extends ObjectStore {
   }
 
   async get(key: string, wanted: ReadOptions): Promise<Download | undefined> {
-    const { offset, length, fingerprint, signal } = wanted;
     const operation = `Cannot read "${key}" in az://${this.#client.containerName}`;
     const blob = blobAt(this.#client, key, operation);
-    // Disable the SDK's retries, because the caller resumes an interrupted download itself.
-    const settings = { conditions: ifMatch(fingerprint), maxRetryRequests: 0 };
-    const response = await request(operation, signal, (options) =>
-      blob
-        .download(offset, length, { ...options, ...settings })
-        .catch(ignoreServiceCodes("InvalidRange")),
-    ).catch(async (thrown: unknown) => {
+    const found = await download(blob, wanted, operation).catch(async (thrown: unknown) => {
       // If-Match also fails when the blob is missing, so check whether it was changed or deleted.
-      if (!hasCode(thrown, "Stale") || (await this.#find(key, operation, signal))) throw thrown;
+      if (!hasCode(thrown, "Stale") || (await this.#find(key, operation, wanted.signal)))
+        throw thrown;
       throw new WeirError("NotFound", `${operation}: there is no such blob`);
     });
-    if (response === undefined) return undefined;
-    const head = { ...headOf(response), ContentRange: response.contentRange };
-    wanted.onAttributes?.(statOf(head, this.options));
-    // Cancelling a download that nobody reads yet would otherwise be an uncaught exception.
-    const body = response.readableStreamBody!.on("error", () => undefined);
-    const chunks = chunksOf(body, operation, signal);
-    return { chunks, length: head.ContentLength ?? 0, fingerprint: objectFingerprint(head), head };
+    if (found !== undefined) wanted.onAttributes?.(statOf(found.head, this.options));
+    return found;
   }
 
   listPage(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {
@@ -291,47 +271,10 @@ export class Container extends ObjectStore {
   }
 }
 
-/**
- * Sends the blocks that the service does not have yet, and returns the ids of all blocks. An id is
- * the hash of the block, so any attempt may use the blocks of any other, and none can replace them.
- * Azure discards uncommitted blocks when the blob is written, or after a week.
- */
-async function stageBlocks(
-  blob: BlockBlobClient,
-  source: AsyncIterable<Uint8Array>,
-  upload: PartOptions,
-): Promise<string[]> {
-  const { operation, signal } = upload;
-  const listed = await request(operation, signal, (options) =>
-    blob.getBlockList("uncommitted", options),
-  )
-    .catch(undefinedOn("NotFound"))
-    .catch(ignoreRefusal);
-  const staged = new Set(listed?.uncommittedBlocks?.map(({ name }) => name));
-  return sendParts(source, upload, async (body, partNumber) => {
-    // All block ids of a blob must be equally long; 48 bytes matches the SDK's ids.
-    const number = Buffer.from(String(partNumber).padStart(16, "0"));
-    const id = Buffer.concat([await digestOf("sha256", body), number]).toString("base64");
-    if (staged.has(id)) return id;
-    const send = (options: { abortSignal: AbortSignal }) => {
-      refuseIfAborted(signal, operation);
-      return blob.stageBlock(id, body, body.length, options);
-    };
-    await withGrace(signal, ({ abortSignal }) =>
-      request(operation, abortSignal, send, body.length),
-    );
-    return id;
-  });
-}
-
 /** Passes the time of a write to `onWritten`, and returns the blob's fingerprint. */
 function reported({ etag, lastModified }: Written, { onWritten }: Conditional): string {
   if (lastModified !== undefined) onWritten?.(timestampOf(lastModified).sec);
   return fingerprintOf(etag!);
-}
-
-function ifMatch(fingerprint: string | undefined): BlobRequestConditions {
-  return fingerprint === undefined ? {} : { ifMatch: `"${fingerprint}"` };
 }
 
 /**
@@ -353,19 +296,5 @@ async function finishedCopy(
         outcome: "unknown",
       });
     await retry.pause();
-  }
-}
-
-/** Yields a response body. The SDK reports a lost connection without an error code. */
-async function* chunksOf(
-  body: NodeJS.ReadableStream,
-  operation: string,
-  signal: AbortSignal | undefined,
-): AsyncIterable<Uint8Array> {
-  try {
-    yield* body as AsyncIterable<Buffer>;
-  } catch {
-    refuseIfAborted(signal, operation);
-    throw new WeirError("Unavailable", `${operation}: the download was interrupted`);
   }
 }

@@ -7,10 +7,13 @@
  */
 import type { BlobItem, BlobPrefix, ContainerClient } from "@azure/storage-blob";
 import { LRUCache } from "lru-cache";
+import { WeirError } from "../../lib/errors.ts";
 import { decodeXmlText } from "../../lib/xml-text.ts";
 import { compareKeys } from "../object-store/keys.ts";
 import type { ListedObject, ListedPage } from "../object-store/responses.ts";
 import { type KeyRange, pageLimit } from "../object-store/store.ts";
+import { notePage } from "../resilience/progress.ts";
+import { requireFlatListing } from "./data-lake.ts";
 import { request } from "./requests.ts";
 
 interface Bookmark {
@@ -51,18 +54,19 @@ export class BlobLister {
     let lastKey = "";
     let token =
       range.token ?? this.#bookmarks.get(id)?.findLast(({ key }) => !isWanted(key))?.marker;
-    // Keep listing until there are enough entries and the last key is a safe place to resume,
-    // because Azure may return short or empty pages. A limit of 1 is only an existence test and
-    // never resumes.
-    const isFull = () =>
-      keys.length + prefixes.length >= limit && (limit === 1 || isBoundary(lastKey));
+    // Keep listing until the last key is a safe place to resume. A limit of 1 is only an existence
+    // test and never resumes.
+    const canEnd = () => limit === 1 || isBoundary(lastKey);
     let size = startAfter === "" ? limit : pageLimit;
+    let sent: string | undefined;
     do {
+      sent = token;
       const { segment, continuationToken } = await this.#fetch(
         { ...range, token, limit: size },
         operation,
         signal,
       );
+      notePage();
       const objects = segment.blobItems.map(objectOf);
       const directories = (segment.blobPrefixes ?? []).map(({ name }) => name);
       keys.push(...objects.filter(({ key }) => isWanted(key)));
@@ -73,7 +77,7 @@ export class BlobLister {
       if (compareKeys(greatest, lastKey) > 0) lastKey = greatest;
       token = continuationToken || undefined;
       size = pageLimit;
-    } while (token !== undefined && !isFull());
+    } while (token !== undefined && token !== sent && !canEnd());
     return { keys: keys.sort((a, b) => compareKeys(a.key, b.key)), prefixes, lastKey, token };
   }
 
@@ -97,7 +101,13 @@ export class BlobLister {
         delimiter === undefined
           ? this.#client.listBlobsFlat({ ...options, prefix })
           : this.#client.listBlobsByHierarchy(delimiter, { ...options, prefix });
-      return withExactNames((await listing.byPage(page).next()).value as Segment);
+      const found = (await listing.byPage(page).next()).value as Segment;
+      const xml = found._response.bodyAsText;
+      // The marker comes last, and the SDK's parser would take a part of a page for the last page.
+      if (!xml.trimEnd().endsWith("</EnumerationResults>"))
+        throw new WeirError("Unavailable", `${operation}: the listing was interrupted`);
+      requireFlatListing(xml, operation);
+      return withExactNames(found);
     });
   }
 }

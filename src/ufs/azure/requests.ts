@@ -1,5 +1,5 @@
 /** Addressing, timeouts, retries and error conversion for calls to the Azure SDK. */
-import type { BlockBlobClient, ContainerClient } from "@azure/storage-blob";
+import type { BlobRequestConditions, BlockBlobClient, ContainerClient } from "@azure/storage-blob";
 import { sleep } from "../../lib/clock.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
 import { codeOfStatus, connectionError, isTransient, refuseIfAborted } from "../errors.ts";
@@ -22,6 +22,8 @@ const serviceCodes: Readonly<Record<string, ErrorCode>> = {
   BlobImmutableDueToPolicy: "PermissionDenied",
   BlobUsesCustomerSpecifiedEncryption: "PermissionDenied",
   InvalidAuthenticationInfo: "PermissionDenied",
+  // Another client has staged blocks whose ids have another length. The next attempt adopts it.
+  InvalidBlobOrBlock: "Busy",
   InvalidBlobType: "NotSupported",
   // Another client has written the blob, which discards the blocks that were staged for it.
   InvalidBlockList: "Busy",
@@ -54,6 +56,10 @@ export function blobAt(client: ContainerClient, key: string, operation: string):
   throw new WeirError("InvalidArgument", `${operation}: Azure cannot address a blob of this name`);
 }
 
+export function ifMatch(fingerprint: string | undefined): BlobRequestConditions {
+  return fingerprint === undefined ? {} : { ifMatch: `"${fingerprint}"` };
+}
+
 /** Sends an idempotent request, and retries transient failures. @throws WeirError */
 export async function request<T>(
   operation: string,
@@ -71,7 +77,15 @@ export async function request<T>(
     try {
       return await send({ abortSignal });
     } catch (thrown) {
-      const error = azureError(thrown, operation, abortSignal);
+      const error = isMalformed(thrown)
+        ? new WeirError(
+            "ProtocolError",
+            `${operation}: the response is not from the Blob service`,
+            { outcome: "unknown" },
+          )
+        : azureError(thrown, operation, abortSignal);
+      // The SDK leaves the body of a download open if it rejects the headers.
+      timeout.abort();
       const isThrottled = isRetryableStatus((thrown as SdkFailure).statusCode);
       if (!isThrottled && !isTransient(error)) throw error;
       const errorType = isThrottled ? "THROTTLING" : "TRANSIENT";
@@ -83,6 +97,16 @@ export async function request<T>(
     }
     await sleep(token.getRetryDelay(), signal).catch(() => undefined);
   }
+}
+
+/** Recognizes the SDK's errors for a success with another status, or without its usual content. */
+function isMalformed(thrown: unknown): boolean {
+  const { code, statusCode } = thrown as SdkFailure;
+  const isUnexpected = statusCode !== undefined && statusCode < 300;
+  return (
+    code === undefined &&
+    (isUnexpected || thrown instanceof RangeError || thrown instanceof TypeError)
+  );
 }
 
 /** Returns a handler that turns the SDK's errors with these service codes into undefined. */

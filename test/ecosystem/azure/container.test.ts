@@ -13,7 +13,12 @@ import { describeControlKeys } from "../../contract/control-keys.ts";
 import { chunksOf, describeUfsContract, put, readWhole } from "../../contract/ufs.ts";
 import { controlNames } from "../../support/control-names.ts";
 import { Azurite } from "../../support/servers/azurite.ts";
-import { isChange, S3Tap } from "../../support/servers/s3-tap.ts";
+import {
+  isChange,
+  relayRewritten,
+  S3Tap,
+  type TappedRequest,
+} from "../../support/servers/s3-tap.ts";
 
 describe("An Azure container as UFS", function () {
   this.timeout(600_000);
@@ -101,6 +106,65 @@ describe("An Azure container as UFS", function () {
     await ufs.write("f", chunksOf(content), { size });
     assert.equal(tap.takeChanges().length, 2, "the last block and the list");
     assert.ok(content.equals(await readWhole(ufs, "f")));
+  });
+
+  it("uploads in blocks although another program has left some with other ids", async () => {
+    const content = randomBytes(17 * 1024 ** 2);
+    const write = (path: string) => ufs.write(path, chunksOf(content), { size: content.length });
+    for (const id of ["000001", randomUUID()]) {
+      await blob(id).stageBlock(btoa(id), "theirs", 6);
+      await write(id);
+      assert.ok(content.equals(await readWhole(ufs, id)));
+    }
+    await blob("f").stageBlock(btoa("1"), "theirs", 6);
+    await assert.rejects(write("f"), /another program's unfinished upload/);
+  });
+
+  describe("of a Data Lake account", () => {
+    const refusal = { code: "NotSupported", message: /hierarchical namespace/ };
+    const isAccount = ({ query }: TappedRequest) => query.includes("restype=account");
+    const addTypes = (xml: Buffer) =>
+      Buffer.from(String(xml).replaceAll("<BlobType>", "<ResourceType>file</ResourceType>$&"));
+    async function mount(readOnly: boolean): Promise<void> {
+      const endpoint = `${tap.endpoint}/${azurite.options.account}`;
+      const options = { ...azurite.options, endpoint };
+      const tried = await openUfs({ ...target(), options, readOnly, isTrial: true });
+      await tried.checkWritable!().finally(() => tried.close());
+    }
+    function becomeDataLake(): void {
+      tap.misbehave = async () => ({
+        relay: (answer, to) => {
+          answer.headers["x-ms-is-hns-enabled"] = "true";
+          return relayRewritten(answer, to, addTypes);
+        },
+      });
+    }
+
+    it("is refused, also read-only", async () => {
+      becomeDataLake();
+      for (const readOnly of [true, false]) await assert.rejects(mount(readOnly), refusal);
+    });
+
+    for (const [status, code] of [
+      [403, "AuthorizationPermissionMismatch"],
+      [404, "ResourceNotFound"],
+    ] as const) {
+      it(`is refused, unlike others, if the role gets ${status} for the account`, async () => {
+        tap.beforeCall = async (request) => !isAccount(request) || { status, code };
+        for (const readOnly of [true, false]) await mount(readOnly);
+        becomeDataLake();
+        await assert.rejects(mount(false), refusal);
+        assert.deepEqual(await Array.fromAsync(container.listBlobsFlat()), []);
+        await container.getBlockBlobClient("beside the prefix").upload("x", 1);
+        await assert.rejects(mount(true), refusal);
+      });
+    }
+
+    it("is not listed after an upgrade of a mounted account", async () => {
+      await put(ufs, "f", "x");
+      becomeDataLake();
+      await assert.rejects(names(9), refusal);
+    });
   });
 
   it("keeps a blob that another client writes between the check and the change", async () => {

@@ -23,6 +23,8 @@ export interface UfsUnderTest {
   readonly makesLinks?: false;
   /** Names that the UFS stores with the prefix `%B%`, which makes them sort first. */
   readonly encodedNames?: RegExp;
+  /** The server breaks off downloads, which a lookup does not resume (`FileStart`). */
+  readonly cutsBodies?: true;
 }
 
 export async function* chunksOf(...parts: (string | Uint8Array)[]): AsyncIterable<Uint8Array> {
@@ -77,6 +79,7 @@ const bytes = (text: string) => Buffer.from(text).toString("latin1");
 /** Defines the read tests. A separate writer creates the data, so the UFS may be read-only. */
 export function describeReadingContract(
   open: () => Promise<{ ufs: UnderFileSystem; writer: UnderFileSystem }>,
+  { cutsBodies }: Pick<UfsUnderTest, "cutsBodies"> = {},
 ): void {
   let ufs: UnderFileSystem;
   let writer: UnderFileSystem;
@@ -110,11 +113,15 @@ export function describeReadingContract(
       ["d/no", 4],
       ["d", 4],
     ] as const) {
-      const starts: Promise<string>[] = [];
-      const take = ({ chunks }: FileStart) => void starts.push(textOf(chunks));
+      const starts: Promise<PromiseSettledResult<string>[]>[] = [];
+      const take = ({ chunks }: FileStart) =>
+        void starts.push(Promise.allSettled([textOf(chunks)]));
       const stat = await ufs.stat(path, "likelyFile", { length, take });
       assert.deepEqual(stat, await ufs.stat(path, "likelyFile"));
-      for (const start of starts) assert.equal(await start, "0123456789".slice(0, length));
+      for (const start of (await Promise.all(starts)).flat()) {
+        if (start.status === "rejected" && cutsBodies) continue;
+        assert.deepEqual(start, { status: "fulfilled", value: "0123456789".slice(0, length) });
+      }
     }
   });
 
@@ -239,7 +246,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     describeReadingContract(async () => {
       const opened = await underTest.open();
       return { ufs: opened, writer: opened };
-    });
+    }, underTest);
   });
 
   // Each claim holds in one direction only, because a backend may do more than it declares.

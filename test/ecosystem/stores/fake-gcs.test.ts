@@ -1,6 +1,8 @@
 import { randomUUID } from "node:crypto";
+import { gcsDialect } from "../../support/hostile/dialects.ts";
 import { startFakeGcs } from "../../support/servers/fake-gcs.ts";
 import { describeContract } from "./support/contract.ts";
+import { describeHostile } from "./support/hostile.ts";
 import { describeRefusals, objectStoreProbes } from "./support/probes.ts";
 import { describeRequests } from "./support/requests.ts";
 import { describeScenario, fullSizes } from "./support/scenario.ts";
@@ -32,7 +34,11 @@ describe("fake-gcs-server [needs: fuse]", () => {
   const store = useStore(start);
   describeRequests(store, { create: 1, overwrite: 2, chmod: 2, rename: 9 });
   describeContract(store, { encodedNames: /[\r\n]/ });
+  describeHostile(store, { dialect: gcsDialect, encodedNames: /[\r\n]/ });
   describeTrees(store, { updatesInPlace: true });
-  describeRefusals(store, objectStoreProbes);
+  describeRefusals(store, {
+    ...objectStoreProbes,
+    "the kind of namespace": ({ path }) => path.endsWith("/storageLayout"),
+  });
   describeScenario(store, fullSizes);
 });

@@ -14,6 +14,7 @@ import {
 } from "node:http";
 import { createServer as createSecureServer, type ServerOptions } from "node:https";
 import type { AddressInfo, Socket } from "node:net";
+import { buffer } from "node:stream/consumers";
 
 export interface TappedRequest {
   readonly method: string;
@@ -38,6 +39,14 @@ export interface TappedAnswer {
   readonly body?: string;
 }
 
+/** Changes to a request that is forwarded, and to its response. */
+export interface Detour {
+  /** Replaces the path and the query. */
+  readonly url?: string;
+  readonly headers?: IncomingHttpHeaders;
+  readonly relay?: (answer: IncomingMessage, to: ServerResponse) => Promise<void>;
+}
+
 /** S3's throttling response. */
 export const slowDown: TappedAnswer = { status: 503, code: "SlowDown" };
 
@@ -54,6 +63,10 @@ export class S3Tap {
   /** Observes each request that reaches the server, whatever the two hooks above are set to. */
   onForward:
     | ((request: TappedRequest, body: IncomingMessage, onward: ClientRequest) => void)
+    | undefined;
+  /** Decides on each request that `beforeCall` lets pass. See hostile-store.ts. */
+  misbehave:
+    | ((request: TappedRequest, from: IncomingMessage) => Promise<TappedAnswer | Detour>)
     | undefined;
   /** If set, every object appears to have this etag. */
   etag: string | undefined;
@@ -87,19 +100,21 @@ export class S3Tap {
           fail();
           return;
         }
-        if (passes !== true) {
-          const { status, code, more = "", root = "Error" } = passes;
+        const plan = passes === true ? ((await tap.misbehave?.(sentRequest, from)) ?? {}) : passes;
+        if ("status" in plan) {
+          const { status, code, more = "", root = "Error" } = plan;
           // Drain the request, or a client that is still sending would see only a closed
           // connection.
           from.resume();
           if (!from.complete) await once(from, "end");
-          to.writeHead(status, { "content-type": "application/xml", ...passes.headers });
-          const { body = `<${root}><Code>${code}</Code>${more}</${root}>` } = passes;
+          to.writeHead(status, { "content-type": "application/xml", ...plan.headers });
+          const { body = `<${root}><Code>${code}</Code>${more}</${root}>` } = plan;
           to.end(method === "HEAD" ? "" : body);
           return;
         }
         const { hostname, port } = new URL(target);
-        const onward = request({ hostname, port, method, path: url, headers });
+        const sent = { path: plan.url ?? url, headers: plan.headers ?? headers };
+        const onward = request({ hostname, port, method, ...sent });
         onward.on("error", fail);
         from.on("error", fail);
         to.on("close", () => onward.destroy());
@@ -108,6 +123,10 @@ export class S3Tap {
         const [answer] = (await once(onward, "response")) as [IncomingMessage];
         await tap.afterCall(sentRequest);
         answer.on("error", fail);
+        if (plan.relay !== undefined) {
+          await plan.relay(answer, to);
+          return;
+        }
         if (tap.etag !== undefined) {
           await answerAlike(answer, to, tap.etag);
           return;
@@ -153,25 +172,24 @@ export class S3Tap {
 }
 
 /** Relays a response with its etag replaced. */
-async function answerAlike(
+function answerAlike(answer: IncomingMessage, to: ServerResponse, etag: string): Promise<void> {
+  if (answer.headers.etag !== undefined) answer.headers.etag = `"${etag}"`;
+  const isListing = answer.headers["content-type"]?.includes("xml") === true;
+  const replace = (xml: Buffer) =>
+    Buffer.from(xml.toString().replaceAll(/<ETag>.*?<\/ETag>/g, `<ETag>${etag}</ETag>`));
+  return relayRewritten(answer, to, (body) => (isListing ? replace(body) : body));
+}
+
+/** Relays a response with another body. */
+export async function relayRewritten(
   answer: IncomingMessage,
   to: ServerResponse,
-  etag: string,
+  rewrite: (body: Buffer) => Buffer,
 ): Promise<void> {
-  const parts: Buffer[] = [];
-  for await (const part of answer) parts.push(part as Buffer);
-  const isListing = answer.headers["content-type"]?.includes("xml") === true;
-  const body = Buffer.concat(parts);
-  const told = isListing
-    ? Buffer.from(body.toString().replaceAll(/<ETag>.*?<\/ETag>/g, `<ETag>${etag}</ETag>`))
-    : body;
-  const headers = { ...answer.headers };
-  delete headers["transfer-encoding"];
-  const length = told.length > 0 ? String(told.length) : headers["content-length"];
-  const isTold = headers.etag === undefined ? {} : { etag: `"${etag}"` };
-  const isLong = length === undefined ? {} : { "content-length": length };
-  to.writeHead(answer.statusCode ?? 502, { ...headers, ...isTold, ...isLong });
-  to.end(told);
+  const body = rewrite(await buffer(answer));
+  const { "transfer-encoding": _, ...headers } = answer.headers;
+  if (body.length > 0) headers["content-length"] = String(body.length);
+  to.writeHead(answer.statusCode ?? 502, headers).end(body);
 }
 
 export function isChange({ method }: TappedRequest): boolean {

@@ -1,21 +1,21 @@
 /** Starts a mount process in the background, in its own session and with a log file. */
 import { type ChildProcess, spawn } from "node:child_process";
-import { closeSync, fstatSync, mkdirSync, openSync, readSync } from "node:fs";
+import { once } from "node:events";
+import { closeSync, mkdirSync, openSync } from "node:fs";
 import { homedir } from "node:os";
 import { dirname, join } from "node:path";
+import { waitAtMost } from "../../lib/clock.ts";
 import { type ErrorCode, exitCodeOf, toWeirError, WeirError } from "../../lib/errors.ts";
+import { startupEnvironment, startupReportOf } from "../../lib/os/startup-report.ts";
 import { nodeArguments } from "../../lib/package.ts";
-import { policies } from "../../lib/retry/policies.ts";
-import { Retry } from "../../lib/retry/retry.ts";
 
 /**
  * How long to wait for the mount process to become ready. Only a hung process takes this long; a
  * process that cannot reach the cluster exits sooner with its own error.
  */
 const readyTimeoutMs = 180_000;
-const maxLogBytes = 256 * 1024;
 
-/** The details that a mount process logs in its READY line once the file system is mounted. */
+/** The details that a mount process reports once the file system is mounted. */
 export interface MountReady {
   readonly mountPoint: string;
   readonly transport: string;
@@ -46,35 +46,34 @@ export async function mountInBackground(options: {
 }): Promise<MountReady> {
   const { args, log: path, environment, signal } = options;
   const log = openLog(path);
-  let offset = fstatSync(log).size;
   const child = spawn(process.execPath, [...nodeArguments("fuse/main"), ...args, "--log", path], {
     // Do not hold on to the caller's working directory or terminal.
     cwd: "/",
     detached: true,
-    stdio: ["ignore", log, log],
-    env: { ...environment },
+    stdio: ["ignore", log, log, "pipe"],
+    env: { ...environment, ...startupEnvironment },
   });
-  child.on("error", () => undefined);
-  child.unref();
+  closeSync(log);
+  const exited = once(child, "exit").catch(() => undefined);
   try {
-    const retry = new Retry(policies.localPoll, { signal, timeoutMs: readyTimeoutMs });
-    do {
-      const hasEnded =
-        child.pid === undefined || child.exitCode !== null || child.signalCode !== null;
-      // The process rotates a full log when it starts.
-      if (fstatSync(log).size < offset) offset = 0;
-      const logText = textFrom(log, offset);
-      const ready = readinessIn(logText, child.pid);
-      if (ready !== undefined) return ready;
-      if (hasEnded) throw failureOf(logText, child, path);
-    } while (await retry.again());
+    const outcome = Promise.race([
+      startupReportOf<MountReady>(child).then(async (report) => {
+        if (report.ready === undefined) await exited;
+        return report;
+      }),
+      once(signal, "abort").then(() => undefined),
+    ]);
+    const report = signal.aborted ? undefined : await waitAtMost(readyTimeoutMs, outcome);
     signal.throwIfAborted();
+    if (report?.ready !== undefined) return report.ready;
+    if (report !== undefined) throw failureOf(report.error, child, path);
     throw new WeirError("DeadlineExceeded", `Cannot mount: timed out; see "${path}"`);
   } catch (error) {
     child.kill("SIGTERM");
     throw error;
   } finally {
-    closeSync(log);
+    child.stdio[3]?.destroy();
+    child.unref();
   }
 }
 
@@ -87,42 +86,14 @@ function openLog(path: string): number {
   }
 }
 
-function textFrom(log: number, offset: number): string {
-  const buffer = Buffer.alloc(maxLogBytes);
-  return buffer.toString("utf8", 0, readSync(log, buffer, 0, buffer.length, offset));
-}
-
-/**
- * Finds the READY line that belongs to the mount supervisor with this `pid`. The pid is compared
- * because other mount processes may write to the same log.
- */
-export function readinessIn(logText: string, pid: number | undefined): MountReady | undefined {
-  for (const [, details] of logText.matchAll(/^READY (\{.*\})$/gm)) {
-    const ready = JSON.parse(details!) as MountReady;
-    if (ready.supervisorPid === pid) return ready;
-  }
-  return undefined;
-}
-
-/** Extracts the last plain-text error, which may span lines, from a log of JSON lines. */
-export function lastErrorIn(logText: string): string | undefined {
-  const lines = logText.split("\n");
-  const start = lines.findLastIndex((line) => line.startsWith("Cannot "));
-  if (start < 0) return undefined;
-  const rest = lines.slice(start);
-  const end = rest.findIndex((line) => line === "" || line.startsWith("{"));
-  return rest.slice(0, end < 0 ? undefined : end).join("\n");
-}
-
 function failureOf(
-  logText: string,
+  error: string | undefined,
   { exitCode, signalCode }: ChildProcess,
   log: string,
 ): WeirError {
   const codes = Object.keys(exitCodeOf) as ErrorCode[];
   const code = codes.find((each) => exitCodeOf[each] === exitCode) ?? "Internal";
   const exitReason = signalCode ?? `status ${String(exitCode)}`;
-  const text =
-    lastErrorIn(logText) ?? `Cannot mount: the process ended (${exitReason}); see "${log}"`;
+  const text = error ?? `Cannot mount: the process ended (${exitReason}); see "${log}"`;
   return new WeirError(code, text);
 }

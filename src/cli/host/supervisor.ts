@@ -102,8 +102,7 @@ function childOf(
     [tokenVariable]: "",
     ...(role === "worker" && workerTuning),
   };
-  const ready = /^READY (\{.*\})$/m;
-  const spec = { name: role, program: process.execPath, args, environment, ready, logs };
+  const spec = { name: role, program: process.execPath, args, environment, logs };
   return new SupervisedChild(spec, layout, onEvent);
 }
 

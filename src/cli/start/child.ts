@@ -7,13 +7,14 @@
  *    supervisor can be found.
  */
 import { type ChildProcess, spawn } from "node:child_process";
-import { closeSync, fstatSync, openSync, readSync, statSync } from "node:fs";
+import { closeSync, openSync } from "node:fs";
 import { systemClock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { type Layout, logOf } from "../../lib/config/local-layout.ts";
 import { summarisingLines } from "../../lib/logs/repeats.ts";
 import { RotatedLog, type Rotation } from "../../lib/logs/rotation.ts";
 import { removePidFile, writePidFile } from "../../lib/os/pid-file.ts";
+import { startupEnvironment, startupReportOf } from "../../lib/os/startup-report.ts";
 import { durationText } from "../../lib/units.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
@@ -24,20 +25,15 @@ export interface ChildSpec {
   readonly name: string;
   readonly program: string;
   readonly args: readonly string[];
-  readonly environment: Readonly<Record<string, string>>;
-  /**
-   * Matches the log line that the process prints when it is ready. If the pattern has a capture
-   * group, the group must match a JSON object that reports the listening `port`.
-   */
-  readonly ready: RegExp;
+  readonly environment: Readonly<Record<string, string | undefined>>;
   readonly logs: Rotation;
   /** Runs before each start, to clean up after a crash. */
   readonly beforeStart?: (() => Promise<void>) | undefined;
 }
 
-/** The information that a process logs when it becomes ready. */
+/** The information that a process reports when it becomes ready. */
 export interface Readiness {
-  readonly port: number | undefined;
+  readonly port?: number;
   /** The base URL of a gateway. */
   readonly url?: string;
   readonly s3Url?: string;
@@ -50,8 +46,6 @@ type Directories = Pick<Layout, "home" | "logs" | "run">;
 const stableAfterMs = 10_000;
 /** `ready` rejects after this many failed starts. */
 const attemptsToBecomeReady = 3;
-/** The readiness line is among the first this many bytes that a process logs. */
-const startOfLogBytes = 64 * 1024;
 
 export class SupervisedChild {
   readonly spec: ChildSpec;
@@ -61,7 +55,7 @@ export class SupervisedChild {
   #shouldRun = false;
   #process: ChildProcess | undefined;
   #readiness: Readiness | undefined;
-  #logOffset = 0;
+  #startupError: string | undefined;
   readonly #restarts = new Retry(policies.restart);
   #hasExitedCleanly = false;
   #cancelRestart: (() => void) | undefined;
@@ -90,7 +84,7 @@ export class SupervisedChild {
   async start(): Promise<void> {
     this.#shouldRun = true;
     this.#restarts.reset();
-    this.#rotation.start(() => this.#mayRotate());
+    this.#rotation.start();
     if (this.#process === undefined) await this.#spawn();
   }
 
@@ -126,9 +120,7 @@ export class SupervisedChild {
 
   /** Returns the running process's readiness report, or undefined if it is not ready. */
   readiness(): Readiness | undefined {
-    if (this.#process === undefined) return undefined;
-    this.#readiness ??= parseReadiness(this.#logText(), this.spec.ready);
-    return this.#readiness;
+    return this.#process && this.#readiness;
   }
 
   /** Sends `signal`, then SIGKILL after `graceMs`. Returns whether the process exited with 0. */
@@ -154,18 +146,21 @@ export class SupervisedChild {
     if (!this.#shouldRun || this.#process !== undefined) return;
     const log = openSync(this.log, "a", 0o600);
     try {
-      this.#logOffset = fstatSync(log).size;
       this.#readiness = undefined;
       const startedMs = performance.now();
       const child = spawn(this.spec.program, this.spec.args, {
         cwd: this.#layout.home,
-        env: { ...inheritedEnvironment(), ...this.spec.environment },
-        stdio: ["ignore", log, log],
+        env: { ...inheritedEnvironment(), ...this.spec.environment, ...startupEnvironment },
+        stdio: ["ignore", log, log, "pipe"],
         // Give the child its own process group, so that Ctrl-C reaches only the supervisor, which
         // then stops the children in the right order.
         detached: true,
       });
       this.#process = child;
+      void startupReportOf<Readiness>(child).then(({ ready, error }) => {
+        if (this.#process === child) this.#readiness = ready;
+        this.#startupError = ready === undefined ? (error ?? this.#startupError) : undefined;
+      });
       child.once("error", (error) => this.#ended(child, error.message, startedMs));
       child.once("exit", (status, signal) => {
         this.#ended(child, signal ?? `status ${String(status)}`, startedMs);
@@ -192,49 +187,12 @@ export class SupervisedChild {
     });
   }
 
-  /** A rotation must not take away the readiness line or the last error before they are read. */
-  #mayRotate(): boolean {
-    try {
-      if (this.readiness() !== undefined) return true;
-      return statSync(this.log).size > this.#logOffset + startOfLogBytes;
-    } catch {
-      // The log has been removed.
-      return false;
-    }
-  }
-
-  /** Reads the start of the current process's log. */
-  #logText(): string {
-    const log = openSync(this.log, "r");
-    try {
-      const buffer = Buffer.alloc(startOfLogBytes);
-      return buffer.toString("utf8", 0, readSync(log, buffer, 0, buffer.length, this.#logOffset));
-    } finally {
-      closeSync(log);
-    }
-  }
-
   #failure(reason: string): WeirError {
-    const lastError = this.#logText()
-      .split("\n")
-      .findLast((line) => line.startsWith("Cannot "));
-    const detail = lastError === undefined ? "" : `: ${lastError}`;
+    const detail = this.#startupError === undefined ? "" : `: ${this.#startupError}`;
     return new WeirError(
       "Unavailable",
       `Cannot start ${this.name}: ${reason}${detail}. Log: ${this.log}`,
     );
-  }
-}
-
-/** Finds and parses the readiness line. Exported for tests. */
-export function parseReadiness(text: string, ready: RegExp): Readiness | undefined {
-  const match = ready.exec(text);
-  if (match === null) return undefined;
-  if (match[1] === undefined) return { port: undefined };
-  try {
-    return { port: undefined, ...(JSON.parse(match[1]) as Partial<Readiness>) };
-  } catch {
-    return undefined;
   }
 }
 

@@ -18,6 +18,7 @@ import { listenForRestarts, type RestartOutcome } from "../../lib/os/mount-contr
 import { isWeirMount, mountTable } from "../../lib/os/mount-table.ts";
 import { nodeArguments } from "../../lib/package.ts";
 import { reportReady } from "../../lib/os/process.ts";
+import { sendStartupReport } from "../../lib/os/startup-report.ts";
 import { needsFusermount } from "../kernel/fusermount.ts";
 import { emptyBacklog } from "../kernel/handover.ts";
 import { removeDeadMounts } from "../mount-point.ts";
@@ -212,6 +213,7 @@ export class Supervisor {
     else if (server === this.#successor) this.#successor = undefined;
     else return;
     if (this.#isStopping || this.#mount === undefined) {
+      if (server.failure !== undefined) sendStartupReport({ error: server.failure });
       void this.#finish(status ?? (signal === stopSignal() ? 0 : exitCodeOf.Internal));
       return;
     }

@@ -42,9 +42,9 @@ export class RotatedLog {
     this.#settings = settings;
   }
 
-  /** Checks the size every few seconds until `stop`, whenever `mayRotate` allows it. */
-  start(mayRotate = () => true): this {
-    this.#timer ??= setInterval(() => mayRotate() && void this.check(), checkEveryMs).unref();
+  /** Checks the size every few seconds until `stop`. */
+  start(): this {
+    this.#timer ??= setInterval(() => void this.check(), checkEveryMs).unref();
     return this;
   }
 

@@ -7,7 +7,9 @@ import { once } from "node:events";
 import { rmSync } from "node:fs";
 import { connect, createServer, type Server } from "node:net";
 import { text } from "node:stream/consumers";
+import { timeoutSignal } from "../clock.ts";
 import type { Remount } from "../config/mount-options.ts";
+import { durationText } from "../units.ts";
 import type { Mounted } from "./mount-table.ts";
 import { makePrivateDirectory } from "./private-files.ts";
 
@@ -51,16 +53,26 @@ export async function listenForRestarts(
   return server;
 }
 
+const answerTimeoutMs = 180_000;
+
 /** Restarts the serving process of a mount and waits for the outcome. */
 export async function requestRestart(
   { device, user }: Mounted,
   remount?: Remount,
+  timeoutMs = answerTimeoutMs,
 ): Promise<RestartOutcome> {
   const directory = directoryOf(user);
+  const signal = timeoutSignal(timeoutMs);
   try {
-    const socket = connect(`${directory}/${device}`).end(JSON.stringify(remount) ?? "");
+    const socket = connect({ path: `${directory}/${device}`, signal }).end(
+      JSON.stringify(remount) ?? "",
+    );
     return JSON.parse(await text(socket)) as RestartOutcome;
   } catch (error) {
+    if (signal.aborted) {
+      const reason = `the mount has not answered within ${durationText(timeoutMs)}`;
+      return { error: `${reason}, and may still restart later; see its log` };
+    }
     if ((error as NodeJS.ErrnoException).code === "EACCES")
       return { error: "run it as root or as the mount's owner" };
     return {

@@ -5,6 +5,7 @@ import { type Config, loadConfig } from "../config/config.ts";
 import { exitCodeOf, toWeirError, WeirError } from "../errors.ts";
 import type { Logger } from "../logger.ts";
 import { writeOrLose } from "./output.ts";
+import { sendStartupReport } from "./startup-report.ts";
 import { onStopSignal } from "./stop-signals.ts";
 
 /** Timeout of a graceful stop. Acknowledged data is safe even if the stop is cut short. */
@@ -45,9 +46,10 @@ export function endOnBugs(end: (thrown: unknown) => void): void {
   setAssertionHandler(end);
 }
 
-/** Writes one line to standard error, ignoring failures. */
+/** Writes a fatal error to standard error, and to a parent that waits for the start. Never throws. */
 export function printErrorLine(message: string): void {
   writeOrLose(process.stderr, `${message}\n`);
+  sendStartupReport({ error: message });
 }
 
 /**
@@ -98,7 +100,8 @@ export function stopOnSignals(options: {
   return end;
 }
 
-/** Prints the readiness line that the parent process waits for. */
+/** Prints the readiness line, and tells a parent that waits for the start. */
 export function reportReady(details: Readonly<Record<string, unknown>>): void {
   writeOrLose(process.stdout, `READY ${JSON.stringify(details)}\n`);
+  sendStartupReport({ ready: details });
 }

@@ -1,10 +1,17 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
+import {
+  existsSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { createServer } from "node:net";
 import { join } from "node:path";
-import { parseReadiness, SupervisedChild } from "../../../src/cli/start/child.ts";
+import { SupervisedChild } from "../../../src/cli/start/child.ts";
 import { layoutOf } from "../../../src/lib/config/local-layout.ts";
 import { clearLeftovers, wipeState } from "../../../src/cli/start/leftovers.ts";
 import { LocalCluster } from "../../../src/cli/start/local-cluster.ts";
@@ -193,6 +200,9 @@ describe("preflight checks", () => {
 });
 
 describe("a supervised process", () => {
+  const report = (value: object) => `echo '${JSON.stringify(value)}' >&3; exec 3>&-`;
+  const ready = report({ ready: { port: 4711 } });
+
   async function withChild(
     script: string,
     use: (child: SupervisedChild, directory: string, events: string[]) => Promise<void>,
@@ -207,7 +217,6 @@ describe("a supervised process", () => {
           program: "sh",
           args: ["-c", script],
           environment: {},
-          ready: /^READY (\{.*\})$/m,
           logs: { fileBytes: 1024 ** 2, rotatedFiles: 1 },
         },
         layout,
@@ -221,14 +230,15 @@ describe("a supervised process", () => {
     });
   }
 
-  it("is ready once it logs readiness, and reports its port", () =>
-    withChild('echo "READY {\\"port\\":4711}"; exec sleep 60', async (child) => {
+  it("reports its readiness, even if its log is on a full disk", () =>
+    withChild(`${ready}; exec sleep 60`, async (child) => {
+      symlinkSync("/dev/full", child.log);
       await child.start();
       assert.deepEqual(await child.ready(10_000), { port: 4711 });
     }));
 
   it("is restarted after a crash, unless it is suspended", () =>
-    withChild("echo READY {}; exec sleep 60", async (child, directory) => {
+    withChild(`${ready}; exec sleep 60`, async (child, directory) => {
       await child.start();
       await child.ready(10_000);
       const first = child.pid!;
@@ -244,7 +254,7 @@ describe("a supervised process", () => {
     }));
 
   it("fails to start with its own error message if it keeps exiting [slow]", () =>
-    withChild('echo "Cannot listen on port 1: permission denied" >&2; exit 3', async (child) => {
+    withChild(`${report({ error: "Cannot listen on port 1" })}; exit 3`, async (child) => {
       await child.start();
       await assert.rejects(
         child.ready(20_000),
@@ -253,26 +263,13 @@ describe("a supervised process", () => {
     }));
 
   it("is killed after the grace period if it ignores SIGTERM", () =>
-    withChild(
-      "trap '' TERM; echo READY {}; while :; do sleep 0.1; done",
-      async (child, _, events) => {
-        await child.start();
-        await child.ready(10_000);
-        await child.stop(200);
-        assert.equal(child.pid, undefined);
-        assert.match(events.join("\n"), /did not exit within 200 ms and was killed/);
-      },
-    ));
-
-  it("is not ready until its readiness line is complete", () => {
-    assert.equal(parseReadiness('READY {"por', /^READY (\{.*\})$/m), undefined);
-    assert.deepEqual(parseReadiness("[1] Server is ready", /Server is ready/), { port: undefined });
-  });
-
-  it("reports the addresses in its readiness line", () => {
-    const report = { port: 1, url: "https://host:1", s3Url: "https://host:2" };
-    assert.deepEqual(parseReadiness(`READY ${JSON.stringify(report)}`, /^READY (.*)$/), report);
-  });
+    withChild(`trap '' TERM; ${ready}; while :; do sleep 0.1; done`, async (child, _, events) => {
+      await child.start();
+      await child.ready(10_000);
+      await child.stop(200);
+      assert.equal(child.pid, undefined);
+      assert.match(events.join("\n"), /did not exit within 200 ms and was killed/);
+    }));
 });
 
 describe("cleanup after a killed weir start", () => {

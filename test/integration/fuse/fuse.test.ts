@@ -451,9 +451,9 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     it("starts them in the background, lists them, unmounts idle ones and cleans up dead ones", async () => {
       const at = place("of a directory");
       await sh("mkdir mnt/shown; echo 1 > mnt/shown/file");
-      const log = join(directory, "other.log");
       const config = ["--config", cluster.configPath];
-      const mounting = ["fuse", "mount", at, ...config, "--log", log];
+      // The command learns the outcome even if nothing can be logged.
+      const mounting = ["fuse", "mount", at, ...config, "--log", "/dev/full"];
       await assert.rejects(weir(...mounting, "-o", "subdir=/none"), /Cannot mount the .*"\/none"/);
       const uid = isRoot ? 1234 : process.getuid!();
       const options = `subdir=/shown,uid=${uid}`;

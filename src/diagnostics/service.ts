@@ -27,6 +27,7 @@ export interface DiagnosticsOptions {
   readonly monitor: Monitor | undefined;
   /** Returns the memory of the child processes that count as part of this one. */
   readonly childResidentBytes?: () => number;
+  readonly mountPointProblem?: () => Promise<string | undefined>;
   readonly audit?: AuditLog;
   readonly keyring?: Keyring | undefined;
   readonly nats?: { probe(): Promise<NatsCredentials | undefined> };
@@ -61,6 +62,7 @@ export function serveDiagnostics(server: DiagnosticsServer, options: Diagnostics
       wallClockMs: Date.now(),
       certificateExpiresAtMs: pem ? Date.parse(new X509Certificate(pem).validTo) : undefined,
       disks: await disksOf(kind, config),
+      mountPointProblem: await options.mountPointProblem?.(),
     };
   });
 

@@ -39,6 +39,7 @@ import { installedPackages, systemPackages } from "./installed-packages.ts";
 import { locateHidden } from "./sandbox/hidden-paths.ts";
 import { hasLimits, type JobGroup, type JobGroups } from "./sandbox/job-groups.ts";
 import { listAs, lookUp, openAs } from "./sandbox/look-up.ts";
+import { MountNamespaces } from "./sandbox/mount-namespaces.ts";
 import { type ProcessStart, runProcess } from "./job-process.ts";
 import { OutputTails } from "./output-tails.ts";
 import { environmentsOf } from "./sandbox/python-environment.ts";
@@ -59,12 +60,14 @@ export interface LocalRunnerOptions {
   readonly groups?: JobGroups;
   /** Default: no GPUs. */
   readonly gpus?: GpuPool;
+  readonly namespaces?: MountNamespaces;
 }
 
 export class LocalRunner implements JobRunner {
   readonly showsMount: boolean = true;
   readonly offer: ResourceOffer;
   readonly #gpus: GpuPool;
+  readonly #namespaces: MountNamespaces;
   readonly #killGraceMs: number;
   readonly #confinement: Confinement;
   readonly #groups: JobGroups | undefined;
@@ -74,7 +77,12 @@ export class LocalRunner implements JobRunner {
     this.#confinement = options.confinement ?? {};
     this.#groups = options.groups;
     this.#gpus = options.gpus ?? new GpuPool();
+    this.#namespaces = options.namespaces ?? new MountNamespaces();
     this.offer = { ...noResources, gpus: this.#gpus.keys() };
+  }
+
+  mountPointProblem(): Promise<string | undefined> {
+    return this.#namespaces.problem();
   }
 
   async packagesIn(python: JobPython, user: JobUser | undefined): Promise<string | undefined> {
@@ -118,10 +126,16 @@ export class LocalRunner implements JobRunner {
     const program = programOf(job);
     const stdout = capturePath(attempt);
     const confinement = await this.#confinementOf(attempt);
+    const isSandboxed = confinement.view !== undefined;
+    const problem = job.mount && !isSandboxed ? await this.mountPointProblem() : undefined;
+    if (problem !== undefined) {
+      const operation = `Cannot show the job's files at "${job.mount!.point}"`;
+      const otherwise = "Jobs that name their files with {in} and {out} need no namespace";
+      throw new WeirError("NotSupported", `${operation}: ${problem}. ${otherwise}`);
+    }
     const group = await this.#groupFor(attempt);
     let capture: FileHandle | undefined;
     let outcome: JobOutcome;
-    const isSandboxed = confinement.view !== undefined;
     const link = isSandboxed ? undefined : await linkTo(attempt.directory);
     try {
       // Create the stdout file now. Once the directory belongs to the job's user, that user could

@@ -89,6 +89,8 @@ export type OpenHostFile = (path: string) => Promise<FileHandle | undefined>;
 export interface JobRunner {
   /** Whether jobs run on this host, and so can have a mount point (mount-tree.ts) and mounted inputs. */
   readonly showsMount?: boolean;
+  /** Returns why this host denies mount points to jobs without a sandbox, with a hint. */
+  mountPointProblem?(): Promise<string | undefined>;
   /** The GPUs, partitions and images that jobs may ask for. Default: none. */
   readonly offer?: ResourceOffer;
   /**

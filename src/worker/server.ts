@@ -236,6 +236,9 @@ export async function startWorker(
   const { connection, peers, dataThreads } = nats;
   const sweeper = new ScratchSweeper(logger);
   const jobMountPoint = runner.showsMount ? config.fuse.mountPoint : undefined;
+  const mountPointProblem = async () => (own.jobs ? runner.mountPointProblem?.() : undefined);
+  // The leader prefers other workers for such jobs. If there is none, this one tries again.
+  const offersMountPoint = (await mountPointProblem()) === undefined;
   const masters: MasterConnection = new MasterConnection({
     masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
     logger,
@@ -406,7 +409,12 @@ export async function startWorker(
   });
 
   serveUnclaimed(rpc, blockStore, logger);
-  serveDiagnostics(rpc, { kind: "worker", config, credentials, monitor, audit, keyring, nats });
+  serveDiagnostics(rpc, {
+    kind: "worker",
+    ...{ config, credentials, monitor, audit, keyring, nats },
+    // Pods lack namespaces by design, so `weir doctor` has nothing to suggest there.
+    ...("KUBERNETES_SERVICE_HOST" in process.env ? {} : { mountPointProblem }),
+  });
   const traffic = TrafficReporter.to(masters, [loader.byMount, executor.byMount], () => ({
     readBytes: executor.jobInputBytes,
     missBytes: loader.missBytes,
@@ -455,7 +463,7 @@ export async function startWorker(
     limitsJobs,
     isolatesJobs: isolationProblem === undefined,
     jobResources: runner.offer,
-    jobMountPoint,
+    jobMountPoint: offersMountPoint ? jobMountPoint : undefined,
     metricsUrl: monitor?.url,
     unhealthy: () => mounts.unhealthy(),
     onSchemes: preloadLibraries,

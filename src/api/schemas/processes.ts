@@ -43,6 +43,10 @@ export const processInfo = z.object({
       error: z.string().optional().describe("Why the sizes are unknown and given as 0"),
     }),
   ),
+  mountPointProblem: z
+    .string()
+    .optional()
+    .describe("Why a worker cannot run jobs that expect their files at a mount point"),
 });
 export type ProcessInfo = z.infer<typeof processInfo>;
 

@@ -9,7 +9,10 @@ import { countOf } from "../format/output.ts";
 import type { Results } from "./report.ts";
 
 export interface Inspected extends Pick<ListedProcess, "id" | "kind"> {
-  readonly info: Pick<ProcessInfo, "version" | "clockSkewMs" | "disks" | "certificateExpiresAtMs">;
+  readonly info: Pick<
+    ProcessInfo,
+    "version" | "clockSkewMs" | "disks" | "certificateExpiresAtMs" | "mountPointProblem"
+  >;
   readonly settings: readonly Setting[];
 }
 
@@ -31,6 +34,7 @@ const sharedKey =
 export function checkProcesses(results: Results, processes: readonly Inspected[]): void {
   checkAgreement(results, processes);
   checkClocks(results, processes);
+  checkMountPoints(results, processes);
   for (const each of processes) {
     checkDisks(results, each);
     checkCertificate(results, each);
@@ -90,6 +94,20 @@ function checkClocks(results: Results, processes: readonly Inspected[]): void {
 
 function isServer({ kind }: Inspected): boolean {
   return kind === "master" || kind === "worker";
+}
+
+function checkMountPoints(results: Results, processes: readonly Inspected[]): void {
+  for (const [problem, workers] of Map.groupBy(processes, ({ info }) => info.mountPointProblem)) {
+    if (problem === undefined) continue;
+    const [reason, hint = ""] = problem.split(". Hint: ");
+    const names = workers.map(({ id }) => id).join(", ");
+    const message = `Traced jobs and those that use the mount's paths cannot run on ${names}: ${reason!}`;
+    results.warn(
+      "workers",
+      message,
+      hint.replace(/^./, (first) => first.toUpperCase()),
+    );
+  }
 }
 
 function checkDisks(results: Results, process: Inspected): void {

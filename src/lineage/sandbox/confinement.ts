@@ -147,7 +147,8 @@ export function asUser(
   ];
 }
 
-function withMount(
+/** Wraps a command so that it sees `mount`, in a mount namespace of its own. */
+export function withMount(
   command: ProcessStart["command"],
   mount: MountTree | undefined,
   isUnprivileged: boolean,

@@ -39,6 +39,7 @@ export class JobGroups {
   static async open(directory: string, owner: string): Promise<JobGroups> {
     const prefix = join(directory, `${owner}.`);
     try {
+      await leaveForSubgroup(dirname(directory));
       await enableControllers(dirname(directory));
       await mkdir(directory).catch(ignoreExisting);
       await enableControllers(directory);
@@ -119,6 +120,18 @@ export class JobGroup {
     const options = { timeoutMs: emptyWaitMs, retryIf };
     await withRetries(policies.localPoll, options, () => rmdir(this.path));
   }
+}
+
+/**
+ * Moves the worker one level down if it is the only process of `group`, because a cgroup with
+ * processes cannot pass controllers on. That is the case in a service with `Delegate=yes`.
+ * `DelegateSubgroup=` would do the same, but needs systemd 254.
+ */
+async function leaveForSubgroup(group: string): Promise<void> {
+  const processes = await readFile(join(group, "cgroup.procs"), "utf8").catch(() => "");
+  if (processes !== `${process.pid}\n`) return;
+  await mkdir(join(group, "worker")).catch(ignoreExisting);
+  await writeFile(join(group, "worker/cgroup.procs"), String(process.pid));
 }
 
 /** Enables the CPU and memory controllers for a cgroup's children. */

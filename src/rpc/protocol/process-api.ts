@@ -11,6 +11,7 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
+import { fieldSince } from "../../lib/codec/additions.ts";
 import { logLevels } from "../../lib/log-buffer.ts";
 import { method } from "../tcp/method.ts";
 import { caller } from "./namespace.ts";
@@ -78,6 +79,8 @@ export const processApi = {
       wallClockMs: unsigned(),
       certificateExpiresAtMs: optional(unsigned()),
       disks: list(diskSpace),
+      /** Why a worker cannot run jobs that expect their files at a mount point, with a hint. */
+      mountPointProblem: fieldSince(18, text),
     }),
   ),
   /** Reads the credential files again, and identifies them. Secrets appear as fingerprints. */

@@ -105,6 +105,11 @@ describe("the doctor's comparison of processes", () => {
     );
   });
 
+  it("warns once of the workers that may not use namespaces", () => {
+    const denied = { kind: "worker", mountPointProblem: "denied. Hint: allow it" } as const;
+    assert.match(findingsFor(denied, {}, denied).join("\n"), /^warning: .* on m0, m2: denied$/);
+  });
+
   it("accepts a mount of another release", () => {
     assert.deepEqual(findingsFor({ version: "2" }, { kind: "mount" }), []);
   });

@@ -46,6 +46,18 @@ describe("the control groups of jobs", () => {
       assert.deepEqual(await readdir(foreign!), []);
     }));
 
+  it("get room from a worker that is alone in their parent, as in a delegated service", () =>
+    withTempDir(async (directory) => {
+      const above = await madeUp(directory, "cpu memory\n");
+      const openWith = async (processes: string) => {
+        await writeFile(join(directory, "cgroup.procs"), processes);
+        await JobGroups.open(above, "worker-1");
+        return readFile(join(directory, "worker/cgroup.procs"), "utf8").catch(() => "unmoved");
+      };
+      assert.equal(await openWith(`1\n${process.pid}\n`), "unmoved");
+      assert.equal(await openWith(`${process.pid}\n`), String(process.pid));
+    }));
+
   it("fail with a reason when cgroups are unavailable", () =>
     withTempDir(async (directory) => {
       const wanted = { cpuMillis: 10 };

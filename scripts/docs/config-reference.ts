@@ -52,6 +52,11 @@ JSON, and must stay so. Its section \`access\` holds the CA, the gateways and th
 Environment variables override the file. A variable's name is the key in upper snake case:
 \`WEIR_WORKER_JOB_SLOTS=8\` sets \`worker.jobSlots\`. Lists and \`worker.engine\` are set as a
 whole, in JSON.
+
+\`weir start\` refuses the keys that it chooses itself: the credentials, \`master.dataDir\`,
+\`worker.dataDir\`, \`worker.port\`, \`worker.nats\` and \`fuse.mountPoint\`. A file that lists \`masters\`
+describes another cluster, so it leaves out that file's directories and credentials, and says so.
+\`--ports auto\` chooses only the ports that are not set.
 `;
 
 /** @throws Error if a key has no docstring */

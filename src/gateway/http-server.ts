@@ -1,4 +1,5 @@
 /** Serves one port's connections: plain HTTP on loopback, and TLS on every other address. */
+import { X509Certificate } from "node:crypto";
 import * as http from "node:http";
 import * as https from "node:https";
 import { isIPv4, type Socket } from "node:net";
@@ -28,6 +29,8 @@ const serverOptions: http.ServerOptions = {
 export class HttpServer {
   readonly server: http.Server;
   readonly scheme: "http" | "https";
+  /** The certificate at the start, if the server uses TLS. */
+  readonly certificate: X509Certificate | undefined;
   readonly #settings: Settings;
   readonly #sockets = new Set<Socket>();
 
@@ -37,6 +40,7 @@ export class HttpServer {
     this.#settings = settings;
     this.server = load ? createTlsServer(load, logger) : http.createServer(serverOptions);
     this.scheme = load ? "https" : "http";
+    this.certificate = load && new X509Certificate(load().cert as string);
     this.server.timeout = settings.idleTimeoutMs;
     // The server never listens, but Node enforces `headersTimeout` and knows which connections are
     // idle only after this event.

@@ -1,19 +1,16 @@
 /** A gateway's listening socket. It reads nothing, so that any process can serve a connection. */
 import { once } from "node:events";
-import { type AddressInfo, createServer, isIPv6, type Socket } from "node:net";
-import { hostname } from "node:os";
+import { type AddressInfo, createServer, type Socket } from "node:net";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import { maxConnections } from "./http-server.ts";
 
 export interface Listener {
-  readonly url: string;
   readonly port: number;
   /** Refuses new connections. */
   readonly close: () => void;
 }
 
 interface Address {
-  readonly scheme: string;
   readonly host: string;
   readonly port: number;
   /** The command-line option that sets the port. */
@@ -22,7 +19,7 @@ interface Address {
 
 /** @throws WeirError `ConfigInvalid` if the address is in use or is not local */
 export async function listen(
-  { scheme, host, port: wantedPort, portFlag }: Address,
+  { host, port: wantedPort, portFlag }: Address,
   accept: (socket: Socket) => void,
 ): Promise<Listener> {
   const server = createServer({ pauseOnConnect: true, noDelay: true }, accept);
@@ -35,7 +32,5 @@ export async function listen(
     throw new WeirError("ConfigInvalid", `${message}. ${hint}`, { cause });
   }
   const { port } = server.address() as AddressInfo;
-  const name = host === "0.0.0.0" || host === "::" ? hostname() : host;
-  const url = `${scheme}://${isIPv6(name) ? `[${name}]` : name}:${port}`;
-  return { url, port, close: () => void server.close() };
+  return { port, close: () => void server.close() };
 }

@@ -7,6 +7,7 @@ import { registerProcess } from "../diagnostics/registration.ts";
 import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
 import { cpuLimit } from "../lib/os/cpu-limit.ts";
+import { isValidFor, urlHostOf } from "../lib/os/url-host.ts";
 import { loadCredentials } from "../security/tls/credentials.ts";
 import { listen } from "./listener.ts";
 import type { Port } from "./pool/messages.ts";
@@ -39,10 +40,20 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
   const pool = limits.max > 1 ? new ProcessPool(service, limits) : undefined;
   monitor.metrics?.collect("weir_gateway_processes", () => pool?.size ?? 1);
   monitor.metrics?.collect("weir_gateway_process_failures_total", () => pool?.failures ?? 0);
-  const open = (name: Port, port: number, portFlag: string) => {
+  const { certificate, scheme } = service.servers.rest;
+  const host = await urlHostOf(config.gateway.host, certificate);
+  if (certificate !== undefined && !isValidFor(certificate, host.replace(/^\[|\]$/g, ""))) {
+    const hint = "issue one with weir cert issue gateway --host NAME, or set gateway.publicUrl";
+    const level = config.gateway.publicUrl === undefined ? "warn" : "info";
+    logger[level]({ host, hint }, "the certificate has no name by which to reach this gateway");
+  }
+  const open = async (name: Port, port: number, portFlag: string) => {
     const server = service.servers[name];
-    const address = { scheme: server.scheme, host: config.gateway.host, port, portFlag };
-    return listen(address, (socket) => (pool ? pool.accept(name, socket) : server.accept(socket)));
+    const address = { host: config.gateway.host, port, portFlag };
+    const listener = await listen(address, (socket) =>
+      pool ? pool.accept(name, socket) : server.accept(socket),
+    );
+    return { ...listener, url: `${scheme}://${host}:${listener.port}` };
   };
   const rest = await open("rest", config.gateway.port, "--port");
   const s3 = await open("s3", config.gateway.s3Port, "--s3-port");

@@ -1,10 +1,11 @@
 /** The HTTP listener for the metrics and health checks of a master, worker or mount. */
 import { once } from "node:events";
 import { createServer } from "node:http";
-import { type AddressInfo, isIPv6, type Server } from "node:net";
-import { hostname } from "node:os";
+import { type AddressInfo, type Server } from "node:net";
 import { TLSSocket } from "node:tls";
 import { WeirError } from "../lib/errors.ts";
+import { urlHostOf } from "../lib/os/url-host.ts";
+import { certificatesIn } from "../security/tls/certificates.ts";
 import { loadCredentials } from "../security/tls/credentials.ts";
 import { Listener } from "../security/tls/listener.ts";
 import { Monitor, type MonitorOptions } from "./monitor.ts";
@@ -49,7 +50,7 @@ export class ServedMonitor extends Monitor {
   /** Starts listening. Call it again to move to the configured port once that is free. */
   async listen(): Promise<void> {
     if (this.#hasWantedPort) return;
-    const { role, config, logger } = this.#options;
+    const { role, config, credentials, logger } = this.#options;
     const wantedPort = config.metrics[`${role}Port`];
     const server = this.#createServer().unref();
     const port = await listenOn(server, this.#host, wantedPort);
@@ -57,7 +58,9 @@ export class ServedMonitor extends Monitor {
     this.close();
     this.#server = server;
     this.#hasWantedPort = wantedPort === 0 || port === wantedPort;
-    this.url = `${this.#usesTls ? "https" : "http"}://${urlHost(this.#host)}:${port}`;
+    const [certificate] = this.#usesTls ? certificatesIn(credentials!.tls().options.cert!) : [];
+    const host = await urlHostOf(this.#host, certificate);
+    this.url = `${this.#usesTls ? "https" : "http"}://${host}:${port}`;
   }
 
   /** Logs a warning with the actual URL if the configured port was taken. */
@@ -103,9 +106,4 @@ async function listenOn(server: Server, host: string, port: number): Promise<num
     const text = `Cannot serve metrics: ${message}. Hint: check metrics.host and the port`;
     throw new WeirError("ConfigInvalid", text, { cause });
   }
-}
-
-function urlHost(host: string): string {
-  if (host === "0.0.0.0" || host === "::") return hostname();
-  return isIPv6(host) ? `[${host}]` : host;
 }

@@ -20,12 +20,12 @@ import {
 } from "../../client/monitoring/cluster-view.ts";
 import { makePrivateDirectory, replaceFile } from "../../lib/os/private-files.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { ensureCredentials } from "../../security/tls/authority.ts";
-import { keepRenewing } from "./certificates.ts";
+import { ensureLocalCredentials, keepRenewing } from "./certificates.ts";
 import { SupervisedChild } from "./child.ts";
 import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
 import { clearLeftovers, removeIfEmpty, wipeState } from "./leftovers.ts";
 import {
+  absorbedEnvironment,
   localConfig,
   localConfigText,
   masterEnvironment,
@@ -53,7 +53,7 @@ import {
   requireReadable,
   savedConfig,
 } from "./saved-state.ts";
-import { readSettings, withSecurity } from "./settings.ts";
+import { readSettings, type Settings, withSecurity } from "./settings.ts";
 import { type ShutdownOptions, type ShutdownReport, stopDataPath } from "./shutdown.ts";
 import { StopChannel } from "./stop-channel.ts";
 import { nodeArguments } from "../../lib/package.ts";
@@ -140,9 +140,13 @@ export class LocalCluster {
       // The workers would fail in the same way, but only after the masters have started.
       natsCommand();
       if (options.fuse) requireFuse(layout);
-      const ports = await choosePorts(layout, options);
+      const settings = withSecurity(
+        readSettings(layout, options.onEvent),
+        options.insecure === true,
+      );
+      const ports = await choosePorts(settings, options);
       await requireFree(ports);
-      parts = await prepare({ layout, lock, ports, options });
+      parts = await prepare({ layout, lock, ports, settings, options });
       const startedMs = performance.now();
       // Workers get their ids in the order of their first registration. Starting them in turn
       // makes those ids match the names of their logs and directories.
@@ -215,21 +219,32 @@ interface Parts {
   readonly lock: Lock;
 }
 
-async function choosePorts(layout: Layout, options: LocalClusterOptions): Promise<ClusterPorts> {
+/** Returns the settings whose ports apply. With `auto`, those of another cluster do not. */
+function portSettings(settings: Settings, { ports }: LocalClusterOptions): Settings {
+  return ports === "auto" && settings.masters !== undefined ? {} : settings;
+}
+
+async function choosePorts(
+  settings: Settings,
+  options: LocalClusterOptions,
+): Promise<ClusterPorts> {
   const ports = options.ports === "auto" ? await autoPorts(3) : defaultClusterPorts;
   if (options.gateway !== true) return ports;
-  return { ...ports, gateway: await gatewayPorts(options.ports, readSettings(layout).gateway) };
+  return {
+    ...ports,
+    gateway: await gatewayPorts(options.ports, portSettings(settings, options).gateway),
+  };
 }
 
 async function prepare(from: {
   layout: Layout;
   lock: Lock;
   ports: ClusterPorts;
+  settings: Settings;
   options: LocalClusterOptions;
 }): Promise<Parts> {
-  const { layout, lock, ports, options } = from;
+  const { layout, lock, ports, settings, options } = from;
   const isNew = !existsSync(layout.root) && !existsSync(layout.config);
-  const settings = withSecurity(readSettings(layout), options.insecure === true);
   const saved = savedConfig(layout);
   const space = requireSpace(layout, isNew ? undefined : restartDiskBytes);
   const sizes = sizesFor(space, settings.worker?.tiers);
@@ -245,12 +260,13 @@ async function prepare(from: {
   for (const directory of [layout.logs, layout.root]) mkdirSync(directory, { recursive: true });
   const tierDirs = config.worker.tiers.flatMap((tier) => tier.directories);
   if (tierDirs.some((each) => dirname(each) === layout.memory)) makePrivateDirectory(layout.memory);
-  await ensureCredentials(layout.certs, config.clusterName);
+  await ensureLocalCredentials(config);
   replaceFile(layout.config, text);
   const metricsPorts = await metricsEnvironments(
     config,
     { master: config.masters.map(({ name }) => name), worker: workerNames, mount: ["fuse"] },
     options.ports,
+    portSettings(settings, options).metrics,
   );
   const child = (
     part: "master" | "worker" | "fuse" | "gateway",
@@ -265,10 +281,10 @@ async function prepare(from: {
         program: process.execPath,
         args: [...nodeArguments(`${part}/main`), "--config", layout.config, ...more],
         environment: {
+          ...absorbedEnvironment(),
           ...metricsPorts.get(name),
           ...environment,
         },
-        ready: /^READY (\{.*\})$/m,
         logs: config.logs,
         beforeStart,
       },
@@ -286,7 +302,7 @@ async function prepare(from: {
     workers: workerNames.map((name) =>
       child("worker", name, [], {
         ...workerTuning,
-        ...workerEnvironment(layout, name, config),
+        ...workerEnvironment(layout, name, config, settings),
       }),
     ),
     gateway: options.gateway === true ? child("gateway", "gateway", [], {}) : undefined,

@@ -1,7 +1,12 @@
 /** Generates a local cluster's shared weir.yaml and its per-process environment overrides. */
 import { dirname, join } from "node:path";
 import { stringify } from "yaml";
-import { type Config, loadConfig, type TierConfig } from "../../lib/config/config.ts";
+import {
+  type Config,
+  isConfigVariable,
+  loadConfig,
+  type TierConfig,
+} from "../../lib/config/config.ts";
 import { fileUri, type Layout } from "../../lib/config/local-layout.ts";
 import { idOf } from "../../lib/default-rights.ts";
 import type { ClusterPorts } from "./ports.ts";
@@ -94,8 +99,6 @@ export function localConfigText(
     worker: {
       blockSizeBytes: sizes.blockSizeBytes,
       ...settings.worker,
-      // Each worker starts its own server, on a free port.
-      nats: {},
       tiers,
       localRoots: settings.worker?.localRoots ?? ["/"],
       // All processes of this cluster share one machine, so each worker must deny users access to
@@ -141,6 +144,12 @@ export function localConfig(layout: Layout, text: string): Config {
   return loadConfig({ file: { path: layout.config, text } });
 }
 
+/** Removes the variables that the generated file has absorbed, so that they cannot override it. */
+export function absorbedEnvironment(environment = process.env): Record<string, undefined> {
+  const names = Object.keys(environment).filter(isConfigVariable);
+  return Object.fromEntries(names.map((name) => [name, undefined]));
+}
+
 export function masterEnvironment(layout: Layout, name: string): Record<string, string> {
   return { WEIR_MASTER_DATA_DIR: join(layout.state, name) };
 }
@@ -150,11 +159,13 @@ export function workerEnvironment(
   layout: Layout,
   name: string,
   config: Config,
+  settings: Settings = {},
 ): Record<string, string> {
   return {
     WEIR_WORKER_TIERS: JSON.stringify(workerTiers(config, name)),
     WEIR_WORKER_DATA_DIR: workerDataDir(layout, name),
-    WEIR_WORKER_SCRATCH_DIR: join(layout.state, name, "jobs"),
+    // Workers can share this directory, because each uses a subdirectory of its own.
+    WEIR_WORKER_SCRATCH_DIR: settings.worker?.scratchDir ?? join(layout.state, name, "jobs"),
   };
 }
 

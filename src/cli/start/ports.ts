@@ -61,18 +61,19 @@ export async function freePorts(count: number): Promise<number[]> {
 /**
  * Assigns a separate metrics port to each master, worker and mount. Returns a map from process name
  * to the environment variable that sets its port. Ports count up from the configured ones; with
- * `auto`, any free ports are used.
+ * `auto`, free ports replace those that `chosen` lacks.
  */
 export async function metricsEnvironments(
   { metrics }: Config,
   names: Readonly<Record<"master" | "worker" | "mount", readonly string[]>>,
   choice: "default" | "auto",
+  chosen: Partial<Config["metrics"]> = {},
 ): Promise<Map<string, Record<string, string>>> {
   const environments = new Map<string, Record<string, string>>();
   for (const role of ["master", "worker", "mount"] as const) {
     const first = metrics[`${role}Port`];
     const ports =
-      choice === "auto" || first === 0
+      (choice === "auto" && chosen[`${role}Port`] === undefined) || first === 0
         ? await freePorts(names[role].length)
         : names[role].map((_, index) => first + index);
     for (const [index, name] of names[role].entries()) {
@@ -98,11 +99,11 @@ export async function autoPorts(masters: number): Promise<ClusterPorts> {
  */
 export async function gatewayPorts(
   choice: "default" | "auto",
-  { port = 19999, s3Port = 19990 }: { port?: number | undefined; s3Port?: number | undefined } = {},
+  { port, s3Port }: { port?: number | undefined; s3Port?: number | undefined } = {},
 ): Promise<ClusterPorts["gateway"]> {
-  const choose = async (configured: number) =>
-    choice === "auto" || configured === 0 ? (await freePorts(1))[0]! : configured;
-  return { port: await choose(port), s3Port: await choose(s3Port) };
+  const choose = async (configured: number | undefined, fallback: number) =>
+    (configured ?? (choice === "auto" ? 0 : fallback)) || (await freePorts(1))[0]!;
+  return { port: await choose(port, 19999), s3Port: await choose(s3Port, 19990) };
 }
 
 /**
@@ -125,7 +126,7 @@ export async function requireFree(ports: ClusterPorts): Promise<void> {
   throw new WeirError(
     "Unavailable",
     `Cannot start ${service}: port ${port} is taken${owner === undefined ? "" : ` by ${owner}`}. ` +
-      "Hint: stop that program, or let Weir choose free ports: npm start -- --ports auto",
+      "Hint: stop that program, or let Weir choose the ports that weir.yaml does not set: npm start -- --ports auto",
   );
 }
 

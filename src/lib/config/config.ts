@@ -396,7 +396,7 @@ export const configSchema = z
         port: port.default(19999),
         /**
          * URL that `weir dashboard` and `weir status` show, such as that of a load balancer.
-         * Default: the address of a running gateway.
+         * Default: the address of a running gateway, with a name from its certificate.
          */
         publicUrl: z.url({ protocol: /^https?$/ }).optional(),
         /** TCP port of the S3 API. */
@@ -678,7 +678,7 @@ export const configSchema = z
       .prefault({}),
   })
   .check((context) => {
-    const { masters, master, worker } = context.value;
+    const { masters, master, worker, gateway, security } = context.value;
     const addIssue = (path: (string | number)[], input: unknown, message: string) => {
       context.issues.push({ code: "custom", path, input, message });
     };
@@ -692,6 +692,18 @@ export const configSchema = z
         master[key],
         `expected at least two heartbeat intervals (${String(2 * worker.heartbeatMs)} ms)`,
       );
+    }
+    // These keys would have no effect.
+    if (gateway.keyFile !== undefined && gateway.certFile === undefined) {
+      addIssue(["gateway", "keyFile"], gateway.keyFile, "expected gateway.certFile too");
+    }
+    if (Object.keys(security.staticGroups).length > 0 && security.groupMapping !== "static") {
+      const message = "expected static, because security.staticGroups is set";
+      addIssue(["security", "groupMapping"], security.groupMapping, message);
+    }
+    if (worker.engine !== undefined && (worker.jobGpus?.length ?? 0) > 0) {
+      const message = "expected none with worker.engine, which assigns the GPUs";
+      addIssue(["worker", "jobGpus"], worker.jobGpus, message);
     }
     if (worker.engine !== undefined && worker.jobUser !== undefined && !worker.jobNetwork) {
       addIssue(
@@ -730,12 +742,7 @@ export function loadConfig(sources: ConfigSources): Config {
     setKey(raw, ["security", "caFile"], path);
     if (access.token !== undefined) setKey(raw, ["security", "tokenFile"], path);
   }
-  for (const [variable, value] of Object.entries(sources.environment ?? {})) {
-    if (!variable.startsWith("WEIR_") || value === undefined) continue;
-    const path = keyOfVariable.get(variable);
-    if (path !== undefined)
-      setKey(raw, path, isTextKey(configSchema, path) ? value : parseScalar(value));
-  }
+  applyVariables(raw, sources.environment ?? {});
   for (const [path, value] of Object.entries(sources.flags ?? {})) {
     if (value !== undefined) setKey(raw, path.split("."), value);
   }
@@ -763,6 +770,23 @@ export function loadConfig(sources: ConfigSources): Config {
     "ConfigInvalid",
     `Cannot use ${sources.name ?? source}:\n${lines.join("\n")}`,
   );
+}
+
+/** Overrides the values of a parsed file with those of the `WEIR_*` variables. */
+export function applyVariables(
+  raw: Record<string, unknown>,
+  environment: NonNullable<ConfigSources["environment"]>,
+): void {
+  for (const [variable, value] of Object.entries(environment)) {
+    if (!variable.startsWith("WEIR_") || value === undefined) continue;
+    const path = keyOfVariable.get(variable);
+    if (path !== undefined)
+      setKey(raw, path, isTextKey(configSchema, path) ? value : parseScalar(value));
+  }
+}
+
+export function isConfigVariable(name: string): boolean {
+  return keyOfVariable.has(name);
 }
 
 /** Formats an invalid value for a message, unless it may be or contain a secret. */

@@ -27,6 +27,7 @@ import {
 import { certsLayout, credentialsError } from "./credentials.ts";
 import { type CertificateRole, certificateRoles } from "../principal.ts";
 import { keepsNewestSecret } from "../../lib/config/cluster-secret.ts";
+import { hostsIn, isValidFor } from "../../lib/os/url-host.ts";
 import { readTextFile } from "../../lib/user-text.ts";
 
 const algorithm = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
@@ -161,9 +162,7 @@ export function renewableRequest(
   const isRenewable = certificate.subject.split("\n").includes(`O=${renewableMark}`);
   if (identity?.kind !== "certificate" || !isRenewable) return undefined;
   const { id, role, name } = identity;
-  const hosts = certificate
-    .subjectAltName!.split(", ")
-    .flatMap((entry) => /^(?:DNS|IP Address):(.+)$/.exec(entry)?.[1] ?? []);
+  const hosts = hostsIn(certificate);
   const request = { clusterName, role, name, hosts, isRenewable };
   return { id, publicKey: certificate.publicKey, request };
 }
@@ -307,17 +306,26 @@ export async function issueFiles(
 
 /**
  * Maintains a certificate directory that serves every role. Creates missing files, and replaces
- * certificates that are unusable or expire within half a year. Returns whether it issued any.
+ * certificates that are unusable or expire within half a year. The gateway's must also be valid for
+ * `gatewayHosts`. Returns whether it issued any.
  */
-export async function ensureCredentials(certsDir: string, clusterName: string): Promise<boolean> {
+export async function ensureCredentials(
+  certsDir: string,
+  clusterName: string,
+  gatewayHosts: readonly string[] = [],
+): Promise<boolean> {
   const layout = certsLayout(certsDir);
   const lasts = (path: string, durationMs: number) =>
     certificatesAt(path).some((each) => remainingMs(each) > durationMs);
+  const hostsOf = (role: CertificateRole) => (role === "gateway" ? gatewayHosts : []);
+  const names = (role: CertificateRole, host: string) =>
+    isValidFor(certificatesAt(layout.certificate(role))[0]!, host);
   ensureSecret(certsDir);
   const due = certificateRoles.filter(
     (role) =>
       credentialsError({ certsDir }, clusterName, role) !== undefined ||
-      !lasts(layout.certificate(role), yearMs / 2),
+      !lasts(layout.certificate(role), yearMs / 2) ||
+      !hostsOf(role).every((host) => names(role, host)),
   );
   if (due.length === 0) return false;
   if (!existsSync(layout.ca) || !lasts(layout.caKey, yearMs)) {
@@ -325,7 +333,8 @@ export async function ensureCredentials(certsDir: string, clusterName: string): 
   }
   const signer = readSigner(certsDir);
   for (const role of due) {
-    replaceFile(layout.certificate(role), await issueCertificate(signer, { clusterName, role }));
+    const request = { clusterName, role, hosts: hostsOf(role) };
+    replaceFile(layout.certificate(role), await issueCertificate(signer, request));
   }
   return true;
 }

@@ -17,7 +17,7 @@ describe("the active connections of a gateway process", () => {
     http = new HttpServer({ ...gateway, shutdownTimeoutMs: 0 }, undefined, silentLogger);
     active = new ActiveConnections();
     active.watch(http.server.on("request", () => undefined));
-    const address = { scheme: "http", host: "127.0.0.1", port: 0, portFlag: "" };
+    const address = { host: "127.0.0.1", port: 0, portFlag: "" };
     listener = await listen(address, (socket) => http.accept(socket));
   });
 
@@ -27,7 +27,7 @@ describe("the active connections of a gateway process", () => {
   });
 
   async function begin(body?: string) {
-    const sent = request(listener.url, { method: "PUT" }).end(body);
+    const sent = request(`http://127.0.0.1:${listener.port}`, { method: "PUT" }).end(body);
     const [received, response] = (await once(http.server, "request")) as [
       IncomingMessage,
       ServerResponse,

@@ -48,6 +48,8 @@ export interface UfsStat extends Rights {
   readonly holes?: number | undefined;
   /** The device and inode number of a local file that has other hard links. */
   readonly hostFile?: string | undefined;
+  /** The number of hard links of `hostFile`. */
+  readonly linkCount?: number | undefined;
   /** The `user` attributes of a local entry, if it has any. */
   readonly xattrs?: readonly XattrChange[] | undefined;
   /**
@@ -282,6 +284,8 @@ export type Removal =
        * not lost.
        */
       readonly fingerprint?: string | undefined;
+      /** A local file must also have the fingerprint's ctime, unless another hard link keeps its bytes. */
+      readonly isExact?: boolean | undefined;
       /**
        * In an object store or a union, also require an mtime or a time of writing that passes this
        * test, because writing the same bytes again can give the same fingerprint.
@@ -325,6 +329,8 @@ export interface Move {
    * the call only finishes an interrupted earlier attempt.
    */
   readonly source?: Expected;
+  /** In a local UFS, `source` names only the file, to which another program may go on writing. */
+  readonly isSourceGrowing?: boolean | undefined;
   /** As in `Conditional`, for the source file. */
   readonly head?: Head | undefined;
   /** Weir knows the source file only by its present fingerprint and time. */
@@ -401,6 +407,8 @@ export interface WriteOptions extends Conditional {
    * UFS then keeps the inode for an append, or if it has other hard links. Such a write is not atomic.
    */
   readonly isEdit?: boolean | undefined;
+  /** As in `Removal`, for the file `expected`. A write in place makes no exception for hard links. */
+  readonly isExact?: boolean | undefined;
   /** The bytes that the new file shares with the version `keeps`. A UFS may copy them by itself. */
   readonly unchanged?: Unchanged | undefined;
   /** Gets the status of the replaced file if the UFS reads that anyway. Throws to refuse the write. */

@@ -97,6 +97,7 @@ function deliver(
   services.replicas.applied(events, changes);
   if (events.length === 0) return;
   services.observer.changedNames.applied(events, index);
+  services.observer.sightings.applied(events);
   services.writebackDelay.applied(events);
   services.writeback.applied(events);
   services.treeOps.applied(events);

@@ -32,6 +32,7 @@ import { unlistedMoveOf } from "../state/tree-ops/migrations.ts";
 import { Attributes, type LoadAttributes } from "./attributes.ts";
 import { CachedTree } from "./cached-tree.ts";
 import { ChangedNames } from "./changed-names.ts";
+import { LinkSightings } from "./link-sightings.ts";
 import { FirstReads } from "./first-reads.ts";
 import { Flights, nameKey, noCounts, type SyncCounts } from "./flights.ts";
 import { Freshness } from "./freshness.ts";
@@ -71,6 +72,7 @@ interface UfsObserverOptions
 export class UfsObserver {
   readonly cached: CachedTree;
   readonly changedNames: ChangedNames;
+  readonly sightings: LinkSightings;
   readonly freshness: Freshness;
   readonly waits: WaitPolicy;
   readonly attributes: Attributes;
@@ -104,6 +106,7 @@ export class UfsObserver {
     const freshness = (this.freshness = new Freshness(clusterTimeMs));
     const cached = (this.cached = new CachedTree({ ...options, freshness }));
     const changed = (this.changedNames = new ChangedNames(reader));
+    const sightings = (this.sightings = new LinkSightings(reader));
     const history = new LookupHistory(reader, clusterTimeMs);
     const order = new ResponseOrder(reader, freshness);
     const waits = (this.waits = new WaitPolicy(options));
@@ -115,7 +118,7 @@ export class UfsObserver {
     const batcher = new LookupBatcher(clock);
     const propose: Propose = (...args) => batcher.timed(options.propose(...args));
     const requests = { ...options, flights, lister };
-    const commits = { freshness, order, propose, firstReads, batcher };
+    const commits = { freshness, order, propose, firstReads, batcher, sightings };
     const reconciler = (this.#reconciler = new Reconciler({ ...requests, ...commits, changed }));
 
     // The parts that choose the requests.

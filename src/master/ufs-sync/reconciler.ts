@@ -38,8 +38,7 @@ import { unlistedMoveOf } from "../state/tree-ops/migrations.ts";
 import { isUnpersisted } from "../state/core/usage.ts";
 import { hasUnrecordedTime } from "../state/writeback/base-versions.ts";
 import type { ChangedNames } from "./changed-names.ts";
-import { showsOnlyCtime } from "../state/writeback/host-links.ts";
-import { LinkSightings } from "./link-sightings.ts";
+import type { LinkSightings } from "./link-sightings.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
 import { type Flights, nameKey, noCounts, type SyncCounts, type SyncEnd } from "./flights.ts";
 import type { FirstReads, WillRead } from "./first-reads.ts";
@@ -95,6 +94,7 @@ interface ReconcilerOptions {
   readonly reader: StateReader;
   readonly lister: UfsLister;
   readonly changed: ChangedNames;
+  readonly sightings: LinkSightings;
   readonly freshness: Freshness;
   readonly order: ResponseOrder;
   readonly flights: Flights;
@@ -120,7 +120,6 @@ interface Difference {
 }
 
 export class Reconciler {
-  readonly #sightings = new LinkSightings();
   readonly #options: ReconcilerOptions;
 
   constructor(options: ReconcilerOptions) {
@@ -481,7 +480,7 @@ export class Reconciler {
     );
     for (const { name, child } of known) {
       let entry = listed.get(name);
-      if (entry !== undefined) this.#sightings.note(run.directory, entry);
+      if (entry !== undefined) this.#options.sightings.note(run.directory, entry);
       const isHidden = entry?.kind === "directory" && inodeOf(reader, child)?.kind === "file";
       if (addsOnly && !isHidden) {
         listed.delete(name);
@@ -663,13 +662,14 @@ export class Reconciler {
       const edge = edgeOf(reader, directory, entry.name);
       const inode = edge && inodeOf(reader, edge.child);
       if (inode === undefined) return false;
-      const hasNewTime = hasUnrecordedTime(reader, link, entry) || showsOnlyCtime(inode, entry);
-      return hasNewTime && !showsOtherRights(reader, inode, link, entry);
+      return (
+        hasUnrecordedTime(reader, link, entry) && !showsOtherRights(reader, inode, link, entry)
+      );
     });
     const command: Command = {
       kind: "loadPage",
       directory,
-      entries: entries.map((entry) => this.#sightings.note(directory, entry)),
+      entries: entries.map((entry) => this.#options.sightings.note(directory, entry)),
       listedAtIndex: listing.listedAtIndex,
       last: isLast,
       missing,

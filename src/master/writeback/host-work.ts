@@ -10,7 +10,12 @@ import { sourceOf } from "../state/core/file-states.ts";
 import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { inodeOf, xattrOf } from "../state/core/queries.ts";
 import { baseOf, sourceNameOf } from "../state/writeback/base-versions.ts";
-import { isAliasBase, mayBeAliasBase } from "../state/writeback/host-links.ts";
+import {
+  aliasedFileOf,
+  isAliasBase,
+  mayBeAliasBase,
+  objectFingerprintOf,
+} from "../state/writeback/host-links.ts";
 import { mirrorsHost } from "../state/writeback/host-mirror.ts";
 import { changesFromBase } from "../state/writeback/host-xattrs.ts";
 import { type TaskContext, workOf, type WritebackWork } from "./task-builder.ts";
@@ -36,14 +41,19 @@ export async function completeWorkOf(
   if (work === undefined) return undefined;
   let { action } = work;
   const linkTo = primaryObjectOf(reader, op);
-  if (linkTo && action.kind === "persist" && action.base)
+  if (linkTo && (action.kind === "persist" || action.kind === "delete") && action.base)
     action = { ...action, base: { ...action.base, linkTo } };
   const now = inode && inodeOf(reader, inode.id);
   return { ...work, action: now && !op.hides ? withXattrs(reader, action, now, names) : action };
 }
 
-/** Returns the object of which a further link can be an alias, because it has the link's version. */
-function primaryObjectOf(reader: PointReader, { action }: WritebackOp): BaseVersion["linkTo"] {
+/** Returns the object of which the further link that an operation writes or deletes can be an alias. */
+function primaryObjectOf(reader: PointReader, op: WritebackOp): BaseVersion["linkTo"] {
+  const { action, formerPaths: [path] = [] } = op;
+  if (action.kind === "delete" && path !== undefined) {
+    const file = aliasedFileOf(reader, op);
+    return file && { path, fingerprint: objectFingerprintOf(file)! };
+  }
   if (action.kind !== "persist" || action.reads === undefined) return undefined;
   const file = inodeOf(reader, action.inode);
   const fingerprint = sourceOf(file)?.fingerprint;

@@ -310,7 +310,8 @@ export class MountQueue {
       pause,
       beganMs: 0,
       backoffs: 0,
-      isBatchable: isSmall || (isFileDelete(op) && op.isConditional !== true),
+      // The delete of a hard link has `formerPaths`, and a result that a batch cannot carry.
+      isBatchable: isSmall || (isFileDelete(op) && !op.isConditional && !op.formerPaths),
       isExpedited: false,
       cancel: undefined,
     };
@@ -766,5 +767,5 @@ export function pathsOf(op: WritebackOp): readonly string[] {
   const { action } = op;
   const reads = action.kind === "persist" && action.reads !== undefined ? [action.reads] : [];
   if (action.kind !== "rename") return [action.path, ...reads, ...(op.formerPaths ?? [])];
-  return [action.from, ...(remainingPathsOf(op) ?? [action.to])];
+  return [action.from, ...(remainingPathsOf(op) ?? [action.to]), ...(op.formerPaths ?? [])];
 }

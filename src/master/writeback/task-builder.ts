@@ -23,7 +23,6 @@ import { asExecuted, precedes, rightsLimitOf } from "../state/writeback/overtaki
 import { takesLaterVersion } from "../state/writeback/superseded.ts";
 import { clusterOf, inodeOf, writebackOpOf, rightsOf } from "../state/core/queries.ts";
 import { nearestValue } from "../state/core/path-policies.ts";
-import { mayBeSameObject } from "../state/mounts/fingerprints.ts";
 import { unlinkedPathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { uploadDigestOf } from "../reads/xattrs.ts";
@@ -38,6 +37,7 @@ import { previousToUpload } from "../state/extents/previous-content.ts";
 import { conditionalWritesOf } from "../state/writeback/reserved-entries.ts";
 import { knownDirectoryOf } from "../state/writeback/queue.ts";
 import { detachedPathOf, isAtOthersName, sourceOf } from "../state/core/file-states.ts";
+import { baseForTask, withCachedCtime } from "./change-times.ts";
 
 export interface WritebackWork {
   readonly action: UfsAction;
@@ -62,7 +62,7 @@ export async function workOf(
 ): Promise<WritebackWork | undefined> {
   const { action } = op;
   const { reader } = context;
-  const base = baseOf(reader, sourceNameOf(op));
+  const base = baseForTask(reader, sourceNameOf(op));
   switch (action.kind) {
     case "persist": {
       const atStart = inodeOf(reader, action.inode);
@@ -134,7 +134,7 @@ export async function workOf(
       }
       const replaced = replaces === undefined ? undefined : inodeOf(reader, replaces);
       const fingerprint = sourceOf(inodeOf(reader, inode))?.fingerprint;
-      const targetBase = isExchangePath(to) ? undefined : baseOf(reader, targetNameOf(op));
+      const targetBase = isExchangePath(to) ? undefined : baseForTask(reader, targetNameOf(op));
       return anywhere({
         kind: "rename",
         from,
@@ -182,7 +182,7 @@ export async function workOf(
       // They were never this file's content, so they must not get its attributes.
       const own = isDirectory
         ? undefined
-        : { ...withLatestCtime(base, inode), observed: undefined };
+        : { ...withCachedCtime(base, inode), observed: undefined };
       const { properties } = action;
       if (properties !== undefined) {
         // If the file's first upload was superseded, the path still has the object it replaces.
@@ -207,14 +207,6 @@ export async function workOf(
       });
     }
   }
-}
-
-/** A base version keeps the ctime from before a rename. The worker needs the one that Weir left. */
-function withLatestCtime(base: BaseVersion, file: Inode | undefined): BaseVersion {
-  const [{ object }, fingerprint] = [base, sourceOf(file)?.fingerprint];
-  if (object === undefined || fingerprint === undefined) return base;
-  const isSame = mayBeSameObject(object.fingerprint, fingerprint, { hasNewTime: false });
-  return isSame ? { ...base, object: { ...object, fingerprint } } : base;
 }
 
 /** A new object inherits the headers and tags of the one that it replaces, but not of a deleted file's. */
@@ -316,7 +308,7 @@ export function objectOf(context: TaskContext, op: WritebackOp): Omit<DeleteFile
   const { inode } = op.action;
   const path = targetPathOf(op);
   const file = inode === undefined ? undefined : inodeOf(context.reader, inode);
-  const base = isUnlinkedPath(path) ? undefined : baseOf(context.reader, sourceNameOf(op));
+  const base = isUnlinkedPath(path) ? undefined : baseForTask(context.reader, sourceNameOf(op));
   return {
     path,
     base,

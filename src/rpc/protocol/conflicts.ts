@@ -75,6 +75,13 @@ export const baseVersion = struct({
   linked: fieldSince(18, text),
   /** Only in a task for a further hard link in a local UFS: the object of the primary link. */
   linkTo: fieldSince(18, struct({ path: name, fingerprint: text })),
+  /**
+   * Weir may change the ctime of this local file without recording it here, above all by removing a hard
+   * link that it has not loaded as the same inode.
+   */
+  hasLooseCtime: fieldSince(18, boolean),
+  /** Only in a task: the fingerprint of `object` has the last ctime that Weir has seen or caused. */
+  hasLatestCtime: fieldSince(18, boolean),
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 

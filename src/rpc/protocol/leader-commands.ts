@@ -72,6 +72,8 @@ export const ufsEntry = struct({
   hostFile: fieldSince(18, text),
   /** Other names under which the leader has seen `hostFile`. */
   otherNames: fieldSince(18, list(struct({ parent: inode, name }))),
+  /** The number of hard links of `hostFile`. */
+  linkCount: fieldSince(18, unsigned()),
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 

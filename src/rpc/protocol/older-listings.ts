@@ -5,7 +5,12 @@ import type { TaskResult } from "./tasks.ts";
 
 export function inFormat17(result: TaskResult): TaskResult {
   if (result.kind !== "listed") return result;
-  const strip = (entry: UfsEntry) => ({ ...entry, xattrs: undefined, hostFile: undefined });
+  const strip = (entry: UfsEntry) => ({
+    ...entry,
+    xattrs: undefined,
+    hostFile: undefined,
+    linkCount: undefined,
+  });
   return { ...result, entries: result.entries.map(strip), self: result.self && strip(result.self) };
 }
 

@@ -108,7 +108,7 @@ async function removeAll(
  */
 async function removeOne(
   anchor: Anchor,
-  { path, fingerprint, unlinked }: FileToRemove,
+  { path, fingerprint, isExact, unlinked }: FileToRemove,
   { validate, unlinkedDir, control, isDirect }: RemovalContext,
   moved: Set<string>,
 ): Promise<WeirError | "changed" | undefined> {
@@ -121,7 +121,7 @@ async function removeOne(
   let operation = `Cannot delete "${path}"`;
   try {
     operation = validate(path);
-    const file = { anchor, name, fingerprint, keep, isDirect };
+    const file = { anchor, name, fingerprint, isExact, keep, isDirect };
     const isRemoved = await unlinkOrRetain(file, control, operation);
     if (isRemoved && isKept) moved.add(path);
     return isRemoved || fingerprint === undefined ? undefined : "changed";

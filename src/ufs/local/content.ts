@@ -8,11 +8,17 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { pooledBuffer } from "../../lib/buffer-pool.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Anchor } from "./anchor.ts";
-import { requireExpected } from "../conditions.ts";
+import { conflictError, requireExpected } from "../conditions.ts";
 import { requirePermit, refuseIfAborted } from "../errors.ts";
 import { applyToHandle } from "./attributes.ts";
 import { keepReplaced } from "./replaced.ts";
-import { differInChangeTime, fingerprintOf, statMatchesFingerprint } from "./stat.ts";
+import {
+  areOfOneFile,
+  differInChangeTime,
+  fingerprintOf,
+  mayLoseRewrite,
+  statMatchesFingerprint,
+} from "./stat.ts";
 import type { HiddenKey } from "../object-store/encrypting-store.ts";
 import { applyProperties, readProperties } from "./xattrs.ts";
 import { assertLength } from "../paths.ts";
@@ -102,6 +108,11 @@ export async function replaceFile(
     await handle.sync();
     const written = await handle.stat({ bigint: true });
     requirePermit(options, operation);
+    // The check in `publish` cannot do this, because keeping the file changes its ctime.
+    if (options.isExact === true && options.expected) {
+      const old = await ignoring(lstat(anchor.child(name), { bigint: true }), "ENOENT");
+      if (old && mayLoseRewrite(options.expected, old)) throw conflictError(operation);
+    }
     await keepReplaced(anchor, name, options.keeps);
     await publish(hidden, { anchor, name }, options, operation);
     placed = true;
@@ -166,6 +177,18 @@ export async function requireExpectedEntry(
   if (expected === undefined) return;
   const stat = await ignoring(lstat(anchor.child(name), { bigint: true }), "ENOENT");
   requireExpected(expected, stat && fingerprintOf(stat), operation);
+}
+
+/** Like `requireExpectedEntry`, but whatever has been written to the file since. */
+export async function requireSameFile(
+  anchor: Anchor,
+  name: string,
+  expected: Expected,
+  operation: string,
+): Promise<void> {
+  const stat = await ignoring(lstat(anchor.child(name), { bigint: true }), "ENOENT");
+  if (!expected || !stat || !areOfOneFile(expected, fingerprintOf(stat)))
+    throw conflictError(operation);
 }
 
 /** Gives a temporary file or symbolic link its final name. @throws WeirError `Conflict` */

@@ -28,6 +28,7 @@ import { openRegular, requireExpectedEntry, temporaryName, writeSparse } from ".
 import { chunksOf, EditRecord, headerBytes } from "./edit-record.ts";
 import {
   contentPart,
+  isTouchedSince,
   fingerprintOf,
   secondsOf,
   sizeOf,
@@ -187,6 +188,9 @@ async function write(
     data = await writeSparse(handle, tail, range, { signal, operation });
     await record.commit();
     await requireExpectedEntry(anchor, name, fingerprintOf(edit.stat), operation);
+    const now = fingerprintOf(await edit.file.stat({ bigint: true }));
+    if (options.isExact === true && isTouchedSince(options.expected!, now))
+      throw conflictError(operation);
     requirePermit(options, operation);
     await rename(hidden, recorded);
   } catch (thrown) {

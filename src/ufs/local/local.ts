@@ -26,6 +26,7 @@ import {
   publish,
   readOpened,
   replaceFile,
+  requireSameFile,
   temporaryName,
 } from "./content.ts";
 import { LocalDirectories } from "./directories.ts";
@@ -365,7 +366,9 @@ export class LocalFileSystem implements UnderFileSystem {
           const check = async () => {
             // Directories need no check: rename(2) lets them replace only an empty directory.
             if (options.of === "directory") return;
-            await requireExpectedEntry(sourceAnchor, source.name, options.source, operation);
+            const requireSource =
+              options.isSourceGrowing === true ? requireSameFile : requireExpectedEntry;
+            await requireSource(sourceAnchor, source.name, options.source, operation);
             await requireExpectedEntry(targetAnchor, target.name, options.expected, operation);
           };
           requirePermit(options, operation);

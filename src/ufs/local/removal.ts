@@ -6,6 +6,7 @@
  * 1. Deleting a file never deletes a directory, and vice versa.
  * 2. `removeEmpty` never deletes a user's files.
  */
+import type { BigIntStats } from "node:fs";
 import { link, lstat, mkdir, rename, rmdir, statfs, unlink } from "node:fs/promises";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
@@ -13,7 +14,7 @@ import { type Anchor, namesIn } from "./anchor.ts";
 import type { BatchThreads } from "./batch-threads.ts";
 import { requirePermit } from "../errors.ts";
 import { dropReplaced } from "./replaced.ts";
-import { statMatchesFingerprint } from "./stat.ts";
+import { mayLoseRewrite, statMatchesFingerprint } from "./stat.ts";
 import { splitPath } from "../paths.ts";
 import type { FileDeleteResult, OperationControl, Removal } from "../types.ts";
 import { ignoring, syncPath } from "../../lib/os/file-io.ts";
@@ -50,12 +51,12 @@ export async function removeFile(
   options: FileRemoval,
 ): Promise<FileDeleteResult> {
   const { parent, name } = splitPath(path);
-  const { unlinked, fingerprint } = options;
+  const { unlinked, fingerprint, isExact } = options;
   const keep = unlinked && ((put: PutAway) => moveToUnlinkedPath(changes, unlinked, put));
   let changed: Pick<FileDeleteResult, "isChanged"> = {};
   await ignoreMissingPath(async () => {
     await changes.changing(parent, async (anchor) => {
-      const file = { anchor, name, fingerprint, keep };
+      const file = { anchor, name, fingerprint, isExact, keep };
       if (await unlinkOrRetain(file, options, changes.operation)) await syncPath(anchor.self);
       else if (fingerprint !== undefined) changed = { isChanged: true };
     });
@@ -73,6 +74,7 @@ interface Named {
   readonly anchor: Anchor;
   readonly name: string;
   readonly fingerprint: string | undefined;
+  readonly isExact: boolean | undefined;
   /** Moves the file to the directory of unlinked files. Returns false if that is impossible. */
   readonly keep: ((put: PutAway) => Promise<boolean>) | undefined;
   /**
@@ -87,19 +89,22 @@ interface Named {
  * Returns false without deleting it if it is a directory or has an unexpected fingerprint.
  */
 export async function unlinkOrRetain(
-  { anchor, name, fingerprint, keep, isDirect = false }: Named,
+  { anchor, name, fingerprint, isExact, keep, isDirect = false }: Named,
   control: OperationControl,
   operation: string,
 ): Promise<boolean> {
   const host = anchor.child(name);
   const stat = await lstat(host, { bigint: true });
-  const isOther = fingerprint !== undefined && !statMatchesFingerprint(fingerprint, stat);
-  if (stat.isDirectory() || isOther) return false;
+  // The other link may be the hidden one, whose removal below changes the ctime.
+  const comparesCtime = isExact === true && stat.nlink === 1n;
+  const isExpected = (now: BigIntStats) =>
+    fingerprint === undefined ||
+    (statMatchesFingerprint(fingerprint, now) &&
+      !(comparesCtime && mayLoseRewrite(fingerprint, now)));
+  if (stat.isDirectory() || !isExpected(stat)) return false;
   let isStatFresh = isDirect;
   const isUnchanged = async () =>
-    isStatFresh ||
-    fingerprint === undefined ||
-    statMatchesFingerprint(fingerprint, await lstat(host, { bigint: true }));
+    isStatFresh || fingerprint === undefined || isExpected(await lstat(host, { bigint: true }));
   let isRemoved = false;
   requirePermit(control, operation);
   if (!isDirect) await dropReplaced(anchor, name, undefined);

@@ -43,7 +43,9 @@ function toStat(stat: BigIntStats, target: string | undefined): UfsStat {
     target,
     ...(stat.isDirectory() ? { directoryId: `${stat.ino}-${stat.birthtimeNs}` } : {}),
     ...(holes > 0 ? { holes } : {}),
-    ...(stat.isFile() && stat.nlink > 1n ? { hostFile: `${stat.dev}-${stat.ino}` } : {}),
+    ...(stat.isFile() && stat.nlink > 1n
+      ? { hostFile: `${stat.dev}-${stat.ino}`, linkCount: Number(stat.nlink) }
+      : {}),
   };
 }
 
@@ -59,8 +61,8 @@ function kindOf(stat: BigIntStats): UfsStat["kind"] {
 /**
  * Returns a string that identifies a version of a local file, built from its size, mtime, inode
  * number, birth time and ctime. Birth time distinguishes files that reuse an inode number. The
- * ctime is the only sign of a write whose mtime was set back. Syncs and reads for the cache compare it.
- * Preconditions do not, because a chmod, a rename or another hard link changes it too.
+ * ctime is the only sign of a write whose mtime was set back. A chmod, a rename or another hard link
+ * changes it too, so reads and preconditions compare it only with `isExact`.
  */
 export function fingerprintOf(
   stat: Pick<BigIntStats, "size" | "mtimeNs" | "ino" | "birthtimeNs" | "ctimeNs">,
@@ -107,6 +109,20 @@ export function differInChangeTime(known: string, now: string): boolean {
   // Masters use the ctime 0 for an unknown one (master/state/writeback/host-links.ts).
   const isKnown = (changeSecondsOf(known) ?? 0) !== 0;
   return known !== now && isKnown && contentPart(known) === contentPart(now);
+}
+
+/**
+ * Like `differInChangeTime`, but false for an earlier ctime. That is no change since `known`: an NFS client
+ * shows it from its cache after another worker's chmod, and a power loss can bring it back.
+ */
+export function isTouchedSince(known: string, now: string): boolean {
+  const ctimeOf = (fingerprint: string) => BigInt(withChangeTime.exec(fingerprint)?.[2] ?? 0);
+  return differInChangeTime(known, now) && ctimeOf(now) > ctimeOf(known);
+}
+
+/** Returns whether removing a name of the file could destroy bytes that the version `known` lacks. */
+export function mayLoseRewrite(known: string, stat: BigIntStats): boolean {
+  return stat.nlink === 1n && isTouchedSince(known, fingerprintOf(stat));
 }
 
 /**

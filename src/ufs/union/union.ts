@@ -17,6 +17,7 @@ import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isLogPath, isStagingPath, isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { patchRights } from "../../rpc/inode-rules/rights.ts";
 import { deleteEach } from "../batch-delete.ts";
+import { isTouchedSince } from "../local/stat.ts";
 import {
   cannot,
   cannotRename,
@@ -480,7 +481,11 @@ export class UnionFileSystem implements UnderFileSystem {
     if (fingerprint !== undefined) {
       await layers.repairProvenance(path, found.layer, found.stat, control);
       const isKnown = await layers.isKnownAs(path, fingerprint, found.layer, found.stat);
-      if (!isKnown || (await isRewritten(found, path, options.isExpectedTime)))
+      const isTouched =
+        options.isExact === true &&
+        found.stat.hostFile === undefined &&
+        isTouchedSince(fingerprint, unionFingerprint(found.layer, found.stat.fingerprint));
+      if (!isKnown || isTouched || (await isRewritten(found, path, options.isExpectedTime)))
         return { movedToUnlinkedPath: false, isChanged: true };
     }
     if (unlinked?.must === true && found.layer.ufs.readOnly && found.stat.kind === "file") {

@@ -116,7 +116,7 @@ export async function setAttributes(
   const now = isLater
     ? withExpectedTimes(seen, base)
     : { ...seen, ...written, ...(mtime && !isIgnored && { mtime }) };
-  const stored = versionOf({ ...now, fingerprint: changedTo ?? seen.fingerprint });
+  const stored = versionOf({ ...now, fingerprint: fingerprint ?? seen.fingerprint });
   const marker = hasMarker && markerTime(written);
   if (!changesRights(patch) && patch.xattrs === undefined) {
     const { baseRights: rights } = action;

@@ -39,7 +39,7 @@ import { appliedChanges } from "../../lib/mirrored-xattrs.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { haveSameInode, isSameFile } from "../../ufs/file-ids.ts";
-import { changeSecondsOf, differInChangeTime } from "../../ufs/local/stat.ts";
+import { changeSecondsOf, differInChangeTime, isTouchedSince } from "../../ufs/local/stat.ts";
 import type { ReadObject } from "../read/layout-source.ts";
 import { entryPages } from "../../ufs/entry-pages.ts";
 
@@ -58,6 +58,23 @@ export function isAliasOf(seen: UfsStat, base: BaseVersion | undefined): boolean
   if (base === undefined || seen.hostFile === undefined) return false;
   if (haveSameInode(base.linked, seen.fingerprint)) return true;
   return base.copyOf !== undefined && haveSameInode(base.object?.fingerprint, seen.fingerprint);
+}
+
+/**
+ * Returns whether a local file may have been rewritten with the size and mtime of `base`, and replacing
+ * it would destroy those bytes. Only the ctime shows that, and an outside chmod looks the same.
+ */
+export function mayHideRewrite(
+  seen: UfsStat,
+  base: BaseVersion | undefined,
+  { isInPlace = false } = {},
+): boolean {
+  if (base?.hasLatestCtime !== true) return false;
+  if (!isTouchedSince(base.object!.fingerprint, seen.fingerprint)) return false;
+  if (base.observed?.some((each) => each.fingerprint === seen.fingerprint) === true) return false;
+  if (seen.hostFile === undefined) return base.hasLooseCtime !== true;
+  // The other hard link may be the hidden one that an earlier attempt has made.
+  return isInPlace && base.uploads.length === 0;
 }
 
 export class BaseChecks {
@@ -303,7 +320,10 @@ export class BaseChecks {
     return { ...pickRights(isStored ? seen : wanted), ...(xattrs && { xattrs }) };
   }
 
-  /** Returns the precondition for writing `path`, or false if another program's file is there. */
+  /**
+   * Returns the precondition for writing `path`, or false if another program's file is there. An upload
+   * passes its `size`, and calls `mayHideRewrite` itself.
+   */
   async conditionToReplace(
     path: string,
     base: BaseVersion | undefined,
@@ -313,7 +333,8 @@ export class BaseChecks {
     if (base === undefined) return undefined;
     const seen = await this.statTargetWithMetadata(path, base, size);
     if (seen === undefined) return null;
-    const isOurs = await this.isOurs(seen, base);
+    const isTouched = size === undefined && mayHideRewrite(seen, base);
+    const isOurs = !isTouched && (await this.isOurs(seen, base));
     return (isOurs || (await isIdentical(seen))) && seen.fingerprint;
   }
 

@@ -1,10 +1,12 @@
 /** Deletes files and directories from a UFS, unless another program has changed them. */
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
+import { contentPart } from "../../ufs/local/stat.ts";
 import type { FileDeleteResult, FileToRemove } from "../../ufs/types.ts";
 import { isReplaced } from "./replaced-directories.ts";
 import { type ActionContext, type ActionOf, type Outcome, skipped } from "./actions.ts";
-import { assertConditional, timeTestOf } from "./found-versions.ts";
+import { mayHideRewrite, type Seen } from "./base-checks.ts";
+import { assertConditional, keepingTouch, timeTestOf } from "./found-versions.ts";
 
 export async function deleteEntry(
   context: ActionContext,
@@ -20,6 +22,7 @@ export async function deleteEntry(
     // skipped.
     return (await ufs.stat(path)) === undefined ? {} : skipped;
   }
+  const alias = base?.linkTo && (await checks.statSourceWithMetadata(path, base));
   const fingerprint = await conditionToDelete(context, path, base);
   assertConditional(base, fingerprint);
   const end =
@@ -27,12 +30,34 @@ export async function deleteEntry(
       ? fingerprint
       : await ufs.delete(path, {
           of,
-          fingerprint,
+          ...conditionsOf(base, fingerprint),
           unlinked,
-          isExpectedTime: timeTestOf(base),
           ...attempt,
         });
-  return { movedToUnlinkedPath: end.movedToUnlinkedPath, ...(end.isChanged && skipped) };
+  return {
+    movedToUnlinkedPath: end.movedToUnlinkedPath,
+    ...(end.isChanged && skipped),
+    ...(base?.linkTo && (await afterUnlink(context, base, alias))),
+  };
+}
+
+/** Reports the ctime that a file has after the removal of a further hard link, which was `seen` before. */
+async function afterUnlink(
+  { checks }: ActionContext,
+  { linkTo, linked }: BaseVersion,
+  seen: Seen | undefined,
+): Promise<Outcome> {
+  const after = (await checks.stat(linkTo!.path))?.fingerprint;
+  // An attempt whose result was lost may have made or removed the link.
+  if (seen === undefined || linked !== undefined) return { fingerprint: after };
+  const known = linkTo!.fingerprint;
+  const isAlias = contentPart(seen.fingerprint) === contentPart(known);
+  return { fingerprint: isAlias ? keepingTouch({ known, seen }, after) : known };
+}
+
+function conditionsOf(base: BaseVersion | undefined, fingerprint: string | undefined) {
+  const isExact = base?.hasLatestCtime === true && base.hasLooseCtime !== true;
+  return { fingerprint, isExpectedTime: timeTestOf(base), ...(isExact && { isExact }) };
 }
 
 export async function deleteFiles(
@@ -46,7 +71,7 @@ export async function deleteFiles(
     const fingerprint = await conditionToDelete(context, path, base);
     assertConditional(base, fingerprint);
     if (typeof fingerprint === "object") ends.set(op, fingerprint);
-    else batch.push({ op, path, fingerprint, unlinked, isExpectedTime: timeTestOf(base) });
+    else batch.push({ op, path, unlinked, ...conditionsOf(base, fingerprint) });
   }
   const done = await ufs.deleteFiles(batch, attempt);
   for (const [i, { op }] of batch.entries()) ends.set(op, done[i]!);
@@ -77,6 +102,6 @@ async function conditionToDelete(
     return known ?? { movedToUnlinkedPath: false };
   const seen = await checks.statSourceWithMetadata(path, base);
   if (seen === undefined) return known ?? { movedToUnlinkedPath: false };
-  if (await checks.isOurs(seen, base)) return seen.fingerprint;
+  if (!mayHideRewrite(seen, base) && (await checks.isOurs(seen, base))) return seen.fingerprint;
   return known ?? { movedToUnlinkedPath: false, isChanged: true };
 }

@@ -1,10 +1,12 @@
 /** Moves files and directories in a UFS. */
 import { haveSameInode } from "../../ufs/file-ids.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
+import { areOfOneFile, changeSecondsOf, contentPart } from "../../ufs/local/stat.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { isAliasOf, type Seen } from "./base-checks.ts";
 import { portableOf } from "../../ufs/object-store/client-properties.ts";
 import { hasWorkersOwner, outsideRights } from "./rights-checks.ts";
+import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
 import { pickRights } from "../../rpc/inode-rules/rights.ts";
 import { moveDirectory, moveRemaining } from "./denied-files.ts";
 import { isReplaced } from "./replaced-directories.ts";
@@ -39,12 +41,14 @@ export async function renameFile(
   const replacedProperties = action.replacedProperties && portableOf(action.replacedProperties);
   const options = { of: "file", unlinked, replacedProperties, ...attempt } as const;
   const isOurs = async (seen: Seen) => base === undefined || (await checks.isOurs(seen, base));
+  const hasGrown = (seen: Seen) => capabilitiesOf(ufs).isHostDirectory && isGrownBase(seen, base);
   const source = await checks.statSourceWithMetadata(
     from,
     base,
     actsFirst ? "toChange" : undefined,
   );
-  if (source !== undefined && (await isOurs(source))) {
+  const isSourceOurs = source !== undefined && (await isOurs(source));
+  if (source !== undefined && (isSourceOurs || hasGrown(source))) {
     const expected = actsFirst
       ? (targetBase?.object?.fingerprint ?? null)
       : await checks.conditionToReplace(to, targetBase, (seen) =>
@@ -71,16 +75,26 @@ export async function renameFile(
       head,
       isCurrent,
       onWritten,
+      ...(!isSourceOurs && { isSourceGrowing: true }),
     });
+    // The appended bytes remain an outside change, which the next sync loads.
+    if (!isSourceOurs) return { ...done, stored: base?.object };
     const moved = await afterRename(context, action, { ...source, ...written });
+    const known = base?.object?.fingerprint;
+    const touched = (from: string | undefined, after: string | undefined) =>
+      keepingTouch({ known: from, seen: source }, after);
+    const { stored } = moved;
     return {
       ...done,
       ...moved,
-      fingerprint: keepingTouch({ known: action.fingerprint, seen: source }, moved.fingerprint),
+      stored: stored && { ...stored, fingerprint: touched(known, stored.fingerprint)! },
+      fingerprint: touched(action.fingerprint ?? known, moved.fingerprint),
     };
   }
   const target = await checks.statWithMetadata(to);
-  if (target === undefined || !(await isOurs(target))) return skipped;
+  if (target === undefined) return skipped;
+  const isTargetOurs = await isOurs(target);
+  if (!isTargetOurs && !hasGrown(target)) return skipped;
   // An earlier attempt already renamed the file. Finish any cleanup that it left undone.
   const done =
     source === undefined
@@ -89,7 +103,21 @@ export async function renameFile(
           movedToUnlinkedPath:
             unlinked !== undefined && (await ufs.stat(unlinked.path)) !== undefined,
         };
+  if (!isTargetOurs) return { ...done, stored: base?.object };
   return { ...done, ...(await afterRename(context, action, withExpectedTimes(target, base))) };
+}
+
+/**
+ * Returns whether another program has made the local file of `base` longer, as it does with a log. Moving
+ * that file destroys nothing, and its writer stays with it, as logrotate expects.
+ */
+function isGrownBase(seen: Seen, base: BaseVersion | undefined): boolean {
+  const known = base?.object;
+  if (known === undefined || seen.size <= known.size) return false;
+  // With other rights, it may no longer be the user's to move.
+  return (
+    areOfOneFile(known.fingerprint, seen.fingerprint) && !outsideRights(seen, base!.rights, {})
+  );
 }
 
 /** Returns the file's new fingerprint: a rename can change its ctime or its union mount layer. */
@@ -98,22 +126,32 @@ async function afterRename(
   { to, fingerprint: known, base }: ActionOf<"rename">,
   moved: Seen,
 ): Promise<Outcome> {
-  const { ufs } = context;
+  const { ufs, checks } = context;
   // The copy has kept the rights from an outside chmod. Without its time, the next sync reads them.
   const hasOtherRights = outsideRights(moved, base?.rights, {}) !== undefined;
+  const isUnion = ufs instanceof UnionFileSystem;
+  const isLocal = changeSecondsOf(moved.fingerprint) !== undefined;
+  const stat = isLocal ? await checks.statTarget(to) : undefined;
+  const now = stat?.kind === "file" ? stat.fingerprint : undefined;
+  // The masters recognize an observed object by its whole fingerprint.
+  const isObserved =
+    base?.observed?.some((each) => each.fingerprint === moved.fingerprint) ?? false;
+  const isSame =
+    now !== undefined && !isObserved && contentPart(now) === contentPart(moved.fingerprint);
   // An alias may have any content, which must not pass for the version that it had.
   const stored = isAliasOf(moved, base)
     ? base?.object
-    : versionOf(hasOtherRights ? { ...moved, writtenSec: undefined } : moved);
-  if (ufs instanceof UnionFileSystem) {
-    return {
-      stored,
-      fingerprint: known && (await ufs.currentFingerprintOf(to, known)),
-      ...(!hasWorkersOwner(moved) && (await afterCopy(context, to))),
-    };
-  }
-  const stat = capabilitiesOf(ufs).hasCtimeFingerprint ? await ufs.stat(to) : undefined;
-  return { stored, fingerprint: stat?.kind === "file" ? stat.fingerprint : undefined };
+    : versionOf({
+        ...moved,
+        ...(hasOtherRights && { writtenSec: undefined }),
+        ...(isSame && { fingerprint: now }),
+      });
+  if (!isUnion) return { stored, fingerprint: now };
+  return {
+    stored,
+    fingerprint: known && (await ufs.currentFingerprintOf(to, known)),
+    ...(!hasWorkersOwner(moved) && (await afterCopy(context, to))),
+  };
 }
 
 /** Returns a file's rights if a copy to another layer may have made the worker its owner. */

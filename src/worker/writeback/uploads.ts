@@ -7,7 +7,7 @@ import { type FileLayout, replacedSource, unchangedRanges } from "../../rpc/prot
 import { contentPart, withChangeTimeOf } from "../../ufs/local/stat.ts";
 import type { ByteRange, Expected, UfsStat } from "../../ufs/types.ts";
 import type { ReadObject } from "../read/layout-source.ts";
-import type { Seen } from "./base-checks.ts";
+import { mayHideRewrite, type Seen } from "./base-checks.ts";
 import { outsideRights, hasRightsInMetadata } from "./rights-checks.ts";
 import { pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
 import { conflictError, requireMetadata } from "../../ufs/conditions.ts";
@@ -21,7 +21,7 @@ import {
   storeTime,
   versionOf,
 } from "./actions.ts";
-import { assertConditional } from "./found-versions.ts";
+import { assertConditional, keepingTouch } from "./found-versions.ts";
 
 /** Uploads a file, and reports what became of the replaced object and of the client's tags. */
 export async function persist(
@@ -151,7 +151,10 @@ async function linkToPrimary(
   if (!isOurs && seen !== undefined) return undefined;
   const conditions = { expected: seen?.fingerprint ?? null, source: known };
   const fingerprint = await ufs.link?.(path, from, { ...conditions, ...attempt });
-  return fingerprint === undefined ? undefined : outcomeOf(fingerprint);
+  if (fingerprint === undefined) return undefined;
+  // An earlier attempt may have changed the ctime with a link that it has removed again.
+  const before = { known: base.linked === undefined ? known : undefined, seen: primary };
+  return outcomeOf(keepingTouch(before, fingerprint)!);
 }
 
 /** Uploads a file. Read errors are returned as `readError`; UFS write errors are thrown. */
@@ -212,10 +215,14 @@ async function upload(
       expected = await checks.conditionToReplace(path, base, losesNothing, size);
     }
     if (expected === false) return occupied(path);
-    const changedRights = () => rightsChangedOutside(context, action, expected);
-    const changed = await changedRights();
+    const statBase = () => statIfBase(context, action, expected);
+    const otherRightsOf = (seen?: Seen) => seen && outsideRights(seen, base?.rights, wanted);
+    const old = await statBase();
+    const changed = otherRightsOf(old);
     if (changed !== undefined) return otherRights(path, changed);
     readObject = await checks.readerIfTouched(layout.ufs, { path, found: expected });
+    const isTouched = old && mayHideRewrite(old, base, { isInPlace: isEdit(action) });
+    if (isTouched && !keepsAllOf(old, layout) && !(await isIdentical(old))) return occupied(path);
     let copied: readonly ByteRange[] = [];
     // An upload can take hours. If somebody runs chmod on the old file in the UFS meanwhile, the new
     // file would undo that. So the rights are checked again after the last chunk.
@@ -228,7 +235,8 @@ async function upload(
         // whenever another worker tries it.
         onProgress?.(Math.floor(takenBytes / 2 ** 20));
       }
-      if ((await changedRights()) !== undefined) throw conflictError(`Cannot write "${path}"`);
+      if (otherRightsOf(await statBase()) !== undefined)
+        throw conflictError(`Cannot write "${path}"`);
     }
     const { written, onWritten } = storeTime();
     const keeps = replacedSource(layout, path);
@@ -243,6 +251,7 @@ async function upload(
       retainAt: await pathToRetainAt(context, action),
       keeps,
       isEdit: isEdit(action),
+      isExact: base?.hasLatestCtime,
       // A new file does not inherit the extended attributes of a deleted one.
       ...(base?.isDeleted && capabilitiesOf(ufs).isHostDirectory && { properties: {} }),
       unchanged: {
@@ -264,7 +273,9 @@ async function upload(
     if (readObject === undefined) return { fingerprint, stored, rights };
     // The cached pages of the old file pass to the new one, whose bytes they may not be.
     const marked = withChangeTimeOf(layout.ufs!.fingerprint, fingerprint) ?? fingerprint;
-    return { fingerprint: marked, stored, rights };
+    // If the new file has taken its place, no client has seen those bytes, so none may destroy them.
+    const unseen = keeps === undefined ? stored : { ...stored, fingerprint: marked };
+    return { fingerprint: marked, stored: unseen, rights };
   } catch (thrown) {
     if (replacedRights !== undefined) return otherRights(path, replacedRights);
     if (readError === undefined || signal.aborted) throw thrown;
@@ -272,19 +283,25 @@ async function upload(
   }
 }
 
-/** Returns the rights of the file that an upload replaces, if they were changed outside Weir. */
-async function rightsChangedOutside(
+/** Stats the file that an upload replaces, if it is the base version and may have been touched outside Weir. */
+async function statIfBase(
   { ufs, checks }: ActionContext,
   action: ActionOf<"persist">,
   found: Expected,
-): Promise<Rights | undefined> {
-  const { object, rights } = action.base ?? {};
+): Promise<Seen | undefined> {
+  const object = action.base?.object;
   const isBase =
     typeof found === "string" && contentPart(found) === contentPart(object?.fingerprint ?? "");
   if (!isBase || hasRightsInMetadata(ufs)) return undefined;
   const seen = await checks.statInSameLayer(action.path, found);
   requireMetadata(ufs, action.path, seen);
-  return seen && outsideRights(seen, rights, action.rights);
+  return seen && { ...seen, path: action.path };
+}
+
+/** Returns whether an upload only appends to the file `old`. */
+function keepsAllOf({ path, size }: Seen, layout: FileLayout): boolean {
+  const [first] = replacedSource(layout, path) === undefined ? [] : unchangedRanges(layout);
+  return size === 0 || (first?.from === 0 && first.to >= size);
 }
 
 /** Returns whether the upload is a new version of the file whose object is at its path. */

@@ -135,6 +135,43 @@ describe("A file of a local UFS", function () {
     assert.deepEqual([await stored("b"), nlink, mode & 0o777], ["new\ntheirs\nlast\n", 1, 0o600]);
   });
 
+  it("is one file with a hard link that another program makes later", async () => {
+    await shown("a");
+    await write("x", "old\n", "w");
+    for (const name of ["a", "x"]) {
+      await fs.link(host(name), host(`d/${name}`));
+      await client.sync(at("d"));
+      await write(`d/${name}`, "more\n", "a");
+      assert.equal(await shown(name), "old\nmore\n");
+    }
+  });
+
+  it("is removed with a tree that has all its hard links", async () => {
+    for (const name of ["d/x", "d/y"]) await fs.mkdir(host(name));
+    for (let i = 0; i < 10; i++) {
+      await fs.writeFile(host(`d/x/${i}`), "x");
+      for (const name of [`d/y/${i}`, `d/z${i}`]) await fs.link(host(`d/x/${i}`), host(name));
+    }
+    await sync();
+    await client.remove(at("d"), { recursive: true });
+    await settle();
+    await assert.rejects(fs.stat(host("d")), { code: "ENOENT" });
+  });
+
+  it("is rotated while a program keeps appending to it", async () => {
+    await using log = await fs.open(host("a"), "a");
+    await shown("a");
+    let lines = "old\n";
+    const logLine = async () => (lines += (await log.write("line\n")).buffer);
+    await logLine();
+    await client.rename(at("a"), at("a.1"));
+    await client.writeFile(at("a"), Buffer.alloc(0));
+    while ((await client.writeback.count()) > 0) await logLine();
+    await logLine();
+    await sync();
+    assert.deepEqual([await shown("a.1"), await stored("a")], [lines, ""]);
+  });
+
   it("gets a real hard link, which changes no version", async () => {
     const { version } = await client.stat(at("a"));
     await client.link(at("a"), at("d/b"));

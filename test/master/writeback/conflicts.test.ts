@@ -19,6 +19,7 @@ import { conflict } from "../../../src/master/state/core/model.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
+import { nextCtime } from "../../support/ctime.ts";
 import { s3Server } from "../../support/servers/s3-server.ts";
 import { checkInvariants } from "../state/invariants.ts";
 import { commitCommand, createCommand, pageOf } from "../state/machine-fixture.ts";
@@ -470,14 +471,15 @@ for (const [title, open] of Object.entries(stores)) {
     it("checks each hard link against its own base version", async () => {
       // The masters take the world's root for a local directory, whose links are no copies.
       if (open === bucket) world.mountAsBucket();
-      write("a");
+      const old = write("a");
       for (const path of ["b", "c"])
         world.machine.done({ kind: "link", inode: inode("a"), ...link(path) });
       await world.settle();
       const ours = write("a");
+      await nextCtime();
       await outside("b");
-      // A local link is no copy, so it has nothing that the other names lack.
-      if (open === local) await expect({ a: ours, b: "theirs", c: ours }, []);
+      // A local link is no copy, and its removal changes the file's ctime as a rewrite would.
+      if (open === local) await expect({ a: old, "a~": ours, b: "theirs", c: ours }, ["copy"]);
       else await expect({ a: ours, b: "theirs", "b~": ours, c: ours }, ["copy"]);
     });
 
@@ -752,7 +754,7 @@ for (const [title, open] of Object.entries(stores)) {
         await sync();
         assert.equal(await world.read(inode(changed)), "theirs");
         assert.equal(await world.read(inode(other)), old);
-        const ours = append(other);
+        const ours = old + append(other).slice(old.length);
         await expect({ [changed]: "theirs", [other]: ours, c: ours }, []);
       });
     }
@@ -835,10 +837,16 @@ for (const [title, open] of Object.entries(stores)) {
 
     if (open !== bucket) {
       it("does not grant permissions again that were removed outside", async () => {
-        await stored("a");
+        const old = await stored("a");
+        const id = inode("a");
+        await nextCtime();
         await ufs.setAttributes("a", { mode: 0o640 });
-        await stored("a");
-        assert.equal((await ufs.stat("a"))?.mode, 0o640);
+        // The new ctime could stand for a rewrite.
+        await expect({ a: old, "a~": write("a") }, ["copy"]);
+        const copy = world.machine.inode(id).link!.name;
+        for (const path of ["a", copy]) assert.equal((await ufs.stat(path))?.mode, 0o640);
+        unlink(copy);
+        await world.settle();
         await ufs.setAttributes("a", { mode: 0o600 });
         await sync();
         rename("a", "b");

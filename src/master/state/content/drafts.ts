@@ -16,7 +16,7 @@ import type { CommandOf, StatusResult } from "../../../rpc/protocol/commands.ts"
 import { retireInode } from "../extents/block-files.ts";
 import { type Context, refuse, requireInode, transition } from "../context/context.ts";
 import { draftKey, writebackOpKey } from "../core/keys.ts";
-import { endLease, refuseRolledBack } from "./leases.ts";
+import { endLease, refuseMerged, refuseRolledBack } from "./leases.ts";
 import { type Inode, presence, writebackOp } from "../core/model.ts";
 import { conflictOf } from "../conflicts/conflicts.ts";
 import { objectToRestore, oldObjectOf, restoreFromUfs } from "./old-objects.ts";
@@ -68,6 +68,7 @@ export function requireOverwritable(
   if ((file.movedIndex ?? 0) <= movedIndex) return;
   const link = primaryLinkOf(state, file.id);
   const isPartial = link !== undefined && conflictOf(state, link)?.kind === "interrupted";
+  if (file.isMerged === true) refuseMerged();
   if (isPartial || file.isRolledBack === true) refuseRolledBack();
 }
 

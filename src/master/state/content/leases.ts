@@ -38,6 +38,10 @@ export function refuseRolledBack(): never {
   return refuse("Stale", "a failed overwrite was rolled back meanwhile; open the file again");
 }
 
+export function refuseMerged(): never {
+  return refuse("Stale", "it has turned out to be a hard link of another file; open it again");
+}
+
 /** Grants or reuses the session's lease. Fails as `requireTurn` does. */
 export function grantLease(context: Context, id: InodeId): WriteId {
   const inode = inodeOf(context.state, id)!;
@@ -46,6 +50,7 @@ export function grantLease(context: Context, id: InodeId): WriteId {
   requireWritable(context, inode);
   requireLeasable(context, inode);
   if (inode.isRolledBack === true) refuseRolledBack();
+  if (inode.isMerged === true) refuseMerged();
   if (session === 0) refuse("InvalidArgument", "a write lease needs a session");
   if (inode.lease?.session === session) return inode.lease.writeId;
   requireTurn(context, inode);

@@ -416,6 +416,8 @@ export const inode = struct({
   edits: fieldSince(18, editRun),
   /** The `user` attributes that Weir last saw or left in a local UFS (writeback/host-xattrs.ts). */
   baseXattrs: fieldSince(18, list(struct({ name, checksum: unsigned() }))),
+  /** Another inode of the same local file has taken this one's name, so writes to this one must fail. */
+  isMerged: fieldSince(18, boolean),
 });
 export type Inode = Infer<typeof inode>;
 

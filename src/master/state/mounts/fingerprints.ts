@@ -50,6 +50,10 @@ export function withUnknownCtime(fingerprint: string): string {
     : `${partsOf(fingerprint)[0]}${partsOf(fingerprint).slice(1).join("-")}-0`;
 }
 
+export function isLocalFingerprint(fingerprint: string): boolean {
+  return localFile.exec(fingerprint)?.[6] !== undefined;
+}
+
 export function hasUnknownCtime(fingerprint: string | undefined): boolean {
   return localFile.exec(fingerprint ?? "")?.[6] === "0";
 }

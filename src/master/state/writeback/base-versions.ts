@@ -28,6 +28,7 @@ import { conflict, type Link, type WritebackOp, writebackOp } from "../core/mode
 import { edgeOf, fileRemovedBy, writebackOpOf, inodeOf } from "../core/queries.ts";
 import type { Rights } from "../../../rpc/inode-rules/rights.ts";
 import { sourceOf } from "../core/file-states.ts";
+import { isLocalFingerprint, isSameHostFile } from "../mounts/fingerprints.ts";
 import { mirrorsHost } from "./host-mirror.ts";
 import { seal } from "./sealing.ts";
 
@@ -102,7 +103,9 @@ export function adoptBase(
 ): void {
   const { kind, target } = entry;
   if (kind === "directory") return;
-  putBase(context, link, kind === "symlink" ? { target } : { object: pickVersion(entry), ...of });
+  const hasLooseCtime = entry.hostFile !== undefined || undefined;
+  const file = { object: pickVersion(entry), ...of, hasLooseCtime };
+  putBase(context, link, kind === "symlink" ? { target } : file);
 }
 
 /**
@@ -222,15 +225,20 @@ export function advanceBase(
     action.kind === "rename" &&
     stored?.fingerprint !== base.object?.fingerprint &&
     base.observed?.some((each) => each.fingerprint === stored?.fingerprint);
+  const isSameFile =
+    stored && base.object && isSameHostFile(base.object.fingerprint, stored.fingerprint);
+  const hasLooseCtime = isSameFile ? base.hasLooseCtime : undefined;
   if (isForeign === true) put({ object: stored });
-  else if (stored !== undefined) put({ object: stored, copyOf, inode, rights });
+  else if (stored !== undefined) put({ object: stored, copyOf, inode, rights, hasLooseCtime });
   else if (action.kind === "symlink") put({ target: action.target });
   else if (action.kind === "rename" && base !== absent) put(base);
   else if (action.kind === "migrate" && fingerprint !== undefined && base.object !== undefined) {
     put({ object: { ...base.object, fingerprint }, inode, rights });
-  } else if (action.kind === "setAttributes" && isReplaced && action.mtime && base.object) {
-    // The file was removed, so its update of the mtime was dropped. An earlier attempt may have set the
-    // mtime and lost its response. The delete that follows must accept the object with either time.
-    addObserved(context, target, { ...base.object, mtime: action.mtime });
+  } else if (action.kind === "setAttributes" && isReplaced && base.object) {
+    // The file was removed, so its update was dropped. An earlier attempt may have changed the object
+    // and lost its response. The delete that follows must accept it with either times.
+    if (context.clusterVersion >= 18 && isLocalFingerprint(base.object.fingerprint))
+      putBase(context, target, { ...base, hasLooseCtime: true });
+    if (action.mtime) addObserved(context, target, { ...base.object, mtime: action.mtime });
   }
 }

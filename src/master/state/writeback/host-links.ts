@@ -6,12 +6,14 @@
  * 1. Content and attributes are written through the primary link only. The base versions of its aliases
  *    follow it, except for those that a queued rename or delete has left behind.
  * 2. A change that a sync finds under any of the names is a change of the file.
+ * 3. Operations on the names of a file run one after the other, and each reports the ctime that it has
+ *    caused. Any other ctime may stand for a rewrite, and makes a new version.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { BaseVersion } from "../../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, transition } from "../context/context.ts";
+import { type Context, patchInternal, transition } from "../context/context.ts";
 import { oldObjectIn, sourceOf } from "../core/file-states.ts";
 import { arrivalKey } from "../core/keys.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
@@ -24,10 +26,15 @@ import {
   withUnknownCtime,
 } from "../mounts/fingerprints.ts";
 import { mirrorsHost } from "./host-mirror.ts";
-import { baseOf, putBase, sourceNameOf, targetNameOf } from "./base-versions.ts";
+import { baseOf, patchBase, putBase, sourceNameOf, targetNameOf } from "./base-versions.ts";
+
+/** Returns the fingerprint of the object at a file's primary link, even if the file uses none of its bytes. */
+export function objectFingerprintOf(file: Inode): string | undefined {
+  return (sourceOf(file) ?? oldObjectIn(file))?.fingerprint;
+}
 
 function hasObject(file: Inode, fingerprint: string | undefined): boolean {
-  const own = (sourceOf(file) ?? oldObjectIn(file))?.fingerprint;
+  const own = objectFingerprintOf(file);
   return own !== undefined && fingerprint !== undefined && isSameHostFile(own, fingerprint);
 }
 
@@ -61,10 +68,16 @@ export function isSharedObject(reader: PointReader, file: Inode, link: Link, ent
 }
 
 /** Returns whether a queued operation will give the file a name, which changes its ctime. */
-export function awaitsName(reader: PointReader, { id }: Inode): boolean {
+function awaitsName(reader: PointReader, { id }: Inode): boolean {
   return linksOf(reader, id).some(
     ({ parent, name }) => reader.get(arrivalKey(parent, name)) !== undefined,
   );
+}
+
+/** Returns whether an attempt to give the file a name has begun, and its result is still unknown. */
+export function isBeingLinked(reader: PointReader, file: Inode): boolean {
+  if (file.nlink < 2) return false;
+  return linksOf(reader, file.id).some((link) => hasObject(file, baseOf(reader, link).linked));
 }
 
 /**
@@ -92,40 +105,69 @@ export function updateAliases(context: Context, id: InodeId): void {
   }
 }
 
+/** Notes that no unknown name can change a file's ctime, if Weir has loaded all that the entry counts. */
+export function noteLinkCount(context: Context, id: InodeId, { linkCount }: UfsEntry): void {
+  const { state } = context;
+  const file = inodeOf(state, id)!;
+  if (linkCount !== file.nlink || copiesOf(state, file).length > 0) return;
+  const link = primaryLinkOf(state, id)!;
+  const base = baseOf(state, link);
+  if (base.hasLooseCtime === true) putBase(context, link, { ...base, hasLooseCtime: undefined });
+}
+
+/** Returns the file to whose object an operation adds an alias, or from which it removes one. */
+export function aliasedFileOf(reader: PointReader, op: WritebackOp): Inode | undefined {
+  const { action } = op;
+  const isLink = action.kind === "persist" && !action.primary;
+  if ((!isLink && action.kind !== "delete") || !mirrorsHost(reader, op.mountId)) return undefined;
+  const base = baseOf(reader, sourceNameOf(op));
+  if (base.linked === undefined && base.copyOf === undefined) return undefined;
+  const id = isLink ? action.inode : base.inode;
+  const file = id && inodeOf(reader, id);
+  if (file === undefined || (isLink && isAliasBase(reader, file, base))) return undefined;
+  return mayBeAliasBase(reader, file, base) ? file : undefined;
+}
+
 /**
  * Returns the files whose object has, or has had, an alias that an operation concerns. Call it before the
- * operation's result is applied, and pass them to `afterLinkedChange`.
+ * operation's result is applied, and pass them to `updateAliases`.
  */
 export function linkedFilesOf(reader: PointReader, op: WritebackOp): InodeId[] {
   const bases = [sourceNameOf(op), targetNameOf(op)].map((link) => baseOf(reader, link));
   const ids = new Set(bases.map(({ inode, copyOf }) => (copyOf === undefined ? undefined : inode)));
   const own = op.action.inode && inodeOf(reader, op.action.inode);
-  if (own?.kind === "file") {
-    const isLinked = own.nlink > 1 || (op.action.kind === "persist" && !op.action.primary);
-    if (isLinked || hasUnknownCtime(sourceOf(own)?.fingerprint)) ids.add(own.id);
-  }
+  if (own?.kind === "file" && own.nlink > 1) ids.add(own.id);
   ids.delete(undefined);
   return ids.size > 0 && mirrorsHost(reader, op.mountId) ? ([...ids] as InodeId[]) : [];
 }
 
 /**
- * Operations on different names of a file run concurrently, and each changes its ctime. No result is
- * therefore certain to have the last one, and a wrong one would fail reads and make a new version. So the
- * ctime counts as unknown until the next sync records it.
+ * Records the ctime of a file that has gained or lost an alias. If the operation has ended without
+ * reporting one, as a cancelled attempt does, the ctime is unknown. It is then not compared, and the next
+ * sync makes a new version.
  */
-export function afterLinkedChange(context: Context, id: InodeId): void {
-  const known = sourceOf(inodeOf(context.state, id))?.fingerprint;
-  if (known === undefined) return;
-  updateAliases(context, id);
-  const fingerprint = withUnknownCtime(known);
-  if (fingerprint !== known)
-    transition(context, id, { kind: "sourceChanged", patch: { fingerprint } });
-}
-
-/** Returns whether the entry differs from the file's object only in a ctime that Weir does not know yet. */
-export function showsOnlyCtime(file: Inode | undefined, entry: UfsEntry): boolean {
-  const known = sourceOf(file)?.fingerprint;
-  return (
-    hasUnknownCtime(known) && mayBeSameObject(known!, entry.fingerprint, { hasNewTime: false })
-  );
+export function recordLinkChange(
+  context: Context,
+  id: InodeId,
+  reported: string | undefined,
+): void {
+  const { state } = context;
+  const file = inodeOf(state, id);
+  const known = file && objectFingerprintOf(file);
+  if (file === undefined || known === undefined) return;
+  const isSame = (other: string) => mayBeSameObject(known, other, { hasNewTime: false });
+  // Another fingerprint is that of a copy, or shows an outside change.
+  if (reported !== undefined && !isSame(reported)) return;
+  const fingerprint = reported ?? withUnknownCtime(known);
+  const old = oldObjectIn(file);
+  if (old === undefined) transition(context, id, { kind: "sourceChanged", patch: { fingerprint } });
+  else transition(context, id, { kind: "oldObjectChanged", oldObject: { ...old, fingerprint } });
+  const link = primaryLinkOf(state, id);
+  if (link === undefined) return;
+  const { object } = baseOf(state, link);
+  if (object !== undefined && isSame(object.fingerprint))
+    patchBase(context, link, { object: { ...object, fingerprint } });
+  // A listing that is in flight may show the earlier ctime, and would make a new version of it.
+  patchInternal(context, link.parent, { removedIndex: context.index });
+  context.notes.events.push({ kind: "ufsChanged", names: [link] });
 }

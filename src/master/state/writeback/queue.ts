@@ -54,6 +54,7 @@ import { enterNames } from "./pending-names.ts";
 import {
   inodeOf,
   isMove,
+  isPrimaryLink,
   linksOf,
   mountOf,
   nextId,
@@ -250,8 +251,16 @@ export function queueRename(
   if (source === undefined || target === undefined || !isWritable(context, inode.mountId)) return;
   ensureParents(context, to.parent);
   const replaced = sourceOf(replaces) && replaces!.id;
+  // Moving an alias changes the file's ctime, which other operations on its names compare and record.
+  const mayBeAlias =
+    inode.kind === "file" &&
+    inode.nlink > 1 &&
+    !isPrimaryLink(context.state, inode, from) &&
+    mirrorsHost(context.state, inode.mountId);
+  const primaryPath = mayBeAlias ? ufsPathOf(context.state, inode) : undefined;
   const op = queue(context, {
     mountId: inode.mountId,
+    formerPaths: primaryPath === undefined ? undefined : [primaryPath],
     formerId: inode.kind === "file" ? takePlace(context, inode, target) : undefined,
     action: {
       kind: "rename",

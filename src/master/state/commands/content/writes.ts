@@ -169,9 +169,9 @@ export function commit(
 
 /** Returns whether `grantLease` cannot refuse, which would undo the commit, or pass a waiter. */
 function mayLeaseAgain({ state }: Context, file: Inode): boolean {
-  const { lease, leaseQueue, multipart, unfinished, trash, isRolledBack } = file;
+  const { lease, leaseQueue, multipart, unfinished, trash, isRolledBack, isMerged } = file;
   const wanted = lease?.recalledAtMs ?? leaseQueue;
-  const obstacle = wanted ?? multipart ?? unfinished ?? trash ?? isRolledBack;
+  const obstacle = wanted ?? multipart ?? unfinished ?? trash ?? isRolledBack ?? isMerged;
   return obstacle === undefined && file.nlink > 0 && !isMarkedImmutable(state, file);
 }
 

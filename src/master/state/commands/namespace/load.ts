@@ -33,17 +33,12 @@ import {
 } from "../../context/context.ts";
 import { currentDefaults, noteDefaultRights } from "../../mounts/default-rights.ts";
 import { mayBeSameObject, isSameHostFile, layerOf } from "../../mounts/fingerprints.ts";
+import { currentLinkObjects, hasDiverged, failedLinkWrite } from "../../writeback/hard-links.ts";
 import {
-  countHardLink,
-  currentLinkObjects,
-  hasDiverged,
-  failedLinkWrite,
-} from "../../writeback/hard-links.ts";
-import {
-  awaitsName,
   copiesOf,
+  isBeingLinked,
+  noteLinkCount,
   showsChangeOf,
-  showsOnlyCtime,
   updateAliases,
 } from "../../writeback/host-links.ts";
 import { mirrorsHost } from "../../writeback/host-mirror.ts";
@@ -51,12 +46,10 @@ import { adoptXattrs } from "../../writeback/host-xattrs.ts";
 import { arrivalKey, counterKey, tombstoneKey } from "../../core/keys.ts";
 import {
   addEdge,
-  addLink,
   forgetDirectory,
   forgetFileLink,
   isValidName,
   makePrimaryLink,
-  maxLinks,
   maxTargetBytes,
 } from "../../namespace/links.ts";
 import { requireDepthToLoad } from "../../namespace/heights.ts";
@@ -92,6 +85,7 @@ import { admitDirectory, requireKnownRights } from "../../conflicts/listed-direc
 import { areSameRights, pickRights, withMode } from "../../../../rpc/inode-rules/rights.ts";
 import { draftOf, isPersisted, sourceOf } from "../../core/file-states.ts";
 import { withSameEtag } from "../../mounts/buckets.ts";
+import { addAlias, filesLinkedWith, mergeInodes } from "./linked-entries.ts";
 
 /** Applies one page of a listing. `Stale` means that the directory must be listed again. */
 export function loadPage(context: Context, command: CommandOf<"loadPage">): void {
@@ -183,7 +177,7 @@ function mergeEntry(
   if (existing === undefined) {
     if (id !== undefined && (id >= nextId(context.state, "Inode") || inodeOf(context.state, id)))
       refuse("InvalidArgument", `inode id ${id} is in use or was not reserved`);
-    if (!joinFile(context, at, entry)) addEntry(context, at, entry, id);
+    if (!joinFile(context, directory, entry)) addEntry(context, at, entry, id);
     return;
   }
   if (hasArrival(context, at, entry.name)) return;
@@ -199,7 +193,7 @@ function mergeEntry(
     isOthersFile(state, inode, entry)
   ) {
     const isRemoved = removeIfClean(context, at, entry.name, { inode: inode.id, isReplaced: true });
-    if (isRemoved && !joinFile(context, at, entry)) addEntry(context, at, successor);
+    if (isRemoved && !joinFile(context, directory, entry)) addEntry(context, at, successor);
   } else if (inode.kind === "directory") {
     if (admitDirectory(context, inode, entry, at.listedAtIndex)) {
       markInUfs(context, inode);
@@ -218,42 +212,30 @@ function mergeEntry(
     if (!isPrimaryLink(state, inode, link) && !showsChangeOf(state, inode, link, entry)) return;
     refresh(context, inodeOf(state, inode.id)!, successor);
     if (isRefreshable(inode)) adoptXattrs(context, inode.id, entry);
+    mergeInodes(context, inodeOf(state, inode.id)!, { link, entry });
+    if (edgeOf(state, directory.id, entry.name)!.child !== inode.id)
+      refreshByAlias(context, link, entry);
   }
 }
 
 /** Makes a new entry a hard link of the file that Weir knows under one of its other names, if any. */
-function joinFile(context: Context, { directory }: ListedDirectory, entry: UfsEntry): boolean {
-  const { state } = context;
-  if (entry.otherNames === undefined || !mirrorsHost(state, directory.mountId)) return false;
-  const fits = (file: Inode | undefined) =>
-    file?.mountId === directory.mountId &&
-    isRefreshable(file) &&
-    file.trash === undefined &&
-    file.nlink < maxLinks &&
-    isSameHostFile(sourceOf(file)!.fingerprint, entry.fingerprint) &&
-    isReachable(state, primaryLinkOf(state, file.id)!.parent);
-  const file = entry.otherNames
-    .map(({ parent, name }) => edgeOf(state, parent, name))
-    .map((edge) => edge && inodeOf(state, edge.child))
-    .find(fits);
+function joinFile(context: Context, directory: Inode, entry: UfsEntry): boolean {
+  const [file] = filesLinkedWith(context.state, directory.mountId, entry);
   if (file === undefined) return false;
   const link: Link = { parent: directory.id, name: entry.name };
-  addLink(context, file, link);
-  countHardLink(context, file.mountId, 1);
-  const joined = patchInode(context, file.id, { nlink: file.nlink + 1, hasOtherObjects: true });
-  const { fingerprint, size } = sourceOf(file)!;
-  putBase(context, link, {
-    object: { fingerprint, size, mtime: file.mtime },
-    rights: pickRights(entry),
-    inode: file.id,
-    copyOf: file.persistedVersion,
-  });
+  addAlias(context, file, { link, entry });
   keepTimes(context, directory);
-  if (showsChangeOf(state, joined, link, entry)) {
-    refresh(context, joined, entry);
-    adoptXattrs(context, file.id, entry);
-  }
+  refreshByAlias(context, link, entry);
   return true;
+}
+
+/** Loads a change that the entry of a further hard link shows. */
+function refreshByAlias(context: Context, link: Link, entry: UfsEntry): void {
+  const { state } = context;
+  const file = inodeOf(state, edgeOf(state, link.parent, link.name)!.child)!;
+  if (!showsChangeOf(state, file, link, entry)) return;
+  refresh(context, file, entry);
+  adoptXattrs(context, file.id, entry);
 }
 
 /** Undoes the new timestamps of a directory during its first load, which is not a modification. */
@@ -418,11 +400,10 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   else if (isNewContent)
     patchInode(context, inode.id, { mode: inode.mode & ((stored?.mode ?? 0) | 0o1777) });
   adoptBase(context, link, entry, { inode: inode.id, rights: stored ?? base });
-  const hasCopies = copiesOf(context.state, inode).length > 0;
-  const mayBeOwnChange = inode.nlink > 1 && (hasCopies || awaitsName(context.state, inode));
-  if (showsOnlyCtime(inode, entry) || (mayBeOwnChange && !isNewContent)) {
-    // Only the object's ctime changed, so just record the new fingerprint. Treating it as new
-    // content would upload the file again for each of its copies.
+  const mayBeOwnChange =
+    context.clusterVersion >= 18 ? isBeingLinked(context.state, inode) : inode.nlink > 1;
+  if (mayBeOwnChange && !isNewContent) {
+    // Weir's own link has changed the ctime, so just record the new fingerprint.
     transition(context, inode.id, { kind: "sourceChanged", patch: { fingerprint } });
     updateAliases(context, inode.id);
     return;
@@ -433,6 +414,7 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   if (entry.hasDefaultRights && inode.defaultRights?.version === inode.version)
     noteDefaultRights(context, now, layerOf(fingerprint));
   updateAliases(context, inode.id);
+  noteLinkCount(context, inode.id, entry);
   for (const each of copiesOf(context.state, now)) queueHardLink(context, now, each);
 }
 

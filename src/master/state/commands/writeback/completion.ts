@@ -60,7 +60,12 @@ import {
   sourceOf,
   uploadOpOf,
 } from "../../core/file-states.ts";
-import { afterLinkedChange, linkedFilesOf } from "../../writeback/host-links.ts";
+import {
+  aliasedFileOf,
+  linkedFilesOf,
+  recordLinkChange,
+  updateAliases,
+} from "../../writeback/host-links.ts";
 import { advanceBaseXattrs } from "../../writeback/host-xattrs.ts";
 import { pickRights } from "../../../../rpc/inode-rules/rights.ts";
 import { withSameEtag } from "../../mounts/buckets.ts";
@@ -97,7 +102,14 @@ function withoutXattrs(context: Context, op: WritebackOp, done: Result): Result 
 type Result = Omit<CommandOf<"ufsDone">, "kind" | "op">;
 
 function finish(context: Context, op: WritebackOp, result: Result): void {
-  const done = withoutXattrs(context, op, result);
+  const aliased = aliasedFileOf(context.state, op);
+  // The fingerprint that a delete reports is that of the file's other names.
+  const isUnlink = op.action.kind === "delete" && op.formerPaths !== undefined;
+  const done = withoutXattrs(
+    context,
+    op,
+    isUnlink ? { ...result, fingerprint: undefined } : result,
+  );
   const linked = linkedFilesOf(context.state, op);
   const base = baseOf(context.state, sourceNameOf(op));
   const { object, target } = base;
@@ -114,7 +126,8 @@ function finish(context: Context, op: WritebackOp, result: Result): void {
   if (op.action.kind === "persist" || op.action.kind === "rename")
     releaseName(context, targetNameOf(op));
   settle(context, op, { ...done, actedOn: done.stored && object?.fingerprint });
-  for (const id of linked) afterLinkedChange(context, id);
+  if (aliased !== undefined) recordLinkChange(context, aliased.id, result.fingerprint);
+  for (const id of linked) updateAliases(context, id);
   const hasRun = op.action.kind === "rename" ? !done.skipped : done.fingerprint !== undefined;
   settleAge(context, op, { isStored: hasRun && done.error === undefined });
   if (node?.kind === "file") trackDefaultHeaders(context, op, node, base);

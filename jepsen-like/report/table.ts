@@ -1,4 +1,4 @@
-/** The figures of many runs as a table in Markdown, for docs/internals/reliability.md. */
+/** The figures of many runs as a table in Markdown. */
 import type { Summary } from "./write.ts";
 
 export interface Row {

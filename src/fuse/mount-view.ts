@@ -63,9 +63,18 @@ export async function viewOf(
   credentials?: Pick<Credentials, "user">,
 ): Promise<FileSystem> {
   const { fuse, security } = config;
-  const { uid, gid, subdirectory, rootSquash, allSquash } = fuse;
+  const { subdirectory, rootSquash, allSquash, idmap } = fuse;
+  // On an id-mapped mount, the kernel checks the displayed owner, and refuses to change a file whose
+  // owner is outside the mapping. Every container's mapping has root.
+  const { uid = idmap ? self.uid : undefined, gid = idmap ? self.gid : undefined } = fuse;
   requireOwnIds(self, { uid, gid });
   const user = tokenUserOf(config);
+  if (idmap && !allSquash) {
+    throw new WeirError(
+      "InvalidArgument",
+      "Cannot mount with idmap: the kernel would hide who makes each call. Hint: add all_squash and token_file=FILE, so that all act as one user",
+    );
+  }
   if (user === undefined && allSquash) {
     throw new WeirError(
       "InvalidArgument",

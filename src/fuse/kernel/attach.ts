@@ -98,11 +98,11 @@ async function removeStaging(staging: string, logger: Logger): Promise<void> {
 
 /** Returns the device number of the new mount. */
 async function mountDevice(device: Device, options: AttachOptions): Promise<string | undefined> {
-  const { mountPoint, allowOther, allSquash, flags } = options;
+  const { mountPoint, allowOther, allSquash, idmap, flags } = options;
   const settings = [
     // With `all_squash`, turn off the kernel's permission checks. They would use the caller's own
-    // uid, but every call runs as the token's user.
-    ...(allSquash ? [] : ["default_permissions"]),
+    // uid, but every call runs as the token's user. Only id-mapped mounts cannot do without them.
+    ...(allSquash && !idmap ? [] : ["default_permissions"]),
     `max_read=${device.maxReadBytes()}`,
     "subtype=weir",
     "nosuid",

@@ -130,7 +130,12 @@ export async function mountKernel(
   };
   const parts = { operations, buffers, clock, lifetimes, dropper, passing, onPassed, state };
   const { squashed } = options;
-  const view = { squashed, hasRootAlias, isSubdirectory: options.subdirectory !== "/" };
+  const view = {
+    squashed,
+    hidesCallers: options.idmap,
+    hasRootAlias,
+    isSubdirectory: options.subdirectory !== "/",
+  };
   const service = new Service({ ...parts, ...view, device, leasedNameMs, isKernelThread });
   let onReady: KernelServerOptions["onReady"] = () => undefined;
   let isGone = false;
@@ -147,6 +152,7 @@ export async function mountKernel(
     state,
     areLocksShared,
     skipsPermissions: options.allSquash,
+    allowsIdmap: options.idmap,
     usesPassthrough: passing !== undefined,
     onReady: (error, agreed) => onReady(error, agreed),
     onGone: () => onGone(),

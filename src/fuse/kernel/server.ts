@@ -63,6 +63,8 @@ export interface KernelServerOptions {
   readonly areLocksShared: boolean;
   /** Whether the kernel leaves all permission checks to Weir. */
   readonly skipsPermissions?: boolean;
+  /** Whether the mount may be id-mapped. The kernel then hides the callers' ids. */
+  readonly allowsIdmap?: boolean;
   /** Whether to request passthrough. */
   readonly usesPassthrough: boolean;
   /** Called with the result of FUSE_INIT, or with an error if negotiation failed. */
@@ -100,7 +102,10 @@ export class KernelServer implements DeviceListener {
   }
 
   onRequest(message: Buffer): void {
-    const header = decodeHeader(message);
+    const sent = decodeHeader(message);
+    // With FUSE_ALLOW_IDMAP, only requests that create an inode have ids. The kernel has checked the
+    // caller, so all count as root, who under `all_squash` has just the token's rights.
+    const header = this.#options.allowsIdmap === true ? { ...sent, uid: 0, gid: 0 } : sent;
     const { unique } = header;
     this.#mark(unique);
     let body: Body;
@@ -288,16 +293,21 @@ export class KernelServer implements DeviceListener {
       areLocksShared,
       usesPassthrough,
       skipsPermissions = false,
+      allowsIdmap = false,
     } = this.#options;
     const agreed = negotiate(offered, {
       maxBytes,
       areLocksShared,
       usesPassthrough,
       skipsPermissions,
+      allowsIdmap,
     });
-    if (agreed === undefined) {
+    if (agreed === undefined || (allowsIdmap && (agreed.flags2 & initFlag2.allowIdmap) === 0)) {
       const { major, minor } = offered;
-      const text = `Cannot serve the kernel: it speaks version ${major}.${minor} of the FUSE protocol, expected ${protocol.major}.${protocol.minMinor} or later`;
+      const text =
+        agreed === undefined
+          ? `Cannot serve the kernel: it speaks version ${major}.${minor} of the FUSE protocol, expected ${protocol.major}.${protocol.minMinor} or later`
+          : "Cannot mount with idmap: it needs Linux 6.12 or later";
       this.#send(unique, { reply: emptyReply, errno: errnoOf.ProtocolError });
       onReady(new WeirError("NotSupported", text));
       return;

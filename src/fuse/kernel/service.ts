@@ -127,6 +127,8 @@ export interface ServiceOptions {
   readonly operations: PosixOperations;
   /** The view of a mount with `all_squash`, whose permissions the kernel does not check. */
   readonly squashed?: Pick<MountView, "checkAccess" | "shownTo"> | undefined;
+  /** Set for an id-mapped mount, whose callers all look alike. */
+  readonly hidesCallers?: boolean;
   readonly device: Pick<Device, "notify">;
   readonly buffers: Buffers;
   readonly clock: Clock;
@@ -238,7 +240,8 @@ export class Service {
     // Under `all_squash`, each caller is shown as the owner. Suppose that user A stats the root or
     // ".", and then user B does. No LOOKUP precedes either call, so with cached attributes B would
     // get no reply of its own, and would see A as the owner.
-    const attributesMs = this.#owners === undefined ? lifetimes.attributesMs : 0;
+    const showsCaller = this.#owners !== undefined && options.hidesCallers !== true;
+    const attributesMs = showsCaller ? 0 : lifetimes.attributesMs;
     this.#lifetimes = { ...lifetimes, attributesMs, generationOf, fileMsOf, nameMsOf };
     // Another client writes and unlocks, and a program here then gets the lock through a handle
     // that was open all along. Its next read must see that data, so pages of an older version are

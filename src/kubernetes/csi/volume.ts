@@ -25,7 +25,7 @@ export interface Volume {
   readonly ca: string;
 }
 
-const allowedFlags = ["ro", "noexec", "defer_commits", "risk_power_loss", "noleases"];
+const allowedFlags = ["ro", "noexec", "defer_commits", "risk_power_loss", "noleases", "idmap"];
 const allowedValues = ["uid", "gid", "cache", "locks", "read_type", "write_type", "outage_timeout"];
 /** Limits each value, because the driver stores them in the node's memory. */
 const maxValueLength = 32 * 1024;

@@ -655,6 +655,11 @@ export const configSchema = z
          */
         allSquash: z.boolean().default(false),
         /**
+         * Allows id-mapped bind mounts, which pods with `hostUsers: false` need. Requires
+         * `allSquash` and Linux 6.12. Files appear to belong to `uid` and `gid`, or else to root.
+         */
+        idmap: z.boolean().default(false),
+        /**
          * Lets close, mkdir, rename and unlink return before they are committed. A crash of the
          * mount loses the newest changes that were not synced.
          */

@@ -11,6 +11,7 @@ const flags: Readonly<Record<string, Settings>> = {
   allow_other: { "fuse.allowOther": true },
   root_squash: { "fuse.rootSquash": true },
   all_squash: { "fuse.allSquash": true },
+  idmap: { "fuse.idmap": true },
   defer_commits: { "fuse.deferCommits": true },
   risk_power_loss: { "client.riskPowerLoss": true },
   noleases: { "fuse.leases": false },

@@ -63,6 +63,11 @@ describe("a CSI volume", () => {
     }
   });
 
+  it("can opt in to pods with a user namespace", () => {
+    const { idmap, uid } = configOf(capability(5, "idmap,uid=1000")).fuse;
+    assert.deepEqual([configOf().fuse.idmap, idmap, uid], [false, true, 1000]);
+  });
+
   it("refuses options that name files or servers, or that lift a restriction", () => {
     const options = [
       ...["rw", "suid", "dev", "insecure", "certs=/etc", "token_file=x", "subdir=/", "cluster=x"],

@@ -61,6 +61,7 @@ export function negotiate(
     areLocksShared: boolean;
     usesPassthrough: boolean;
     skipsPermissions?: boolean;
+    allowsIdmap?: boolean;
   }>,
 ): InitResponse | undefined {
   const { maxBytes, areLocksShared, usesPassthrough } = options;
@@ -69,11 +70,15 @@ export function negotiate(
   // To turn off the kernel's permission checks, FUSE_POSIX_ACL must be off too, because it implies
   // the mount option `default_permissions`.
   const unwanted = options.skipsPermissions === true ? initFlag.posixAcl : 0;
+  const features2 =
+    initFlag2.directMmap |
+    (usesPassthrough ? initFlag2.passthrough : 0) |
+    (options.allowsIdmap === true ? initFlag2.allowIdmap : 0);
   return {
     minor: Math.min(minor, protocol.minor),
     maxReadahead: offered.maxReadahead,
     flags: offered.flags & (areLocksShared ? features | locks : features) & ~unwanted,
-    flags2: offered.flags2 & (initFlag2.directMmap | (usesPassthrough ? initFlag2.passthrough : 0)),
+    flags2: offered.flags2 & features2,
     maxBackground,
     congestion,
     maxWrite: maxBytes,

@@ -216,7 +216,7 @@ export const initFlag = {
   handleKillPrivileges: 1 << 28,
   initExtended: 1 << 30,
 } as const;
-export const initFlag2 = { directMmap: 1 << 4, passthrough: 1 << 5 } as const;
+export const initFlag2 = { directMmap: 1 << 4, passthrough: 1 << 5, allowIdmap: 1 << 8 } as const;
 
 /** FATTR_… flags, which select the fields that a setattr changes. */
 export const setattrFlag = {

@@ -55,7 +55,7 @@ const meaningOf: Readonly<Record<ErrorCode, string>> = {
   VersionConflict:
     "A condition failed, because the file has another version. See [replacing and deleting objects](corner-cases.md#replacing-and-deleting-objects), also for status 409.",
   Stale:
-    "The file or version in use is gone. Reopen it. See [overwriting a file](corner-cases.md#overwriting-a-file) and [data sets](../guides/data-sets.md).",
+    "The file or version in use is gone. Reopen it. See [overwriting a file](../durability.md#overwriting-a-file) and [data sets](../guides/data-sets.md).",
   Locked: "Somebody else holds a conflicting [lock](../guides/fuse.md#locks).",
   Deadlock: "Waiting for the lock would deadlock.",
   TooManyLocks: "The file has too many [locks or waiters](../guides/fuse.md#locks).",
@@ -67,7 +67,7 @@ const meaningOf: Readonly<Record<ErrorCode, string>> = {
     "The masters are of another cluster than before, or were restored or rolled back. See [the remedy](../operations/backup-and-recovery.md#a-process-reports-a-cluster-mismatch).",
   Lost: "The data is on no live worker and not in the UFS. See [lost files](../operations/troubleshooting.md#lost-files).",
   Corrupt:
-    "Stored data is damaged. See [corrupt data](corner-cases.md#corrupt-data), or for a master [other symptoms](../operations/troubleshooting.md#other-symptoms).",
+    "Stored data is damaged. See [corrupt data](../durability.md#corrupt-data), or for a master [other symptoms](../operations/troubleshooting.md#other-symptoms).",
   NotSupported:
     "Weir or the UFS [does not support](corner-cases.md#unsupported-operations) the operation.",
   UfsRejected: "The UFS has refused a request for good, and not for lack of permission.",
@@ -90,9 +90,9 @@ const otherErrors = `
 
 | You see | Cause and remedy |
 |---|---|
-| \`EIO\` (\`Input/output error\`) from \`read\` | Many codes give this errno. \`weir fs cat PATH\` prints the underlying error. See [durability](corner-cases.md#durability) and [corrupt data](corner-cases.md#corrupt-data). |
-| \`EIO\` from \`close\` or \`fsync\` | See [new small files](corner-cases.md#new-small-files), [deferred commits](corner-cases.md#deferred-commits) and [crashes of a mount](corner-cases.md#when-the-fuse-process-ends). |
-| \`EIO\` from \`rm\` or \`mv\` | See [deferred commits](corner-cases.md#deferred-commits). |
+| \`EIO\` (\`Input/output error\`) from \`read\` | Many codes give this errno. \`weir fs cat PATH\` prints the underlying error. See [durability](../durability.md#exceptions) and [corrupt data](../durability.md#corrupt-data). |
+| \`EIO\` from \`close\` or \`fsync\` | See [new small files](../durability.md#new-small-files), [deferred commits](../durability.md#deferred-commits) and [crashes of a mount](corner-cases.md#when-the-fuse-process-ends). |
+| \`EIO\` from \`rm\` or \`mv\` | See [deferred commits](../durability.md#deferred-commits). |
 | \`EINTR\`, or a call that hangs | See [outages](corner-cases.md#outages) and [rate limits](corner-cases.md#rate-limits). |
 | \`ENOTCONN\` (\`Transport endpoint is not connected\`) | The [mount died](corner-cases.md#when-the-fuse-process-ends). Stop its writers and run \`weir fuse mount DIR\`. Under \`weir start\`, \`weir fuse unmount DIR\` triggers a remount. |
 | HTTP 416 | The requested range is outside the file. |

@@ -51,7 +51,7 @@ export const fileKind = word(
 );
 export type FileKind = Infer<typeof fileKind>;
 
-/** How a write becomes durable. See docs/semantics.md for the guarantees of each type. */
+/** How a write becomes durable. See docs/durability.md for the guarantees of each type. */
 export const writeType = word("MUST_CACHE", "ASYNC_THROUGH", "CACHE_THROUGH", "THROUGH");
 export type WriteType = Infer<typeof writeType>;
 

@@ -46,7 +46,7 @@ running \`weir start\`, \`weir.yaml\`, and \`.weir/weir.yaml\`, in the
 [nearest cluster directory](../guides/cli.md#finding-the-cluster).
 A \`weir.yaml\` that lists no masters comes after those, and \`~/.config/weir/weir.yaml\` comes last.
 
-The file that [\`weir cert issue client\`](../operations/deployment.md#giving-users-access) writes is
+The file that [\`weir cert issue client\`](../operations/users.md#add-a-user) writes is
 JSON, and must stay so. Its section \`access\` holds the CA, the gateways and the user's credentials.
 
 Environment variables override the file. A variable's name is the key in upper snake case:

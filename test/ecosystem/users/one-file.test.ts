@@ -41,7 +41,7 @@ describe(`A user's configuration file on another host ${tags}`, function () {
     await hosts.start();
     await user(`R CMD INSTALL ${resolve("clients/r")}`);
     await admin("weir cluster create --root root --roles worker,gateway --dir weir");
-    const [issue, install] = codeBlocks("operations/deployment.md", "Giving users access", "sh");
+    const [issue, install] = codeBlocks("operations/users.md", "Add a user", "sh");
     assert.doesNotMatch(await admin(`exec 2>&1\n${issue!}`), /Warning/);
     await send("bob/weir.yaml");
     assert.match(await user(`${install!}rm weir.yaml`), /^bob: role user/);

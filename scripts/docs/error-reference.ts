@@ -20,10 +20,10 @@ The exit status 0 is success. With 1, the command ran and found a problem, or fa
 
 const meaningOf: Readonly<Record<ErrorCode, string>> = {
   NotFound:
-    "There is no such file or object. If another client or program has created it, see [cached names](corner-cases.md#cached-names) and [outside changes](corner-cases.md#changes-made-directly-in-the-ufs).",
+    "There is no such file or object. If another client or program has created it, see [cached names](posix.md#cached-names) and [outside changes](corner-cases.md#changes-made-directly-in-the-ufs).",
   AlreadyExists: "The name is taken.",
   NotDirectory:
-    "A directory is needed, and the name is a file. A bucket can [have both](corner-cases.md#changes-made-directly-in-the-ufs), and a [cached name](corner-cases.md#cached-names) can be outdated.",
+    "A directory is needed, and the name is a file. A bucket can [have both](corner-cases.md#changes-made-directly-in-the-ufs), and a [cached name](posix.md#cached-names) can be outdated.",
   IsDirectory: "A file is needed, and the name is a directory.",
   NotEmpty: "The directory has entries.",
   PermissionDenied:
@@ -69,7 +69,7 @@ const meaningOf: Readonly<Record<ErrorCode, string>> = {
   Corrupt:
     "Stored data is damaged. See [corrupt data](../durability.md#corrupt-data), or for a master [other symptoms](../operations/troubleshooting.md#other-symptoms).",
   NotSupported:
-    "Weir or the UFS [does not support](corner-cases.md#unsupported-operations) the operation.",
+    "Weir or the UFS [does not support](corner-cases.md#unsupported-operations) the operation. See also the [differences from POSIX](posix.md).",
   UfsRejected: "The UFS has refused a request for good, and not for lack of permission.",
   NotLeader: "The master is not the leader. Retry.",
   Busy: "The object is in use, or a server is overloaded. Retry later.",

@@ -1,5 +1,5 @@
 # Packs, unpacks and copies trees. libfuse 2 drops some timestamps and treats hard links as separate
-# files (docs/reference/posix.md).
+# files (docs/guides/fuse.md).
 if [ "$TRANSPORT" = native ]; then links=; else links=%n; fi
 listing() { (cd "$1" && find . ! -type d -printf "%p %M %s $links %l %T@\n" | sort); }
 mkdir tree

@@ -10,6 +10,9 @@ fc.configureGlobal({ defaultSizeToMaxWhenMaxSpecified: true });
 const seed = process.env["WEIR_PROPERTY_SEED"];
 if (seed !== undefined) fc.configureGlobal({ ...fc.readConfigureGlobal(), seed: Number(seed) });
 
+// No test asks the metadata service of the machine that it runs on.
+process.env["AWS_EC2_METADATA_DISABLED"] = "true";
+
 // Otherwise the output of a command would depend on how long it takes.
 process.env["WEIR_PROGRESS"] = "0";
 

@@ -34,6 +34,7 @@ import {
 import { directoriesOf, escapedName, type Names, namesInPage } from "./names.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import { cannot, internalComponentsOf, joinPath } from "../paths.ts";
+import { checkedRange } from "../ranged-reads.ts";
 import { readOnlyView } from "../read-only.ts";
 import {
   type ListOptions,
@@ -162,17 +163,11 @@ class HttpFiles {
           range: `bytes=${offset}-${offset + length - 1}`,
         };
         const response = await this.#follow({ method: "GET", url, headers, signal }, operation);
-        const range = rangeOf(response, offset, operation);
+        const range = rangeIn(response, { offset, length, fingerprint }, operation);
         if (range === undefined) return;
-        const { size, skip } = range;
-        const found = fingerprintOf(response.headers, size);
-        if (fingerprint !== undefined && found !== fingerprint) {
-          discard(response);
-          throw new WeirError("Stale", `${operation}: the file was replaced by another one`);
-        }
-        fingerprint = found;
-        length = Math.min(length, Math.max(0, size - offset));
-        for await (const piece of cut(response, skip, length)) {
+        fingerprint = fingerprintOf(response.headers, range.size);
+        length = range.length;
+        for await (const piece of range.chunks) {
           received += piece.length;
           offset += piece.length;
           length -= piece.length;
@@ -322,43 +317,25 @@ function sizeIn({ status, headers }: HttpResponse, operation: string): number {
   throw new WeirError("NotSupported", `${operation}: the server does not report the file size`);
 }
 
-/**
- * Returns the file size and how many bytes of the response body to skip to reach `offset`. Returns
- * undefined if `offset` is past the end of the file.
- */
-function rangeOf(
-  response: HttpResponse,
-  offset: number,
-  operation: string,
-): { size: number; skip: number } | undefined {
-  const { status, headers } = response;
-  if (status !== 200 && status !== 206) discard(response);
-  if (status === 416) return undefined;
-  const size = sizeIn(response, operation);
-  if (status === 200) return { size, skip: offset };
-  const start = Number(/^bytes (\d+)-/.exec(headers["content-range"] ?? "")?.[1]);
-  if (start === offset) return { size, skip: 0 };
-  throw new WeirError(
-    "ProtocolError",
-    `${operation}: the server sent a different range than requested`,
-  );
-}
-
-/** Yields the bytes [skip, skip + length) of a response body. */
-async function* cut(
-  { body }: HttpResponse,
-  skip: number,
-  length: number,
-): AsyncIterable<Uint8Array> {
-  let position = 0;
-  const end = skip + length;
-  if (length === 0) body.destroy();
-  else {
-    for await (const piece of body as AsyncIterable<Buffer>) {
-      const inRange = piece.subarray(Math.max(0, skip - position), Math.max(0, end - position));
-      position += piece.length;
-      if (inRange.length > 0) yield inRange;
-      if (position >= end) return;
-    }
+/** Returns the wanted bytes of a response, or undefined if they start past the end of the file. */
+function rangeIn(response: HttpResponse, wanted: ReadOptions, operation: string) {
+  const { status, headers, body } = response;
+  const { fingerprint } = wanted;
+  try {
+    if (status !== 416) sizeIn(response, operation);
+  } catch (thrown) {
+    discard(response);
+    throw thrown;
   }
+  const described = {
+    status,
+    contentRange: headers["content-range"],
+    contentLength: headers["content-length"],
+    mayIgnoreRange: true,
+    isOtherVersion: (size: number) =>
+      fingerprint !== undefined && fingerprintOf(headers, size) !== fingerprint,
+    body,
+    discard: () => discard(response),
+  };
+  return checkedRange(wanted, described, operation);
 }

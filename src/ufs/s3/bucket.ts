@@ -33,22 +33,22 @@ import {
   type Download,
   type KeyRange,
   ObjectStore,
-  pageLimit,
   type PutCondition,
   type PutOptions,
 } from "../object-store/store.ts";
 import type { Conditional, OperationControl, ReadOptions } from "../types.ts";
 import { ConditionProbe } from "./condition-probe.ts";
+import { preferDefaultEncryption } from "./default-encryption.ts";
 import { describeObject } from "./describe.ts";
 import { getObject, headObject } from "./download.ts";
 import { type Assumed, Fence, type Guard } from "./fence.ts";
+import { requestPage } from "./listing.ts";
 import type { Sdk } from "./middleware.ts";
 import { MinioVersions } from "./minio.ts";
 import { MultipartUploads, type MultipartUploadsOptions } from "./multipart.ts";
 import type { BucketOptions } from "./options.ts";
 import { BucketProperties, copyDirectives, type PropertiesOptions } from "./properties.ts";
-import { controlled } from "./requests.ts";
-import { copySource, requireListing, splitListing, toPage } from "./responses.ts";
+import { controlled, copySource } from "./requests.ts";
 import { type ServerKind, watchServerKind } from "./server-kind.ts";
 import { type Upload, upload } from "./upload.ts";
 import { planUpload } from "./upload-plan.ts";
@@ -96,6 +96,7 @@ export class Bucket extends ObjectStore {
     this.properties = new BucketProperties({ ...options, isMinio });
     this.root = options.root;
     this.serverKind = watchServerKind(options.client, bucketOptions.server);
+    if (bucketOptions.sse === undefined) preferDefaultEncryption(options, this.serverKind);
     this.#minioVersions = new MinioVersions(options);
     this.#putProbe = new ConditionProbe(options, "put");
     this.#copyProbe = new ConditionProbe(options, "copy");
@@ -470,29 +471,13 @@ export class Bucket extends ObjectStore {
   }
 
   async listPage(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {
-    const input = {
-      Bucket: this.#name,
-      Prefix: range.prefix,
-      Delimiter: range.delimiter,
-      StartAfter: range.startAfter,
-      ContinuationToken: range.token,
-      MaxKeys: Math.min(range.limit, pageLimit),
-      EncodingType: "url",
-    } as const;
-    let split: ReturnType<typeof splitListing> | undefined;
-    const onDocument = (xml: string) => {
-      requireListing(xml, operation);
-      return (split = splitListing(xml)).rest;
-    };
-    const control = { abortSignal: signal, isShortRead: true, onDocument };
-    const command = new this.#sdk.ListObjectsV2Command(controlled(input, control));
-    return this.#run(operation, signal, async () => {
-      const response = await this.#client.send(command).catch((thrown: unknown) => {
-        if (!isImpossibleKey(thrown) || range.prefix === below(this.root)) throw thrown;
-        return {};
-      });
-      return toPage(response, split?.objects);
-    });
+    try {
+      return await requestPage(this.#connection, range, operation, signal);
+    } catch (thrown) {
+      if (!isImpossibleKey(thrown) || range.prefix === below(this.root))
+        throw s3Error(thrown, operation, signal);
+      return { keys: [], prefixes: [], lastKey: "", token: undefined };
+    }
   }
 
   /**

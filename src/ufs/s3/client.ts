@@ -20,6 +20,7 @@ import {
   type Sdk,
 } from "./middleware.ts";
 import { type BucketOptions, bucketOptionsOf } from "./options.ts";
+import { regionOf } from "./region.ts";
 import { ControlledHandler, controlRequests } from "./requests.ts";
 import { serverUrl } from "./role-options.ts";
 import { httpStatusOf, mountRefusal } from "../errors.ts";
@@ -45,7 +46,7 @@ export async function clientOf(
     onRequest,
   }: ClientSettings = {},
 ): Promise<S3Client> {
-  const { endpoint, region, accessKey, secretKey, pathStyle, caFile } = options;
+  const { endpoint, accessKey, secretKey, pathStyle, caFile } = options;
   const refuse = mountRefusal(uri);
   if ((accessKey === undefined) !== (secretKey === undefined)) {
     throw refuse("one of accessKey and secretKey is missing, expected both or none");
@@ -59,8 +60,7 @@ export async function clientOf(
   const ca = await loadCaCertificates(caFile, refuse);
   const { settings, session } = await credentialsOf(options, bucketOptions, ca);
   const config: S3ClientConfig = {
-    // The SDK requires a region. S3-compatible servers that have none accept "us-east-1".
-    region: region ?? "us-east-1",
+    region: await regionOf(options),
     ...(endpoint === undefined ? {} : { endpoint }),
     forcePathStyle: pathStyle === undefined ? endpoint !== undefined : pathStyle === "true",
     ...settings,

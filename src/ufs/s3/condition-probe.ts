@@ -15,7 +15,7 @@ import type { PutCondition } from "../object-store/store.ts";
 import type { Condition } from "./fence.ts";
 import type { MultipartUploadsOptions } from "./multipart.ts";
 import { deleteProbeObject } from "./probe-object.ts";
-import { copySource } from "./responses.ts";
+import { copySource } from "./requests.ts";
 
 /** A write waits for the probe, and must still have time for its own requests. */
 const probeTimeoutMs = 4000;

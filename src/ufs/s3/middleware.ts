@@ -5,7 +5,8 @@ import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
 import { hasCode } from "../../lib/errors.ts";
 import { httpStatusOf, isImpossibleKey, s3Error } from "../errors.ts";
 import type { BucketOptions } from "./options.ts";
-import { decodeListed } from "./responses.ts";
+import { listObjects } from "./listing.ts";
+import { controlOf } from "./requests.ts";
 import type { StoreClock } from "../object-store/clock.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import { shareEventLoop } from "../../lib/event-loop.ts";
@@ -87,17 +88,24 @@ export function recognizeMissingKeys(sdk: Sdk, client: S3Client): void {
               (thrown as Error).name !== "InvalidObjectState";
         if (!isAmbiguous) throw thrown;
         const { Bucket, Key } = args.input as PutObjectCommandInput;
-        const range = { Bucket, Prefix: Key, MaxKeys: 1, EncodingType: "url" } as const;
-        const { Contents } = await client
-          .send(new sdk.ListObjectsV2Command(range))
-          .catch((failure: unknown) => {
-            if (isImpossibleKey(failure)) return { Contents: undefined };
-            const isUnsupported = hasCode(s3Error(failure, ""), "UfsRejected", "NotSupported");
-            throw isUnsupported && status === 403 ? thrown : failure;
-          });
+        const { abortSignal } = controlOf(args.input);
+        const [connection, range] = [
+          { sdk, client, bucket: Bucket! },
+          { prefix: Key!, limit: 1 },
+        ];
+        const listed = await listObjects(
+          connection,
+          range,
+          `Cannot find "${Key}"`,
+          abortSignal,
+        ).catch((failure: unknown) => {
+          if (isImpossibleKey(failure)) return undefined;
+          const isUnsupported = hasCode(s3Error(failure, ""), "UfsRejected", "NotSupported");
+          throw isUnsupported && status === 403 ? thrown : failure;
+        });
         // The key exists, but may have been created after the first request, so try that request
         // again.
-        if (decodeListed(Contents?.[0]?.Key ?? "") === Key) return next(args);
+        if (listed?.keys[0]?.key === Key) return next(args);
         const $metadata = { httpStatusCode: 404 };
         throw new sdk.NoSuchKey({ message: "there is no such object", $metadata });
       }

@@ -25,13 +25,14 @@ import {
 import { below } from "../object-store/keys.ts";
 import { withGrace } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
+import { notePage } from "../resilience/progress.ts";
 import type { OperationControl, WriteOptions } from "../types.ts";
 import type { Guard } from "./fence.ts";
+import { listObjects } from "./listing.ts";
 import type { Sdk } from "./middleware.ts";
 import type { BucketOptions } from "./options.ts";
 import { deleteProbeObject } from "./probe-object.ts";
 import { controlled } from "./requests.ts";
-import { decodeListed } from "./responses.ts";
 import { checksumScheme, type UploadPlan } from "./upload-plan.ts";
 
 export interface Part {
@@ -76,6 +77,7 @@ const abandonedMs = 24 * hourMs;
 const sweepMs = hourMs;
 /** Maximum number of uploads examined in each search for abandoned ones. */
 const sweepLimit = 1000;
+const listingRecords = "Cannot list the unfinished uploads";
 
 export interface MultipartUploadsOptions {
   readonly sdk: Sdk;
@@ -131,6 +133,12 @@ export class MultipartUploads {
       return done;
     } catch (thrown) {
       await recording;
+      if (isConflict(thrown)) {
+        // S3 demands a new upload after that, so no retry may find this one, even if it remains.
+        await this.#abort(open.upload);
+        await this.#forget(open.record);
+        throw thrown;
+      }
       const isKept =
         contentId !== undefined && recordedMs !== undefined && mayBeRetried(thrown, signal);
       // Only an abort keeps an abandoned request from completing the upload at some later time.
@@ -182,13 +190,13 @@ export class MultipartUploads {
         throw thrown;
       return undefined;
     };
-    const range = { Bucket: target.Bucket, Prefix, MaxKeys: 1, EncodingType: "url" } as const;
-    const listed = await client
-      .send(new sdk.ListObjectsV2Command(range), control)
-      .catch(unlessTransient);
-    const [first] = listed?.Contents ?? [];
+    const range = { prefix: Prefix, limit: 1 };
+    const listed = await listObjects(this.#options, range, listingRecords, signal).catch(
+      unlessTransient,
+    );
+    const [first] = listed?.keys ?? [];
     if (first === undefined) return undefined;
-    const record = decodeListed(first.Key!);
+    const record = first.key;
     const [etags, id = ""] = record.slice(Prefix.length).split(".");
     const upload = { ...target, UploadId: Buffer.from(id, "base64url").toString() };
     // Without an id, the requests below would read and delete the object itself.
@@ -207,9 +215,13 @@ export class MultipartUploads {
       }
       for (const { PartNumber, ETag } of page.Parts ?? []) if (ETag) stored.set(PartNumber!, ETag);
       hasChecksums = Boolean(page.ChecksumAlgorithm);
-      PartNumberMarker = page.IsTruncated === true ? page.NextPartNumberMarker : undefined;
+      notePage();
+      // A part that is not listed is sent again.
+      const goesOn: boolean =
+        page.IsTruncated === true && page.NextPartNumberMarker !== PartNumberMarker;
+      PartNumberMarker = goesOn ? page.NextPartNumberMarker : undefined;
     } while (PartNumberMarker !== undefined);
-    const recordedMs = first.LastModified?.getTime() ?? 0;
+    const recordedMs = first.modified?.getTime() ?? 0;
     const usesKms = etags === "kms";
     return { upload, stored, usesKms, hasChecksums, isCompleting: false, record, recordedMs };
   }
@@ -304,15 +316,15 @@ export class MultipartUploads {
 
   /** Never rejects. */
   async #sweep(): Promise<void> {
-    const { sdk, client, bucket: Bucket, nowMs } = this.#options;
+    const { nowMs } = this.#options;
     this.#hasSwept = true;
     try {
-      const range = { Bucket, Prefix: this.#prefix, MaxKeys: sweepLimit };
-      const { Contents = [] } = await client.send(new sdk.ListObjectsV2Command(range));
-      for (const { Key, LastModified } of Contents) {
-        if (nowMs() - (LastModified?.getTime() ?? Infinity) < abandonedMs) continue;
+      const range = { prefix: this.#prefix, limit: sweepLimit };
+      const { keys } = await listObjects(this.#options, range, listingRecords);
+      for (const { key, modified } of keys) {
+        if (nowMs() - (modified?.getTime() ?? Infinity) < abandonedMs) continue;
         // One upload that cannot be aborted must not keep the others.
-        await this.abortRecorded(Key!).catch(() => undefined);
+        await this.abortRecorded(key).catch(() => undefined);
       }
     } catch {
       // Ignore the error. The next sweep will find the remaining abandoned uploads.
@@ -393,6 +405,14 @@ function identityOf(key: string, options: UploadOptions, encryption: Encryption)
     .update(JSON.stringify([key, contentId, size, all, sse, sseKmsKeyId]))
     .update(plan?.isClients === true ? JSON.stringify(plan) : "")
     .digest("hex");
+}
+
+/** Returns whether a write of the same key has overlapped. The answer can also come inside a 200. */
+function isConflict(thrown: unknown): boolean {
+  return (
+    httpStatusOf(thrown) === 409 ||
+    (thrown as Error | undefined)?.name === "ConditionalRequestConflict"
+  );
 }
 
 /** Returns whether another attempt may complete an upload that has failed with `thrown`. */

@@ -27,10 +27,16 @@ import {
 import type { Head, ObjectHead } from "../object-store/responses.ts";
 import { percentEncoded, textOf } from "../paths.ts";
 import type { Warn } from "../types.ts";
+import { Denials } from "./denials.ts";
 import { createsObject, type Sdk } from "./middleware.ts";
 import type { ServerKind } from "./server-kind.ts";
 import { archiveClasses } from "./options.ts";
 import { encodeTags, isSignable } from "../../lib/object-properties.ts";
+
+/** The kinds of optional requests, named by the start of their warnings. */
+const readingTags = "Cannot read the tags";
+const writingTags = "Cannot write the tags";
+const readingAcl = "Cannot read the ACL";
 
 /** Returns the CopyObject metadata and tagging directives that give the copy `properties`. */
 export function copyDirectives(
@@ -52,6 +58,7 @@ export interface PropertiesOptions {
   readonly client: S3Client;
   readonly bucket: string;
   readonly warn: Warn;
+  readonly nowMs: () => number;
 }
 
 interface ServerTraits {
@@ -62,6 +69,7 @@ interface ServerTraits {
 export class BucketProperties {
   readonly #options: PropertiesOptions & ServerTraits;
   readonly #warned = new Set<string>();
+  readonly #denials: Denials;
   /** The `Metadata` of requests that succeeded only without Weir's part of it. */
   readonly #trimmed = new WeakSet<object>();
   /** False once the bucket has said that ACLs are disabled, which is the default on AWS. */
@@ -71,6 +79,7 @@ export class BucketProperties {
 
   constructor(options: PropertiesOptions & ServerTraits) {
     this.#options = options;
+    this.#denials = new Denials(options.nowMs);
     options.client.middlewareStack.add(
       (next, context) => (args) =>
         createsObject(context.commandName)
@@ -92,13 +101,13 @@ export class BucketProperties {
     // MinIO has no ACLs, and shows the number of tags even to those who may not read them.
     const isMinio = this.#options.isMinio();
     const isUntagged = isMinio && !head.TagCount && head.lacksMetadata !== true;
+    const getAcl = new sdk.GetObjectAclCommand(object);
+    // AWS counts the tags only for those who may read them.
+    const skipsTags = this.#denials.has(readingTags, key) && (isMinio || !head.TagCount);
+    const skipsAcl = !this.#hasAcls || isMinio || this.#denials.has(readingAcl, key);
     const [tags, acl] = await Promise.all([
-      isUntagged ? {} : this.tagsOf(key, operation, head.pinnedVersion),
-      this.#hasAcls && !isMinio
-        ? client
-            .send(new sdk.GetObjectAclCommand(object))
-            .catch(this.#warnIfRejected("Cannot read the ACL", key, operation))
-        : undefined,
+      isUntagged ? {} : skipsTags ? undefined : this.tagsOf(key, operation, head.pinnedVersion),
+      skipsAcl ? undefined : this.#optional(readingAcl, key, operation, client.send(getAcl)),
     ]);
     return {
       ...headersOf(head),
@@ -115,15 +124,14 @@ export class BucketProperties {
 
   /** Sets the tags after a copy or a multipart upload, where Ceph ignores them. */
   async restoreTags(key: string, { Tagging }: ObjectProperties, operation: string): Promise<void> {
-    if (Tagging === undefined) return;
+    if (Tagging === undefined || this.#denials.has(writingTags, key)) return;
     await this.setTags(key, Object.fromEntries(new URLSearchParams(Tagging)), operation);
   }
 
   async tagsOf(key: string, operation: string, VersionId?: string): Promise<Tags | undefined> {
     const { sdk, client, bucket } = this.#options;
-    const found = await client
-      .send(new sdk.GetObjectTaggingCommand({ Bucket: bucket, Key: key, VersionId }))
-      .catch(this.#warnIfRejected("Cannot read the tags", key, operation));
+    const command = new sdk.GetObjectTaggingCommand({ Bucket: bucket, Key: key, VersionId });
+    const found = await this.#optional(readingTags, key, operation, client.send(command));
     const pairs = (found?.TagSet ?? []).map(({ Key = "", Value = "" }) => [Key, Value] as const);
     return found && Object.fromEntries(pairs);
   }
@@ -134,16 +142,22 @@ export class BucketProperties {
     const TagSet = Object.entries(tags).map(([Key, Value]) => ({ Key, Value }));
     // An empty set also deletes the tags. After DeleteObjectTagging, Ceph would list no ETag.
     const sent = client.send(new sdk.PutObjectTaggingCommand({ ...object, Tagging: { TagSet } }));
-    await sent.catch(this.#warnIfRejected("Cannot write the tags", key, operation));
+    await this.#optional(writingTags, key, operation, sent);
     return sent.then(() => true, isNoSuchObject);
   }
 
-  /** Returns an error handler that tolerates a rejection and a missing object. */
-  #warnIfRejected(failure: string, key: string, operation: string) {
-    return (thrown: unknown): undefined => {
+  /** Awaits a request, and returns undefined after a rejection or for a missing object. */
+  async #optional<T>(failure: string, key: string, operation: string, request: Promise<T>) {
+    try {
+      const response = await request;
+      this.#denials.noteAllowed(failure);
+      return response;
+    } catch (thrown) {
       if (isRejection(thrown)) this.#warn(failure, key, thrown);
       else if (!isNoSuchObject(thrown)) throw s3Error(thrown, operation);
-    };
+      if (isDenial(thrown)) this.#denials.noteDenied(failure, key);
+      return undefined;
+    }
   }
 
   /**
@@ -175,8 +189,14 @@ export class BucketProperties {
     input: PutObjectCommandInput,
     send: (input: PutObjectCommandInput) => Promise<T>,
   ): Promise<T> {
+    const key = input.Key!;
+    const omissions = omissionsOf(input, "");
+    const known = omissions.findLast(([what]) => this.#denials.has(writing(what, input), key));
     try {
-      return await send(input);
+      if (known !== undefined) return await send({ ...input, ...known[1] });
+      const response = await send(input);
+      for (const [what] of omissions) this.#denials.noteAllowed(writing(what, input));
+      return response;
     } catch (thrown) {
       if (!isRejection(thrown)) throw thrown;
       const { name } = thrown as Error;
@@ -185,9 +205,10 @@ export class BucketProperties {
         try {
           const response = await send({ ...input, ...omitted });
           if ("Metadata" in omitted && input.Metadata) this.#trimmed.add(input.Metadata);
-          if (this.#hasAcls || what !== "ACL") {
-            this.#warn(`Cannot write the ${what}`, input.Key!, thrown);
-          }
+          if (this.#hasAcls || what !== "ACL") this.#warn(`Cannot write the ${what}`, key, thrown);
+          // A copy that names no tags may have been denied for those of its source.
+          const isNamed = what === "ACL" || input.Tagging !== undefined;
+          if (isDenial(thrown) && isNamed) this.#denials.noteDenied(writing(what, input), key);
           return response;
         } catch (again) {
           if (!isRejection(again)) throw again;
@@ -222,6 +243,17 @@ function omissionsOf(input: ObjectProperties, errorName: string): [string, objec
   if (hasTags) omissions.push(["tags", noTags]);
   if (hasGrants && hasTags) omissions.push(["ACL and tags", { ...noGrants, ...noTags }]);
   return omissions;
+}
+
+/** Names a kind of write with its values, because a bucket may deny only some, such as public grants. */
+function writing(what: string, input: ObjectProperties): string {
+  const grants = what === "tags" ? [] : grantFields.map((field) => input[field]);
+  return JSON.stringify([what, grants, what === "ACL" ? "" : input.Tagging]);
+}
+
+/** Returns whether a rejection is likely to apply to other objects too. A 400 concerns one request. */
+function isDenial(thrown: unknown): boolean {
+  return isRejection(thrown) && httpStatusOf(thrown) !== 400;
 }
 
 /** Returns whether the request is forbidden or unsupported, as opposed to a transient failure. */

@@ -5,6 +5,7 @@ import { loadCaCertificates } from "../http/ca-certificates.ts";
 import { connectionsOf } from "./connections.ts";
 import { credentialsOf } from "./credentials.ts";
 import { bucketOptionsOf } from "./options.ts";
+import { regionOf } from "./region.ts";
 
 export interface QueueMessage {
   readonly body: string;
@@ -34,7 +35,7 @@ export async function openQueue(
   const config = {
     ...(await credentialsOf(options, bucketOptions, ca)).settings,
     endpoint: origin,
-    region: ownRegion ?? options["region"] ?? "us-east-1",
+    region: ownRegion ?? (await regionOf({ endpoint: origin, ...options })),
     ...connectionsOf(ca),
   };
   const client = new SQS(config);

@@ -14,6 +14,8 @@ import { WeirError } from "../../lib/errors.ts";
 
 /** A short response is held in memory, so this bounds the memory if a server ignores a range. */
 const maxShortBytes = 64 * 1024 ** 2;
+const maxWriteBytes = 256 * 1024 ** 2;
+const emptyDocument = Buffer.from("<Result/>");
 
 type Handled = Awaited<ReturnType<NodeHttpHandler["handle"]>>;
 
@@ -30,8 +32,8 @@ export interface RequestControl {
   readonly beforeAttempt?: () => void;
   /** Receives the `Date` of a successful response, in seconds. */
   readonly onDate?: ((sec: number) => void) | undefined;
-  /** Receives the document of a successful short read, and returns what the SDK is to parse. */
-  readonly onDocument?: (xml: string) => string;
+  /** Reads the document of a short read with the status 200. The SDK then parses only an error. */
+  readonly onDocument?: (xml: string) => "read" | "error";
   /**
    * The length of a GET with `Range` and `IfMatch`, whose caller needs only the bytes, the ETag, the
    * sizes, the time and the metadata. See direct-gets.ts.
@@ -53,6 +55,11 @@ const controls = new WeakMap<object, RequestControl>();
 /** Returns a copy of a command's input with `control` attached. It serves for one `send`. */
 export function controlled<Input extends object>(input: Input, control: RequestControl): Input {
   return { ...input, [controlKey]: control };
+}
+
+/** The value of x-amz-copy-source. */
+export function copySource(bucket: string, key: string): string {
+  return `${bucket}/${key.split("/").map(encodeURIComponent).join("/")}`;
 }
 
 export function controlOf(input: object): RequestControl {
@@ -120,6 +127,10 @@ export class ControlledHandler extends NodeHttpHandler {
     if (firstResponse !== undefined) return { response: firstResponse };
     // The header is not signed, because Google's front end changes it.
     if (control.acceptsGzip === true) request.headers["accept-encoding"] = "gzip";
+    // A part of a huge object has up to 5 GiB, but TLS takes less than 2 GiB in one write.
+    const body: unknown = request.body;
+    if (body instanceof Uint8Array && body.length > maxWriteBytes)
+      request.body = Readable.from(slicesOf(body));
     const options = abortSignal === undefined ? given : { abortSignal };
     if (!isShortRead) return super.handle(request, options);
     const { response } = await this.#shortReads.handle(request, options);
@@ -127,7 +138,10 @@ export class ControlledHandler extends NodeHttpHandler {
     if (!isBounded) response.body = limited(response.body as Readable);
     if (onDocument === undefined || response.statusCode !== 200) return { response };
     const document = Buffer.concat(await (response.body as Readable).toArray());
-    response.body = Readable.from([Buffer.from(onDocument(document.toString()))]);
+    const isError = onDocument(document.toString()) === "error";
+    // A server may fail after it has sent the status.
+    if (isError) response.statusCode = 500;
+    response.body = Readable.from([isError ? document : emptyDocument]);
     return { response };
   }
 
@@ -135,6 +149,11 @@ export class ControlledHandler extends NodeHttpHandler {
     this.#shortReads.destroy();
     super.destroy();
   }
+}
+
+function* slicesOf(body: Uint8Array): Generator<Uint8Array> {
+  for (let at = 0; at < body.length; at += maxWriteBytes)
+    yield body.subarray(at, at + maxWriteBytes);
 }
 
 /** Returns a stream of `body` that fails after `maxShortBytes`. */

@@ -30,7 +30,7 @@ export const roleOptions = Object.keys(syntax) as (keyof typeof syntax)[];
 /** AWS allows no more if the source credentials are themselves a role's, as they are on EKS. */
 const defaultDurationSeconds = 3600;
 const awsRegion = /^[a-z]+(-[a-z]+)+-\d+$/;
-const awsServer = /\.(amazonaws\.com(\.cn)?|api\.aws)(:\d+)?\/?$/i;
+export const awsServer = /\.(amazonaws\.com(\.cn)?|api\.aws)(:\d+)?\/?$/i;
 
 /** Returns the role of options that have passed `roleError`. */
 export function roleOf(options: Options): Role | undefined {

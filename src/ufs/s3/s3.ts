@@ -12,9 +12,12 @@ import { measureClock } from "./middleware.ts";
 import { bucketOptionsOf } from "./options.ts";
 import { SeaweedAwareBucket } from "./seaweedfs.ts";
 
+/** AWS reserves these suffixes for directory buckets and their access points. */
+const directoryBucket = /--xa?--?s3$/;
+
 /**
  * Opens the UFS. Contacts a server only for the trial of a role or of an as-of mount.
- * @throws WeirError `InvalidArgument` for bad options; as `clientOf` and `requireHistory`
+ * @throws WeirError `InvalidArgument` for bad options or a directory bucket; as `clientOf` and `requireHistory`
  */
 export async function openS3(
   { bucket, prefix }: { readonly bucket: string; readonly prefix: string },
@@ -36,6 +39,12 @@ export async function openS3(
   } = {},
 ): Promise<UnderFileSystem> {
   const uri = prefix === "" ? `s3://${bucket}` : `s3://${bucket}/${prefix}`;
+  if (isTrial === true && directoryBucket.test(bucket)) {
+    throw mountRefusal(uri)(
+      "it is a directory bucket (S3 Express One Zone), which lists its keys in no order and " +
+        "cannot start a listing at a key; use a general purpose bucket",
+    );
+  }
   const sdk = await import("@aws-sdk/client-s3");
   const max = maxHoleBytes(options, mountRefusal(uri));
   const bucketOptions = bucketOptionsOf(options, uri, Object.values(sdk.StorageClass));

@@ -197,7 +197,8 @@ async function complete(
 /** Computes the standard multipart ETag: the MD5 of the parts' digests, plus the part count. */
 function etagOf(parts: readonly CompletedPart[]): string {
   const hash = createHash("md5");
-  for (const { ETag = "" } of parts) hash.update(fingerprintOf(ETag), "hex");
+  // A server's ETags need not be hexadecimal, and `update` would throw for those.
+  for (const { ETag = "" } of parts) hash.update(Buffer.from(fingerprintOf(ETag), "hex"));
   return `${hash.digest("hex")}-${parts.length}`;
 }
 

@@ -286,7 +286,10 @@ describe("a bucket with server or network faults [needs: s3]", function () {
     try {
       for (const environment of [
         { AWS_ACCESS_KEY_ID: server.accessKey, AWS_SECRET_ACCESS_KEY: server.secretKey },
-        { AWS_EC2_METADATA_SERVICE_ENDPOINT: `http://127.0.0.1:${String(port)}` },
+        {
+          AWS_EC2_METADATA_DISABLED: "false",
+          AWS_EC2_METADATA_SERVICE_ENDPOINT: `http://127.0.0.1:${String(port)}`,
+        },
       ]) {
         process.env = { ...before, ...environment };
         const ours = await openBy({ endpoint: tap.endpoint });

@@ -236,7 +236,7 @@ describe("an S3 request", () => {
       it(`returns all objects of a response with ${name}`, async () => {
         const bucket = await open();
         const rest =
-          "<IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken>";
+          "<EncodingType>url</EncodingType><IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken>";
         const prefixes = "<CommonPrefixes><Prefix>z/</Prefix></CommonPrefixes>";
         respond = () => ({
           body: `<ListBucketResult>${rest}${contents}${prefixes}</ListBucketResult>`,

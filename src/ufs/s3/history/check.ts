@@ -3,7 +3,13 @@ import { sleep } from "../../../lib/clock.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import { httpStatusOf, mountRefusal } from "../../errors.ts";
 import { below } from "../../object-store/keys.ts";
-import { type Connection, listVersions, versioningOf } from "./versions.ts";
+import {
+  type Connection,
+  listVersions,
+  versioningOf,
+  type VersionPage,
+  type VersionRange,
+} from "./versions.ts";
 import { isRefusal } from "../../../lib/ufs-failures.ts";
 
 /**
@@ -71,9 +77,12 @@ async function requireReadableVersions(
   operation: string,
 ) {
   const range = { prefix: below(bucket.root), limit: testedVersions };
-  const { versions } = await listVersions(connection, range, operation).catch(
-    needs("s3:ListBucketVersions"),
-  );
+  let page: VersionPage | undefined;
+  do {
+    const next: VersionRange = { ...range, after: page?.next };
+    page = await listVersions(connection, next, operation).catch(needs("s3:ListBucketVersions"));
+  } while (page.versions.length === 0 && page.isTruncated);
+  const { versions } = page;
   const heads = versions
     .filter(({ isDeleteMarker }) => !isDeleteMarker)
     .map(({ key, pinnedVersion }) => bucket.head(key, operation, undefined, pinnedVersion));

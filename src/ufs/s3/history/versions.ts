@@ -1,12 +1,11 @@
 /** Requests about the versions in a bucket, without the differences between servers. */
-import type { ListObjectVersionsOutput, S3Client } from "@aws-sdk/client-s3";
-import { Readable } from "node:stream";
-import { buffer } from "node:stream/consumers";
+import type { S3Client } from "@aws-sdk/client-s3";
+import { WeirError } from "../../../lib/errors.ts";
 import { isImpossibleKey, s3Error } from "../../errors.ts";
 import type { ListedObject } from "../../object-store/responses.ts";
+import { ListingDocument } from "../listing-document.ts";
 import type { Sdk } from "../middleware.ts";
 import { controlled } from "../requests.ts";
-import { decodeListed, requireListing } from "../responses.ts";
 
 export interface Connection {
   readonly sdk: Sdk;
@@ -48,56 +47,34 @@ export async function listVersions(
   operation: string,
   signal?: AbortSignal,
 ): Promise<VersionPage> {
-  const command = new sdk.ListObjectVersionsCommand({
+  const input = {
     Bucket: bucket,
     Prefix: prefix,
     KeyMarker: after?.key,
     VersionIdMarker: after?.versionId,
     MaxKeys: limit,
     EncodingType: "url",
-  });
-  // The SDK puts versions and delete markers into two arrays. Their times cannot restore the order,
-  // because those of AWS are whole seconds, so note it from the document.
-  let order: readonly string[] = [];
-  command.middlewareStack.add(
-    (next) => async (args) => {
-      const result = await next(args);
-      const response = result.response as { statusCode: number; body: Readable };
-      const document = await buffer(response.body);
-      const xml = document.toString("latin1");
-      if (response.statusCode === 200) requireListing(xml, operation);
-      order = xml.match(/<(Version|DeleteMarker)>/g) ?? [];
-      response.body = Readable.from([document]);
-      return result;
-    },
-    { step: "deserialize", priority: "low" },
-  );
-  // Even empty options make the SDK run this command's middleware; see requests.ts.
-  const page: ListObjectVersionsOutput = await client
-    .send(command, signal ? { abortSignal: signal } : {})
+  } as const;
+  const document = new ListingDocument(operation);
+  const control = { abortSignal: signal, isShortRead: true, onDocument: document.onDocument };
+  await client
+    .send(new sdk.ListObjectVersionsCommand(controlled(input, control)))
     .catch((thrown: unknown) => {
       if (!isImpossibleKey(thrown)) throw s3Error(thrown, operation, signal);
-      return {};
     });
-  const [objects, markers] = [(page.Versions ?? []).values(), (page.DeleteMarkers ?? []).values()];
-  const versions = order.map((tag): Version => {
-    const isDeleteMarker = tag === "<DeleteMarker>";
-    const entry: NonNullable<typeof page.Versions>[number] = (
-      isDeleteMarker ? markers : objects
-    ).next().value!;
-    return {
-      key: decodeListed(entry.Key ?? ""),
-      size: entry.Size ?? 0,
-      etag: entry.ETag ?? "",
-      modified: entry.LastModified,
+  const { entries, fields, isTruncated } = document;
+  const versions = entries
+    .filter(({ tag }) => tag === "Version" || tag === "DeleteMarker")
+    .map((entry) => ({
+      ...document.objectOf(entry),
       pinnedVersion: entry.VersionId || "null",
-      isDeleteMarker,
-    };
-  });
-  const isTruncated = page.IsTruncated === true;
+      isDeleteMarker: entry.tag === "DeleteMarker",
+    }));
   // Ceph does not encode NextKeyMarker, so it must not be decoded unless it is needed.
-  const key = versions.length === 0 ? decodeListed(page.NextKeyMarker ?? "") : "";
-  const next = { key, versionId: page.NextVersionIdMarker || undefined };
+  const key = versions.length === 0 ? document.decoded(fields.get("NextKeyMarker") ?? "") : "";
+  const next = { key, versionId: fields.get("NextVersionIdMarker") || undefined };
+  if (isTruncated && versions.length === 0 && key === "")
+    throw new WeirError("ProtocolError", `${operation}: the listing goes on, but has no marker`);
   return { versions, isTruncated, next };
 }
 

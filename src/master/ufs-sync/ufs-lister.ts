@@ -36,9 +36,12 @@ import { type MountTimers, withMountTimeout } from "../rate-limits/mount-timeout
 import { isPersisted } from "../state/core/file-states.ts";
 import type { QueuedMoves } from "../reads/move-index.ts";
 
-/** Timeout for listing one page. It is long because a huge directory on a disk can take minutes. */
+/**
+ * Timeout for a page or a lookup. Either can take minutes, in a huge directory on a disk or behind a
+ * bucket's delete markers. A UFS that is silent meets the worker's timeout much earlier.
+ */
 const pageTimeoutMs = 600_000;
-const lookupTimeoutMs = 60_000;
+const propertiesTimeoutMs = 60_000;
 /** How long a listing waits for a pending rename, which may be slow or blocked by a failure. */
 const moveTimeoutMs = 600_000;
 const outagePauseMs = 1000;
@@ -312,7 +315,7 @@ export class UfsLister {
     const byWorker = Map.groupBy(paths, ({ worker }) => worker);
     const parts = Array.from(byWorker, async ([worker, own]) => {
       const run = (asked: readonly PathRequest[], on?: WorkerId) =>
-        this.#run({ ...task, paths: asked }, signal, { worker: on, timeoutMs: lookupTimeoutMs });
+        this.#run({ ...task, paths: asked }, signal, { worker: on });
       let result = await run(own, worker);
       const firstMs = this.#options.clock.monotonicMs();
       while (this.#awaitsOutage(mount, result, firstMs)) {
@@ -344,7 +347,7 @@ export class UfsLister {
     signal: AbortSignal,
   ) {
     const task = { ...request, kind: "readProperties" as const, mount: mountTargetOf(mount) };
-    const result = await this.#run(task, signal, { timeoutMs: lookupTimeoutMs });
+    const result = await this.#run(task, signal, { timeoutMs: propertiesTimeoutMs });
     if (result.kind !== "properties") throw failureOf(result, operation);
     return result.found;
   }

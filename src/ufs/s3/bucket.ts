@@ -11,6 +11,7 @@ import {
   httpStatusOf,
   isImpossibleKey,
   isNoSuchObject,
+  mountRefusal,
   requirePermit,
   s3Error,
 } from "../errors.ts";
@@ -46,7 +47,7 @@ import { requestPage } from "./listing.ts";
 import type { Sdk } from "./middleware.ts";
 import { MinioVersions } from "./minio.ts";
 import { MultipartUploads, type MultipartUploadsOptions } from "./multipart.ts";
-import type { BucketOptions } from "./options.ts";
+import { type BucketOptions, refuseDirectoryBucket } from "./options.ts";
 import { BucketProperties, copyDirectives, type PropertiesOptions } from "./properties.ts";
 import { controlled, copySource } from "./requests.ts";
 import { type ServerKind, watchServerKind } from "./server-kind.ts";
@@ -111,6 +112,8 @@ export class Bucket extends ObjectStore {
   }
 
   async checkWritable(operation: string): Promise<void> {
+    // The root UFS of a new cluster has no other trial.
+    refuseDirectoryBucket(this.#name, mountRefusal(`s3://${this.#name}`));
     const { storageClass, sse } = this.options;
     try {
       await this.#uploads.probe({ StorageClass: storageClass });

@@ -58,6 +58,15 @@ export function bucketOptionsOf(
   };
 }
 
+/** AWS reserves the suffixes of directory buckets and of their access points. */
+export function refuseDirectoryBucket(bucket: string, refuse: (reason: string) => Error): void {
+  if (!/--xa?--?s3$/.test(bucket)) return;
+  throw refuse(
+    "it is a directory bucket (S3 Express One Zone), which lists its keys in no order and " +
+      "cannot start a listing at a key; use a general purpose bucket",
+  );
+}
+
 function credentialsError(options: Readonly<Record<string, string>>): string | undefined {
   const { anonymous, requesterPays, accessKey, sessionToken, profile } = options;
   const sources = ["accessKey", "profile"].filter((name) => options[name] !== undefined);

@@ -9,11 +9,8 @@ import type { UnderFileSystem, Warn } from "../types.ts";
 import { requireHistory } from "./history/check.ts";
 import { clientOf } from "./client.ts";
 import { measureClock } from "./middleware.ts";
-import { bucketOptionsOf } from "./options.ts";
+import { bucketOptionsOf, refuseDirectoryBucket } from "./options.ts";
 import { SeaweedAwareBucket } from "./seaweedfs.ts";
-
-/** AWS reserves these suffixes for directory buckets and their access points. */
-const directoryBucket = /--xa?--?s3$/;
 
 /**
  * Opens the UFS. Contacts a server only for the trial of a role or of an as-of mount.
@@ -39,12 +36,7 @@ export async function openS3(
   } = {},
 ): Promise<UnderFileSystem> {
   const uri = prefix === "" ? `s3://${bucket}` : `s3://${bucket}/${prefix}`;
-  if (isTrial === true && directoryBucket.test(bucket)) {
-    throw mountRefusal(uri)(
-      "it is a directory bucket (S3 Express One Zone), which lists its keys in no order and " +
-        "cannot start a listing at a key; use a general purpose bucket",
-    );
-  }
+  if (isTrial === true) refuseDirectoryBucket(bucket, mountRefusal(uri));
   const sdk = await import("@aws-sdk/client-s3");
   const max = maxHoleBytes(options, mountRefusal(uri));
   const bucketOptions = bucketOptionsOf(options, uri, Object.values(sdk.StorageClass));

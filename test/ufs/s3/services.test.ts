@@ -323,6 +323,8 @@ describe("a bucket of a cloud service", () => {
       const options = { endpoint, anonymous: "true" };
       const trial = openUfs({ uri: `s3://${name}/d`, readOnly: true, options, isTrial: true });
       await assert.rejects(trial, { code: "InvalidArgument", message: /directory bucket/ });
+      const root = await openUfs({ uri: `s3://${name}`, readOnly: false, options });
+      await assert.rejects(root.checkWritable!(), /directory bucket/).finally(() => root.close());
     }
     assert.equal(requests.length, 0);
   });

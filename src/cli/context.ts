@@ -125,6 +125,15 @@ export function configOf(context: CliContext, options: CommonOptions): Config {
   return readConfig(context, findConfig(context, options.config));
 }
 
+/** Returns a context for a command that reads each name once, so that a cache only costs memory. */
+export function forListing(context: CliContext): CliContext {
+  return {
+    ...context,
+    connect: (config) =>
+      context.connect({ ...config, client: { ...config.client, cacheEntries: 1000 } }),
+  };
+}
+
 /** Runs `use` with a connected client, then closes the client. */
 export async function withClient<T>(
   context: CliContext,

@@ -14,6 +14,7 @@ import {
   type AddCommand,
   addGroup,
   writeStdout,
+  forListing,
 } from "../../context.ts";
 import { withPaths, forEachOperand } from "../../attempt.ts";
 import { type Output, printResult, jsonText } from "../../format/output.ts";
@@ -92,7 +93,7 @@ function registerReading(command: AddCommand, context: CliContext): void {
       'Also fetch the mode, owner and time of S3 objects, which may otherwise show as "?"',
     )
     .action((path: string | undefined, options: CommonOptions & ListFlags) =>
-      withPaths(context, options, ["list", path ?? "/"], (client, output) =>
+      withPaths(forListing(context), options, ["list", path ?? "/"], (client, output) =>
         listTo(output, client, parsePath(path ?? "/"), options),
       ),
     );

@@ -3,7 +3,13 @@ import type { WeirClient } from "../../../client/client.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { FileStatus, InodeUsage } from "../../../rpc/protocol/namespace.ts";
 import { attempt, operationError } from "../../attempt.ts";
-import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
+import {
+  type CliContext,
+  type CommonOptions,
+  withClient,
+  type AddCommand,
+  forListing,
+} from "../../context.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { printResult, countText, type Output, sheet } from "../../format/output.ts";
 import { joinPath, parsePath, showPath } from "../../paths.ts";
@@ -36,7 +42,7 @@ export function registerUsage(command: AddCommand, context: CliContext): void {
     )
     .action(
       (paths: string[], options: CommonOptions & { depth: number; all?: true; bytes?: true }) =>
-        withClient(context, options, async (client, output) => {
+        withClient(forListing(context), options, async (client, output) => {
           const tops: Place[] = [];
           for (const path of paths.length === 0 ? ["/"] : paths) {
             await attempt(["measure", path], async () => {

@@ -1,5 +1,6 @@
 /** `--json` prints the objects of the REST API: no field is missing, renamed or added. */
 import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
 import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import * as z from "zod";
@@ -55,6 +56,14 @@ describe("The output of --json", function () {
     await printed(fileInfo.extend({ replicas: pathPolicy.shape.replicas }), "fs stat /file");
     const { workers, ufs } = await printed(fileLocations, "fs stat --locations /file");
     assert.deepEqual([workers.length, ufs?.path], [1, "/file"]);
+  });
+
+  it("has the content of a file that takes several reads", async () => {
+    const content = randomBytes(2 * 1024 * 1024 + 2);
+    await api.client.writeFile("/content", content);
+    const { base64 } = await printed(z.looseObject({ base64: z.string() }), "fs cat /content");
+    assert.ok(base64 === content.toString("base64"));
+    await api.client.remove("/content");
   });
 
   it("describes the cluster, its processes and the caller", async () => {

@@ -1,6 +1,7 @@
 /** `weir fs`: registers the file system commands. Uploads and downloads are in transfer.ts. */
 import { fstatSync } from "node:fs";
 import { createHash } from "node:crypto";
+import { StringDecoder } from "node:string_decoder";
 import { type Command, Option } from "commander";
 import { locationsOf } from "../../../api/files.ts";
 import { bytesOf } from "../../../client/files/file-streams.ts";
@@ -50,7 +51,7 @@ import {
 import { withProgress } from "../../progress/progress.ts";
 import { readingTask } from "../../progress/tasks.ts";
 import type { WeirClient } from "../../../client/client.ts";
-import { listedName } from "../../format/listing.ts";
+import { listedName, printParts } from "../../format/listing.ts";
 
 export function registerFs(program: Command, context: CliContext): void {
   const fs = addGroup(
@@ -119,13 +120,9 @@ function registerReading(command: AddCommand, context: CliContext): void {
           const handle = await client.open(at);
           const { size } = handle.status;
           const offset = Math.max(0, size - (tail ?? size));
-          const chunks: Uint8Array[] = [];
-          for await (const chunk of bytesOf(handle, { offset, length: length ?? size })) {
-            if (output.json) chunks.push(chunk);
-            else await writeStdout(context, chunk);
-          }
-          const base64 = Buffer.concat(chunks).toString("base64");
-          printResult(output, { path, offset, size, base64 }, () => "");
+          const chunks = bytesOf(handle, { offset, length: length ?? size });
+          if (output.json) await printParts(output, contentJson({ path, offset, size }, chunks));
+          else for await (const chunk of chunks) await writeStdout(context, chunk);
         });
       }),
     );
@@ -231,6 +228,17 @@ function registerWriting(command: AddCommand, context: CliContext): void {
           printResult(output, done, transferredText);
         }),
     );
+}
+
+/** Yields `fields` and the content as one JSON object, in parts: a string cannot hold every file. */
+async function* contentJson(fields: object, chunks: AsyncIterable<Uint8Array>) {
+  const encoder = new StringDecoder("base64");
+  let start = `${jsonText(fields).slice(0, -1)},"base64":"`;
+  for await (const chunk of chunks) {
+    yield start + encoder.write(chunk);
+    start = "";
+  }
+  yield `${start}${encoder.end()}"}\n`;
 }
 
 async function showLocations(client: WeirClient, output: Output, path: string): Promise<void> {

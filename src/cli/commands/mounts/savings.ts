@@ -4,6 +4,7 @@ import { savingsOf } from "../../../api/storage.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { type AddCommand, type CliContext, type CommonOptions, withClient } from "../../context.ts";
 import { countText, printResult, table } from "../../format/output.ts";
+import { printable } from "../../../lib/printable.ts";
 
 const legend = `
 Columns:
@@ -41,6 +42,6 @@ function savingsText({ sinceMs, mounts }: CacheSavings): string {
   return [
     table(titles, rows).trimEnd(),
     `Counted since ${new Date(sinceMs).toLocaleString("sv-SE")}`,
-    ...notes,
+    ...notes.map(printable),
   ].join("\n");
 }

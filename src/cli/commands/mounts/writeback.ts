@@ -157,7 +157,7 @@ function registerRetryOrDiscard(
           );
         }
         const ops = all
-          ? (await client.writeback.list({ onlyFailed: true })).map(({ op }) => op)
+          ? await Array.fromAsync(client.writeback.all({ onlyFailed: true }), ({ op }) => op)
           : ids.map((id) => parseOp(id, params.verb));
         const deciding = (op: WritebackOpId) => [params.verb, String(op)] as const;
         await forEachOperand(context, ops, deciding, (op) => client.writeback[params.verb]([op]));

@@ -45,10 +45,24 @@ export const clientProperties = struct({
   tags: textMap,
   /** Belongs to the bytes, so it is set only in an upload task, and in what was read from a bucket. */
   digest: fieldSince(18, uploadDigest),
-  /** Set only in what was read from a bucket, unless it is the standard class. */
+  /** Absent for the standard class. In a change, it counts only together with `headers`. */
   storageClass: fieldSince(18, text),
 });
 export type ClientProperties = Infer<typeof clientProperties>;
+
+/**
+ * The storage classes, besides STANDARD, that a client may ask for: those of S3 and of Google Cloud Storage
+ * whose objects can be read without a restore.
+ */
+export const storageClasses: readonly (string | undefined)[] = [
+  ...["REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER_IR"],
+  ...["NEARLINE", "COLDLINE", "ARCHIVE"],
+];
+
+/** Returns the field for a class that a store has reported, unless it is the standard one or malformed. */
+export function storageClassField(storageClass = "STANDARD"): { storageClass?: string } {
+  return storageClass !== "STANDARD" && /^[\w-]{1,64}$/.test(storageClass) ? { storageClass } : {};
+}
 
 export const metadataPrefix = "x-amz-meta-";
 export const contentHeaders = [

@@ -46,6 +46,8 @@ export interface UfsStat extends Rights {
   readonly target: string | undefined;
   /** Bytes of a sparse file that take no space. */
   readonly holes?: number | undefined;
+  /** The storage class of an object, unless it is the standard one. */
+  readonly storageClass?: string | undefined;
   /** The device and inode number of a local file that has other hard links. */
   readonly hostFile?: string | undefined;
   /** The number of hard links of `hostFile`. */

@@ -5,6 +5,7 @@ import {
   isDigestOf,
   objectChecksum,
   objectParts,
+  storageClassField,
   type UploadDigest,
 } from "../../lib/object-properties.ts";
 import {
@@ -18,6 +19,7 @@ import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PointReader, StateReader } from "../metastore/types.ts";
 import { xattrRefusal } from "../state/access/xattr-permissions.ts";
 import { xattrKey } from "../state/core/keys.ts";
+import { sourceOf } from "../state/core/file-states.ts";
 import type { Inode } from "../state/core/model.ts";
 import { clusterOf, inodeOf, may, xattrOf } from "../state/core/queries.ts";
 import { firstEtagOf, ufsEtagOf } from "../state/mounts/buckets.ts";
@@ -60,10 +62,16 @@ export async function withXattr(
     const value = listed && readable(reader, caller, listed, xattrName);
     return {
       name,
-      status: withUfsEtag(reader, caller, status),
+      status: { ...withUfsEtag(reader, caller, status), ...storageClassOf(reader, status) },
       xattr: value && value.length <= maxListedBytes ? value : undefined,
     };
   });
+}
+
+/** Returns the class in which a file's object was found, or else the one that a client has asked for. */
+function storageClassOf(reader: PointReader, { kind, inode }: FileStatus) {
+  const file = kind === "file" ? inodeOf(reader, inode) : undefined;
+  return storageClassField(sourceOf(file)?.storageClass ?? file?.properties?.values.storageClass);
 }
 
 /**

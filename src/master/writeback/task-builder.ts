@@ -211,7 +211,9 @@ export async function workOf(
 
 /** A new object inherits the headers and tags of the one that it replaces, but not of a deleted file's. */
 function propertiesOver(base: BaseVersion | undefined, own: ClientProperties | undefined) {
-  return base?.isDeleted === true ? { headers: own?.headers ?? {}, tags: own?.tags ?? {} } : own;
+  return base?.isDeleted === true
+    ? { ...own, headers: own?.headers ?? {}, tags: own?.tags ?? {} }
+    : own;
 }
 
 /** Returns the fields that make the attempts of a large upload alike, so that they can resume. */

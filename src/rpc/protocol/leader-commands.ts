@@ -74,6 +74,7 @@ export const ufsEntry = struct({
   otherNames: fieldSince(18, list(struct({ parent: inode, name }))),
   /** The number of hard links of `hostFile`. */
   linkCount: fieldSince(18, unsigned()),
+  storageClass: fieldSince(18, text),
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 

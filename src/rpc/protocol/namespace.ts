@@ -348,6 +348,8 @@ export const fileStatus = struct({
   isIndexed: appended(boolean),
   /** Set if nothing but appends has followed the latest write in place. */
   edits: fieldSince(18, editRun),
+  /** Unless it is the standard class. Set by the listings that can set `ufsEtag`. */
+  storageClass: fieldSince(18, text),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 

@@ -9,6 +9,7 @@ export function inFormat17(result: TaskResult): TaskResult {
     ...entry,
     xattrs: undefined,
     hostFile: undefined,
+    storageClass: undefined,
     linkCount: undefined,
   });
   return { ...result, entries: result.entries.map(strip), self: result.self && strip(result.self) };

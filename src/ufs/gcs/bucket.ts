@@ -60,7 +60,8 @@ import { uploadInChunks, uploadWhole } from "./upload.ts";
 /** Keeps each request short when a copy has to move data, as between storage classes. */
 const maxBytesRewrittenPerCall = 256 * 1024 ** 2;
 /** A change of metadata gives an object no new time, so a listing must show the rights themselves. */
-const listedFields = "items(name,size,generation,timeCreated,metadata),prefixes,nextPageToken";
+const listedFields =
+  "items(name,size,generation,timeCreated,storageClass,metadata),prefixes,nextPageToken";
 
 interface Listing {
   readonly items?: Resource[];
@@ -78,6 +79,8 @@ export class GcsBucket extends ObjectStore {
   readonly hasBatchDelete = false;
   readonly toError = connectionError;
   override readonly unsafeNames = () => /[\r\n]/;
+  override readonly hasStorageClass = (name: string) =>
+    Promise.resolve(["NEARLINE", "COLDLINE", "ARCHIVE"].includes(name));
   override readonly enforces = () => Promise.resolve(true);
   readonly #api: JsonApi;
   readonly #acls: AclKeeper;

@@ -12,6 +12,7 @@ import {
   escapedNamePrefix,
   isChecksumText,
   metadataPrefix,
+  storageClassField,
   storedMetadataOf,
   type UploadDigest,
 } from "../../lib/object-properties.ts";
@@ -102,9 +103,7 @@ export function clientPropertiesIn(head: Head, tags: Tags = {}): ClientPropertie
     headers[metadataPrefix + name.toLowerCase()] = value;
   }
   const digest = evidentDigestIn(head);
-  const { StorageClass: storageClass = "STANDARD" } = head;
-  const isOther = storageClass !== "STANDARD" && /^[\w-]{1,64}$/.test(storageClass);
-  return { headers, tags, ...(digest && { digest }), ...(isOther && { storageClass }) };
+  return { headers, tags, ...(digest && { digest }), ...storageClassField(head.StorageClass) };
 }
 
 /**

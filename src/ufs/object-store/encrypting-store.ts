@@ -63,6 +63,8 @@ class EncryptingStore extends ObjectStore {
   override deleteMany: ObjectStore["deleteMany"] = (...all) => this.#inner.deleteMany(...all);
   toError: ObjectStore["toError"] = (...all) => this.#inner.toError(...all);
   checkWritable = (operation: string) => this.#inner.checkWritable(operation);
+  override hasStorageClass: ObjectStore["hasStorageClass"] = (...all) =>
+    this.#inner.hasStorageClass(...all);
   override abortUpload: ObjectStore["abortUpload"] = (...all) => this.#inner.abortUpload(...all);
   override enforces: ObjectStore["enforces"] = (condition) => this.#inner.enforces(condition);
   override mayHaveDirectories = () => this.#inner.mayHaveDirectories();

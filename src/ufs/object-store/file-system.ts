@@ -199,10 +199,13 @@ export class ObjectFileSystem implements UnderFileSystem {
     // charge for a minimum storage duration.
     const path = key.slice(below(this.#store.root).length);
     const isShortLived = isStagingPath(path) || isLogPath(path) || isIndexPath(path);
+    // The client has had its response, so a class that the store lacks must not fail the upload.
+    const asked = change?.headers && (change.storageClass as ObjectProperties["StorageClass"]);
+    const own = asked && (await this.#store.hasStorageClass(asked, operation)) ? asked : undefined;
     return {
       ...old,
       ContentType: old.ContentType ?? contentTypeOf(key),
-      StorageClass: isShortLived ? undefined : (storageClass ?? old.StorageClass),
+      StorageClass: isShortLived ? undefined : (own ?? storageClass ?? old.StorageClass),
       Metadata: {
         ...userMetadataOf(old),
         ...toMetadata(options.attributes ?? {}),

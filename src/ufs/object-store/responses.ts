@@ -1,5 +1,6 @@
 /** Converts the responses of an object store to UFS types and fingerprints. */
 import type { DefaultRights } from "../../lib/default-rights.ts";
+import { storageClassField } from "../../lib/object-properties.ts";
 import { pinFingerprint } from "../../lib/pinned-fingerprints.ts";
 import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
 import type { TimeTest, UfsListEntry, UfsStat, UfsTimestamp } from "../types.ts";
@@ -26,6 +27,8 @@ export interface ListedObject {
   readonly size: number;
   readonly etag: string;
   readonly modified: Date | undefined;
+  /** Absent for the standard class. */
+  readonly storageClass?: string;
   /** In a view of the past: the id of this version, which becomes a part of its fingerprint. */
   readonly pinnedVersion?: string | undefined;
   /** If the store lists metadata: a description that has the object's attributes. */
@@ -190,6 +193,7 @@ export function statOf(head: Head, { attributes, defaults }: AttributeOptions): 
     ...timesOf(head),
     fingerprint: objectFingerprint(head),
     target,
+    ...storageClassField(head.StorageClass),
     hasDefaultRights: (mode ?? uid ?? gid) === undefined,
     ...(head.lacksMetadata && { lacksMetadata: true, hasGuessedRights: attributes }),
   };
@@ -203,5 +207,6 @@ export function fileEntry(
   const { etag: ETag, size: ContentLength, modified, pinnedVersion } = object;
   // A listing can have fractions of a second that a HEAD request does not show.
   const LastModified = modified && new Date(1000 * timestampOf(modified).sec);
-  return { name, ...statOf({ ETag, ContentLength, LastModified, pinnedVersion }, options) };
+  const stat = statOf({ ETag, ContentLength, LastModified, pinnedVersion }, options);
+  return { name, ...stat, ...storageClassField(object.storageClass) };
 }

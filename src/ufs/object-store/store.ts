@@ -113,6 +113,11 @@ export abstract class ObjectStore {
   abstract checkWritable(operation: string): Promise<void>;
   abstract close(): void;
 
+  /** Returns whether an upload with this storage class would succeed. */
+  hasStorageClass(_name: string, _operation: string): Promise<boolean> {
+    return Promise.resolve(true);
+  }
+
   /**
    * Lists keys in byte order. A page with a token has at least `range.limit` entries, or about
    * `pageLimit`. It may have more, and the token does not prove that another entry follows.

@@ -73,6 +73,7 @@ export class Bucket extends ObjectStore {
   readonly #sdk: Sdk;
   readonly #client: S3Client;
   readonly #name: string;
+  readonly #storageClasses = new Map<string, boolean>();
   readonly #nowMs: () => number;
   readonly #putProbe: ConditionProbe;
   readonly #copyProbe: ConditionProbe;
@@ -123,6 +124,19 @@ export class Bucket extends ObjectStore {
       const hint = "check that the server supports the given storageClass, sse and sseKmsKeyId";
       throw new WeirError("InvalidArgument", `${error.message}; ${hint}`, { cause: thrown });
     }
+  }
+
+  /** Asks once for each class. Servers other than AWS have few, and refuse an upload with any other. */
+  override async hasStorageClass(name: string, operation: string): Promise<boolean> {
+    if (!this.#storageClasses.has(name)) {
+      const refused = (thrown: unknown) => {
+        if (httpStatusOf(thrown) !== 400) throw s3Error(thrown, operation);
+        return false;
+      };
+      const probe = this.#uploads.probe({ StorageClass: name as ObjectProperties["StorageClass"] });
+      this.#storageClasses.set(name, await probe.then(() => true, refused));
+    }
+    return this.#storageClasses.get(name)!;
   }
 
   override async enforces(condition: PutCondition): Promise<boolean> {

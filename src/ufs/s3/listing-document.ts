@@ -5,6 +5,7 @@
  */
 import { Parser } from "saxen";
 import { WeirError } from "../../lib/errors.ts";
+import { storageClassField } from "../../lib/object-properties.ts";
 import type { ListedObject } from "../object-store/responses.ts";
 import type { RequestControl } from "./requests.ts";
 
@@ -17,10 +18,19 @@ export interface ListingEntry {
   ETag: string;
   LastModified: string;
   VersionId: string;
+  StorageClass: string;
 }
 
 const entryTags = new Set(["Contents", "CommonPrefixes", "Version", "DeleteMarker"]);
-const entryFields = new Set(["Key", "Prefix", "Size", "ETag", "LastModified", "VersionId"]);
+const entryFields = new Set([
+  "Key",
+  "Prefix",
+  "Size",
+  "ETag",
+  "LastModified",
+  "VersionId",
+  "StorageClass",
+]);
 type Field = Exclude<keyof ListingEntry, "tag">;
 
 /** Empty until a response has arrived. */
@@ -62,9 +72,15 @@ export class ListingDocument {
     return decodeURIComponent(name.replaceAll("+", " "));
   }
 
-  objectOf({ Key, Size, ETag, LastModified }: ListingEntry): ListedObject {
+  objectOf({ Key, Size, ETag, LastModified, StorageClass }: ListingEntry): ListedObject {
     const modified = LastModified === "" ? undefined : new Date(LastModified.trim());
-    return { key: this.decoded(Key), size: Number(Size), etag: ETag, modified };
+    return {
+      key: this.decoded(Key),
+      size: Number(Size),
+      etag: ETag,
+      modified,
+      ...storageClassField(StorageClass),
+    };
   }
 
   #parse(xml: string): { root: string; error: Error | null } {
@@ -83,7 +99,16 @@ export class ListingDocument {
       const tag = (name = qualified.slice(qualified.indexOf(":") + 1));
       if (++depth === 1) root = tag;
       if (depth !== 2 || !entryTags.has(tag)) return;
-      entry = { tag, Key: "", Prefix: "", Size: "", ETag: "", LastModified: "", VersionId: "" };
+      entry = {
+        tag,
+        Key: "",
+        Prefix: "",
+        Size: "",
+        ETag: "",
+        LastModified: "",
+        VersionId: "",
+        StorageClass: "",
+      };
       entries.push(entry);
     });
     parser.on("closeTag", () => {

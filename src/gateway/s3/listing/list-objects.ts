@@ -135,7 +135,7 @@ async function readPage(request: S3Request, marker: string | undefined, withOwne
       ETag: `"${etagOf(status, xattr)}"`,
       Size: status.kind === "file" ? status.size : 0,
       Owner: withOwners ? ownerElement(request, status.uid) : undefined,
-      StorageClass: "STANDARD",
+      StorageClass: status.storageClass ?? "STANDARD",
     });
   }
   const summary = {

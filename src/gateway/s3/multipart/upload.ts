@@ -18,7 +18,7 @@ export type ChecksumScheme = z.infer<typeof checksumScheme>;
 
 /** Stored as JSON with an upload. */
 const uploadSettings = z.object({
-  metadata: z.object({ headers: textMap, tags: textMap }),
+  metadata: z.object({ headers: textMap, tags: textMap, storageClass: z.string().optional() }),
   scheme: checksumScheme.optional(),
 });
 export type UploadSettings = z.infer<typeof uploadSettings>;

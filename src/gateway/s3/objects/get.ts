@@ -19,7 +19,7 @@ import { S3Error } from "../errors.ts";
 import type { S3Operation, S3Reply, S3Request } from "../request.ts";
 import { asMatched, preconditionFailed, readConditions, validatorsOf } from "./conditions.ts";
 import { openObject, requireObject, type S3Object } from "./describe.ts";
-import { contentHeaders, isStoredHeader } from "../../../lib/object-properties.ts";
+import { contentHeaders, isStoredHeader, storageClasses } from "../../../lib/object-properties.ts";
 import { policies } from "../../../lib/retry/policies.ts";
 import { Retry } from "../../../lib/retry/retry.ts";
 import { checksumTypeOf } from "./record.ts";
@@ -137,6 +137,9 @@ function headersOf(request: S3Request, object: S3Object, selected: Selection): O
   };
   if (isPartial) headers["content-range"] = `bytes ${offset}-${offset + length - 1}/${size}`;
   if (parts !== undefined) headers["x-amz-mp-parts-count"] = parts.length;
+  // Clients repeat this class in their copies, and refuse to read an archived object although it was restored.
+  if (storageClasses.includes(object.storageClass))
+    headers["x-amz-storage-class"] = object.storageClass;
   const tagCount = Object.keys(tags).length;
   if (tagCount > 0) headers["x-amz-tagging-count"] = tagCount;
   const wantsChecksum = request.headers["x-amz-checksum-mode"]?.toUpperCase() === "ENABLED";

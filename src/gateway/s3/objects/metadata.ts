@@ -7,6 +7,8 @@ import {
   metadataPrefix,
   type PropertyFault,
   propertyFault,
+  storageClasses,
+  storageClassField,
 } from "../../../lib/object-properties.ts";
 import { S3Error } from "../errors.ts";
 import { objectPath } from "../paths.ts";
@@ -19,11 +21,11 @@ export interface ObjectMetadata extends ClientProperties {
 }
 
 /** The headers that an operation must declare if it calls `metadataOf`. */
-export const metadataHeaders = ["x-amz-meta-*", "x-amz-tagging"];
+export const metadataHeaders = ["x-amz-meta-*", "x-amz-tagging", "x-amz-storage-class"];
 /** The type that S3 gives an object that is uploaded without one. */
 const defaultContentType = "binary/octet-stream";
 
-/** @throws S3Error `MetadataTooLarge`, `InvalidArgument`, `InvalidTag` */
+/** @throws S3Error `MetadataTooLarge`, `InvalidArgument`, `InvalidTag`, `InvalidStorageClass` */
 export function metadataOf(request: S3Request["headers"]): ObjectMetadata {
   const headers: Record<string, string> = {};
   for (const [name, value] of Object.entries(request)) {
@@ -33,7 +35,11 @@ export function metadataOf(request: S3Request["headers"]): ObjectMetadata {
   headers["content-type"] ??= defaultContentType;
   const metadata = { headers, tags: tagsOf([...new URLSearchParams(request["x-amz-tagging"])]) };
   throwFault(propertyFault(metadata));
-  return metadata;
+  const name = String(request["x-amz-storage-class"] || "STANDARD").toUpperCase();
+  if (name === "STANDARD" || storageClasses.includes(name))
+    return { ...metadata, ...storageClassField(name) };
+  const expected = `expected STANDARD, ${storageClasses.join(", ")}; archive with a lifecycle rule`;
+  throw new S3Error("InvalidStorageClass", `Cannot use the storage class "${name}": ${expected}`);
 }
 
 /** Validates pairs of key and value. @throws S3Error `InvalidTag` */

@@ -69,13 +69,16 @@ function copyObject(request: S3Request): Promise<XmlDocument> {
   const { bucket, key } = copySourceOf(request);
   const isInPlace = bucket === request.bucket && key === request.key;
   return withCopySource(request, async (source, read) => {
-    if (isInPlace && !replacesHeaders && !replacesTags && algorithm === undefined) {
+    const setsClass = request.headers["x-amz-storage-class"] !== undefined;
+    if (isInPlace && !replacesHeaders && !replacesTags && !setsClass && algorithm === undefined) {
       const message = "Cannot copy an object to itself without replacing its metadata";
       throw new S3Error("InvalidRequest", message);
     }
     const { chunks, digest } = hashed(read(), algorithm ?? source.checksum?.algorithm);
     const { mtime } = await storeObject(request, chunks, {
       metadata: {
+        // As in S3, a copy never inherits the storage class.
+        ...given,
         headers: (replacesHeaders ? given : source).headers,
         tags: (replacesTags ? given : source).tags,
       },

@@ -45,6 +45,8 @@ const source = struct({
    * Empty if that was no object's ETag, as for a file that was written through Weir.
    */
   firstEtag: appended(text),
+  /** The storage class in which Weir has found the object, unless that was the standard one. */
+  storageClass: fieldSince(18, text),
 });
 export type Source = Infer<typeof source>;
 

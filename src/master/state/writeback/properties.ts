@@ -8,7 +8,11 @@
  *    operations are superseded.
  * 3. Properties count as written only when no later change of them is queued.
  */
-import { type ClientProperties, propertyFault } from "../../../lib/object-properties.ts";
+import {
+  type ClientProperties,
+  propertyFault,
+  storageClassField,
+} from "../../../lib/object-properties.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import type { CommandOf, StatusResult } from "../../../rpc/protocol/commands.ts";
 import { xattrRefusal } from "../access/xattr-permissions.ts";
@@ -68,9 +72,14 @@ export function putProperties(context: Context, inode: Inode, change: ClientProp
   if (fault !== undefined) refuse("InvalidArgument", fault.reason);
   const kept = change.headers === undefined ? inode.properties : undefined;
   const unwritten = change.headers === undefined ? (kept?.unwritten ?? "tags") : "all";
+  const { storageClass } = (change.headers === undefined ? kept?.values : change) ?? {};
   return patchInode(context, inode.id, {
     properties: {
-      values: { headers: change.headers ?? kept?.values.headers, tags: change.tags },
+      values: {
+        headers: change.headers ?? kept?.values.headers,
+        tags: change.tags,
+        ...storageClassField(storageClass),
+      },
       version: kept?.version ?? inode.version,
       unwritten: buckets.length === 0 ? undefined : unwritten,
       op: inode.properties?.op,
@@ -181,6 +190,6 @@ export function trackDefaultHeaders(
 /** Returns the inode's properties for when its content is replaced by an object from the UFS. */
 export function withoutHeaders({ properties }: Inode): Inode["properties"] {
   if (properties === undefined) return undefined;
-  const values = { ...properties.values, headers: undefined };
+  const values = { headers: undefined, tags: properties.values.tags };
   return { ...properties, values, op: undefined, unwritten: undefined, writtenAtMs: undefined };
 }

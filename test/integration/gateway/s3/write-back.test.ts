@@ -95,6 +95,78 @@ describe("S3 API: write-back is invisible to readers [needs: s3]", function () {
     }
   });
 
+  it("stores a client's storage class in the bucket, and shows the bucket's", async () => {
+    const minio = await startMinio();
+    const { endpoint, accessKey, secretKey } = minio;
+    const store = connect(endpoint, { accessKeyId: accessKey, secretAccessKey: secretKey });
+    const [Bucket, StorageClass] = ["classes", "REDUCED_REDUNDANCY"] as const;
+    const mount = () =>
+      parts.admin.mounts.add("/classes", "s3://classes", {
+        options: { endpoint, accessKey, secretKey },
+      });
+    /** Returns the class of each object, on which a listing, HEAD and GET must agree. */
+    const classesIn = async (s3: S3) => {
+      const found: Record<string, string> = {};
+      for (const { Key, StorageClass: listed } of (await s3.listObjectsV2({ Bucket })).Contents!) {
+        if (Key!.startsWith(".")) continue;
+        const [head, got] = [
+          await s3.headObject({ Bucket, Key }),
+          await s3.getObject({ Bucket, Key }),
+        ];
+        await got.Body!.transformToString();
+        for (const each of [head, got]) assert.equal(each.StorageClass ?? "STANDARD", listed, Key);
+        found[Key!] = listed!;
+      }
+      return found;
+    };
+    try {
+      await store.createBucket({ Bucket });
+      await mount();
+      await weir.putObject({ Bucket, Key: "put", Body: "1", StorageClass });
+      await weir.putObjectTagging({ Bucket, Key: "put", Tagging: { TagSet: [] } });
+      for (const Key of ["copy", "changed"])
+        await weir.copyObject({ Bucket, Key, CopySource: "classes/put" });
+      await weir.copyObject({
+        Bucket,
+        Key: "changed",
+        CopySource: "classes/changed",
+        StorageClass,
+      });
+      const { UploadId } = await weir.createMultipartUpload({ Bucket, Key: "parts", StorageClass });
+      const upload = { Bucket, Key: "parts", UploadId };
+      const { ETag } = await weir.uploadPart({ ...upload, PartNumber: 1, Body: "1" });
+      await weir.completeMultipartUpload({
+        ...upload,
+        MultipartUpload: { Parts: [{ PartNumber: 1, ETag }] },
+      });
+      await assert.rejects(
+        weir.putObject({ Bucket, Key: "cold", Body: "1", StorageClass: "GLACIER" }),
+        {
+          name: "InvalidStorageClass",
+        },
+      );
+      const expected = {
+        changed: StorageClass,
+        copy: "STANDARD",
+        parts: StorageClass,
+        put: StorageClass,
+      };
+      assert.deepEqual(await classesIn(weir), expected);
+      // MinIO lacks this class.
+      await weir.putObject({ Bucket, Key: "other", Body: "1", StorageClass: "STANDARD_IA" });
+      for (const key of [...Object.keys(expected), "other"])
+        await parts.admin.replicas.persist(`/classes/${key}`, { wait: true });
+      await parts.admin.mounts.remove("/classes");
+      await mount();
+      for (const s3 of [store, weir])
+        assert.deepEqual(await classesIn(s3), { ...expected, other: "STANDARD" });
+      await parts.admin.mounts.remove("/classes");
+    } finally {
+      store.destroy();
+      await minio.close();
+    }
+  });
+
   for (const server of ["Ceph", "MinIO"]) {
     it(`gives an object in ${server} the ETag and checksum that its client has seen`, async () => {
       const minio = server === "MinIO" ? await startMinio() : undefined;

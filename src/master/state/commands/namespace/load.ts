@@ -8,6 +8,7 @@
  */
 import { assert } from "../../../../lib/assert.ts";
 import type { InodeId, WriteId } from "../../../../lib/ids.ts";
+import { storageClassField } from "../../../../lib/object-properties.ts";
 import { writeCapabilitiesOf } from "../../../../lib/ufs-capabilities.ts";
 import { pickVersion } from "../../../../rpc/inode-rules/object-versions.ts";
 import type { CommandOf, ResultOf } from "../../../../rpc/protocol/commands.ts";
@@ -358,7 +359,16 @@ function addEntry(
     },
     {
       kind: "stored",
-      source: isFile ? { writeId, fingerprint, size, since, holes: entry.holes } : undefined,
+      source: isFile
+        ? {
+            writeId,
+            fingerprint,
+            size,
+            since,
+            holes: entry.holes,
+            ...storageClassField(entry.storageClass),
+          }
+        : undefined,
     },
   );
   addEdge(context, created, link);
@@ -422,15 +432,16 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
 function adoptContent(
   context: Context,
   inode: Inode,
-  { size, fingerprint, mtime, holes }: Pick<UfsEntry, "size" | "fingerprint" | "mtime" | "holes">,
+  entry: Pick<UfsEntry, "size" | "fingerprint" | "mtime" | "holes" | "storageClass">,
 ): void {
+  const { size, fingerprint, mtime, holes } = entry;
   if (inode.lineage?.readers !== undefined)
     context.notes.events.push({ kind: "inputChanged", inode: inode.id });
   const source = { writeId: context.position as number as WriteId, fingerprint, size, holes };
   transition(
     context,
     inode.id,
-    { kind: "stored", source },
+    { kind: "stored", source: { ...source, ...storageClassField(entry.storageClass) } },
     {
       size,
       mtime,

@@ -9,7 +9,6 @@
  * denies somebody, the kernel fetches the attributes and the ACL again, and that caller gets none.
  */
 import { lru } from "../../lib/collections/lru.ts";
-import { isPublic } from "../../data-sets/rights.ts";
 import { type InodeId, isDataSetId } from "../../lib/ids.ts";
 import { aclOfMode, encodeAcl } from "../../rpc/inode-rules/acl.ts";
 import type { PosixOperations } from "../operations.ts";
@@ -52,7 +51,7 @@ export class CopiedModes {
     const { status } = await files.storedOf(shown);
     let mode = status.mode & 0o777;
     // The copy gets the group that `stat` shows, which must not gain the rights of the stored one.
-    if (status.gid !== shown.gid && !isPublic(status)) mode &= 0o707 | ((mode & 0o7) << 3);
+    if (status.gid !== shown.gid) mode &= 0o707 | ((mode & 0o7) << 3);
     if (mode === (shown.mode & 0o777)) return false;
     this.#copies.set(pid, { inode, isFile, mode });
     await this.#options.invalidate({ inode, generation });

@@ -35,7 +35,7 @@ export function metadataOf(request: S3Request["headers"]): ObjectMetadata {
   headers["content-type"] ??= defaultContentType;
   const metadata = { headers, tags: tagsOf([...new URLSearchParams(request["x-amz-tagging"])]) };
   throwFault(propertyFault(metadata));
-  const name = String(request["x-amz-storage-class"] || "STANDARD").toUpperCase();
+  const name = (request["x-amz-storage-class"] || "STANDARD").toUpperCase();
   if (name === "STANDARD" || storageClasses.includes(name))
     return { ...metadata, ...storageClassField(name) };
   const expected = `expected STANDARD, ${storageClasses.join(", ")}; archive with a lifecycle rule`;

@@ -8,6 +8,8 @@ import type { Config } from "../src/lib/config/config.ts";
 import { silentLogger } from "../src/lib/logger.ts";
 import { MasterConnection } from "../src/rpc/leader-discovery/master-connection.ts";
 import { freePorts } from "../test/support/free-ports.ts";
+import { s3Dialect } from "../test/support/hostile/dialects.ts";
+import { HostileStore } from "../test/support/hostile/hostile-store.ts";
 import { LocalCluster, type LocalClusterOptions } from "../test/support/local-cluster.ts";
 import { runClient } from "./clients.ts";
 import type { Names } from "./cluster/network.ts";
@@ -49,6 +51,8 @@ export interface Setup {
    * faults, as the root UFS.
    */
   readonly mountsBucket?: boolean;
+  /** The bucket answers in every way that S3's documentation allows, chosen by the run's seed. */
+  readonly isBucketHostile?: boolean;
   /** Number of gateways, which run on the hosts of the first clients. Default: 0. */
   readonly gateways?: number;
   /** Whether the host of a client has a FUSE mount. */
@@ -215,7 +219,9 @@ async function makeWorld(
     spareHosts,
     atTheEnd,
   });
-  const { links } = surroundings;
+  const { links, bucket } = surroundings;
+  if (bucket !== undefined && setup.isBucketHostile === true)
+    new HostileStore(s3Dialect(), options.seed).attachTo(bucket.tap);
   const cluster = await LocalCluster.start({
     directory,
     masters: mastersFor(faults),

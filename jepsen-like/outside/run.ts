@@ -37,6 +37,7 @@ const maxReported = 10;
 const setup: Setup = {
   workers: 3,
   mountsBucket: mounts.includes(bucketMount),
+  isBucketHostile: true,
   settings: {
     master: { workerTimeoutMs: 4000 },
     worker: { heartbeatMs: 500 },

@@ -33,6 +33,7 @@ import { type Access, accessPath, connectAll, get, timed } from "./requests.ts";
 /** How long a healed cluster has to finish write-back, and then to serve an object. */
 const recoveryMs = 60_000;
 const lastReader = -1;
+const setup = { gateways: 2, mountsBucket: !lacks("s3"), isBucketHostile: true };
 
 export const s3: Workload = {
   faults: [...survivable, ...gatewayFaults],
@@ -42,7 +43,7 @@ export const s3: Workload = {
   operations: 2000,
   clients: 4,
   needsMount: false,
-  run: (options) => withWorld(options, { gateways: 2, mountsBucket: !lacks("s3") }, runIn),
+  run: (options) => withWorld(options, setup, runIn),
 };
 
 async function runIn(world: World): Promise<Verdict> {

@@ -88,7 +88,7 @@ export class JsonApi {
     onResponse?.(response.headers);
     const { status } = response;
     if (status < 300 || status === request.acceptedStatus) return response;
-    const body = (await parse(response, call).catch(() => null)) as ErrorBody | null;
+    const body: ErrorBody | null = await parse(response, call).catch(() => null);
     const detail = body?.error?.message ?? "the request failed";
     // Some rate limits have the status 403.
     const isLimited = /(rateLimit|quota)Exceeded$/i.test(body?.error?.errors?.[0]?.reason ?? "");

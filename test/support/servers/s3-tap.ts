@@ -187,7 +187,8 @@ export async function relayRewritten(
   rewrite: (body: Buffer) => Buffer,
 ): Promise<void> {
   const body = rewrite(await buffer(answer));
-  const { "transfer-encoding": _, ...headers } = answer.headers;
+  const headers = { ...answer.headers };
+  delete headers["transfer-encoding"];
   if (body.length > 0) headers["content-length"] = String(body.length);
   to.writeHead(answer.statusCode ?? 502, headers).end(body);
 }

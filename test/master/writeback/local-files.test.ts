@@ -278,6 +278,33 @@ for (const isUnion of [false, true]) {
       });
     }
 
+    for (let seed = 1; seed <= Number(process.env["WEIR_TEST_RUNS"] ?? 3); seed++) {
+      it(`has no conflict with its own random changes (seed ${seed})`, async () => {
+        const random = seededRandom(seed);
+        const names = ["a", "b", "c", "d"];
+        const exists = (name: string) => world.machine.child(world.top, name) !== undefined;
+        for (let step = 0; step < 40; step++) {
+          const [one, other] = [names[random.below(4)]!, names[random.below(4)]!];
+          const changes = [
+            () => write(one),
+            () => unlink(one),
+            () => chmod(one),
+            () => rename(one, other),
+            () => exists(other) || link(one, other),
+            () => exists(other) || link(one, other),
+            () => world.writeEnd(inode(one), { from: 20, to: 24, release: true }),
+            () => (random.below(3) === 0 ? world.newLeader() : (runs = 3 - runs)),
+          ];
+          changes[exists(one) ? random.below(changes.length) : 0]!();
+          let rounds = random.below(2) * random.below(20);
+          await world.runUntil(() => rounds-- === 0);
+        }
+        await world.settle();
+        for (const name of names) if (exists(name)) unlink(name);
+        await expect({});
+      });
+    }
+
     it("deletes the links of a file that it has never seen together", async () => {
       await fs.link(host("a"), host("b"));
       await sync("a");

@@ -58,6 +58,7 @@ import {
   clusterOf,
   edgeOf,
   inodeOf,
+  isRefreshable,
   lineageOf,
   mountOf,
   mountsOf,
@@ -67,7 +68,6 @@ import {
 } from "../state/core/queries.ts";
 import { pathsOf } from "../state/lineage/kept-attempts.ts";
 import { logPathsOf } from "../state/lineage/records.ts";
-import { isRefreshable } from "../state/commands/namespace/load.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { hasPendingWriteback } from "../state/commands/writeback/conditional-writes.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";

@@ -2,10 +2,9 @@
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Inode, Link } from "../state/core/model.ts";
-import { clusterOf, isPrimaryLink, mountOf } from "../state/core/queries.ts";
+import { clusterOf, isPrimaryLink, isRefreshable, mountOf } from "../state/core/queries.ts";
 import {
   isCacheDirectory,
-  isRefreshable,
   isSameKind,
   survivesUfsRemoval,
 } from "../state/commands/namespace/load.ts";

@@ -22,10 +22,16 @@ import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Link, Mount, WritebackOp } from "../state/core/model.ts";
-import { edgeOf, inodeOf, may, mountOf, remainingPathsOf } from "../state/core/queries.ts";
+import {
+  edgeOf,
+  inodeOf,
+  isRefreshable,
+  may,
+  mountOf,
+  remainingPathsOf,
+} from "../state/core/queries.ts";
 import { bucketsOf } from "../state/mounts/buckets.ts";
 import { mayBeSameObject } from "../state/mounts/fingerprints.ts";
-import { isRefreshable } from "../state/commands/namespace/load.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { baseOf, hasNewStoreTime, sourceNameOf } from "../state/writeback/base-versions.ts";
 import { hasPendingWriteback } from "../state/commands/writeback/conditional-writes.ts";

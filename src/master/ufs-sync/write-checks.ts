@@ -17,8 +17,14 @@ import type { UfsChecks } from "../state/command-descriptor.ts";
 import { descriptorOf } from "../state/command-table.ts";
 import { tombstoneKey } from "../state/core/keys.ts";
 import type { Link } from "../state/core/model.ts";
-import { edgeOf, inodeOf, linksOf, mountOf, primaryLinkOf } from "../state/core/queries.ts";
-import { isRefreshable } from "../state/commands/namespace/load.ts";
+import {
+  edgeOf,
+  inodeOf,
+  isRefreshable,
+  linksOf,
+  mountOf,
+  primaryLinkOf,
+} from "../state/core/queries.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import type { CachedTree } from "./cached-tree.ts";
 import type { Reconciler } from "./reconciler.ts";

@@ -83,7 +83,14 @@ import {
   reservation,
 } from "./model.ts";
 import { isMemoryOnly } from "../../../rpc/protocol/durability.ts";
-import { formerOf, persistenceOf, sourceOf, uploadOpOf } from "./file-states.ts";
+import {
+  draftOf,
+  formerOf,
+  isPersisted,
+  persistenceOf,
+  sourceOf,
+  uploadOpOf,
+} from "./file-states.ts";
 
 /** The cluster's identity, or undefined before `bootstrap`. */
 export function clusterOf(reader: PointReader): Cluster | undefined {
@@ -817,4 +824,15 @@ export function pathInUfs(path: string, pending: readonly WritebackOp[]): string
 /** Returns whether a session's token was revoked, and only its hold key has renewed it since. */
 export function isHeldAfterRevocation(held: Pick<Session, "hold" | "heldSinceMs">): boolean {
   return held.heldSinceMs !== undefined && held.hold?.isRevoked === true;
+}
+
+/** Returns whether the file is clean and not being written. */
+export function isRefreshable(inode: Inode): boolean {
+  return (
+    inode.kind === "file" &&
+    inode.content.kind === "object" &&
+    isPersisted(inode) &&
+    inode.lease === undefined &&
+    draftOf(inode) === undefined
+  );
 }

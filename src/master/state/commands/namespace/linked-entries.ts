@@ -10,7 +10,7 @@ import { type Context, patchInode, transition } from "../../context/context.ts";
 import { sourceOf } from "../../core/file-states.ts";
 import { arrivalKey, lockKey } from "../../core/keys.ts";
 import type { Inode, Link } from "../../core/model.ts";
-import { edgeOf, inodeOf, isReachable, primaryLinkOf } from "../../core/queries.ts";
+import { edgeOf, inodeOf, isReachable, isRefreshable, primaryLinkOf } from "../../core/queries.ts";
 import { isSameHostFile } from "../../mounts/fingerprints.ts";
 import { ufsPathOfLink } from "../../mounts/ufs-paths.ts";
 import { addLink, forgetFileLink, maxLinks } from "../../namespace/links.ts";
@@ -18,7 +18,6 @@ import { putBase } from "../../writeback/base-versions.ts";
 import { countHardLink } from "../../writeback/hard-links.ts";
 import { noteLinkCount } from "../../writeback/host-links.ts";
 import { mirrorsHost } from "../../writeback/host-mirror.ts";
-import { isRefreshable } from "./load.ts";
 
 /** Returns the other inodes that Weir has for an entry's local file, and that can get a further name. */
 export function filesLinkedWith(reader: PointReader, mountId: MountId, entry: UfsEntry): Inode[] {

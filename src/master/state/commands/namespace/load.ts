@@ -61,6 +61,7 @@ import {
   inodeOf,
   isPrimaryLink,
   isReachable,
+  isRefreshable,
   linksOf,
   mountOf,
   nextId,
@@ -84,7 +85,7 @@ import {
 } from "../../writeback/ufs-rights.ts";
 import { admitDirectory, requireKnownRights } from "../../conflicts/listed-directories.ts";
 import { areSameRights, pickRights, withMode } from "../../../../rpc/inode-rules/rights.ts";
-import { draftOf, isPersisted, sourceOf } from "../../core/file-states.ts";
+import { isPersisted, sourceOf } from "../../core/file-states.ts";
 import { withSameEtag } from "../../mounts/buckets.ts";
 import { addAlias, filesLinkedWith, mergeInodes } from "./linked-entries.ts";
 
@@ -453,17 +454,6 @@ function adoptContent(
       // recompute it.
       ...withoutLineage(inode),
     },
-  );
-}
-
-/** Returns whether the file is clean and not being written. */
-export function isRefreshable(inode: Inode): boolean {
-  return (
-    inode.kind === "file" &&
-    inode.content.kind === "object" &&
-    isPersisted(inode) &&
-    inode.lease === undefined &&
-    draftOf(inode) === undefined
   );
 }
 

@@ -95,6 +95,11 @@ describe("a file that a user supplies", () => {
     }
   });
 
+  it("with an option's value must not be empty, as after a failed export", () => {
+    const given = { token: `@file:${saved("\n")}` };
+    assert.throws(() => ufsOptions(place, given, undefined), /file": the file is empty/);
+  });
+
   it("with a configuration keeps the values of text keys as they are typed", () => {
     for (const value of ["007", "1e3", "0x10", "1.10", "True", "no", "2026-01-02"]) {
       const { master, worker } = loadConfig({

@@ -39,6 +39,8 @@ export interface SourceContext {
 const rangeBytes = 4 * 1024 ** 2;
 const maxManifestBytes = 32 * 1024 ** 2;
 
+const zonedTime = /^\d{4}-.*(Z|[+-]\d\d:?\d\d)$/;
+
 const manifestSchema = z.object({
   sourceBucket: z.string(),
   fileFormat: z.string(),
@@ -153,7 +155,8 @@ export function readReport(
         const isOld = fields[isLatest!]?.toLowerCase() === "false";
         if (isOld || fields[isDeleted!]?.toLowerCase() === "true") continue;
         // A spreadsheet rounds sizes to 1.2E+11, and writes dates that are ambiguous.
-        if (!/^\d+$/.test(fields[size!]!) || !/^\d{4}-.*Z$/.test(fields[time!]!)) throw bad();
+        if (!/^\d+$/.test(fields[size!]!) || !zonedTime.test(fields[time!]!)) throw bad();
+        if (fields[etag!] === "") throw bad();
         const object = {
           key: decodedKey(fields[key!]!),
           size: Number(fields[size!]),

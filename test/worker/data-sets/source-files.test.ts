@@ -39,7 +39,7 @@ describe("an S3 Inventory", () => {
   });
 
   it("may have a report that another program has saved", async () => {
-    const text = `\ufeff"a,b",1,${time},e,TRUE\r\n\r\nold,2,${time},e,FALSE\r\nc+d,3,${time},e,true`;
+    const text = `\ufeff"a,b",1,${time},e,TRUE\r\n\r\nold,2,${time},e,FALSE\r\nc+d,3,2026-01-02T03:04:05+02:00,e,true`;
     assert.deepEqual(await rowsOf(text), [
       ["a,b", 1],
       ["c d", 3],

@@ -49,7 +49,9 @@ export function ufsOptions(
       const [, path] = /^@file:(.*)/s.exec(value) ?? [];
       if (path !== undefined) {
         const operation = `Cannot read the option "${key}" from "${path}"`;
-        return [key, readTextFile(resolve(context.cwd, path), operation).trim()];
+        const text = readTextFile(resolve(context.cwd, path), operation).trim();
+        if (text === "") throw new WeirError("InvalidArgument", `${operation}: the file is empty`);
+        return [key, text];
       }
       if (!value.startsWith(prefix)) return [key, value];
       const name = value.slice(prefix.length);

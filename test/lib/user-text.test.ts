@@ -12,8 +12,9 @@ import { loadConfig } from "../../src/lib/config/config.ts";
 import { readConfig } from "../../src/lib/config/find-config.ts";
 import { linesOf, listedPath } from "../../src/lib/user-text.ts";
 import { readScrapeToken } from "../../src/metrics/scrape-access.ts";
+import { createAuthority } from "../../src/security/tls/authority.ts";
 import { readRevokedFile } from "../../src/security/revocations.ts";
-import { readTrust } from "../../src/security/tls/credentials.ts";
+import { Credentials, readTrust } from "../../src/security/tls/credentials.ts";
 
 const id = "ab".repeat(16);
 const place = { cwd: "/", environment: {} };
@@ -98,6 +99,18 @@ describe("a file that a user supplies", () => {
   it("with an option's value must not be empty, as after a failed export", () => {
     const given = { token: `@file:${saved("\n")}` };
     assert.throws(() => ufsOptions(place, given, undefined), /file": the file is empty/);
+  });
+
+  it("with a token is named if it has anything else", async () => {
+    const caFile = join(directory, "ca.crt");
+    writeFileSync(caFile, (await createAuthority("weir")).certificate);
+    const tokenOf = (text: string) => {
+      const config = configWith({ "security.caFile": caFile, "security.tokenFile": saved(text) });
+      return new Credentials(config, "admin").token();
+    };
+    assert.equal(tokenOf("\ufeffa.b-c_d \r\n"), "a.b-c_d");
+    for (const text of ["", '"hush"', "Bearer hush", "# Mine\nhush"])
+      assert.throws(() => tokenOf(text), /^(?!.*hush).*file": .* token/, text);
   });
 
   it("with a configuration keeps the values of text keys as they are typed", () => {

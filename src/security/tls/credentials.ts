@@ -162,6 +162,11 @@ export class Credentials {
   token(): string | undefined {
     if (this.tokenFile === undefined) return this.#fixedToken?.trim();
     const token = readPart(this.tokenFile, "token").trim();
+    if (!/^[!#-&(-~]+$/.test(token)) {
+      const reason =
+        token === "" ? "it has no token" : "expected one token, without quotes or comments";
+      throw new WeirError("Unauthenticated", `Cannot use "${this.tokenFile}": ${reason}`);
+    }
     // A login as someone else must not take over running mounts, or end their sessions.
     const name = this.#security.tokenFile === undefined ? this.user?.name : undefined;
     if (name === undefined || name === claimedUser(token)?.name) return token;

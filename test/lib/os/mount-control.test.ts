@@ -15,9 +15,10 @@ describe("a request to restart a mount", () => {
       source: "weir",
     };
     const { promise, resolve } = Promise.withResolvers<RestartOutcome>();
-    await using _server = await listenForRestarts(mount.device, () => promise);
+    const server = await listenForRestarts(mount.device, () => promise);
     const outcome = await requestRestart(mount, undefined, 50);
     resolve({ pid: 1 });
+    server.close();
     assert.match(JSON.stringify(outcome), /has not answered within 50 ms/);
   });
 });

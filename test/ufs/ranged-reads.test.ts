@@ -14,7 +14,7 @@ describe("the response to a read of bytes 2 to 4 of 0123456789", () => {
       contentRange: "bytes 2-4/10",
       contentLength: sent.length,
       body: Readable.from(Array.from(sent, (each) => Buffer.from(each))),
-      discard: () => void discarded++,
+      discard: () => discarded++,
       ...given,
     };
     const range = checkedRange({ offset: 2, length: 3, size }, response, "Cannot read");

@@ -20,11 +20,8 @@ import {
 import type { Download } from "../object-store/store.ts";
 import { checkedRange } from "../ranged-reads.ts";
 import type { ReadOptions } from "../types.ts";
-import type { MultipartUploadsOptions } from "./multipart.ts";
-import { controlled, type ResponseBody } from "./requests.ts";
+import { type Connection, controlled, type ResponseBody } from "./requests.ts";
 import { versionError } from "./version-errors.ts";
-
-type Connection = Pick<MultipartUploadsOptions, "sdk" | "client" | "bucket">;
 
 /** @throws the SDK's errors; WeirError `ProtocolError` if the server does not tell the size */
 export async function headObject(
@@ -84,7 +81,7 @@ export async function getObject(
       isOtherId(head.VersionId, VersionId) ||
       (canCompare && !objectMatchesFingerprint(printOf(size), fingerprint)),
     body,
-    discard: () => void (head.Body && body.destroy?.()),
+    discard: () => head.Body && body.destroy?.(),
   };
   try {
     const range = checkedRange(wanted, response, operation);

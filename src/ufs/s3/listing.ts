@@ -5,10 +5,7 @@ import { compareKeys } from "../object-store/keys.ts";
 import type { ListedPage } from "../object-store/responses.ts";
 import { type KeyRange, pageLimit } from "../object-store/store.ts";
 import { ListingDocument } from "./listing-document.ts";
-import type { MultipartUploadsOptions } from "./multipart.ts";
-import { controlled } from "./requests.ts";
-
-type Connection = Pick<MultipartUploadsOptions, "sdk" | "client" | "bucket">;
+import { type Connection, controlled } from "./requests.ts";
 
 /** Like `ObjectStore.list`, for the code below a store. */
 export function listObjects(

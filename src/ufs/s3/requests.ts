@@ -17,6 +17,12 @@ const maxShortBytes = 64 * 1024 ** 2;
 const maxWriteBytes = 256 * 1024 ** 2;
 const emptyDocument = Buffer.from("<Result/>");
 
+export interface Connection {
+  readonly sdk: typeof import("@aws-sdk/client-s3");
+  readonly client: S3Client;
+  readonly bucket: string;
+}
+
 type Handled = Awaited<ReturnType<NodeHttpHandler["handle"]>>;
 
 /** A stream, or chunks that have arrived already. */
@@ -32,7 +38,7 @@ export interface RequestControl {
   readonly beforeAttempt?: () => void;
   /** Receives the `Date` of a successful response, in seconds. */
   readonly onDate?: ((sec: number) => void) | undefined;
-  /** Reads the document of a short read with the status 200. The SDK then parses only an error. */
+  /** Reads the document of a short read with a status of success. The SDK then parses only an error. */
   readonly onDocument?: (xml: string) => "read" | "error";
   /**
    * The length of a GET with `Range` and `IfMatch`, whose caller needs only the bytes, the ETag, the
@@ -136,7 +142,7 @@ export class ControlledHandler extends NodeHttpHandler {
     const { response } = await this.#shortReads.handle(request, options);
     const isBounded = Number(response.headers["content-length"]) <= maxShortBytes;
     if (!isBounded) response.body = limited(response.body as Readable);
-    if (onDocument === undefined || response.statusCode !== 200) return { response };
+    if (onDocument === undefined || response.statusCode >= 300) return { response };
     const document = Buffer.concat(await (response.body as Readable).toArray());
     const isError = onDocument(document.toString()) === "error";
     // A server may fail after it has sent the status.

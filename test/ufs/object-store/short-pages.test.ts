@@ -17,7 +17,7 @@ class StingyBucket extends MemoryBucket {
   override async listPage(range: KeyRange) {
     this.pages++;
     this.clock.advance(4000);
-    const [sent, after] = JSON.parse(range.token ?? "[0]");
+    const [sent, after] = JSON.parse(range.token ?? "[0]") as [number, string | null];
     const none = { keys: [], prefixes: [], lastKey: "" };
     if (sent < this.emptyPages) return { ...none, token: JSON.stringify([sent + 1, after]) };
     const page = await super.listPage({ ...range, token: after ?? undefined, limit: 1 });
@@ -61,7 +61,7 @@ for (const emptyPages of [0, 12]) {
     it("does not time out a change that has to list", async () => {
       bucket.mayHaveDirectories = () => true;
       // S3 explains a denied HEAD by a listing.
-      bucket.head = async (key) => void (await bucket.hasPrefix(key, ""));
+      bucket.head = (key) => bucket.hasPrefix(key, "").then(() => undefined);
       await ufs.mkdir("new", { mode: 0o755 });
       await ufs.write("file", chunksOf("x"), { size: 1, expected: null });
       assert.ok(bucket.objects.has("new/") && bucket.objects.has("file"));

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import * as sdk from "@aws-sdk/client-s3";
 import { Bucket } from "../../../src/ufs/s3/bucket.ts";
 import { bucketOptionsOf } from "../../../src/ufs/s3/options.ts";
+import { controlOf } from "../../../src/ufs/s3/requests.ts";
 import { findKnown } from "../../../src/ufs/object-store/previous-fingerprints.ts";
 import { renameBelow } from "../../../src/ufs/object-store/rename.ts";
 
@@ -42,10 +43,13 @@ class EncryptingClient {
       const [ETag, Metadata] = [this.etags.get(Key), this.metadata.get(Key)];
       return Promise.resolve({ ETag, Metadata, ContentLength: 1 });
     }
-    const Contents = [...this.etags]
+    const contents = [...this.etags]
       .filter(([key]) => key.startsWith(Prefix))
-      .map(([key, ETag]) => ({ Key: key, ETag, Size: 1 }));
-    return Promise.resolve({ Contents });
+      .map(
+        ([key, etag]) => `<Contents><Key>${key}</Key><ETag>${etag}</ETag><Size>1</Size></Contents>`,
+      );
+    controlOf(input).onDocument?.(`<ListBucketResult>${contents.join("")}</ListBucketResult>`);
+    return Promise.resolve({});
   };
 }
 

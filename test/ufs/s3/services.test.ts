@@ -144,6 +144,8 @@ describe("a bucket of a cloud service", () => {
     it("is not taken to end where the document or its token is missing", async () => {
       respond = () => ({ body: `<ListBucketResult>${contents("a")}` });
       await assert.rejects(names(), { code: "Unavailable" });
+      respond = () => ({ status: 204 });
+      await assert.rejects(names(), { code: "UfsRejected" });
       respond = () => page(`<IsTruncated>true</IsTruncated>${contents("a")}`);
       await assert.rejects(names(), { code: "ProtocolError" });
     });

@@ -3,13 +3,8 @@ import { sleep } from "../../../lib/clock.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import { httpStatusOf, mountRefusal } from "../../errors.ts";
 import { below } from "../../object-store/keys.ts";
-import {
-  type Connection,
-  listVersions,
-  versioningOf,
-  type VersionPage,
-  type VersionRange,
-} from "./versions.ts";
+import type { Connection } from "../requests.ts";
+import { listVersions, versioningOf, type VersionPage, type VersionRange } from "./versions.ts";
 import { isRefusal } from "../../../lib/ufs-failures.ts";
 
 /**

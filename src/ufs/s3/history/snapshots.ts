@@ -7,7 +7,8 @@ import type { OneVersion } from "../../object-store/key-listing.ts";
 import type { Head, ListedPage } from "../../object-store/responses.ts";
 import { type KeyRange, pageLimit } from "../../object-store/store.ts";
 import { canPinVersions, type VersionedBucket } from "./check.ts";
-import { type Connection, listVersions, type Marker, type Version } from "./versions.ts";
+import type { Connection } from "../requests.ts";
+import { listVersions, type Marker, type Version } from "./versions.ts";
 
 /** A request asks for this many versions per wanted key, and each further one for so many times more. */
 const growth = 8;

@@ -1,17 +1,9 @@
 /** Requests about the versions in a bucket, without the differences between servers. */
-import type { S3Client } from "@aws-sdk/client-s3";
 import { WeirError } from "../../../lib/errors.ts";
 import { isImpossibleKey, s3Error } from "../../errors.ts";
 import type { ListedObject } from "../../object-store/responses.ts";
 import { ListingDocument } from "../listing-document.ts";
-import type { Sdk } from "../middleware.ts";
-import { controlled } from "../requests.ts";
-
-export interface Connection {
-  readonly sdk: Sdk;
-  readonly client: S3Client;
-  readonly bucket: string;
-}
+import { type Connection, controlled } from "../requests.ts";
 
 export interface Version extends ListedObject {
   /** "null" for an object that was written without versioning. */

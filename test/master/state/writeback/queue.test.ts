@@ -107,6 +107,7 @@ describe("written data", () => {
       since: undefined,
       lastHolders: holders,
       firstEtag: undefined,
+      storageClass: undefined,
       holes: undefined,
     });
     assert.deepEqual(

@@ -471,7 +471,7 @@ export class UfsLister {
     }: { timeoutMs?: number; worker?: WorkerId | undefined } = {},
   ) {
     const atMs = this.#options.clusterTimeMs();
-    const result = await withMountTimeout(
+    const running = withMountTimeout(
       this.#options,
       { mount: "mount" in task ? task.mount.id : undefined, timeoutMs },
       signal,
@@ -484,6 +484,7 @@ export class UfsLister {
               limit,
             ),
     );
+    const result = await this.#options.waits.awaitTask(running);
     if (result.kind === "listed")
       for (const found of result.properties ?? []) this.#early.set(found.inode, { ...found, atMs });
     return (clusterOf(this.#options.reader)?.version ?? 0) >= 18 ? result : inFormat17(result);

@@ -38,6 +38,11 @@ const outagePauseMs = 1000;
 const delayedAfterMs = 2000;
 /** A client whose call has timed out asks for the reason within this time. */
 const askedWithinMs = 5000;
+/**
+ * A task that lasts this long is getting responses, because a silent UFS would have failed it. It is well
+ * below the default `client.operationTimeoutMs`.
+ */
+const longTaskMs = 2 * workerTimeoutMs;
 
 export const stoppedWaiting = "Stopped waiting for metadata from the UFS";
 
@@ -77,6 +82,8 @@ export class WaitPolicy {
   readonly #silentMounts = new Set<MountId>();
   /** The start of the outage and the latest failure of each unreachable UFS. */
   readonly #outages = new Map<MountId, { readonly firstMs: number; readonly lastMs: number }>();
+  /** The running tasks, oldest first. */
+  readonly #tasks = new Set<{ readonly startMs: number }>();
   #delayedCount = 0;
   #delayEndedMs = -Infinity;
 
@@ -86,8 +93,26 @@ export class WaitPolicy {
 
   /** Whether a UFS holds up a reader, or has just done so. Its client then keeps waiting. */
   get delaysReaders(): boolean {
-    const sinceMs = this.#options.clock.monotonicMs() - this.#delayEndedMs;
-    return this.#delayedCount > 0 || sinceMs < askedWithinMs;
+    const nowMs = this.#options.clock.monotonicMs();
+    const [oldest] = this.#tasks;
+    if (oldest !== undefined && nowMs - oldest.startMs >= longTaskMs) return true;
+    return this.#delayedCount > 0 || nowMs - this.#delayEndedMs < askedWithinMs;
+  }
+
+  /**
+   * Awaits a worker's listing or lookup. Behind a million delete markers, a bucket returns empty pages for
+   * minutes, and the reader's client must not give up meanwhile.
+   */
+  async awaitTask<T>(result: Promise<T>): Promise<T> {
+    const task = { startMs: this.#options.clock.monotonicMs() };
+    this.#tasks.add(task);
+    try {
+      return await result;
+    } finally {
+      this.#tasks.delete(task);
+      const nowMs = this.#options.clock.monotonicMs();
+      if (nowMs - task.startMs >= longTaskMs) this.#delayEndedMs = nowMs;
+    }
   }
 
   /**

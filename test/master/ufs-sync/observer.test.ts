@@ -442,6 +442,20 @@ describe("UfsObserver", () => {
     }
   });
 
+  it("lets clients wait for a listing that takes longer than their timeout", async () => {
+    const { clock } = fixture;
+    const waits = new WaitPolicy({ ...syncDefaults, clock });
+    const listing = Promise.withResolvers<string>();
+    const result = waits.awaitTask(listing.promise);
+    assert(!waits.delaysReaders);
+    clock.advance(25_000);
+    assert(waits.delaysReaders);
+    listing.resolve("page");
+    assert.equal(await result, "page");
+    clock.advance(60_000);
+    assert(!waits.delaysReaders);
+  });
+
   it("by default repeats a reader's refresh in an outage, and passes a refusal on", async () => {
     const { clock } = fixture;
     const waits = new WaitPolicy({ ...syncDefaults, servesStale: false, clock });

@@ -21,6 +21,7 @@ const metaSchemas: ReadonlyMap<string, Schema<unknown>> = new Map<string, Schema
   [keys.clusterKey, model.cluster],
   [keys.termsKey, model.terms],
   [keys.clockKey, model.stateClock],
+  [keys.clockStopsKey, model.clockStops],
   [keys.configurationKey, model.storedConfiguration],
   [keys.mountIdsKey, model.mountIds],
   [keys.inodeCountKey, model.count],

@@ -29,6 +29,7 @@ import { clockKey } from "./core/keys.ts";
 import { overBudget, RowBudget } from "./context/row-budget.ts";
 import { type StateClock, stateClock } from "./core/model.ts";
 import { clockOf, clusterOf } from "./core/queries.ts";
+import { noteClockStop } from "./mounts/sync-interval.ts";
 import { admit, cacheResponse } from "./sessions/session-table.ts";
 import { requireQuotas } from "./policies/quotas.ts";
 import { UsageLedger } from "./context/usage-ledger.ts";
@@ -130,6 +131,7 @@ function advanceClock(state: TransactionalState, entry: EntryPayload): StateCloc
     wallTime: isLater(entry.wallTime, before.wallTime) ? entry.wallTime : before.wallTime,
   };
   state.write(stateClock, clockKey, clock);
+  noteClockStop(state, before, clock);
   return clock;
 }
 

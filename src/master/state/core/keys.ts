@@ -97,6 +97,7 @@ function idKeys<Id extends number>(make: (value: Id) => string): (value: Id) => 
 export const clusterKey = "meta/cluster";
 export const termsKey = "meta/terms";
 export const clockKey = "meta/clock";
+export const clockStopsKey = "meta/clockStops";
 /** The last committed cluster membership. */
 export const configurationKey = "meta/configuration";
 /** Ids of all mounts. */

@@ -121,6 +121,12 @@ export type AbandonedWrite = Infer<typeof abandonedWrite>;
 export const stateClock = struct({ clusterTimeMs: unsigned(), wallTime: timestamp });
 export type StateClock = Infer<typeof stateClock>;
 
+/**
+ * `meta/clockStops`, from format 18: the cluster time at which the replicated clock last resumed after
+ * standing still, and the wall time that it has missed in all its stops.
+ */
+export const clockStops = struct({ resumedAtMs: unsigned(), missedMs: unsigned() });
+
 /** `meta/tree`: namespace-wide policy counts. */
 export const tree = struct({
   /** Number of policies with a quota. */

@@ -11,12 +11,22 @@ import { parseIntervalMs } from "../../../lib/units.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import { syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, patchMount, refuse } from "../context/context.ts";
-import { syncIntervalsKey } from "../core/keys.ts";
+import { type Context, patchMount, refuse, type TransactionalState } from "../context/context.ts";
+import { clockStopsKey, syncIntervalsKey } from "../core/keys.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import { type Inode, type Mount, presence } from "../core/model.ts";
+import { clockStops, type Inode, type Mount, presence, type StateClock } from "../core/model.ts";
 import { ownPolicy } from "../core/path-policies.ts";
-import { ancestorsOf, inodeOf, isDataSetRoot, mountOf, mountsOf } from "../core/queries.ts";
+import {
+  ancestorsOf,
+  clusterOf,
+  inodeOf,
+  isDataSetRoot,
+  mountOf,
+  mountsOf,
+} from "../core/queries.ts";
+
+/** Between two entries, wall time may gain this much on cluster time without counting as a stop. */
+const toleratedMs = 1000;
 
 /** Returns the interval from a mount's options, or undefined if it is missing or invalid. */
 export function syncIntervalOfMount(mount: Pick<Mount, "options">): number | undefined {
@@ -82,7 +92,29 @@ export function freshSinceMs(
   if (isDataSetRoot(reader, directory)) return -Infinity;
   const { intervalMs } = syncIntervalOf(reader, directory.id, clusterIntervalMs);
   const expiredAtMs = mountOf(reader, directory.mountId)?.expiredAtMs ?? -Infinity;
-  return Math.max(intervalMs < 0 ? -Infinity : nowMs - intervalMs, expiredAtMs + 1);
+  const dueMs = intervalMs < 0 ? -Infinity : nowMs - intervalMs;
+  const stops = reader.read(clockStops, clockStopsKey);
+  const dueBeforeStopMs = stops && Math.min(dueMs + stops.missedMs, stops.resumedAtMs + 1);
+  return Math.max(dueMs, dueBeforeStopMs ?? dueMs, expiredAtMs + 1);
+}
+
+/**
+ * Records the wall time that cluster time has missed between two log entries. A cluster is stopped for the
+ * night, and a file changes in the UFS. In the morning, last evening's listing is only seconds old in
+ * cluster time, and must count as expired nonetheless.
+ */
+export function noteClockStop(
+  state: TransactionalState,
+  before: StateClock,
+  after: StateClock,
+): void {
+  const offsetMsOf = ({ wallTime, clusterTimeMs }: StateClock) =>
+    wallTime.sec * 1000 + Math.floor(wallTime.nsec / 1e6) - clusterTimeMs;
+  const stopMs = offsetMsOf(after) - offsetMsOf(before);
+  if (stopMs <= toleratedMs || (clusterOf(state)?.version ?? 0) < 18) return;
+  const earlierMs = state.read(clockStops, clockStopsKey)?.missedMs ?? 0;
+  const missedMs = Math.min(earlierMs + stopMs, Number.MAX_SAFE_INTEGER);
+  state.write(clockStops, clockStopsKey, { resumedAtMs: after.clusterTimeMs, missedMs });
 }
 
 /** Forces every directory to be listed again on its next access. */

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
-import { syncIntervalOf } from "../../../../src/master/state/mounts/sync-interval.ts";
+import { freshSinceMs, syncIntervalOf } from "../../../../src/master/state/mounts/sync-interval.ts";
 import { modifiedAt } from "../../../../src/gateway/s3/listing/parameters.ts";
 import { statusOf } from "../../../../src/master/state/core/queries.ts";
 import {
@@ -326,6 +326,24 @@ describe("a refresh listing", () => {
 });
 
 describe("the sync interval of a directory", () => {
+  it("includes the time for which the cluster has stood still", () => {
+    const machine = Machine.make();
+    const listedAtMs = (machine.clusterTimeMs = 100_000);
+    machine.create("/before");
+    const isFresh = (atMs: number, intervalMs = 60_000) =>
+      atMs >= freshSinceMs(machine.state, machine.inode(rootInodeId), intervalMs, listedAtMs + 5);
+    const standStill = (seconds: number) => {
+      machine.wallSeconds += seconds;
+      machine.create(`/after-${seconds}`);
+    };
+    standStill(25);
+    assert(isFresh(listedAtMs));
+    standStill(40);
+    assert(!isFresh(listedAtMs));
+    assert(isFresh(listedAtMs + 1), "a listing after the stop");
+    assert(isFresh(listedAtMs, -1), "without syncs");
+  });
+
   it("is that of the nearest directory, mount or cluster", () => {
     const machine = Machine.make();
     const root = mountAt(machine);

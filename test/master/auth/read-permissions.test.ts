@@ -36,7 +36,7 @@ class Served {
     const layouts = { layoutOf, isLost: () => false, awaitsObject: () => false };
     const parts = {
       metastore: state,
-      config: { master: {} },
+      config: { master: { syncIntervalMs: -1 } },
       clock: systemClock,
       leadership: {
         leaderTerm: {},

@@ -1,8 +1,8 @@
 /**
  * Reads and describes an object as it is stored.
  *
- * R2 and Google's S3 endpoint decompress an object with `Content-Encoding: gzip` unless the client
- * accepts gzip. They then ignore the range, and omit the length or send another. Always accepting gzip
+ * R2 and Google's S3 endpoint decompress an object with a `Content-Encoding` unless the client
+ * accepts that. They then ignore the range, and omit the length or send another. Always accepting it
  * is no remedy, because R2 would compress plain objects. Only a request that has met such a response
  * is therefore repeated with `Accept-Encoding`.
  */
@@ -30,8 +30,8 @@ export async function headObject(
   operation: string,
   abortSignal?: AbortSignal,
 ): Promise<Head> {
-  for (const acceptsGzip of [false, true]) {
-    const control = { abortSignal, isShortRead: true, acceptsGzip };
+  for (const acceptsEncodings of [false, true]) {
+    const control = { abortSignal, isShortRead: true, acceptsEncodings };
     const input = controlled({ Bucket, ...object }, control);
     const head = await client.send(new sdk.HeadObjectCommand(input));
     if (isOtherId(head.VersionId, object.VersionId))
@@ -46,7 +46,7 @@ export async function getObject(
   connection: Connection,
   key: string,
   wanted: ReadOptions,
-  acceptsGzip = false,
+  acceptsEncodings = false,
 ): Promise<(Download & { readonly head: Head }) | undefined> {
   const { sdk, client, bucket: Bucket } = connection;
   const { offset, length, signal: abortSignal, buffered = false } = wanted;
@@ -56,8 +56,8 @@ export async function getObject(
   const etag = conditionOf(fingerprint);
   const IfMatch = etag === undefined ? undefined : `"${etag}"`;
   const Range = `bytes=${offset}-${offset + length - 1}`;
-  const directBytes = buffered && etag !== undefined && !acceptsGzip ? length : undefined;
-  const control = { abortSignal, isShortRead: buffered, directBytes, acceptsGzip };
+  const directBytes = buffered && etag !== undefined && !acceptsEncodings ? length : undefined;
+  const control = { abortSignal, isShortRead: buffered, directBytes, acceptsEncodings };
   const input = controlled({ Bucket, Key: key, VersionId, Range, IfMatch }, control);
   const head = await client.send(new sdk.GetObjectCommand(input)).catch((thrown: unknown) => {
     if (httpStatusOf(thrown) === 416) return unsatisfiable(thrown);
@@ -91,7 +91,7 @@ export async function getObject(
     return { chunks: range.chunks, length: range.length, fingerprint: pinned, head };
   } catch (thrown) {
     const mayBeDecompressed = status === 200 && hasCode(thrown, "ProtocolError", "Stale");
-    if (acceptsGzip || !mayBeDecompressed) throw thrown;
+    if (acceptsEncodings || !mayBeDecompressed) throw thrown;
     return getObject(connection, key, wanted, true);
   }
 }

@@ -32,8 +32,8 @@ export interface RequestControl {
   readonly abortSignal?: AbortSignal | undefined;
   /** The response is short. Such requests have their own connections, which no download can hold. */
   readonly isShortRead?: boolean;
-  /** Sends `Accept-Encoding: gzip`. See download.ts. */
-  readonly acceptsGzip?: boolean;
+  /** Sends `Accept-Encoding`. See download.ts. */
+  readonly acceptsEncodings?: boolean;
   /** Throws to prevent an attempt. */
   readonly beforeAttempt?: () => void;
   /** Receives the `Date` of a successful response, in seconds. */
@@ -132,7 +132,7 @@ export class ControlledHandler extends NodeHttpHandler {
     control.firstResponse = undefined;
     if (firstResponse !== undefined) return { response: firstResponse };
     // The header is not signed, because Google's front end changes it.
-    if (control.acceptsGzip === true) request.headers["accept-encoding"] = "gzip";
+    if (control.acceptsEncodings === true) request.headers["accept-encoding"] = "gzip, br, zstd";
     // A part of a huge object has up to 5 GiB, but TLS takes less than 2 GiB in one write.
     const body: unknown = request.body;
     if (body instanceof Uint8Array && body.length > maxWriteBytes)

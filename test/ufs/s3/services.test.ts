@@ -108,6 +108,7 @@ describe("a bucket of a cloud service", () => {
           request.headers["accept-encoding"] ? asStored(request) : { headers, body: plain };
         for (const buffered of [true, false])
           assert.deepEqual(await read(buffered), stored.subarray(4, 12));
+        assert.equal(requests[1]!.headers["accept-encoding"], "gzip, br, zstd");
         assert.doesNotMatch(requests[1]!.headers.authorization!, /accept-encoding/);
       });
 

@@ -423,7 +423,7 @@ describe("the weir command", () => {
       const context = {
         cwd: directory,
         connect: () => Promise.resolve(client as never),
-        environment: { REGION: "north" },
+        environment: { REGION: "north\r" },
       };
       const mount = ["fs", "mount", "/p", "s3://p", "--option-file", "o"];
       await weir([...mount, "--option", "region=@env:REGION"], context);

@@ -56,7 +56,8 @@ export function ufsOptions(
       if (!value.startsWith(prefix)) return [key, value];
       const name = value.slice(prefix.length);
       const found = context.environment[name];
-      if (found !== undefined) return [key, found];
+      // A shell keeps the CR of a .env file with Windows line ends.
+      if (found !== undefined) return [key, found.trim()];
       throw new WeirError(
         "InvalidArgument",
         `Cannot use the option "${key}": the environment has no variable "${name}"`,

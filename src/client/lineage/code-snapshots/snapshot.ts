@@ -18,6 +18,9 @@ import { importedFiles } from "./imports.ts";
 import { withInterpreter } from "./interpreter.ts";
 import { filesBelow, kindAt } from "./local-files.ts";
 
+/** The kernel takes the CR for a part of the interpreter's name, and reports the script as missing. */
+const windowsShebang = /^#! *(\S*\/env +)?\S+\r\n/;
+
 export interface LocalCodeOptions {
   /** The absolute directory against which relative paths are resolved. */
   readonly cwd: string;
@@ -81,6 +84,8 @@ async function snapshot(job: Job, base: JobCode, allows: (use: Approval) => bool
   for (const path of approved) {
     if (!paths.has(path)) continue;
     const { content, isExecutable } = await readCode(path);
+    if (path === resolve(startsIn, job.argv[0] ?? "") && windowsShebang.test(content.toString()))
+      throw refusal(`"${path}" has Windows line ends (CRLF); save it with Unix line ends`);
     const file = codeFileOf(path, content, isExecutable);
     files.set(path, file);
     const problem = validateCode({ ...base, files: [...files.values()] });

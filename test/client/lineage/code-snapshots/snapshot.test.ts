@@ -50,6 +50,14 @@ describe("a code snapshot", () => {
     ]);
   });
 
+  it("names Windows line ends that keep a script from starting", async () => {
+    await writeFiles(cwd, { "crlf.py": "#!/usr/bin/env python3\r\nprint()\r\n" });
+    const record = (...argv: string[]) =>
+      withLocalCode(shellJob("", { shell: false, argv }), { cwd });
+    await assert.rejects(record("./crlf.py"), /crlf.py" has Windows line ends/);
+    assert.equal((await record("python3", "crlf.py")).code!.files.length, 1);
+  });
+
   it("omits installed programs, data files and hidden files", async () => {
     assert.deepEqual(await filesOf(`venv/bin/python /usr/bin/ldd ${cwd}/log >log`), []);
     assert.deepEqual(await filesOf("true", "pkg", "venv"), pkg);

@@ -15,6 +15,7 @@ const mention = new RegExp(
     String.raw`\b(?<missing>no inode \d+ exists)`,
     String.raw`\b(?<inode>[Ii]node) (?:id )?${number}(?<isA> is a )?`,
     String.raw`\b(?<directory>directory) ${number}`,
+    String.raw`\b(?<block>block) \d+ of "\d+\.\d+"`,
     String.raw`\bblock file \d+\.\d+`,
   ].join("|"),
   "gs",
@@ -41,7 +42,7 @@ export function withoutInodes(message: string, path?: string): string {
 }
 
 function replacementOf(match: RegExpExecArray, path: string | undefined): string {
-  const { name, parent, missing, inode, isA, directory } = match.groups!;
+  const { name, parent, missing, inode, isA, directory, block } = match.groups!;
   if (name !== undefined) {
     const isEntry = parent !== undefined || entryOperation.test(match.input.slice(0, match.index));
     const full = isEntry && path !== undefined ? pathTo(name, path) : undefined;
@@ -55,7 +56,8 @@ function replacementOf(match: RegExpExecArray, path: string | undefined): string
     return path === undefined ? `${inode === "Inode" ? "The" : "the"} file` : `"${path}"`;
   if (directory !== undefined)
     return path === undefined ? "the directory" : `a directory of "${path}"`;
-  return path === undefined ? "a block file" : `a block file of "${path}"`;
+  const part = block === undefined ? "a block file" : "a block";
+  return path === undefined ? part : `${part} of "${path}"`;
 }
 
 /** Returns the start of `path` that ends with the component `name`, if there is one. */

@@ -13,6 +13,7 @@ describe("An error message for users", () => {
     ['Cannot look up "b": no such name', 'Cannot look up "/a/b": no such name'],
     ["Cannot load directory 4: busy", 'Cannot load a directory of "/a/b": busy'],
     ["Cannot run job 3: Cannot read inode 9: lost", "Cannot run job 3: Cannot read the file: lost"],
+    ['Cannot read block 0 of "5.1024": no replica', 'Cannot read a block of "/a/b": no replica'],
     ["Inode 5 cannot be read: closed", '"/a/b" cannot be read: closed'],
     ['Cannot find "/inode 5/x"y inode 6": gone', undefined],
     [`Cannot run job 3${quoteJobOutput("error", "bad inode 7")}`, undefined],

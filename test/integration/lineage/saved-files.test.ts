@@ -322,8 +322,9 @@ describe("Saved files in a bucket [needs: s3]", function () {
   });
 
   it("are restored and fetched whole", async () => {
+    // The files are renamed into place. One that was last seen open before a failure is not saved.
     const script = `[ ! -e $D/sum ] || { cd $D; sha256sum -c sum >{out}; exit; }
-      head -c 40000000 /dev/urandom >$D/model; cd $D; sha256sum model >sum; exit 1`;
+      head -c 40000000 /dev/urandom >model; sha256sum model >sum; mv model sum $D; exit 1`;
     await run("bucket", script, "--resumable");
     const saved = join(directory, "saved");
     assert.deepEqual(pathsOf(await failure("bucket", "--save", saved)), [

@@ -176,13 +176,11 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   const { clusterName } = config;
   const streams = { clusterName, logger, deadlineMs: attemptTimeoutMs(operationTimeoutMs) };
   const own = createBlockClient(pool, streams);
-  const { dataThreads: maxThreads = defaultDataThreads(), readAheadBytes } = config.client;
-  // Parts do not fill their last buffer, and writers need some too.
-  const limits = { maxThreads, sharedBytes: 1.5 * readAheadBytes };
+  const { dataThreads: maxThreads = defaultDataThreads() } = config.client;
   const transport =
     maxThreads === 0
       ? own
-      : new ThreadedBlockClient({ ...streams, ...limits, own, pool, security, name });
+      : new ThreadedBlockClient({ ...streams, maxThreads, own, pool, security, name });
   const blocks = withTokenRenewal(transport, (token) => {
     const limits = { deadlineMs: operationTimeoutMs, idempotent: true };
     return masters.call(masterApi.renewBlockToken, { token }, limits);

@@ -8,7 +8,7 @@ import { readSync } from "node:fs";
 import type { ServerResponse } from "node:http";
 import { TLSSocket } from "node:tls";
 import type { FileBytes, FileHandle, ReadRange } from "../client/file-system.ts";
-import { pooledBuffer, recycle } from "../lib/buffer-pool.ts";
+import { pooledBuffer, recycle } from "../lib/memory/buffer-pool.ts";
 import { unitBytes } from "../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../lib/errors.ts";
 import { shareEventLoop } from "../lib/event-loop.ts";

@@ -2,7 +2,7 @@
  * Assembles a gateway, which serves the REST API, the S3 API and the dashboard. It stores nothing,
  * so several can run behind a load balancer, and it starts even while the cluster is down.
  */
-import { totalmem } from "node:os";
+import { machineMemoryBytes } from "../lib/memory/limit.ts";
 import { registerProcess } from "../diagnostics/registration.ts";
 import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
@@ -35,7 +35,7 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
   const credentials = loadCredentials(config, "gateway");
   const service = await startService(config, logger, credentials);
   const { monitor } = service.gateway;
-  const memoryBytes = Math.min(totalmem(), process.constrainedMemory() || Infinity);
+  const memoryBytes = machineMemoryBytes();
   const limits = poolLimits(config, { cores: cpuLimit(), memoryBytes });
   const pool = limits.max > 1 ? new ProcessPool(service, limits) : undefined;
   monitor.metrics?.collect("weir_gateway_processes", () => pool?.size ?? 1);

@@ -8,7 +8,7 @@
  *
  * Source: https://docs.nats.io/reference/reference-protocols/nats-protocol (MSG, HMSG).
  */
-import { pooledBuffer } from "../../lib/buffer-pool.ts";
+import { pooledBuffer } from "../../lib/memory/buffer-pool.ts";
 
 /**
  * Size of the shared read buffer. A larger message gets its own buffer, so only the first part of

@@ -8,7 +8,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { Overloaded } from "../../lib/fair-queue.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { ReadBatchHeader } from "../messages.ts";
-import { recycle } from "../../lib/buffer-pool.ts";
+import { recycle } from "../../lib/memory/buffer-pool.ts";
 import { stripeBytes } from "../pages.ts";
 import type { ServerStream } from "../server-stream.ts";
 import {

@@ -15,7 +15,7 @@ import { crc32 } from "../../lib/codec/crc32.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { shareEventLoop } from "../../lib/event-loop.ts";
 import type { BlockConnection } from "../nats-connection/connection.ts";
-import { pooledBuffer, recycle } from "../../lib/buffer-pool.ts";
+import { pooledBuffer, recycle } from "../../lib/memory/buffer-pool.ts";
 import type { StoredRange } from "../types.ts";
 
 /** The place of a stored range in a read stream. */

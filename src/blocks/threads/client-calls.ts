@@ -41,10 +41,10 @@ interface WriterFunctions {
 
 export interface ClientThreadFunctions extends WriterFunctions, RevocationFunctions {
   /**
-   * Fills shared buffers with verified bytes, and returns their number. That is the whole length,
+   * Fills a shared buffer with verified bytes, and returns their number. That is the whole length,
    * or 0 if the thread has no connection.
    */
-  read(transfer: Transfer, request: BlockRead, buffers: readonly Uint8Array[]): Promise<number>;
+  read(transfer: Transfer, request: BlockRead, buffer: Uint8Array): Promise<number>;
   /** Cancels a read or aborts a write. */
   cancel(id: number): void;
 }

@@ -7,7 +7,7 @@ import { serveThread } from "../../lib/threads/pool.ts";
 import { type Wait, waitChannel } from "../../lib/waits.ts";
 import { createBlockClient } from "../client.ts";
 import type { NatsServer } from "../nats-connection/access.ts";
-import { copyBytes, recycle, sharedBufferBytes } from "../../lib/buffer-pool.ts";
+import { copyBytes, recycle } from "../../lib/memory/buffer-pool.ts";
 import { ConnectionPool } from "../nats-connection/pool.ts";
 import { type BlockFileWriter, writeChunks } from "../types.ts";
 import type {
@@ -56,12 +56,12 @@ serveThread<ClientThreadSettings, ClientMainFunctions>(({ settings, main, logger
   }
 
   return {
-    async read(transfer, request, buffers) {
+    async read(transfer, request, buffer) {
       let filled = 0;
       const onQueued = (isQueued: boolean) => main.notify("queued", transfer.id, isQueued);
       await ifConnected(transfer, async (signal) => {
         for await (const chunk of client.read(transfer.worker, request, { signal, onQueued })) {
-          scatter(chunk, buffers, filled);
+          copyBytes(chunk, buffer, filled);
           recycle(chunk);
           if (filled === 0 && chunk.length < request.length)
             main.notify("filled", transfer.id, chunk.length);
@@ -108,13 +108,3 @@ serveThread<ClientThreadSettings, ClientMainFunctions>(({ settings, main, logger
     revoke: (ids) => credentials?.revocations.add(ids),
   } satisfies ClientThreadFunctions;
 });
-
-/** Copies `chunk` to byte `position` of consecutive shared buffers. */
-function scatter(chunk: Uint8Array, buffers: readonly Uint8Array[], position: number): void {
-  for (let at = 0; at < chunk.length;) {
-    const offset = (position + at) % sharedBufferBytes;
-    const piece = chunk.subarray(at, at + sharedBufferBytes - offset);
-    copyBytes(piece, buffers[Math.floor((position + at) / sharedBufferBytes)]!, offset);
-    at += piece.length;
-  }
-}

@@ -14,7 +14,7 @@ import { endWait, waitChannel } from "../../lib/waits.ts";
 import { PathEstimate } from "../flow-control/path-estimate.ts";
 import { minWindowBytes } from "../flow-control/read-window.ts";
 import type { NatsSecurity } from "../nats-connection/access.ts";
-import { recycle, retain, sharedBufferBytes, sharedBuffers } from "../../lib/buffer-pool.ts";
+import { recycle, retain, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
 import type { ConnectionPool } from "../nats-connection/pool.ts";
 import type {
   BlockClient,
@@ -42,8 +42,6 @@ export interface ThreadedClientOptions extends Omit<ClientThreadSettings, "trust
   readonly pool: ConnectionPool;
   readonly security: NatsSecurity | undefined;
   readonly maxThreads: number;
-  /** Limits the shared memory of the process. */
-  readonly sharedBytes: number;
   readonly logger: Logger;
 }
 
@@ -81,7 +79,7 @@ export class ThreadedBlockClient implements BlockClient {
     this.#stopForwarding = security && forwardRevocations(security.credentials, this.threads);
   }
 
-  /** The caller should `recycle` each chunk. Otherwise reads soon stay on the main thread. */
+  /** The caller should `recycle` each chunk. Shared memory is not collected in time. */
   read(worker: WorkerId, request: BlockRead, options: ReadControl) {
     // A thread's window may be taken by the reads that an urgent one is to overtake.
     return request.length < minReadBytes || options.isUrgent === true
@@ -94,11 +92,11 @@ export class ThreadedBlockClient implements BlockClient {
     blockFile: BlockFileId,
     options: OpenOptions,
   ): Promise<BlockFileWriter> {
-    const { own, sharedBytes } = this.#options;
+    const { own } = this.#options;
     if (options.isLarge === true && chain[0] !== undefined) {
       const transfer = await this.#transfer(chain[0], options.signal);
       const thread = await this.threads.acquireForLong();
-      const writer = thread && new ThreadedWriter(thread, transfer, sharedBytes);
+      const writer = thread && new ThreadedWriter(thread, transfer);
       if (await writer?.open(chain, blockFile, options)) return writer!;
     }
     return own.openBlockFile(chain, blockFile, options);
@@ -117,19 +115,17 @@ export class ThreadedBlockClient implements BlockClient {
 
   async *#readLarge(worker: WorkerId, request: BlockRead, control: ReadControl) {
     const { signal } = control;
-    const { own, sharedBytes } = this.#options;
+    const { own } = this.#options;
     const transfer = await this.#transfer(worker, signal);
     signal.throwIfAborted();
     // Each thread has a window of its own. A slow link could not empty them all in time.
     const limit = 1 + Math.floor(this.#recent.bytesAt(performance.now()) / minWindowBytes);
     const thread = this.threads.acquire(limit);
-    const count = Math.ceil(request.length / sharedBufferBytes);
-    const buffers = thread && sharedBuffers(count, sharedBytes);
-    if (thread === undefined || buffers === undefined) {
-      thread?.release();
+    if (thread === undefined) {
       yield* own.read(worker, request, control);
       return;
     }
+    const buffer = sharedBuffer(request.length);
     const state = { filled: 0, isOver: false, failure: undefined as Error | undefined };
     let wake: (() => void) | undefined;
     const update = (change: Partial<typeof state>) => {
@@ -140,7 +136,7 @@ export class ThreadedBlockClient implements BlockClient {
     signal.addEventListener("abort", cancel);
     this.#onFilled.set(transfer.id, (filled) => update({ filled }));
     this.#onQueued.set(transfer.id, control.onQueued);
-    const call = thread.call("read", transfer, request, buffers).then(
+    const call = thread.call("read", transfer, request, buffer).then(
       (filled) => update({ filled, isOver: true }),
       (error: unknown) => update({ failure: error as Error, isOver: true }),
     );
@@ -149,9 +145,7 @@ export class ThreadedBlockClient implements BlockClient {
       while (done < state.filled || !state.isOver) {
         if (done === state.filled) await new Promise<void>((resolve) => (wake = resolve));
         else {
-          const offset = done % sharedBufferBytes;
-          const buffer = buffers[Math.floor(done / sharedBufferBytes)]!;
-          const chunk = buffer.subarray(offset, offset + state.filled - done);
+          const chunk = buffer.subarray(done, state.filled);
           done += chunk.length;
           yield retain(chunk);
         }
@@ -164,7 +158,7 @@ export class ThreadedBlockClient implements BlockClient {
       if (!state.isOver) cancel();
       this.#recent.noteConsumed(done, performance.now());
       void call.then(() => {
-        buffers.forEach(recycle);
+        recycle(buffer);
         thread.release();
       });
     }

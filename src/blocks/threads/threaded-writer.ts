@@ -6,7 +6,7 @@ import { chunkChecksumsOf } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { PoolThread } from "../../lib/threads/pool.ts";
-import { copyBytes, recycle, sharedBufferBytes, sharedBuffers } from "../../lib/buffer-pool.ts";
+import { copyBytes, recycle, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
 import type { BlockFileId, BlockFileWriter, FlushOptions } from "../types.ts";
 import type { ClientThreadFunctions, OpenOptions, Transfer } from "./client-calls.ts";
 
@@ -18,16 +18,14 @@ export class ThreadedWriter implements BlockFileWriter {
   length = 0;
   readonly #thread: PoolThread<ClientThreadFunctions>;
   readonly #transfer: Transfer;
-  readonly #sharedBytes: number;
   #prefersDisk = false;
   #isClosed = false;
   #hasEnded = false;
 
   /** Takes over an acquired thread, and releases it when the stream ends. */
-  constructor(thread: PoolThread<ClientThreadFunctions>, transfer: Transfer, sharedBytes: number) {
+  constructor(thread: PoolThread<ClientThreadFunctions>, transfer: Transfer) {
     this.#thread = thread;
     this.#transfer = transfer;
-    this.#sharedBytes = sharedBytes;
   }
 
   /** Returns false if the thread has no connection. See `BlockClient.openBlockFile`. */
@@ -91,11 +89,10 @@ export class ThreadedWriter implements BlockFileWriter {
   }
 
   #copyOf(chunk: Uint8Array): Uint8Array {
-    const fits = chunk.length >= minSharedBytes && chunk.length <= sharedBufferBytes;
-    const shared = fits ? sharedBuffers(1, this.#sharedBytes)?.[0] : undefined;
-    if (shared === undefined) return new Uint8Array(chunk);
+    if (chunk.length < minSharedBytes) return new Uint8Array(chunk);
+    const shared = sharedBuffer(chunk.length);
     copyBytes(chunk, shared);
-    return shared.subarray(0, chunk.length);
+    return shared;
   }
 
   #end(): void {

@@ -10,7 +10,7 @@ import { bufferChecksumOf, checksummed } from "../../lib/codec/chunk-checksums.t
 import { chunkCost, type CreditShare, smallestChunkBytes } from "../flow-control/credit.ts";
 import { WriteWindow } from "../flow-control/write-window.ts";
 import type { Message, OpenHeader } from "../messages.ts";
-import { recycle } from "../../lib/buffer-pool.ts";
+import { recycle } from "../../lib/memory/buffer-pool.ts";
 import type { ServerStream } from "../server-stream.ts";
 import {
   type BlockClient,

@@ -2,7 +2,7 @@
  * Lets a read leave bytes in the buffers in which they were received. A caller that passes them on
  * with a vectored write then saves a copy.
  */
-import { copyBytes, recycle, retain } from "../../lib/buffer-pool.ts";
+import { copyBytes, recycle, retain } from "../../lib/memory/buffer-pool.ts";
 
 export class Gather {
   /** Set if the file had no writer in this client, so that the bytes may be passed on later. */

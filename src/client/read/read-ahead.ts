@@ -12,7 +12,7 @@
  * 3. Parts never overlap. Only the pages that a read has asked for may exceed the memory budget.
  * 4. A stream belongs to one table, and all users of a table read the same version.
  */
-import { copyBytes, recycle } from "../../lib/buffer-pool.ts";
+import { copyBytes, recycle } from "../../lib/memory/buffer-pool.ts";
 import { pageBytes } from "../../blocks/pages.ts";
 import { maxGetBytes } from "../../blocks/read/get.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";

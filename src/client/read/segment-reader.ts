@@ -4,7 +4,7 @@
  * block file. Everything else is streamed.
  */
 import { allowsRead } from "../../blocks/access.ts";
-import { copyBytes, recycle } from "../../lib/buffer-pool.ts";
+import { copyBytes, recycle } from "../../lib/memory/buffer-pool.ts";
 import { maxGetBytes } from "../../blocks/read/get.ts";
 import { readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient } from "../../blocks/types.ts";

@@ -20,6 +20,7 @@ async function load() {
     mprotect: library.declareAsync("int mprotect(intptr_t, size_t, int)"),
     madvise: library.declareAsync("int madvise(intptr_t, size_t, int)"),
     munmap: library.declareAsync("int munmap(intptr_t, size_t)"),
+    addressOf: (array: ArrayBufferView) => library.addressOf(array),
     pageBytes: library.declare("int getpagesize()")(),
   };
 }

@@ -4,7 +4,7 @@
  * cause page faults and full garbage collections. Copying them into pooled buffers costs less.
  */
 import { IncomingMessage } from "node:http";
-import { pooledBuffer, recycle, retain } from "../../lib/buffer-pool.ts";
+import { pooledBuffer, recycle, retain } from "../../lib/memory/buffer-pool.ts";
 
 const bufferBytes = 1024 * 1024;
 /** A slow download is passed on at this interval, so that its readers and timeouts see progress. */

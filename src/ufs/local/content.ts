@@ -5,7 +5,7 @@ import { type FileHandle, link, lstat, open, rename, unlink } from "node:fs/prom
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { ignoring, writeAll, syncPath } from "../../lib/os/file-io.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import { pooledBuffer } from "../../lib/buffer-pool.ts";
+import { pooledBuffer } from "../../lib/memory/buffer-pool.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Anchor } from "./anchor.ts";
 import { conflictError, requireExpected } from "../conditions.ts";

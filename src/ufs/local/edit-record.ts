@@ -11,7 +11,7 @@
  */
 import { type BigIntStats, constants } from "node:fs";
 import { type FileHandle, open } from "node:fs/promises";
-import { pooledBuffer } from "../../lib/buffer-pool.ts";
+import { pooledBuffer } from "../../lib/memory/buffer-pool.ts";
 import { ignoring, writeAll } from "../../lib/os/file-io.ts";
 import { areSameBytes } from "../conditions.ts";
 import { replacedName } from "../paths.ts";

@@ -7,7 +7,7 @@
  * 2. A join never reads the UFS.
  * 3. Only a load may evict data that is not a second copy.
  */
-import { recycle } from "../../lib/buffer-pool.ts";
+import { recycle } from "../../lib/memory/buffer-pool.ts";
 import { stripeBytes } from "../../blocks/pages.ts";
 import type { BlockFileId } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";

@@ -5,7 +5,7 @@
  * stayed in memory ever since, like those of a mount's own page cache. The others are verified again.
  */
 import { stat } from "node:fs/promises";
-import { totalmem } from "node:os";
+import { machineMemoryBytes } from "../../lib/memory/limit.ts";
 import { Readable } from "node:stream";
 import { finished } from "node:stream/promises";
 import { LRUCache } from "lru-cache";
@@ -48,7 +48,7 @@ export class VerifiedFiles {
   readonly #options: Options;
   readonly #verifications = new WeakMap<BlockFile, Verification>();
   /** The page cache that this process fills counts toward its container's limit. */
-  readonly #memoryBytes = Math.min(totalmem(), process.constrainedMemory() || Infinity);
+  readonly #memoryBytes = machineMemoryBytes();
   /** By path. Their total size is limited, because page tables outlast evicted pages. */
   readonly #watches = new LRUCache<string, PageWatch>({
     max: maxWatches,

@@ -5,7 +5,7 @@
  * shared memory. A hung disk thus blocks no data thread, and a slow network is not taken for one.
  */
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
-import { pooledBuffer, recycle } from "../../lib/buffer-pool.ts";
+import { pooledBuffer, recycle } from "../../lib/memory/buffer-pool.ts";
 import { pageBytes } from "../../blocks/pages.ts";
 import { SharedBuffers, sharedBufferBytes } from "../threads/shared-buffers.ts";
 import {

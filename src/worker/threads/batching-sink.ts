@@ -7,7 +7,7 @@
  * 2. A flush, or a close that keeps the data, first waits for all appends and throws their error.
  */
 import { BlockChecksums } from "../../blocks/block-checksums.ts";
-import { copyBytes } from "../../lib/buffer-pool.ts";
+import { copyBytes } from "../../lib/memory/buffer-pool.ts";
 import type { BlockFileSink } from "../../blocks/types.ts";
 import { partOf, unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import type { Channel } from "../../lib/threads/channel.ts";

@@ -1,6 +1,6 @@
 /** Fetches of adjacent pages, and the queue that bounds their memory. */
 import { setMaxListeners } from "node:events";
-import { recycle } from "../../lib/buffer-pool.ts";
+import { recycle } from "../../lib/memory/buffer-pool.ts";
 import { pageBytes } from "../../blocks/pages.ts";
 import type { Demand, Sent } from "../../blocks/types.ts";
 import type { WeirError } from "../../lib/errors.ts";

@@ -5,7 +5,7 @@ import { type AddressInfo, createServer, type Server, type Socket } from "node:n
 import { setImmediate } from "node:timers/promises";
 import type { NatsConnection } from "nats";
 import { BlockConnection } from "../../../src/blocks/nats-connection/connection.ts";
-import { pooledBuffer, recycle } from "../../../src/lib/buffer-pool.ts";
+import { pooledBuffer, recycle } from "../../../src/lib/memory/buffer-pool.ts";
 import { connectInBulk } from "../../../src/blocks/nats-connection/transport.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { startNatsServer, type TestNatsServer } from "../../support/servers/nats-server.ts";

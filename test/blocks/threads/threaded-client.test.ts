@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createBlockClient } from "../../../src/blocks/client.ts";
 import { BlockConnection } from "../../../src/blocks/nats-connection/connection.ts";
-import { recycle } from "../../../src/lib/buffer-pool.ts";
+import { recycle } from "../../../src/lib/memory/buffer-pool.ts";
 import { serveBlocks } from "../../../src/blocks/server.ts";
 import { ThreadedBlockClient } from "../../../src/blocks/threads/threaded-client.ts";
 import { blockFileName, type BlockRead } from "../../../src/blocks/types.ts";
@@ -65,7 +65,7 @@ describe("a block client with data threads", function () {
     });
     const served = serveBlocks(connection, { ...named, worker, service, peers: pool });
     const own = createBlockClient(pool, named);
-    const limits = { maxThreads: 1, sharedBytes: 16 * MiB };
+    const limits = { maxThreads: 1 };
     client = new ThreadedBlockClient({ ...named, ...limits, own, pool, security });
     cleanUps.push(() => nats.stop());
     for (const each of [connection, pool, served, client]) cleanUps.push(() => each.close());
@@ -124,7 +124,7 @@ describe("a block client with data threads", function () {
     hasMasters = true;
   });
 
-  it("reads far more than its shared memory on a thread, and passes errors on", async () => {
+  it("reads on a thread, and passes errors on", async () => {
     await withThread();
     for (let offset = 0; offset < 8; offset++) {
       assert.equal(await read({ offset, length: length - offset }), length - offset);

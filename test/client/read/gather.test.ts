@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import * as fc from "fast-check";
-import { pooledBuffer } from "../../../src/lib/buffer-pool.ts";
+import { pooledBuffer } from "../../../src/lib/memory/buffer-pool.ts";
 import { Gather } from "../../../src/client/read/gather.ts";
 import { ReadAhead, ReadBudget } from "../../../src/client/read/read-ahead.ts";
 

@@ -5,7 +5,7 @@ import { createServer, get, type IncomingMessage } from "node:http";
 import type { AddressInfo } from "node:net";
 import { Readable } from "node:stream";
 import * as fc from "fast-check";
-import { recycle } from "../../../src/lib/buffer-pool.ts";
+import { recycle } from "../../../src/lib/memory/buffer-pool.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import { largeChunks } from "../../../src/ufs/http/large-chunks.ts";
 

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { pooledBuffer } from "../../../src/lib/buffer-pool.ts";
+import { pooledBuffer } from "../../../src/lib/memory/buffer-pool.ts";
 import type { MountId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { openUfs } from "../../../src/ufs/open.ts";

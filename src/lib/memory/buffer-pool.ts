@@ -4,6 +4,8 @@
  *
  * Invariant: a buffer is reused only after one `recycle` for its receiver and one for each `retain`.
  */
+import { untilFree } from "../os/guarded-file.ts";
+import { returnSharedMemory, takeSharedMemory } from "./shared-memory.ts";
 
 /** Sizes are rounded up to this, because the headers of equal chunks differ in length. */
 const granuleBytes = 4096;
@@ -18,12 +20,6 @@ const references = new WeakMap<ArrayBufferLike, number>();
 const idle: ArrayBufferLike[] = [];
 let idleBytes = 0;
 
-export const sharedBufferBytes = 1024 * 1024;
-const idleShared: SharedArrayBuffer[] = [];
-/** Shared memory does not trigger garbage collection, so it counts until it has been collected. */
-let sharedCount = 0;
-const collected = new FinalizationRegistry(() => sharedCount--);
-
 /** Returns an uninitialized buffer for one message or chunk. */
 export function pooledBuffer(length: number): Buffer {
   if (length < minBytes || length > maxBytes) return Buffer.allocUnsafeSlow(length);
@@ -36,19 +32,13 @@ export function pooledBuffer(length: number): Buffer {
 }
 
 /**
- * Returns `count` buffers of `sharedBufferBytes` that other threads can access, or undefined if the
- * process would then have more than `limitBytes` of them.
+ * Like `pooledBuffer`, of any size, in memory that other threads can access without a copy. The caller
+ * keeps within its part of the memory limit, and recycles the buffer once no thread uses it.
  */
-export function sharedBuffers(count: number, limitBytes: number): Uint8Array[] | undefined {
-  for (; idleShared.length < count; sharedCount++) {
-    if (sharedCount * sharedBufferBytes >= limitBytes) return undefined;
-    idleShared.push(new SharedArrayBuffer(sharedBufferBytes));
-    collected.register(idleShared.at(-1)!, undefined);
-  }
-  return idleShared.splice(idleShared.length - count).map((memory) => {
-    references.set(memory, 1);
-    return new Uint8Array(memory);
-  });
+export function sharedBuffer(length: number): Buffer {
+  const memory = takeSharedMemory(length);
+  references.set(memory, 1);
+  return Buffer.from(memory, 0, length);
 }
 
 /** Adds a reference to the buffer that `chunk` is part of, and returns `chunk`. */
@@ -62,11 +52,13 @@ export function retain(chunk: Uint8Array): Uint8Array {
  * Drops a reference to the buffer that `chunk` is part of. After the last one, later data may
  * overwrite it. Does nothing for any other memory.
  */
-export function recycle({ buffer }: Uint8Array): void {
+export function recycle(chunk: Uint8Array): void {
+  const { buffer } = chunk;
   const count = references.get(buffer) ?? 0;
   if (count > 0) references.set(buffer, count - 1);
-  if (count !== 1) return;
-  if (buffer instanceof SharedArrayBuffer) return void idleShared.push(buffer);
+  // A call on a hung disk may still access the buffer.
+  if (count !== 1 || untilFree(chunk) !== undefined) return;
+  if (buffer instanceof SharedArrayBuffer) return returnSharedMemory(buffer);
   idle.push(buffer);
   idleBytes += buffer.byteLength;
   while (idleBytes > maxIdleBytes) idleBytes -= idle.shift()!.byteLength;

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { pooledBuffer, recycle } from "../../src/lib/buffer-pool.ts";
+import { pooledBuffer, recycle, sharedBuffer } from "../../../src/lib/memory/buffer-pool.ts";
+import { eventually } from "../../support/eventually.ts";
 
 describe("message buffers", () => {
   const length = 300_000;
@@ -14,6 +15,15 @@ describe("message buffers", () => {
     assert.equal(second.buffer, first.buffer);
     assert.notEqual(pooledBuffer(length).buffer, first.buffer);
   });
+
+  it("give their pages back to the kernel when they are shared and stay unused", async () => {
+    const used = sharedBuffer(1024 * 1024).fill(1);
+    recycle(used);
+    assert.equal(sharedBuffer(1024 * 1024 + 80).buffer, used.buffer);
+    recycle(used);
+    await eventually("the pages to be zero", () => used[500_000] === 0);
+    await eventually("the buffer's reuse", () => sharedBuffer(used.length).buffer === used.buffer);
+  }).timeout(60_000);
 
   it("never take over other memory", () => {
     const foreign = Buffer.alloc(pooledBuffer(length).buffer.byteLength);

@@ -1,0 +1,52 @@
+/**
+ * The one memory limit of a process, and its division into parts. It covers anonymous memory, so it
+ * excludes a worker's tiers and the kernel's page cache.
+ *
+ * The shares are fixed. With a common pool, read-ahead that nobody consumes could hold the memory
+ * which a writer needs to make progress, and every user would need a way to give memory back.
+ */
+import { totalmem } from "node:os";
+import { getEnvironmentData, setEnvironmentData } from "node:worker_threads";
+
+const MiB = 1024 * 1024;
+/** Threads inherit this entry of the environment data when they start. */
+const key = "weir.memoryLimitBytes";
+
+/** The remaining quarter is for code, the main thread's heap, and garbage. */
+const shares = {
+  /** Read-ahead windows and prefetched files; in a worker, downloads and reads in flight. */
+  reads: 0.25,
+  /** Uncommitted data; in a worker, received batches and the parts of uploads. */
+  writes: 0.2,
+  /** Names, attributes, layouts, checksums and pages of indexes. */
+  caches: 0.1,
+  /** The heaps and NATS buffers of data threads. */
+  threads: 0.2,
+} as const;
+
+export type MemoryPart = keyof typeof shares;
+
+/** Returns the memory of the machine, or of the container if that has less. */
+export function machineMemoryBytes(): number {
+  return Math.min(totalmem(), process.constrainedMemory() || Infinity);
+}
+
+/** Returns an eighth of the memory, because a mount, a worker and a gateway share it with programs. */
+export function defaultMemoryLimitBytes(machineBytes = machineMemoryBytes()): number {
+  return Math.floor(Math.min(Math.max(machineBytes / 8, 512 * MiB), 16 * 1024 * MiB));
+}
+
+/** Sets this process's limit, or restores the default. Call it before anything asks for its part. */
+export function setMemoryLimit(bytes: number | undefined): void {
+  setEnvironmentData(key, bytes ?? defaultMemoryLimitBytes());
+}
+
+export function memoryLimitBytes(): number {
+  if (getEnvironmentData(key) === undefined) setMemoryLimit(undefined);
+  return getEnvironmentData(key) as number;
+}
+
+/** Returns the bytes that all users of a part may hold together, in all threads. */
+export function memoryFor(part: MemoryPart): number {
+  return Math.floor(memoryLimitBytes() * shares[part]);
+}

@@ -4,7 +4,7 @@
  * Invariants
  * 1. A caller can do only what the token's user could do, at most after a chmod of its own file.
  * 2. No file becomes setuid or setgid. It would run as the token's user, whom the caller never chose.
- * 3. The kernel never sees a file's setuid or setgid bit, its capabilities (kernel/service.ts) or a
+ * 3. The kernel never sees a file's setuid or setgid bit, its capabilities (kernel/calls/) or a
  *    device's number. A container runtime drops `nosuid` and `nodev` from a read-only bind mount.
  */
 import type { AttributeChanges } from "../client/file-system.ts";

@@ -9,7 +9,6 @@ import { type AddressInfo, createConnection } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { connect, createServer } from "node:tls";
-import { Buffers } from "../../src/fuse/kernel/buffers.ts";
 import { Device } from "../../src/fuse/kernel/device.ts";
 import { setOnRead } from "../../src/lib/os/onread.ts";
 
@@ -19,7 +18,7 @@ describe("private APIs", () => {
     execFileSync("mkfifo", [join(directory, "fifo")]);
     const descriptor = openSync(join(directory, "fifo"), constants.O_RDWR | constants.O_NONBLOCK);
     rmSync(directory, { recursive: true });
-    const device = new Device(new Buffers(), undefined, descriptor);
+    const device = new Device(undefined, descriptor);
     const request = await new Promise((resolve) => {
       device.listen({ onRequest: (message) => resolve(String(message)), onGone: () => undefined });
       writeSync(descriptor, "request");

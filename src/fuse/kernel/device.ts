@@ -15,12 +15,14 @@ import { closeSync, constants, openSync, write, writeSync, writev, writevSync } 
 import { Socket, type SocketConstructorOpts } from "node:net";
 import type { FileBytes } from "../../client/file-system.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { sharedBuffer } from "../../lib/memory/buffer-pool.ts";
 import { hasSparePoolThreads } from "../../lib/os/disk-calls.ts";
-import type { Buffers } from "./buffers.ts";
 import type { Splicer } from "./splicer.ts";
 
 /** Maximum payload of one request or reply. */
 export const maxBytes = 1024 * 1024;
+/** The size of a buffer that takes any request, with its headers. */
+export const messageBytes = maxBytes + 4096;
 /** Copying a smaller reply costs about as much as handing it to another thread. */
 const minThreadBytes = 128 * 1024;
 
@@ -36,7 +38,7 @@ interface StreamBinding {
 }
 
 export interface DeviceListener {
-  /** Handles a request. `message` is overwritten after the call unless `keep` was called. */
+  /** Handles a request. `message` is overwritten after the call, unless `keep` is called. */
   onRequest(message: Buffer): void;
   /** Called when the kernel has closed the connection, as after an unmount. */
   onGone(): void;
@@ -47,10 +49,10 @@ export class Device {
   readonly descriptor: number;
   /** Whether other threads send large replies. */
   usesThreads = false;
-  readonly #buffers: Buffers;
   readonly #splicer: Splicer | undefined;
   #stream: DeviceStream | undefined;
-  #message: Buffer;
+  #message = sharedBuffer(messageBytes);
+  #target = asUnshared(this.#message);
   #isOpen = true;
   /** The end of the last notification. */
   #notified = Promise.resolve();
@@ -58,10 +60,8 @@ export class Device {
   readonly #sending = new Set<Promise<boolean>>();
 
   /** @throws WeirError `NotFound`, `PermissionDenied`, or another error from open(2) */
-  constructor(buffers: Buffers, splicer: Splicer | undefined, inherited?: number) {
-    this.#buffers = buffers;
+  constructor(splicer: Splicer | undefined, inherited?: number) {
     this.#splicer = splicer;
-    this.#message = buffers.take(maxBytes);
     try {
       this.descriptor = inherited ?? openSync("/dev/fuse", constants.O_RDWR | constants.O_NONBLOCK);
     } catch (cause) {
@@ -86,7 +86,7 @@ export class Device {
       return Promise.all([this.#notified, ...this.#sending]).then(() => undefined);
     };
     const stream = new DeviceStream(handle, onClosing, {
-      buffer: () => this.#message,
+      buffer: () => this.#target,
       callback: (length) => {
         listener.onRequest(this.#message.subarray(0, length));
         return true;
@@ -110,13 +110,10 @@ export class Device {
     this.#stream?.resume();
   }
 
-  /** Retains the current request's buffer. Returns a function that releases it. */
-  keep(): () => void {
-    const message = this.#message;
-    this.#message = this.#buffers.take(maxBytes);
-    return () => {
-      this.#buffers.give(message);
-    };
+  /** Leaves the current request's `sharedBuffer` to the caller, who must recycle it. */
+  keep(): void {
+    this.#message = sharedBuffer(messageBytes);
+    this.#target = asUnshared(this.#message);
   }
 
   /**
@@ -183,6 +180,13 @@ export class Device {
       closeSync(this.descriptor);
     }
   }
+}
+
+const unshared = { value: new ArrayBuffer(0) };
+
+/** After each read, Node asks whether the target's `buffer` is detached, which throws for a shared one. */
+function asUnshared(memory: Buffer): Buffer {
+  return Object.defineProperty(memory.subarray(), "buffer", unshared);
 }
 
 /** Wraps /dev/fuse as a socket that reads one request at a time into a supplied buffer. */

@@ -9,7 +9,7 @@ import type { PosixOperations } from "../operations.ts";
 import type { SavedState } from "../saved-state.ts";
 import { attach, type Attachment } from "./attach.ts";
 import { backingCallsOf } from "./backing-calls.ts";
-import { Buffers } from "./buffers.ts";
+import type { ServiceOptions } from "./calls/served-mount.ts";
 import { isKernelThread } from "./callers.ts";
 import { type CLibrary, loadCLibrary } from "../../lib/os/libc.ts";
 import { Device, streamBinding } from "./device.ts";
@@ -17,7 +17,7 @@ import { isDeviceSocket, needsFusermount } from "./fusermount.ts";
 import type { Backlog } from "./handover.ts";
 import { PageDropper } from "./caching/page-dropper.ts";
 import { KernelServer, type KernelServerOptions } from "./server.ts";
-import { Service, type ServiceOptions } from "./service.ts";
+import { Service } from "./service.ts";
 import { Splicer } from "./splicer.ts";
 import type { Config } from "../../lib/config/config.ts";
 
@@ -96,12 +96,11 @@ export async function mountKernel(
   const saved = state.value<SavedConnection>("connection");
   const { inherited } = saved;
   const areLocksShared = inherited?.areLocksShared ?? options.locks === "cluster";
-  const buffers = new Buffers();
   const library = await cLibrary(logger);
   const { dataThreads = defaultDataThreads(), shortCircuit } = options.client;
   const splicer = library && shortCircuit ? new Splicer(library, logger) : undefined;
   const { descriptor } = options;
-  const device = new Device(buffers, splicer, isDeviceSocket(descriptor) ? undefined : descriptor);
+  const device = new Device(splicer, isDeviceSocket(descriptor) ? undefined : descriptor);
   device.usesThreads = dataThreads > 0;
   let attachment: Attachment | undefined;
   try {
@@ -128,7 +127,7 @@ export async function mountKernel(
   const onPassed = () => {
     activity.passedFiles++;
   };
-  const parts = { operations, buffers, clock, lifetimes, dropper, passing, onPassed, state };
+  const parts = { operations, clock, lifetimes, dropper, passing, onPassed, state };
   const { squashed } = options;
   const view = {
     squashed,
@@ -192,7 +191,7 @@ export async function mountKernel(
   // closes the connection, and the caller must not mistake that for an unmount.
   onGone = options.onGone;
   if (isGone) onGone();
-  const save = () => service.saved.refreshAll();
+  const save = () => service.save();
   const saving = setInterval(save, saveEveryMs).unref();
   return {
     device: deviceNumber,

@@ -16,7 +16,6 @@ import { diskBlockBytes } from "../attributes.ts";
 import { errnoFor } from "../failures.ts";
 import { checkMachine } from "../mount-point.ts";
 import { mountDescriptor } from "./attach.ts";
-import { Buffers } from "./buffers.ts";
 import { Device, maxBytes } from "./device.ts";
 import { needsFusermount } from "./fusermount.ts";
 import { negotiate } from "./protocol/negotiation.ts";
@@ -86,7 +85,7 @@ export async function mountReadOnly(
 ): Promise<() => void> {
   const { root, mountPoint, logger } = options;
   await checkMachine();
-  const device = new Device(new Buffers(), undefined);
+  const device = new Device(undefined);
   const send = (unique: number, result: Buffer | number) => {
     const reply = typeof result === "number" ? emptyReply : result;
     seal(reply, unique, typeof result === "number" ? result : 0);

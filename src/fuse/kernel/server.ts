@@ -3,10 +3,10 @@
  *
  * Invariant: every request that expects a reply gets exactly one, whatever its outcome.
  */
-import type { Loan } from "../../client/file-system.ts";
 import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { recycle } from "../../lib/memory/buffer-pool.ts";
 import type { AccessDetails } from "../../lib/access-log.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
@@ -27,7 +27,8 @@ import {
   type Header,
   type ReadBody,
 } from "./protocol/requests.ts";
-import type { Served, Service } from "./service.ts";
+import type { Served } from "./calls/served-mount.ts";
+import type { Service } from "./service.ts";
 import { initFlag2, outHeader, protocol } from "./protocol/structures.ts";
 import { PendingRequests } from "./in-flight.ts";
 import { toText } from "../../client/path-names.ts";
@@ -212,7 +213,7 @@ export class KernelServer implements DeviceListener {
     else void this.#serve(header, body);
   }
 
-  async #serve(header: Header, received: Served, copy?: string): Promise<void> {
+  async #serve(header: Header, body: Served, copy?: string): Promise<void> {
     const { device, service, activity, logger } = this.#options;
     const { unique, pid } = header;
     const startedMs = activity.nowMs();
@@ -222,12 +223,8 @@ export class KernelServer implements DeviceListener {
         accessDetailsOf(header, body, reply),
       );
     };
-    // A write's data is a view of the message buffer, which must be retained.
-    const message = received.kind === "write" ? new RetainedMessage(device.keep()) : undefined;
-    const body =
-      received.kind === "write" && message !== undefined
-        ? { loan: message, ...received }
-        : received;
+    // A write's data is a view of the message. A writer that needs it for longer retains it.
+    if (body.kind === "write") device.keep();
     const isLockWait = body.kind === "setlk" && body.waits;
     const waiting = isLockWait || body.kind === "announce" ? new AbortController() : undefined;
     this.#unanswered.add(unique, pid, body, isLockWait ? () => waiting!.abort() : undefined);
@@ -267,7 +264,7 @@ export class KernelServer implements DeviceListener {
       unwatch?.();
     }
     ended(response.errno ?? 0, sizeOf(body, response), response.reply);
-    message?.release();
+    if (body.kind === "write") recycle(body.data);
     const isSent = this.#unanswered.settle(unique) && (isDelivered || this.#send(unique, response));
     if (!isSent) response.onLost?.();
     response.onDone?.();
@@ -337,25 +334,6 @@ export class KernelServer implements DeviceListener {
       device.send(emptyReply);
       return false;
     }
-  }
-}
-
-/** A request buffer that returns to the pool after the request, unless a writer borrowed it. */
-class RetainedMessage implements Loan {
-  readonly #giveBack: () => void;
-  #isTaken = false;
-
-  constructor(giveBack: () => void) {
-    this.#giveBack = giveBack;
-  }
-
-  take(): () => void {
-    this.#isTaken = true;
-    return this.#giveBack;
-  }
-
-  release(): void {
-    if (!this.#isTaken) this.#giveBack();
   }
 }
 

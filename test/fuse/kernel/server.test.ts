@@ -4,11 +4,11 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { constants, readFileSync } from "node:fs";
 import { Activity } from "../../../src/fuse/activity.ts";
-import { Buffers } from "../../../src/fuse/kernel/buffers.ts";
+import type { ServiceOptions } from "../../../src/fuse/kernel/calls/served-mount.ts";
 import { type Node, readNode, writeNode } from "../../../src/fuse/kernel/nodes.ts";
 import { PageDropper } from "../../../src/fuse/kernel/caching/page-dropper.ts";
 import { KernelServer } from "../../../src/fuse/kernel/server.ts";
-import { Service, type ServiceOptions } from "../../../src/fuse/kernel/service.ts";
+import { Service } from "../../../src/fuse/kernel/service.ts";
 import {
   announceCommand,
   inHeader,
@@ -60,7 +60,7 @@ class ServedFiles {
     dropper.inodeAt = (_, name) => (name === "for-the-dropper" ? this.dropped[0] : undefined);
     const onPassed = () => undefined;
     const of = { operations, lifetimes, dropper, onPassed, passing, hasRootAlias };
-    const parts = { ...of, clock: systemClock, buffers: new Buffers() };
+    const parts = { ...of, clock: systemClock };
     const send = (reply: Buffer) => {
       const unique = reply.readUInt32LE(outHeader.unique);
       const errno = reply.readInt32LE(outHeader.error);
@@ -70,7 +70,7 @@ class ServedFiles {
       return this.isHeard;
     };
     this.#server = new KernelServer({
-      device: { send, sendFrom: () => false, keep: () => () => undefined },
+      device: { send, sendFrom: () => false, keep: () => undefined },
       service: new Service({ ...parts, device: { notify: async () => undefined } }),
       clock: systemClock,
       logger: silentLogger,

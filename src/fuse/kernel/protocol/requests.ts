@@ -3,7 +3,6 @@
  * write is a view of the message; everything else is copied.
  */
 import { constants } from "node:fs";
-import type { Loan } from "../../../client/file-system.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
@@ -81,8 +80,6 @@ export interface WriteBody {
   readonly isDirect: boolean;
   readonly data: Buffer;
   readonly killsSetId: boolean;
-  /** Lets the writer retain the message buffer instead of copying `data`. */
-  readonly loan?: Loan;
 }
 
 export interface OpenBody {

@@ -19,7 +19,7 @@ import { derivedValues, secret } from "./derived-values.ts";
 import { externalRecords } from "./external-records.ts";
 import { blockFiles, openTier, restore } from "./golden-directories.ts";
 import { golden } from "./golden.ts";
-import { fixturesOf, releases, supportedVersions } from "./releases.ts";
+import { firstReleaseOf, fixturesOf, releases, supportedVersions } from "./releases.ts";
 import { schemaLayouts } from "./schema-layouts.ts";
 
 const fixtures = fixturesOf(formatVersion);
@@ -51,6 +51,16 @@ function assertUnchanged(actual: Record<string, string>, expected: Record<string
   assert.deepEqual(Object.fromEntries(known), expected);
 }
 
+/**
+ * Format 18 replaced the messages that move data between clients and workers, which therefore
+ * restart together (docs/operations/upgrades.md). Its release freezes them again. The methods that
+ * the CLI calls on a worker have not changed.
+ */
+function isExempt(name: string, version: number): boolean {
+  const isData = /^blocks\.|^rpc\.workerApi\.(?!process|audit|setLog|status|\w+Unclaimed)/;
+  return isData.test(name) && (version < 18 || firstReleaseOf(version) === undefined);
+}
+
 async function assertGoldenState(directory: string): Promise<void> {
   const metastore = await openMetastore({ directory, clock: systemClock, logger });
   const link = resolvePath(metastore, "/link", { caller: "superuser" });
@@ -79,7 +89,9 @@ for (const version of supportedVersions) {
   describe(`format ${version}, apart from marked additions`, () => {
     it("keeps the layout of every record and RPC method", async function () {
       this.timeout(120_000);
-      for (const layouts of allFrozen("layouts", version)) {
+      for (const all of allFrozen("layouts", version)) {
+        const kept = Object.entries(all).filter(([name]) => !isExempt(name, version));
+        const layouts = Object.fromEntries(kept);
         assertUnchanged(await schemaLayouts((name) => name in layouts, version), layouts);
       }
     });

@@ -111,6 +111,8 @@ export class WeirClient {
   readonly removals: KeyRemovals;
   readonly barriers: UfsBarriers;
   readonly trash: Trash;
+  /** The data threads, on which a mount also runs functions of its own. */
+  readonly threads: Connection["threads"];
   readonly #connection: Connection;
   readonly #paths: Paths;
 
@@ -120,6 +122,7 @@ export class WeirClient {
     this.#paths = paths;
     this.masters = connection.masters;
     this.inodes = connection.inodes;
+    this.threads = connection.threads;
     this.policies = new PathPolicies(paths);
     this.mounts = new Mounts(paths);
     this.replicas = new Replicas(paths);

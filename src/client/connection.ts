@@ -28,6 +28,7 @@ import { Watches } from "./metadata/watches.ts";
 import type { InodeId } from "../lib/ids.ts";
 import { idOfTopic, kindOfTopic } from "../rpc/protocol/master/feed.ts";
 import { TokenLapse } from "../rpc/leader-discovery/token-lapse.ts";
+import type { ClientThreads } from "./threads/functions.ts";
 import { Grants } from "./data-sets/grants.ts";
 import { DataSetRouter } from "./data-sets/router.ts";
 
@@ -58,6 +59,8 @@ export interface ClientOptions {
   readonly leases?: boolean | undefined;
   /** Whether every lookup acts as with `LookupOptions.fresh`. Default: false. */
   readonly freshNames?: boolean | undefined;
+  /** The entry point of the data threads, if they offer more than the `clientFunctions`. */
+  readonly threadModule?: string | undefined;
   /** Called for each new session before it is used. */
   readonly onSession?: ((ticket: SessionTicket) => void) | undefined;
   /** Called whenever the session cannot be renewed because the credential is refused. */
@@ -75,6 +78,8 @@ export interface Connection {
   readonly session: Session;
   readonly inodes: InodeClient;
   readonly dataSets: Grants;
+  /** Absent with `client.dataThreads: 0`. */
+  readonly threads: ClientThreads | undefined;
   /** Identity for all requests. */
   readonly caller: Actor;
   /** Commits pending writes, then closes the session and all connections. */
@@ -177,11 +182,13 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   const streams = { clusterName, logger, deadlineMs: attemptTimeoutMs(operationTimeoutMs) };
   const own = createBlockClient(pool, streams);
   const { dataThreads: maxThreads = defaultDataThreads() } = config.client;
-  const transport =
+  const { threadModule: module = "client/threads/client-thread" } = options;
+  const threaded =
     maxThreads === 0
-      ? own
-      : new ThreadedBlockClient({ ...streams, maxThreads, own, pool, security, name });
-  const blocks = withTokenRenewal(transport, (token) => {
+      ? undefined
+      : new ThreadedBlockClient({ ...streams, module, maxThreads, own, pool, security, name });
+  const threads = threaded?.threads as ClientThreads | undefined;
+  const blocks = withTokenRenewal(threaded ?? own, (token) => {
     const limits = { deadlineMs: operationTimeoutMs, idempotent: true };
     return masters.call(masterApi.renewBlockToken, { token }, limits);
   });
@@ -193,6 +200,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     dataSets,
     spareLeases: leaseHolder !== undefined,
     blocks,
+    threads,
     clock,
     logger,
     config,
@@ -247,7 +255,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     await pool.close();
     masters.close();
   };
-  return { config, masters, session, inodes, dataSets, caller, close };
+  return { config, masters, session, inodes, dataSets, threads, caller, close };
 }
 
 /**

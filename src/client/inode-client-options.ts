@@ -10,6 +10,7 @@ import type { MetadataCache } from "./metadata/cache.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
 import type { ReadBudget } from "./read/read-ahead.ts";
 import type { Session } from "./session/session.ts";
+import type { ClientThreads } from "./threads/functions.ts";
 import type { WriteMemory } from "./write/budget.ts";
 import type { Grants } from "./data-sets/grants.ts";
 
@@ -31,6 +32,7 @@ export interface InodeClientOptions {
   /** Tells which inodes `masters` answers for from an index. They need no cache and no lease. */
   readonly dataSets?: Pick<Grants, "covers" | "snapshotOf" | "with"> | undefined;
   readonly blocks: BlockClient;
+  readonly threads?: ClientThreads | undefined;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly config: Config;

@@ -31,6 +31,7 @@ import { inheritedDescriptor } from "./supervisor/protocol.ts";
 import { retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import { followCluster, restartAfterRestore } from "./cluster-changes.ts";
+import type { MountThreads } from "./threads/functions.ts";
 
 const operation = "Cannot run the mount";
 
@@ -71,6 +72,7 @@ async function main(): Promise<void> {
     logger,
     name,
     role: "mount",
+    threadModule: "fuse/threads/mount-thread",
     leases: config.fuse.leases,
     onSession: (ticket) => onSession(ticket),
   });
@@ -136,6 +138,7 @@ async function main(): Promise<void> {
     remounted,
     clusterId,
     credentials: client.masters.credentials,
+    threads: client.threads as MountThreads | undefined,
     keepsDeadMount: values["keep-dead-mount"],
     metrics: monitor.metrics,
     pathOf: async (inode) => {

@@ -42,6 +42,7 @@ import { SavedState } from "./saved-state.ts";
 import { type InodeId, rootInodeId } from "../lib/ids.ts";
 import { policies } from "../lib/retry/policies.ts";
 import { pollUntil } from "../lib/retry/retry.ts";
+import type { MountThreads } from "./threads/functions.ts";
 
 /** How long a stopping mount waits for the kernel to release open files. */
 const drainMs = 2000;
@@ -62,6 +63,8 @@ export interface StartOptions extends Supervision {
    * set, fail in that case instead of unmounting the old mount.
    */
   readonly keepsDeadMount?: boolean | undefined;
+  /** The data threads of that client. */
+  readonly threads?: MountThreads | undefined;
   readonly remounted?: Remounted | undefined;
   readonly clusterId?: string | undefined;
   readonly metrics?: Metrics | undefined;

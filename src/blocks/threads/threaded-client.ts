@@ -41,6 +41,8 @@ export interface ThreadedClientOptions extends Omit<ClientThreadSettings, "trust
   readonly own: BlockClient;
   readonly pool: ConnectionPool;
   readonly security: NatsSecurity | undefined;
+  /** The threads' entry point, which offers at least the `blockFunctions`. */
+  readonly module: string;
   readonly maxThreads: number;
   readonly logger: Logger;
 }
@@ -74,7 +76,7 @@ export class ThreadedBlockClient implements BlockClient {
     const settings = (): ClientThreadSettings => {
       return { clusterName, name, deadlineMs, trust: security && trustOf(security.credentials) };
     };
-    const module = "blocks/threads/client-thread";
+    const { module } = options;
     this.threads = new ThreadPool({ module, maxThreads, settings, functions, logger });
     this.#stopForwarding = security && forwardRevocations(security.credentials, this.threads);
   }

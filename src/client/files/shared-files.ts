@@ -6,7 +6,7 @@
 import type { InodeId } from "../../lib/ids.ts";
 import type { EditListener } from "../file-system.ts";
 import type { InodeWriter } from "../write/inode-writer.ts";
-import { SharedFile } from "./open-file.ts";
+import { SharedFile } from "./shared-file.ts";
 
 export class SharedFiles {
   onEdited: EditListener | undefined;

@@ -16,7 +16,7 @@ import type { Logger } from "../../lib/logger.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
-import type { SharedFile } from "../files/open-file.ts";
+import type { SharedFile } from "../files/shared-file.ts";
 import type { Session } from "../session/session.ts";
 
 /** Debounce interval for the changes of one file. */

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import type { InodeWriter } from "../../../src/client/write/inode-writer.ts";
-import { type FileHost, OpenFile, SharedFile } from "../../../src/client/files/open-file.ts";
+import { type FileHost, OpenFile } from "../../../src/client/files/open-file.ts";
+import { SharedFile } from "../../../src/client/files/shared-file.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { HeldVersions } from "../../../src/client/read/held-versions.ts";
-import { type OpenFile, SharedFile } from "../../../src/client/files/open-file.ts";
+import type { OpenFile } from "../../../src/client/files/open-file.ts";
+import { SharedFile } from "../../../src/client/files/shared-file.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";

@@ -1,9 +1,9 @@
-/** Entry point of a client's data thread: an ordinary block client with connections of its own. */
+/** The transfers of a client's data thread: an ordinary block client with connections of its own. */
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { rememberChunkChecksums } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import { serveThread } from "../../lib/threads/pool.ts";
+import type { ThreadContext } from "../../lib/threads/pool.ts";
 import { type Wait, waitChannel } from "../../lib/waits.ts";
 import { createBlockClient } from "../client.ts";
 import type { NatsServer } from "../nats-connection/access.ts";
@@ -22,7 +22,11 @@ import { threadCredentials } from "./security.ts";
 const connectWaitMs = 1000;
 const cancelled = new WeirError("Cancelled", "The transfer was cancelled");
 
-serveThread<ClientThreadSettings, ClientMainFunctions>(({ settings, main, logger }) => {
+export function blockFunctions({
+  settings,
+  main,
+  logger,
+}: ThreadContext<ClientThreadSettings, ClientMainFunctions>): ClientThreadFunctions {
   const credentials = settings.trust && threadCredentials(settings.trust);
   const workers = new Map<WorkerId, { nats: NatsServer }>();
   const pool = new ConnectionPool({
@@ -106,5 +110,5 @@ serveThread<ClientThreadSettings, ClientMainFunctions>(({ settings, main, logger
       writers.delete(id);
     },
     revoke: (ids) => credentials?.revocations.add(ids),
-  } satisfies ClientThreadFunctions;
-});
+  };
+}

@@ -172,8 +172,6 @@ client:
   atime: relatime
   # Maximum number of names, and of inodes, in the client's metadata cache.
   cacheEntries: 100000
-  # Total read-ahead memory for all open files.
-  readAheadBytes: 128MiB
 
 # Authentication and access control.
 security:

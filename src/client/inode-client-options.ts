@@ -8,7 +8,7 @@ import type { Actor } from "../rpc/protocol/namespace.ts";
 import type { LeaseHolder } from "./directory-leases/holder.ts";
 import type { MetadataCache } from "./metadata/cache.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
-import type { ReadBudget } from "./read/read-ahead.ts";
+import type { ReadBudget } from "./read/read-budget.ts";
 import type { Session } from "./session/session.ts";
 import type { ClientThreads } from "./threads/functions.ts";
 import type { WriteMemory } from "./write/budget.ts";

@@ -1,7 +1,7 @@
 /** Assembles the part of a gateway that each of its processes runs: both APIs and their clients. */
 import { WeirClient } from "../client/client.ts";
 import type { ClientOptions } from "../client/connection.ts";
-import { ReadBudget } from "../client/read/read-ahead.ts";
+import { ReadBudget, readMemoryBytes } from "../client/read/read-budget.ts";
 import { WriteMemory } from "../client/write/budget.ts";
 import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
@@ -59,7 +59,7 @@ export async function startService(
   const buffers = {
     // Clients get half of the read-ahead memory. The other half is for the buffers of HTTP
     // responses, which also read ahead.
-    reads: new ReadBudget(config.client.readAheadBytes / 2),
+    reads: new ReadBudget(readMemoryBytes(config) / 2),
     writes: new WriteMemory(writeLimits),
   };
   const clients: ClientPool = new ClientPool({

@@ -16,6 +16,7 @@ import { Slots } from "../../lib/slots.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Owners } from "../read/owners.ts";
+import { readMemoryBytes } from "../read/read-budget.ts";
 import type { Workers } from "../workers.ts";
 import { UnreadFiles } from "./unread-files.ts";
 
@@ -51,7 +52,7 @@ export class Scheduler {
 
   constructor(options: SchedulerOptions) {
     this.#options = options;
-    this.unread = new UnreadFiles(options.clock, options.config.client.readAheadBytes);
+    this.unread = new UnreadFiles(options.clock, readMemoryBytes(options.config));
   }
 
   /** Number of batches that are running or queued. */

@@ -11,6 +11,7 @@
  */
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import type { ReadRange } from "../file-system.ts";
+import type { PartSource } from "./read-ahead.ts";
 
 const MiB = 1024 * 1024;
 export const regionBytes = 64 * MiB;
@@ -24,12 +25,7 @@ const minReadBytes = 32 * 1024;
 const maxRegions = 1024;
 const pagesPerStripe = stripeBytes / pageBytes;
 
-export interface LoadSource {
-  /** See `PartSource.partEnd`. */
-  partEnd(offset: number, maxBytes: number): number | undefined;
-  /** Resolves when a worker has the range, with true, or when it is clear that none will. */
-  load(range: ReadRange): Promise<boolean>;
-}
+export type LoadSource = Required<Pick<PartSource, "partEnd" | "load">>;
 
 /** A sparse bitmap with one word per stripe. */
 class PageSet {
@@ -137,7 +133,6 @@ export class LoadAhead {
   async #load(range: ReadRange, source: LoadSource): Promise<void> {
     this.#request(range);
     this.#loads++;
-    // A read of the range finds the error again.
     const isLoaded = await source.load(range).catch(() => false);
     this.#loads--;
     if (isLoaded) this.#advance();

@@ -10,6 +10,8 @@ const shrinkage = { busyRatio: 0.25, ticks: 30_000 / tickMs };
 const maxDefaultProcesses = 16;
 /** The heap, buffers and caches of a busy process, apart from `client.readAheadBytes`. */
 const processBytes = 640 * 1024 * 1024;
+/** Only downloads from a distant UFS need more read-ahead. */
+const typicalReadBytes = 128 * 1024 * 1024;
 
 /** Numbers of processes, including the primary. */
 export interface PoolLimits {
@@ -21,7 +23,7 @@ export function poolLimits(
   { gateway, client }: Config,
   { cores, memoryBytes }: { readonly cores: number; readonly memoryBytes: number },
 ): PoolLimits {
-  const byMemory = memoryBytes / (processBytes + client.readAheadBytes);
+  const byMemory = memoryBytes / (processBytes + (client.readAheadBytes ?? typicalReadBytes));
   const affordable = cores <= 2 ? 1 : Math.floor(Math.min(cores, byMemory, maxDefaultProcesses));
   const max = gateway.processes ?? Math.max(gateway.minProcesses, affordable);
   return { min: Math.min(gateway.minProcesses, max), max };

@@ -529,8 +529,8 @@ export const configSchema = z
          * them off. Default: none with up to two cores, and otherwise half of the CPU limit, up to 8.
          */
         dataThreads: z.number().int().min(0).max(64).optional(),
-        /** Total read-ahead memory for all open files. */
-        readAheadBytes: measure(size, 64 * 1024).prefault("128MiB"),
+        /** Total memory for read-ahead and prefetched files. Default: a quarter of the memory limit. */
+        readAheadBytes: measure(size, 64 * 1024).optional(),
         /**
          * Total size of the files that a client has prefetched and not yet read; 0 turns
          * prefetching off. At most `readAheadBytes` of them are in the mount's own memory.

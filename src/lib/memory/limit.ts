@@ -12,16 +12,16 @@ const MiB = 1024 * 1024;
 /** Threads inherit this entry of the environment data when they start. */
 const key = "weir.memoryLimitBytes";
 
-/** The remaining quarter is for code, the main thread's heap, and garbage. */
+/** Fifteenths of the limit, after the part for code, the main thread's heap, and garbage. */
 const shares = {
   /** Read-ahead windows and prefetched files; in a worker, downloads and reads in flight. */
-  reads: 0.25,
+  reads: 5,
   /** Uncommitted data; in a worker, received batches and the parts of uploads. */
-  writes: 0.2,
+  writes: 4,
   /** Names, attributes, layouts, checksums and pages of indexes. */
-  caches: 0.1,
+  caches: 2,
   /** The heaps and NATS buffers of data threads. */
-  threads: 0.2,
+  threads: 4,
 } as const;
 
 export type MemoryPart = keyof typeof shares;
@@ -48,5 +48,6 @@ export function memoryLimitBytes(): number {
 
 /** Returns the bytes that all users of a part may hold together, in all threads. */
 export function memoryFor(part: MemoryPart): number {
-  return Math.floor(memoryLimitBytes() * shares[part]);
+  const runtimeBytes = 96 * MiB + memoryLimitBytes() / 16;
+  return Math.floor(((memoryLimitBytes() - runtimeBytes) * shares[part]) / 15);
 }

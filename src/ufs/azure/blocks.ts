@@ -8,6 +8,7 @@
  * ids take their length.
  */
 import { createHash } from "node:crypto";
+import { Readable } from "node:stream";
 import type { BlockBlobClient } from "@azure/storage-blob";
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
@@ -21,6 +22,7 @@ const usualIdBytes = 48;
 const uniqueIdBytes = 16;
 /** With shorter ids, two uploads at the same time could replace each other's blocks. */
 const minIdBytes = 4;
+const sliceBytes = 256 * 1024;
 
 /** Sends the blocks that the service does not have yet, and returns the ids of all blocks. */
 export async function stageBlocks(
@@ -43,21 +45,30 @@ export async function stageBlocks(
       "finish it, or wait until Azure discards it after a week";
     throw new WeirError("UfsRejected", `${operation}: ${reason}`);
   }
-  return sendParts(source, upload, async (body, partNumber) => {
+  return sendParts(source, upload, async (body, partNumber, cancelled) => {
     const digest = await digestOf("sha256", body);
     let id = hashOf(Buffer.concat([digest, Buffer.from(String(partNumber))]), idBytes);
     if (taken.has(id) && idBytes >= uniqueIdBytes) return id;
     for (let salt = 0; taken.has(id); salt++) id = hashOf(`${id} ${salt}`, idBytes);
     taken.add(id);
-    const send = (options: { abortSignal: AbortSignal }) => {
-      refuseIfAborted(signal, operation);
-      return blob.stageBlock(id, body, body.length, options);
+    const send = (options: { abortSignal: AbortSignal }, onProgress: () => void) => {
+      refuseIfAborted(cancelled, operation);
+      const slices = () => Readable.from(slicesOf(body, onProgress), { objectMode: false });
+      return blob.stageBlock(id, slices, body.length, options);
     };
-    await withGrace(signal, ({ abortSignal }) =>
+    await withGrace(cancelled, ({ abortSignal }) =>
       request(operation, abortSignal, send, body.length),
     );
     return id;
   });
+}
+
+/** Blocks that share a slow link take long, so their timeout restarts with each slice. */
+function* slicesOf(body: Buffer, onProgress: () => void): Iterable<Buffer> {
+  for (let at = 0; at < body.length; at += sliceBytes) {
+    onProgress();
+    yield body.subarray(at, at + sliceBytes);
+  }
 }
 
 function hashOf(data: Buffer | string, outputLength: number): string {

@@ -60,11 +60,14 @@ export function ifMatch(fingerprint: string | undefined): BlobRequestConditions 
   return fingerprint === undefined ? {} : { ifMatch: `"${fingerprint}"` };
 }
 
-/** Sends an idempotent request, and retries transient failures. @throws WeirError */
+/**
+ * Sends an idempotent request, and retries transient failures. `onProgress` restarts the timeout.
+ * @throws WeirError
+ */
 export async function request<T>(
   operation: string,
   signal: AbortSignal | undefined,
-  send: (options: { abortSignal: AbortSignal }) => Promise<T>,
+  send: (options: { abortSignal: AbortSignal }, onProgress: () => void) => Promise<T>,
   bodyBytes = 0,
 ): Promise<T> {
   let token = await retries.acquireInitialRetryToken();
@@ -75,7 +78,7 @@ export async function request<T>(
     const timer = setTimeout(expire, responseTimeoutMs + bodyBytes / slowBytesPerMs);
     const abortSignal = signal ? AbortSignal.any([signal, timeout.signal]) : timeout.signal;
     try {
-      return await send({ abortSignal });
+      return await send({ abortSignal }, () => timer.refresh());
     } catch (thrown) {
       const error = isMalformed(thrown)
         ? new WeirError(

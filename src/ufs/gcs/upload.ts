@@ -92,7 +92,7 @@ export async function uploadInChunks(
   let [offset, crc] = [0, 0];
   let created: Resource | undefined;
   try {
-    const parts = { ...call, partBytes: smallestPartBytes };
+    const parts = { ...call, partBytes: smallestPartBytes, concurrency: 1 };
     await sendParts(withLastByteHeld(source, call), parts, async (bytes) => {
       crc = crc32c(bytes, crc);
       created = await sendChunk(api, session, { bytes, offset, crc }, call);

@@ -1,12 +1,15 @@
 /**
- * Buffers the parts of an upload. One part is filled while another is sent. Under memory pressure
- * only one part is held.
+ * Cuts an upload into parts, and sends them concurrently. The source fills one part after another, as
+ * far ahead as the memory budget allows. A part is a `sharedBuffer`, valid until its `send` has ended.
  *
  * The write timeout does not run while a part is sent, because it cannot see the part's progress.
  * Each request has a timeout of its own, which a slow transfer does not trigger.
  */
 import { createHash } from "node:crypto";
 import { setImmediate as nextTurn } from "node:timers/promises";
+import { joinSignals } from "../../lib/abort.ts";
+import { WeirError } from "../../lib/errors.ts";
+import { copyBytes, recycle, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
 import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
 import { refuseIfAborted } from "../errors.ts";
 import { assertLength } from "../paths.ts";
@@ -16,6 +19,8 @@ import type { UploadMemory } from "./upload-memory.ts";
 export const smallestPartBytes = maxSingleUploadBytes;
 /** S3's limit on parts per upload. */
 export const maxParts = 10_000;
+/** One request to a cloud carries under 100 MB/s, so this many fill a link of 50 Gbit/s. */
+const maxPartsInFlight = 64;
 
 /** Returns the part size for an object. It is deterministic, so equal content gets equal ETags. */
 export function partBytesOf(size: number): number {
@@ -48,59 +53,20 @@ export function untimed<T>(
   return untimed?.(waiting) ?? waiting;
 }
 
-export interface PartOptions extends Pick<WriteOptions, "size" | "signal" | "untimed" | "pace"> {
-  /** Memory budget shared with other uploads. */
-  readonly memory: UploadMemory;
+interface PartControl extends Pick<WriteOptions, "signal" | "untimed"> {
   /** Prefix of error messages. */
   readonly operation: string;
+  /** The most parts in flight. With 1, they are sent in order. */
+  readonly concurrency?: number;
+}
+
+export interface PartOptions extends PartControl, Pick<WriteOptions, "size" | "pace"> {
+  /** Memory budget shared with other uploads. */
+  readonly memory: UploadMemory;
   /** For a store with no limit on the number of parts. Default: `partBytesOf(size)`. */
   readonly partBytes?: number;
   /** The size of each part, in place of `partBytes`. None is 0. */
   readonly partSizes?: readonly number[];
-}
-
-/** Tracks the memory reserved by one upload. */
-class PartBuffers {
-  readonly #options: PartOptions;
-  #heldBytes = 0;
-  #sending: Promise<unknown> = Promise.resolve();
-
-  constructor(options: PartOptions) {
-    this.#options = options;
-  }
-
-  async next(bytes: number): Promise<Buffer> {
-    if (bytes === 0) return Buffer.alloc(0);
-    const { memory, signal, pace } = this.#options;
-    const waiting = pace?.(bytes);
-    if (waiting !== undefined) await untimed(this.#options, waiting);
-    if (!memory.tryTake(bytes)) {
-      // Wait until the previous part is sent and its memory released. Uploads that held memory
-      // while waiting for more could deadlock each other.
-      await untimed(this.#options, this.#sending);
-      await untimed(this.#options, memory.take(bytes, signal));
-    }
-    this.#heldBytes += bytes;
-    return Buffer.allocUnsafe(bytes);
-  }
-
-  /** Sends a part and then releases its memory. */
-  async send<T>(part: Buffer, send: (part: Buffer) => Promise<T>): Promise<T> {
-    const sending = send(part);
-    this.#sending = sending;
-    const sent = await sending;
-    this.#giveBack(part.length);
-    return sent;
-  }
-
-  end(): void {
-    this.#giveBack(this.#heldBytes);
-  }
-
-  #giveBack(bytes: number): void {
-    this.#heldBytes -= bytes;
-    this.#options.memory.giveBack(bytes);
-  }
 }
 
 /** Reads a source that fits in one part, and passes it to `send`. */
@@ -109,74 +75,126 @@ export async function sendWhole<T>(
   options: PartOptions,
   send: (body: Buffer) => Promise<T>,
 ): Promise<T> {
-  const buffers = new PartBuffers(options);
+  let body: Buffer = Buffer.alloc(0);
   try {
-    let body: Buffer = Buffer.alloc(0);
     // Read to the end, so that an overlong source is rejected before anything is stored.
-    for await (const part of splitIntoParts(source, options, buffers)) body = part;
+    for await (const part of splitIntoParts(source, options)) body = part;
     return await (body.length > stepBytes ? untimed(options, send(body)) : send(body));
   } finally {
-    buffers.end();
+    freePart(body, options);
   }
 }
 
-/** Passes each part to `send`, one at a time, and returns the results. Numbers start at 1. */
-export async function sendParts<T>(
+/** Passes each part to `send`, as `runParts` does. Numbers start at 1. */
+export function sendParts<T>(
   source: AsyncIterable<Uint8Array>,
   options: PartOptions,
-  send: (body: Buffer, partNumber: number) => Promise<T>,
+  send: (body: Buffer, partNumber: number, signal: AbortSignal) => Promise<T>,
 ): Promise<T[]> {
-  const buffers = new PartBuffers(options);
-  const completed: T[] = [];
-  let sending: Promise<T> | undefined;
-  try {
-    for await (const part of splitIntoParts(source, options, buffers)) {
-      if (sending !== undefined) completed.push(await untimed(options, sending));
-      refuseIfAborted(options.signal, options.operation);
-      sending = buffers.send(part, (body) => send(body, completed.length + 1));
-      // Avoid an unhandled rejection. The promise is awaited later.
-      sending.catch(() => undefined);
-    }
-    if (sending !== undefined) completed.push(await untimed(options, sending));
-    return completed;
-  } finally {
-    // Wait for the part in flight even after an error, so that it cannot arrive after the upload
-    // has been aborted.
-    await sending?.catch(() => undefined);
-    buffers.end();
-  }
+  const upload = { ...options, memory: options.memory.ofParts() };
+  return runParts(
+    (signal) => splitIntoParts(source, { ...upload, signal }),
+    options,
+    async (body, partNumber, signal) => {
+      try {
+        refuseIfAborted(signal, options.operation);
+        return await send(body, partNumber, signal);
+      } finally {
+        freePart(body, upload);
+      }
+    },
+  );
 }
 
-/** Splits the source into parts, each in its own buffer, and checks the total length. */
+/**
+ * Runs `send` concurrently for the parts, and returns the results in their order. The first failure
+ * aborts the signal, and is thrown once all calls have ended, so that no part can arrive after its
+ * upload was aborted. Each part that is taken from `partsOf` is passed to `send`, even after that.
+ */
+export async function runParts<Part, T>(
+  partsOf: (signal: AbortSignal) => AsyncIterable<Part> | Iterable<Part>,
+  control: PartControl,
+  send: (part: Part, partNumber: number, signal: AbortSignal) => Promise<T>,
+): Promise<T[]> {
+  const { operation, concurrency = maxPartsInFlight } = control;
+  const failed = new AbortController();
+  const { signal, unlink } = joinSignals(control.signal, failed.signal);
+  const failures: unknown[] = [];
+  const fail = (thrown: unknown) => {
+    failures.push(thrown);
+    failed.abort(new WeirError("Cancelled", `${operation}: another part has failed`));
+  };
+  const results: T[] = [];
+  const running = new Set<Promise<unknown>>();
+  let count = 0;
+  try {
+    for await (const part of partsOf(signal)) {
+      if (running.size >= concurrency) await untimed(control, Promise.race(running));
+      const index = count++;
+      const sending: Promise<unknown> = send(part, index + 1, signal)
+        .then((result) => (results[index] = result), fail)
+        .finally(() => running.delete(sending));
+      running.add(sending);
+      refuseIfAborted(signal, operation);
+    }
+  } catch (thrown) {
+    fail(thrown);
+  }
+  await untimed(control, Promise.all(running));
+  unlink();
+  if (failures.length > 0) throw failures[0];
+  return results;
+}
+
+/** Waits for the rate limit, and then for memory. In the other order, a limit would tie memory up. */
+async function allocatePart(bytes: number, upload: PartOptions): Promise<Buffer> {
+  if (bytes === 0) return Buffer.alloc(0);
+  const { memory, signal, pace } = upload;
+  const waiting = pace?.(bytes);
+  if (waiting !== undefined) await untimed(upload, waiting);
+  if (!memory.tryTake(bytes)) await untimed(upload, memory.take(bytes, signal));
+  return sharedBuffer(bytes);
+}
+
+function freePart(part: Buffer, { memory }: PartOptions): void {
+  recycle(part);
+  memory.giveBack(part.length);
+}
+
+/** Splits the source into parts, which the caller must free, and checks the total length. */
 async function* splitIntoParts(
   source: AsyncIterable<Uint8Array>,
   upload: PartOptions,
-  buffers: PartBuffers,
 ): AsyncGenerator<Buffer, void, undefined> {
   const { partBytes = partBytesOf(upload.size) } = upload;
   let [total, count] = [0, 0];
   const next = (leftBytes: number) =>
-    buffers.next(Math.min(upload.partSizes?.[count++] ?? partBytes, leftBytes));
+    allocatePart(Math.min(upload.partSizes?.[count++] ?? partBytes, leftBytes), upload);
   let part = await next(upload.size);
   let filled = 0;
-  for await (const chunk of source) {
-    refuseIfAborted(upload.signal, upload.operation);
-    if (total + chunk.length > upload.size)
-      assertLength(total + chunk.length, upload.size, upload.operation);
-    total += chunk.length;
-    let taken = 0;
-    while (taken < chunk.length) {
-      const piece = chunk.subarray(taken, taken + part.length - filled);
-      part.set(piece, filled);
-      taken += piece.length;
-      filled += piece.length;
-      if (filled < part.length) continue;
-      yield part;
-      part = await next(upload.size - total + chunk.length - taken);
-      filled = 0;
+  try {
+    for await (const chunk of source) {
+      refuseIfAborted(upload.signal, upload.operation);
+      if (total + chunk.length > upload.size)
+        assertLength(total + chunk.length, upload.size, upload.operation);
+      total += chunk.length;
+      let taken = 0;
+      while (taken < chunk.length) {
+        const piece = chunk.subarray(taken, taken + part.length - filled);
+        copyBytes(piece, part, filled);
+        taken += piece.length;
+        filled += piece.length;
+        if (filled < part.length) continue;
+        const full = part;
+        [part, filled] = [Buffer.alloc(0), 0];
+        yield full;
+        part = await next(upload.size - total + chunk.length - taken);
+      }
     }
+    assertLength(total, upload.size, upload.operation);
+  } finally {
+    freePart(part, upload);
   }
-  assertLength(total, upload.size, upload.operation);
 }
 
 /**

@@ -20,13 +20,11 @@ import { below } from "./keys.ts";
 import type { StoreOptions } from "./options.ts";
 import type { ObjectProperties, PropertyRequests } from "./properties.ts";
 import { type Head, type ListedObject, type ListedPage, objectFingerprint } from "./responses.ts";
-import { UploadMemory } from "./upload-memory.ts";
+import { bucketMemory } from "./upload-memory.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
 
 /** Maximum number of keys per list or delete request. */
 export const pageLimit = 1000;
-/** Upload memory budget shared by all buckets. */
-const uploadMemory = new UploadMemory();
 
 export interface KeyRange {
   readonly prefix: string;
@@ -70,7 +68,7 @@ export abstract class ObjectStore {
   abstract readonly properties: PropertyRequests;
   /** Whether a listing and `deleteMany` are cheaper than checking and deleting each object. */
   abstract readonly hasBatchDelete: boolean;
-  protected readonly memory = uploadMemory.ofBucket();
+  protected readonly memory = bucketMemory();
 
   /** Returns undefined if the object does not exist. */
   abstract head(key: string, operation: string, signal?: AbortSignal): Promise<Head | undefined>;

@@ -1,30 +1,45 @@
 /**
- * Memory budget for upload parts, shared by the whole process. One bucket may use two thirds of
- * it, so that a slow or unreachable bucket does not block the others.
+ * Memory budget for upload parts. Budgets nest: the process, a bucket, and the bucket's multipart
+ * uploads. Each leaves some of its parent unused, so an unreachable bucket does not block the others,
+ * and a small upload does not wait for a large one.
  *
- * Invariant: a waiting upload holds none of the shared budget, so uploads cannot deadlock.
+ * Invariant: a waiting upload holds only the parts that it is sending, so uploads cannot deadlock.
+ * Each waits for one part at a time, so they get equal shares.
  */
 import { removeItem } from "../../lib/collections/lists.ts";
+import { memoryFor } from "../../lib/memory/limit.ts";
+import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
 import { scopedWait } from "../../lib/scoped-wait.ts";
 
-/** The default memory budget, enough for six upload parts of 16 MiB. */
-const defaultLimitBytes = 96 * 1024 ** 2;
+let processMemory: UploadMemory | undefined;
+
+/** Creates a bucket's budget. An eighth of a worker's memory for writes is left for received data. */
+export function bucketMemory(): UploadMemory {
+  processMemory ??= new UploadMemory(Math.floor((memoryFor("writes") * 7) / 8));
+  return processMemory.ofBucket();
+}
 
 export class UploadMemory {
   readonly #limitBytes: number;
-  /** The parent budget, if this is one bucket's share. */
   readonly #parent: UploadMemory | undefined;
+  #ofParts: UploadMemory | undefined;
   #usedBytes = 0;
   readonly #queue: { readonly bytes: number; readonly enter: () => void }[] = [];
 
-  constructor(limitBytes = defaultLimitBytes, parent?: UploadMemory) {
+  constructor(limitBytes: number, parent?: UploadMemory) {
     this.#limitBytes = limitBytes;
     this.#parent = parent;
   }
 
-  /** Creates a budget for one bucket, which may use up to two thirds of this budget. */
+  /** Creates a budget for one bucket, which leaves an eighth, and at least one part, to others. */
   ofBucket(): UploadMemory {
-    return new UploadMemory(Math.floor((2 * this.#limitBytes) / 3), this);
+    const leftBytes = Math.max(this.#limitBytes / 8, maxSingleUploadBytes);
+    return new UploadMemory(this.#limitBytes - leftBytes, this);
+  }
+
+  /** Returns the share of this budget that multipart uploads may use together. */
+  ofParts(): UploadMemory {
+    return (this.#ofParts ??= new UploadMemory((this.#limitBytes * 31) / 32, this));
   }
 
   /** Reserves memory if it is available. An oversized request succeeds when nothing is in use. */

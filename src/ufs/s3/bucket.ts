@@ -16,7 +16,7 @@ import {
   s3Error,
 } from "../errors.ts";
 import { below, mtimeName, timestampOf } from "../object-store/keys.ts";
-import { partBytesOf, smallestPartBytes } from "../object-store/parts.ts";
+import { smallestPartBytes } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import {
   conditionOf,
@@ -52,7 +52,7 @@ import { BucketProperties, copyDirectives, type PropertiesOptions } from "./prop
 import { controlled, copySource } from "./requests.ts";
 import { type ServerKind, watchServerKind } from "./server-kind.ts";
 import { type Upload, upload } from "./upload.ts";
-import { planUpload } from "./upload-plan.ts";
+import { planCopy, planUpload } from "./upload-plan.ts";
 import { Versioning } from "./versioning.ts";
 import { Snapshots } from "./history/snapshots.ts";
 
@@ -377,11 +377,7 @@ export class Bucket extends ObjectStore {
     const properties = { ...own, Metadata: withMtime(head, own.Metadata) };
     const size = head.ContentLength ?? 0;
     const etag = fingerprintOf(head.ETag ?? "");
-    const partBytes = partBytesOf(size);
-    // If the source was uploaded in parts, copy it with the same part size. Otherwise the copy
-    // would get a different ETag.
-    const uploadedByParts =
-      size > smallestPartBytes && etag.endsWith(`-${Math.ceil(size / partBytes)}`);
+    const { partBytes, prefersParts } = planCopy(size, etag, source === target, this.serverKind());
     const to = { Bucket: this.#name, Key: target };
     const from = {
       CopySource: copySource(this.#name, source),
@@ -403,7 +399,7 @@ export class Bucket extends ObjectStore {
       const canCopyParts = this.#canCopyParts(source);
       const needsParts = size > maxCopyBytes;
       if (!this.canCopy(source, etag) || (needsParts && !canCopyParts)) return reupload();
-      if (needsParts || (uploadedByParts && canCopyParts)) {
+      if (needsParts || (prefersParts && canCopyParts)) {
         const control = { guard: guard(true), signal, permit, operation, onWritten };
         return this.#uploads.copy(to, from, { size, partBytes, properties, contentId, ...control });
       }

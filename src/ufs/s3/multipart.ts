@@ -10,9 +10,10 @@
  *    therefore send equal parts, and each checks its own permit before it completes the upload.
  */
 import { createHash, randomUUID } from "node:crypto";
-import type { CompletedPart, CompleteMultipartUploadCommand, S3Client } from "@aws-sdk/client-s3";
+import type { CompleteMultipartUploadCommand, S3Client } from "@aws-sdk/client-s3";
 import { hasCode } from "../../lib/errors.ts";
 import { temporaryPrefix, uploadsDirectory } from "../../lib/reserved-names.ts";
+import { Slots } from "../../lib/slots.ts";
 import { isRefusal } from "../../lib/ufs-failures.ts";
 import {
   httpStatusOf,
@@ -23,10 +24,10 @@ import {
   s3Error,
 } from "../errors.ts";
 import { below } from "../object-store/keys.ts";
-import { withGrace } from "../object-store/parts.ts";
+import { runParts, withGrace } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import { notePage } from "../resilience/progress.ts";
-import type { OperationControl, WriteOptions } from "../types.ts";
+import type { ByteRange, OperationControl, WriteOptions } from "../types.ts";
 import type { Guard } from "./fence.ts";
 import { listObjects } from "./listing.ts";
 import type { Sdk } from "./middleware.ts";
@@ -53,6 +54,11 @@ export interface OpenUpload {
   isCompleting: boolean;
 }
 
+interface CopySource {
+  readonly CopySource: string;
+  readonly CopySourceIfMatch: string | undefined;
+}
+
 interface Recorded extends OpenUpload {
   readonly record: string;
   /** When the record was last written, or undefined if it does not exist yet. */
@@ -77,6 +83,8 @@ const abandonedMs = 24 * hourMs;
 const sweepMs = hourMs;
 /** Maximum number of uploads examined in each search for abandoned ones. */
 const sweepLimit = 1000;
+/** A directory's rename copies many objects at once, and must leave connections for reads. */
+const maxCopiesInFlight = 128;
 const listingRecords = "Cannot list the unfinished uploads";
 
 export interface MultipartUploadsOptions {
@@ -93,6 +101,7 @@ export class MultipartUploads {
   readonly #options: MultipartUploadsOptions;
   readonly #encryption: Encryption;
   readonly #prefix: string;
+  readonly #copies = new Slots(maxCopiesInFlight);
   #sweeper: NodeJS.Timeout | undefined;
   #hasSwept = false;
 
@@ -229,7 +238,7 @@ export class MultipartUploads {
   /** Copies a large object in parts on the server. Returns the ETag if the server reports one. */
   copy(
     target: Omit<Part, "UploadId">,
-    source: { readonly CopySource: string; readonly CopySourceIfMatch: string | undefined },
+    source: CopySource,
     options: UploadOptions &
       OperationControl & {
         partBytes: number;
@@ -242,21 +251,16 @@ export class MultipartUploads {
     const { size, partBytes, guard, operation } = options;
     return this.run(target, options, async (open, onPart) => {
       const { upload, stored } = open;
-      const parts: CompletedPart[] = [];
-      const copyPart = async (PartNumber: number, offset: number) => {
-        refuseIfAborted(options.signal, operation);
-        const CopySourceRange = `bytes=${offset}-${Math.min(offset + partBytes, size) - 1}`;
-        const { CopyPartResult } = await client.send(
-          new sdk.UploadPartCopyCommand({ ...upload, ...source, PartNumber, CopySourceRange }),
-        );
+      const offsets = Array.from({ length: Math.ceil(size / partBytes) }, (_, i) => i * partBytes);
+      const copy = async (from: number, PartNumber: number, signal: AbortSignal) => {
+        const part = { PartNumber, from, to: Math.min(from + partBytes, size) };
+        const ETag =
+          stored.get(PartNumber) ??
+          (await this.copyPart(upload, source, part, { signal, operation }));
         onPart();
-        return CopyPartResult?.ETag;
+        return { ETag, PartNumber };
       };
-      for (let offset = 0; offset < size; offset += partBytes) {
-        const PartNumber = parts.length + 1;
-        const ETag = stored.get(PartNumber) ?? (await copyPart(PartNumber, offset));
-        parts.push({ ETag, PartNumber });
-      }
+      const parts = await runParts(() => offsets, options, copy);
       // An unconditional `guard` checks no permit, and the last check may be hours old.
       requirePermit(options, operation);
       const request = { ...upload, MultipartUpload: { Parts: parts } };
@@ -266,6 +270,25 @@ export class MultipartUploads {
       });
       return ETag;
     });
+  }
+
+  /** Has the server copy a range of `source` into an upload, and returns the part's ETag. */
+  async copyPart(
+    upload: Part,
+    source: CopySource,
+    { PartNumber, from, to }: ByteRange & { readonly PartNumber: number },
+    { signal, operation }: { signal: AbortSignal; operation: string },
+  ): Promise<string | undefined> {
+    const { sdk, client } = this.#options;
+    const beforeAttempt = () => refuseIfAborted(signal, operation);
+    const part = { ...upload, ...source, PartNumber, CopySourceRange: `bytes=${from}-${to - 1}` };
+    const command = new sdk.UploadPartCopyCommand(controlled(part, { beforeAttempt }));
+    let etag: string | undefined;
+    await this.#copies.run(async () => {
+      const { CopyPartResult } = await withGrace(signal, (late) => client.send(command, late));
+      etag = CopyPartResult?.ETag;
+    });
+    return etag;
   }
 
   /**

@@ -8,8 +8,10 @@ import { minPartBytes } from "../../lib/s3-limits.ts";
 import { partBytesOf, smallestPartBytes } from "../object-store/parts.ts";
 import type { ServerKind } from "./server-kind.ts";
 
-/** A request's body is in memory, and this is one bucket's share of the default budget. */
+/** A request's body is in memory. This much fits in a bucket's budget at the lowest default limit. */
 const maxClientsRequestBytes = 64 * 1024 ** 2;
+/** From this size on, concurrent parts outweigh their additional requests in a copy. */
+const minConcurrentCopyBytes = 128 * 1024 ** 2;
 
 export interface UploadPlan extends Pick<UploadDigest, "checksum" | "parts"> {
   /** Whether the requests are the client's. Otherwise the size alone determines them. */
@@ -38,6 +40,22 @@ export function planUpload(
   );
   const parts = size > smallestPartBytes ? { sizes, checksums: [] } : undefined;
   return { checksum: undefined, parts, isClients: false };
+}
+
+/** Decides how the server copies an object, given its ETag. */
+export function planCopy(
+  size: number,
+  etag: string,
+  isInPlace: boolean,
+  server: ServerKind | undefined,
+): { readonly partBytes: number; readonly prefersParts: boolean } {
+  const partBytes = partBytesOf(size);
+  const partCount = Number(/-(\d+)$/.exec(etag)?.[1] ?? 0);
+  // The same parts give the copy the same ETag. For an object from one PUT, only CopyObject does.
+  const keepsEtag = size > smallestPartBytes && partCount === Math.ceil(size / partBytes);
+  // MinIO and Ceph change an object's metadata without moving its data.
+  const isSlow = size >= minConcurrentCopyBytes && (!isInPlace || server === "aws");
+  return { partBytes, prefersParts: keepsEtag || (partCount > 0 && isSlow) };
 }
 
 function isRepeatable(size: number, { etag, parts }: UploadDigest): boolean {

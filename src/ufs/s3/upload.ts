@@ -4,13 +4,13 @@
  */
 import { createHash } from "node:crypto";
 import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
-import pMap from "p-map";
 import { hasCode } from "../../lib/errors.ts";
 import { isRefusal } from "../../lib/ufs-failures.ts";
 import { isNoSuchObject, refuseIfAborted, s3Error } from "../errors.ts";
 import {
   digestOf,
   type PartOptions,
+  runParts,
   sendParts,
   sendWhole,
   untimed,
@@ -24,8 +24,6 @@ import type { Sdk } from "./middleware.ts";
 import { completing, type MultipartUploads, type OpenUpload } from "./multipart.ts";
 import { controlled } from "./requests.ts";
 import { checksumField, type UploadPlan } from "./upload-plan.ts";
-
-const copiesAtOnce = 4;
 
 interface Base extends Unchanged {
   readonly source: { readonly CopySource: string; readonly CopySourceIfMatch: string };
@@ -89,18 +87,19 @@ function uploadParts(
     );
     const checksumOf = (PartNumber: number) =>
       open.hasChecksums && checksumField(plan.checksum, checksums[PartNumber - 1]);
-    if (base !== undefined) await untimed(upload, copyParts(upload, base, { open, parts, onPart }));
+    if (base !== undefined) await copyUnchanged(upload, base, { open, parts, onPart });
     const copied = parts.filter(({ ETag }) => ETag !== undefined);
     const missing = parts.filter(({ ETag }) => ETag === undefined);
     base?.omit(copied);
     const partSizes = missing.map(({ from, to }) => to - from);
     const rest = { ...upload, partSizes, size: partSizes.reduce((sum, size) => sum + size, 0) };
-    const sent = await sendParts(source, rest, async (body, number) => {
+    const sent = await sendParts(source, rest, async (body, number, signal) => {
       const { PartNumber } = missing[number - 1]!;
       onPart();
       const stored = await storedEtag(open, PartNumber, body);
       if (stored !== undefined) return { ETag: stored, PartNumber };
-      return sendPart(upload, { ...open.upload, PartNumber, ...checksumOf(PartNumber) }, body);
+      const part = { ...open.upload, PartNumber, ...checksumOf(PartNumber) };
+      return sendPart({ ...upload, signal }, part, body);
     });
     const completed = [...copied, ...sent]
       .map(({ ETag, PartNumber }) => ({ ETag, PartNumber, ...checksumOf(PartNumber!) }))
@@ -121,40 +120,28 @@ interface PlannedPart extends ByteRange {
  * Has the server copy the unchanged parts, and sets their ETags. Stops at a refusal, which a policy or
  * the object's encryption can cause. The remaining parts are then sent like any other.
  */
-async function copyParts(
+async function copyUnchanged(
   upload: Upload,
   { ranges, source }: Base,
   { open, parts, onPart }: { open: OpenUpload; parts: readonly PlannedPart[]; onPart: () => void },
 ): Promise<void> {
-  const { sdk, client, signal, operation } = upload;
-  const failures: unknown[] = [];
-  const copy = async (part: PlannedPart) => {
-    const { PartNumber, from, to } = part;
-    // A server that ignores the source stores an empty part, which S3 accepts only as the last one.
-    if (PartNumber < parts.length) part.ETag = open.stored.get(PartNumber);
-    if (part.ETag !== undefined || failures.length > 0) return;
-    const range = { PartNumber, CopySourceRange: `bytes=${from}-${to - 1}` };
-    const beforeAttempt = unlessCancelled(upload);
-    const input = controlled({ ...open.upload, ...source, ...range }, { beforeAttempt });
-    const { CopyPartResult } = await withGrace(signal, (options) =>
-      client.send(new sdk.UploadPartCopyCommand(input), options),
-    );
-    part.ETag = CopyPartResult?.ETag;
-    onPart();
-  };
+  const { uploads, operation } = upload;
   const unchanged = parts.filter((part) =>
     ranges.some(({ from, to }) => from <= part.from && part.to <= to),
   );
-  // Wait for all copies even after an error, so that none arrives after the upload was aborted.
-  await pMap(unchanged, (part) => copy(part).catch((thrown: unknown) => failures.push(thrown)), {
-    concurrency: copiesAtOnce,
-  });
-  for (const thrown of failures) {
-    const error = s3Error(thrown, operation, signal);
+  // A server that ignores the source stores an empty part, which S3 accepts only as the last one.
+  for (const part of unchanged)
+    if (part.PartNumber < parts.length) part.ETag = open.stored.get(part.PartNumber);
+  const copy = async (part: PlannedPart, _: number, signal: AbortSignal) => {
+    part.ETag ??= await uploads.copyPart(open.upload, source, part, { signal, operation });
+    onPart();
+  };
+  await runParts(() => unchanged, upload, copy).catch(async (thrown: unknown) => {
+    const error = s3Error(thrown, operation, upload.signal);
     if (!isRefusal(error) && !hasCode(error, "Stale", "NotFound")) throw thrown;
-  }
-  // If another program has replaced the object, the rest would be sent in vain.
-  if (failures.length > 0) await upload.check();
+    // If another program has replaced the object, the rest would be sent in vain.
+    await untimed(upload, upload.check());
+  });
 }
 
 /** Returns the ETag of a part that need not be sent again. Verifies it unless KMS prevents that. */

@@ -115,8 +115,12 @@ describe("Long work on a bucket [needs: s3]", function () {
     const local = join(directory, "local");
     await writeFile(local, content);
     await utimes(local, 1000, 1000);
-    // Without a response, no further part can be on its way when the attempt is cancelled.
-    const faults = disturb(partOf, gate().opened);
+    // The second attempt begins with ListParts. Without its response, that attempt cannot finish.
+    const stepOf = (request: TappedRequest) =>
+      request.method === "GET" && request.query.includes("uploadId")
+        ? 3
+        : Number(partOf(request) === 1);
+    const faults = disturb(stepOf, gate().opened);
     const copied = await weir(cluster.configPath, "fs", "put", local, "/s/f");
     assert.equal(copied.status, 0, copied.stderr);
     await faults;
@@ -126,7 +130,11 @@ describe("Long work on a bucket [needs: s3]", function () {
       async () => (await stored())?.Metadata?.["weir-mtime"] === "1000.000000000",
       waitMs,
     );
-    assert.deepEqual(tap.requests.splice(0).map(partOf).filter(Boolean), [1, 2, 3, 4]);
+    const parts = tap.requests.splice(0).map(partOf).filter(Boolean);
+    assert.deepEqual(
+      parts.sort((a, b) => a - b),
+      [1, 2, 3, 4],
+    );
     const { Body } = await direct.getObject({ Bucket, Key: "f" });
     assert.ok(content.equals(await Body!.transformToByteArray()));
     assert.deepEqual((await direct.listMultipartUploads({ Bucket })).Uploads ?? [], []);

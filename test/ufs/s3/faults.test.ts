@@ -387,35 +387,22 @@ describe("a bucket with server or network faults [needs: s3]", function () {
       assert.equal((await ufs.stat("f"))?.fingerprint, fingerprint);
     });
 
-    it("buffers at most two parts", async () => {
-      const size = 4 * partBytes;
-      let [given, taken, max] = [0, 0, 0];
-      tap.afterCall = ({ method, query }) => {
-        if (method === "PUT" && query.includes("partNumber")) taken += partBytes;
-        return Promise.resolve();
-      };
-      async function* counted() {
-        for await (const chunk of large(size)) {
-          max = Math.max(max, (given += chunk.length) - taken);
-          yield chunk;
-        }
-      }
-      await ufs.write("f", counted(), { size });
-      assert.ok(max <= 2 * partBytes + mebibyte, String(max));
-    });
-
     it("is aborted a day after its worker was killed, unlike foreign uploads", async () => {
       const foreign = { Bucket: bucket, Key: `${top}/foreign` };
       await direct.send(new CreateMultipartUploadCommand(foreign));
       let isDead = false;
+      let isRecorded = false;
       tap.beforeCall = () => Promise.resolve(!isDead);
+      tap.afterCall = async ({ path }) => void (isRecorded ||= path.includes("weir-tmp-uploads/"));
       const size = 3 * partBytes;
       async function* killed() {
         let given = 0;
         for await (const chunk of large(size)) {
           given += chunk.length;
-          // The second part is given when the first one is there.
-          isDead = given > 2 * partBytes;
+          if (given > 2 * partBytes && !isDead) {
+            await eventually("the upload's record", () => isRecorded);
+            isDead = true;
+          }
           yield chunk;
         }
       }

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { randomBytes, randomUUID } from "node:crypto";
+import { once } from "node:events";
 import { S3 } from "@aws-sdk/client-s3";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { UfsAction } from "../../../src/rpc/protocol/tasks.ts";
@@ -61,7 +62,12 @@ describe("an interrupted multipart upload [needs: s3]", function () {
   const write = (to: UnderFileSystem, options: Partial<WriteOptions> = {}, bytes = content) =>
     to.write("f", sourceOf(bytes), { size, contentId: "v1", ...options });
   /** Returns the numbers of the parts that were sent or copied since the last call. */
-  const takeParts = () => tap.requests.splice(0).map(partOf).filter(Boolean);
+  const takeParts = () =>
+    tap.requests
+      .splice(0)
+      .map(partOf)
+      .filter(Boolean)
+      .sort((a, b) => a - b);
   const unfinished = async () =>
     (await direct.listMultipartUploads({ Bucket, Prefix: `${top}/` })).Uploads ?? [];
   const keys = async () =>
@@ -70,16 +76,21 @@ describe("an interrupted multipart upload [needs: s3]", function () {
     );
   const isStored = async (bytes = content) => bytes.equals(await readWhole(ufs, "f"));
 
-  /** Cancels an operation while the first part of "f" is on its way. */
+  /** Cancels an operation while both parts of "f" are on their way, and loses the second. */
   async function interrupt(run: (signal: AbortSignal) => Promise<unknown>, reason = lapse) {
     const ending = new AbortController();
+    const cancelled = once(ending.signal, "abort");
+    let arrived = 0;
     tap.beforeCall = async (request) => {
-      if (partOf(request) === 1 && request.path.endsWith("/f")) ending.abort(reason);
-      return true;
+      if (partOf(request) === 0 || !request.path.endsWith("/f")) return true;
+      if (++arrived === 2) ending.abort(reason);
+      await cancelled;
+      return partOf(request) === 1;
     };
     await assert.rejects(run(ending.signal), { code: "Cancelled" });
     tap.beforeCall = async () => true;
-    assert.equal(takeParts().at(-1), 1);
+    assert.equal(arrived, 2);
+    takeParts();
   }
 
   it("is resumed by another worker, which leaves a foreign upload of the key alone", async () => {
@@ -96,8 +107,12 @@ describe("an interrupted multipart upload [needs: s3]", function () {
   });
 
   it("is resumed after the bucket has denied a part", async () => {
+    const first = Promise.withResolvers<undefined>();
+    tap.afterCall = async (request) => {
+      if (partOf(request) === 1) first.resolve(undefined);
+    };
     tap.beforeCall = async (request) =>
-      partOf(request) !== 2 || { status: 403, code: "AccessDenied" };
+      partOf(request) !== 2 || first.promise.then(() => ({ status: 403, code: "AccessDenied" }));
     await assert.rejects(write(ufs), { code: "PermissionDenied" });
     tap.beforeCall = async () => true;
     takeParts();
@@ -250,7 +265,10 @@ describe("an interrupted multipart upload [needs: s3]", function () {
     const open = async () => ufs;
     const guarded = guardUfs({ uri: ufs.uri, readOnly: false, open, clock, limits });
     tap.afterCall = async (request) => {
-      if (partOf(request) > 0) clock.advance(2 * limits.stepMs);
+      if (partOf(request) === 0) return;
+      // Until the last part is sent, the timeout also covers the handling of the source's chunks.
+      await eventually("both parts", () => tap.requests.filter(partOf).length === 2);
+      clock.advance(2 * limits.stepMs);
     };
     await write(guarded);
     assert.deepEqual(takeParts(), [1, 2]);

@@ -13,6 +13,7 @@ class SlowBucket {
   readonly #arriving: (() => void)[] = [];
   readonly memory: UploadMemory;
   parts = 0;
+  readBytes = 0;
 
   constructor(memory = new UploadMemory(2 * smallestPartBytes)) {
     this.memory = memory;
@@ -40,8 +41,9 @@ class SlowBucket {
 
   upload(size: number, signal?: AbortSignal): Promise<string | undefined> {
     const chunk = Buffer.alloc(MiB);
+    const read = () => ((this.readBytes += MiB), chunk);
     const source = async function* () {
-      for (let at = 0; at < size; at += MiB) yield chunk;
+      for (let at = 0; at < size; at += MiB) yield read();
     };
     const of = {
       sdk,
@@ -78,6 +80,29 @@ describe("uploads to buckets", () => {
     await uploads;
     assert(Math.max(...max) <= 2, `${max.join()} parts at once`);
     assert(bucket.memory.tryTake(2 * smallestPartBytes), "something was not given back");
+  });
+
+  it("send as many parts at once as fit, read no further, and let a small upload pass [slow]", async () => {
+    const bucket = new SlowBucket(new UploadMemory(4 * smallestPartBytes));
+    const large = bucket.upload(6 * smallestPartBytes);
+    await bucket.settled();
+    assert.deepEqual([bucket.parts, bucket.readBytes], [3, 3 * smallestPartBytes]);
+    assert.equal(await bucket.upload(MiB), '"all"');
+    while ((await bucket.arrive()) > 0);
+    await large;
+  });
+
+  it("share the memory evenly with a later upload [slow]", async () => {
+    const memory = new UploadMemory(5 * smallestPartBytes);
+    const [first, second] = [new SlowBucket(memory), new SlowBucket(memory)];
+    const uploads = [first.upload(8 * smallestPartBytes)];
+    await first.settled();
+    uploads.push(second.upload(4 * smallestPartBytes));
+    assert.equal(await first.arrive(), 4);
+    await second.settled();
+    assert.deepEqual([first.parts - 4, second.parts], [2, 2]);
+    while ((await first.arrive()) + (await second.arrive()) > 0);
+    await Promise.all(uploads);
   });
 
   it("stop waiting for memory when aborted", async () => {

@@ -161,3 +161,9 @@ export function percentDecoded(text: string): string {
     Buffer.from(hex, "hex").toString("latin1"),
   );
 }
+
+/** Returns a path's ancestors and the path itself, top down. */
+export function prefixesOf(path: string): string[] {
+  const names = path.split("/");
+  return names.map((_, end) => names.slice(0, end + 1).join("/"));
+}

@@ -136,3 +136,8 @@ export function limitedTo(rights: Rights, limit: Rights): Rights {
   const losesAcl = (mode & 0o70) === 0 && (rights.mode & 0o70) !== 0;
   return withMode(rights, losesAcl ? mode & (withoutAcls(rights).mode | 0o7770) : mode);
 }
+
+/** Returns whether everyone may list and search a directory. */
+export function isPublic(rights: Rights): boolean {
+  return (withoutAcls(rights).mode & 0o055) === 0o055;
+}

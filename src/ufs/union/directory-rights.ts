@@ -1,5 +1,5 @@
 /** The rights of a directory that several layers of a union contribute entries to. */
-import { limitedTo, type Rights, withMode, withoutAcls } from "../../rpc/inode-rules/rights.ts";
+import { isPublic, limitedTo, withMode } from "../../rpc/inode-rules/rights.ts";
 import type { UfsStat } from "../types.ts";
 
 /**
@@ -14,11 +14,6 @@ export function guardingLower<S extends UfsStat>(upper: S, lower: UfsStat): S {
   const limit = withMode(lower, mode | ((mode & 0o111) << 1));
   // An owner can undo any restriction, so a directory with two owners goes to the superuser.
   return { ...upper, ...limitedTo(upper, limit), uid: upper.uid === uid ? uid : 0 };
-}
-
-/** Returns whether everyone may list and search a directory. */
-export function isPublic(rights: Rights): boolean {
-  return (withoutAcls(rights).mode & 0o055) === 0o055;
 }
 
 /** Returns whether one layer's directory admits users whom the union, which shows `shown`, keeps out. */

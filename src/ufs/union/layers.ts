@@ -6,7 +6,7 @@ import { buffer } from "node:stream/consumers";
 import { hasCode, toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { areSameBytes, requireExpected, requireMetadata } from "../conditions.ts";
-import { internalComponentsOf, quoteUfsPath, splitPath } from "../paths.ts";
+import { internalComponentsOf, prefixesOf, quoteUfsPath, splitPath } from "../paths.ts";
 import { withoutObjectAcl, rightsOf } from "../permissions.ts";
 import type {
   Conditional,
@@ -518,12 +518,6 @@ export function checkPath(path: string, operation: string): void {
     "InvalidArgument",
     `${operation}: names that begin with "${markPrefix}" are reserved for union metadata`,
   );
-}
-
-/** Returns a path's ancestors and the path itself, top down. */
-export function prefixesOf(path: string): string[] {
-  const names = path.split("/");
-  return names.map((_, end) => names.slice(0, end + 1).join("/"));
 }
 
 /** Returns whether an overwritten version is still readable. */

@@ -13,7 +13,7 @@ import { escapedSortKey } from "../object-store/names.ts";
 import type { ListOptions, UfsListEntry } from "../types.ts";
 import { inUnion, type UnionLayer } from "./fingerprints.ts";
 import { withLayerName } from "./layers.ts";
-import { isPublic } from "./directory-rights.ts";
+import { isPublic } from "../../rpc/inode-rules/rights.ts";
 
 export interface MergedNames {
   readonly names: readonly {

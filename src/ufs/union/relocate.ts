@@ -1,9 +1,9 @@
 /** Moves and copies files between the layers of a union, on behalf of migration policies. */
 import { WeirError } from "../../lib/errors.ts";
-import { quoteUfsPath, splitPath } from "../paths.ts";
+import { prefixesOf, quoteUfsPath, splitPath } from "../paths.ts";
 import type { OperationControl, TimeTest, UfsStat } from "../types.ts";
 import { parseUnionFingerprint, unionFingerprint, type UnionLayer } from "./fingerprints.ts";
-import { isRewritten, prefixesOf, type UnionLayers } from "./layers.ts";
+import { isRewritten, type UnionLayers } from "./layers.ts";
 import { dropWhiteout, dropProvenance, hasSameSizeAndMtime, isCopyOf } from "./whiteouts.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 

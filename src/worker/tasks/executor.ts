@@ -17,7 +17,7 @@ import {
 import { requestConcurrency } from "../../ufs/resilience/retries.ts";
 import type { FoundProperties, StatHint, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
 import { isEscaped } from "../../lib/escaped-names.ts";
-import { UnionFileSystem } from "../../ufs/union/union.ts";
+import { layeringOf } from "../../ufs/layering.ts";
 import { dropBlockFiles, findCached } from "./cache-tasks.ts";
 import { cacheJoined, ObjectLoads, refreshBlockFiles } from "./load-task.ts";
 import { compact, type CompactOptions } from "./rewrite-task.ts";
@@ -336,8 +336,7 @@ async function requireWritable(ufs: UnderFileSystem): Promise<void> {
     await ufs.checkWritable?.();
   } catch (cause) {
     const { code, message } = toWeirError(cause, "Cannot write");
-    const flag = ufs instanceof UnionFileSystem ? "--read-only-layer NAME" : "--read-only";
-    const hint = `allow the workers to write there, or mount it with ${flag}`;
+    const hint = `allow the workers to write there, or mount it with ${layeringOf(ufs).readOnlyFlag}`;
     const reason = `a test write failed: ${partsOf(message).reason}`;
     throw new WeirError(code, `Cannot write to ${ufs.uri}: ${reason}; ${hint}`, { cause });
   }
@@ -422,10 +421,7 @@ async function isOwnCopy(
   known: Pick<UfsStat, "size" | "fingerprint">,
 ): Promise<boolean> {
   if (kind !== "file" || size !== known.size || fingerprint === known.fingerprint) return false;
-  if (ufs instanceof UnionFileSystem)
-    return (await ufs.currentFingerprintOf(path, known.fingerprint)) === fingerprint;
-  const previous = await ufs.previousFingerprints?.(path, fingerprint);
-  return previous?.includes(known.fingerprint) === true;
+  return layeringOf(ufs).wasKnownAs(path, { known: known.fingerprint, now: fingerprint });
 }
 
 /** Spares the leader the entries of a page that it has already compared. */

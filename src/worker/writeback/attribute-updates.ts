@@ -4,7 +4,7 @@ import { appliedChanges } from "../../lib/mirrored-xattrs.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { areOfOneFile, contentPart } from "../../ufs/local/stat.ts";
 import { defaultDirectory, type UnderFileSystem } from "../../ufs/types.ts";
-import { UnionFileSystem } from "../../ufs/union/union.ts";
+import { layeringOf } from "../../ufs/layering.ts";
 import type { Seen } from "./base-checks.ts";
 import { afterChange, outsideRights, hasRightsInMetadata } from "./rights-checks.ts";
 import { areSameRights, changesRights } from "../../rpc/inode-rules/rights.ts";
@@ -112,7 +112,7 @@ export async function setAttributes(
   const known = isDone ? undefined : base?.object?.fingerprint;
   const fingerprint = keepingTouch({ known, seen }, changedTo);
   // A mount without attributes changes nothing, and returns no fingerprint.
-  const isIgnored = changedTo === undefined && mayIgnoreAttributes(ufs);
+  const isIgnored = changedTo === undefined && layeringOf(ufs).mayIgnoreAttributes;
   const now = isLater
     ? withExpectedTimes(seen, base)
     : { ...seen, ...written, ...(mtime && !isIgnored && { mtime }) };
@@ -149,9 +149,4 @@ async function setRightsOfWritten(
   await ufs.setAttributes(path, patch, { ...attempt, sameFileAs });
   const wanted = { ...afterChange(seen, patch), xattrs: patch.xattrs };
   return { rights: await checks.storedRights({ path, kind: seen.kind }, wanted) };
-}
-
-/** Returns whether the UFS, or one of its layers, can have the option `attributes=false`. */
-function mayIgnoreAttributes(ufs: UnderFileSystem): boolean {
-  return hasRightsInMetadata(ufs) || ufs instanceof UnionFileSystem;
 }

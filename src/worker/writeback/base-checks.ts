@@ -25,9 +25,8 @@ import type {
   Expected,
 } from "../../ufs/types.ts";
 import { storableMode } from "../../ufs/object-store/keys.ts";
-import { UnionFileSystem } from "../../ufs/union/union.ts";
-import { prefixesOf } from "../../ufs/union/layers.ts";
-import { isSameUfsVersion } from "../../ufs/union/whiteouts.ts";
+import { layeringOf } from "../../ufs/layering.ts";
+import { prefixesOf } from "../../ufs/paths.ts";
 import {
   hasUnfinishedMode,
   hasWorkersOwner,
@@ -159,8 +158,7 @@ export class BaseChecks {
    * than the write layer.
    */
   async statTarget(path: string): Promise<Seen | undefined> {
-    const ufs = this.#ufs;
-    const stat = await (ufs instanceof UnionFileSystem ? ufs.statToReplace(path) : ufs.stat(path));
+    const stat = await layeringOf(this.#ufs).statToReplace(path);
     return stat && { ...stat, path };
   }
 
@@ -176,11 +174,10 @@ export class BaseChecks {
   async #isEdited({ kind, path, fingerprint }: Seen, { object }: BaseVersion): Promise<boolean> {
     if (kind !== "file" || object === undefined || changeSecondsOf(fingerprint) === undefined)
       return false;
-    const ufs = this.#ufs;
-    const holder = ufs instanceof UnionFileSystem ? ufs.layerWith(fingerprint) : ufs;
-    const inLayer = (each: string) => each.slice(each.indexOf(":") + 1);
-    const versions = { base: inLayer(object.fingerprint), now: inLayer(fingerprint) };
-    return (await holder?.isEditOf?.(path, versions)) === true;
+    const layering = layeringOf(this.#ufs);
+    const [base, now] = [layering.holderOf(object.fingerprint), layering.holderOf(fingerprint)];
+    const versions = { base: base.fingerprint, now: now.fingerprint };
+    return (await now.ufs?.isEditOf?.(path, versions)) === true;
   }
 
   /** Like `isOurs`, but false for a file that only the record of a write in place shows as Weir's. */
@@ -206,8 +203,7 @@ export class BaseChecks {
       // The file system has no birth times, or the file is a user's imitation, and only the owner tells
       // which. That fails if a worker may have written the file under its own account, because all
       // users' files then have that owner.
-      const ufs = this.#ufs;
-      const holder = ufs instanceof UnionFileSystem ? ufs.layerWith(seen.fingerprint) : ufs;
+      const holder = layeringOf(this.#ufs).holderOf(seen.fingerprint).ufs;
       const mayBeWorkers =
         hasWorkersOwner(seen) || capabilitiesOf(holder).ownership === "mountUser";
       if (!mayBeWorkers && seen.uid === (change.uid ?? rights?.uid)) return true;
@@ -235,8 +231,7 @@ export class BaseChecks {
 
   /** Stats a file again. In a union, asks only the layer in which it had `fingerprint`. */
   statInSameLayer(path: string, fingerprint: string): Promise<UfsStat | undefined> {
-    const ufs = this.#ufs;
-    return ufs instanceof UnionFileSystem ? ufs.statInLayer(path, fingerprint) : ufs.stat(path);
+    return layeringOf(this.#ufs).statInLayer(path, fingerprint);
   }
 
   /**
@@ -348,12 +343,8 @@ export class BaseChecks {
     return isWanted && seen.fingerprint;
   }
 
-  async #isVersion({ path, fingerprint: now }: Seen, known: string): Promise<boolean> {
-    const ufs = this.#ufs;
-    if (await isSameUfsVersion(ufs, path, { known, now })) return true;
-    return (
-      ufs instanceof UnionFileSystem && (await ufs.isCopy(path, { known, now }, this.#attempt))
-    );
+  #isVersion({ path, fingerprint: now }: Seen, known: string): Promise<boolean> {
+    return layeringOf(this.#ufs).isSameVersion(path, { known, now }, this.#attempt);
   }
 
   /**

@@ -10,9 +10,8 @@ import { markPrefix, temporaryPrefix } from "../../lib/reserved-names.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
 import type { UfsObstacle } from "../../rpc/protocol/conflicts.ts";
 import { conflictError } from "../../ufs/conditions.ts";
-import { cannotRename, quoteUfsPath } from "../../ufs/paths.ts";
+import { cannotRename, prefixesOf, quoteUfsPath } from "../../ufs/paths.ts";
 import type { OperationControl, UnderFileSystem } from "../../ufs/types.ts";
-import { prefixesOf } from "../../ufs/union/layers.ts";
 import { BaseChecks } from "./base-checks.ts";
 
 /** Their paths are part of the queued operation. With more, the rename fails as a whole. */

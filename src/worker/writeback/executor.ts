@@ -21,7 +21,7 @@ import { isRefusal } from "../../lib/ufs-failures.ts";
 import { refusedNameCodes } from "../../rpc/protocol/conflicts.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
-import { UnionFileSystem } from "../../ufs/union/union.ts";
+import { layeringOf } from "../../ufs/layering.ts";
 import { mayActFirst } from "./act-first.ts";
 import { BaseChecks } from "./base-checks.ts";
 import type { Rights } from "../../rpc/inode-rules/rights.ts";
@@ -153,14 +153,8 @@ export class WritebackExecutor {
       }
       case "migrate": {
         const { path, from, to, keep, fingerprint, properties: clientProperties } = action;
-        if (!(ufs instanceof UnionFileSystem)) {
-          throw new WeirError(
-            "NotSupported",
-            `Cannot move "${path}" in ${ufs.uri}: only a union mount has layers to move files between`,
-          );
-        }
         return {
-          fingerprint: await ufs.relocate(path, {
+          fingerprint: await layeringOf(ufs).relocate(path, {
             from,
             to,
             keep,

@@ -3,12 +3,11 @@
  * Left to itself, a UFS would make them public and give them to the worker.
  */
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
-import type { Rights } from "../../rpc/inode-rules/rights.ts";
+import { isPublic, type Rights } from "../../rpc/inode-rules/rights.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
 import { splitPath } from "../../ufs/paths.ts";
 import type { OperationControl, UnderFileSystem } from "../../ufs/types.ts";
-import { isPublic } from "../../ufs/union/directory-rights.ts";
-import { UnionFileSystem } from "../../ufs/union/union.ts";
+import { layeringOf } from "../../ufs/layering.ts";
 
 /** Returns the path at which the action creates or replaces an entry, if it does. */
 export function createdPathOf(action: UfsAction): string | undefined {
@@ -25,8 +24,7 @@ export async function missingParents(ufs: UnderFileSystem, action: UfsAction): P
   const { kind } = action;
   const created = createdPathOf(action);
   if (created === undefined || !capabilitiesOf(ufs).hasDirectories) return [];
-  const stat = async (path: string) =>
-    (ufs instanceof UnionFileSystem ? await ufs.statInLayer(path) : undefined) ?? ufs.stat(path);
+  const stat = async (path: string) => (await layeringOf(ufs).statShortcut(path)) ?? ufs.stat(path);
   const isMissing = async (path: string) => (await stat(path).catch(() => null)) === undefined;
   const missing: string[] = [];
   let { parent } = splitPath(created);

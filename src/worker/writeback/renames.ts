@@ -2,7 +2,7 @@
 import { haveSameInode } from "../../ufs/file-ids.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { areOfOneFile, changeSecondsOf, contentPart } from "../../ufs/local/stat.ts";
-import { UnionFileSystem } from "../../ufs/union/union.ts";
+import { layeringOf } from "../../ufs/layering.ts";
 import { isAliasOf, type Seen } from "./base-checks.ts";
 import { portableOf } from "../../ufs/object-store/client-properties.ts";
 import { hasWorkersOwner, outsideRights } from "./rights-checks.ts";
@@ -129,7 +129,6 @@ async function afterRename(
   const { ufs, checks } = context;
   // The copy has kept the rights from an outside chmod. Without its time, the next sync reads them.
   const hasOtherRights = outsideRights(moved, base?.rights, {}) !== undefined;
-  const isUnion = ufs instanceof UnionFileSystem;
   const isLocal = changeSecondsOf(moved.fingerprint) !== undefined;
   const stat = isLocal ? await checks.statTarget(to) : undefined;
   const now = stat?.kind === "file" ? stat.fingerprint : undefined;
@@ -146,11 +145,11 @@ async function afterRename(
         ...(hasOtherRights && { writtenSec: undefined }),
         ...(isSame && { fingerprint: now }),
       });
-  if (!isUnion) return { stored, fingerprint: now };
+  const layering = layeringOf(ufs);
   return {
     stored,
-    fingerprint: known && (await ufs.currentFingerprintOf(to, known)),
-    ...(!hasWorkersOwner(moved) && (await afterCopy(context, to))),
+    fingerprint: await layering.fingerprintAfterRename(to, { known, now }),
+    ...(layering.renameMayChangeOwner && !hasWorkersOwner(moved) && (await afterCopy(context, to))),
   };
 }
 

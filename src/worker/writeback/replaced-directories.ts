@@ -8,13 +8,13 @@ import {
   isReplacement,
   replacedRootReason,
   type Rights,
+  isPublic,
 } from "../../rpc/inode-rules/rights.ts";
 import type { KnownDirectory, UfsObstacle } from "../../rpc/protocol/conflicts.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
 import { quoteUfsPath, splitPath } from "../../ufs/paths.ts";
 import type { OperationControl, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
-import { isPublic } from "../../ufs/union/directory-rights.ts";
-import { UnionFileSystem } from "../../ufs/union/union.ts";
+import { layeringOf } from "../../ufs/layering.ts";
 import { BaseChecks } from "./base-checks.ts";
 import { createdPathOf } from "./parents.ts";
 import { isStoredForm, mayBeUnfinished } from "./rights-checks.ts";
@@ -82,9 +82,11 @@ async function statKnownDirectory(
   path: string,
   base: Rights,
 ): Promise<UfsStat | undefined> {
-  if (!(ufs instanceof UnionFileSystem)) return ufs.stat(path);
-  const written = await ufs.statInLayer(path);
-  return written === undefined || isReplacement(base, written) ? ufs.statToReplace(path) : written;
+  const layering = layeringOf(ufs);
+  const written = await layering.statShortcut(path);
+  return written === undefined || isReplacement(base, written)
+    ? layering.statToReplace(path)
+    : written;
 }
 
 /** Throws unless `seen`, the directory in another layer of a union, may hold its private entries. */

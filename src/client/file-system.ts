@@ -15,7 +15,7 @@ import type {
   WriteType,
 } from "../rpc/protocol/namespace.ts";
 import type { InodeUpdate } from "./metadata/inode-updates.ts";
-import type { Gather } from "./read/gather.ts";
+import type { ReadPlan } from "./executor/read-plan.ts";
 import type { PathPlace } from "./path-names.ts";
 import type { ClientProperties, PropertyFault } from "../lib/object-properties.ts";
 
@@ -209,19 +209,6 @@ export interface ReadRange {
   readonly length: number;
 }
 
-/** Bytes [position, position + length) of a file that this process has open. */
-export interface FileBytes {
-  readonly descriptor: number;
-  readonly position: number;
-  readonly length: number;
-}
-
-/**
- * A callback that consumes bytes, or reads them from a file descriptor, and returns whether it got
- * them all. It must use neither the bytes nor the descriptor after it returns.
- */
-export type BytesTaker = (bytes: FileBytes | Uint8Array) => boolean;
-
 /** Lets a writer borrow the caller's buffer instead of copying it. */
 export interface Loan {
   /** Borrows the buffer. Call the returned function exactly once to return it. */
@@ -258,16 +245,15 @@ export interface FileHandle {
    */
   expect?(range: ReadRange): void;
   /**
-   * Like `read`, but fills `target` and returns the byte count, short only at end of file. Given an
-   * empty `gather`, it may leave some bytes there instead. The caller must clear it in any case.
+   * Like `read`, but fills `target` and returns the byte count, short only at end of file. A data
+   * thread can do that if `target` is shared memory.
    */
-  readInto(target: Uint8Array, offset: number, gather?: Gather): Promise<number>;
+  readInto(target: Uint8Array, offset: number): Promise<number>;
   /**
-   * Synchronous read: if the range is contiguous in an open file of a local tier, and in memory,
-   * passes its location to `take`, or the bytes of a small file. They are short only at end of file.
-   * Returns false if the caller must use `readInto`. Throws only the errors of `take`.
+   * Like `read`, but only finds the bytes, so that a data thread can pass them on without a copy. The
+   * caller must release the plan. It uses `readInto` if there is no plan, or if its run fails.
    */
-  readInPlace(range: ReadRange, take: BytesTaker): boolean;
+  plan?(range: ReadRange): Promise<ReadPlan | undefined> | undefined;
   /**
    * Buffers all of `data` for writing, copying it unless `loan` is given. Appends at the current
    * end of the file if `offset` is undefined or the handle is in append mode. `mayContinue` says

@@ -11,6 +11,7 @@ import { Transfers } from "./batch/transfers.ts";
 import { Commits } from "./commit/commits.ts";
 import { Reservations } from "./commit/reservations.ts";
 import { SmallWrites } from "./commit/small-writes.ts";
+import { Executor } from "./executor/read-plan.ts";
 import { candidatesOf, makeFileHost, makeWriteTargets } from "./files/file-host.ts";
 import { OpenFiles } from "./files/open-files.ts";
 import { OwnVersions } from "./files/own-versions.ts";
@@ -168,6 +169,7 @@ function makeReadSources(options: InodeClientOptions, { readBytes, byMount }: Cl
     layouts,
     prefetcher,
     budget,
+    executor: new Executor(options.threads, readBytes),
     paged: new PagedFiles(),
     readBytes,
     byMount,

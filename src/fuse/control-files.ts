@@ -227,7 +227,6 @@ function readOnlyHandle(
       const target = new Uint8Array(length);
       return target.subarray(0, await readInto(target, offset));
     },
-    readInPlace: () => false,
     write: refuse,
     truncate: refuse,
     extend: refuse,

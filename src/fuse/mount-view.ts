@@ -302,8 +302,8 @@ export class MountView extends DerivedFiles {
         return handle.draft;
       },
       read: (offset, length) => handle.read(offset, length),
-      readInto: (target, offset, gather) => handle.readInto(target, offset, gather),
-      readInPlace: (range, take) => handle.readInPlace(range, take),
+      readInto: (target, offset) => handle.readInto(target, offset),
+      plan: (range) => handle.plan?.(range),
       write: (...call) => handle.write(...call),
       truncate: (size) => handle.truncate(size),
       extend: (size) => handle.extend(size),

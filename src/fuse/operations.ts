@@ -10,7 +10,6 @@
 import { constants } from "node:fs";
 import type {
   AttributeChanges,
-  BytesTaker,
   FileHandle,
   FileSystem,
   HandleState,
@@ -19,7 +18,7 @@ import type {
   OpenOptions,
   ReadRange,
 } from "../client/file-system.ts";
-import type { Gather } from "../client/read/gather.ts";
+import type { ReadPlan } from "../client/executor/read-plan.ts";
 import { systemClock } from "../lib/clock.ts";
 import { type Lru, lru } from "../lib/collections/lru.ts";
 import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
@@ -355,13 +354,13 @@ export class PosixOperations {
   }
 
   /** Fills `target` and returns the byte count, which is short only at the end of the file. */
-  read(handle: number, target: Uint8Array, offset: number, gather?: Gather): Promise<number> {
-    return this.#handle(handle).readInto(target, offset, gather);
+  read(handle: number, target: Uint8Array, offset: number): Promise<number> {
+    return this.#handle(handle).readInto(target, offset);
   }
 
-  /** Tries a zero-copy read, and returns whether it succeeded. See `FileHandle.readInPlace`. */
-  readInPlace(handle: number, range: ReadRange, take: BytesTaker): boolean {
-    return this.#open.handles.get(handle)?.readInPlace(range, take) === true;
+  /** See `FileHandle.plan`. */
+  plan(handle: number, range: ReadRange): Promise<ReadPlan | undefined> | undefined {
+    return this.#handle(handle).plan?.(range);
   }
 
   /** Appends if `offset` is undefined. */

@@ -1,15 +1,14 @@
-/**
- * Streams a byte range of a file into an HTTP response. Reads into one buffer while sending
- * another.
- */
+/** Streams a byte range of a file into an HTTP response, chunk by chunk. */
 import type { ServerResponse } from "node:http";
 import { TLSSocket } from "node:tls";
+import { isStored, type StoredPiece } from "../client/executor/pieces.ts";
+import type { ReadPlan } from "../client/executor/read-plan.ts";
 import type { FileHandle, ReadRange } from "../client/file-system.ts";
-import { disposableBuffer, isDisposable } from "../lib/os/guarded-file.ts";
-import { Gather } from "../client/read/gather.ts";
+import { shareEventLoop } from "../lib/event-loop.ts";
+import { recycle, retain, sharedBuffer } from "../lib/memory/buffer-pool.ts";
 import { chunkTurn } from "./admission.ts";
 import { write } from "./exchange.ts";
-import { maySendInPlace, sendInPlace } from "./send-in-place.ts";
+import { type InPlaceSender, inPlaceSender } from "./send-in-place.ts";
 
 /**
  * Chunks are large, because each read from a disk tier costs a round trip to the thread pool. Still
@@ -22,11 +21,6 @@ const maxLargeResponses = 12;
 /** Node encrypts a whole write before it sends any of it. This much stays in the processor's cache. */
 const tlsSliceBytes = 256 * 1024;
 let largeResponses = 0;
-/**
- * Buffers of finished responses, kept for reuse. Allocating new ones costs page faults and triggers
- * garbage collections.
- */
-const spareBuffers: Buffer[] = [];
 
 /**
  * Sends `range`, which must lie within the file, and ends the response. Stops early if the client
@@ -65,61 +59,74 @@ async function sendChunks(
   { offset, length, chunkBytes }: ReadRange & { readonly chunkBytes: number },
   writeHead: () => boolean,
 ): Promise<void> {
-  const buffers: Buffer[] = [];
-  // A small chunk would retain a whole message.
-  const gathers = chunkBytes === largeChunkBytes ? [new Gather(), new Gather()] : [];
-  /** The bytes that have been read or sent. */
-  let done = 0;
-  const read = async (index: number, maxBytes = chunkBytes): Promise<Uint8Array[]> => {
-    const gather = gathers[index % 2];
-    gather?.clear();
-    const bufferBytes = Math.min(chunkBytes, length - done);
-    const size = Math.min(maxBytes, bufferBytes);
-    if (size === 0) return [];
-    const buffer = (buffers[index % 2] ??= allocate(bufferBytes));
-    const target = buffer.subarray(0, size);
-    const leave = await chunkTurn(response.req, size);
-    const count = await file.readInto(target, offset + done, gather).finally(leave);
-    const filled = target.subarray(0, count);
-    if (isDisposable(buffer)) {
-      done += size;
-      return count === 0 ? [] : (gather?.piecesOf(filled) ?? [filled]);
+  for (let at = offset; at < offset + length && !response.req.socket.destroyed;) {
+    // An aligned chunk never spans two stripes.
+    const range = {
+      offset: at,
+      length: Math.min(offset + length - at, chunkBytes - (at % chunkBytes)),
+    };
+    await shareEventLoop(range.length);
+    const send = at === offset ? undefined : await inPlaceSender(response);
+    const leave = await chunkTurn(response.req, range.length);
+    // A small chunk would retain a whole message.
+    const mayRetain = chunkBytes === largeChunkBytes;
+    const chunk = await nextChunk(file, range, { send, mayRetain }).finally(leave);
+    try {
+      if (at === offset && !writeHead()) return;
+      await writeInSlices(response, chunk.unsent);
+    } finally {
+      for (const bytes of chunk.unsent) recycle(bytes);
     }
-    // A disk read timed out, and may overwrite the buffer with unverified bytes at any time.
-    buffers[index % 2] = allocate(bufferBytes);
-    return read(index, maxBytes);
-  };
-  let chunk = await read(0);
-  if (!writeHead()) return;
-  for (let index = 1; chunk.length > 0 && !response.req.socket.destroyed; index++) {
-    const writing = writeInSlices(response, chunk);
-    let maxBytes = chunkBytes;
-    if (done < length && maySendInPlace(response, file, offset + done)) {
-      await writing;
-      const rest = { offset: offset + done, length: length - done, chunkBytes };
-      done += await sendInPlace(response, file, rest);
-      // A disk tier refuses a short chunk, so end the copy where a whole one starts.
-      maxBytes -= (offset + done) % chunkBytes;
-    }
-    [, chunk] = await Promise.all([writing, read(index, maxBytes)]);
+    if (chunk.length === 0) break;
+    at += chunk.length;
   }
   response.end();
-  // Do not reuse the buffers after a disconnect: an interrupted write may still refer to one.
-  if (response.req.socket.destroyed) return;
-  for (const gather of gathers) gather.clear();
-  for (const buffer of buffers) {
-    const isWanted =
-      buffer.length === largeChunkBytes && spareBuffers.length < 2 * maxLargeResponses;
-    if (isWanted) spareBuffers.push(buffer);
+}
+
+interface Chunk {
+  readonly length: number;
+  /** The bytes that are not in the socket yet. The caller must recycle them. */
+  readonly unsent: Uint8Array[];
+}
+
+interface Shortcuts {
+  readonly send: InPlaceSender | undefined;
+  readonly mayRetain: boolean;
+}
+
+async function nextChunk(
+  file: FileHandle,
+  range: ReadRange,
+  { send, mayRetain }: Shortcuts,
+): Promise<Chunk> {
+  const plan = await file.plan?.(range);
+  try {
+    const { pieces = [], length = 0 } = plan ?? {};
+    if (plan && mayRetain && pieces.every((piece) => piece instanceof Uint8Array))
+      return { length, unsent: pieces.map(retain) };
+    if (!plan || !send || pieces.length !== 1 || !isStored(pieces[0]!))
+      return await copy(file, range, plan);
+    if (await plan.verify()) return { length, unsent: send(pieces[0] as StoredPiece) };
+    return await copy(file, range, undefined);
+  } finally {
+    plan?.release();
   }
 }
 
-/**
- * Returns a buffer for a chunk. Spare buffers are reserved for large chunks, for which a new
- * allocation costs the most.
- */
-function allocate(size: number): Buffer {
-  return (size > smallChunkBytes ? spareBuffers.pop() : undefined) ?? disposableBuffer(size);
+async function copy(
+  file: FileHandle,
+  range: ReadRange,
+  plan: ReadPlan | undefined,
+): Promise<Chunk> {
+  const buffer = sharedBuffer(range.length);
+  try {
+    const length = (await plan?.fill(buffer))
+      ? plan!.length
+      : await file.readInto(buffer, range.offset);
+    return { length, unsent: [retain(buffer.subarray(0, length))] };
+  } finally {
+    recycle(buffer);
+  }
 }
 
 async function writeInSlices(response: ServerResponse, pieces: Uint8Array[]): Promise<void> {

@@ -215,10 +215,6 @@ class SmallFile implements FileHandle {
     return this.close();
   }
 
-  readInPlace(): boolean {
-    return false;
-  }
-
   async localFile(): Promise<undefined> {
     return undefined;
   }

@@ -5,18 +5,11 @@
  *
  * Invariant: calls that wait for a commit are forwarded in the order in which they arrived.
  */
-import type { Gather } from "../read/gather.ts";
+import type { ReadPlan } from "../executor/read-plan.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import type {
-  BytesTaker,
-  FileHandle,
-  HandleState,
-  Loan,
-  LocalFile,
-  ReadRange,
-} from "../file-system.ts";
+import type { FileHandle, HandleState, Loan, LocalFile, ReadRange } from "../file-system.ts";
 import { BufferedFile } from "./buffered-file.ts";
 import type { PendingChanges } from "./pending-changes.ts";
 
@@ -66,15 +59,15 @@ export class DeferredHandle implements FileHandle {
     return part ? Uint8Array.from(part) : (await this.#committed()).read(offset, length);
   }
 
-  async readInto(target: Uint8Array, offset: number, gather?: Gather): Promise<number> {
+  async readInto(target: Uint8Array, offset: number): Promise<number> {
     const part = this.#buffered(offset, target.length);
-    if (part === undefined) return (await this.#committed()).readInto(target, offset, gather);
+    if (part === undefined) return (await this.#committed()).readInto(target, offset);
     target.set(part);
     return part.length;
   }
 
-  readInPlace(range: ReadRange, take: BytesTaker): boolean {
-    return this.#ordinary?.readInPlace(range, take) === true;
+  plan(range: ReadRange): Promise<ReadPlan | undefined> | undefined {
+    return this.#ordinary?.plan?.(range);
   }
 
   async write(

@@ -16,10 +16,9 @@ import {
   layoutWindowBytes,
 } from "../../rpc/protocol/namespace.ts";
 import type { DraftKind, DraftOutcome } from "../write/draft.ts";
-import type { Gather } from "../read/gather.ts";
+import type { ReadPlan } from "../executor/read-plan.ts";
 import { FileReader, type ReadSources } from "../read/file-reader.ts";
 import type {
-  BytesTaker,
   FileHandle,
   HandleState,
   Loan,
@@ -106,7 +105,7 @@ export class OpenFile implements FileHandle {
     // Prefetch the block locations of a large file. For a small file, the open request has already
     // returned all of them.
     if (options.read && status.size > layoutWindowBytes) {
-      this.#reader.locateAll().catch((error: unknown) => {
+      this.#reader.layouts.locateAll().catch((error: unknown) => {
         const { logger } = host.writes;
         logger.debug({ inode: file.inode, error: String(error) }, "layout prefetch failed");
       });
@@ -119,7 +118,7 @@ export class OpenFile implements FileHandle {
    */
   versionRead(latest: number): number | undefined {
     if (!this.#options.read) return undefined;
-    const { status, isLocated } = this.#reader;
+    const { status, isLocated } = this.#reader.layouts;
     return isLocated ? status.version : latest;
   }
 
@@ -189,22 +188,21 @@ export class OpenFile implements FileHandle {
     this.#reader.expect(range);
   }
 
-  async readInto(target: Uint8Array, offset: number, gather?: Gather): Promise<number> {
+  async readInto(target: Uint8Array, offset: number): Promise<number> {
     this.#check(this.#options.read, "read");
     this.#noteRead();
-    if (this.#snapshot !== undefined) return this.#readSnapshot(target, offset, gather);
+    if (this.#snapshot !== undefined) return this.#readSnapshot(target, offset);
     const { writer } = this.#file;
     if (writer !== undefined && writer.dirty) return this.#readThrough(writer, target, offset);
     if (this.#options.followsEdits === true) this.#followTruncation();
     if (target.length > 0) await this.#followAtEnd(offset);
-    const got = await this.#reader.readInto(target, offset, gather);
-    if (gather !== undefined) gather.isStable = this.#file.writer === undefined;
-    return got > 0 && got < target.length ? this.#readAppended(target, offset, got, gather) : got;
+    const got = await this.#reader.readInto(target, offset);
+    return got > 0 && got < target.length ? this.#readAppended(target, offset, got) : got;
   }
 
-  async #readSnapshot(target: Uint8Array, offset: number, gather?: Gather) {
+  async #readSnapshot(target: Uint8Array, offset: number) {
     const { inode, version } = this.#snapshot!;
-    const count = await this.#reader.readInto(target, offset, gather);
+    const count = await this.#reader.readInto(target, offset);
     if (this.#reader.status.version === version) return count;
     throw new WeirError(
       "Stale",
@@ -212,16 +210,24 @@ export class OpenFile implements FileHandle {
     );
   }
 
-  readInPlace({ offset, length }: ReadRange, take: BytesTaker): boolean {
-    const mayRead = this.#options.read && !this.#closed && this.#failure === undefined;
-    if (!mayRead || this.#file.writer?.dirty === true) return false;
+  async plan(range: ReadRange): Promise<ReadPlan | undefined> {
+    this.#check(this.#options.read, "read");
     if (this.#options.followsEdits === true) this.#followTruncation();
-    const { version, size } = this.#reader.status;
-    if (this.#snapshot !== undefined && this.#snapshot.version !== version) return false;
-    // The read may have to continue in a newer version; see `#readAppended`.
-    if (offset + length > size && (this.#file.reported?.version ?? 0) > version) return false;
+    if (!this.#mayPlan(range)) return undefined;
     this.#noteRead();
-    return this.#reader.readInPlace({ offset, length: Math.min(length, size - offset) }, take);
+    const plan = await this.#reader.plan(range);
+    if (this.#mayPlan(range)) return plan;
+    plan.discard();
+    return undefined;
+  }
+
+  /** Returns whether the committed version alone answers a read, also if its plan runs a little later. */
+  #mayPlan({ offset, length }: ReadRange): boolean {
+    const { version, size } = this.#reader.status;
+    if (this.#snapshot !== undefined) return this.#snapshot.version === version;
+    // The read may have to continue in a newer version; see `#followAtEnd` and `#readAppended`.
+    const mayContinue = offset + length > size && (this.#file.reported?.version ?? 0) > version;
+    return this.#file.writer === undefined && offset < size && !mayContinue;
   }
 
   /** Records the first read of each version, for atime. */
@@ -289,7 +295,7 @@ export class OpenFile implements FileHandle {
     const { writer } = this.#file;
     if (writer?.dirty === true) await writer.flush({ release: false, sync: false });
     await this.#followAtEnd(offset);
-    return this.#reader.seek(offset, whence);
+    return this.#reader.layouts.seek(offset, whence);
   }
 
   async flush(isLastClose?: () => Promise<boolean>): Promise<void> {
@@ -396,7 +402,7 @@ export class OpenFile implements FileHandle {
 
   /** Refreshes the cached layout after the file's data has moved to other block files. */
   relocate(now: FileStatus): Promise<void> {
-    return this.#reader.relocate(now);
+    return this.#reader.layouts.relocate(now);
   }
 
   /**
@@ -435,17 +441,11 @@ export class OpenFile implements FileHandle {
    * If the same bytes differ in the new version, the file was rewritten, not appended to, and the
    * handle stays on its old version.
    */
-  async #readAppended(
-    target: Uint8Array,
-    offset: number,
-    got: number,
-    gather?: Gather,
-  ): Promise<number> {
+  async #readAppended(target: Uint8Array, offset: number, got: number): Promise<number> {
     const { reported } = this.#file;
     const { version, size } = this.#reader.status;
     const isLonger = reported !== undefined && reported.version > version && reported.size > size;
     if (!isLonger || reported.version === this.#foreignVersion) return got;
-    gather?.fill();
     const next = new FileReader(this.#host.reads, reported);
     const again = Buffer.allocUnsafeSlow(got);
     try {

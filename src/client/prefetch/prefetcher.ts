@@ -16,6 +16,7 @@ import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { LeaseHolder } from "../directory-leases/holder.ts";
 import { type Entry, type Listing, positionOfRead } from "../metadata/listings.ts";
 import { PageLoader } from "../directory-leases/page-loader.ts";
+import type { ReadRange } from "../file-system.ts";
 import type { LocatedPages } from "../read/located-pages.ts";
 import type { ReplicaChoice } from "../read/replica-choice.ts";
 import { chooseRoutes } from "../read/routes.ts";
@@ -62,10 +63,10 @@ export class Prefetcher {
     this.#partitions = new Partitions(this.scheduler, options.clock);
   }
 
-  /** Fills `target` from `position`, if the file's content was prefetched. */
-  read(layout: FileLayout, target: Uint8Array, position: number): boolean {
+  /** Returns a range of the file's content, if that was prefetched. */
+  read(layout: FileLayout, range: ReadRange): Uint8Array | undefined {
     const file = smallFileOf(layout);
-    return file !== undefined && this.scheduler.unread.read(file, target, position);
+    return file && this.scheduler.unread.read(file, range);
   }
 
   /** Records the first read of an open file, which may start prefetching its small neighbours. */

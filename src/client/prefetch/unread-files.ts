@@ -4,6 +4,7 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import type { ReadRange } from "../file-system.ts";
 import type { SmallFile } from "./small-file.ts";
 
 /** After this long, an unread prefetched file may be forgotten to make space for another. */
@@ -72,12 +73,11 @@ export class UnreadFiles {
   }
 
   /** Fills `target` from `position`. Returns false if the content is not held. */
-  read(file: SmallFile, target: Uint8Array, position: number): boolean {
-    if (!this.hasContent(file)) return false;
+  read(file: SmallFile, { offset, length }: ReadRange): Uint8Array | undefined {
+    if (!this.hasContent(file)) return undefined;
     const content = this.#files.get(file.inode)!.content!;
-    target.set(content.bytes!.subarray(position, position + target.length));
-    if ((content.readBytes += target.length) >= file.size) this.delete(file.inode);
-    return true;
+    if ((content.readBytes += length) >= file.size) this.delete(file.inode);
+    return content.bytes!.subarray(offset, offset + length);
   }
 
   delete(inode: InodeId): Unread | undefined {

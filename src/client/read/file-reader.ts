@@ -4,16 +4,15 @@
  * block locations) and retries until the deadline.
  *
  * Invariants
- * 1. All bytes of one `readInto` belong to one version.
+ * 1. All bytes of one `readInto` or plan belong to one version.
  * 2. The version changes only through `adopt`, or when a newly fetched layout is of a newer
  *    version. If the old version's blocks are gone, a read fails with `Stale`, unless the new
  *    version has the bytes that were returned so far (returned-bytes.ts).
  */
-import pMap from "p-map";
 import { blockInodeOf, pageBytes, stripeBytes } from "../../blocks/pages.ts";
-import { sourceOf } from "../../blocks/read/layout-reader.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
+import { retain } from "../../lib/memory/buffer-pool.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { maxPassthroughBytes, minReportedBytes } from "../../rpc/protocol/bulk-reads.ts";
@@ -23,17 +22,20 @@ import {
   layoutWindowBytes,
 } from "../../rpc/protocol/namespace.ts";
 import type { ClientTraffic } from "../traffic.ts";
-import type { BytesTaker, LocalFile, OpenOptions, ReadRange } from "../file-system.ts";
-import type { Gather } from "./gather.ts";
-import { firstIn, isMoved, type Layouts, objectWindow } from "./layouts.ts";
-import { samePlaces, segmentAt, segmentEnd } from "./layouts.ts";
+import { type Executor, ReadPlan } from "../executor/read-plan.ts";
+import type { LocalFile, OpenOptions, ReadRange } from "../file-system.ts";
+import { type Layouts, samePlaces, segmentAt, segmentEnd } from "./layouts.ts";
 import { LoadAhead, type LoadSource, regionBytes } from "./load-ahead.ts";
 import type { Prefetcher } from "../prefetch/prefetcher.ts";
 import { isSmallSize } from "../prefetch/small-file.ts";
-import { type Read, ReadAhead, type ReadBudget, StreamTable } from "./read-ahead.ts";
+import { type Read, ReadAhead } from "./read-ahead.ts";
+import type { ReadBudget } from "./read-budget.ts";
+import { chooseRoutes } from "./routes.ts";
+import { StreamTable } from "./streams.ts";
+import { VersionLayouts } from "./version-layouts.ts";
 import {
-  blockOffsetOf,
   type Cursor,
+  type LocalUse,
   SegmentReader,
   type SegmentSources,
 } from "./segment-reader.ts";
@@ -41,20 +43,15 @@ import { type PagedFiles, ReturnedBytes } from "./returned-bytes.ts";
 import { isSilence, OutageWait } from "../../rpc/leader-discovery/outages.ts";
 import type { RetryLimits } from "../retry-while-busy.ts";
 
-/**
- * Limit on how much of a file's block locations are fetched in advance, in ranges of
- * `layoutWindowBytes`. Locations beyond that are fetched on demand, which switches the reader to
- * the file's latest version.
- */
-const maxWindows = 256;
-/** Number of concurrent layout requests. The leader serves them with one quorum round trip. */
-const windowsAtOnce = 8;
+/** A stale descriptor, then a stale place, then a new place may fail. The worker then serves the bytes. */
+const maxLocalFaults = 3;
 
 type ReadCounters = Pick<ClientTraffic, "readBytes" | "byMount">;
 
 /** Dependencies shared by all readers of a client. */
 export interface ReadSources extends SegmentSources, RetryLimits, ReadCounters {
   readonly layouts: Layouts;
+  readonly executor: Executor;
   readonly prefetcher: Prefetcher | undefined;
   /** Called once half of a file has been read, to prefetch the files that follow. */
   readonly onHalfRead?: (layout: FileLayout) => void;
@@ -76,15 +73,7 @@ export class FileReader {
   readonly #readAhead: ReadAhead;
   readonly #shared: SharedReads;
   readonly #sharesPageCache: boolean;
-  #status: FileStatus;
-  /**
-   * The block locations of this version, keyed by window (a fixed-size range of the file). They are
-   * kept after the file changes, so that this version stays readable.
-   */
-  readonly #windows = new Map<number, FileLayout>();
-  /** The request for each window of this version, unless it has failed. */
-  readonly #fetching = new Map<number, Promise<void>>();
-  #relocating: Promise<void> = Promise.resolve();
+  readonly layouts: VersionLayouts;
   #closed = false;
   #hasToldPrefetcher = false;
   #bytesRead = 0;
@@ -105,12 +94,12 @@ export class FileReader {
     this.#sharesPageCache = sharesPageCache;
     this.#sources = sources;
     this.#shared = shared;
-    this.#status = status;
+    this.layouts = new VersionLayouts(sources.layouts, status);
     this.#returned = this.#returnedOf(status);
     this.#segments = new SegmentReader(sources);
     this.#readAhead = new ReadAhead(
       {
-        partEnd: (offset, maxBytes) => this.#partEnd(offset, maxBytes),
+        partEnd: (offset, maxBytes) => this.layouts.partEnd(offset, maxBytes),
         fetch: (range, signal) => this.#fetchPart(range, signal),
       },
       sources.budget,
@@ -119,90 +108,43 @@ export class FileReader {
   }
 
   get status(): FileStatus {
-    return this.#status;
+    return this.layouts.status;
   }
 
   /** Switches to another version, or to newer attributes of the same one. */
   adopt(status: FileStatus): void {
-    if (status.version !== this.#status.version) {
+    if (status.version !== this.status.version) {
       this.#readAhead.switchTo(this.#tableFor(status));
       this.#hasRead = false;
       this.#returned = this.#returnedOf(status);
       this.#comparison = undefined;
-      this.#windows.clear();
-      this.#fetching.clear();
     }
-    this.#status = status;
-  }
-
-  /** Whether all blocks are known, so that this version stays readable after an overwrite. */
-  get isLocated(): boolean {
-    if (this.#wholeObject !== undefined) return true;
-    for (let at = 0; at < this.#status.size; at += layoutWindowBytes) {
-      if (this.#known(at) === undefined) return false;
-    }
-    return true;
-  }
-
-  /** Fetches all block locations (up to `maxWindows` ranges). Stops if the file changes. */
-  async locateAll(): Promise<void> {
-    const { version, size } = this.#status;
-    const count = this.#wholeObject ? 0 : Math.min(Math.ceil(size / layoutWindowBytes), maxWindows);
-    const starts = Array.from({ length: count }, (_, window) => window * layoutWindowBytes);
-    let isGone = false;
-    const locate = async (position: number) => {
-      if (isGone || this.#closed || this.#wholeObject || this.#known(position)) return;
-      await this.#fetchWindow(position);
-      isGone ||= this.#status.version !== version || this.#known(position) === undefined;
-    };
-    await pMap(starts, locate, { concurrency: windowsAtOnce });
-  }
-
-  /**
-   * Refreshes the cached locations of data that has moved to other block files. Does nothing unless
-   * `now`, the file's latest status, has the version being read.
-   */
-  relocate(now: FileStatus): Promise<void> {
-    const run = this.#relocating.then(async () => {
-      for (const [window, layout] of this.#windows) {
-        if (this.#closed || this.#status.version !== now.version) return;
-        if (!isMoved(layout, now)) continue;
-        const { layouts } = this.#sources;
-        const offset = window * layoutWindowBytes;
-        const found = layouts.cached(now, offset) ?? (await layouts.fetch(now.inode, offset));
-        if (found.status.version !== this.#status.version) return;
-        this.#windows.set(window, found);
-      }
-    });
-    this.#relocating = run.catch(() => undefined);
-    return run;
+    this.layouts.adopt(status);
   }
 
   /** Returns a local block file that contains exactly this version, if there is one. */
   async localFile(): Promise<LocalFile | undefined> {
-    const { version, size, isImmutable } = this.#status;
+    const { version, size, isImmutable } = this.status;
     if (size === 0 || size > maxPassthroughBytes) return undefined;
-    const first = this.#known(0) ?? (await this.#locate(0));
+    const first = this.layouts.known(0) ?? (await this.#locate(0));
     const [{ segments, blockSizeBytes, ufs }, inode] = [first, blockInodeOf(first)];
     const { owners } = this.#sources;
     await owners.ready();
     const isNear = (id: WorkerId) => owners.isNear(id);
     const writeId = segments[0]?.block?.writeId;
     // This call delays open(2), so it waits for more locations only if the file may be local.
-    if (segments[0]?.locations.some(isNear)) await this.locateAll();
+    if (segments[0]?.locations.some(isNear)) await this.layouts.locateAll();
     for (let at = 0; at < size;) {
-      const layout = this.#known(at);
+      const layout = this.layouts.known(at);
       const { block, fileOffset, length = 0 } = (layout && segmentAt(layout, at)) ?? {};
       if (block === undefined || block.writeId !== writeId) return undefined;
       if (block.blockIndex * blockSizeBytes + block.offset !== fileOffset) return undefined;
       at = fileOffset + length;
     }
-    if (writeId === undefined || this.#status.version !== version) return undefined;
-    const { locations } = segments[0]!;
-    const holders =
-      ufs?.writeId === writeId
-        ? [...locations, ...owners.local({ inode, offset: 0, blockSizeBytes })].filter(isNear)
-        : locations;
+    if (writeId === undefined || this.status.version !== version) return undefined;
+    const stripe = ufs?.writeId === writeId ? { inode, offset: 0, blockSizeBytes } : undefined;
+    const read = { kind: "whole", holders: segments[0]!.locations, stripe } as const;
+    const holders = chooseRoutes(read, this.#sources).map(({ worker }) => worker);
     const held = await this.#sources.local.hold({ inode, writeId }, holders, size, { isImmutable });
     // Count the whole file as read now. With FUSE passthrough, the kernel reads the block file
     // without calling this client again.
@@ -218,20 +160,55 @@ export class FileReader {
   }
 
   /** Implements `FileHandle.readInto` for this version. */
-  async readInto(target: Uint8Array, offset: number, gather?: Gather): Promise<number> {
+  readInto(target: Uint8Array, offset: number): Promise<number> {
+    return this.#retrying({ offset, length: target.length }, (length) =>
+      this.#readOnce(target.subarray(0, length), offset),
+    );
+  }
+
+  /** Implements `FileHandle.plan` for this version. */
+  async plan(range: ReadRange): Promise<ReadPlan> {
+    const plan = new ReadPlan(this.#sources.executor);
+    try {
+      const count = await this.#retrying(range, async (length) => {
+        plan.discard();
+        const read = this.#begin(range.offset, length);
+        // A handle's first read verifies even what was verified recently.
+        const local = this.#hasRead ? "trusted" : "verified";
+        for (let before = -1; before < plan.length && plan.length < length;) {
+          before = plan.length;
+          const rest = { offset: range.offset + before, length: length - before };
+          await this.#extend(plan, read, rest, local);
+        }
+      });
+      if (count === 0) plan.discard();
+      return plan;
+    } catch (error) {
+      plan.discard();
+      throw error;
+    }
+  }
+
+  /**
+   * Runs `attempt` on the part of a range that is within the file, until one succeeds without a change
+   * of the version. Returns the length of that part.
+   */
+  async #retrying(
+    { offset, length: wanted }: ReadRange,
+    attempt: (length: number) => Promise<void>,
+  ): Promise<number> {
     const { clock, operationTimeoutMs, recoveryWaitMs } = this.#sources;
     const startMs = clock.monotonicMs();
     let endMs = startMs + operationTimeoutMs;
     const wait = new OutageWait(this.#sources.outages);
     for (let retry: Retry | undefined; ;) {
-      gather?.clear();
-      const { version, size } = this.#status;
-      const length = Math.max(0, Math.min(target.length, size - offset));
+      const { version, size } = this.status;
+      const length = Math.max(0, Math.min(wanted, size - offset));
       if (length === 0) return 0;
       try {
-        await this.#readOnce(target.subarray(0, length), offset, gather);
+        await attempt(length);
         this.#hasRead = true;
-        if (this.#status.version !== version) continue;
+        if (this.status.version !== version) continue;
         this.#returned.add(offset, offset + length);
         this.#countRead(length);
         return length;
@@ -242,7 +219,7 @@ export class FileReader {
           (retry === undefined && hasCode(error, "PermissionDenied", "UfsRejected"));
         if (!mayPass || this.#closed) throw error;
         if (isSilence(error) || isSilence((error as Error).cause)) wait.extend();
-        else await wait.extendIfSilent(this.#dirtyHolders(offset, offset + length));
+        else await wait.extendIfSilent(this.layouts.dirtyHolders(offset, offset + length));
         if (clock.monotonicMs() >= endMs && wait.leftMs === 0) {
           // Reads that wait for a rate limit can occupy all block streams.
           const isBusy = hasCode((error as Error).cause, "Busy");
@@ -262,57 +239,16 @@ export class FileReader {
     }
   }
 
-  /** Implements `FileHandle.readInPlace` for a range within the file. */
-  readInPlace({ offset, length }: ReadRange, take: BytesTaker): boolean {
-    const { size } = this.#status;
-    const end = offset + length;
-    // The first read of a handle is a copy, which verifies even what was verified recently.
-    const mayTry = this.#hasRead || size < pageBytes;
-    const layout = mayTry && length > 0 && end <= size ? this.#known(offset) : undefined;
-    const segment = layout && segmentAt(layout, offset);
-    if (layout === undefined || segment?.block === undefined) return false;
-    if (end > segment.fileOffset + segment.length) return false;
-    const cursor = { layout, segment, position: offset };
-    if (!this.#segments.readInPlace(cursor, length, take)) return false;
-    this.#tellPrefetcher(layout);
-    this.#hasRead = true;
-    this.#returned.add(offset, end);
-    this.#countRead(length);
-    this.#sources.readBytes.local += length;
-    const read = this.#begin(offset, length);
-    this.#countForMount(read, cursor, length);
-    this.#readAhead.advance(read, end);
-    return true;
-  }
-
-  /**
-   * Returns the next data or hole offset in this reader's version, or undefined if there is none.
-   * The end of the file counts as a hole.
-   */
-  async seek(offset: number, whence: "data" | "hole"): Promise<number | undefined> {
-    await this.locateAll();
-    const { size } = this.#status;
-    if (offset >= size) return undefined;
-    for (let at = offset; at < size;) {
-      const layout = this.#known(at);
-      if (layout === undefined) return this.#sources.layouts.seek(this.#status, at, whence);
-      const to = Math.min(size, (Math.floor(at / layoutWindowBytes) + 1) * layoutWindowBytes);
-      const found = firstIn(layout.segments, { from: at, to }, whence);
-      if (found !== undefined) return found;
-      at = to;
-    }
-    return whence === "hole" ? size : undefined;
-  }
-
   close(): void {
     if (!this.#closed) this.#reportReads();
     this.#closed = true;
+    this.layouts.close();
     this.#readAhead.close();
   }
 
   /** Lets a worker on this machine prepare a file for passthrough if it is read again. */
   #reportReads(): void {
-    const [layout] = this.#windows.values();
+    const [layout] = this.layouts.windows.values();
     const bytes = this.#bytesRead - this.#reportedBytes;
     if (layout === undefined || bytes === 0 || this.#bytesRead <= minReportedBytes) return;
     this.#reportedBytes = this.#bytesRead;
@@ -344,13 +280,13 @@ export class FileReader {
 
   /** Counts bytes read, and reports when they reach half of the file. */
   #countRead(bytes: number): void {
-    const half = this.#status.size / 2;
+    const half = this.status.size / 2;
     const wasHalfRead = this.#bytesRead >= half;
     this.#bytesRead += bytes;
     // A handle may stay open for long, and the next reader should find the file prepared.
     if (this.#bytesRead - this.#reportedBytes >= half) this.#reportReads();
     if (wasHalfRead) return;
-    const layout = this.#windows.get(0);
+    const layout = this.layouts.windows.get(0);
     if (this.#bytesRead >= half && layout !== undefined) this.#sources.onHalfRead?.(layout);
   }
 
@@ -365,13 +301,15 @@ export class FileReader {
 
   #begin(offset: number, length: number): Read {
     const read = this.#readAhead.begin(offset, length);
-    const { version, size } = this.#status;
+    const { version, size } = this.status;
     if (read.isExpected || size <= regionBytes) return read;
     if ((this.#shared.loadAhead?.version ?? -1) < version)
-      this.#shared.loadAhead = new LoadAhead(this.#status);
+      this.#shared.loadAhead = new LoadAhead(this.status);
     const source: LoadSource = {
       partEnd: (at, maxBytes) =>
-        this.#closed || this.#status.version !== version ? undefined : this.#partEnd(at, maxBytes),
+        this.#closed || this.status.version !== version
+          ? undefined
+          : this.layouts.partEnd(at, maxBytes),
       load: (range) => this.#load(range),
     };
     this.#loadAhead?.onRead({ offset, length }, read.stream.bytes, source);
@@ -380,97 +318,75 @@ export class FileReader {
 
   get #loadAhead(): LoadAhead | undefined {
     const { loadAhead } = this.#shared;
-    return loadAhead?.version === this.#status.version ? loadAhead : undefined;
+    return loadAhead?.version === this.status.version ? loadAhead : undefined;
   }
 
   async #load({ offset: position, length }: ReadRange): Promise<boolean> {
-    const layout = this.#known(position)!;
+    const layout = this.layouts.known(position)!;
     const segment = segmentAt(layout, position);
     return (
       segment?.block === undefined || this.#segments.load({ layout, segment, position }, length)
     );
   }
 
-  async #readOnce(target: Uint8Array, offset: number, gather?: Gather): Promise<void> {
+  /** Fills `target` step by step, so that a huge read retains no more than its read-ahead window. */
+  async #readOnce(target: Uint8Array, offset: number): Promise<void> {
     const read = this.#begin(offset, target.length);
-    for (let done = 0; done < target.length;) {
-      const position = offset + done;
-      const layout = this.#known(position) ?? (await this.#locate(position));
-      // The file was replaced by a shorter version during this read. `readInto` will retry.
-      if (position >= layout.status.size) return;
-      const segment = segmentAt(layout, position);
-      const part = target.subarray(done, done + segmentEnd(layout, position) - position);
-      if (segment?.block === undefined) done += part.fill(0).length;
-      else {
-        const cursor = { layout, segment, position };
-        const count = await this.#readSegment(read, cursor, part, gather);
-        this.#countForMount(read, cursor, count);
-        done += count;
+    for (let done = 0, faults = 0; done < target.length;) {
+      const plan = new ReadPlan(this.#sources.executor);
+      const rest = { offset: offset + done, length: target.length - done };
+      try {
+        await this.#extend(plan, read, rest, faults < maxLocalFaults ? "verified" : "avoided");
+        if (plan.length === 0) return;
+        if (!(await plan.fill(target.subarray(done)))) faults++;
+        else [done, faults] = [done + plan.length, 0];
+      } finally {
+        plan.release();
       }
     }
   }
 
-  /** Reads at least one byte into the start of `target`, and returns the byte count. */
-  async #readSegment(
-    read: Read,
-    cursor: Cursor,
-    target: Uint8Array,
-    gather?: Gather,
-  ): Promise<number> {
-    const { prefetcher, readBytes } = this.#sources;
-    const { layout, position } = cursor;
+  /**
+   * Adds a start of `range` to the plan. Adds nothing only if the file was replaced by a shorter
+   * version meanwhile, and `#retrying` then starts again.
+   */
+  async #extend(plan: ReadPlan, read: Read, range: ReadRange, local: LocalUse): Promise<void> {
+    const { offset: position } = range;
+    const layout = this.layouts.known(position) ?? (await this.#locate(position));
+    if (position >= layout.status.size) return;
+    const segment = segmentAt(layout, position);
+    let length = Math.min(range.length, segmentEnd(layout, position) - position);
+    if (segment?.block === undefined) return plan.addHole(length);
+    const { prefetcher } = this.#sources;
+    const [cursor, before] = [{ layout, segment, position }, plan.length];
     // Parallel reads of a large file must reach the read-ahead in order.
     if (this.#tellPrefetcher(layout) && isSmallSize(layout.status.size))
       await prefetcher?.locateWithSiblings(layout);
-    if (prefetcher?.read(layout, target, position) === true) {
-      readBytes.remote += target.length;
-      return target.length;
-    }
-    let count = await this.#segments.readLocally(cursor, target);
-    if (count > 0) this.#readAhead.advance(read, position + count);
+    const prefetched = prefetcher?.read(layout, { offset: position, length });
+    if (prefetched !== undefined) plan.addReceived(retain(prefetched));
+    else if (await this.#segments.addLocal(plan, cursor, length, local))
+      this.#readAhead.advance(read, position + plan.length - before);
     else if (
-      this.#isScattered(read, cursor, target) &&
-      (await this.#segments.get(cursor, target))
+      !this.#isScattered(read, cursor, length) ||
+      !(await this.#segments.get(plan, cursor, length))
     ) {
-      readBytes.remote += target.length;
-      return target.length;
-    } else {
-      const { length, isCopied } = await this.#readAhead.read(read, target, position, gather);
-      const part = target.subarray(0, length);
-      if (!isCopied) count = await this.#segments.readLocally(cursor, part);
-      if (count === 0) {
-        // Data that was just located can still be unreadable. The worker then has to serve it.
-        if (!isCopied) await this.#segments.readRemotely(cursor, part);
-        readBytes.remote += length;
-        return length;
-      }
+      const take = (chunk: Uint8Array) => plan.addReceived(retain(chunk));
+      ({ length } = await this.#readAhead.read(read, { offset: position, length }, take));
+      // Data that was just located can still be unreadable. The worker then has to serve it.
+      if (plan.length === before && !(await this.#segments.addLocal(plan, cursor, length, local)))
+        await this.#segments.addRemote(plan, cursor, length);
     }
-    readBytes.local += count;
-    return count;
+    this.#countForMount(read, cursor, plan.length - before);
   }
 
   /** Returns whether a read is small, and neither continues nor announces others. */
-  #isScattered({ stream, wantedEnd }: Read, cursor: Cursor, { length }: Uint8Array): boolean {
+  #isScattered({ stream, wantedEnd }: Read, cursor: Cursor, length: number): boolean {
     const isAlone = stream.bytes === length && wantedEnd === cursor.position + length;
     return isAlone && this.#segments.mayGet(cursor, length);
   }
 
-  /** Ends a part at a page boundary, and no later than its stripe and its segment. */
-  #partEnd(position: number, maxBytes: number): number | undefined {
-    if (position >= this.#status.size) return undefined;
-    const layout = this.#known(position);
-    if (layout === undefined) {
-      this.#fetchWindow(position).catch(() => undefined);
-      return undefined;
-    }
-    const segment = segmentAt(layout, position);
-    const offset = segment?.block ? blockOffsetOf({ layout, segment, position }).offset : 0;
-    const length = Math.min(maxBytes - (offset % pageBytes), stripeBytes - (offset % stripeBytes));
-    return Math.min(position + length, segmentEnd(layout, position));
-  }
-
   async *#fetchPart({ offset, length }: ReadRange, signal: AbortSignal): AsyncIterable<Uint8Array> {
-    const layout = this.#known(offset)!;
+    const layout = this.layouts.known(offset)!;
     const segment = segmentAt(layout, offset);
     if (segment?.block === undefined) return;
     const cursor = { layout, segment, position: offset };
@@ -479,57 +395,13 @@ export class FileReader {
     yield* this.#segments.stream(cursor, length, signal);
   }
 
-  /** Returns the workers that have the parts of [from, to) that are not in the UFS. */
-  #dirtyHolders(from: number, to: number): WorkerId[] {
-    const layout = this.#known(from);
-    return (layout?.segments ?? []).flatMap(({ fileOffset, length, block, locations }) => {
-      const overlaps = fileOffset < to && from < fileOffset + length;
-      return overlaps && block && sourceOf(layout!, block) === undefined ? locations : [];
-    });
-  }
-
-  /** The first window's layout, if it says that this version is all of one UFS object. */
-  get #wholeObject(): FileLayout | undefined {
-    const layout = this.#known(0);
-    return layout?.objectHolders === undefined ? undefined : layout;
-  }
-
-  #known(position: number): FileLayout | undefined {
-    const window = Math.floor(position / layoutWindowBytes);
-    const own = this.#windows.get(window);
-    if (own !== undefined) return own;
-    const whole = window > 0 ? this.#wholeObject : undefined;
-    const cached = whole
-      ? objectWindow(whole, position)
-      : this.#sources.layouts.cached(this.#status, position);
-    if (cached !== undefined) this.#windows.set(window, cached);
-    return cached;
-  }
-
-  /** Fetches this version's layout at `position`. It stays unknown if the version is gone. */
-  #fetchWindow(position: number): Promise<void> {
-    const { inode, version } = this.#status;
-    const window = Math.floor(position / layoutWindowBytes);
-    const fetch = async () => {
-      const found = await this.#sources.layouts.fetch(inode, position);
-      if (this.#status.version !== version || found.status.version !== version) return;
-      this.#windows.set(window, found);
-    };
-    const fetching = this.#fetching.get(window) ?? fetch();
-    // Keep the result, so that read-ahead does not ask again and again for a version that is gone.
-    this.#fetching.set(window, fetching);
-    return fetching.catch((error: unknown) => {
-      this.#fetching.delete(window);
-      throw error;
-    });
-  }
-
   /** Fetches the layout at `position`. Switches to the current version if this one has none. */
   async #locate(position: number): Promise<FileLayout> {
     const layout =
-      this.#known(position) ?? (await this.#sources.layouts.fetch(this.#status.inode, position));
-    if (layout.status.version !== this.#status.version) this.adopt(layout.status);
-    this.#windows.set(Math.floor(position / layoutWindowBytes), layout);
+      this.layouts.known(position) ??
+      (await this.#sources.layouts.fetch(this.status.inode, position));
+    if (layout.status.version !== this.status.version) this.adopt(layout.status);
+    this.layouts.set(position, layout);
     return layout;
   }
 
@@ -537,22 +409,22 @@ export class FileReader {
   async #refetchLayout(offset: number, end: number, failure: unknown): Promise<void> {
     const { layouts, workers } = this.#sources;
     await workers.refresh().catch(() => undefined);
-    const before = this.#known(offset);
+    const before = this.layouts.known(offset);
     const missed = isOfChangedObject(failure) ? before?.ufs : undefined;
-    let after = await layouts.fetch(this.#status.inode, offset);
+    let after = await layouts.fetch(this.status.inode, offset);
     // A file is renamed, and the write-back moves its object, which our layout then misses. The new
     // path is all that we need. A sync would also wait for every queued rename of a directory above it.
     if (missed !== undefined && missed.path === after.ufs?.path)
-      after = await layouts.fetch(this.#status.inode, offset, { changed: missed.fingerprint });
+      after = await layouts.fetch(this.status.inode, offset, { changed: missed.fingerprint });
     const window = Math.floor(offset / layoutWindowBytes);
-    if (after.status.version === this.#status.version) {
-      this.#windows.set(window, after);
+    if (after.status.version === this.status.version) {
+      this.layouts.set(offset, after);
       // The failure may have been in a later window of this read.
       const next = (window + 1) * layoutWindowBytes;
       if (next < end) await this.#refetchLayout(next, end, failure);
       return;
     }
-    const { version, inode } = this.#status;
+    const { version, inode } = this.status;
     const returned = this.#returned;
     const isAppended = (after.status.appendBase?.version ?? Infinity) <= version;
     const wouldMix =
@@ -567,7 +439,7 @@ export class FileReader {
           agrees: this.#agreesWith(after.status),
         };
       const agrees = await this.#comparison.agrees;
-      if (this.#status.version !== version) return;
+      if (this.status.version !== version) return;
       if (!agrees) {
         const text = `Cannot read version ${version} of inode ${inode}: it was replaced, and its blocks are gone`;
         throw new WeirError("Stale", text);
@@ -576,7 +448,7 @@ export class FileReader {
     this.adopt(after.status);
     if (wouldMix || isAppended)
       for (const { from, to } of returned.ranges) this.#returned.add(from, to);
-    this.#windows.set(window, after);
+    this.layouts.set(offset, after);
   }
 
   /**
@@ -585,11 +457,12 @@ export class FileReader {
    * because it cannot be told from a rewrite that has restored the mtime.
    */
   async #agreesWith(next: FileStatus): Promise<boolean> {
-    const [status, returned] = [this.#status, this.#returned];
+    const [status, returned] = [this.status, this.#returned];
     if (next.size !== status.size) return false;
     const readers = [status, next].map((each) => new FileReader(this.#sources, each));
     const [old, now] = readers as [FileReader, FileReader];
-    for (const [window, layout] of this.#windows) old.#windows.set(window, layout);
+    for (const [window, layout] of this.layouts.windows)
+      old.layouts.set(window * layoutWindowBytes, layout);
     const compared = new ReturnedBytes(Infinity);
     const nextRange = () => returned.ranges.find(({ from, to }) => !compared.covers(from, to));
     try {

@@ -1,29 +1,27 @@
 /**
- * Reads cached pages directly from the storage of a worker on this machine. Once their place is
- * known, that takes one `pread` and no RPC.
+ * Knows where ranges of blocks, dirty or cached, are in the storage of the workers on this machine.
+ * Reading a range whose place is known takes no RPC.
  *
  * No leases are taken. A program that reads a data set in random order would need a lease on all of
  * it the whole time, which would block eviction and compaction. So a place may be stale.
  *
  * Invariants
- * 1. Every read is verified (see `VerifiedBlockFile`). A verification holds for one descriptor
- *    only, because the path may since lead to another file. A place that fails is forgotten.
- * 2. Descriptors are closed within `maxSweeps` sweeps, so that the space of deleted files is freed.
+ * 1. A byte is returned only if its 64 KiB unit matched the worker's checksum within the last
+ *    `verifiedMs`. A place that fails is reported and forgotten.
+ * 2. A disk's unit that a read covers is always verified, because the kernel may have reread it.
  */
 import { basename } from "node:path";
 import { LRUCache } from "lru-cache";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import type { Clock } from "../../lib/clock.ts";
-import { lru } from "../../lib/collections/lru.ts";
-import { isDisposable } from "../../lib/os/guarded-file.ts";
+import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
+import { hasCode } from "../../lib/errors.ts";
 import { maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import { type PagePlace, type PageRange, workerApi } from "../../rpc/protocol/worker-api.ts";
-import type { BytesTaker } from "../file-system.ts";
+import { ReadPlan } from "../executor/read-plan.ts";
 import { callTimeoutMs, type ColocatedWorker } from "../short-circuit/colocated-workers.ts";
-import type { LocalBlockFile } from "../short-circuit/local-block-file.ts";
-import { openBlockFile, type SharedDirectory } from "../short-circuit/shared-directory.ts";
-import { VerifiedBlockFile } from "../short-circuit/verified-block-file.ts";
+import { OpenTierFiles, type TierPath, verifiedMs } from "../short-circuit/open-tier-files.ts";
 import { indexBytes, isPackName, readSlot, slotBytes } from "../../blocks/pack-slots.ts";
 import type { BlockFileId } from "../../blocks/types.ts";
 import { crc32 } from "../../lib/codec/crc32.ts";
@@ -35,48 +33,40 @@ const minPlacesBytes = 128 * 1024 * 1024;
 /** Leaves room for the places of all files whose names a larger metadata cache can hold. */
 const bytesPerCacheEntry = 1280;
 const placeBytes = 240;
-const maxDescriptors = 1024;
 const sweepMs = 2000;
-const maxSweeps = 5;
-/** Buffers for reads from a disk, kept for reuse. */
-const spare: Buffer[] = [];
-const maxSpare = 16;
+/** Bounds the buffer that a piece needs if it is not in the page cache. */
+const maxDiskPieceBytes = 1024 * 1024;
 const callOptions = { deadlineMs: callTimeoutMs };
 
 /** A byte of a block. */
 export type BlockOffset = Pick<PageRange, "blockFile" | "blockIndex" | "offset">;
 
-interface TierPath {
-  /** Workers in different containers can use the same paths, so this includes the worker. */
-  readonly key: string;
-  readonly path: string;
+interface WorkerFile extends TierPath {
   readonly worker: ColocatedWorker;
-  readonly directory: SharedDirectory;
 }
 
 interface Place extends Omit<PagePlace, "file"> {
-  readonly file: TierPath;
+  readonly file: WorkerFile;
   /** The end of the readable bytes. Any that follow may be uncommitted, and could still change. */
   readonly end: number;
   /** When a read of these pages was last counted by the worker, or queued to be. */
   countedMs: number;
 }
 
-interface Descriptor {
-  readonly opening: Promise<LocalBlockFile | undefined>;
-  file?: LocalBlockFile | undefined;
-  readonly views: Map<Place, VerifiedBlockFile>;
-  /** Number of sweeps since the file was opened. */
-  age: number;
-  wasUsed: boolean;
+interface Wanted {
+  readonly length: number;
+  /** Whether a recent verification of a memory tier suffices for whole units too. */
+  readonly isTrusting?: boolean;
+  /** Called if the place turns out to be stale, and is forgotten. */
+  readonly onStale?: () => void;
 }
 
 export class LocatedPages {
   readonly #clock: Clock;
   /** The known places in each stripe. */
   readonly #places: LRUCache<string, Place[]>;
-  readonly #descriptors = lru<string, Descriptor>(maxDescriptors, retire);
-  readonly #packs = new PackTable<TierPath>();
+  readonly #files = new OpenTierFiles();
+  readonly #packs = new PackTable<WorkerFile>();
   /** Direct reads are reported to their worker periodically, which needs them for eviction. */
   readonly #unreported = new Map<ColocatedWorker, BlockOffset[]>();
   #cancelSweep: (() => void) | undefined;
@@ -100,7 +90,10 @@ export class LocatedPages {
     return !Number.isNaN(offset);
   }
 
-  /** Asks the worker for the places of `ranges`; see `workerApi.locatePages`. Never rejects. */
+  /**
+   * Asks the worker for the places of `ranges`; see `workerApi.locatePages`. Returns false if it does
+   * not respond. Never rejects.
+   */
   async locate(
     worker: ColocatedWorker,
     ranges: readonly PageRange[],
@@ -109,11 +102,15 @@ export class LocatedPages {
       tokens,
       isAhead,
     }: Pick<FileLayout, "promote" | "tokens"> & { isAhead?: boolean } = {},
-  ): Promise<void> {
+  ): Promise<boolean> {
+    let responds = true;
     const found = await worker.connection
       .call(workerApi.locatePages, { ranges, promote, tokens, isAhead }, callOptions)
-      .catch(() => undefined);
+      .catch(
+        (error: unknown) => void (responds = !hasCode(error, "Unavailable", "DeadlineExceeded")),
+      );
     this.#note(worker, ranges, found, isAhead);
+    return responds;
   }
 
   /**
@@ -159,20 +156,17 @@ export class LocatedPages {
   }
 
   /** Reads from the index of a pack. The bytes are not verified. */
-  async #readIndex(pack: TierPath, position: number, length: number): Promise<Buffer | undefined> {
+  async #readIndex(
+    pack: WorkerFile,
+    position: number,
+    length: number,
+  ): Promise<Buffer | undefined> {
     if (this.#isClosed) return undefined;
-    const descriptor = this.#open(pack);
-    const [file, bytes] = [
-      descriptor.file ?? (await descriptor.opening),
-      Buffer.allocUnsafe(length),
-    ];
+    const file = this.#use(pack);
     try {
-      if (file?.readNow(bytes, position) === true) return bytes;
-      // A read that times out can fill its buffer later, so that must not be part of Node's pool.
-      const own = Buffer.allocUnsafeSlow(length);
-      return (await file?.read(own, position)) === true ? own : undefined;
-    } catch {
-      return undefined;
+      return await file.readUnverified(position, length);
+    } finally {
+      file.release();
     }
   }
 
@@ -207,60 +201,100 @@ export class LocatedPages {
     }
   }
 
-  /**
-   * Reads into the start of `target`, and returns the byte count. That is 0 if no place is known,
-   * and undefined if the place was stale. `target` then holds garbage.
-   */
-  read(at: BlockOffset, target: Uint8Array): Promise<number | undefined> {
+  /** Reads into the start of `target`, and returns the byte count. After 0, `target` holds garbage. */
+  read(at: BlockOffset, target: Uint8Array): Promise<number> {
     return this.#readAt(this.#placeAt(at), at, target);
   }
 
-  async #readAt(
-    place: Place | undefined,
-    at: BlockOffset,
-    target: Uint8Array,
-  ): Promise<number | undefined> {
-    if (place === undefined || this.#isClosed) return 0;
-    // A disk read that times out can still fill its buffer later, with the bytes of a stale place.
-    const own =
-      place.file.directory.inMemory || isDisposable(target)
-        ? undefined
-        : (spare.pop() ?? Buffer.allocUnsafeSlow(2 ** 20));
-    const part = (own ?? target).subarray(0, Math.min(target.length, place.end - at.offset));
-    const wasOpen = this.#descriptors.has(place.file.key);
-    const descriptor = this.#open(place.file);
-    const view =
-      (descriptor.file ?? (await descriptor.opening)) && this.#view(descriptor, place, at);
-    if (await view?.read(part, at.offset - place.offset).catch(() => false)) {
-      if (own !== undefined) target.set(part);
-      if (own !== undefined && spare.length < maxSpare) spare.push(own);
-      this.#count(place, at);
-      return part.length;
+  async #readAt(place: Place | undefined, at: BlockOffset, target: Uint8Array): Promise<number> {
+    let isStale = false;
+    const wanted = { length: target.length, onStale: () => void (isStale = true) };
+    const plan = new ReadPlan();
+    try {
+      if (!(await this.#add(plan, place, at, wanted))) return 0;
+      if (await plan.fill(target)) return plan.length;
+    } finally {
+      plan.release();
     }
-    this.#close(place.file.key, descriptor);
-    // The descriptor may be of an earlier file with the same path.
-    if (wasOpen) return this.read(at, target);
-    this.#forget(at, at.offset + 1);
-    return undefined;
+    return (isStale as boolean) ? 0 : this.read(at, target);
   }
 
-  /** Like `VerifiedBlockFile.readInPlace`, if the file that holds the range is open. */
-  readInPlace(at: BlockOffset, length: number, take: BytesTaker): boolean {
-    const place = this.#placeAt(at);
-    const descriptor = place && this.#descriptors.get(place.file.key);
-    if (descriptor?.file === undefined || at.offset + length > place!.end) return false;
-    const view = this.#view(descriptor, place!, at);
-    if (!view.readInPlace(at.offset - place!.offset, length, take)) return false;
-    this.#count(place!, at);
-    return true;
+  /** Adds a start of the range to the plan. Returns false if no place is known, or its file is gone. */
+  addTo(plan: ReadPlan, at: BlockOffset, wanted: Wanted): boolean | Promise<boolean> {
+    return this.#add(plan, this.#placeAt(at), at, wanted);
+  }
+
+  #add(plan: ReadPlan, place: Place | undefined, at: BlockOffset, wanted: Wanted) {
+    if (place === undefined || this.#isClosed) return false;
+    const { key, directory, worker } = place.file;
+    const wasOpen = this.#files.has(place.file);
+    const open = this.#use(place.file);
+    const giveUp = () => {
+      this.#forget(at, at.offset + 1);
+      wanted.onStale?.();
+    };
+    const add = (): boolean => {
+      if (open.file === undefined || directory.calls.hangs) {
+        this.#files.drop(key, open);
+        open.release();
+        giveUp();
+        return false;
+      }
+      const { inMemory } = directory;
+      const start = at.offset - place.offset;
+      const maxBytes = inMemory ? Infinity : maxDiskPieceBytes - (start % unitBytes);
+      const end = start + Math.min(wanted.length, place.end - at.offset, maxBytes);
+      const [first, last] = [Math.floor(start / unitBytes), Math.ceil(end / unitBytes)];
+      const units = { from: first * unitBytes, to: Math.min(last * unitBytes, place.length) };
+      // A small file is usually read in one piece, so remembering what was verified would not pay.
+      const untilMs =
+        place.length < pageBytes
+          ? undefined
+          : open.verifiedUntilMs.getOrInsertComputed(place, () => place.crcs.map(() => -Infinity));
+      const nowMs = this.#clock.monotonicMs();
+      const isPart = end - start < Math.min(unitBytes, units.to - units.from);
+      let isTrusted = untilMs !== undefined && (isPart || (inMemory && wanted.isTrusting === true));
+      for (let unit = first; isTrusted && unit < last; unit++) isTrusted = nowMs < untilMs![unit]!;
+      const { from, to } = isTrusted ? { from: start, to: end } : units;
+      const piece = {
+        descriptor: open.file.fd,
+        inMemory,
+        position: place.position + from,
+        length: to - from,
+        from: start - from,
+        to: end - from,
+        crcs: isTrusted ? undefined : place.crcs.slice(first, last),
+      };
+      plan.addStored(piece, {
+        isCold: open.isCold,
+        load: (target) => open.load(target, piece.position),
+        onRead: () => {
+          if (!isTrusted) untilMs?.fill(nowMs + verifiedMs, first, last);
+          this.#count(place, at, nowMs);
+        },
+        onFault: async (offset) => {
+          this.#files.drop(key, open);
+          // A descriptor that was open already may be of an earlier file with the same path.
+          if (!wasOpen) giveUp();
+          // Wait for the worker's verdict, so that the next place is of intact data.
+          const { blockFile, blockIndex } = at;
+          const request = { blockFile, blockIndex, offset: place.offset + from + offset };
+          await worker.connection
+            .call(workerApi.verifyBlock, request, callOptions)
+            .catch(() => undefined);
+        },
+        release: () => open.release(),
+      });
+      return true;
+    };
+    return open.file === undefined ? open.opening.then(add) : add();
   }
 
   close(): void {
     this.#isClosed = true;
     this.#cancelSweep?.();
     this.#places.clear();
-    this.#descriptors.forEach(retire);
-    this.#descriptors.clear();
+    this.#files.close();
   }
 
   #placeAt(at: BlockOffset): Place | undefined {
@@ -279,44 +313,12 @@ export class LocatedPages {
     this.#places.set(key, left?.length ? left : undefined);
   }
 
-  #open({ key, path, directory }: TierPath): Descriptor {
+  #use(path: TierPath) {
     this.#cancelSweep ??= this.#clock.after(sweepMs, () => this.#sweep());
-    const known = this.#descriptors.get(key);
-    if (known !== undefined) return known;
-    const opening = openBlockFile(directory, path, { base: 0, length: Infinity }).then(
-      (file) => (descriptor.file = file),
-      () => undefined,
-    );
-    const descriptor: Descriptor = { opening, views: new Map(), age: 0, wasUsed: true };
-    this.#descriptors.set(key, descriptor);
-    return descriptor;
+    return this.#files.use(path);
   }
 
-  #view(descriptor: Descriptor, place: Place, { blockFile, blockIndex }: BlockOffset) {
-    descriptor.wasUsed = true;
-    const known = descriptor.views.get(place);
-    if (known !== undefined) return known;
-    const view = new VerifiedBlockFile(descriptor.file!, {
-      base: place.position,
-      length: place.length,
-      blockSizeBytes: place.length,
-      firstBlock: place,
-      clock: this.#clock,
-      fetch: () => Promise.resolve(undefined),
-      // Wait for the worker's verdict, so that the next place is of intact data.
-      onFailure: async (_, offset) => {
-        const request = { blockFile, blockIndex, offset: place.offset + offset };
-        const { connection } = place.file.worker;
-        await connection.call(workerApi.verifyBlock, request, callOptions).catch(() => undefined);
-      },
-    });
-    // A small file is usually read in one piece, so remembering what was verified would not pay.
-    if (place.length >= pageBytes) descriptor.views.set(place, view);
-    return view;
-  }
-
-  #count(place: Place, at: BlockOffset): void {
-    const nowMs = this.#clock.monotonicMs();
+  #count(place: Place, at: BlockOffset, nowMs: number): void {
     if (nowMs - place.countedMs < sweepMs) return;
     place.countedMs = nowMs;
     const reads = this.#unreported.get(place.file.worker) ?? [];
@@ -324,17 +326,9 @@ export class LocatedPages {
     this.#unreported.set(place.file.worker, reads);
   }
 
-  #close(key: string, descriptor: Descriptor): void {
-    if (this.#descriptors.peek(key) === descriptor) this.#descriptors.delete(key);
-    retire(descriptor);
-  }
-
   #sweep(): void {
-    for (const [key, descriptor] of [...this.#descriptors.entries()]) {
-      if (!descriptor.wasUsed || ++descriptor.age >= maxSweeps) this.#close(key, descriptor);
-      descriptor.wasUsed = false;
-    }
-    const isIdle = this.#descriptors.size === 0;
+    this.#files.sweep();
+    const isIdle = this.#files.size === 0;
     this.#cancelSweep = isIdle ? undefined : this.#clock.after(sweepMs, () => this.#sweep());
     for (const [{ connection }, reads] of this.#unreported) {
       while (reads.length > 0) {
@@ -349,8 +343,4 @@ export class LocatedPages {
 function keyOf({ blockFile: { inode, writeId }, blockIndex, offset }: BlockOffset): string {
   // Unlike a template literal, `join` returns a flat string, which takes less memory.
   return [inode, writeId, blockIndex, Math.floor(offset / stripeBytes)].join();
-}
-
-function retire({ opening }: Descriptor): void {
-  opening.then((file) => file?.retire()).catch(() => undefined);
 }

@@ -16,8 +16,6 @@
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { maxGetBytes } from "../../blocks/read/get.ts";
 import type { ReadRange } from "../file-system.ts";
-import { copyBytes } from "../../lib/memory/buffer-pool.ts";
-import type { Gather } from "./gather.ts";
 import type { ReadBudget } from "./read-budget.ts";
 import { type ChunkTaker, jitterBytes, Part, Stream, StreamTable, switched } from "./streams.ts";
 import { baseWindowBytes } from "./window-size.ts";
@@ -109,20 +107,11 @@ export class ReadAhead {
     return { stream, wantedEnd, limit: Math.min(padded, roundUp(wantedEnd, pageBytes)), runBytes };
   }
 
-  read(read: Read, target: Uint8Array, offset: number, gather?: Gather) {
-    let at = 0;
-    return this.readViews(read, { offset, length: target.length }, (chunk) => {
-      if (gather !== undefined && chunk.length >= 16 * 1024) gather.add(chunk, target.subarray(at));
-      else copyBytes(chunk, target, at);
-      at += chunk.length;
-    });
-  }
-
   /**
    * Waits for the part at the start of `range`, and returns how many bytes of the range it covers. If
    * `take` did not get them, they can now be read on this machine.
    */
-  async readViews(
+  async read(
     read: Read,
     range: ReadRange,
     take: ChunkTaker,

@@ -31,8 +31,9 @@ export interface RoutedRead {
    * - `get`: one request for a few cached bytes.
    * - `batch`: one piece of a batched read. It is not retried.
    * - `prefetch`: a small file that nobody has asked for yet. It is taken only from caches.
+   * - `whole`: one file with all the bytes, for FUSE passthrough.
    */
-  readonly kind: "stream" | "inPlace" | "get" | "batch" | "prefetch";
+  readonly kind: "whole" | "stream" | "inPlace" | "get" | "batch" | "prefetch";
   /** The holders of dirty data, or else the last holders, in the order of the layout. */
   readonly holders: readonly WorkerId[];
   /** The stripe that contains the range, or undefined if the data is dirty. */
@@ -51,9 +52,10 @@ export interface ClusterView {
 /** Returns the routes to try, best first. It sends no request, so call `Owners.ready` before. */
 export function chooseRoutes(read: RoutedRead, { owners, replicas }: ClusterView): Route[] {
   const { kind, stripe } = read;
-  // `inOrder` breaks ties at random to spread the load. These two kinds instead return to the same
-  // last holder with each read.
-  const keepsOrder = kind === "inPlace" || (kind === "get" && stripe !== undefined);
+  // `inOrder` breaks ties at random to spread the load. These kinds instead return to the same
+  // holder with each read.
+  const keepsOrder =
+    kind === "inPlace" || kind === "whole" || (kind === "get" && stripe !== undefined);
   const holders = keepsOrder ? read.holders : replicas.inOrder(read.holders);
   const via = (transport: Route["transport"], ids: readonly WorkerId[], loads = false) =>
     ids.map((worker): Route => ({ worker, transport, loads, holders }));
@@ -72,8 +74,7 @@ export function chooseRoutes(read: RoutedRead, { owners, replicas }: ClusterView
       return [...first, ...via("network", late), ...via("network", standIns, true)];
     }
     case "inPlace": {
-      // Dirty data is read in place under a block lease, which `LocalStorage.open` takes.
-      if (stripe === undefined) return [];
+      if (stripe === undefined) return via("inPlace", holders);
       const loaders = owners.local(stripe);
       const probed = new Set(holders.filter((id) => id !== loaders[0] && owners.isNear(id)));
       // Where several workers share this machine, one may have taken over the stripes of the others.
@@ -82,6 +83,11 @@ export function chooseRoutes(read: RoutedRead, { owners, replicas }: ClusterView
       if (other !== undefined && joiner !== loaders[0])
         probed.add(loaders[0] ?? joiner!).add(joiner!);
       return [...via("inPlace", [...probed]), ...via("inPlace", loaders, true)];
+    }
+    case "whole": {
+      const near =
+        stripe && [...holders, ...owners.local(stripe)].filter((id) => owners.isNear(id));
+      return via("inPlace", near ?? holders);
     }
     case "get": {
       const owner = stripe && owners.first(stripe);

@@ -1,10 +1,8 @@
 /**
- * Reads a range within one segment of a file from the workers that routes.ts chooses. Data that is
- * in the UFS is read in place from the pages of a co-located worker, and dirty data from its leased
- * block file. Everything else is streamed.
+ * Reads a range within one segment of a file from the workers that routes.ts chooses. It is read in place
+ * from the files of a co-located worker if possible, and otherwise streamed.
  */
 import { allowsRead } from "../../blocks/access.ts";
-import { copyBytes, recycle } from "../../lib/memory/buffer-pool.ts";
 import { maxGetBytes } from "../../blocks/read/get.ts";
 import { readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient } from "../../blocks/types.ts";
@@ -12,7 +10,7 @@ import type { StripeAt } from "../../rpc/placement.ts";
 import { isJoinableSize } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
 import type { PageRange } from "../../rpc/protocol/worker-api.ts";
-import type { BytesTaker } from "../file-system.ts";
+import { ReadPlan } from "../executor/read-plan.ts";
 import type { LocalStorage } from "../short-circuit/local-storage.ts";
 import type { Workers } from "../workers.ts";
 import type { BlockOffset, LocatedPages } from "./located-pages.ts";
@@ -37,6 +35,12 @@ export interface Cursor {
   readonly position: number;
 }
 
+/**
+ * How a read uses the files of co-located workers. A `trusted` one relies on any recent verification of
+ * a memory tier, and a `verified` one only if it is shorter than a unit.
+ */
+export type LocalUse = "trusted" | "verified" | "avoided";
+
 /** While `get` keeps missing, it is tried only once in this many reads. */
 const maxStreamsBetweenGets = 64;
 
@@ -44,6 +48,7 @@ export class SegmentReader {
   readonly #sources: SegmentSources;
   /** Once a known place was stale, so may the others be, and read-ahead asks for each again. */
   #trustsPlaces = true;
+  readonly #onStale = () => void (this.#trustsPlaces = false);
   /** A `get` of data that is cold or local is wasted, so this many streams must come first. */
   #streamsBeforeGet = 4;
   #missesInRow = 0;
@@ -53,60 +58,35 @@ export class SegmentReader {
     this.#sources = sources;
   }
 
-  /** Reads into the start of `target` if that needs no load. Returns the byte count, or 0. */
-  async readLocally(cursor: Cursor, target: Uint8Array): Promise<number> {
-    // Prefer a leased file, because passthrough of a large one needs it to have been verified.
-    const isLeased = this.#leased(cursor, target.length) !== undefined;
-    const count = isLeased ? 0 : await this.#sources.pages.read(blockOffsetOf(cursor), target);
-    if (count === undefined) this.#trustsPlaces = false;
-    else if (count > 0) return count;
-    const file = await this.#lease(cursor, target.length);
-    return (await file?.read(target, inBlockFile(cursor))) === true ? target.length : 0;
-  }
-
-  /** Offers a range for a zero-copy read; see `FileHandle.readInPlace`. */
-  readInPlace(cursor: Cursor, length: number, take: BytesTaker): boolean {
-    const isRead = this.#leased(cursor, length)?.readInPlace(inBlockFile(cursor), length, take);
-    return isRead ?? this.#sources.pages.readInPlace(blockOffsetOf(cursor), length, take);
-  }
-
-  #leased(cursor: Cursor, length: number) {
-    const open = this.#sources.local.opened(blockOffsetOf(cursor).blockFile);
-    return open !== undefined && open.length >= inBlockFile(cursor) + length ? open : undefined;
-  }
-
-  /** Returns the block file with `length` bytes at `cursor` if it is open, or local and dirty. */
-  async #lease(cursor: Cursor, length: number) {
-    const { local } = this.#sources;
-    const { layout, segment } = cursor;
-    const { blockFile } = blockOffsetOf(cursor);
-    const end = inBlockFile(cursor) + length;
-    const open = this.#leased(cursor, length);
-    if (open !== undefined || sourceOf(layout, segment.block!) !== undefined) return open;
-    return local.open(blockFile, segment.locations, end, { promote: layout.promote });
+  /** Adds a start of the range to the plan, if its place on this machine is known. */
+  async addLocal(plan: ReadPlan, cursor: Cursor, length: number, use: LocalUse): Promise<boolean> {
+    if (use === "avoided") return false;
+    const wanted = { length, isTrusting: use === "trusted", onStale: this.#onStale };
+    return await this.#sources.pages.addTo(plan, blockOffsetOf(cursor), wanted);
   }
 
   /**
-   * Makes a range within one stripe readable by `readLocally`, loading it if necessary. Returns
+   * Makes a range within one stripe readable by `addLocal`, loading it if necessary. Returns
    * false if no worker on this machine has it or will cache it.
    */
   async makeLocal(cursor: Cursor, length: number, { isAhead = false } = {}): Promise<boolean> {
-    const { pages, owners } = this.#sources;
+    const { pages, owners, local } = this.#sources;
     const { layout, segment } = cursor;
     const range = { ...blockOffsetOf(cursor), blockLength: segment.block!.length, length };
     if (this.#trustsPlaces && pages.has(range, length)) return true;
-    if ((await this.#lease(cursor, length)) !== undefined) return true;
     const source = sourceOf(layout, segment.block!);
-    if (source === undefined) return false;
-    await owners.ready();
+    if (source !== undefined) await owners.ready();
     const { promote, cache, status } = layout;
     const mayBeJoined = status.isImmutable === true && isJoinableSize(status.size);
     for (const { worker, loads, holders } of this.#routes("inPlace", cursor, mayBeJoined)) {
-      const shared = await owners.shared(worker);
+      // Dirty data has few holders, so each is worth a test, whatever the name of its machine.
+      const shared = await (source ? owners.shared(worker) : local.sharing.prove(worker));
       if (shared === undefined) continue;
       const load = { ...range, ufs: cache === false ? undefined : source, holders };
       const options = loads && { tokens: await this.#tokensFor(layout, load), isAhead };
-      await pages.locate(shared, [loads ? load : range], { promote, ...options });
+      const responds = await pages.locate(shared, [loads ? load : range], { promote, ...options });
+      // Otherwise every part would wait for a stalled holder before it tries the others.
+      if (!responds && source === undefined) local.sharing.forget(shared.connection);
       // Only one worker is asked to load. If it declines, the caller streams the range.
       if (loads || pages.has(range, length)) return pages.has(range, length);
     }
@@ -144,12 +124,12 @@ export class SegmentReader {
     return this.#streamsBeforeGet <= 0 && length <= maxGetBytes && layout.promote !== true;
   }
 
-  /** Fills `target` with one request for cached data. Returns false if it takes a stream. */
-  async get(cursor: Cursor, target: Uint8Array): Promise<boolean> {
+  /** Adds a range with one request for cached data. Returns false if it takes a stream. */
+  async get(plan: ReadPlan, cursor: Cursor, length: number): Promise<boolean> {
     const { blocks, replicas } = this.#sources;
     const { tokens, blockSizeBytes } = cursor.layout;
     const { blockFile, blockIndex, offset } = blockOffsetOf(cursor);
-    const request = { blockFile, blockIndex, offset, length: target.length, token: tokens?.[0] };
+    const request = { blockFile, blockIndex, offset, length, token: tokens?.[0] };
     request.token = tokens?.find((each) => allowsRead(each, request, blockSizeBytes));
     const worker = this.#routes("get", cursor)[0]?.worker;
     if (worker === undefined) return false;
@@ -160,7 +140,7 @@ export class SegmentReader {
       return false;
     }
     this.#missesInRow = 0;
-    target.set(bytes);
+    plan.addReceived(bytes);
     return true;
   }
 
@@ -184,13 +164,15 @@ export class SegmentReader {
     yield* readLayout({ ...layout, segments: [segment] }, { offset, length }, sources);
   }
 
+  async addRemote(plan: ReadPlan, cursor: Cursor, length: number): Promise<void> {
+    const { signal } = new AbortController();
+    for await (const chunk of this.stream(cursor, length, signal)) plan.addReceived(chunk);
+  }
+
   async readRemotely(cursor: Cursor, target: Uint8Array): Promise<void> {
-    let at = 0;
-    for await (const chunk of this.stream(cursor, target.length, new AbortController().signal)) {
-      copyBytes(chunk, target, at);
-      at += chunk.length;
-      recycle(chunk);
-    }
+    const plan = new ReadPlan();
+    const filled = this.addRemote(plan, cursor, target.length).then(() => plan.fill(target));
+    await filled.finally(() => plan.release());
   }
 }
 

@@ -4,7 +4,6 @@
 import { readSync } from "node:fs";
 import type { CachedRead } from "../../lib/os/cached-read.ts";
 import type { ReadableFile, TierFile } from "../../lib/os/guarded-file.ts";
-import type { BytesTaker } from "../file-system.ts";
 
 export type LocalFileHandle = ReadableFile & Pick<TierFile, "stat">;
 
@@ -75,16 +74,6 @@ export class LocalBlockFile {
       this.#reads--;
       if (this.#retired && this.#reads === 0) await this.#file.close();
     }
-  }
-
-  /**
-   * Offers a range for a zero-copy read by passing its descriptor and offset to `take`. On a
-   * disk, `readNow` must just have read the range. Returns false if the range is not readable, or if
-   * `take` fails.
-   */
-  readInPlace(position: number, length: number, take: BytesTaker): boolean {
-    if (this.#retired || position + length > this.length) return false;
-    return take({ descriptor: this.#file.fd, position: this.#base + position, length });
   }
 
   /** Closes the file once running reads have finished. */

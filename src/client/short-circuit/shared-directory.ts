@@ -31,7 +31,7 @@ export async function openBlockFile(
 }
 
 /** Opens a tier file. In memory, that is synchronous, which is faster than the thread pool. */
-async function openForReading(
+export async function openForReading(
   { inMemory, calls, container }: SharedDirectory,
   path: string,
 ): Promise<TierFile> {

@@ -5,16 +5,13 @@
  * 1. A byte is returned only if its unit matched its checksum within the last `verifiedMs`. Without
  *    that memory, every 4 KiB read would cost 64 KiB.
  * 2. A read that copies a whole unit always verifies it.
- * 3. A read in place from a disk verifies all of its units, which also shows that the kernel has them.
- * 4. The checksums of at most `maxBlocks` blocks are cached.
+ * 3. The checksums of at most `maxBlocks` blocks are cached.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { pageBytes } from "../../blocks/pages.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { crc32 } from "../../lib/codec/crc32.ts";
 import type { BlockCrcs } from "../../rpc/protocol/worker-api.ts";
-import type { BytesTaker } from "../file-system.ts";
 import type { LocalBlockFile } from "./local-block-file.ts";
 
 export const verifiedMs = 10_000;
@@ -23,8 +20,6 @@ export const maxVerifyAllBytes = 64 * 1024 * 1024;
 const maxBlocks = 1024;
 /** Bytes that `verifyAll` reads before it lets other requests run. */
 const stepBytes = 1024 * 1024;
-/** Shared by all files, so it must not be used across an await. */
-const scratch = Buffer.allocUnsafeSlow(pageBytes);
 /** The buffer of the last widened read. A new one would cost a page fault for every 4 KiB. */
 let spare: Buffer | undefined;
 
@@ -78,40 +73,6 @@ export class VerifiedBlockFile {
       done += part.length;
     }
     return true;
-  }
-
-  /**
-   * Verifies a range of one block, and then acts like `LocalBlockFile.readInPlace`. Of a file that
-   * is smaller than a page, `take` gets the verified copy.
-   * On false the caller must use `read`, which fetches checksums and reports corruption.
-   */
-  readInPlace(position: number, length: number, take: BytesTaker): boolean {
-    const { base, blockSizeBytes } = this.#source;
-    const block = this.#blocks.get(Math.floor(position / blockSizeBytes));
-    const offset = position % blockSizeBytes;
-    if (block === undefined || offset + length > block.length) return false;
-    const from = unitStart(offset);
-    const to = Math.min(unitStart(offset + length - 1) + unitBytes, block.length);
-    /** Reads the units from `start` to `end` into `scratch`. */
-    const verify = (start: number, end: number): boolean => {
-      const units = scratch.subarray(0, end - start);
-      if (!this.file.readNow(units, base + position - offset + start)) return false;
-      for (let at = 0; at < units.length; at += unitBytes) {
-        if (!this.#verify(block, start + at, units.subarray(at, at + unitBytes))) return false;
-      }
-      return true;
-    };
-    if (block.length < pageBytes && this.length < pageBytes)
-      return verify(from, to) && take(scratch.subarray(offset - from, offset - from + length));
-    // A shorter read from a disk is cheaper as a copy, which can trust a recent verification.
-    const { inMemory } = this.file;
-    if (!inMemory && length < unitBytes) return false;
-    for (let at = from; at < to;) {
-      if (inMemory && this.#isVerified(block, at)) at += unitBytes;
-      else if (verify(at, Math.min(to, at + scratch.length))) at += scratch.length;
-      else return false;
-    }
-    return this.file.readInPlace(base + position, length, take);
   }
 
   /**

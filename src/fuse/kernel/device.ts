@@ -11,20 +11,19 @@
  *
  * Invariant: nothing is written after the descriptor is closed, since its number may be reused.
  */
-import { closeSync, constants, openSync, write, writeSync, writev, writevSync } from "node:fs";
+import { closeSync, constants, openSync, write, writeSync } from "node:fs";
 import { Socket, type SocketConstructorOpts } from "node:net";
-import type { FileBytes } from "../../client/file-system.ts";
+import type { Delivery, ReadPlan } from "../../client/executor/read-plan.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { sharedBuffer } from "../../lib/memory/buffer-pool.ts";
-import { hasSparePoolThreads } from "../../lib/os/disk-calls.ts";
+import type { Channel } from "../../lib/threads/channel.ts";
+import { type ReplyFunctions, sendPieces } from "../threads/reply.ts";
 import type { Splicer } from "./splicer.ts";
 
 /** Maximum payload of one request or reply. */
 export const maxBytes = 1024 * 1024;
 /** The size of a buffer that takes any request, with its headers. */
 export const messageBytes = maxBytes + 4096;
-/** Copying a smaller reply costs about as much as handing it to another thread. */
-const minThreadBytes = 128 * 1024;
 
 /** A libuv stream on a descriptor. Node's public API only offers it for pipes and sockets. */
 interface StreamHandle {
@@ -47,7 +46,7 @@ export interface DeviceListener {
 export class Device {
   /** The open descriptor of /dev/fuse. mount(8) inherits it; see also fusermount.ts. */
   readonly descriptor: number;
-  /** Whether other threads send large replies. */
+  /** Whether the client's data threads can send replies. */
   usesThreads = false;
   readonly #splicer: Splicer | undefined;
   #stream: DeviceStream | undefined;
@@ -57,7 +56,7 @@ export class Device {
   /** The end of the last notification. */
   #notified = Promise.resolve();
   /** The replies that other threads are sending. */
-  readonly #sending = new Set<Promise<boolean>>();
+  readonly #sending = new Set<Promise<unknown>>();
 
   /** @throws WeirError `NotFound`, `PermissionDenied`, or another error from open(2) */
   constructor(splicer: Splicer | undefined, inherited?: number) {
@@ -83,7 +82,7 @@ export class Device {
     const handle = openStream(this.descriptor);
     const onClosing = () => {
       this.#isOpen = false;
-      return Promise.all([this.#notified, ...this.#sending]).then(() => undefined);
+      return Promise.allSettled([this.#notified, ...this.#sending]).then(() => undefined);
     };
     const stream = new DeviceStream(handle, onClosing, {
       buffer: () => this.#target,
@@ -117,14 +116,13 @@ export class Device {
   }
 
   /**
-   * Sends a reply, or else its `pieces`. Returns false if the request is no longer pending.
+   * Sends a reply. Returns false if the request is no longer pending.
    * @throws WeirError `InvalidArgument` if the kernel rejects the reply
    */
-  send(reply: Buffer, pieces?: readonly Uint8Array[]): boolean {
+  send(reply: Buffer): boolean {
     if (!this.#isOpen) return false;
     try {
-      if (pieces === undefined || pieces.length === 1) writeSync(this.descriptor, reply);
-      else writevSync(this.descriptor, pieces);
+      writeSync(this.descriptor, reply);
       return true;
     } catch (thrown) {
       if ((thrown as NodeJS.ErrnoException).code !== "EINVAL") return false;
@@ -133,20 +131,21 @@ export class Device {
   }
 
   /**
-   * Has a thread of libuv's pool send a reply, because the kernel copies it during that call. Returns
-   * undefined or resolves to false if the caller must use `send`.
+   * Answers a READ. Returns false if the plan has failed, and nothing was sent.
+   * @throws WeirError `InvalidArgument` if the kernel rejects the reply
    */
-  sendOnThread(length: number, pieces: readonly Uint8Array[]): Promise<boolean> | undefined {
-    if (!this.usesThreads || length < minThreadBytes) return undefined;
-    if (!this.#isOpen || !hasSparePoolThreads()) return undefined;
-    const sending = new Promise<boolean>((resolve) => {
-      writev(this.descriptor, pieces, (error) => {
-        this.#sending.delete(sending);
-        resolve(error === null);
-      });
+  sendPlan(unique: number, plan: ReadPlan): Promise<boolean> {
+    const to = { device: this.descriptor, unique };
+    const there: Delivery["there"] = (thread, pieces) => {
+      if (!this.#isOpen) return undefined;
+      const sending = (thread as unknown as Channel<ReplyFunctions>).call("reply", to, pieces);
+      this.#sending.add(sending);
+      return sending.finally(() => this.#sending.delete(sending));
+    };
+    return plan.run({
+      here: (pieces) => (this.#isOpen ? sendPieces(to, pieces, this.#splicer) : undefined),
+      there: this.usesThreads ? there : undefined,
     });
-    this.#sending.add(sending);
-    return sending;
   }
 
   /**
@@ -157,18 +156,6 @@ export class Device {
     const send = (done: () => void) =>
       this.#isOpen ? write(this.descriptor, message, () => done()) : done();
     return (this.#notified = this.#notified.then(() => new Promise<void>(send)));
-  }
-
-  /** Sends a reply, splicing it if it is in a file. On false, the caller must fall back to `send`. */
-  sendFrom(header: Buffer, content: FileBytes | Uint8Array): boolean {
-    if (!this.#isOpen) return false;
-    if ("descriptor" in content)
-      return this.#splicer?.send(this.descriptor, header, content) === true;
-    try {
-      return writevSync(this.descriptor, [header, content]) > 0;
-    } catch {
-      return false;
-    }
   }
 
   /** Closes the connection, which fails all pending requests. */

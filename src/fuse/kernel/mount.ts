@@ -3,10 +3,10 @@ import { createHash } from "node:crypto";
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { defaultDataThreads } from "../../lib/os/cpu-limit.ts";
 import type { Activity } from "../activity.ts";
 import type { PosixOperations } from "../operations.ts";
 import type { SavedState } from "../saved-state.ts";
+import type { MountThreads } from "../threads/functions.ts";
 import { attach, type Attachment } from "./attach.ts";
 import { backingCallsOf } from "./backing-calls.ts";
 import type { ServiceOptions } from "./calls/served-mount.ts";
@@ -65,7 +65,8 @@ export interface KernelMountOptions extends Supervision, Omit<Config["fuse"], "t
   readonly squashed?: ServiceOptions["squashed"];
   /** Tells this cluster's file handles from those of another, which has the same inode ids. */
   readonly clusterId?: string | undefined;
-  readonly client: Pick<Config["client"], "dataThreads" | "shortCircuit">;
+  readonly client: Pick<Config["client"], "shortCircuit">;
+  readonly threads?: MountThreads | undefined;
   readonly activity: Activity;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -97,11 +98,11 @@ export async function mountKernel(
   const { inherited } = saved;
   const areLocksShared = inherited?.areLocksShared ?? options.locks === "cluster";
   const library = await cLibrary(logger);
-  const { dataThreads = defaultDataThreads(), shortCircuit } = options.client;
+  const { shortCircuit } = options.client;
   const splicer = library && shortCircuit ? new Splicer(library, logger) : undefined;
   const { descriptor } = options;
   const device = new Device(splicer, isDeviceSocket(descriptor) ? undefined : descriptor);
-  device.usesThreads = dataThreads > 0;
+  device.usesThreads = options.threads !== undefined;
   let attachment: Attachment | undefined;
   try {
     if (inherited === undefined) attachment = await attach(device, options);

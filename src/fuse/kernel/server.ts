@@ -19,14 +19,8 @@ import { type Device, type DeviceListener, maxBytes } from "./device.ts";
 import { isIdempotent, markRequests } from "./handover.ts";
 import { readNode } from "./nodes.ts";
 import { discardsListings, negotiate } from "./protocol/negotiation.ts";
-import { emptyReply, headerFor, initReply, seal, type KernelResponse } from "./protocol/replies.ts";
-import {
-  type Body,
-  decodeBody,
-  decodeHeader,
-  type Header,
-  type ReadBody,
-} from "./protocol/requests.ts";
+import { emptyReply, initReply, seal, type KernelResponse } from "./protocol/replies.ts";
+import { type Body, decodeBody, decodeHeader, type Header } from "./protocol/requests.ts";
 import type { Served } from "./calls/served-mount.ts";
 import type { Service } from "./service.ts";
 import { initFlag2, outHeader, protocol } from "./protocol/structures.ts";
@@ -55,9 +49,8 @@ interface InFlight {
 
 export interface KernelServerOptions {
   readonly state?: SavedState;
-  readonly device: Pick<Device, "keep" | "send" | "sendFrom"> &
-    Partial<Pick<Device, "sendOnThread">>;
-  readonly service: Pick<Service, "serve" | "readInPlace" | "allowDirectFiles">;
+  readonly device: Pick<Device, "keep" | "send">;
+  readonly service: Pick<Service, "serve" | "allowDirectFiles">;
   readonly activity: Activity;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -131,8 +124,7 @@ export class KernelServer implements DeviceListener {
     ) {
       if (this.#parked === undefined) void this.#serve(header, body, message.toString("base64"));
       else this.#parked.push(message.toString("base64"));
-    } else if (body.kind === "read") this.#read(header, body);
-    else void this.#serve(header, body);
+    } else void this.#serve(header, body);
   }
 
   /** Serves requests that were read earlier, given in base64. */
@@ -199,20 +191,6 @@ export class KernelServer implements DeviceListener {
     this.#options.onGone();
   }
 
-  /** Serves a read. Local data that is in memory is sent to the kernel at once. */
-  #read(header: Header, body: ReadBody): void {
-    const { device, service, activity } = this.#options;
-    let size = 0;
-    const startedMs = activity.nowMs();
-    const isSent = service.readInPlace(header.node, body, (bytes) => {
-      size = bytes.length;
-      return device.sendFrom(headerFor(header.unique, size), bytes);
-    });
-    if (isSent)
-      activity.done("read", { startedMs, errno: 0, size }, () => accessDetailsOf(header, body));
-    else void this.#serve(header, body);
-  }
-
   async #serve(header: Header, body: Served, copy?: string): Promise<void> {
     const { device, service, activity, logger } = this.#options;
     const { unique, pid } = header;
@@ -232,17 +210,8 @@ export class KernelServer implements DeviceListener {
     this.#inFlight.set(unique, request);
     const unwatch = body.kind === "flush" ? this.#releaseIfKilled(header) : undefined;
     let response: KernelResponse;
-    let isDelivered = false;
     try {
       response = await service.serve(header, body, waiting?.signal);
-      if (response.mayBeLate === true) {
-        // Another thread sends a large reply, and the request stays in flight until it is done.
-        // Otherwise a handover could see no work left and exit before the kernel has the reply, and
-        // after a crash the supervisor would not know that the request is unanswered.
-        seal(response.reply, unique);
-        const sending = device.sendOnThread?.(response.reply.length, response.pieces!);
-        if (sending !== undefined) isDelivered = await sending;
-      }
     } catch (error) {
       // A failed write may still be using its request buffer, so this path does not return the
       // buffer to the pool.
@@ -265,6 +234,7 @@ export class KernelServer implements DeviceListener {
     }
     ended(response.errno ?? 0, sizeOf(body, response), response.reply);
     if (body.kind === "write") recycle(body.data);
+    const isDelivered = response.sentBytes !== undefined;
     const isSent = this.#unanswered.settle(unique) && (isDelivered || this.#send(unique, response));
     if (!isSent) response.onLost?.();
     response.onDone?.();
@@ -320,11 +290,11 @@ export class KernelServer implements DeviceListener {
   }
 
   /** Returns whether the reply was delivered. */
-  #send(unique: number, { reply, pieces, errno = 0 }: KernelResponse): boolean {
+  #send(unique: number, { reply, errno = 0 }: KernelResponse): boolean {
     const { device, logger } = this.#options;
     seal(reply, unique, errno);
     try {
-      return device.send(reply, pieces);
+      return device.send(reply);
     } catch (error) {
       if (!hasCode(error, "InvalidArgument")) throw error;
       // The kernel rejected the reply as malformed. Send an error reply instead, so that the
@@ -338,9 +308,9 @@ export class KernelServer implements DeviceListener {
 }
 
 /** Returns the number of bytes read or written. */
-function sizeOf(body: Served, { reply }: KernelResponse): number {
+function sizeOf(body: Served, { reply, sentBytes }: KernelResponse): number {
   if (body.kind === "write") return body.data.length;
-  return body.kind === "read" ? reply.length - outHeader.bytes : 0;
+  return body.kind === "read" ? (sentBytes ?? reply.length - outHeader.bytes) : 0;
 }
 
 function accessDetailsOf({ uid, pid, node }: Header, body: Served, reply?: Buffer): AccessDetails {

@@ -2,17 +2,16 @@
  * Executes FUSE requests with the caller's credentials and builds the replies. Attribute reads,
  * calls on open handles and the kernel's own queries use the mount's credentials.
  */
-import type { BytesTaker } from "../../client/file-system.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { setAttributes, getXattr, setXattr, listXattrs } from "./calls/attributes.ts";
 import { openDirectory, readDirectory } from "./calls/listings.ts";
 import { lookUp, link, removeDirectory } from "./calls/names.ts";
 import { open, create, restored, flush, replyToCommit, release } from "./calls/open.ts";
-import { readInPlace, noteRead, read } from "./calls/read.ts";
+import { read } from "./calls/read.ts";
 import { ServedMount, type ServiceOptions, type Served, done } from "./calls/served-mount.ts";
 import { write, copyRange } from "./calls/write.ts";
 import { bytesReply, offsetReply, statfsReply, type KernelResponse } from "./protocol/replies.ts";
-import type { Header, ReadBody } from "./protocol/requests.ts";
+import type { Header } from "./protocol/requests.ts";
 import { output } from "./protocol/structures.ts";
 
 /** ENXIO: lseek found no data or hole. */
@@ -61,10 +60,6 @@ export class Service {
   serve(header: Header, body: Served, signal?: AbortSignal): Promise<KernelResponse> {
     return this.#mount.saved.during(body, () => serve(this.#mount, header, body, signal));
   }
-
-  readInPlace(node: InodeId, body: ReadBody, take: BytesTaker): boolean {
-    return readInPlace(this.#mount, node, body, take);
-  }
 }
 
 async function serve(
@@ -78,8 +73,7 @@ async function serve(
   if (mount.mayHaveLeft(node, body)) await mount.keptNodes!.check(node);
   switch (body.kind) {
     case "read":
-      noteRead(mount, node, body);
-      return read(mount, node, body);
+      return read(mount, header, body);
     case "write":
       return write(mount, node, body);
     case "getattr": {

@@ -4,8 +4,8 @@
  *
  * Invariant: the pipe is empty between replies. After a failure it is discarded.
  */
-import { closeSync, constants } from "node:fs";
-import type { FileBytes } from "../../client/file-system.ts";
+import { closeSync, constants, openSync } from "node:fs";
+import type { StoredPiece } from "../../client/executor/pieces.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { CLibrary } from "../../lib/os/libc.ts";
 
@@ -20,9 +20,11 @@ const spareBytes = 2 * 64 * 1024;
 /** Consecutive failures after which splicing is disabled. A sandbox may forbid the calls. */
 const maxFailures = 1000;
 
+type FileBytes = Pick<StoredPiece, "descriptor" | "position" | "length">;
+
 interface Pipe {
-  readonly from: number;
-  readonly to: number;
+  /** Open for reading and writing. */
+  readonly descriptor: number;
   readonly spaceBytes: number;
 }
 
@@ -36,6 +38,7 @@ export class Splicer {
     this.#logger = logger;
     this.#calls = {
       pipe: library.declare("int pipe2(void *ends, int flags)"),
+      close: library.declare("int close(int descriptor)"),
       control: library.declare("int fcntl(int descriptor, int command, ...)"),
       write: library.declare("long write(int descriptor, const void *bytes, size_t length)"),
       splice: library.declare(
@@ -55,13 +58,13 @@ export class Splicer {
   /** Writes `header` and the data as one message, without blocking. Returns false on failure. */
   send(device: number, header: Buffer, { descriptor, position, length }: FileBytes): boolean {
     if (length > this.prepare() || this.#pipe === undefined) return false;
-    const pipe = this.#pipe;
+    const pipe = this.#pipe.descriptor;
     const { write, splice } = this.#calls;
     const total = header.length + length;
     const isSent =
-      write(pipe.to, header, header.length) === header.length &&
-      splice(descriptor, [position], pipe.to, null, length, 0) === length &&
-      splice(pipe.from, null, device, null, total, 0) === total;
+      write(pipe, header, header.length) === header.length &&
+      splice(descriptor, [position], pipe, null, length, 0) === length &&
+      splice(pipe, null, device, null, total, 0) === total;
     if (isSent) this.#failures = 0;
     else this.#fail();
     return isSent;
@@ -70,8 +73,7 @@ export class Splicer {
   /** Closes the pipe. The next `send` creates a new one. */
   close(): void {
     if (this.#pipe === undefined) return;
-    closeSync(this.#pipe.from);
-    closeSync(this.#pipe.to);
+    closeSync(this.#pipe.descriptor);
     this.#pipe = undefined;
   }
 
@@ -82,14 +84,22 @@ export class Splicer {
   }
 
   #open(): Pipe | undefined {
-    const { pipe, control } = this.#calls;
+    const { pipe, control, close } = this.#calls;
     const ends = new Int32Array(2);
     if (pipe(ends, constants.O_NONBLOCK | closesOnExec) !== 0) return undefined;
-    const [from, to] = [ends[0]!, ends[1]!];
-    const size = pipeSizes.find((each) => control(to, setPipeBytes, "int", each) >= each);
-    if (size !== undefined) return { from, to, spaceBytes: size - spareBytes };
-    closeSync(from);
-    closeSync(to);
-    return undefined;
+    try {
+      const size = pipeSizes.find((each) => control(ends[1], setPipeBytes, "int", each) >= each);
+      if (size === undefined) return undefined;
+      // When a thread ends or crashes, Node closes the descriptors that it has opened itself.
+      const descriptor = openSync(
+        `/proc/self/fd/${ends[0]}`,
+        constants.O_RDWR | constants.O_NONBLOCK,
+      );
+      return { descriptor, spaceBytes: size - spareBytes };
+    } catch {
+      return undefined;
+    } finally {
+      for (const end of ends) close(end);
+    }
   }
 }

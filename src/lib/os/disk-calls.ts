@@ -28,15 +28,6 @@ const syncFactor = 10;
  */
 const graceFraction = 0.1;
 
-const poolThreads = Number(process.env["UV_THREADPOOL_SIZE"] ?? 4);
-/** The calls on all directories that have not returned. */
-let runningCalls = 0;
-
-/** Returns whether new work gets one of libuv's threads even if all disks hang. DNS can use half. */
-export function hasSparePoolThreads(): boolean {
-  return runningCalls + 1 < poolThreads / 2;
-}
-
 interface Call {
   dueMs: number;
   wasLate: boolean;
@@ -112,7 +103,6 @@ export class DiskCalls {
           giveUp(error as Error);
         },
       );
-      runningCalls++;
     });
   }
 
@@ -121,7 +111,6 @@ export class DiskCalls {
    * had already been failed by a timeout.
    */
   #ended(call: Call): boolean {
-    runningCalls--;
     const isWaitedFor = this.#inFlight.delete(call);
     if (!isWaitedFor) this.#abandoned -= 1;
     const next = this.#waiting.shift();

@@ -76,25 +76,7 @@ export async function guardFile(
  */
 const held = new WeakMap<ArrayBufferLike, Promise<void>>();
 
-const disposable = new WeakSet<ArrayBufferLike>();
-
-/**
- * Returns a buffer that a disk may fill directly, even if a late result would be wrong. After each
- * read, its owner must discard it and its content unless it is still `isDisposable`.
- */
-export function disposableBuffer(size: number): Buffer {
-  const bytes = Buffer.allocUnsafeSlow(size);
-  disposable.add(bytes.buffer);
-  return bytes;
-}
-
-/** Returns whether the bytes are in a `disposableBuffer` on which no disk call has timed out. */
-export function isDisposable({ buffer }: Uint8Array): boolean {
-  return disposable.has(buffer);
-}
-
 function noteHeld({ buffer }: Uint8Array, call: Promise<unknown>): void {
-  disposable.delete(buffer);
   const before = held.get(buffer);
   const over = Promise.allSettled([before, call]).then(() => {
     if (held.get(buffer) === over) held.delete(buffer);

@@ -67,6 +67,9 @@ export function serveLocations(
         signal,
       });
     };
+    // A restarted worker may not have scanned a dirty block file yet.
+    for (const { blockFile, ufs } of ranges)
+      if (ufs === undefined) await blockStore.lookUp(blockFile);
     const hits = ranges.map((range) => placeOf(blockStore, range));
     // After an error the client reads through the worker, and gets the error that way.
     const only = request.takesContent === true && !hits[0] ? ranges[0] : undefined;

@@ -32,14 +32,14 @@ describe("a reader that fetches the full layout of a large file", () => {
 
   it("requests eight windows at a time, each only once for all callers", async () => {
     const { reader, asked, answer } = readerOfWindows(10);
-    const both = Promise.all([reader.locateAll(), reader.locateAll()]);
+    const both = Promise.all([reader.layouts.locateAll(), reader.layouts.locateAll()]);
     await nextTurn();
     assert.deepEqual(asked, [0, 1, 2, 3, 4, 5, 6, 7]);
     await answer();
     assert.deepEqual(asked.slice(8), [8, 9]);
     await answer();
     await both;
-    assert(reader.isLocated);
+    assert(reader.layouts.isLocated);
   });
 
   it("looks for a passthrough file of several windows", async () => {
@@ -83,8 +83,8 @@ describe("a reader that fetches the full layout of a large file", () => {
       },
     };
     const reader = readerOf(first, blocks, [holder], { layouts });
-    await reader.locateAll();
-    assert(reader.isLocated);
+    await reader.layouts.locateAll();
+    assert(reader.layouts.isLocated);
     assert.deepEqual(asked, []);
     assert.equal(await reader.readInto(Buffer.alloc(10), size - 10), 10);
     assert.equal(reader.status.version, 1);
@@ -92,21 +92,21 @@ describe("a reader that fetches the full layout of a large file", () => {
 
   it("discards a response for another version and stops", async () => {
     const { reader, asked, answer } = readerOfWindows(10);
-    const locating = reader.locateAll();
+    const locating = reader.layouts.locateAll();
     await answer(2);
     await locating;
     assert.equal(asked.length, 8);
-    assert(!reader.isLocated);
+    assert(!reader.layouts.isLocated);
   });
 
   it("restarts if it switches to a new version meanwhile", async () => {
     const { reader, answer } = readerOfWindows(2);
-    const former = reader.locateAll();
+    const former = reader.layouts.locateAll();
     await nextTurn();
     reader.adopt({ ...reader.status, version: 2 });
-    const latter = reader.locateAll();
+    const latter = reader.layouts.locateAll();
     await answer(2);
     await Promise.all([former, latter]);
-    assert(reader.isLocated);
+    assert(reader.layouts.isLocated);
   });
 });

@@ -36,12 +36,13 @@ function fileOf(size: number, budget = new ReadBudget(), table?: StreamTable) {
     table,
   );
   const read = async (offset: number, length: number) => {
-    const target = Buffer.allocUnsafe(length);
+    const chunks: Uint8Array[] = [];
     const begun = ahead.begin(offset, length);
     for (let done = 0; done < length;) {
-      done += (await ahead.read(begun, target.subarray(done), offset + done)).length;
+      const rest = { offset: offset + done, length: length - done };
+      done += (await ahead.read(begun, rest, (chunk) => void chunks.push(chunk))).length;
     }
-    return target;
+    return Buffer.concat(chunks);
   };
   const scan = async (from: number, to: number, length: number, step = length) => {
     for (let at = from; at < to; at += step) await read(at, length);
@@ -218,7 +219,7 @@ describe("read-ahead", () => {
     await staying.scan(0, 20 * MiB, MiB);
     const begun = leaving.ahead.begin(20 * MiB, MiB);
     leaving.ahead.switchTo();
-    await leaving.ahead.read(begun, Buffer.alloc(MiB), 20 * MiB);
+    await leaving.ahead.read(begun, { offset: 20 * MiB, length: MiB }, () => undefined);
     assert.equal(leaving.asked[0]?.offset, 20 * MiB);
     await staying.read(20 * MiB, MiB);
     assert.equal(staying.asked.filter(({ offset }) => offset === 20 * MiB).length, 1);

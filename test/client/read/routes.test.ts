@@ -38,7 +38,11 @@ const claims: Record<RoutedRead["kind"], readonly Claim[]> = {
     ["falls back to the holders if no worker is listed", { holders: [1], rank: [] }, "1"],
   ],
   inPlace: [
-    ["leaves dirty data to block leases", { ...dirty, near: [1] }, ""],
+    [
+      "tries the holders of dirty data in the layout's order",
+      { ...dirty, near: [2] },
+      "1 in place, 2 in place",
+    ],
     ["ignores remote holders", { holders: [1] }, "7 loads in place"],
     [
       "probes near holders in the layout's order, and then has the owner or a near worker load",
@@ -56,6 +60,10 @@ const claims: Record<RoutedRead["kind"], readonly Claim[]> = {
       { near: [7, 3], mayBeJoined: true },
       "7 loads in place, 3 loads in place",
     ],
+  ],
+  whole: [
+    ["tries all holders of dirty data", dirty, "1 in place, 2 in place"],
+    ["tries only near workers for cached data", { holders: [1], near: [7] }, "7 in place"],
   ],
   get: [
     ["asks the best holder of dirty data", { ...dirty, near: [2] }, "2"],

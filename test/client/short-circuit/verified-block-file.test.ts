@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import { readSync } from "node:fs";
 import { open, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import * as fc from "fast-check";
@@ -64,7 +63,6 @@ describe("a verified block file", () => {
           const expected = content.subarray(at, at + length);
           const target = Buffer.alloc(expected.length);
           const isIntact = at >= unit + unitBytes || at + length <= unit;
-          assert.ok(!local.readInPlace(at, target.length, () => true) || isIntact);
           assert.equal(await local.read(target, at), isIntact);
           assert.deepEqual(failures.splice(0), isIntact ? [] : [unit]);
           if (isIntact) assert.ok(target.equals(expected));
@@ -77,48 +75,12 @@ describe("a verified block file", () => {
 
   it("trusts a verified unit only for a limited time", async () => {
     const { local, flip } = await opened();
-    const outcomes = async () => [
-      local.readInPlace(0, 1, () => true),
-      await local.read(Buffer.alloc(1), 0),
-      await local.verifyAll(),
-    ];
+    const outcomes = async () => [await local.read(Buffer.alloc(1), 0), await local.verifyAll()];
     await outcomes();
     await flip(7);
-    assert.deepEqual(await outcomes(), [true, true, true]);
+    assert.deepEqual(await outcomes(), [true, true]);
     clock.advance(verifiedMs);
-    assert.deepEqual(await outcomes(), [false, false, false]);
-  });
-
-  it("reads a disk in place only from the page cache, and verifies it every time", async () => {
-    let isCached = true;
-    const { local, flip } = await opened(content.length, (descriptor, target, position) => {
-      return isCached && readSync(descriptor, target, 0, target.length, position) > 0;
-    });
-    const inPlace = () => local.readInPlace(0, unitBytes, (bytes) => "descriptor" in bytes);
-    assert.equal(inPlace(), true);
-    isCached = false;
-    assert.equal(inPlace(), false);
-    assert.equal(await local.read(Buffer.alloc(unitBytes), 0), true);
-    isCached = true;
-    await flip(7);
-    assert.equal(inPlace(), false);
-  });
-
-  it("passes on a copy of a small file, which it verifies every time", async () => {
-    const { local, flip } = await opened(blockSizeBytes);
-    const read = (from: number, to: number) =>
-      local.readInPlace(from, to - from, (bytes) => {
-        assert.deepEqual(bytes, content.subarray(from, to));
-        return true;
-      });
-    const outcomes = () => [
-      read(5, unitBytes),
-      read(5, unitBytes + 1),
-      read(unitBytes + 3, unitBytes + 4),
-    ];
-    assert.deepEqual(outcomes(), [true, true, true]);
-    await flip(blockSizeBytes - 1);
-    assert.deepEqual(outcomes(), [true, false, false]);
+    assert.deepEqual(await outcomes(), [false, false]);
   });
 
   it("keeps concurrent unaligned reads apart", async () => {

@@ -43,7 +43,9 @@ describe("holes in an open file", () => {
     return new FileReader(sources, latest.status);
   };
   const found = async (by: FileReader, offsets: readonly number[]) => {
-    const pairs = offsets.map((at) => Promise.all([by.seek(at, "data"), by.seek(at, "hole")]));
+    const pairs = offsets.map((at) =>
+      Promise.all([by.layouts.seek(at, "data"), by.layouts.seek(at, "hole")]),
+    );
     return await Promise.all(pairs);
   };
 

@@ -70,8 +70,11 @@ class ServedFiles {
       return this.isHeard;
     };
     this.#server = new KernelServer({
-      device: { send, sendFrom: () => false, keep: () => undefined },
-      service: new Service({ ...parts, device: { notify: async () => undefined } }),
+      device: { send, keep: () => undefined },
+      service: new Service({
+        ...parts,
+        device: { notify: async () => undefined, sendPlan: async () => false },
+      }),
       clock: systemClock,
       logger: silentLogger,
       areLocksShared: true,
@@ -431,9 +434,9 @@ describe("The FUSE request server", () => {
     const inode = await served.make("file");
     const handle = await operations.open(inode, 2);
     const offered: number[] = [];
-    operations.readInPlace = (_, { offset }) => {
+    operations.plan = (_, { offset }) => {
       offered.push(offset);
-      return false;
+      return undefined;
     };
     const ask = (operation: number, offset: number, data = "") => {
       const body = Buffer.concat([Buffer.alloc(40), Buffer.from(data)]);
@@ -443,7 +446,7 @@ describe("The FUSE request server", () => {
       return served.ask(operation, inode, body);
     };
     await Promise.all([ask(opcode.write, 0, "new "), ask(opcode.read, 2), ask(opcode.read, 4)]);
-    assert.deepEqual(offered, [4]);
+    assert.deepEqual(offered, [4, 2]);
   });
 
   it("clears privileges on the destination of a copy, but not on the source", async () => {

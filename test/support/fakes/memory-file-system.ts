@@ -323,7 +323,6 @@ export class MemoryFileSystem implements FileSystem {
         const descriptor = openSync(path, "r");
         return { version, replica: path, descriptor, release: () => closeSync(descriptor) };
       },
-      readInPlace: () => false,
       punch: async (from, to) => {
         node.bytes.fill(0, from, to);
       },

@@ -93,10 +93,6 @@ describe("packed block files", () => {
       await world.put([3]);
       const bytes = Buffer.alloc(1000);
       assert.equal(await local.read(bytes, 1), false);
-      assert.equal(
-        local.readInPlace(1, 1000, () => true),
-        false,
-      );
       assert.equal(await local.idIfEndsAt(1000), undefined);
       await local.read(bytes, 0);
       assert.deepEqual(bytes, contentOf(1));

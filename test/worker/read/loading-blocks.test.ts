@@ -226,7 +226,8 @@ describe("an uncached file read through a co-located worker", () => {
     await start([64 * MiB, MiB]);
     await read(0, 4 * KiB);
     await flipByte(stripeAt(0).path, 100 * KiB);
-    assert(!reader.readInPlace({ offset: 100 * KiB, length: KiB }, () => true));
+    const plan = await reader.plan({ offset: 100 * KiB, length: KiB });
+    assert.equal(await plan.verify().finally(() => plan.release()), false);
     await read(100 * KiB, KiB);
     assert.deepEqual([streamed, loader.storeBytes], [0, 2 * pageBytes]);
   });

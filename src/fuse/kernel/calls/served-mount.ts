@@ -60,7 +60,7 @@ export interface ServiceOptions {
   readonly squashed?: Pick<MountView, "checkAccess" | "shownTo"> | undefined;
   /** Set for an id-mapped mount, whose callers all look alike. */
   readonly hidesCallers?: boolean;
-  readonly device: Pick<Device, "notify">;
+  readonly device: Pick<Device, "notify" | "sendPlan">;
   readonly clock: Clock;
   readonly lifetimes: Lifetimes;
   /** The lifetime of names and listings that a lease covers. Default: that of other names. */
@@ -82,6 +82,7 @@ export interface ServiceOptions {
 export class ServedMount {
   readonly saved: SavedHandles;
   readonly own: PosixOperations;
+  readonly device: ServiceOptions["device"];
   readonly squashed: ServiceOptions["squashed"];
   readonly owners: ShownOwners | undefined;
   readonly clock: Clock;
@@ -129,6 +130,7 @@ export class ServedMount {
     this.cachedListings = new CachedListings(clock, invalidate);
     this.directories = new OpenDirectories(operations, state, this.cachedListings);
     this.own = operations;
+    this.device = options.device;
     this.leasedNameMs = options.leasedNameMs ?? lifetimes.nameMs;
     if (options.isSubdirectory === true)
       this.keptNodes = new KeptNodes(operations.files, this.leasedNameMs, clock);

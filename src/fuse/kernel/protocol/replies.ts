@@ -28,10 +28,8 @@ import { timestampAt } from "../../../rpc/inode-rules/relatime.ts";
 /** A reply whose header is not yet filled in. */
 export interface KernelResponse {
   readonly reply: Buffer;
-  /** What to send, if some of the reply's bytes are elsewhere. It starts with the reply's header. */
-  readonly pieces?: readonly Uint8Array[];
-  /** Whether later requests may be served before the kernel has the reply; see `ReadOrder`. */
-  readonly mayBeLate?: boolean;
+  /** Set for a READ whose reply, with this many bytes, has been sent already. */
+  readonly sentBytes?: number;
   /** A negative errno, for failures that are not thrown as a `WeirError`. */
   readonly errno?: number;
   /** Called if the reply could not be delivered. */

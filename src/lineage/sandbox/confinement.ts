@@ -191,6 +191,7 @@ function inNamespaces(command: readonly string[], { network }: JobView): Process
     ...[endWithParent, "--", "unshare"],
     ...["--mount", "--pid", "--ipc", ...(network ? [] : ["--net"])],
     ...["--fork", "--kill-child", "--propagation=private", "--"],
+    ...(network ? [] : ["/bin/sh", "-c", startLoopback, "-"]),
     ...command,
   ];
 }
@@ -215,6 +216,15 @@ const beginJob = `umask 022 && cd "$0" && eval "$${exportsName}" && unset ${expo
  */
 const showTree =
   'mkdir -p "$1" 2>/dev/null; mount --no-canonicalize --rbind "$0" "$1" && shift && exec "$@"';
+
+/**
+ * Shell script that brings up the loopback interface of a new network namespace, and executes `$@`.
+ * The processes of one job meet there: NCCL does not start without it, even on one GPU. A new sysfs
+ * shows that namespace's interfaces, so the host needs no ip(8). 9 is IFF_UP | IFF_LOOPBACK.
+ */
+const startLoopback = `
+if mount -t sysfs weir /sys; then echo 9 >/sys/class/net/lo/flags; umount /sys; fi 2>/dev/null
+exec "$@"`;
 
 /** Shell script that moves itself into the cgroup `$0` and then executes the command `$@`. */
 const joinGroup = 'echo 0 > "$0/cgroup.procs" && exec "$@"';

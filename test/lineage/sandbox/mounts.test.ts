@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
+import { once } from "node:events";
 import { chmod, chown, mkdir, mkdtemp, open, rmdir } from "node:fs/promises";
+import { type AddressInfo, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { LocalRunner } from "../../../src/lineage/local-runner.ts";
@@ -56,6 +58,15 @@ describe("mounts below the paths of a sandbox [needs: root]", () => {
     mount("--bind", at("driver"), at("opt/libcuda.so"));
     const script = "cat opt/libcuda.so; tee opt/libcuda.so </dev/null 2>&1 | grep -o Read-only";
     assert.equal(await output(script), "driver\nRead-only\n");
+  });
+
+  it("come with a loopback interface, which is the job's own", async () => {
+    await using outside = createServer().listen(0, "127.0.0.1");
+    await once(outside, "listening");
+    const { port } = outside.address() as AddressInfo;
+    const connect = `/bin/bash -c ': </dev/tcp/127.0.0.1/${port}' 2>&1 | tail -1`;
+    // With the interface down, the error is "Network is unreachable".
+    assert.match(await output(connect), /Connection refused/);
   });
 
   it("keep their other restrictions", async () => {

@@ -1,15 +1,12 @@
 /** Converts entries of the trash to their JSON form. */
-import type { TrashEntry as Entry } from "../client/trash/entries.ts";
 import type { ScannedEntry } from "../client/trash/scan.ts";
 import { epochMsOf, pick } from "./fields.ts";
 import { toApiPath } from "./paths.ts";
 import type { TrashEntry } from "./schemas/trash.ts";
 
 /** @param maxFiles How many of the files inside a directory to list. */
-export function trashEntryOf({ top, items }: Entry, maxFiles: number): TrashEntry {
-  const byPath = maxFiles > 0 ? items.toSorted((a, b) => (a.path < b.path ? -1 : 1)) : [];
-  const contents = trashContentsOf({ top, items: byPath }, maxFiles);
-  return { ...trashTotalsOf({ top, items }), contents: contents?.toArray() };
+export function trashEntryOf(entry: ScannedEntry, maxFiles: number): TrashEntry {
+  return { ...trashTotalsOf(entry), contents: trashContentsOf(entry, maxFiles)?.toArray() };
 }
 
 export function trashTotalsOf({ top, items }: ScannedEntry): Omit<TrashEntry, "contents"> {

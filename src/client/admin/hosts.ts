@@ -1,4 +1,5 @@
 /** Lists and removes joined hosts. Everything requires the role `admin`. */
+import { pagesOf } from "../../lib/collections/pages.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { JoinedHost } from "../../rpc/protocol/hosts.ts";
@@ -11,12 +12,16 @@ const limits = { deadlineMs: 30_000, idempotent: true };
 export async function listHosts(
   masters: MasterConnection,
 ): Promise<{ hosts: JoinedHost[]; revision: number }> {
-  const hosts: JoinedHost[] = [];
-  for (;;) {
-    const page = await masters.call(masterApi.hosts, { after: hosts.at(-1)?.name }, limits);
-    hosts.push(...page.hosts);
-    if (!page.more) return { hosts, revision: page.revision };
-  }
+  const pages = await Array.fromAsync(hostPages(masters));
+  return { hosts: pages.flatMap(({ hosts }) => hosts), revision: pages.at(-1)!.revision };
+}
+
+/** Like `listHosts`, a page at a time. */
+export function hostPages(masters: MasterConnection) {
+  return pagesOf(
+    (after?: string) => masters.call(masterApi.hosts, { after }, limits),
+    ({ hosts, more }) => (more ? hosts.at(-1)!.name : undefined),
+  );
 }
 
 /**

@@ -1,6 +1,6 @@
 /** Lists, restores and empties the trash. Paths are latin1 strings. */
 import pMap from "p-map";
-import { batchesOf } from "../../lib/collections/batches.ts";
+import { batchesFrom, batchesOf } from "../../lib/collections/batches.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
@@ -98,15 +98,26 @@ export class Trash {
    */
   async empty(path: string, { id }: Pick<RestoreOptions, "id"> = {}): Promise<TrashOutcome> {
     const canonical = await this.#canonical(path);
-    const all = await this.#items(canonical);
-    const chosen = withId(entriesOf(all), canonical, id).flatMap((entry) => entry.items);
-    if (id !== undefined && chosen.length === 0) throw notInTrash("delete", path);
-    let done = 0;
-    for (const batch of batchesOf(chosen, maxEmptiedItems)) {
+    const outcome = { done: 0, left: 0 };
+    const remove = async (batch: readonly TrashItem[]) => {
       const command = { kind: "emptyTrash", items: batch.map(itemName) } as const;
-      done += (await this.#paths.execute(command, `Cannot empty the trash of "${path}"`)).count;
+      const { count } = await this.#paths.execute(command, `Cannot empty the trash of "${path}"`);
+      outcome.done += count;
+      outcome.left -= count;
+    };
+    if (id === undefined) {
+      for await (const batch of batchesFrom(this.#stream(canonical), maxEmptiedItems)) {
+        outcome.left += batch.length;
+        await remove(batch);
+      }
+      return outcome;
     }
-    return { done, left: all.length - done };
+    const all = await this.#items(canonical);
+    const chosen = entryWithId(entriesOf(all), canonical, id).flatMap((entry) => entry.items);
+    if (chosen.length === 0) throw notInTrash("delete", path);
+    outcome.left = all.length;
+    for (const batch of batchesOf(chosen, maxEmptiedItems)) await remove(batch);
+    return outcome;
   }
 
   #items(path: string, isExact = false): Promise<TrashItem[]> {

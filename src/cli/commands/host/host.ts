@@ -1,6 +1,6 @@
 /** `weir host`: starts and stops this host, and lists and removes the hosts of the cluster. */
 import type { Command } from "commander";
-import { listHosts, removeHost } from "../../../client/admin/hosts.ts";
+import { hostPages, removeHost } from "../../../client/admin/hosts.ts";
 import {
   addGroup,
   type CliContext,
@@ -9,9 +9,10 @@ import {
   examplesText,
   outputOf,
 } from "../../context.ts";
-import { printResult, table } from "../../format/output.ts";
+import { printResult } from "../../format/output.ts";
 import { runAgent } from "../../host/agent.ts";
 import { HostFiles } from "../../host/files.ts";
+import { printTable } from "../../format/listing.ts";
 import { chooseLayout, requireRecord } from "../../host/layout.ts";
 import { dirOption, foregroundOption, type HostOptions } from "../../host/options.ts";
 import { supervise } from "../../host/supervisor.ts";
@@ -39,24 +40,22 @@ export function registerHost(program: Command, context: CliContext): void {
     "ls",
   ]).action((options: CommonOptions) =>
     withLeader(context, options, async (masters, output) => {
-      const { hosts, revision } = await listHosts(masters);
-      const rows = hosts.map(({ name, address, keys, ...host }) => ({
-        name,
-        address,
-        certificates: keys,
-        isCurrent: host.revision >= revision,
-      }));
-      printResult(output, rows, () =>
-        table(
-          ["NAME", "ADDRESS", "ROLES", "FILES"],
-          rows.map(({ name, address, certificates, isCurrent }) => [
+      const hosts = async function* () {
+        for await (const page of hostPages(masters))
+          for (const { name, address, keys, revision } of page.hosts)
+            yield { name, address, certificates: keys, isCurrent: revision >= page.revision };
+      };
+      await printTable(output, hosts(), {
+        headings: ["NAME", "ADDRESS", "ROLES", "FILES"],
+        rows: ({ name, address, certificates, isCurrent }) => [
+          [
             name,
             address,
             certificates.map(({ role }) => role).join(),
             isCurrent ? "current" : "behind",
-          ]),
-        ),
-      );
+          ],
+        ],
+      });
     }),
   );
 

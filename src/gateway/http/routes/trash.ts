@@ -15,9 +15,11 @@ export function trashRoutes(api: Api): void {
       response: { 200: schemas.trashList },
     }),
     async ({ client, query: { path, offset, limit, files } }) => {
-      const all = await client.trash.list(fromApiPath(path));
-      const entries = all.slice(offset, offset + limit).map((each) => trashEntryOf(each, files));
-      return { entries, total: all.length };
+      const entries: schemas.TrashEntry[] = [];
+      let total = 0;
+      for await (const each of client.trash.scan(fromApiPath(path)))
+        if (total++ >= offset && entries.length < limit) entries.push(trashEntryOf(each, files));
+      return { entries, total };
     },
   );
 

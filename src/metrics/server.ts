@@ -4,7 +4,7 @@ import { createServer } from "node:http";
 import { type AddressInfo, type Server } from "node:net";
 import { TLSSocket } from "node:tls";
 import { WeirError } from "../lib/errors.ts";
-import { urlHostOf } from "../lib/os/url-host.ts";
+import { hostsIn, isWildcard, urlHostOf } from "../lib/os/url-host.ts";
 import { certificatesIn } from "../security/tls/certificates.ts";
 import { loadCredentials } from "../security/tls/credentials.ts";
 import { Listener } from "../security/tls/listener.ts";
@@ -59,7 +59,11 @@ export class ServedMonitor extends Monitor {
     this.#server = server;
     this.#hasWantedPort = wantedPort === 0 || port === wantedPort;
     const [certificate] = this.#usesTls ? certificatesIn(credentials!.tls().options.cert!) : [];
-    const host = await urlHostOf(this.#host, certificate);
+    // A joined host that has just begun to serve other hosts is about to get a certificate for its address.
+    const isUnnamed = certificate !== undefined && hostsIn(certificate).length === 0;
+    const { host: address } = config.worker;
+    const isJoined = isUnnamed && isWildcard(this.#host) && !isLoopback(address);
+    const host = await urlHostOf(isJoined ? address : this.#host, certificate);
     this.url = `${this.#usesTls ? "https" : "http"}://${host}:${port}`;
   }
 

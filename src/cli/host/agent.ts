@@ -4,6 +4,8 @@
  */
 import { connectWith } from "../../client/monitoring/cluster-view.ts";
 import { sleep } from "../../lib/clock.ts";
+import { isValidFor } from "../../lib/os/url-host.ts";
+import { isLoopback } from "../../metrics/scrape-access.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { policies } from "../../lib/retry/policies.ts";
@@ -66,6 +68,7 @@ export class HostAgent {
   readonly #connections = new Map<HostRole, MasterConnection>();
   /** Without this, a host and its clone would overwrite each other's address forever. */
   #hasSentAddress = false;
+  readonly #nameRequests = new Map<HostRole, { atMs: number; pauseMs: number }>();
 
   constructor(files: HostFiles, onEvent: (line: string) => void = () => undefined) {
     this.#files = files;
@@ -108,7 +111,8 @@ export class HostAgent {
         reply.keyIds.includes(certificateId(old)) &&
         (reply.address === record.address || this.#hasSentAddress);
       const isDue = isDueForRenewal(old) || !this.#hasCurrentIssuer(role);
-      if (isRecorded && !isDue) continue;
+      const asksForName = this.#asksForName(role, record.address);
+      if (isRecorded && !isDue && !asksForName) continue;
       const request = { certificate: old.toString(), address: record.address };
       const { certificate } = await this.#as(role).call(
         masterApi.renewCertificate,
@@ -116,7 +120,8 @@ export class HostAgent {
         limits,
       );
       this.#hasSentAddress = true;
-      if (!isDue) continue;
+      const isNamed = asksForName && isValidFor(certificatesIn(certificate)[0]!, record.address);
+      if (!isDue && !isNamed) continue;
       await files.saveCertificate(role, certificate);
       this.#onEvent(`renewed the ${role} certificate until ${this.#certificateOf(role).validTo}`);
     }
@@ -163,6 +168,19 @@ export class HostAgent {
     if (certificate !== undefined) return certificate;
     const hint = "Hint: run weir join with a new token";
     throw new WeirError("Unauthenticated", `Cannot find the ${role} certificate. ${hint}`);
+  }
+
+  /**
+   * Returns whether to ask for a certificate that scrapers of other hosts can verify. The leader refuses
+   * until it has been restarted with the new `metrics.host`, and forever if NAT hides this host.
+   */
+  #asksForName(role: HostRole, address: string): boolean {
+    if (role === "gateway" || isLoopback(this.#files.config.metrics.host)) return false;
+    if (isValidFor(this.#certificateOf(role), address)) return false;
+    const { atMs, pauseMs } = this.#nameRequests.get(role) ?? { atMs: -Infinity, pauseMs: pollMs };
+    if (performance.now() < atMs + pauseMs) return false;
+    this.#nameRequests.set(role, { atMs: performance.now(), pauseMs: 2 * pauseMs });
+    return true;
   }
 
   #hasCurrentIssuer(role: HostRole): boolean {

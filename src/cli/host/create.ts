@@ -7,6 +7,7 @@ import { resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { stringify } from "yaml";
 import { sleep } from "../../lib/clock.ts";
+import { isLoopback } from "../../metrics/scrape-access.ts";
 import { fileUri } from "../../lib/config/local-layout.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
@@ -100,7 +101,8 @@ export async function prepareFirstHost(
   const lifetimeMs = config.security.hostCertificateLifetimeMs;
   const names = gatewayNames(record.aliases, merged(parseSharedSettings(settings), local));
   for (const role of record.roles) {
-    const hosts = role === "gateway" ? [...new Set([record.address, ...names])] : [];
+    const scraped = isLoopback(config.metrics.host) ? [] : [record.address];
+    const hosts = role === "gateway" ? [...new Set([record.address, ...names])] : scraped;
     const request = { clusterName, role, name: record.name, hosts, lifetimeMs, isRenewable: true };
     const publicKey = createPublicKey(await files.keyOf(role));
     await files.saveCertificate(role, await certifyKey(files.shared.signer!, publicKey, request));

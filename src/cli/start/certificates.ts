@@ -9,19 +9,24 @@ import { ensureCredentials } from "../../security/tls/authority.ts";
 
 const checkIntervalMs = 3_600_000;
 
-/** Issues the missing and due certificates. The gateway's is valid for the URLs that it announces. */
+/** Issues the missing and due certificates. Each is valid for the URLs that its role announces. */
 export async function ensureLocalCredentials({
   security,
   clusterName,
   gateway: { host, publicUrl, s3PublicUrl },
+  metrics,
 }: Config): Promise<void> {
   const urls = [publicUrl, s3PublicUrl].flatMap((url) => (url?.startsWith("https:") ? url : []));
-  const hosts = [
-    ...(isWildcard(host) ? [hostname(), "localhost", "127.0.0.1"] : [host]),
-    ...urls.map((url) => new URL(url).hostname.replace(/^\[|\]$/g, "")),
-  ];
-  // On loopback, the gateway uses plain HTTP.
-  await ensureCredentials(security.certsDir, clusterName, isLoopback(host) ? [] : hosts);
+  const published = urls.map((url) => new URL(url).hostname.replace(/^\[|\]$/g, ""));
+  const [gateway, scraped] = [hostsFor(host, published), hostsFor(metrics.host, [])];
+  const hosts = { gateway, master: scraped, worker: scraped, mount: scraped };
+  await ensureCredentials(security.certsDir, clusterName, hosts);
+}
+
+/** Returns the names of a server that listens on `host`. On loopback, it uses plain HTTP. */
+function hostsFor(host: string, published: readonly string[]): string[] {
+  if (isLoopback(host)) return [];
+  return [...(isWildcard(host) ? [hostname(), "localhost", "127.0.0.1"] : [host]), ...published];
 }
 
 /** Renews certificates periodically until the returned function is called. */

@@ -55,6 +55,13 @@ export async function urlHostOf(
   return isIPv6(chosen) ? `[${chosen}]` : chosen;
 }
 
+/** Returns whether a host name or address leads to a connection's `peer`, given as ADDRESS:PORT. */
+export async function leadsTo(host: string, peer: string): Promise<boolean> {
+  const address = peer.slice(0, peer.lastIndexOf(":")).replace(/^::ffff:(?=\d+\.)/, "");
+  const found = await waitAtMost(lookupTimeoutMs, lookup(host, { all: true })).catch(() => []);
+  return found?.some((each) => each.address === address) === true;
+}
+
 async function findOwnNames(): Promise<OwnNames> {
   const found = await waitAtMost(lookupTimeoutMs, lookup(hostname())).catch(() => undefined);
   const addresses = Object.values(networkInterfaces())

@@ -5,8 +5,9 @@
  * 1. A certificate's role comes from a token that allows it, or from the certificate that is renewed.
  *    Of a signing request, only the public key is used.
  * 2. A key is recorded under its host before it is certified, so removing the host revokes it.
- * 3. Only a gateway's certificate names hosts. Browsers and S3 clients check nothing else, so any
- *    other role could use such a name to collect their tokens.
+ * 3. Only a gateway chooses the hosts in its certificate. Browsers and S3 clients check nothing else,
+ *    so any other role could use such a name to collect their tokens. If the administrator serves
+ *    metrics to other hosts, such a role gets one name: the address from which it has connected.
  */
 import { isIP } from "node:net";
 import { decode } from "../../lib/codec/schema.ts";
@@ -21,6 +22,8 @@ import {
   joinTokenText,
   newJoinToken,
 } from "../../security/joining/join-token.ts";
+import { leadsTo } from "../../lib/os/url-host.ts";
+import { isLoopback } from "../../metrics/scrape-access.ts";
 import { partFor, readSharedFiles } from "../../security/joining/shared-files.ts";
 import type { Principal } from "../../security/principal.ts";
 import { certificateIdPattern } from "../../security/revocations.ts";
@@ -47,6 +50,9 @@ export function serveHosts(server: RpcServer, parts: MasterParts, audit: AuditLo
   const { clusterName } = config;
   const lifetimeMs = config.security.hostCertificateLifetimeMs;
   const masters = () => parts.raft.members().filter(({ role }) => role !== "outgoing");
+
+  const scrapedHosts = async (address: string, peer: string) =>
+    !isLoopback(config.metrics.host) && (await leadsTo(address, peer)) ? [address] : [];
 
   const ownFiles = (operation: string) => {
     const files = config.security.insecure ? undefined : readSharedFiles(config.security.certsDir);
@@ -152,8 +158,9 @@ export function serveHosts(server: RpcServer, parts: MasterParts, audit: AuditLo
     );
     const target = { name, address, keys, id: token.id };
     audit.record("admin", { peer, operation: "join", result: "ok", details: () => ({ target }) });
+    const scraped = await scrapedHosts(address, peer);
     const certificates = roles.map((role, i) => {
-      const hosts = role === "gateway" ? [...new Set([address, ...aliases])] : [];
+      const hosts = role === "gateway" ? [...new Set([address, ...aliases])] : scraped;
       const wanted = { clusterName, role, name, hosts, lifetimeMs, isRenewable: true };
       return certifyKey(files.signer, publicKeys[i]!, wanted);
     });
@@ -182,7 +189,10 @@ export function serveHosts(server: RpcServer, parts: MasterParts, audit: AuditLo
     const keys = [{ role, id }];
     const command = { kind: "addHostKeys", name, address, keys, joining: undefined } as const;
     await execute(proposer, command, operation, call.signal);
-    return { certificate: await certifyKey(signer, old.publicKey, { ...old.request, lifetimeMs }) };
+    const hosts =
+      role === "gateway" ? (old.request.hosts ?? []) : await scrapedHosts(address, call.peer);
+    const wanted = { ...old.request, hosts, lifetimeMs };
+    return { certificate: await certifyKey(signer, old.publicKey, wanted) };
   });
 
   server.handle(masterApi.pollHost, async ({ revision, isSettled }, { principal, signal }) => {

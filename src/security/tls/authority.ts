@@ -306,18 +306,18 @@ export async function issueFiles(
 
 /**
  * Maintains a certificate directory that serves every role. Creates missing files, and replaces
- * certificates that are unusable or expire within half a year. The gateway's must also be valid for
- * `gatewayHosts`. Returns whether it issued any.
+ * certificates that are unusable or expire within half a year, or are not valid for their role's
+ * `hosts`. Returns whether it issued any.
  */
 export async function ensureCredentials(
   certsDir: string,
   clusterName: string,
-  gatewayHosts: readonly string[] = [],
+  hosts: Partial<Record<CertificateRole, readonly string[]>> = {},
 ): Promise<boolean> {
   const layout = certsLayout(certsDir);
   const lasts = (path: string, durationMs: number) =>
     certificatesAt(path).some((each) => remainingMs(each) > durationMs);
-  const hostsOf = (role: CertificateRole) => (role === "gateway" ? gatewayHosts : []);
+  const hostsOf = (role: CertificateRole) => hosts[role] ?? [];
   const names = (role: CertificateRole, host: string) =>
     isValidFor(certificatesAt(layout.certificate(role))[0]!, host);
   ensureSecret(certsDir);

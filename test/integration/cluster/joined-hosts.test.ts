@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { Agent, fetch } from "undici";
 import { createJoinToken } from "../../../src/cli/commands/host/join-token.ts";
 import { connectAs } from "../../../src/cli/host/agent.ts";
 import { updateRecord } from "../../../src/cli/host/layout.ts";
@@ -269,6 +270,32 @@ describe("A joined host with short-lived certificates", function () {
       await hosts.run("w", `${words} --token ${workerToken}`);
       assert.ok(existsSync(join(hosts.root, "file")));
       assert.equal((await hosts.json<unknown[]>("m", "workers ls")).length, 1);
+    } finally {
+      await hosts.close();
+    }
+  });
+});
+
+describe("Joined hosts that serve their metrics to other hosts", function () {
+  this.timeout(300_000);
+
+  it("announce URLs for which their certificates are valid", async () => {
+    const hosts = new JoinedHosts();
+    try {
+      const settings = join(hosts.directory, "settings.yaml");
+      writeFileSync(settings, "metrics: { host: 0.0.0.0 }");
+      const create = `cluster create --root ${hosts.root} --settings ${settings} ${hosts.place("m")}`;
+      const { address, workerToken } = await hosts.json<Invitation>("m", create);
+      const place = hosts.place("w");
+      await hosts.run("w", `join ${address} --roles worker ${place} --token ${workerToken}`);
+      const dispatcher = new Agent({ connect: { ca: hosts.files("m").shared.ca } });
+      const listed = await hosts.json<{ kind: string; metricsUrl: string }[]>("m", "processes");
+      const servers = listed.filter(({ kind }) => kind === "master" || kind === "worker");
+      assert.equal(servers.length, 2);
+      for (const { metricsUrl } of servers) {
+        assert.match(metricsUrl, /^https:\/\/127\.0\.0\.1:/);
+        assert.equal((await fetch(`${metricsUrl}/livez`, { dispatcher })).status, 200);
+      }
     } finally {
       await hosts.close();
     }

@@ -5,7 +5,7 @@ import { hostname } from "node:os";
 import { join } from "node:path";
 import { ensureLocalCredentials } from "../../../src/cli/start/certificates.ts";
 import { loadConfig } from "../../../src/lib/config/config.ts";
-import { hostsIn, type OwnNames, urlHostOf } from "../../../src/lib/os/url-host.ts";
+import { hostsIn, leadsTo, type OwnNames, urlHostOf } from "../../../src/lib/os/url-host.ts";
 import { createAuthority, issueCertificate } from "../../../src/security/tls/authority.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
@@ -56,4 +56,21 @@ describe("the host in a server's URL", () => {
       const behindName = { host: "10.0.0.5", publicUrl: "https://weir.example.com" };
       assert.deepEqual(await hostsFor(behindName), ["10.0.0.5", "weir.example.com"]);
     }));
+
+  it("is in the servers' certificates of weir start once metrics.host serves other hosts", () =>
+    withTempDir(async (certsDir) => {
+      const hostsFor = async (metrics: object) => {
+        await ensureLocalCredentials(loadConfig({ flags: { security: { certsDir }, metrics } }));
+        return hostsIn(new X509Certificate(await readFile(join(certsDir, "worker.pem"))));
+      };
+      assert.deepEqual(await hostsFor({}), []);
+      assert.deepEqual(await hostsFor({ host: "10.0.0.5", tokenFile: "/token" }), ["10.0.0.5"]);
+    }));
+
+  it("belongs to a peer only if it leads to the peer's address", async () => {
+    assert.equal(await leadsTo("10.0.0.5", "::ffff:10.0.0.5:4711"), true);
+    assert.equal(await leadsTo("fd00::5", "fd00::5:4711"), true);
+    assert.equal(await leadsTo("localhost", "127.0.0.1:4711"), true);
+    assert.equal(await leadsTo("10.0.0.5", "10.0.0.6:4711"), false);
+  });
 });

@@ -1,6 +1,6 @@
 /**
  * Follows docs/operations/upgrades.md: upgrades the cluster, goes back, upgrades again and
- * finalizes. The first mount follows the servers, and the others keep the old release.
+ * finalizes.
  */
 import assert from "node:assert/strict";
 import { rename, rm } from "node:fs/promises";
@@ -46,20 +46,16 @@ async function mixMasters(steps: Steps): Promise<void> {
 }
 
 async function upgrade(steps: Steps): Promise<void> {
-  const { cluster, clientMounts } = steps.world;
   await steps.roll(await steps.mastersInOrder(), "new");
   await steps.expect("fails", "new", finalize, /worker-\d+ still runs release/);
-  await steps.roll(cluster.workers, "new");
-  await steps.restartMount(clientMounts[0]!, "new");
+  await steps.restartMountsAndWorkers("new");
   await steps.killLeader();
   await steps.expect("succeeds", "old", status, /ready to finalize/);
   assert.equal(await steps.clusterVersion(), oldFormat, "the cluster version rose by itself");
 }
 
 async function goBack(steps: Steps): Promise<void> {
-  const { cluster, clientMounts } = steps.world;
-  await steps.restartMount(clientMounts[0]!, "old");
-  await steps.roll(cluster.workers, "old");
+  await steps.restartMountsAndWorkers("old");
   await steps.roll(await steps.mastersInOrder(), "old");
   await steps.killLeader();
   await steps.expect("succeeds", "old", status, /No upgrade is in progress/);
@@ -99,7 +95,7 @@ async function finalizeUnderKills(steps: Steps): Promise<void> {
   );
 }
 
-/** The old release's clients keep working, and see what the new one's do. */
+/** The old release's CLI still changes names, and sees what the new one does. */
 async function useNewFormat(steps: Steps): Promise<void> {
   await steps.expect("succeeds", "old", "fs touch /after");
   await steps.expect("succeeds", "new", "fs mv /before /moved");

@@ -1,6 +1,6 @@
 /** The actions and checks that an upgrade consists of. A failed check throws. */
 import assert from "node:assert/strict";
-import type { Random } from "../../src/lib/clock.ts";
+import { type Random, sleep } from "../../src/lib/clock.ts";
 import { formatVersion } from "../../src/lib/codec/format-version.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../test/support/eventually.ts";
@@ -14,6 +14,8 @@ import { type CliResult, type Release, releaseNames, type Releases } from "./rel
 
 /** Few enough that a stopped master soon needs a snapshot, but not after every restart. */
 export const retainedEntries = 100;
+/** The default of `client.operationTimeoutMs`. */
+const operationTimeoutMs = 30_000;
 const limits = { deadlineMs: 30_000, idempotent: true };
 
 export class Steps {
@@ -25,6 +27,8 @@ export class Steps {
   readonly work: () => Promise<void>;
   mixedComparisons = 0;
   readonly #releases: Releases;
+  /** The releases whose mounts have had a long wait for their workers. Once is enough. */
+  readonly #haveWaited = new Set<Release>();
 
   constructor(world: World, releases: Releases, work: () => Promise<void>) {
     this.world = world;
@@ -103,6 +107,11 @@ export class Steps {
     release: Release,
     whileDown?: () => Promise<void>,
   ): Promise<void> {
+    await this.#replace(server, release, whileDown);
+    await this.compare();
+  }
+
+  async #replace(server: ControlledProcess, release: Release, whileDown?: () => Promise<void>) {
     await this.#record(`${release}-release`, server.name, async () => {
       needRunning(server);
       assert.equal(await server.stop(), 0, `${server.name} did not stop cleanly`);
@@ -110,7 +119,6 @@ export class Steps {
       await this.#releases.install(server.name, release);
       await startAgain(server);
     });
-    await this.compare();
   }
 
   /** Restarts a follower so late that it needs a snapshot from a leader with the other release. */
@@ -133,8 +141,25 @@ export class Steps {
     assert(hasInstalled, `inconclusive: ${follower.name} caught up without a snapshot`);
   }
 
+  /**
+   * Restarts the mounts and then the workers, which cannot exchange data across the two releases.
+   * The clients' calls wait meanwhile, for longer than an operation's own timeout.
+   */
+  async restartMountsAndWorkers(release: Release): Promise<void> {
+    const { cluster, clientMounts } = this.world;
+    for (const mount of clientMounts) await this.#restartMount(mount, release);
+    if (!this.#haveWaited.has(release)) await sleep(operationTimeoutMs + 5000);
+    this.#haveWaited.add(release);
+    for (const worker of cluster.workers) await this.#replace(worker, release);
+    await this.compare();
+    // No other client of the new release is running.
+    const { clients } = await this.#upgradeStatus();
+    const isNew = clients.some(({ build }) => build.release === releaseNames.new);
+    assert.equal(isNew, release === "new", "the sessions of the mounts have the wrong release");
+  }
+
   /** Installs a release on a mount's host, and runs `weir fuse restart`. */
-  async restartMount({ supervisor, mountPoint }: ClientMount, release: Release): Promise<void> {
+  async #restartMount({ supervisor, mountPoint }: ClientMount, release: Release): Promise<void> {
     await this.#record(`${release}-release`, supervisor.name, async () => {
       await this.#releases.install(supervisor.name, release);
       const { configPath } = this.world.cluster;
@@ -145,13 +170,6 @@ export class Steps {
       ]);
       assert(restart.isOk, restart.output);
     });
-    await this.work();
-    // No other client of the new release is running.
-    const { clients } = await this.#upgradeStatus();
-    const isNew = clients.some(({ build }) => build.release === releaseNames.new);
-    const names = this.world.names.clients;
-    const wanted = names.some((name) => this.#releases.installedOn(name) === "new");
-    assert.equal(isNew, wanted, `the session of ${supervisor.name} has the wrong release`);
   }
 
   /** Kills the leader with SIGKILL and restarts it, unless the run is without faults. */

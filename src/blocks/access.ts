@@ -7,7 +7,7 @@ import { rootMountId } from "../lib/ids.ts";
 import { type BlockToken, type Grant, grantFor, locationDigest } from "../security/block-tokens.ts";
 import { tagOfBlockFile } from "../security/object-ids.ts";
 import { splitSealed } from "../security/sealed-rows.ts";
-import type { BlockGet, BlockRead } from "./types.ts";
+import type { BlockRange, BlockRead } from "./types.ts";
 
 /** Returns the grant for reading a block file up to the end of the given block. */
 export function readGrant(
@@ -51,7 +51,7 @@ export function coversBytes(
 /** Returns whether the token's claims allow the read. Does not verify the token. */
 export function allowsRead(
   token: BlockToken,
-  read: BlockGet & Partial<BlockRead>,
+  read: Omit<BlockRange, "blockLength" | "cache"> & Partial<BlockRange>,
   blockSizeBytes: number,
 ): boolean {
   const grant = token.mode === "read" ? grantFor(token, read.blockFile) : undefined;

@@ -3,14 +3,16 @@
  * keep-alives and enforces an idle timeout. If the worker becomes unreachable, the stream fails
  * with an `Unavailable` error that names the worker.
  */
-import { knownCode, WeirError } from "../lib/errors.ts";
+import { WeirError } from "../lib/errors.ts";
 import { endWait, startWait } from "../lib/waits.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import { durationText } from "../lib/units.ts";
+import { absenceOf, notConnected } from "./absent-worker.ts";
 import type { BlockConnection, Inbox } from "./nats-connection/connection.ts";
 import {
   decodeMessage,
   encodeMessage,
+  errorOf,
   type Header,
   inboxRoot,
   type Message,
@@ -27,7 +29,7 @@ export interface StreamOptions {
   readonly operation: string;
   /** Idle timeout while a response from the worker is expected. */
   readonly deadlineMs: number;
-  /** Receives all messages except errors and keep-alives. */
+  /** Receives all messages except keep-alives and errors of the whole stream. */
   onMessage(message: Message): void;
   /** Called with each keep-alive, about once a second. It may send. */
   onTick?(): void;
@@ -47,6 +49,7 @@ export class ClientStream {
   #waitStartMs = startWait();
   #expecting = true;
   #ended = false;
+  #hasHeard = false;
   /** Set while a chunk waits for the socket. The idle timeout applies then too. */
   #endSend: (() => void) | undefined;
   /** The ping to the NATS server that was sent during the worker's current silence. */
@@ -57,7 +60,7 @@ export class ClientStream {
     const { connection, clusterName, worker, deadlineMs } = options;
     this.#inbox = connection.openInbox(inboxRoot(clusterName), {
       message: (body) => this.#receive(body),
-      noResponders: () => this.fail(this.unavailable("it is not connected to NATS")),
+      noResponders: () => void this.#failAsAbsent(),
       disconnected: (error) => this.fail(this.unavailable(error.message, error)),
     });
     this.#root = workerSubject(clusterName, worker);
@@ -147,7 +150,14 @@ export class ClientStream {
     }
   }
 
+  async #failAsAbsent(): Promise<void> {
+    const { connection, clusterName, worker } = this.#options;
+    const reason = this.#hasHeard ? notConnected : await absenceOf(connection, clusterName, worker);
+    this.fail(this.unavailable(reason));
+  }
+
   #receive(body: Uint8Array): void {
+    this.#hasHeard = true;
     this.#heardAt = performance.now();
     this.#ping = undefined;
     const { operation, worker } = this.#options;
@@ -155,12 +165,11 @@ export class ClientStream {
       const message = decodeMessage(body);
       const { header } = message;
       if (header.kind === "alive") return;
-      const ufsMs = header.kind === "chunk" ? (header.ufsMs ?? 0) : 0;
+      const ufsMs = header.kind === "data" ? (header.ufsMs ?? 0) : 0;
       if (this.#expecting) endWait(this.#waitStartMs, { server: "worker", ufsMs });
       this.#waitStartMs = startWait();
-      if (header.kind === "error") {
-        const text = `${operation} at worker ${worker}: ${header.message}`;
-        this.fail(new WeirError(knownCode(header.code), text, { redirectTo: header.redirectTo }));
+      if (header.kind === "error" && header.range === undefined) {
+        this.fail(errorOf(header, `${operation} at worker ${worker}`));
       } else {
         this.#options.onMessage(message);
       }

@@ -2,9 +2,7 @@
 import { setMaxListeners } from "node:events";
 import type { Logger } from "../lib/logger.ts";
 import type { ConnectionPool } from "./nats-connection/pool.ts";
-import { getClient } from "./read/get.ts";
-import { readBatch } from "./read/read-batch.ts";
-import { readBlock } from "./read/read-stream.ts";
+import { RangeReader } from "./read/read-range.ts";
 import type { BlockClient } from "./types.ts";
 import { openWriter } from "./write/write-stream.ts";
 import { sendPut } from "./write/put.ts";
@@ -22,24 +20,9 @@ export function createBlockClient(pool: ConnectionPool, options: BlockClientOpti
   const deadlineMs = options.deadlineMs ?? 10_000;
   const closing = new AbortController();
   setMaxListeners(0, closing.signal);
+  const reader = new RangeReader({ pool, clusterName, deadlineMs, closing: closing.signal });
   return {
-    get: getClient(pool, clusterName),
-    readBatch: (worker, request) => {
-      const { signal } = closing;
-      return readBatch({ pool, clusterName, worker, deadlineMs, signal, closing: signal }, request);
-    },
-    read: (worker, request, { signal, isUrgent, onQueued }) =>
-      readBlock({
-        pool,
-        clusterName,
-        worker,
-        request,
-        deadlineMs,
-        signal,
-        isUrgent,
-        onQueued,
-        closing: closing.signal,
-      }),
+    read: (worker, request, control) => reader.read(worker, request, control),
     openBlockFile: (chain, blockFile, { resumeAt, token, signal, degrade, silenceMs, isLarge }) =>
       openWriter({
         pool,

@@ -1,8 +1,8 @@
 /**
  * Block protocol messages. A NATS message body is: header length (u16, big-endian) | header
- * (msgpack) | payload. That is the raw block bytes for `chunk` and `put`, and a token for `get`.
+ * (msgpack) | payload. That is the raw block bytes for `data`, `chunk` and `put`.
  *
- * Subjects, for cluster `C` and worker `W`:
+ * Subjects, for cluster `C`, and for `W` as a worker's id with the protocol's version, such as `7-v2`:
  * - `weir.C.w.W.read.CONNECTION.STREAM`, `weir.C.w.W.open.CONNECTION.STREAM`: requests
  * - `weir.C.w.W.put.CONNECTION.STREAM`: a `put`, which is answered by `stored` or `error`
  * - `weir.C.w.W.flow.CONNECTION.STREAM`: messages to the worker on an open stream
@@ -12,8 +12,9 @@
  * NATS lets a client use only its own CONNECTION (security/nats-logins/account.ts). It does not
  * check reply subjects, so a worker derives the inbox from the subject of the request.
  *
- * Read: `read`, then the worker sends `chunk`s as credit allows (`grant`), until one has `last`.
- * After a failure of its own, a worker may send bytes again, which uses no further credit.
+ * Read: `read` names ranges, and the worker sends their `data` as credit allows (`grant`). A range
+ * ends with its last byte or with an `error` of its own. After a failure of its own, a worker may send
+ * bytes again, which uses no further credit.
  * Write: `open` → `opened`, `chunk`s as credit allows, then `flush` or `close` → `done`. `error`
  * and `cancel` end any stream. Both sides send `alive` to distinguish a slow peer from a dead one.
  * Messages to a worker carry a reply subject, so a dead worker causes an immediate "no responders".
@@ -23,6 +24,7 @@ import { fieldSince } from "../lib/codec/additions.ts";
 import {
   appended,
   boolean,
+  bytes,
   decode,
   encode,
   type Infer,
@@ -35,7 +37,7 @@ import {
   unsigned,
   word,
 } from "../lib/codec/schema.ts";
-import { WeirError } from "../lib/errors.ts";
+import { knownCode, WeirError } from "../lib/errors.ts";
 import { blockToken } from "../security/block-tokens.ts";
 
 const worker = unsigned<WorkerId>();
@@ -47,28 +49,40 @@ const ufsSource = struct({
   fingerprint: text,
   blockOffset: unsigned(),
 });
-const range = {
+
+/** See `BlockRange`. Co-located clients ask for the same ranges over the control connection. */
+export const blockRange = struct({
   blockFile,
   blockIndex: unsigned(),
   blockLength: unsigned(),
   offset: unsigned(),
   length: unsigned(),
-};
-const redirection = { reader: appended(unsigned()), isRedirected: appended(boolean) };
+  cache: boolean,
+  purpose: appended(word("probe", "handover", "forward")),
+  ufs: appended(ufsSource),
+  holders: appended(list(worker)),
+  reader: appended(unsigned()),
+  isRedirected: appended(boolean),
+  promote: appended(boolean),
+  verify: appended(boolean),
+  keep: appended(word("hint", "load")),
+  loadId: appended(text),
+});
+
+/** Bytes of the request's range number `range`, from `offset` of its block. */
+const part = struct({ range: unsigned(), offset: unsigned(), length: unsigned(), crc: unsigned() });
+export type PartHeader = Infer<typeof part>;
+/** The most that a part adds to a header. */
+export const partHeaderBytes = 24;
 
 export const header = union({
   read: {
-    ...range,
-    ufs: optional(ufsSource),
-    cache: boolean,
+    ranges: list(blockRange),
     /** Number of bytes that the worker may send before it must wait for a `grant` message. */
     credit: unsigned(),
-    promote: appended(boolean),
-    verify: appended(boolean),
-    token: appended(blockToken),
-    holders: appended(list(worker)),
-    purpose: appended(word("probe", "handover", "forward")),
-    ...redirection,
+    /** Encoded tokens, and each range's index in them. See read/wire-tokens.ts. */
+    tokens: list(bytes),
+    tokenOf: list(unsigned()),
   },
   /**
    * Starts a write. `chain` lists the workers to forward the data to, in order. A worker that does
@@ -93,11 +107,8 @@ export const header = union({
     trouble: optional(text),
     isOnThread: appended(boolean),
   },
-  /**
-   * `offset` is a position in the block (reads) or in the block file (writes); `last` ends a read.
-   * `ufsMs` is the time that the worker has waited for the UFS since the previous chunk.
-   */
-  chunk: { offset: unsigned(), crc: unsigned(), last: boolean, ufsMs: appended(unsigned()) },
+  /** Data of a write. `offset` is a position in the block file. */
+  chunk: { offset: unsigned(), crc: unsigned(), last: boolean },
   /** Flow control: allows the peer to send `bytes` more bytes. Writers also learn their `window`. */
   grant: { bytes: unsigned(), window: appended(unsigned()) },
   /** Tells every worker of the chain that the write is large. It has no response. */
@@ -107,23 +118,13 @@ export const header = union({
   close: { id: unsigned(), keep: boolean },
   /** Acknowledges a `flush` or `close`. The other fields are as in `opened`. */
   done: { id: unsigned(), holders: list(worker), trouble: optional(text) },
-  /** See `BatchRead`. It is sent on the subject of `read`, and answered like that. */
-  readBatch: {
-    reads: list(
-      struct({
-        ...range,
-        cache: boolean,
-        ufs: appended(ufsSource),
-        holders: appended(list(worker)),
-        ...redirection,
-      }),
-    ),
-    credit: unsigned(),
-    token: optional(blockToken),
-    keep: appended(word("hint", "load")),
-    loadId: appended(text),
-  },
-  error: { code: text, message: text, redirectTo: appended(worker) },
+  /**
+   * Data of a read, whose payload is the parts in order. An empty part acknowledges a hint or a load.
+   * `ufsMs` is the time that the worker has waited for the UFS since the previous message.
+   */
+  data: { parts: list(part), ufsMs: appended(unsigned()) },
+  /** Ends the stream, or with `range` only that range of a read. */
+  error: { code: text, message: text, redirectTo: appended(worker), range: appended(unsigned()) },
   cancel: {},
   alive: {},
   /**
@@ -140,11 +141,9 @@ export const header = union({
   stored: { isOnDisk: fieldSince(18, boolean) },
   /** Returns the credit of an idle writer. It is answered by a `grant`. */
   release: { bytes: unsigned() },
-  /** See read/get.ts. It is sent on the subject of `read`, and answered by one `chunk` or `error`. */
-  get: { blockFile, blockIndex: unsigned(), offset: unsigned(), length: unsigned() },
 });
 export type Header = Infer<typeof header>;
-export type ReadBatchHeader = Extract<Header, { kind: "readBatch" }>;
+export type ErrorHeader = Extract<Header, { kind: "error" }>;
 export type ReadHeader = Extract<Header, { kind: "read" }>;
 export type OpenHeader = Extract<Header, { kind: "open" }>;
 
@@ -155,20 +154,16 @@ export interface Message {
 }
 
 const lengthBytes = 2;
-const none = new Uint8Array(0);
 
 /** Bytes of the server's `max_payload` reserved for a chunk's header. */
 export const headerReserveBytes = 1024;
 
 /** Encodes a message. The payload is copied, and can also be sent separately after the result. */
-export function encodeMessage(value: Header, payload: Uint8Array = none): Buffer {
+export function encodeMessage(value: Header, ...payload: readonly Uint8Array[]): Buffer {
   const head = encode(header, value);
-  const length = lengthBytes + head.length + payload.length;
-  const body = Buffer.allocUnsafe(length);
-  body.writeUInt16BE(head.length, 0);
-  head.copy(body, lengthBytes);
-  body.set(payload, lengthBytes + head.length);
-  return body;
+  const length = Buffer.allocUnsafe(lengthBytes);
+  length.writeUInt16BE(head.length);
+  return Buffer.concat([length, head, ...payload]);
 }
 
 /** @throws WeirError `ProtocolError` for a malformed message */
@@ -187,8 +182,16 @@ export function decodeMessage(body: Uint8Array): Message {
   };
 }
 
+export function errorHeader({ code, message, redirectTo }: WeirError, range?: number): ErrorHeader {
+  return { kind: "error", code, message, redirectTo, range };
+}
+
+export function errorOf({ code, message, redirectTo }: ErrorHeader, operation: string): WeirError {
+  return new WeirError(knownCode(code), `${operation}: ${message}`, { redirectTo });
+}
+
 export function workerSubject(clusterName: string, id: WorkerId): string {
-  return `weir.${clusterName}.w.${id}`;
+  return `weir.${clusterName}.w.${id}-v2`;
 }
 
 /** Returns the subject on which a data thread receives a stream. The main thread does not get it. */

@@ -1,18 +1,18 @@
 /** The worker end of a read or write stream: responses, keep-alives and shutdown. */
 import { WeirError } from "../lib/errors.ts";
 import type { BlockConnection } from "./nats-connection/connection.ts";
-import { encodeMessage, type Header, type Message } from "./messages.ts";
-import { type Destination, sendStored } from "./read/send-stored.ts";
-import { minThreadBytes, type StoredRange } from "./types.ts";
-import { waitsForRateLimit } from "../lib/waits.ts";
+import { encodeMessage, errorHeader, type Header, type Message } from "./messages.ts";
+import { type Destination, lengthOf, type Part, sendParts } from "./read/send-parts.ts";
+import { minThreadBytes } from "./types.ts";
+import { takeUfsWaitMs, waitsForRateLimit } from "../lib/waits.ts";
 
 export interface SendingThreads {
   readonly maxThreads: number;
   /**
-   * Runs `sendStored` on a data thread, and waits until the NATS server has routed the chunks.
+   * Runs `sendParts` on a data thread, and waits until the NATS server has routed the chunks.
    * Returns false if no thread is ready.
    */
-  send(range: StoredRange, destination: Destination): Promise<boolean>;
+  send(parts: readonly Part[], destination: Destination): Promise<boolean>;
 }
 
 /** Idle timeout for clients, which send a keep-alive every second. */
@@ -28,6 +28,8 @@ const defaultAttemptTimeoutMs = 300_000;
 export class ServerStream {
   /** Called for each further message from the client, except keep-alives and cancellations. */
   onMessage: (message: Message) => void = () => undefined;
+  /** Called on an abort. It costs less than a listener on `signal`. */
+  onAbort: ((reason: Error) => void) | undefined;
   readonly #connection: BlockConnection;
   readonly #inbox: string;
   readonly #onEnd: () => void;
@@ -60,10 +62,6 @@ export class ServerStream {
   /** Aborted when the client cancelled, went away, or the connection broke. */
   get signal(): AbortSignal {
     return this.#abort.signal;
-  }
-
-  get maxChunkBytes(): number {
-    return this.#connection.maxChunkBytes;
   }
 
   /** Starts the timeout for a disk or UFS operation. */
@@ -106,40 +104,30 @@ export class ServerStream {
     }
   }
 
-  async sendChunk(header: Header, payload: Uint8Array): Promise<void> {
+  /** Sends data of a read, on a data thread if it is worth one. @throws as `sendParts` */
+  async sendParts(parts: readonly Part[], threads: SendingThreads | undefined): Promise<void> {
     this.signal.throwIfAborted();
     this.#sentAt = performance.now();
-    this.#needsFlush = true;
-    await this.#connection.sendChunk(this.#inbox, header, payload);
-  }
-
-  /** Sends a stored range, on a data thread if it is large. @throws as `sendStored` */
-  async sendStored(
-    range: StoredRange,
-    place: Omit<Destination, "inbox">,
-    threads: SendingThreads | undefined,
-  ): Promise<void> {
-    this.signal.throwIfAborted();
-    this.#sentAt = performance.now();
-    const destination = { inbox: this.#inbox, ...place };
-    if (threads !== undefined && threads.maxThreads > 0 && range.length >= minThreadBytes) {
+    const destination = { inbox: this.#inbox, ufsMs: takeUfsWaitMs(this.signal) };
+    const bytes = lengthOf(...parts);
+    if (threads && threads.maxThreads > 0 && bytes >= minThreadBytes && parts.every(isShareable)) {
       if (this.#needsFlush) await this.#connection.flush();
       this.#needsFlush = false;
-      if (await threads.send(range, destination)) return;
+      if (await threads.send(parts, destination)) return;
     }
     this.#needsFlush = true;
-    await sendStored(this.#connection, range, destination);
+    await sendParts(this.#connection, parts, destination);
   }
 
   /** Sends the error to the client and aborts the stream. */
   fail(error: WeirError): void {
-    const { code, message, redirectTo } = error;
-    this.send({ kind: "error", code, message, redirectTo });
+    this.send(errorHeader(error));
     this.abort(error);
   }
 
   abort(reason: Error): void {
     this.#abort.abort(reason);
+    this.onAbort?.(reason);
     this.#relay?.("cancel");
     this.end();
   }
@@ -161,4 +149,12 @@ export class ServerStream {
       this.send({ kind: "alive" });
     }
   }
+}
+
+/** Returns whether another thread can read a part without a copy. */
+function isShareable({ data }: Part): boolean {
+  // Verified bytes would lose their checksums on the way.
+  if (data instanceof Uint8Array) return false;
+  const { source } = data;
+  return !(source instanceof Uint8Array) || source.buffer instanceof SharedArrayBuffer;
 }

@@ -17,17 +17,15 @@ import {
   encodeMessage,
   inboxRoot,
   type OpenHeader,
-  type ReadBatchHeader,
   type ReadHeader,
   streamOfInbox,
   workerSubject,
 } from "./messages.ts";
-import { GetServer } from "./read/get.ts";
-import { batchReadServer } from "./read/read-batch.ts";
-import { serveRead } from "./read/serve-read.ts";
+import { ReadServer } from "./read/serve-read.ts";
+import { rangesOf } from "./read/wire-tokens.ts";
 import { serveWrite } from "./write/serve-write.ts";
 import { type SendingThreads, ServerStream } from "./server-stream.ts";
-import type { BlockService, BlockUser, Turn } from "./types.ts";
+import { type BlockService, type BlockUser, type Turn, unknownUser } from "./types.ts";
 import { UserStreams } from "./flow-control/user-streams.ts";
 import { PutServer } from "./write/put.ts";
 
@@ -95,13 +93,13 @@ export function serveBlocks(
   });
   const isShared = () => queue.isShared;
   const puts = new PutServer(service, options.onRefused);
-  const gets = new GetServer(service, connection);
-  const serveBatch = batchReadServer(service);
   const root = workerSubject(options.clusterName, worker);
   const client = createBlockClient(options.peers, options);
   const streams = new Map<string, { stream: ServerStream; done: Promise<void> }>();
 
   const fairBytes = () => 2 ** Math.floor(Math.log2(readBufferBytes / streams.size));
+
+  const reads = new ReadServer({ service, fairBytes, isShared, threads });
 
   const turnOf = (user: BlockUser | undefined): Turn =>
     user === undefined
@@ -135,22 +133,27 @@ export function serveBlocks(
     }
   };
 
-  const start = (inbox: string, header: ReadHeader | ReadBatchHeader | OpenHeader): void => {
+  /** A forged token among real ones must not give a user the share of `unknownUser` as well. */
+  const userOf = (requests: readonly { readonly token?: BlockToken | undefined }[]) => {
+    const all = requests.map(({ token }) => options.userOf?.(token));
+    return all.find((user) => user !== unknownUser) ?? all[0];
+  };
+
+  const start = (inbox: string, header: ReadHeader | OpenHeader): void => {
     const key = streamOfInbox(inbox);
     if (streams.has(key)) return;
-    const user = options.userOf?.(header.token);
+    const ranges = header.kind === "read" ? rangesOf(header) : [];
+    const user = userOf(header.kind === "read" ? ranges : [header]);
     const turn = turnOf(user);
     const stream = new ServerStream(connection, inbox, () => streams.delete(key), attemptTimeoutMs);
     // Register the stream first, so that follow-up messages find it.
     const entry = { stream, done: Promise.resolve() };
     streams.set(key, entry);
-    const run = (slots?: CreditPool) => {
-      if (header.kind === "read")
-        return serveRead(service, header, stream, { fairBytes, turn, isShared, threads });
-      if (header.kind === "readBatch") return serveBatch(header, stream, turn, limitedName(user));
-      return write(header, stream, turn, slots);
-    };
     const name = limitedName(user);
+    const run = (slots?: CreditPool) =>
+      header.kind === "read"
+        ? reads.serve({ ranges, credit: header.credit, stream, turn, user: name })
+        : write(header, stream, turn, slots);
     entry.done = (name === undefined ? run() : users.run(name, run)).catch((error: unknown) => {
       if (error instanceof Overloaded) options.onRefused?.();
       stream.fail(toWeirError(error, "Cannot serve a block stream"));
@@ -175,23 +178,13 @@ export function serveBlocks(
           encodeMessage({ kind: "error", code: "Unavailable", message: text }),
         );
       }
-    } else if (reply !== undefined && header.kind === "get") {
-      const { blockFile, blockIndex, offset, length } = header;
-      const token = gets.tokenOf(message.payload);
-      const user = options.userOf?.(token);
-      gets
-        .serve({ blockFile, blockIndex, offset, length, token }, reply, user?.name, turnOf(user))
-        .catch((err: unknown) => logger.warn({ err }, "cannot answer a small read"));
     } else if (reply !== undefined && header.kind === "put") {
       const user = options.userOf?.(header.token);
       puts
         .serve(header, message.payload, limitedName(user), turnOf(user))
         .then((response) => connection.send(reply, encodeMessage(response)))
         .catch((err: unknown) => logger.warn({ err }, "cannot answer a small write"));
-    } else if (
-      reply !== undefined &&
-      (header.kind === "read" || header.kind === "readBatch" || header.kind === "open")
-    ) {
+    } else if (reply !== undefined && (header.kind === "read" || header.kind === "open")) {
       start(reply, header);
     }
   };

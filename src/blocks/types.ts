@@ -28,7 +28,7 @@ export interface UfsSource {
   readonly blockOffset: number;
 }
 
-export interface BlockRead {
+export interface BlockRange {
   readonly blockFile: BlockFileId;
   readonly blockIndex: number;
   /** Length of the whole block, in bytes. */
@@ -57,34 +57,25 @@ export interface BlockRead {
   readonly isRedirected?: boolean | undefined;
   /** Has the worker verify its stored bytes, and deal with damage, before it sends them. */
   readonly verify?: boolean | undefined;
+  /**
+   * Only fetches the range, and sends nothing: for a read that follows soon, or as an explicit load.
+   * It fails with `NoSpace` if the worker does not keep the range.
+   */
+  readonly keep?: "hint" | "load" | undefined;
+  /** Names the load that the range is part of. A worker refuses what would evict that load's data. */
+  readonly loadId?: string | undefined;
+}
+
+export interface BlockRead extends BlockRange {
   /** Authorizes the read. Required unless the cluster runs without security. */
   readonly token?: BlockToken | undefined;
 }
 
+/** A probe of up to this length is the cheapest read, because the worker keeps its file open. */
+export const maxProbeBytes = 32 * 1024;
+
 /** A shorter read costs about as much to redirect as to serve. */
 export const minRedirectedBytes = 32 * 1024;
-
-/** Asks for a few cached bytes. */
-export type BlockGet = Pick<BlockRead, "blockFile" | "blockIndex" | "offset" | "length" | "token">;
-
-export type BatchRange = Omit<BlockRead, "promote" | "purpose" | "verify" | "token">;
-
-/** Asks for ranges of several block files. One token covers them all. */
-export interface BatchRead {
-  readonly reads: readonly BatchRange[];
-  readonly token: BlockToken | undefined;
-  /** Only fetches the ranges: for a read that follows soon, or as an explicit load. */
-  readonly keep?: "hint" | "load" | undefined;
-  /** Names the load that the batch is part of. A worker refuses what would evict that load's data. */
-  readonly loadId?: string | undefined;
-}
-
-/**
- * The bytes of each range of a batch; undefined if it failed. With `keep`, there is one byte
- * instead: 1 if the worker has the range, and 0 if it has no space. A redirected range has the id of
- * the worker to ask.
- */
-export type BatchContents = readonly (Uint8Array | WorkerId | undefined)[];
 
 /**
  * Waits until the reader can accept more data, and returns how many bytes. The previous chunk's
@@ -150,21 +141,20 @@ export interface BlockUser {
   readonly isTrusted: boolean;
 }
 
+/** Stands for all missing and forged tokens. */
+export const unknownUser: BlockUser = { name: "unknown", isTrusted: false };
+
 /** Waits until a request may transfer `bytes`. Call the result when that is done. */
 export type Turn = (bytes: number) => Leave | Promise<Leave>;
 
 /** The largest piece that is read or stored in one turn, while a worker has several users. */
 export const maxTurnBytes = 512 * 1024;
 
-/** A file of a batch takes about as long as transferring this many more bytes. */
+/** Each file of a request takes about as long as transferring this many more bytes. */
 export const fileCostBytes = 16 * 1024;
 
 /** The worker's storage operations, called by the block server. */
 export interface BlockService {
-  /** Returns verified bytes, or undefined if that takes more than a plain read. Never rejects. */
-  get?(request: BlockGet): Promise<Uint8Array | undefined>;
-  /** Serves each range of a batch like `read`. One that fails does not affect the others. */
-  readBatch?(request: BatchRead, signal: AbortSignal): Promise<BatchContents>;
   /**
    * Yields the requested bytes of a block in chunks. If `demand` is given, each chunk is read only
    * when the reader can accept it, and its buffer is reused. Otherwise the caller may keep the
@@ -244,7 +234,7 @@ export async function writeChunks(
 }
 
 export interface ReadControl {
-  readonly signal: AbortSignal;
+  readonly signal?: AbortSignal | undefined;
   /** The request does not wait in the client for earlier reads. */
   readonly isUrgent?: boolean | undefined;
   /** Called when such a wait begins and ends. It says nothing about the worker's speed. */
@@ -252,21 +242,22 @@ export interface ReadControl {
 }
 
 export interface BlockClient {
-  /**
-   * Reads up to `maxGetBytes` of cached data over an open connection. `whenLate` starts its timeout,
-   * and returns a function that cancels it. Returns undefined if the caller must use `read`.
-   */
-  readonly get?:
-    | ((
-        worker: WorkerId,
-        request: BlockGet,
-        whenLate: (giveUp: () => void) => () => void,
-      ) => Promise<Uint8Array | undefined>)
-    | undefined;
+  get?(
+    worker: WorkerId,
+    request: Omit<BlockRead, "blockLength" | "cache">,
+    whenLate: (giveUp: () => void) => () => void,
+  ): Promise<Uint8Array | undefined>;
+  readBatch?(
+    worker: WorkerId,
+    request: { reads: [BlockRange]; token: BlockToken | undefined; keep: "hint" },
+  ): Promise<Uint8Array[]>;
   /** Returns a read token, or its renewal if it has expired. Never rejects. */
   currentToken?(token: BlockToken): Promise<BlockToken>;
-  /** Reads or caches many ranges with one request; see read-batch.ts for the limits. */
-  readBatch?(worker: WorkerId, request: BatchRead): Promise<BatchContents>;
+  /**
+   * Yields a range in chunks that the caller may keep, and should `recycle`. Concurrent short ranges
+   * share a request. After an error the chunks so far are valid, so the caller can resume elsewhere.
+   * @throws WeirError `Unavailable`, `Corrupt`, `NotFound`, `Busy`, or the worker's error
+   */
   read(worker: WorkerId, request: BlockRead, options: ReadControl): AsyncIterable<Uint8Array>;
   /**
    * Opens a block file for appending on all workers of `chain`; `signal` aborts only the open. If a

@@ -4,6 +4,7 @@
  * and after a worker has rejected it, because that clock may be wrong. One renewal extends all read
  * tokens of the same owner, so the cost does not grow with the number of files.
  */
+import { readRange } from "../blocks/read/whole-range.ts";
 import type { BlockClient } from "../blocks/types.ts";
 import { type Clock, systemClock, waitAtMost } from "../lib/clock.ts";
 import { lru } from "../lib/collections/lru.ts";
@@ -84,28 +85,30 @@ export function withTokenRenewal(
 
   return {
     currentToken,
-    get:
-      client.get &&
-      (async (worker, request, whenLate) => {
-        const token = request.token && (await currentToken(request.token));
-        return client.get!(
-          worker,
-          token === request.token ? request : { ...request, token },
-          whenLate,
-        );
-      }),
-    async readBatch(worker, { token, ...batch }) {
-      const read = async (token: BlockToken | undefined) =>
-        (await client.readBatch?.(worker, { ...batch, token })) ?? [];
-      return read(token && (await currentToken(token))).catch(async (error: unknown) =>
-        read(await renewAfter(error, token)),
+    get(worker, request, whenLate) {
+      const late = new AbortController();
+      const blockLength = request.offset + request.length;
+      return readRange(
+        this,
+        worker,
+        { ...request, blockLength, cache: false, purpose: "probe" },
+        late,
+      )
+        .catch(() => undefined)
+        .finally(whenLate(() => late.abort()));
+    },
+    readBatch(worker, { reads: [range], token, keep }) {
+      const kept = readRange(this, worker, { ...range, token, keep });
+      return kept.then(
+        () => [Uint8Array.of(1)],
+        () => [],
       );
     },
     async *read(worker, request, options) {
       let hasData = false;
       try {
         const first = { ...request, token: request.token && (await currentToken(request.token)) };
-        options.signal.throwIfAborted();
+        options.signal?.throwIfAborted();
         for await (const chunk of client.read(worker, first, options)) {
           hasData = true;
           yield chunk;
@@ -113,7 +116,7 @@ export function withTokenRenewal(
       } catch (error) {
         if (hasData) throw error;
         const token = await renewAfter(error, request.token);
-        options.signal.throwIfAborted();
+        options.signal?.throwIfAborted();
         yield* client.read(worker, { ...request, token }, options);
       }
     },

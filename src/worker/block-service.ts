@@ -2,24 +2,18 @@
  * Serves block reads and writes. Reads use the local replica if it is intact, fall back to the UFS,
  * and otherwise fail. Data is either verified here, or sent with its stored checksums.
  */
-import { setMaxListeners } from "node:events";
-import pMap from "p-map";
 import {
-  type BatchContents,
-  type BatchRange,
-  type BatchRead,
-  type BlockGet,
   type BlockRead,
   type BlockService,
   type BlockFileId,
   type BlockFileSink,
   blockFileName,
   type Demand,
+  maxProbeBytes,
   type Sent,
   type BlockPut,
 } from "../blocks/types.ts";
-import { hasCode, redirectOf, WeirError } from "../lib/errors.ts";
-import { bulkLoadConcurrency } from "../rpc/protocol/bulk-reads.ts";
+import { WeirError } from "../lib/errors.ts";
 import type { HotStripes } from "./read/hot-stripes.ts";
 import { ListLoads } from "./read/list-loads.ts";
 import { SmallReads } from "./read/small-reads.ts";
@@ -68,61 +62,41 @@ export class WorkerBlockService implements BlockService {
     return this.#streamedBytes;
   }
 
-  async get(request: BlockGet): Promise<Uint8Array | undefined> {
-    const bytes = await this.#smallReads.read(request);
-    this.#streamedBytes += bytes?.length ?? 0;
-    return bytes;
-  }
-
-  readBatch(batch: BatchRead, signal: AbortSignal): Promise<BatchContents> {
-    const { reads, keep } = batch;
-    setMaxListeners(0, signal);
-    const serve = (range: BatchRange) => {
-      signal.throwIfAborted();
-      const served = keep ? this.#keep(range, batch, signal) : this.#readAll(range, signal);
-      return served.catch(redirectOf);
-    };
-    return pMap(reads, serve, { concurrency: bulkLoadConcurrency });
-  }
-
-  async #readAll(range: BatchRange, signal: AbortSignal): Promise<Uint8Array> {
-    const request: BlockRead = range.ufs === undefined ? { ...range, purpose: "probe" } : range;
-    const pieces: Uint8Array[] = [];
-    for await (const piece of this.read(request, signal)) pieces.push(piece);
-    // Copy the data, because a small slice would keep its whole underlying buffer in memory.
-    return Buffer.concat(pieces);
-  }
-
-  async #keep(range: BatchRange, { keep, loadId }: BatchRead, signal: AbortSignal) {
-    const { ufs, holders, offset, length } = range;
-    const { stripes, uses } = this.#blockStore;
-    this.#requireValid(range);
-    if (ufs === undefined) return undefined;
-    if (keep === "load" && loadId !== undefined && !this.#listLoads.claim(loadId, range))
-      return Uint8Array.of(0);
-    // Otherwise the next files of the list could evict what is already cached of this one.
-    const cached = stripes.find(range, offset, offset + length)?.blockFile;
-    if (cached !== undefined) uses[keep === "load" ? "reloaded" : "hinted"](cached);
-    try {
-      if (keep === "load") await this.#loader.hold(range, ufs, { reason: "load", holders, signal });
-      else await this.#loader.hint(range, ufs, signal);
-      return Uint8Array.of(1);
-    } catch (error) {
-      return hasCode(error, "NoSpace") ? Uint8Array.of(0) : undefined;
-    }
-  }
-
-  read<S extends Sent = never>(
+  async *read<S extends Sent = never>(
     request: BlockRead,
     signal: AbortSignal,
     demand?: Demand<S>,
   ): AsyncIterable<Uint8Array | S> {
-    return this.#read(request, signal, { demand });
+    this.#requireValid(request);
+    if (request.keep !== undefined) return await this.#keep(request, signal);
+    if (isPlainProbe(request)) {
+      await demand?.();
+      const bytes = await this.#smallReads.read(request);
+      this.#streamedBytes += bytes?.length ?? 0;
+      if (bytes !== undefined) return yield bytes;
+    }
+    await this.#redirectIfHot(request);
+    yield* this.#read(request, signal, { demand });
+  }
+
+  async #keep(range: BlockRead, signal: AbortSignal): Promise<void> {
+    const { blockFile, ufs, holders, offset, length, keep, loadId } = range;
+    const { stripes, uses } = this.#blockStore;
+    const operation = `Cannot load "${blockFileName(blockFile)}"`;
+    if (ufs === undefined) throw new WeirError("InvalidArgument", `${operation}: it has no source`);
+    if (keep === "load" && loadId !== undefined && !this.#listLoads.claim(loadId, range))
+      throw new WeirError("NoSpace", `${operation}: it would evict other files of its list`);
+    // Otherwise the next files of the list could evict what is already cached of this one.
+    const cached = stripes.find(range, offset, offset + length)?.blockFile;
+    if (cached !== undefined) uses[keep === "load" ? "reloaded" : "hinted"](cached);
+    if (keep === "load") await this.#loader.hold(range, ufs, { reason: "load", holders, signal });
+    else await this.#loader.hint(range, ufs, signal);
   }
 
   /** Reads for this worker's own uploads and jobs. A miss goes to the stripe's owner. */
-  readOwn(request: BlockRead, signal: AbortSignal): AsyncIterable<Uint8Array> {
-    return this.#read(request, signal, { mayForward: true });
+  async *readOwn(request: BlockRead, signal: AbortSignal): AsyncIterable<Uint8Array> {
+    this.#requireValid(request);
+    yield* this.#read(request, signal, { mayForward: true });
   }
 
   async *#read<S extends Sent = never>(
@@ -130,8 +104,6 @@ export class WorkerBlockService implements BlockService {
     signal: AbortSignal,
     options: { demand?: Demand<S> | undefined; mayForward?: boolean },
   ): AsyncIterable<Uint8Array | S> {
-    this.#requireValid(request);
-    if (options.mayForward !== true) await this.#redirectIfHot(request);
     const staged = () => this.#stagedSource(request, signal);
     for await (const piece of this.#loader.read(request, signal, { ...options, staged })) {
       this.#streamedBytes += piece.length;
@@ -181,4 +153,9 @@ export class WorkerBlockService implements BlockService {
   openBlockFile(blockFile: BlockFileId, options: { resumeAt: number }): Promise<BlockFileSink> {
     return this.#writers.open(blockFile, options);
   }
+}
+
+/** Returns whether a range asks only for a few cached bytes, and for no change to the cache. */
+function isPlainProbe({ purpose, length, ufs, promote, verify }: BlockRead): boolean {
+  return purpose === "probe" && length <= maxProbeBytes && !ufs && !promote && !verify;
 }

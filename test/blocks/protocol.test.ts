@@ -226,10 +226,11 @@ describe("the block protocol over NATS", () => {
 
   it("reports a corrupt byte instead of delivering it", async () => {
     const raw = await connect({ servers: nats.url });
-    raw.subscribe(`weir.${clusterName}.w.${w1}.read.>`, {
+    raw.subscribe(`${workerSubject(clusterName, w1)}.read.>`, {
       callback: (_, message) => {
         const payload = Buffer.alloc(1000, 1);
-        const header = { kind: "chunk", offset: 0, crc: crc32(payload), last: true } as const;
+        const parts = [{ range: 0, offset: 0, length: 1000, crc: crc32(payload) }];
+        const header = { kind: "data", parts } as const;
         const body = encodeMessage(header, payload);
         body[body.length - 10]! ^= 1;
         message.respond(body);
@@ -239,6 +240,34 @@ describe("the block protocol over NATS", () => {
     await assert.rejects(collect(client.read(w1, readOf(1000), { signal: never })), (error) =>
       hasCode(error, "Corrupt"),
     );
+    await raw.close();
+  });
+
+  it("sends no request to a worker of format 17, and says why it has to wait", async () => {
+    const raw = await connect({ servers: nats.url });
+    const actions = new Set<string>();
+    raw.subscribe(`weir.${clusterName}.w.${w1}.>`, {
+      callback: (_, message) => {
+        actions.add(message.subject.split(".")[4]!);
+        message.respond(encodeMessage({ kind: "error", code: "Unavailable", message: "closed" }));
+      },
+    });
+    await raw.flush();
+    const silence = { code: "Unavailable", outcome: "unknown", message: /an earlier release/ };
+    await assert.rejects(collect(client.read(w1, readOf(10), {})), silence);
+    const open = client.openBlockFile([w1], blockFile, { resumeAt: 0, signal: never });
+    await assert.rejects(open, silence);
+    await raw.close();
+    assert.deepEqual([...actions], ["flow"]);
+  });
+
+  it("leaves a client of format 17 without a responder, which makes it wait", async () => {
+    await serve(w1, new MemoryBlockService());
+    const raw = await connect({ servers: nats.url });
+    for (const action of ["read", "open", "put"]) {
+      const request = raw.request(`weir.${clusterName}.w.${w1}.${action}.a.1`, "old");
+      await assert.rejects(request, /no responders/i);
+    }
     await raw.close();
   });
 
@@ -289,7 +318,7 @@ describe("the block protocol over NATS", () => {
 
   it("detects a hung worker by timeout", async () => {
     const raw = await connect({ servers: nats.url });
-    raw.subscribe(`weir.${clusterName}.w.${w1}.>`, { callback: () => undefined });
+    raw.subscribe(`${workerSubject(clusterName, w1)}.>`, { callback: () => undefined });
     await raw.flush();
     await assert.rejects(collect(client.read(w1, readOf(10), { signal: never })), (error) => {
       assert.ok(hasCode(error, "Unavailable"));

@@ -42,7 +42,10 @@ function frozen(name: string, directory = fixtures): Record<string, string> {
 function allFrozen(kind: string, version: number): Record<string, string>[] {
   const directory = fixturesOf(version);
   const later = readdirSync(directory).filter((name) => name.startsWith(`${kind}-`));
-  return [`${kind}.json`, ...later].map((name) => frozen(name, directory));
+  return [`${kind}.json`, ...later].map((file) => {
+    const all = Object.entries(frozen(file, directory));
+    return Object.fromEntries(all.filter(([name]) => !isExempt(name, version)));
+  });
 }
 
 /** Allows additional entries, such as a new RPC method. */
@@ -54,10 +57,11 @@ function assertUnchanged(actual: Record<string, string>, expected: Record<string
 /**
  * Format 18 replaced the messages that move data between clients and workers, which therefore
  * restart together (docs/operations/upgrades.md). Its release freezes them again. The methods that
- * the CLI calls on a worker have not changed.
+ * the CLI calls on a worker have not changed, nor has `syncBlockFiles`, which an fsync needs meanwhile.
  */
 function isExempt(name: string, version: number): boolean {
-  const isData = /^blocks\.|^rpc\.workerApi\.(?!process|audit|setLog|status|\w+Unclaimed)/;
+  const isData =
+    /^(worker|thread)Subject$|^blocks\.|^rpc\.workerApi\.(?!process|audit|setLog|status|sync|\w+Unclaimed)/;
   return isData.test(name) && (version < 18 || firstReleaseOf(version) === undefined);
 }
 
@@ -89,9 +93,7 @@ for (const version of supportedVersions) {
   describe(`format ${version}, apart from marked additions`, () => {
     it("keeps the layout of every record and RPC method", async function () {
       this.timeout(120_000);
-      for (const all of allFrozen("layouts", version)) {
-        const kept = Object.entries(all).filter(([name]) => !isExempt(name, version));
-        const layouts = Object.fromEntries(kept);
+      for (const layouts of allFrozen("layouts", version)) {
         assertUnchanged(await schemaLayouts((name) => name in layouts, version), layouts);
       }
     });

@@ -270,11 +270,22 @@ for (const servers of ["released", "current"] as const) {
       return output;
     };
 
-    it("serves reads, writes and the status", async () => {
-      assert.equal(await succeeds("fs cat /f"), "content");
-      await succeeds("fs put DIR/f /g");
-      assert.equal(await stage.ownWeir("fs cat /g"), "content");
+    it("serves names and the status", async () => {
+      await succeeds("fs mkdir /made");
+      assert.match(await stage.ownWeir("fs ls /"), /made/);
       await succeeds("status");
+    });
+
+    it("has reads and writes wait, as for a worker that restarts", async () => {
+      const timeouts = {
+        WEIR_CLIENT_OPERATION_TIMEOUT_MS: "1s",
+        WEIR_CLIENT_OUTAGE_TIMEOUT_MS: "3s",
+      };
+      const reason = servers === "released" ? /runs an earlier release/ : /not connected to NATS/;
+      for (const command of ["fs cat /f", "fs put DIR/f /g"]) {
+        const { isOk, output } = await stage.weir(command, timeouts);
+        assert.ok(!isOk && reason.test(output), output);
+      }
     });
 
     it("makes a backup that its own build verifies", async () => {

@@ -10,24 +10,39 @@ import type { Socket } from "node:net";
 /** Bounds the delay while requests keep arriving. */
 const maxIterations = 8;
 
+const due = new Set<() => void>();
 const corked = new Set<Socket>();
 let wasAdded = false;
 
+/** Calls `flush` once, when this thread has no more to add to any write. */
+export function whenIdle(flush: () => void): void {
+  wasAdded = true;
+  if (due.size === 0) setImmediate(flushIfIdle, 1);
+  due.add(flush);
+}
+
 /** Holds back the writes to `socket` for as long as this thread has more to add. */
 export function coalesce(socket: Socket): void {
-  wasAdded = true;
+  whenIdle(uncork);
   if (corked.has(socket)) return;
-  if (corked.size === 0) setImmediate(flushIfIdle, 1);
   corked.add(socket);
   socket.cork();
 }
 
+function uncork(): void {
+  const sockets = [...corked];
+  corked.clear();
+  for (const socket of sockets) socket.uncork();
+}
+
 function flushIfIdle(iterations: number): void {
-  if (wasAdded && iterations < maxIterations) setImmediate(flushIfIdle, iterations + 1);
-  else {
-    const sockets = [...corked];
-    corked.clear();
-    for (const socket of sockets) socket.uncork();
-  }
+  const goesOn = wasAdded && iterations < maxIterations;
   wasAdded = false;
+  if (goesOn) {
+    setImmediate(flushIfIdle, iterations + 1);
+    return;
+  }
+  const flushes = [...due];
+  due.clear();
+  for (const flush of flushes) flush();
 }

@@ -130,6 +130,10 @@ export class BlockConnection {
     return this.#options.server;
   }
 
+  get logger(): Logger {
+    return this.#options.logger;
+  }
+
   get connected(): boolean {
     return this.#nats !== undefined;
   }

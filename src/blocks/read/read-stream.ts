@@ -1,27 +1,28 @@
 /**
- * The client side of a block read. Verifies the order and CRC of each chunk. For flow control, it
- * grants the worker credit (permission to send more bytes) as the caller consumes data.
+ * The client's side of one request for ranges. It verifies the order and CRC of each part that
+ * arrives, and grants the worker credit (permission to send more bytes).
  *
- * A worker sends stored data unverified. After a mismatch, the reader therefore asks for the rest
- * with `verify`, which makes the worker find the damage, and use the UFS if it can.
+ * A range that has the request to itself earns credit as its caller consumes data. Ranges that share
+ * a request are short, and earn it on arrival. Otherwise one slow caller would stall the others.
  */
 import { bufferChecksumOf, checksummed, partOf } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
+import { recycle, retain } from "../../lib/memory/buffer-pool.ts";
 import { ClientStream } from "../client-stream.ts";
-import type { ConnectionPool } from "../nats-connection/pool.ts";
 import { smallestChunkBytes } from "../flow-control/credit.ts";
-import type { Message } from "../messages.ts";
+import type { ReadCredit } from "../flow-control/read-window.ts";
+import { errorOf, type Message, type PartHeader } from "../messages.ts";
+import type { BlockConnection } from "../nats-connection/connection.ts";
+import type { ConnectionPool } from "../nats-connection/pool.ts";
 import { pageBytes } from "../pages.ts";
-import { type BatchRead, type BlockRead, blockFileName, type ReadControl } from "../types.ts";
+import { type BlockRead, blockFileName, type ReadControl } from "../types.ts";
+import { sentBytesOf } from "./limits.ts";
+import { headerOf } from "./wire-tokens.ts";
 
-export interface ReadOptions extends ReadControl {
+export interface ReadOptions {
   readonly pool: ConnectionPool;
   readonly clusterName: string;
-  readonly worker: WorkerId;
-  readonly request: BlockRead;
-  /** Is sent in place of `request`, whose length is then an upper bound for the response. */
-  readonly batch?: BatchRead;
   readonly deadlineMs: number;
   /** Aborted when the client closes. */
   readonly closing: AbortSignal;
@@ -33,141 +34,232 @@ export interface ReadOptions extends ReadControl {
  */
 const smallGrant = 1 / 4;
 
-/**
- * Yields the requested bytes in chunks that the caller may keep. After an error the chunks already
- * yielded are valid, so the caller can resume on another worker.
- * @throws WeirError `Unavailable`, `Corrupt`, `NotFound`, `Busy`, or the worker's error
- */
-export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array> {
-  const { pool, request, signal, deadlineMs, isUrgent, onQueued } = options;
-  const operation = `Cannot read block ${request.blockIndex} of "${blockFileName(request.blockFile)}"`;
-  const connection = await pool.connect(options.worker, deadlineMs, signal);
-  const slot = await connection.credit.open({ waitMs: deadlineMs, signal });
-  const mayMiss = (options.batch?.reads ?? [request]).some(({ ufs }) => ufs !== undefined);
-  const share = pool.reads.open(connection, slot, { length: request.length, mayMiss, isUrgent });
-  const signals = [signal, options.closing];
-  if (share.turn !== undefined) {
-    onQueued?.(true);
-    await share.turn;
-    onQueued?.(false);
-  }
-  const aborted = signals.find((each) => each.aborted);
-  if (aborted !== undefined || !connection.connected) {
-    share.close();
-    aborted?.throwIfAborted();
-    yield* readBlock(options);
-    return;
-  }
-  const received: Uint8Array[] = [];
-  const endOffset = request.offset + request.length;
-  let nextOffset = request.offset;
-  let finished = false;
-  let hasMismatch = false;
-  let failure: Error | undefined;
-  let wake: (() => void) | undefined;
+/** A range that a caller waits for. It leaves `open` once, and keeps what it has received. */
+export class WantedRange {
+  readonly worker: WorkerId;
+  readonly request: BlockRead;
+  readonly control: ReadControl;
+  readonly received: Uint8Array[] = [];
+  state: "open" | "done" | "mismatched" | "failed" = "open";
+  failure: Error | undefined;
+  readonly endOffset: number;
+  /** The end of the verified bytes. `arrivedTo` also moves after the range has failed. */
+  nextOffset: number;
+  arrivedTo: number;
+  /** Set from the start of the request until the range leaves it. */
+  stream: ReadStream | undefined;
+  #wake: (() => void) | undefined;
 
-  const onMessage = ({ header, payload }: Message): void => {
-    if (header.kind !== "chunk" || finished) {
-      throw new WeirError("ProtocolError", `${operation}: unexpected "${header.kind}" message`);
+  constructor(worker: WorkerId, request: BlockRead, control: ReadControl) {
+    this.worker = worker;
+    this.request = request;
+    this.control = control;
+    this.nextOffset = this.arrivedTo = request.offset;
+    this.endOffset = request.offset + sentBytesOf(request);
+  }
+
+  get operation(): string {
+    const { blockIndex, blockFile } = this.request;
+    return `Cannot read block ${blockIndex} of "${blockFileName(blockFile)}"`;
+  }
+
+  changed(): Promise<void> {
+    return new Promise((resolve) => (this.#wake = resolve));
+  }
+
+  add(chunk: Uint8Array): void {
+    this.nextOffset += chunk.length;
+    if (chunk.length > 0) this.received.push(retain(chunk));
+    if (this.nextOffset === this.endOffset) this.end("done");
+    else this.#wake?.();
+  }
+
+  end(state: WantedRange["state"], failure?: Error): void {
+    if (this.state !== "open") return;
+    [this.state, this.failure] = [state, failure];
+    this.#wake?.();
+    this.stream?.ended(this);
+  }
+
+  cancel(reason: Error): void {
+    this.end("failed", reason);
+  }
+
+  /** Gives up the range's credit, and any bytes that have not arrived. */
+  leave(): void {
+    this.end("failed");
+    this.stream?.left(this);
+  }
+}
+
+export class ReadStream {
+  readonly #options: ReadOptions;
+  readonly #ranges: readonly WantedRange[];
+  readonly #isShared: boolean;
+  readonly #totalBytes: number;
+  #link: { connection: BlockConnection; share: ReadCredit; stream: ClientStream } | undefined;
+  /** The ranges that have not ended, and those that the worker has not ended. */
+  #openCount: number;
+  readonly #unanswered: Set<WantedRange>;
+  #grantedBytes = 0;
+  #arrivedBytes = 0;
+
+  /** The ranges are open, and of one worker. */
+  constructor(options: ReadOptions, ranges: readonly WantedRange[]) {
+    this.#options = options;
+    this.#ranges = ranges;
+    this.#isShared = ranges.length > 1;
+    this.#totalBytes = ranges.reduce((sum, { request }) => sum + sentBytesOf(request), 0);
+    this.#openCount = ranges.length;
+    this.#unanswered = new Set(ranges);
+    for (const range of ranges) range.stream = this;
+  }
+
+  start(): void {
+    this.#send().catch((error: unknown) => this.#fail(error as Error));
+  }
+
+  consumed(range: WantedRange, bytes: number): void {
+    if (!this.#isShared) this.#giveBack(bytes, range.received.length === 0);
+  }
+
+  ended(range: WantedRange): void {
+    if (--this.#openCount === 0) this.#link?.stream.end({ cancel: this.#unanswered.size > 0 });
+    if (this.#isShared) this.left(range);
+  }
+
+  left(range: WantedRange): void {
+    range.stream = undefined;
+    if (this.#openCount > 0 || this.#link === undefined) return;
+    const { connection, share } = this.#link;
+    // Reusing this credit at once would let a slow link's queue grow until nats-server stalls the
+    // worker for all readers. The answer to a ping arrives behind that queue.
+    const inFlightBytes = this.#unanswered.size > 0 ? this.#grantedBytes - this.#arrivedBytes : 0;
+    if (inFlightBytes > smallestChunkBytes) share.abandon(inFlightBytes, connection.flush());
+    share.close();
+  }
+
+  async #send(): Promise<void> {
+    const { pool, clusterName, deadlineMs, closing } = this.#options;
+    const ranges = this.#ranges;
+    const { worker, control, operation } = ranges[0]!;
+    const signal = (this.#isShared ? undefined : control.signal) ?? closing;
+    const connection = pool.connected(worker) ?? (await pool.connect(worker, deadlineMs, signal));
+    const slot = await connection.credit.open({ waitMs: deadlineMs, signal });
+    const requests = ranges.map(({ request }) => request);
+    const mayMiss = requests.some(({ ufs }) => ufs !== undefined);
+    const planned = { length: this.#totalBytes, mayMiss, isUrgent: control.isUrgent };
+    const share = pool.reads.open(connection, slot, planned);
+    if (share.turn !== undefined) {
+      this.#tellQueued(true);
+      await share.turn;
+      this.#tellQueued(false);
     }
-    if (header.offset > nextOffset) {
-      throw stream.unavailable(`byte ${nextOffset} was lost in transit`);
+    if (this.#openCount === 0 || !connection.connected) {
+      share.close();
+      return this.#openCount === 0 ? undefined : this.#send();
     }
-    if (bufferChecksumOf(checksummed(payload, header.offset)) !== header.crc) {
-      hasMismatch = true;
-      throw new WeirError(
-        "Corrupt",
-        `${operation}: ${payload.length} bytes at ${header.offset} from worker ${options.worker} do not match their checksum`,
-      );
+    const stream = new ClientStream({
+      connection,
+      clusterName,
+      worker,
+      deadlineMs,
+      operation: this.#isShared ? `Cannot read ${ranges.length} ranges of blocks` : operation,
+      onMessage: (message) => this.#receive(message),
+      onFailure: (error) => this.#fail(error),
+    });
+    this.#link = { connection, share, stream };
+    this.#grantedBytes = this.#takeCredit(this.#totalBytes);
+    stream.request("read", headerOf(requests, this.#grantedBytes));
+  }
+
+  #tellQueued(isQueued: boolean): void {
+    for (const { state, control } of this.#ranges)
+      if (state === "open") control.onQueued?.(isQueued);
+  }
+
+  #fail(error: Error): void {
+    for (const range of this.#ranges) range.cancel(error);
+  }
+
+  #receive({ header, payload }: Message): void {
+    if (header.kind === "error") {
+      const range = this.#rangeAt(header.range);
+      this.#unanswered.delete(range);
+      range.cancel(errorOf(header, `${range.operation} at worker ${range.worker}`));
+      return;
     }
-    // A worker repeats a range if its data thread fails.
-    const fresh = partOf(payload, nextOffset - header.offset, payload.length);
-    nextOffset += fresh.length;
-    if (nextOffset > endOffset || (header.last && nextOffset !== endOffset && !options.batch)) {
-      throw new WeirError(
-        "ProtocolError",
-        `${operation}: received data up to offset ${nextOffset}, expected ${endOffset}`,
-      );
+    if (header.kind !== "data") throw this.#violation(`unexpected "${header.kind}" message`);
+    let at = 0;
+    for (const part of header.parts) {
+      if (this.#openCount === 0) break;
+      this.#accept(part, payload.subarray(at, (at += part.length)), header.ufsMs !== undefined);
     }
-    if (fresh.length > 0) received.push(fresh);
-    share.arrived(fresh.length, { isMiss: header.ufsMs !== undefined });
-    finished = header.last;
-    stream.expecting = nextOffset < grantedTo && !finished;
-    if (finished) stream.end({ cancel: false });
-    wake?.();
-  };
+    recycle(payload);
+  }
+
+  #accept({ range: index, offset, length, crc }: PartHeader, bytes: Uint8Array, isMiss: boolean) {
+    const { share, stream } = this.#link!;
+    const range = this.#rangeAt(index);
+    const { arrivedTo, endOffset, worker } = range;
+    if (offset > arrivedTo) throw stream.unavailable(`byte ${arrivedTo} was lost in transit`);
+    if (offset + length > endOffset || bytes.length !== length)
+      throw this.#violation(`received data up to offset ${offset + length}, expected ${endOffset}`);
+    // A worker repeats bytes if its data thread fails.
+    const freshBytes = Math.max(0, offset + length - arrivedTo);
+    range.arrivedTo += freshBytes;
+    if (range.arrivedTo === endOffset) this.#unanswered.delete(range);
+    this.#arrivedBytes += freshBytes;
+    share.arrived(freshBytes, { isMiss });
+    stream.expecting = this.#isShared || this.#arrivedBytes < this.#grantedBytes;
+    if (this.#isShared) this.#giveBack(freshBytes, true);
+    if (range.state !== "open") return;
+    if (bufferChecksumOf(checksummed(bytes, offset)) === crc) {
+      range.add(partOf(bytes, length - freshBytes, length));
+      return;
+    }
+    const text = `${length} bytes at ${offset} from worker ${worker} do not match their checksum`;
+    range.end("mismatched", new WeirError("Corrupt", `${range.operation}: ${text}`));
+  }
+
+  /** Returns credit to the pool, and grants more. `isDrained` means that no chunk awaits its caller. */
+  #giveBack(bytes: number, isDrained: boolean): void {
+    const { share, stream } = this.#link!;
+    share.give(bytes);
+    const remaining = this.#totalBytes - this.#grantedBytes;
+    if (remaining === 0 || stream.ended) return;
+    // If the sender has too little credit left for one chunk, send even a small grant now.
+    // Otherwise both sides would wait forever.
+    const isShort = isDrained && this.#grantedBytes - this.#arrivedBytes < smallestChunkBytes;
+    const min = Math.min(Math.max(share.held * smallGrant, pageBytes), remaining);
+    const more = this.#takeCredit(remaining, isShort ? 0 : min);
+    if (more === 0) return;
+    this.#grantedBytes += more;
+    stream.expecting = true;
+    stream.send({ kind: "grant", bytes: more });
+  }
+
   /**
    * Reserves flow-control credit for up to `remaining` bytes. Rounds down to whole chunks, because
    * a partial chunk would cost an extra message. Less than a chunk is rounded to pages. Takes
    * nothing if that is less than `min`.
    */
-  const takeCredit = (remaining: number, min = 0): number =>
-    share.take(remaining, (offered) => {
+  #takeCredit(remaining: number, min = 0): number {
+    const { connection, share } = this.#link!;
+    return share.take(remaining, (offered) => {
       const step = offered > connection.maxChunkBytes ? connection.maxChunkBytes : pageBytes;
       const rest = offered < remaining && offered > step ? offered % step : 0;
       return offered - rest >= min ? offered - rest : 0;
     });
-  let grantedTo = request.offset + takeCredit(request.length);
-  const stream = new ClientStream({
-    ...options,
-    connection,
-    operation,
-    onMessage,
-    onFailure: (error) => {
-      failure = error;
-      wake?.();
-    },
-  });
-  const onAbort = (event: Event): void => {
-    failure ??= (event.target as AbortSignal).reason as Error;
-    stream.end({ cancel: true });
-    wake?.();
-  };
-  for (const each of signals) each.addEventListener("abort", onAbort, { once: true });
-  try {
-    const credit = grantedTo - request.offset;
-    if (options.batch) stream.request("read", { kind: "readBatch", ...options.batch, credit });
-    else stream.request("read", { kind: "read", ...request, ufs: request.ufs, credit });
-    for (;;) {
-      const chunk = received.shift();
-      if (chunk !== undefined) {
-        yield chunk;
-        share.give(chunk.length);
-        const remaining = endOffset - grantedTo;
-        if (remaining > 0 && !stream.ended) {
-          // If the sender has too little credit left for one chunk, send even a small grant now.
-          // Otherwise both sides would wait forever.
-          const isShort = received.length === 0 && grantedTo - nextOffset < smallestChunkBytes;
-          const min = Math.min(Math.max(share.held * smallGrant, pageBytes), remaining);
-          const more = takeCredit(remaining, isShort ? 0 : min);
-          if (more > 0) {
-            grantedTo += more;
-            stream.expecting = true;
-            stream.send({ kind: "grant", bytes: more });
-          }
-        }
-      } else if (failure !== undefined) {
-        if (hasMismatch && request.verify !== true && !options.batch) break;
-        throw failure;
-      } else if (finished) {
-        return;
-      } else {
-        await new Promise<void>((resolve) => {
-          wake = resolve;
-        });
-        wake = undefined;
-      }
-    }
-  } finally {
-    for (const each of signals) each.removeEventListener("abort", onAbort);
-    stream.end({ cancel: !finished });
-    // Reusing this credit at once would let a slow link's queue grow until nats-server stalls the
-    // worker for all readers. The answer to a ping arrives behind that queue.
-    const inFlightBytes = finished ? 0 : grantedTo - nextOffset;
-    if (inFlightBytes > smallestChunkBytes) share.abandon(inFlightBytes, connection.flush());
-    share.close();
   }
-  const rest = { offset: nextOffset, length: endOffset - nextOffset, verify: true };
-  // Without a reader's id, the request is not redirected away from the damage.
-  yield* readBlock({ ...options, request: { ...request, ...rest, reader: undefined } });
+
+  #rangeAt(index = -1): WantedRange {
+    const range = this.#ranges[index];
+    if (range === undefined) throw this.#violation(`the request has no range ${index}`);
+    return range;
+  }
+
+  #violation(text: string): WeirError {
+    return new WeirError("ProtocolError", `${this.#ranges[0]!.operation}: ${text}`);
+  }
 }

@@ -7,6 +7,7 @@
  * 2. The main thread connects first, and so reports every failure to connect. It also takes over
  *    a read whose thread cannot connect or has ended.
  */
+import { setMaxListeners } from "node:events";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { ThreadPool } from "../../lib/threads/pool.ts";
@@ -16,6 +17,7 @@ import { minWindowBytes } from "../flow-control/read-window.ts";
 import type { NatsSecurity } from "../nats-connection/access.ts";
 import { recycle, retain, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
 import type { ConnectionPool } from "../nats-connection/pool.ts";
+import { sentBytesOf } from "../read/limits.ts";
 import type {
   BlockClient,
   BlockFileId,
@@ -49,8 +51,6 @@ export interface ThreadedClientOptions extends Omit<ClientThreadSettings, "trust
 
 export class ThreadedBlockClient implements BlockClient {
   readonly threads: ThreadPool<ClientThreadFunctions>;
-  readonly readBatch: NonNullable<BlockClient["readBatch"]>;
-  readonly get: BlockClient["get"];
   readonly putWhole: BlockClient["putWhole"];
   readonly #options: ThreadedClientOptions;
   readonly #onFilled = new Map<number, (bytes: number) => void>();
@@ -64,8 +64,7 @@ export class ThreadedBlockClient implements BlockClient {
   constructor(options: ThreadedClientOptions) {
     const { own, security, clusterName, name, deadlineMs, maxThreads, logger } = options;
     this.#options = options;
-    this.readBatch = (worker, request) => own.readBatch!(worker, request);
-    this.get = own.get;
+    setMaxListeners(0, this.#closing.signal);
     this.putWhole = own.putWhole;
     const functions: ClientMainFunctions = {
       login: (server) => security!.login(server, this.#closing.signal),
@@ -84,7 +83,7 @@ export class ThreadedBlockClient implements BlockClient {
   /** The caller should `recycle` each chunk. Shared memory is not collected in time. */
   read(worker: WorkerId, request: BlockRead, options: ReadControl) {
     // A thread's window may be taken by the reads that an urgent one is to overtake.
-    return request.length < minReadBytes || options.isUrgent === true
+    return sentBytesOf(request) < minReadBytes || options.isUrgent === true
       ? this.#options.own.read(worker, request, options)
       : this.#readLarge(worker, request, options);
   }
@@ -116,7 +115,7 @@ export class ThreadedBlockClient implements BlockClient {
   }
 
   async *#readLarge(worker: WorkerId, request: BlockRead, control: ReadControl) {
-    const { signal } = control;
+    const { signal = this.#closing.signal } = control;
     const { own } = this.#options;
     const transfer = await this.#transfer(worker, signal);
     signal.throwIfAborted();

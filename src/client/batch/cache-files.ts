@@ -1,7 +1,7 @@
 /** Has the workers cache a stream of files, without sending their bytes to this client. */
 import { randomUUID } from "node:crypto";
 import pMap, { pMapIterable } from "p-map";
-import type { BatchRead } from "../../blocks/types.ts";
+import type { BlockRange } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { quoted } from "../../lib/truncate-text.ts";
 import type { Paths } from "../paths.ts";
@@ -9,7 +9,7 @@ import { streamItem } from "./read-files.ts";
 import { type BatchFile, type Item, resolveAll, type Stream } from "./resolver.ts";
 import { type Piece, piecesToKeep, windowBytes, windowsAtOnce } from "./transfers.ts";
 
-export type Keep = NonNullable<BatchRead["keep"]>;
+export type Keep = NonNullable<BlockRange["keep"]>;
 
 /** The outcome for one path. `size` is the file's, in bytes, or 0 if that is unknown. */
 export interface CachedFile {
@@ -40,8 +40,8 @@ export async function* cacheFiles(
   const loadId = keep === "load" ? randomUUID() : undefined;
   const send = async ({ pieces, ended }: Window) => {
     await paths.inodes.transfers.keep([...pieces.keys()], keep, loadId);
-    for (const [{ content }, file] of pieces)
-      if (content?.[0] !== 1) (content === undefined ? failed : declined).add(file);
+    for (const [{ content, isDeclined }, file] of pieces)
+      if (content === undefined) (isDeclined === true ? declined : failed).add(file);
     return ended;
   };
   const loadErrorOf = async (item: Item) => {

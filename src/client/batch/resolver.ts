@@ -1,6 +1,6 @@
 /** Resolves a stream of paths in groups, each with one call to the leader. */
 import pMap, { pMapIterable } from "p-map";
-import type { BatchRead } from "../../blocks/types.ts";
+import type { BlockRange } from "../../blocks/types.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { hasCode, knownCode, toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { quoted } from "../../lib/truncate-text.ts";
@@ -54,7 +54,7 @@ const maxPathBytes = maxResolvedPathBytes / 2;
 export function resolveAll(
   paths: Paths,
   ranges: Stream<FileRange>,
-  keep?: BatchRead["keep"],
+  keep?: BlockRange["keep"],
 ): AsyncIterable<Item[]> {
   const ranged = lru<string, BatchFile>(maxBatchItems);
   const resolveGroup = async (group: readonly FileRange[]) => {
@@ -88,7 +88,7 @@ export function clamped({ start = 0, end = Infinity }: FileRange, size: number) 
 }
 
 /** Fills in the items' files with one call. Returns the items that met an outage or overload. */
-async function resolve(paths: Paths, items: readonly Item[], keep: BatchRead["keep"]) {
+async function resolve(paths: Paths, items: readonly Item[], keep: BlockRange["keep"]) {
   const asked = items.map((item) => ({
     path: item.path,
     willRead: clamped(item, (item.start ?? 0) < 0 ? 0 : Number.MAX_SAFE_INTEGER),

@@ -5,11 +5,12 @@
 import pMap from "p-map";
 import { blockInodeOf, stripeBytes } from "../../blocks/pages.ts";
 import { sourceOf } from "../../blocks/read/layout-reader.ts";
-import { splitBatch } from "../../blocks/read/read-batch.ts";
-import type { BatchRange, BatchRead, BlockClient } from "../../blocks/types.ts";
+import { readRange } from "../../blocks/read/whole-range.ts";
+import type { BlockClient, BlockRange } from "../../blocks/types.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
-import { hasCode } from "../../lib/errors.ts";
+import { hasCode, redirectOf } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
+import { isSilence } from "../../rpc/leader-discovery/outages.ts";
 import { maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { ReadType } from "../../rpc/protocol/path-policy.ts";
@@ -29,9 +30,11 @@ export const windowsAtOnce = 3;
 /** A range within one stripe of a block file. */
 export interface Piece {
   readonly layout: FileLayout;
-  readonly range: BatchRange & { readonly holders: readonly WorkerId[] };
-  /** Set once the piece has succeeded; see `BatchContents`. */
+  readonly range: BlockRange & { readonly holders: readonly WorkerId[] };
+  /** Set once the piece has succeeded. It is empty after a hint or a load. */
   content?: Uint8Array | undefined;
+  /** Whether a worker had no space to keep it. */
+  isDeclined?: boolean;
 }
 
 /** A worker to ask, and whether it may load the piece from the UFS. */
@@ -42,7 +45,7 @@ interface Route {
   readonly isRedirected?: boolean;
 }
 
-type Keeping = Pick<BatchRead, "keep" | "loadId">;
+type Keeping = Pick<BlockRange, "keep" | "loadId">;
 type Redirect = (piece: Piece, relay: WorkerId) => void;
 
 type Sources = SegmentSources & Pick<ClientTraffic, "readBytes" | "byMount">;
@@ -68,7 +71,7 @@ export function* piecesOf(
 }
 
 /** Yields the pieces that a hint or a load covers. Data that is not in a UFS is on workers already. */
-export function* piecesToKeep(layout: FileLayout, keep: BatchRead["keep"]): Generator<Piece> {
+export function* piecesToKeep(layout: FileLayout, keep: BlockRange["keep"]): Generator<Piece> {
   const length = Math.min(layout.status.size, keep === "hint" ? maxHintedBytes : Infinity);
   for (const piece of piecesOf(layout, { offset: 0, length }))
     if (piece.range.ufs !== undefined) yield piece;
@@ -94,7 +97,6 @@ export class Transfers {
     this.#blocks = blocks;
   }
 
-  /** Reads pieces of up to `maxReadBatchBytes`. */
   async read(pieces: readonly Piece[]): Promise<void> {
     const { owners, byMount } = this.#sources;
     await this.#readLocated(pieces);
@@ -129,7 +131,7 @@ export class Transfers {
   /** Has the owners cache pieces that are in a UFS. */
   async keep(
     pieces: readonly Piece[],
-    keep: NonNullable<BatchRead["keep"]>,
+    keep: NonNullable<BlockRange["keep"]>,
     loadId?: string,
   ): Promise<void> {
     const { owners } = this.#sources;
@@ -141,7 +143,7 @@ export class Transfers {
   /** Learns where co-located owners have kept pieces, so that reading those needs no request. */
   async locateKept(pieces: readonly Piece[]): Promise<void> {
     const { owners, pages } = this.#sources;
-    const byOwner = new Map<WorkerId, BatchRange[]>();
+    const byOwner = new Map<WorkerId, BlockRange[]>();
     for (const piece of pieces) {
       const [owner] = owners.of(stripeOf(piece));
       // The read's own request is what promotes a file.
@@ -149,7 +151,7 @@ export class Transfers {
       if (!byOwner.has(owner)) byOwner.set(owner, []);
       byOwner.get(owner)!.push({ ...piece.range, ufs: undefined });
     }
-    const locate = async ([owner, ranges]: [WorkerId, BatchRange[]]) => {
+    const locate = async ([owner, ranges]: [WorkerId, BlockRange[]]) => {
       const shared = await owners.shared(owner);
       if (shared === undefined) return;
       for (const some of batchesOf(ranges, maxLocatedFiles)) await pages.locate(shared, some);
@@ -174,7 +176,7 @@ export class Transfers {
     return routes;
   }
 
-  /** Tries each piece's routes in turn. Pieces with the same route and token travel together. */
+  /** Tries each piece's routes in turn. Local pieces with the same route and token are located together. */
   async #follow(routes: ReadonlyMap<Piece, Route[]>, keeping: Keeping = {}): Promise<void> {
     const redirect: Redirect = (piece, worker) =>
       routes.get(piece)!.unshift({ ...toOwner(worker), isRedirected: true });
@@ -197,9 +199,7 @@ export class Transfers {
       const requests = [...groups.values()].flatMap(({ route, pieces }) =>
         route.isLocal
           ? batchesOf(pieces, maxLocatedFiles).map((some) => this.#locate(route, some))
-          : splitBatch(pieces, keeping.keep).map((some) =>
-              this.#request(route, some, keeping, redirect),
-            ),
+          : pieces.map((piece) => this.#request(route, piece, keeping, redirect)),
       );
       await Promise.all(requests);
     }
@@ -211,7 +211,11 @@ export class Transfers {
     if (shared === undefined) return;
     const token = route.loads ? pieces[0]!.layout.tokens?.[0] : undefined;
     const tokens = token && [(await this.#blocks.currentToken?.(token)) ?? token];
-    await pages.locate(shared, rangesOf(route, pieces), { tokens });
+    await pages.locate(
+      shared,
+      pieces.map((piece) => rangeOf(route, piece)),
+      { tokens },
+    );
     await this.#readLocated(pieces);
   }
 
@@ -227,33 +231,28 @@ export class Transfers {
     await pMap(located, read, { concurrency: localReadsAtOnce });
   }
 
-  async #request(
-    route: Route,
-    pieces: readonly Piece[],
-    { keep, loadId }: Keeping,
-    redirect: Redirect,
-  ): Promise<void> {
+  async #request(route: Route, piece: Piece, keeping: Keeping, redirect: Redirect): Promise<void> {
     const { owners, replicas, readBytes } = this.#sources;
-    if (replicas.isDown(route.worker)) return;
-    const { isRedirected } = route;
-    const reads = rangesOf(route, pieces).map((range) => ({
-      ...range,
+    const { worker, isRedirected } = route;
+    if (replicas.isDown(worker)) return;
+    const range = rangeOf(route, piece);
+    const purpose = range.ufs === undefined ? ("probe" as const) : undefined;
+    const fields = {
+      purpose,
       reader: owners.reader,
       isRedirected,
-    }));
-    const request = { reads, token: pieces[0]!.layout.tokens?.[0], keep, loadId };
-    const read = replicas.begin(route.worker);
+      token: piece.layout.tokens?.[0],
+    };
+    const read = replicas.begin(worker);
     try {
-      const contents = await this.#blocks.readBatch?.(route.worker, request);
-      for (const [index, piece] of pieces.entries()) {
-        const content = contents?.[index];
-        if (typeof content === "number") redirect(piece, content);
-        else piece.content = content;
-        if (keep === undefined) readBytes.remote += piece.content?.length ?? 0;
-      }
+      piece.content = await readRange(this.#blocks, worker, { ...range, ...keeping, ...fields });
+      readBytes.remote += piece.content.length;
       read.ended("done");
     } catch (error) {
-      read.ended(hasCode(error, "Unavailable") ? "failed" : "done");
+      const relay = redirectOf(error);
+      if (relay !== undefined) redirect(piece, relay);
+      piece.isDeclined = hasCode(error, "NoSpace");
+      read.ended(isSilence(error) ? "failed" : "done");
     }
   }
 }
@@ -262,8 +261,8 @@ function toOwner(worker: WorkerId): Route {
   return { worker, isLocal: false, loads: true };
 }
 
-function rangesOf({ loads }: Route, pieces: readonly Piece[]): BatchRange[] {
-  return pieces.map(({ range }) => (loads ? range : { ...range, ufs: undefined }));
+function rangeOf({ loads }: Route, { range }: Piece): BlockRange {
+  return loads ? range : { ...range, ufs: undefined };
 }
 
 function stripeOf({ layout, range }: Piece) {

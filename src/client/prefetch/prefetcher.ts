@@ -9,6 +9,7 @@
  * 2. A read never fails because of a prefetch, and never waits for a batch.
  * 3. Only a read starts a batch, so prefetching stops when the program stops reading.
  */
+import { readRange } from "../../blocks/read/whole-range.ts";
 import type { BlockClient } from "../../blocks/types.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
@@ -264,18 +265,18 @@ export class Prefetcher {
   async #fetchBatch(worker: WorkerId, batch: readonly SmallFile[]): Promise<void> {
     const { unread, budgetBytes } = this.scheduler;
     const contents = batch.flatMap((file) => unread.reserve(file, budgetBytes) ?? []);
-    if (contents.length === 0) return;
-    const reads = contents.map(({ file }) => ({ ...rangeOf(file), cache: false }));
-    const request = { reads, token: batch[0]!.token };
-    try {
-      const found = await this.#options.blocks.readBatch?.(worker, request);
-      for (const [index, content] of contents.entries()) {
-        const bytes = found?.[index];
-        if (typeof bytes !== "number") content.bytes = bytes;
-      }
-    } finally {
-      for (const { file, bytes } of contents) if (bytes === undefined) unread.delete(file.inode);
-    }
+    const fetch = async (content: (typeof contents)[number]) => {
+      const { file } = content;
+      const request = {
+        ...rangeOf(file),
+        cache: false,
+        purpose: "probe",
+        token: file.token,
+      } as const;
+      content.bytes = await readRange(this.#options.blocks, worker, request).catch(() => undefined);
+      if (content.bytes === undefined) unread.delete(file.inode);
+    };
+    await Promise.all(contents.map(fetch));
   }
 }
 

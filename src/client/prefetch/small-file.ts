@@ -1,6 +1,6 @@
 /** Decides which files are small and simple enough to be prefetched in batches. */
 import { sourceOf } from "../../blocks/read/layout-reader.ts";
-import { maxReadBatchBytes, maxReadBatchFiles } from "../../blocks/read/read-batch.ts";
+import { maxRequestRanges } from "../../blocks/read/limits.ts";
 import type { BlockFileId } from "../../blocks/types.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { StripeAt } from "../../rpc/placement.ts";
@@ -11,7 +11,7 @@ import type { BlockToken } from "../../security/block-tokens.ts";
 import { blockInodeOf } from "../../blocks/pages.ts";
 
 /** Small, because the data of a read may have to queue behind a batch on the network. */
-const maxBatchBytes = Math.min(maxReadBatchBytes, 1024 * 1024);
+const maxBatchBytes = 1024 * 1024;
 
 /** A file version stored as the first `size` bytes of one block file. Those bytes are immutable. */
 export interface SmallFile extends BlockFileId {
@@ -54,15 +54,15 @@ export function rangeOf({ inode, writeId, size }: SmallFile): PageRange {
   };
 }
 
-/** Divides files into batches that each use one access token and fit in one request. */
+/** Divides files into batches that each fit in one request. */
 export function batchesOf(files: readonly SmallFile[]): SmallFile[][] {
   const batches: SmallFile[][] = [];
   let bytes = 0;
   for (const file of files) {
     const last = batches.at(-1) ?? [];
     bytes += file.size;
-    const hasRoom = last.length < maxReadBatchFiles && bytes <= maxBatchBytes;
-    if (last.length > 0 && hasRoom && last[0]!.token === file.token) last.push(file);
+    const hasRoom = last.length < maxRequestRanges && bytes <= maxBatchBytes;
+    if (last.length > 0 && hasRoom) last.push(file);
     else {
       batches.push([file]);
       bytes = file.size;

@@ -14,7 +14,7 @@
  * 4. A stream belongs to one table, and all users of a table read the same version.
  */
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
-import { maxGetBytes } from "../../blocks/read/get.ts";
+import { maxProbeBytes } from "../../blocks/types.ts";
 import type { ReadRange } from "../file-system.ts";
 import type { ReadBudget } from "./read-budget.ts";
 import { type ChunkTaker, jitterBytes, Part, Stream, StreamTable, switched } from "./streams.ts";
@@ -228,7 +228,7 @@ export class ReadAhead {
       if (offset > Math.max(stream.end + jitter, stream.next)) continue;
       const lag = offset < stream.start ? jitter : Math.max(jitter, 2 * concurrent.bytes);
       // Many handles that read small pieces at random would often come near each other's streams.
-      const isNear = offset >= stream.end - lag && (length > maxGetBytes || stream.user === this);
+      const isNear = offset >= stream.end - lag && (length > maxProbeBytes || stream.user === this);
       if (!isNear && stream !== holder) continue;
       if (!found || Math.abs(offset - stream.end) <= Math.abs(offset - found.end)) found = stream;
     }

@@ -8,6 +8,8 @@ export interface Method<Request, Response> {
   readonly name: string;
   readonly request: Schema<Request>;
   readonly response: Schema<Response>;
+  /** Both sides must have this format. A build of an earlier one neither makes nor serves the call. */
+  readonly since?: number;
 }
 
 /** A method that streams items until either side ends the call. */
@@ -40,11 +42,11 @@ export function streamMethod<Request, Item>(
  * server is known to have this build's oldest format, every name carries at least that.
  */
 export function wireNameOf<Request>(
-  { name, request: schema }: Pick<Method<Request, unknown>, "name" | "request">,
+  { name, request: schema, since = 0 }: Omit<Method<Request, unknown>, "response">,
   request: Request,
   isServerKnown: boolean,
 ): string {
-  const needed = formatNeededBy(schema, request);
+  const needed = Math.max(since, formatNeededBy(schema, request));
   if (needed > oldestFormatVersion) return `${name}@${needed}`;
   return isServerKnown ? name : `${name}@${oldestFormatVersion}`;
 }

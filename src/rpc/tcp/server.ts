@@ -174,6 +174,7 @@ type Handler =
       readonly kind: "call";
       readonly isControl?: boolean | undefined;
       readonly isPublic?: true;
+      readonly since?: number | undefined;
       run(body: Body, context: ServedCall): unknown;
       encode(response: unknown): Body;
     }
@@ -359,6 +360,7 @@ export class RpcServer {
     this.#handlers.set(method.name, {
       kind: "call",
       isControl: this.#scheduler?.isControl(method.name),
+      since: method.since,
       run: (body, context) => {
         const request = this.#authorize(method.name, context.decode(method, body), context);
         const start = (leave: Leave | undefined) => {
@@ -747,12 +749,12 @@ class ServedConnection {
     }
   }
 
-  #accept(frame: Extract<Frame, { kind: "request" }>): void {
+  #accept(frame: Extract<Frame, { kind: "request" }>, format = 0): void {
     const { id, method } = frame;
     const handler = this.#handlers.get(method);
     const versioned = handler === undefined ? parseWireName(method) : undefined;
     if (versioned !== undefined && versioned.format <= thisBuild.newestFormat) {
-      this.#accept({ ...frame, method: versioned.name });
+      this.#accept({ ...frame, method: versioned.name }, versioned.format);
       return;
     }
     // A caller without a credential must also learn that its format is too new.
@@ -778,6 +780,12 @@ class ServedConnection {
       const lacking = versioned ? `format version ${versioned.format}` : "such method";
       const reason = `the server runs release ${thisBuild.release}, which has no ${lacking}`;
       const message = `Cannot call "${versioned?.name ?? method}": ${reason}. Hint: upgrade the cluster first`;
+      this.#refuse(id, new WeirError("NotSupported", message));
+      return;
+    }
+    if (handler.kind === "call" && format < (handler.since ?? 0)) {
+      const hint = `restart this process with release ${thisBuild.release}`;
+      const message = `Cannot call "${method}": the server runs a newer release. Hint: ${hint}`;
       this.#refuse(id, new WeirError("NotSupported", message));
       return;
     }

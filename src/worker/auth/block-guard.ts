@@ -10,19 +10,17 @@
  */
 import { allowsRead, readGrant, withRowProofs } from "../../blocks/access.ts";
 import {
-  type BatchContents,
-  type BatchRead,
   type BlockClient,
   type BlockFileId,
   blockFileName,
   type BlockFileSink,
-  type BlockGet,
   type BlockRead,
   type BlockService,
   type BlockUser,
   type Demand,
   type Sent,
   type BlockPut,
+  unknownUser,
 } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
@@ -80,39 +78,10 @@ export class BlockGuard implements BlockService {
    * All missing and forged tokens count as one user.
    */
   userOf(token: BlockToken | undefined): BlockUser | undefined {
-    if (token === undefined || !this.#options.tokens.isAuthentic(token)) {
-      return { name: "unknown", isTrusted: false };
-    }
+    if (token === undefined || !this.#options.tokens.isAuthentic(token)) return unknownUser;
     if (token.owner === "") return undefined;
     const [, separator, uid = "0"] = /([/:])(\d+)$/.exec(token.owner) ?? [];
     return { name: uid, isTrusted: separator !== "/" };
-  }
-
-  async get(request: BlockGet): Promise<Uint8Array | undefined> {
-    const { service, blockSizeBytes } = this.#options;
-    try {
-      if (!allowsRead(await this.#verify(request.token), request, blockSizeBytes))
-        throw notCovered();
-      return await service.get?.(request);
-    } catch (error) {
-      this.#audit("readBlock", request.blockFile, request.token, error);
-      return undefined;
-    }
-  }
-
-  async readBatch(request: BatchRead, signal: AbortSignal): Promise<BatchContents> {
-    const { service, blockSizeBytes } = this.#options;
-    let [current] = request.reads;
-    try {
-      const token = await this.#verify(withRowProofs(request.token, request.reads));
-      if (request.keep === "load" && token.mayLoad !== true) throw notCovered();
-      for (current of request.reads)
-        if (!allowsRead(token, current, blockSizeBytes)) throw notCovered();
-    } catch (error) {
-      if (current !== undefined) this.#audit("readBlock", current.blockFile, request.token, error);
-      throw error;
-    }
-    return (await service.readBatch?.(request, signal)) ?? [];
   }
 
   async *read<S extends Sent = never>(
@@ -125,7 +94,8 @@ export class BlockGuard implements BlockService {
       const token = await this.#verify(withRowProofs(request.token, [request]));
       // A user who claimed to be an owner could have sole copies evicted first.
       const mayClaim = token.owner === "" || (request.purpose ?? "probe") === "probe";
-      if (!mayClaim || !allowsRead(token, request, blockSizeBytes)) throw notCovered();
+      const mayKeep = request.keep !== "load" || token.mayLoad === true;
+      if (!mayClaim || !mayKeep || !allowsRead(token, request, blockSizeBytes)) throw notCovered();
       yield* service.read(request, signal, demand);
     } catch (error) {
       this.#audit("readBlock", request.blockFile, request.token, error);

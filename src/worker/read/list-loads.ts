@@ -4,7 +4,7 @@
  * data jobs (master/replication/load-budget.ts), but it does not see the loads of a list.
  */
 import { LRUCache } from "lru-cache";
-import { type BatchRange, blockFileName } from "../../blocks/types.ts";
+import { type BlockRange, blockFileName } from "../../blocks/types.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 
 interface Load {
@@ -28,7 +28,7 @@ export class ListLoads {
   }
 
   /** Counts a range, unless loading it would evict other data of the load. Then returns false. */
-  claim(loadId: string, range: BatchRange): boolean {
+  claim(loadId: string, range: BlockRange): boolean {
     const { space, tiers, dirtyBytes } = this.#blockStore;
     const { blockFile, blockIndex, offset, length } = range;
     // Pinned data has a limit of its own.

@@ -1,13 +1,13 @@
 /**
- * Serves `get` requests from the tiers. Files stay open briefly, because opening and closing one
+ * Serves short probes from the tiers. Files stay open briefly, because opening and closing one
  * costs more than reading it.
  *
  * Invariants
  * 1. Every read is verified, so a file that has since been moved or replaced can only cause a miss.
- *    The stream that follows a miss reports any damage.
+ *    The ordinary read that follows a miss reports any damage.
  * 2. A file is closed after `openMs` and its last read, which frees the space of a deleted one.
  */
-import type { BlockGet } from "../../blocks/types.ts";
+import type { BlockRange } from "../../blocks/types.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { type CachedRead, loadCachedRead } from "../../lib/os/cached-read.ts";
 import type { ReadableFile } from "../../lib/os/guarded-file.ts";
@@ -35,7 +35,7 @@ export class SmallReads {
   }
 
   /** Returns a range of up to one unit's length, if one block or page has it. Never rejects. */
-  async read(request: BlockGet): Promise<Uint8Array | undefined> {
+  async read(request: BlockRange): Promise<Uint8Array | undefined> {
     const { length } = request;
     const cached = this.#store.stripes.find(request, request.offset, request.offset + length);
     if (cached === undefined || length === 0 || length > unitBytes) return undefined;

@@ -4,10 +4,9 @@
  */
 import type { NatsAccess } from "../../blocks/nats-connection/access.ts";
 import type { PoolOptions } from "../../blocks/nats-connection/pool.ts";
-import type { Destination } from "../../blocks/read/send-stored.ts";
+import { type Destination, lengthOf, type Part } from "../../blocks/read/send-parts.ts";
 import type { LargeWrite, ServerThreads } from "../../blocks/server.ts";
 import { forwardRevocations, trustOf } from "../../blocks/threads/security.ts";
-import type { StoredRange } from "../../blocks/types.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { type PoolThread, ThreadPool } from "../../lib/threads/pool.ts";
 import type { MainFunctions, ThreadFunctions, ThreadSettings } from "./functions.ts";
@@ -85,13 +84,13 @@ export class DataThreads implements ServerThreads {
     return count === 0 ? totalMs : totalMs + performance.now() - sinceMs;
   }
 
-  async send(range: StoredRange, destination: Destination): Promise<boolean> {
+  async send(parts: readonly Part[], destination: Destination): Promise<boolean> {
     const thread = this.pool.acquire();
     if (thread === undefined) return false;
     this.#countBusy(1);
     try {
-      await thread.call("send", range, destination);
-      this.movedBytes += range.to - range.from;
+      await thread.call("send", parts, destination);
+      this.movedBytes += lengthOf(...parts);
       return true;
     } finally {
       this.#countBusy(-1);

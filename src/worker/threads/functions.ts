@@ -1,11 +1,11 @@
 /** The calls between a worker's main thread and its data threads. */
 import type { NatsServer } from "../../blocks/nats-connection/access.ts";
-import type { Destination } from "../../blocks/read/send-stored.ts";
+import type { Destination, Part } from "../../blocks/read/send-parts.ts";
 import type { RevocationFunctions, ThreadTrust } from "../../blocks/threads/security.ts";
 import type { OpenHeader } from "../../blocks/messages.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
-import type { FlushOptions, StoredRange } from "../../blocks/types.ts";
+import type { FlushOptions } from "../../blocks/types.ts";
 import type { NatsLogin } from "../../security/nats-logins/account.ts";
 
 export interface ThreadSettings {
@@ -44,8 +44,8 @@ export interface Batch {
 }
 
 export interface ThreadFunctions extends RevocationFunctions {
-  /** Runs `sendStored`, and waits until the NATS server has the chunks. */
-  send(range: StoredRange, destination: Destination): Promise<void>;
+  /** Runs `sendParts`, and waits until the NATS server has the chunks. */
+  send(parts: readonly Part[], destination: Destination): Promise<void>;
   /** Waits for the connection to the worker's own server. */
   connect(): Promise<void>;
   /** Serves the stream until it ends, and reports its errors to the writer. */

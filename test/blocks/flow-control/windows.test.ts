@@ -155,7 +155,7 @@ describe("flow control windows", function () {
     const { read } = connect();
     await read(4 * MiB, { ufs });
     const both = () => Promise.all([read(4 * MiB, { ufs }), read(MiB)]);
-    assert.deepEqual(await messagesOf(() => times(8, both)), { read: 16, chunk: 2 * 40 });
+    assert.deepEqual(await messagesOf(() => times(8, both)), { read: 16, data: 2 * 40 });
   });
 
   it("requests likely misses all at once", async () => {

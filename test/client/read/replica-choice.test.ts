@@ -73,9 +73,9 @@ class Workers {
       if (delayMs > 0) {
         await new Promise<void>((resolve, reject) => {
           const stop = this.clock.after(delayMs, resolve);
-          signal.addEventListener("abort", () => {
+          signal!.addEventListener("abort", () => {
             stop();
-            reject(signal.reason as Error);
+            reject(signal!.reason as Error);
           });
         });
       }

@@ -12,7 +12,7 @@ import { WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { maxBatchItems, maxResolvedFiles } from "../../../src/rpc/protocol/bulk-reads.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import { firstReadOf, openRawBlocks } from "../../support/raw-blocks.ts";
+import { firstReadOf, openRawBlocks, readText } from "../../support/raw-blocks.ts";
 import { configOfUser } from "../../support/users.ts";
 import { weir, weirIn } from "../support/weir-command.ts";
 import { assertProblem, type useGatewayCluster } from "./gateway-cluster.ts";
@@ -185,7 +185,7 @@ export function describeBatches(parts: Parts): void {
       const block = await firstReadOf(client, path);
       const [worker] = await client.inodes.workers.live();
       const load = (token: typeof block.token) =>
-        raw.readBatch!(worker!.id, { reads: [block], token, keep: "load" });
+        readText(raw, worker!.id, { ...block, token, keep: "load" });
       await assert.rejects(load(block.token), { code: "PermissionDenied" });
       await assert.rejects(load({ ...block.token!, mayLoad: true }), { code: "Unauthenticated" });
     } finally {
@@ -272,7 +272,7 @@ export function describeBatches(parts: Parts): void {
   });
 
   it("refuses oversized batches at the gateway, the leader and the worker", async () => {
-    const { admin, cluster } = parts;
+    const { admin } = parts;
     const many = <T>(length: number, item: T) => Array.from({ length }, () => item);
     const invalid = { code: "InvalidArgument" } as const;
     const files = many(maxBatchItems + 1, { path: "/" });
@@ -280,11 +280,6 @@ export function describeBatches(parts: Parts): void {
     const paths = many(maxResolvedFiles + 1, { path: "/", willRead: { offset: 0, length: 0 } });
     const request = { paths };
     await assert.rejects(admin.masters.call(masterApi.resolveFiles, request, limits), invalid);
-    const block = await firstReadOf(admin, `${(await mount(parts, { large })).at}/large`);
-    const [worker] = await admin.inodes.workers.live();
-    const raw = await openRawBlocks(cluster.config, admin.masters.credentials);
-    const batch = raw.readBatch!(worker!.id, { reads: many(5, block), token: block.token });
-    await assert.rejects(batch, invalid).finally(() => raw.close());
   });
 
   it("prefetches over HTTP, so that reads no longer need the UFS", async () => {

@@ -12,6 +12,7 @@ import { inspect } from "node:util";
 import * as fc from "fast-check";
 import type { BlockConnection } from "../../../src/blocks/nats-connection/connection.ts";
 import {
+  blockRange,
   decodeMessage,
   encodeMessage,
   type Header,
@@ -21,6 +22,7 @@ import {
   streamOfInbox,
   workerSubject,
 } from "../../../src/blocks/messages.ts";
+import { headerOf } from "../../../src/blocks/read/wire-tokens.ts";
 import { maxWritesPerUser } from "../../../src/blocks/flow-control/user-streams.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { crc32 } from "../../../src/lib/codec/crc32.ts";
@@ -395,12 +397,7 @@ describe(`Fuzzing with seed ${seed}`, () => {
   async function validRead() {
     const path = `/read-${files++}`;
     await user.writeFile(path, content);
-    return {
-      ...(await firstReadOf(user, path)),
-      kind: "read",
-      ufs: undefined,
-      credit: 2 ** 20,
-    } as const;
+    return { ...(await firstReadOf(user, path)), ufs: undefined };
   }
 
   it("survives malformed and extreme block messages", async () => {
@@ -414,19 +411,28 @@ describe(`Fuzzing with seed ${seed}`, () => {
     const kinds = ["chunk", "grant", "release", "flush", "close", "error"];
     const flow = fc.array(fc.oneof(...kinds.map(extreme)), { maxLength: 3 });
     const fields = {
-      read: ["blockIndex", "blockLength", "offset", "length", "credit", "ufs"],
+      read: ["blockIndex", "blockLength", "offset", "length", "credit", "ufs", "keep", "tokenOf"],
       open: ["resumeAt", "chain", "silenceMs"],
     };
+    const extremeRange = extremeValues(blockRange, () => []);
     for (const [kind, names] of Object.entries(fields)) {
       const streams = [];
-      for (const [values, changed, later] of await cases(
-        fc.tuple(extreme(kind), fc.subarray(names, { maxLength: 2 }), flow),
+      for (const [values, range, changed, count, later] of await cases(
+        fc.tuple(
+          extreme(kind),
+          extremeRange,
+          fc.subarray(names, { maxLength: 2 }),
+          fc.nat(2),
+          flow,
+        ),
         2 * runs,
       )) {
-        const changes = Object.entries(values).filter(([name]) => changed.includes(name));
-        const valid = kind === "read" ? read : await leased();
+        const changesOf = (all: object) =>
+          Object.fromEntries(Object.entries(all).filter(([name]) => changed.includes(name)));
+        const ranges = Array.from({ length: count }, () => ({ ...read, ...changesOf(range) }));
+        const valid = kind === "read" ? headerOf(ranges, 2 ** 20) : await leased();
         streams.push({
-          stream: openStream(encodeMessage({ ...valid, ...Object.fromEntries(changes) })),
+          stream: openStream(encodeMessage({ ...valid, ...changesOf(values) })),
           later,
         });
       }

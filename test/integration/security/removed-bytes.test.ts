@@ -108,10 +108,11 @@ describe("Bytes that were removed from a file", () => {
           await assert.rejects(ask(3, 2), denied);
           await assert.rejects(ask(9, 2), denied);
           await assert.rejects(ask(0, original.length), denied);
-          const batch = (length: number) =>
-            raw.readBatch!(worker, { reads: [{ ...read, offset: 0, length }], token });
-          await batch(4);
-          await assert.rejects(batch(5), denied);
+          const together = await Promise.allSettled([ask(0, 4), ask(0, 5)]);
+          assert.deepEqual(
+            together.map((each) => (each.status === "fulfilled" ? each.value : each.reason.code)),
+            ["pin=", "PermissionDenied"],
+          );
         }
         const grants = read.token!.grants.map((grant) => ({ ...grant, ranges: undefined }));
         const forged = { ...read, token: { ...read.token!, grants } };

@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { createBlockClient } from "../../../src/blocks/client.ts";
 import type { ConnectionPool } from "../../../src/blocks/nats-connection/pool.ts";
 import { pageBytes } from "../../../src/blocks/pages.ts";
+import { readRange } from "../../../src/blocks/read/whole-range.ts";
 import type { BlockRead } from "../../../src/blocks/types.ts";
 import { unitBytes } from "../../../src/lib/codec/chunk-checksums.ts";
 import { checksummedBytes } from "../../../src/lib/codec/crc32.ts";
@@ -102,20 +103,39 @@ for (const [medium, maxThreads] of [
       }
     });
 
-    it("answers a get only with bytes that are cached and intact", async () => {
+    it("answers a short probe only with bytes that are cached and intact", async () => {
       const client = createBlockClient(pool, { clusterName, logger });
-      const get = (request: BlockRead, offset: number, length = 4096) =>
-        client.get!(worker.id, { ...request, offset, length }, () => () => undefined);
-      const stripe = await cached();
-      assert.equal(await get(stripe.request, 0), undefined);
-      for (const { request, stored } of [stripe, await dirty()]) {
+      const probe = (request: BlockRead, offset: number, length = 4096) =>
+        readRange(client, worker.id, {
+          ...request,
+          ufs: undefined,
+          purpose: "probe",
+          offset,
+          length,
+        });
+      for (const { request, stored } of [await cached(), await dirty()]) {
         for (const at of [MiB, MiB + unitBytes - 7, bytes.length - 4096 - 1234])
-          assert.ok(bytes.subarray(at, at + 4096).equals((await get(request, at))!));
-        assert.ok(bytes.subarray(-9).equals((await get(request, bytes.length - 9, 9))!));
-        assert.equal(await get(request, bytes.length - 9, 10), undefined);
-        assert.equal(await get(request, MiB, unitBytes), undefined);
+          assert.ok(bytes.subarray(at, at + 4096).equals(await probe(request, at)));
+        assert.ok(bytes.subarray(-9).equals(await probe(request, bytes.length - 9, 9)));
+        await assert.rejects(probe(request, bytes.length - 9, 10), { code: "InvalidArgument" });
         await flipByte(stored.path, MiB + 10);
-        assert.equal(await get(request, MiB), undefined);
+        await assert.rejects(probe(request, MiB), { code: "Corrupt" });
+      }
+    });
+
+    it("sends the short ranges of one request from a thread, each with its own outcome", async () => {
+      const client = createBlockClient(pool, { clusterName, logger });
+      const { request, stored } = await dirty();
+      const length = 110_000;
+      const offsets = Array.from({ length: 20 }, (_, i) => i * 2 * unitBytes);
+      const readAll = () =>
+        Promise.allSettled(
+          offsets.map((offset) => readRange(client, worker.id, { ...request, offset, length })),
+        );
+      await flipByte(stored.path, offsets[3]! + 10);
+      for (const [i, result] of (await readAll()).entries()) {
+        if (result.status === "rejected") assert.deepEqual([i, result.reason.code], [3, "Corrupt"]);
+        else assert.ok(result.value.equals(bytes.subarray(offsets[i], offsets[i]! + length)));
       }
     });
 

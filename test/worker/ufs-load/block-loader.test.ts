@@ -495,7 +495,7 @@ describe("the block loader", () => {
         const reads = order
           .slice(at + window, at + window + 1)
           .map((inode) => requestOf(inode, 0, size, size));
-        await service.readBatch({ reads, token: undefined, keep: "hint" }, never);
+        for (const each of reads) await collect(service.read({ ...each, keep: "hint" }, never));
         demanded -= storeReads.length;
         if (at >= 0) await read(order[at]!, 0, size, size);
         await loader.settle();

@@ -122,7 +122,7 @@ export const namespaceMethods = {
       paths: list(
         struct({ path: name, willRead: struct({ offset: unsigned(), length: unsigned() }) }),
       ),
-      /** As in `BatchRead`: no reader is waiting yet. `load` needs the role of a data job. */
+      /** As in `BlockRange`: no reader is waiting yet. `load` needs the role of a data job. */
       keep: appended(word("hint", "load")),
       /** For a mount: paths start here and follow no symbolic link, and `lookups` is filled. */
       parent: appended(inode),

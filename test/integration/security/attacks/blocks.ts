@@ -2,6 +2,7 @@
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
+import { readRange } from "../../../../src/blocks/read/whole-range.ts";
 import type { BlockClient, BlockRead } from "../../../../src/blocks/types.ts";
 import { WeirError } from "../../../../src/lib/errors.ts";
 import type { WorkerId } from "../../../../src/lib/ids.ts";
@@ -111,10 +112,10 @@ export const attacks: Attack[] = [
       const cached = [open, closed, written].map((read) => ({ ...read, ufs: undefined }));
       const beyond = { ...cached[0]!, blockLength: 4096, length: 4096 };
       const got = await overNats(scene, async (blocks, worker) => {
-        // A get needs an open connection.
-        await readText(blocks, worker, open);
         const get = (range: BlockRead, token: BlockRead["token"]) =>
-          blocks.get!(worker, { ...range, token }, () => () => undefined);
+          readRange(blocks, worker, { ...range, ufs: undefined, purpose: "probe", token }).catch(
+            () => undefined,
+          );
         const forgery = closed.token && { ...closed.token, signature: open.token!.signature };
         const tokens = [undefined, open.token, forgery];
         const ranges = [closed, written, beyond];
@@ -130,7 +131,11 @@ export const attacks: Attack[] = [
         [{ ...open, ufs: closed.ufs }],
       ]) {
         const contents = await overNats(scene, (blocks, worker) =>
-          blocks.readBatch!(worker, { reads, token: open.token }),
+          Promise.all(
+            reads.map((range) =>
+              readRange(blocks, worker, { ...range, token: open.token }).catch(() => undefined),
+            ),
+          ),
         );
         if (
           contents?.some((each) => typeof each === "object" && Buffer.from(each).includes(secret))
@@ -144,10 +149,9 @@ export const attacks: Attack[] = [
     goal: "cache a private object as a public file with a batch",
     async run(scene) {
       const { open, closed } = await mountFiles(scene);
-      const reads = [{ ...open, ufs: closed.ufs }];
       for (const keep of ["hint", "load"] as const) {
         await overNats(scene, (blocks, worker) =>
-          blocks.readBatch!(worker, { reads, token: open.token, keep }),
+          readRange(blocks, worker, { ...open, ufs: closed.ufs, keep }),
         );
       }
       return (await read(scene, open)) === secret;

@@ -2,10 +2,11 @@
 import assert from "node:assert/strict";
 import { text } from "node:stream/consumers";
 import { connect, type Msg, type NatsConnection } from "nats";
-import { encodeMessage, streamOfInbox } from "../../../../src/blocks/messages.ts";
+import { encodeMessage, streamOfInbox, workerSubject } from "../../../../src/blocks/messages.ts";
 import { type NatsServer, natsOptions } from "../../../../src/blocks/nats-connection/access.ts";
 import { WeirClient } from "../../../../src/client/client.ts";
 import { bufferChecksumOf } from "../../../../src/lib/codec/chunk-checksums.ts";
+import type { WorkerId } from "../../../../src/lib/ids.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
 import { loadSecrets } from "../../../../src/security/tls/credentials.ts";
 import { NatsAccount } from "../../../../src/security/nats-logins/account.ts";
@@ -156,9 +157,9 @@ export const attacks: Attack[] = [
   overNats("answer the admin's read as a worker, with forged bytes", async (scene) => {
     const read = await adminsFile(scene);
     const forged = Buffer.alloc(content.length, "x");
-    const chunk = { kind: "chunk", offset: 0, crc: bufferChecksumOf(forged), last: true } as const;
+    const part = { range: 0, offset: 0, length: forged.length, crc: bufferChecksumOf(forged) };
     const isListening = await listen(scene.nats, `${root}.w.*.read.*.*`, (message) =>
-      message.respond(encodeMessage(chunk, forged)),
+      message.respond(encodeMessage({ kind: "data", parts: [part] }, forged)),
     );
     // Let the intruder win the race against the real worker.
     const worker = scene.cluster.workers[0]!;
@@ -198,7 +199,8 @@ export const attacks: Attack[] = [
     ...overNats("make a worker publish to a forged reply subject", async (scene) => {
       const { nats, id, cluster } = scene;
       const inbox = await adminsInbox(scene);
-      const flow = `${root}.w.${String((await cluster.workers[0]!.ready())["worker"])}.flow.${id}`;
+      const worker = (await cluster.workers[0]!.ready())["worker"] as WorkerId;
+      const flow = `${workerSubject(cluster.config.clusterName, worker)}.flow.${id}`;
       nats.publish(`${flow}.1`, alive, { reply: inbox.subject });
       // The worker answers in order.
       const reply = `${root}.r.${id}.2`;

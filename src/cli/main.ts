@@ -2,6 +2,7 @@
 import { WeirClient } from "../client/client.ts";
 import { WeirError } from "../lib/errors.ts";
 import { silentLogger } from "../lib/logger.ts";
+import { applyMemoryLimit } from "../lib/memory/settings.ts";
 import { packageVersion, programFile } from "../lib/package.ts";
 import type { CliContext } from "./context.ts";
 import { runProgram } from "./program.ts";
@@ -53,6 +54,7 @@ const context: CliContext = {
     return controller.signal;
   },
   connect: async (config) => {
+    applyMemoryLimit(config, "client");
     const client = await WeirClient.connect({
       config,
       logger: silentLogger,

@@ -1,5 +1,6 @@
 /** Sets up a client's master connection, session, change feed and block transport. */
 import { ThreadedBlockClient } from "../blocks/threads/threaded-client.ts";
+import { cacheEntriesOf } from "../lib/memory/settings.ts";
 import { defaultDataThreads } from "../lib/os/cpu-limit.ts";
 import { createBlockClient } from "../blocks/client.ts";
 import { ConnectionPool } from "../blocks/nats-connection/pool.ts";
@@ -120,7 +121,8 @@ export async function openConnection(options: ClientOptions): Promise<Connection
       ),
   };
   const watches = new Watches(clock);
-  const cache = new MetadataCache(clock, config.client.cacheEntries, watches);
+  const cacheEntries = cacheEntriesOf(config, options.leases === true);
+  const cache = new MetadataCache(clock, cacheEntries, watches);
   const dataSets = new Grants({
     cache,
     clock,
@@ -154,7 +156,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
       cache.putPostOpAttributes(postOpAttributes, options),
   });
   session.whenExpired(() => watches.setSession(undefined));
-  const capacity = leasedPerCacheEntry * config.client.cacheEntries;
+  const capacity = leasedPerCacheEntry * cacheEntries;
   const leaseHolder =
     options.leases === true
       ? new LeaseHolder({ masters, session, cache, clock, capacity, watches })

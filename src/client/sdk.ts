@@ -13,6 +13,7 @@
 import { loadConfig } from "../lib/config/config.ts";
 import { findConfig, readConfig } from "../lib/config/find-config.ts";
 import type { WeirError } from "../lib/errors.ts";
+import { applyMemoryLimit } from "../lib/memory/settings.ts";
 import { silentLogger } from "../lib/logger.ts";
 import type {
   Caller,
@@ -234,6 +235,8 @@ export async function connect(options: ConnectOptions = {}): Promise<Weir> {
     namesMasters && !(configFile ?? process.env["WEIR_CONFIG"])
       ? loadConfig({ environment: process.env, flags: settings })
       : readConfig(place, findConfig(place, configFile), settings);
+  // The limit belongs to the process, so a client without one leaves that of another in force.
+  if (config.memoryLimitBytes !== undefined) applyMemoryLimit(config, "client");
   const client = await WeirClient.connect({
     config,
     logger: silentLogger,

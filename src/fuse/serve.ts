@@ -28,7 +28,9 @@ import { type RunningMount, startFuse } from "./server.ts";
 import { SessionFile } from "./session-file.ts";
 import { awaitTurn, crash, onHandOver, saveLine, notifySupervisor } from "./supervisor/link.ts";
 import { inheritedDescriptor } from "./supervisor/protocol.ts";
-import { retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
+import { reclaimMemory } from "../lib/memory/reclaim.ts";
+import { applyMemoryLimit } from "../lib/memory/settings.ts";
+import { collectGarbage, retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import { followCluster, restartAfterRestore } from "./cluster-changes.ts";
 import type { MountThreads } from "./threads/functions.ts";
@@ -61,6 +63,8 @@ async function main(): Promise<void> {
     ...settingsOfOptions(values.options ?? "", values.sloppy),
   };
   const { config, remounted } = await configOfMount(values.config, flags, values.remount);
+  applyMemoryLimit(config, "mount");
+  reclaimMemory(collectGarbage);
   if (values.log !== undefined) await new RotatedLog(values.log, config.logs).start().check();
   const logger = createLogger("fuse", config.logLevel);
   const monitor = await serveMonitor({ role: "mount", config, logger });

@@ -3,6 +3,7 @@ import { parseArgs } from "node:util";
 import { createLogger } from "../lib/logger.ts";
 import { configOfProcess, die, endOnBugs, reportReady, stopOnSignals } from "../lib/os/process.ts";
 import { retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
+import { limitMemory } from "./memory.ts";
 import { runChild } from "./pool/child.ts";
 import { startGateway } from "./server.ts";
 
@@ -31,6 +32,7 @@ async function main(): Promise<void> {
     "gateway.port": asNumber(values.port),
     "gateway.s3Port": asNumber(values["s3-port"]),
   });
+  limitMemory(config);
   const logger = createLogger("gateway", config.logLevel);
   const { drain, stop, ...addresses } = await startGateway(config, logger);
   stopOnSignals({ prepare: drain, stop, logger, operation });

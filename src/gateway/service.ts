@@ -5,6 +5,7 @@ import { ReadBudget, readMemoryBytes } from "../client/read/read-budget.ts";
 import { WriteMemory } from "../client/write/budget.ts";
 import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
+import { memoryFor } from "../lib/memory/limit.ts";
 import type { Logger } from "../lib/logger.ts";
 import { Monitor } from "../metrics/monitor.ts";
 import { httpObserver } from "../metrics/requests.ts";
@@ -22,7 +23,7 @@ import { S3Server } from "./s3/server/server.ts";
 import { TokenVerifier } from "./token-verifier.ts";
 
 /** Write buffers are smaller than a mount's, because a gateway runs the uploads of many users. */
-const writeLimits = { writerBytes: 24 * 1024 * 1024, totalBytes: 96 * 1024 * 1024 };
+const writerBytes = 24 * 1024 * 1024;
 
 export interface Service {
   readonly gateway: Gateway;
@@ -60,7 +61,8 @@ export async function startService(
     // Clients get half of the read-ahead memory. The other half is for the buffers of HTTP
     // responses, which also read ahead.
     reads: new ReadBudget(readMemoryBytes(config) / 2),
-    writes: new WriteMemory(writeLimits),
+    // The rest is for the bodies of requests, and for hashing them.
+    writes: new WriteMemory({ writerBytes, totalBytes: memoryFor("writes") * 0.6 }),
   };
   const clients: ClientPool = new ClientPool({
     connect: (token) => {

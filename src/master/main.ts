@@ -2,6 +2,8 @@
 import { parseArgs } from "node:util";
 import { hasLeader, requireLatestRestore } from "../client/monitoring/outdated-masters.ts";
 import { createLogger } from "../lib/logger.ts";
+import { reclaimMemory } from "../lib/memory/reclaim.ts";
+import { applyMemoryLimit } from "../lib/memory/settings.ts";
 import { retainCompiledCode } from "../lib/os/gc-tuning.ts";
 import { configOfProcess, die, endOnBugs, reportReady, stopOnSignals } from "../lib/os/process.ts";
 import { lowerHelpers } from "../lib/os/thread-priority.ts";
@@ -21,6 +23,8 @@ async function main(): Promise<void> {
     },
   });
   const config = await configOfProcess(values.config, { "security.insecure": values.insecure });
+  applyMemoryLimit(config, "master");
+  reclaimMemory();
   await lowerHelpers();
   const name = values.name ?? config.masters[0]!.name;
   const logger = createLogger(name, config.logLevel);

@@ -15,6 +15,7 @@ import {
   masterNamed,
 } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
+import { masterMemoryOf } from "../lib/memory/settings.ts";
 import type { Logger } from "../lib/logger.ts";
 import { packageVersion } from "../lib/package.ts";
 import { openThreadedFiles } from "../journal/files.ts";
@@ -229,7 +230,7 @@ async function openStorage(
     directory: join(directory, "state"),
     clock,
     logger,
-    cacheBytes: config.master.cacheBytes,
+    cacheBytes: masterMemoryOf(config).cacheBytes,
     scrubs: true,
     onFailure,
   });
@@ -393,7 +394,7 @@ function startRaft(
     electionTicks: config.master.electionTicks,
     maxGraceTicks: config.master.electionGraceTicks,
     retainedEntries: config.master.retainedEntries,
-    retainedBytes: config.master.retainedBytes,
+    retainedBytes: masterMemoryOf(config).retainedBytes,
     snapshotDirectory: join(config.master.dataDir, "incoming"),
     onStatus: (status) => leadership.update(status),
     onFatal,

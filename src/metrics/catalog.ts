@@ -22,6 +22,8 @@ const common = {
   weir_build_info: gauge("Always 1. The labels describe the process.", "role", "version"),
   weir_ready: gauge("1 if /readyz succeeds, otherwise 0."),
   weir_event_loop_busy_seconds_total: counter("Time that the main thread was not idle."),
+  weir_memory_limit_bytes: gauge("The memory limit in force."),
+  weir_memory_anonymous_bytes: gauge("The memory that counts toward the limit (`RssAnon`)."),
   weir_cpu_wait_ratio: gauge("Share of the last 10 s that the main thread waited for a CPU."),
   weir_cpu_throttled_ratio: gauge(
     "Share of the scheduling periods of the last 10 s in which a cgroup's CPU limit was reached.",

@@ -11,6 +11,8 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import { Registry } from "prom-client";
 import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
+import { memoryLimitBytes } from "../lib/memory/limit.ts";
+import { anonymousBytes } from "../lib/memory/reclaim.ts";
 import { cpuUse, isStarved } from "../lib/os/cpu-starvation.ts";
 import { packageVersion } from "../lib/package.ts";
 import { readTextFile } from "../lib/user-text.ts";
@@ -59,6 +61,8 @@ export class Monitor {
       "weir_event_loop_busy_seconds_total",
       () => performance.eventLoopUtilization().active / 1000,
     );
+    metrics.collect("weir_memory_limit_bytes", memoryLimitBytes);
+    metrics.collect("weir_memory_anonymous_bytes", anonymousBytes);
     metrics.collect("weir_cpu_wait_ratio", () => cpuUse().waitPercent / 100);
     metrics.collect("weir_cpu_throttled_ratio", () => cpuUse().throttledPercent / 100);
     metrics.collect("weir_cpu_starved", () => isStarved(cpuUse()));

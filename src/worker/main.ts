@@ -7,7 +7,10 @@ import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { exitCodeOf } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
+import { reclaimMemory } from "../lib/memory/reclaim.ts";
+import { applyMemoryLimit } from "../lib/memory/settings.ts";
 import {
+  collectGarbage,
   postponeWasmOptimization,
   retainCompiledCode,
   tuneHeapGrowth,
@@ -34,6 +37,8 @@ async function main(): Promise<void> {
   retainCompiledCode();
   postponeWasmOptimization();
   const config = await configOfProcess(values.config, { "security.insecure": values.insecure });
+  applyMemoryLimit(config, "worker");
+  reclaimMemory(collectGarbage);
   if (values.config !== undefined) {
     config.worker.hiddenPaths = [...config.worker.hiddenPaths, resolve(values.config)];
   }

@@ -9,6 +9,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { followMasters } from "../../security/joining/known-masters.ts";
 import { loadCredentials } from "../../security/tls/credentials.ts";
 import type { Gateway } from "../context.ts";
+import { limitMemory } from "../memory.ts";
 import { type Service, startService } from "../service.ts";
 import { sharedMapNames } from "../shared-map.ts";
 import { LocalMember } from "./member.ts";
@@ -33,6 +34,7 @@ export async function runChild(): Promise<void> {
 
 async function start({ release, config, revocations }: Start): Promise<Service> {
   assertRelease(release, operation);
+  limitMemory(config);
   const credentials = loadCredentials(config, "gateway");
   followMasters(config, (masters) => credentials?.revocations.followMajorityOf(masters));
   credentials?.revocations.restore(revocations);

@@ -1,5 +1,7 @@
 /** Decides how many processes a gateway runs, and how many connections each may keep. Pure. */
 import type { Config } from "../../lib/config/config.ts";
+import { defaultMemoryLimitBytes } from "../../lib/memory/limit.ts";
+import { planMemory } from "../../lib/memory/settings.ts";
 
 export const tickMs = 250;
 /** The pool grows when a process with several active connections stays this busy. */
@@ -8,10 +10,14 @@ const growth = { busyRatio: 0.5, ticks: 1000 / tickMs };
 const shrinkage = { busyRatio: 0.25, ticks: 30_000 / tickMs };
 /** Every process has its own sessions and connections, which the whole cluster pays for. */
 const maxDefaultProcesses = 16;
-/** The heap, buffers and caches of a busy process, apart from `client.readAheadBytes`. */
-const processBytes = 640 * 1024 * 1024;
-/** Only downloads from a distant UFS need more read-ahead. */
-const typicalReadBytes = 128 * 1024 * 1024;
+const MiB = 1024 * 1024;
+/** The default memory limit of a process, unless the machine has less, or much more. */
+const usualProcessBytes = 768 * MiB;
+
+interface Machine {
+  readonly cores: number;
+  readonly memoryBytes: number;
+}
 
 /** Numbers of processes, including the primary. */
 export interface PoolLimits {
@@ -19,11 +25,17 @@ export interface PoolLimits {
   readonly max: number;
 }
 
-export function poolLimits(
-  { gateway, client }: Config,
-  { cores, memoryBytes }: { readonly cores: number; readonly memoryBytes: number },
-): PoolLimits {
-  const byMemory = memoryBytes / (processBytes + (client.readAheadBytes ?? typicalReadBytes));
+/** Returns the default memory limit of each process. A full pool gets a quarter of a large machine. */
+export function defaultProcessBytes({ cores, memoryBytes }: Machine): number {
+  const share = memoryBytes / 4 / Math.min(Math.max(1, cores), maxDefaultProcesses);
+  const least = Math.max(512 * MiB, Math.min(usualProcessBytes, memoryBytes));
+  return Math.floor(Math.max(least, Math.min(share, defaultMemoryLimitBytes(memoryBytes))));
+}
+
+export function poolLimits(config: Config, machine: Machine): PoolLimits {
+  const [{ gateway }, { cores, memoryBytes }] = [config, machine];
+  const { limitBytes } = planMemory(config, "gateway", defaultProcessBytes(machine));
+  const byMemory = memoryBytes / limitBytes;
   const affordable = cores <= 2 ? 1 : Math.floor(Math.min(cores, byMemory, maxDefaultProcesses));
   const max = gateway.processes ?? Math.max(gateway.minProcesses, affordable);
   return { min: Math.min(gateway.minProcesses, max), max };

@@ -19,6 +19,7 @@ import { accessIn } from "./access.ts";
 import { oidcSchema } from "./oidc-config.ts";
 import { WeirError } from "../errors.ts";
 import { compileGlob } from "../glob.ts";
+import { minMemoryLimitBytes } from "../memory/limit.ts";
 import { redactUri } from "../redact-uri.ts";
 import { duration, interval, size } from "../units.ts";
 
@@ -84,6 +85,11 @@ export const configSchema = z
     /** Minimum severity of log messages. */
     logLevel: z.enum(["debug", "info", "warn", "error"]).default("info"),
     /**
+     * [Memory limit](../operations/sizing.md#memory) of each process, without a worker's tiers. At least
+     * 256 MiB. Default: an eighth of the machine's or container's memory, from 512 MiB to 16 GiB.
+     */
+    memoryLimitBytes: measure(size, minMemoryLimitBytes).optional(),
+    /**
      * [Rotation](../operations/processes.md#log-files) of the log files of `weir start`, joined
      * hosts and mounts in the background.
      */
@@ -127,10 +133,16 @@ export const configSchema = z
         electionGraceTicks: z.number().int().min(0).default(144),
         /** @internal Maximum number of applied log entries retained for slow followers. */
         retainedEntries: z.number().int().min(1).default(50_000),
-        /** Maximum size of the log entries kept for slow followers, in memory and on disk. */
-        retainedBytes: bytes.prefault("128MiB"),
-        /** Memory for cached metadata. LevelDB's block cache takes up to half as much again. */
-        cacheBytes: bytes.prefault("128MiB"),
+        /**
+         * Maximum size of the log entries kept for slow followers, in memory and on disk. Default: 128 MiB,
+         * or less under a memory limit below 512 MiB.
+         */
+        retainedBytes: bytes.optional(),
+        /**
+         * Memory for cached metadata. LevelDB's block cache takes up to half as much again. Default: as for
+         * `retainedBytes`.
+         */
+        cacheBytes: bytes.optional(),
         /** @internal Size of one journal segment file. */
         segmentBytes: bytes.prefault("64MiB"),
         /** Metadata writes fail with `DiskFull` when free disk space is below this. */
@@ -261,7 +273,8 @@ export const configSchema = z
         host: host.default("127.0.0.1"),
         /**
          * Maximum number of threads that serve large reads and writes. They start on demand; 0 turns
-         * them off. Default: none with up to two cores, and otherwise half of the CPU limit, up to 8.
+         * them off. Default: none with up to two cores, and otherwise half of the CPU limit, as far as
+         * the memory limit allows.
          */
         dataThreads: z.number().int().min(0).max(64).optional(),
         /**
@@ -521,12 +534,14 @@ export const configSchema = z
         directoryAtime: z.boolean().default(true),
         /**
          * Maximum number of names, and of inodes, in the client's metadata cache. A FUSE mount also
-         * caches listings of leased directories, with up to four times this many entries.
+         * caches listings of leased directories, with up to four times this many entries. Default:
+         * 100,000, or less under a memory limit below 2.5 GiB.
          */
-        cacheEntries: z.number().int().min(1000).max(5_000_000).default(100_000),
+        cacheEntries: z.number().int().min(1000).max(5_000_000).optional(),
         /**
          * Maximum number of threads that transfer large reads and writes. They start on demand; 0 turns
-         * them off. Default: none with up to two cores, and otherwise half of the CPU limit, up to 8.
+         * them off. Default: none with up to two cores, and otherwise half of the CPU limit, as far as
+         * the memory limit allows.
          */
         dataThreads: z.number().int().min(0).max(64).optional(),
         /** Total memory for read-ahead and prefetched files. Default: a quarter of the memory limit. */

@@ -37,6 +37,7 @@ const values: Readonly<Record<string, (text: string) => Settings>> = {
   cache: (text) => ({ "fuse.kernelCacheMs": text }),
   outage_timeout: (text) => ({ "client.outageTimeoutMs": text }),
   cache_entries: (text) => ({ "client.cacheEntries": numberIn(text) }),
+  memory: (text) => ({ memoryLimitBytes: text }),
   read_ahead: (text) => ({ "client.readAheadBytes": text }),
   transport: (text) => ({ "fuse.transport": text }),
   passthrough: (text) => ({ "fuse.passthrough": text }),
@@ -95,7 +96,7 @@ export function isRemount(options: string): boolean {
 
 export function remountOf(settings: Settings): Remount {
   const keys = new Set(kernelFlags.flatMap((name) => Object.keys(flags[name]!)));
-  const mayChange = (key: string) => keys.has(key) || key.startsWith("client.");
+  const mayChange = (key: string) => keys.has(key) || key.startsWith("client.") || key === "memoryLimitBytes";
   const entries = Object.entries(settings);
   return {
     changed: Object.fromEntries(entries.filter(([key]) => mayChange(key))),

@@ -10,9 +10,13 @@ import { getEnvironmentData, setEnvironmentData } from "node:worker_threads";
 
 const MiB = 1024 * 1024;
 /** Threads inherit this entry of the environment data when they start. */
-const key = "weir.memoryLimitBytes";
+const key = "weir.memory";
 
-/** Fifteenths of the limit, after the part for code, the main thread's heap, and garbage. */
+export const minMemoryLimitBytes = 256 * MiB;
+/** A busy data thread's heap, garbage and NATS buffers. */
+export const dataThreadBytes = 24 * MiB;
+
+/** Fifteenths of `usableBytes`. */
 const shares = {
   /** Read-ahead windows and prefetched files; in a worker, downloads and reads in flight. */
   reads: 5,
@@ -25,6 +29,12 @@ const shares = {
 } as const;
 
 export type MemoryPart = keyof typeof shares;
+export const memoryParts = Object.keys(shares) as MemoryPart[];
+
+export interface MemoryPlan {
+  readonly limitBytes: number;
+  readonly parts: Readonly<Record<MemoryPart, number>>;
+}
 
 /** Returns the memory of the machine, or of the container if that has less. */
 export function machineMemoryBytes(): number {
@@ -36,18 +46,37 @@ export function defaultMemoryLimitBytes(machineBytes = machineMemoryBytes()): nu
   return Math.floor(Math.min(Math.max(machineBytes / 8, 512 * MiB), 16 * 1024 * MiB));
 }
 
-/** Sets this process's limit, or restores the default. Call it before anything asks for its part. */
+/** Returns what a limit leaves after code, the main thread's heap, and garbage. */
+export function usableBytes(limitBytes: number): number {
+  return limitBytes - (96 * MiB + limitBytes / 16);
+}
+
+export function usualPlan(limitBytes: number): MemoryPlan {
+  const bytesOf = (part: MemoryPart) => Math.floor((usableBytes(limitBytes) * shares[part]) / 15);
+  const parts = Object.fromEntries(memoryParts.map((part) => [part, bytesOf(part)]));
+  return { limitBytes, parts: parts as MemoryPlan["parts"] };
+}
+
+/** Call it before anything asks for its part; see settings.ts. */
+export function setMemoryPlan(plan: MemoryPlan): void {
+  setEnvironmentData(key, plan);
+}
+
+/** Sets this process's limit with the usual shares, or restores the default. */
 export function setMemoryLimit(bytes: number | undefined): void {
-  setEnvironmentData(key, bytes ?? defaultMemoryLimitBytes());
+  setMemoryPlan(usualPlan(bytes ?? defaultMemoryLimitBytes()));
+}
+
+function currentPlan(): MemoryPlan {
+  if (getEnvironmentData(key) === undefined) setMemoryLimit(undefined);
+  return getEnvironmentData(key) as MemoryPlan;
 }
 
 export function memoryLimitBytes(): number {
-  if (getEnvironmentData(key) === undefined) setMemoryLimit(undefined);
-  return getEnvironmentData(key) as number;
+  return currentPlan().limitBytes;
 }
 
 /** Returns the bytes that all users of a part may hold together, in all threads. */
 export function memoryFor(part: MemoryPart): number {
-  const runtimeBytes = 96 * MiB + memoryLimitBytes() / 16;
-  return Math.floor(((memoryLimitBytes() - runtimeBytes) * shares[part]) / 15);
+  return currentPlan().parts[part];
 }

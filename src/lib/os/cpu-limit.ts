@@ -5,6 +5,7 @@
  */
 import { availableParallelism } from "node:os";
 import { dirname, join } from "node:path";
+import { dataThreadBytes, memoryFor } from "../memory/limit.ts";
 import { cpuStatFiles, readOrEmpty } from "./cpu-starvation.ts";
 
 /** Returns the usable cores, by CPU affinity and by the quota of each cgroup. It can be fractional. */
@@ -24,6 +25,7 @@ export function cpuLimit(read = readOrEmpty, cores = availableParallelism()): nu
  * Returns the default size of a pool of data threads. Half of the cores remain for the main thread,
  * NATS and the programs. On two cores, passing work between threads costs more than it gains.
  */
-export function defaultDataThreads(cores = cpuLimit()): number {
-  return cores <= 2 ? 0 : Math.min(8, Math.ceil(cores / 2));
+export function defaultDataThreads(cores = cpuLimit(), memoryBytes = memoryFor("threads")): number {
+  const affordable = Math.floor(memoryBytes / dataThreadBytes);
+  return cores <= 2 ? 0 : Math.min(Math.ceil(cores / 2), affordable);
 }

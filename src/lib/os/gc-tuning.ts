@@ -4,6 +4,7 @@
  * the flags that are set at that time.
  */
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
+import { runInNewContext } from "node:vm";
 
 const largeHeapBytes = 96 * 2 ** 20;
 
@@ -36,4 +37,16 @@ export function retainCompiledCode(): void {
  */
 export function postponeWasmOptimization(): void {
   setFlagsFromString("--wasm-tiering-budget=2000000000");
+}
+
+let collector: (() => void) | undefined;
+
+/** Runs a full collection. Unlike V8's memory reducer, it keeps compiled code. */
+export function collectGarbage(): void {
+  if (collector === undefined) {
+    setFlagsFromString("--expose-gc");
+    collector = runInNewContext("globalThis.gc") as (() => void) | undefined;
+    setFlagsFromString("--no-expose-gc");
+  }
+  collector?.();
 }

@@ -12,6 +12,12 @@ import { Channel, type Functions } from "./channel.ts";
 import { policies } from "../retry/policies.ts";
 import { Retry } from "../retry/retry.ts";
 
+/**
+ * A small young generation makes V8 free a thread's buffers early. The old generation normally holds
+ * a few MiB; its limit only ends a thread that leaks.
+ */
+const resourceLimits = { maxYoungGenerationSizeMb: 6, maxOldGenerationSizeMb: 256 };
+
 export interface ThreadPoolOptions {
   /** The threads' entry point, which calls `serveThread`. scripts/build.sh must list it. */
   readonly module: string;
@@ -142,7 +148,7 @@ export class ThreadPool<Remote extends Functions<Remote>> {
     const data = { release: runningRelease, settings: settings() };
     // Piping each thread's output to the program's would make Node warn of too many listeners.
     const output = { stdout: true, stderr: true };
-    const worker = startThread(module, { name: "data", workerData: data, ...output });
+    const worker = startThread(module, { name: "data", workerData: data, resourceLimits, ...output });
     const thread = new PoolThread<Remote>(worker);
     this.threads.add(thread);
     worker.on("error", (error) => this.#onFailure(error));

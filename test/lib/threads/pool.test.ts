@@ -85,6 +85,8 @@ describe("the CPU limit", () => {
   });
 
   it("gives a small pod no data threads", () => {
-    assert.deepEqual([0.5, 2, 4, 64].map(defaultDataThreads), [0, 0, 2, 8]);
+    const withMemory = (cores: number) => defaultDataThreads(cores, 2 ** 32);
+    assert.deepEqual([0.5, 2, 4, 64].map(withMemory), [0, 0, 2, 32]);
+    assert.equal(defaultDataThreads(64, 100 * 2 ** 20), 4);
   });
 });

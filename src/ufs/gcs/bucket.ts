@@ -17,7 +17,7 @@ import { connectionError } from "../errors.ts";
 import { discard } from "../http/client.ts";
 import { below, compareKeys } from "../object-store/keys.ts";
 import type { StoreOptions } from "../object-store/options.ts";
-import { sendWhole, smallestPartBytes } from "../object-store/parts.ts";
+import { sendWhole, smallestPartBytes, untimed } from "../object-store/parts.ts";
 import type { ObjectProperties, PropertyRequests } from "../object-store/properties.ts";
 import {
   type Head,
@@ -42,6 +42,7 @@ import {
   type Query,
   unexpectedResponse,
 } from "./api.ts";
+import { CompositeUploads } from "./composite-upload.ts";
 import { download } from "./download.ts";
 import { Folders } from "./folders.ts";
 import {
@@ -85,6 +86,7 @@ export class GcsBucket extends ObjectStore {
   readonly #api: JsonApi;
   readonly #acls: AclKeeper;
   readonly #folders: Folders;
+  readonly #composites: CompositeUploads;
 
   readonly properties: PropertyRequests = {
     of: ({ head }) => Promise.resolve(propertiesOf((head as GcsHead).resource)),
@@ -103,6 +105,11 @@ export class GcsBucket extends ObjectStore {
     super();
     this.#api = api;
     this.#folders = new Folders(api);
+    this.#composites = new CompositeUploads(
+      api,
+      (key, call, send) => this.#change(key, call, send, { assumed: { generation: 0 } }),
+      (operation) => this.#probe(operation),
+    );
     this.root = root;
     this.options = options;
     const warning = `Cannot keep ACLs in gs://${api.bucket}, so objects that are changed through Weir become private. Hint: grant roles/storage.objectAdmin`;
@@ -194,13 +201,13 @@ export class GcsBucket extends ObjectStore {
       if (upload.size <= smallestPartBytes) {
         return await sendWhole(source, call, (body) => this.#putWhole(key, properties, body, call));
       }
-      const send = (ifGenerationMatch: string | number) =>
-        uploadInChunks(
-          this.#api,
-          { key, properties, acls: this.#acls, ifGenerationMatch },
-          source,
-          call,
-        );
+      const isComposite = await untimed(upload, this.#composites.suits(key, upload, operation));
+      const send = (ifGenerationMatch: string | number) => {
+        const object = { key, properties, acls: this.#acls, ifGenerationMatch };
+        return isComposite
+          ? this.#composites.upload(object, source, call)
+          : uploadInChunks(this.#api, object, source, call);
+      };
       // The source can be read only once.
       return await this.#change(key, call, send, { attempts: 1 });
     } catch (thrown) {

@@ -4,6 +4,11 @@ import type { IncomingHttpHeaders, IncomingMessage } from "node:http";
 import { gzipSync } from "node:zlib";
 import { type Bucket, CRC32C, type FileMetadata } from "@google-cloud/storage";
 import { stagingPath } from "../../../src/lib/reserved-names.ts";
+import { AclKeeper } from "../../../src/ufs/gcs/acls.ts";
+import { JsonApi } from "../../../src/ufs/gcs/api.ts";
+import { CompositeUploads } from "../../../src/ufs/gcs/composite-upload.ts";
+import { HttpClient } from "../../../src/ufs/http/client.ts";
+import { UploadMemory } from "../../../src/ufs/object-store/upload-memory.ts";
 import { fingerprintAt, propertiesOf, resourceOf } from "../../../src/ufs/gcs/resources.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
@@ -160,7 +165,67 @@ describe("A Google Cloud Storage bucket as UFS", function () {
     assert.ok(content.equals(await readWhole(ufs, "f")));
   });
 
+  describe("with a large upload", () => {
+    const content = Buffer.alloc(129 * mebibyte, randomBytes(1001));
+    const write = (expected?: null) =>
+      ufs.write("d/f", chunksOf(content), { size: content.length, expected, attributes: { mode: 0o600 } });
+    const keys = async () => (await bucket.getFiles())[0].map(({ name }) => name);
+    const isComponent = (request: TappedRequest) =>
+      queryOf(request)["name"]?.startsWith("data/d/.weir-tmp-") === true;
+
+    it("sends components concurrently, and composes them conditionally", async () => {
+      const together = Promise.withResolvers<boolean>();
+      tap.beforeCall = async (request) => {
+        if (tap.requests.filter(isComponent).length === 4) together.resolve(true);
+        return !isComponent(request) || together.promise;
+      };
+      const fingerprint = await write(null);
+      const stat = await ufs.stat("d/f");
+      assert.deepEqual([stat?.fingerprint, stat?.mode], [fingerprint, 0o600]);
+      assert.equal(queryOf(sent("POST").at(-1)!)["ifGenerationMatch"], "0");
+      assert.ok(content.equals(await readWhole(ufs, "d/f")));
+      assert.deepEqual(await keys(), ["data/d/f"]);
+    });
+
+    it("keeps an object that arrives meanwhile, and deletes its components", async () => {
+      tap.beforeCall = async ({ path }) =>
+        !path.endsWith("/compose") || putOutside("d/f", "theirs").then(() => answer(412));
+      await assert.rejects(write(null), { code: "Conflict" });
+      assert.deepEqual([await read("d/f"), await keys()], ["theirs", ["data/d/f"]]);
+    });
+
+    it("uses chunks after the bucket has refused a component", async () => {
+      tap.beforeCall = async (request) => !isComponent(request) || answer(403);
+      await assert.rejects(write(), { code: "Busy" });
+      await write();
+      assert.deepEqual([sent("PUT").length, await keys()], [9, ["data/d/f"]]);
+    });
+
+    it("composes more than 32 components in two steps", async () => {
+      const api = new JsonApi({
+        http: await HttpClient.create(undefined),
+        origin: tap.endpoint,
+        bucket: bucket.name,
+        authorize: async () => ({}),
+      });
+      const uploads = new CompositeUploads(api, (_key, _call, send) => send(0), assert.fail);
+      const acls = new AclKeeper(assert.fail, assert.fail);
+      const bytes = randomBytes(70);
+      await uploads
+        .upload({ key: "data/f", properties: {}, acls, ifGenerationMatch: 0 }, chunksOf(bytes), {
+          size: bytes.length,
+          partBytes: 1,
+          memory: new UploadMemory(mebibyte),
+          operation: "Cannot write",
+        })
+        .finally(() => api.close());
+      assert.deepEqual([await readWhole(ufs, "f"), await keys()], [bytes, ["data/f"]]);
+      assert.equal(tap.requests.filter(({ path }) => path.endsWith("/compose")).length, 4);
+    });
+  });
+
   it("sends 5 TiB in chunks of 16 MiB, repeats what was not kept, and cancels", async () => {
+    await putOutside("f", "old", { storageClass: "NEARLINE" });
     const [size, abort, zeros] = [5 * 2 ** 40, new AbortController(), Buffer.alloc(mebibyte)];
     let readBytes = 0;
     async function* endless() {

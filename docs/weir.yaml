@@ -6,6 +6,8 @@
 clusterName: weir
 # Minimum severity of log messages. One of debug, info, warn, error.
 logLevel: info
+# Memory limit of each process, without a worker's tiers. Default: an eighth of the memory.
+# memoryLimitBytes: 2GiB
 
 # Addresses of the masters. A new cluster needs 1, 3, 5 or 7, and a majority must be running. Use
 # `weir cluster` to change the members later.
@@ -22,9 +24,9 @@ master:
   # timeout. 0 keeps the timeout fixed.
   electionGraceTicks: 144
   # Maximum size of the log entries kept for slow followers, in memory and on disk.
-  retainedBytes: 128MiB
+  # retainedBytes: 128MiB
   # Memory for cached metadata. LevelDB's block cache takes up to half as much again.
-  cacheBytes: 128MiB
+  # cacheBytes: 128MiB
   # Metadata writes fail with `DiskFull` when free disk space is below this.
   reservedDiskBytes: 64MiB
   # Time after which an unresponsive client loses its leases and locks.
@@ -171,7 +173,7 @@ client:
   # Whether reads update access times, as with the mount(8) options of these names.
   atime: relatime
   # Maximum number of names, and of inodes, in the client's metadata cache.
-  cacheEntries: 100000
+  # cacheEntries: 100000
 
 # Authentication and access control.
 security:

@@ -6,6 +6,7 @@
 import { AwakeClock } from "../lib/awake-clock.ts";
 import { systemRandom } from "../lib/clock.ts";
 import { WeirError } from "../lib/errors.ts";
+import { cacheEntriesOf } from "../lib/memory/settings.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import { Transfers } from "./batch/transfers.ts";
 import { Commits } from "./commit/commits.ts";
@@ -141,14 +142,15 @@ function makeReadSources(options: InodeClientOptions, { readBytes, byMount }: Cl
     distance: (id) => distanceTo(workers.get(id)?.address, local.sharesNow(id)),
     distrusts: (id) => workers.distrusts(id) || workers.isSilent(id),
   });
-  const pages = new LocatedPages(clock, config.client);
+  const cacheEntries = cacheEntriesOf(config, true);
+  const pages = new LocatedPages(clock, { cacheEntries });
   const owners = new Owners({ workers, sharing: local.sharing, replicas, zone, machine });
   const choice = { workers, owners, replicas, pages };
   const layouts = new Layouts({
     masters,
     clock,
     cache,
-    cacheEntries: config.client.cacheEntries,
+    cacheEntries,
     operationTimeoutMs,
     recoveryWaitMs,
     readType: config.client.readType,

@@ -49,7 +49,12 @@ describe("private APIs", () => {
 
   it("V8 has the flags that tune its garbage collector", () => {
     const options = String(execFileSync(process.execPath, ["--v8-options"]));
-    for (const flag of ["heap-growing-percent", "retain-maps-for-n-gc", "flush-bytecode"])
+    for (const flag of [
+      "heap-growing-percent",
+      "retain-maps-for-n-gc",
+      "flush-bytecode",
+      "expose-gc",
+    ])
       assert.ok(options.includes(`--${flag} `), flag);
     assert.ok(options.includes("--wasm-tiering-budget "));
     assert.match(options, /default: --gc-memory-reducer-start-delay-ms=(8000|30000)\b/);

@@ -104,7 +104,7 @@ worker:
   # Slower disk tiers, each with the same keys as `storage`.
   extraTiers: []
   # The memory request defaults to 1.25 × memory.size + 640Mi, which includes the worker's NATS
-  # server. A limit must also exceed 2 × memory.size, and leave another 512Mi for UFS fetches.
+  # server. A limit must also exceed 2 × memory.size. The worker's own memory limit follows it.
   resources:
     requests: { cpu: 100m }
   # Time to move dirty data from memory to disk, in addition to config.worker.shutdownTimeoutMs.
@@ -236,6 +236,7 @@ csi:
     requests: { cpu: 10m, memory: 128Mi }
   mount:
     # Mount pods bypass the scheduler. On a full node, kubelet evicts other pods to meet a request.
+    # A mount's own memory limit is three quarters of the pod's.
     resources:
       requests: { memory: "0" }
       limits: { memory: 4Gi }

@@ -96,7 +96,8 @@ export function isRemount(options: string): boolean {
 
 export function remountOf(settings: Settings): Remount {
   const keys = new Set(kernelFlags.flatMap((name) => Object.keys(flags[name]!)));
-  const mayChange = (key: string) => keys.has(key) || key.startsWith("client.") || key === "memoryLimitBytes";
+  const mayChange = (key: string) =>
+    keys.has(key) || key.startsWith("client.") || key === "memoryLimitBytes";
   const entries = Object.entries(settings);
   return {
     changed: Object.fromEntries(entries.filter(([key]) => mayChange(key))),

@@ -74,10 +74,13 @@ export function planMemory(
 function overridesOf(config: Config, role: MemoryRole): Partial<Record<MemoryPart, Override>> {
   const { worker, client } = config;
   const threadsBytes = (count = 0) => count * dataThreadBytes;
-  if (role === "worker") return { threads: ["worker.dataThreads", threadsBytes(worker.dataThreads)] };
+  if (role === "worker")
+    return { threads: ["worker.dataThreads", threadsBytes(worker.dataThreads)] };
   if (role === "master") {
     const { cacheBytes = 0, retainedBytes = 0 } = config.master;
-    return { caches: ["master.cacheBytes and master.retainedBytes", 1.5 * cacheBytes + retainedBytes] };
+    return {
+      caches: ["master.cacheBytes and master.retainedBytes", 1.5 * cacheBytes + retainedBytes],
+    };
   }
   const entryBytes = role === "mount" ? cacheEntryBytes : unleasedEntryBytes;
   return {
@@ -98,6 +101,7 @@ export function masterMemoryOf({ master }: Config): { cacheBytes: number; retain
   const usable = usableBytes(memoryLimitBytes());
   const within = (bytes: number) => Math.floor(Math.min(128 * MiB, Math.max(16 * MiB, bytes)));
   // LevelDB's block cache adds half of `cacheBytes`.
-  const cacheBytes = master.cacheBytes ?? within((usable - (master.retainedBytes ?? usable / 3)) / 2);
+  const cacheBytes =
+    master.cacheBytes ?? within((usable - (master.retainedBytes ?? usable / 3)) / 2);
   return { cacheBytes, retainedBytes: master.retainedBytes ?? within(usable - 1.5 * cacheBytes) };
 }

@@ -148,7 +148,12 @@ export class ThreadPool<Remote extends Functions<Remote>> {
     const data = { release: runningRelease, settings: settings() };
     // Piping each thread's output to the program's would make Node warn of too many listeners.
     const output = { stdout: true, stderr: true };
-    const worker = startThread(module, { name: "data", workerData: data, resourceLimits, ...output });
+    const worker = startThread(module, {
+      name: "data",
+      workerData: data,
+      resourceLimits,
+      ...output,
+    });
     const thread = new PoolThread<Remote>(worker);
     this.threads.add(thread);
     worker.on("error", (error) => this.#onFailure(error));

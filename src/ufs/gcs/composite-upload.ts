@@ -106,7 +106,9 @@ export class CompositeUploads {
         add(signal, (component, call) => uploadWhole(this.#api, component, body, call)),
       );
       while (components.length > maxSources) {
-        const groups = Object.values(Object.groupBy(components, (_, i) => Math.floor(i / maxSources)));
+        const groups = Object.values(
+          Object.groupBy(components, (_, i) => Math.floor(i / maxSources)),
+        );
         components = await runParts(
           () => groups,
           upload,
@@ -114,7 +116,9 @@ export class CompositeUploads {
         );
       }
       const composing = this.#compose(object, components, upload);
-      return await untimed(upload, composing).catch((thrown: unknown) => this.#retryInChunks(thrown));
+      return await untimed(upload, composing).catch((thrown: unknown) =>
+        this.#retryInChunks(thrown),
+      );
     } finally {
       await this.#delete(made, upload);
     }
@@ -152,7 +156,10 @@ export class CompositeUploads {
       // With `generation`, a versioned bucket keeps no version.
       const query = { generation, ifGenerationMatch: generation };
       return this.#api
-        .send({ method: "DELETE", path: this.#api.pathOf(name!, call), query, acceptedStatus: 404 }, call)
+        .send(
+          { method: "DELETE", path: this.#api.pathOf(name!, call), query, acceptedStatus: 404 },
+          call,
+        )
         .then(discard);
     };
     const control = { ...upload, signal: undefined };

@@ -168,7 +168,11 @@ describe("A Google Cloud Storage bucket as UFS", function () {
   describe("with a large upload", () => {
     const content = Buffer.alloc(129 * mebibyte, randomBytes(1001));
     const write = (expected?: null) =>
-      ufs.write("d/f", chunksOf(content), { size: content.length, expected, attributes: { mode: 0o600 } });
+      ufs.write("d/f", chunksOf(content), {
+        size: content.length,
+        expected,
+        attributes: { mode: 0o600 },
+      });
     const keys = async () => (await bucket.getFiles())[0].map(({ name }) => name);
     const isComponent = (request: TappedRequest) =>
       queryOf(request)["name"]?.startsWith("data/d/.weir-tmp-") === true;

@@ -42,7 +42,10 @@ describe("the memory limit", () => {
   });
 
   it("grows for an override unless it is set", () => {
-    assert.equal(planMemory(mounted("read_ahead=512MiB"), "mount", 512 * MiB).limitBytes, 896 * MiB);
+    assert.equal(
+      planMemory(mounted("read_ahead=512MiB"), "mount", 512 * MiB).limitBytes,
+      896 * MiB,
+    );
   });
 
   it("shrinks the default caches only if it is small", () => {

@@ -83,6 +83,12 @@ env:
   - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
   - { name: HOME, value: /tmp }
   - { name: WEIR_CONFIG, value: /etc/weir/config/weir.yaml }
+  {{- $limit := dig "resources" "limits" "memory" nil $own }}
+  {{- if and $limit (eq (last .) "worker") (not (dig "memoryLimitBytes" nil (first .).Values.config)) }}
+  {{- /* The requested memory includes 512 MiB for the worker. It gets three quarters of any more. */}}
+  {{- $spareMiB := sub (div (include "weir.bytes" $limit) 0x100000) (include "weir.workerMemoryMiB" (first .)) }}
+  - { name: WEIR_MEMORY_LIMIT_BYTES, value: {{ div (mul $spareMiB 3) 4 | max 0 | add 512 }}MiB }
+  {{- end }}
   {{- with concat ($proxy.env | default list) ($own.env | default list) }}
   {{- toYaml . | nindent 2 }}
   {{- end }}

@@ -66,6 +66,11 @@ spec:
         {{- else }}
         - { name: WEIR_CLIENT_SHORT_CIRCUIT, value: "false" }
         {{- end }}
+        {{- with dig "resources" "limits" "memory" nil .Values.csi.mount }}
+        # The mount has its pod to itself. The rest is for its supervisor and the kernel's caches.
+        - name: WEIR_MEMORY_LIMIT_BYTES
+          value: "{{ div (include "weir.bytes" .) 4 | mul 3 | max 0x10000000 }}"
+        {{- end }}
         {{- with .Values.csi.mount.env }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

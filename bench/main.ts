@@ -39,6 +39,7 @@ const benches: Readonly<Record<string, Bench>> = {
   reads: { load: () => import("./reads/reads.ts"), needs: () => ["fuse", "tools"] },
   "data-set": { load: () => import("./reads/data-set.ts"), needs: () => ["fuse", "tools"] },
   throughput: { load: () => import("./throughput/throughput.ts"), needs: () => ["fuse", "tools"] },
+  node: { load: () => import("./node/node.ts"), needs: () => ["root", "fuse", "tools", "venv"] },
   dlio: { load: () => import("./dlio/dlio.ts"), needs: () => ["fuse", "tools"] },
   loader: { load: () => import("./reads/loader.ts"), needs: () => ["fuse", "venv", "torch"] },
   s3: { load: () => import("./s3.ts"), needs: () => ["fuse"] },
@@ -60,13 +61,14 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
   --seconds N   length of one measurement (default: 10)
   --kills N     failover: number of leader kills (default: 60)
   --files N     number of files (default: 1000000 for scale and block-files, 100000 for load and fuse,
-                50000 for scale-out)
+                50000 for scale-out, 8000 for node)
   --masters N   scale, scale-out, fuse: number of masters, 1 or 3 (default: 3)
   --filled      scale: prefill one master, then measure only startup and adding a member
   --apart       scale: give the leader a dedicated CPU
   --job-kib N   lineage: KiB of text that each job sorts (default: 1024)
   --file-mib N  gateway: MiB to upload and download (default: 5120)
   --size N      throughput: MiB in the large file, a multiple of 16 (default: 512)
+                node: a shard has a quarter of that, and the file of distant twice as much
   --only LIST   run only the listed measurements
                 metadata (skips etcd): alone, create, batched, stat, stale, any, stale-any, list,
                   rename, delete
@@ -85,6 +87,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 data-set: walk, epochs, scale (with --files, default: 100000000)
                 dlio: unet3d, images
                 throughput: remote, threads, local, safetensors, scan, s3
+                node: root, user, serial, rclone, distant, memory
   --systems LIST reads: local, remote (Weir without short-circuit I/O), plain, rclone (default: all)
                 dlio: local, remote, rclone, disk (default: all)
                 loader, and safetensors of throughput: local, remote (default: both)
@@ -92,7 +95,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                   mounted by user), release (the last one), seaweedfs, rclone (default: all)
   --users LIST  workday: root, user (default: both)
   --small       workday: use a few dozen files in place of pandas, to try the benchmark itself
-  --runs N      reads, data-set, loader, workday, throughput: median of N runs (default: 3)
+  --runs N      reads, data-set, loader, workday, throughput, node: median of N runs (default: 3)
   --fresh       reads: start each cached pass at once, instead of a minute after the cold one
                 throughput: skip the local read that follows a pause
   --clients N   scale-out: number of light clients, five per simulated worker (default: 1000)

@@ -26,6 +26,12 @@ export const plainGets: BucketReader = {
   destroy: () => undefined,
 };
 
+/** Returns the command that mounts the bucket `name` as `/name`. */
+export function mountArguments(bucket: SyntheticBucket, name: string, flags: readonly string[]) {
+  const options = Object.entries(bucket.mountOptions).flatMap((each) => ["-o", each.join("=")]);
+  return ["fs", "mount", `/${name}`, `s3://${name}`, ...flags, ...options];
+}
+
 /** The cluster of `weir start`, with `settings` as its weir.yaml. */
 export class WeirReader extends Weir implements BucketReader {
   readonly #home: string;
@@ -47,8 +53,7 @@ export class WeirReader extends Weir implements BucketReader {
     name: string,
     flags: readonly string[] = ["--read-only"],
   ): Promise<string> {
-    const options = Object.entries(bucket.mountOptions).flatMap((each) => ["-o", each.join("=")]);
-    await this.command("fs", "mount", `/${name}`, `s3://${name}`, ...flags, ...options);
+    await this.command(...mountArguments(bucket, name, flags));
     return join(this.mountPoint, name);
   }
 

@@ -3,7 +3,7 @@
  * fails unless the workers' counters show that the bytes took the intended path.
  */
 import assert from "node:assert/strict";
-import { readdir, readFile, stat } from "node:fs/promises";
+import { readdir, readFile, stat, writeFile } from "node:fs/promises";
 import { dirname, join, relative } from "node:path";
 import { workerNames } from "../../src/cli/start/local-config.ts";
 import { loadConfig } from "../../src/lib/config/config.ts";
@@ -12,6 +12,7 @@ import { readPidFiles } from "../../src/lib/os/pid-file.ts";
 import { settledCounts } from "../../test/support/read-costs/pass.ts";
 import { s3KeyOf } from "../../test/support/s3-api.ts";
 import { keyOf, type SyntheticBucket } from "../../test/support/servers/synthetic-bucket.ts";
+import { timed } from "../figure.ts";
 import { busyMs } from "../process-figures.ts";
 import { WeirReader } from "../reads/systems.ts";
 import type { S3Server } from "../s3-api/load.ts";
@@ -70,11 +71,40 @@ export class MeteredCluster extends WeirReader {
     return cost;
   }
 
+  /** Like `measureWrite`, on any mount, and also measures the upload from `close` on. */
+  async measureWriteAndUpload(files: Files): Promise<{ write: Cost; upload: Cost }> {
+    const metric = "weir_worker_written_bytes_total";
+    const finishWrite = await this.#begin(metric);
+    const [write, finishUpload] = await runJobAndHold(
+      { action: "write", ...files },
+      async (transfer) => [await finishWrite(transfer), await this.#begin(metric)] as const,
+    );
+    const seconds = await timed(() => this.settle());
+    return { write, upload: await finishUpload({ bytes: write.bytes, seconds }) };
+  }
+
+  /** Measures any transfer. */
+  async measure(transfer: () => Promise<Transfer>): Promise<Cost> {
+    const finish = await this.#begin("weir_worker_streamed_bytes_total");
+    return await finish(await transfer());
+  }
+
+  /** Mounts a bucket of a server for writing. */
+  async mountBucket(path: string, bucket: string, { endpoint, credentials }: S3Server) {
+    const { accessKeyId: accessKey, secretAccessKey: secretKey } = credentials;
+    const args = ["fs", "mount", path, `s3://${bucket}`];
+    for (const [name, value] of Object.entries({ endpoint, accessKey, secretKey })) {
+      const file = join(dirname(this.#layout.config), `option-${name}`);
+      await writeFile(file, value, { mode: 0o600 });
+      args.push("--option", `${name}=@file:${file}`);
+    }
+    await this.command(...args);
+  }
+
   /** Measures a read that must come over NATS from the workers' caches. */
   measureRead(read: () => Promise<Transfer>): Promise<Cost> {
     return this.withoutLoads(async () => {
-      const finish = await this.#begin("weir_worker_streamed_bytes_total");
-      const cost = await finish(await read());
+      const cost = await this.measure(read);
       const sent = [...cost.workerBytes.values()].reduce((sum, bytes) => sum + bytes);
       assert.ok(sent >= cost.bytes, `the workers sent only ${sent} of ${cost.bytes} bytes`);
       return cost;

@@ -1,13 +1,13 @@
 /** The file systems that `workday` compares. Every user can reach their mounts, except that of `rootless`. */
-import { execFile, execFileSync, spawnSync } from "node:child_process";
+import { spawnSync } from "node:child_process";
 import { chown, mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { promisify } from "node:util";
 import { mountedAt } from "../../src/fuse/mount-point.ts";
 import { eventually } from "../../test/support/eventually.ts";
 import { freePorts } from "../../test/support/free-ports.ts";
-import { ControlledProcess, programOf } from "../../test/support/local-cluster.ts";
+import { ControlledProcess } from "../../test/support/local-cluster.ts";
 import { releasedBuild } from "../../test/support/released-builds.ts";
+import { RootlessWeir } from "../everyday/rootless.ts";
 import { seaweedFs, type System, Weir } from "../everyday/systems.ts";
 import { tool } from "../reads/systems.ts";
 
@@ -69,55 +69,23 @@ async function mountArguments({ home, bucket, uid }: Place): Promise<string[]> {
   return words;
 }
 
-/**
- * `weir start` as an ordinary user. The host's `/dev/fuse` and the repository may be closed to that
- * user, so a private mount namespace provides both.
- */
 function rootless(place: Place): Mounted {
-  const { home, uid } = place;
-  const script = `cd "$0"; mkdir dev weir; mount --bind "$1" weir
-    mount -t tmpfs none dev; mknod -m 666 dev/fuse c 10 229; mount --bind dev/fuse /dev/fuse
-    echo READY {}; exec sleep infinity`;
-  const holder = new ControlledProcess({
-    name: "namespace",
-    command: "unshare",
-    args: ["--mount", "sh", "-ec", script, home, join(import.meta.dirname, "../..")],
-    logPath: join(home, "namespace.log"),
-    environment: {},
-  });
-  const namespace = () => `/proc/${holder.pid}/ns/mnt`;
-  const entering = (words: readonly string[]) => [
-    ...[`--mount=${namespace()}`, "setpriv", `--reuid=${uid}`, `--regid=${uid}`, "--clear-groups"],
-    ...["env", `--chdir=${home}`, "--unset=WEIR_CONFIG", `HOME=${home}`, ...words],
-  ];
-  const asOwner = async (...words: string[]) =>
-    (await promisify(execFile)("nsenter", entering(words))).stdout;
-  const cli = [process.execPath, ...programOf("cli", join(home, "weir"))];
-  const isWrittenBack = async () => (await asOwner(...cli, "writeback", "ls", "--json")) === "[]\n";
+  const cluster = new RootlessWeir(place.home, place.uid);
+  const isWrittenBack = async () => (await cluster.command("writeback", "ls", "--json")) === "[]\n";
   return {
-    mountPoint: join(home, "mnt/s3"),
+    mountPoint: join(cluster.mountPoint, "s3"),
     get namespace() {
-      return namespace();
+      return cluster.namespace;
     },
-    asOwner,
+    asOwner: (...words) => cluster.asOwner(...words),
     async start() {
-      await chown(home, uid, uid);
-      holder.start();
-      await holder.ready();
-      await asOwner(...cli, "start", "--detach", "--ports", "auto");
-      await asOwner(...cli, ...(await mountArguments(place)));
+      await cluster.start();
+      await cluster.command(...(await mountArguments(place)));
     },
     async settle() {
       await eventually("write-back", isWrittenBack, settleTimeoutMs, 2000);
     },
-    destroy() {
-      try {
-        execFileSync("nsenter", entering([...cli, "stop"]));
-        execFileSync("nsenter", entering([...cli, "destroy", "--yes"]));
-      } finally {
-        holder.signal("SIGKILL");
-      }
-    },
+    destroy: () => cluster.destroy(),
   };
 }
 

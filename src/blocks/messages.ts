@@ -48,6 +48,7 @@ const ufsSource = struct({
   path: name,
   fingerprint: text,
   blockOffset: unsigned(),
+  wholeBytes: appended(unsigned()),
 });
 
 /** See `BlockRange`. Co-located clients ask for the same ranges over the control connection. */

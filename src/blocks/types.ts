@@ -26,6 +26,8 @@ export interface UfsSource {
   readonly fingerprint: string;
   /** Offset of the block in the object. */
   readonly blockOffset: number;
+  /** The size of the object if it is immutable, which affects its owners (rpc/placement.ts). */
+  readonly wholeBytes?: number | undefined;
 }
 
 export interface BlockRange {

@@ -5,7 +5,6 @@
 import { X509Certificate } from "node:crypto";
 import type { Config } from "../lib/config/config.ts";
 import { processLog } from "../lib/logger.ts";
-import { residentBytes } from "../lib/os/page-watch.ts";
 import { packageVersion } from "../lib/package.ts";
 import type { Monitor } from "../metrics/monitor.ts";
 import {
@@ -57,7 +56,7 @@ export function serveDiagnostics(server: DiagnosticsServer, options: Diagnostics
       nodeVersion: process.versions.node,
       pid: process.pid,
       uptimeMs: Math.round(process.uptime() * 1000),
-      residentBytes: residentBytes() + (options.childResidentBytes?.() ?? 0),
+      residentBytes: process.memoryUsage.rss() + (options.childResidentBytes?.() ?? 0),
       logLevel: processLog.level,
       wallClockMs: Date.now(),
       certificateExpiresAtMs: pem ? Date.parse(new X509Certificate(pem).validTo) : undefined,

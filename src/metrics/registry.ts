@@ -6,7 +6,6 @@ import { collectDefaultMetrics, Gauge, type Metric, Registry } from "prom-client
 import { waitAtMost } from "../lib/clock.ts";
 import type { Logger } from "../lib/logger.ts";
 import { FailureLog } from "../lib/retry/failure-log.ts";
-import { residentBytes } from "../lib/os/page-watch.ts";
 import { catalog, type MetricDefinition, type MetricName, runtimeMetrics } from "./catalog.ts";
 import { LatencyHistogram } from "./histogram.ts";
 
@@ -49,8 +48,6 @@ export class Metrics {
     const register = new Registry();
     // Sample event loop lag rarely. The default would wake an idle process 100 times a second.
     collectDefaultMetrics({ register, eventLoopMonitoringPrecision: 60_000 });
-    const resident = register.getSingleMetric("process_resident_memory_bytes") as Gauge;
-    Object.assign(resident, { collect: () => resident.set(residentBytes()) });
     for (const name of runtimeMetrics) {
       const metric = register.getSingleMetric(name);
       if (metric !== undefined) this.#registry.registerMetric(metric);

@@ -6,6 +6,9 @@
  * 1. The order of two workers for a stripe depends only on their uuids and capacities. A worker that
  *    joins or leaves therefore moves only the stripes that it gains or loses.
  * 2. A worker that is down stays a member for `master.workerTimeoutMs`, so a restart moves nothing.
+ * 3. FUSE passthrough needs an object in one file. The workers of one host therefore keep, for all
+ *    stripes of an immutable object, the order that they have for its first. Hosts get the same
+ *    stripes as otherwise, and invariant 1 holds between them.
  */
 import { stripeBytes } from "../blocks/pages.ts";
 import { crc32 } from "../lib/codec/crc32.ts";
@@ -14,6 +17,7 @@ import type { WorkerInfo } from "./protocol/namespace.ts";
 
 export interface PlacedWorker
   extends Pick<WorkerInfo, "id" | "uuid" | "state" | "draining" | "mayReturn" | "cacheZone"> {
+  readonly host?: string;
   readonly tiers: readonly { readonly quotaBytes: number }[];
 }
 
@@ -22,6 +26,8 @@ export interface StripeAt {
   readonly inode: InodeId;
   readonly offset: number;
   readonly blockSizeBytes: number;
+  /** The size of the object, if it is immutable. */
+  readonly wholeBytes?: number | undefined;
 }
 
 interface Entry {
@@ -30,6 +36,9 @@ interface Entry {
   readonly weight: number;
   readonly isLive: boolean;
   readonly zone: string | undefined;
+  readonly host: string | undefined;
+  /** Larger objects are spread over the workers of a host, so that they fit. */
+  readonly maxWholeBytes: number;
 }
 
 /** Consecutive stripes whose hashes are stratified; see `scorer`. */
@@ -94,12 +103,22 @@ export class Placement {
   /** Returns the first of `rank`, without sorting. */
   owner(stripe: StripeAt, zone?: string): WorkerId | undefined {
     const scoreOf = scorer(stripe);
-    let [owner, best]: [WorkerId | undefined, number] = [undefined, Infinity];
-    for (const member of this.#membersOf(zone)) {
+    const members = this.#membersOf(zone);
+    let [owner, best]: [Entry | undefined, number] = [undefined, Infinity];
+    for (const member of members) {
       const score = scoreOf(member);
-      if (score < best) [owner, best] = [member.id, score];
+      if (score < best) [owner, best] = [member, score];
     }
-    return owner;
+    const group = owner && groupOf(owner, members, stripe);
+    return (group?.[0] ?? owner)?.id;
+  }
+
+  /** Returns the worker that owns every stripe of an object whatever their hashes, if there is one. */
+  soleOwner(object: Omit<StripeAt, "offset">, zone?: string): WorkerId | undefined {
+    const members = this.#membersOf(zone);
+    if (members.length <= 1) return members[0]?.id;
+    const group = groupOf(members[0]!, members, object);
+    return group?.length === members.length ? group[0]!.id : undefined;
   }
 
   /** Returns whether a worker is in the list, and not lost. */
@@ -112,12 +131,33 @@ export class Placement {
   }
 }
 
-function entryOf({ id, uuid, state, tiers, cacheZone }: PlacedWorker): Entry {
+function entryOf({ id, uuid, state, tiers, cacheZone, host }: PlacedWorker): Entry {
   const weight = tiers.reduce((sum, { quotaBytes }) => sum + quotaBytes, 1);
-  return { id, seed: crc32(Buffer.from(uuid)), weight, isLive: state === "live", zone: cacheZone };
+  const maxWholeBytes = Math.max(0, ...tiers.map(({ quotaBytes }) => quotaBytes)) / 2;
+  const seed = crc32(Buffer.from(uuid));
+  return { id, seed, weight, isLive: state === "live", zone: cacheZone, host, maxWholeBytes };
+}
+
+/** Returns the workers on the host of `entry` in their order for an object, if invariant 3 applies. */
+function groupOf({ host }: Entry, entries: readonly Entry[], object: Omit<StripeAt, "offset">) {
+  const { inode, blockSizeBytes, wholeBytes } = object;
+  if (wholeBytes === undefined || host === undefined) return undefined;
+  const group = entries.filter((each) => each.host === host);
+  if (group.length < 2 || group.some((each) => wholeBytes > each.maxWholeBytes)) return undefined;
+  return byScore(group, { inode, offset: 0, blockSizeBytes });
 }
 
 function sorted(entries: readonly Entry[], stripe: StripeAt): Entry[] {
+  const ranked = byScore(entries, stripe);
+  if (stripe.wholeBytes === undefined) return ranked;
+  const hosts = Map.groupBy(entries, ({ host }) => host);
+  const groups = new Map(
+    hosts.entries().map(([host, all]) => [host, groupOf(all[0]!, all, stripe)]),
+  );
+  return ranked.map((entry) => groups.get(entry.host)?.shift() ?? entry);
+}
+
+function byScore(entries: readonly Entry[], stripe: StripeAt): Entry[] {
   const scoreOf = scorer(stripe);
   return entries
     .map((entry) => ({ entry, score: scoreOf(entry) }))

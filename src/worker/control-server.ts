@@ -14,9 +14,9 @@ import { workerApi } from "../rpc/protocol/worker-api.ts";
 import type { BlockLoader } from "./ufs-load/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
-import { crcsOf, serveChecksums } from "./short-circuit/checksums.ts";
+import { serveDamageReports } from "./short-circuit/damage-reports.ts";
 import type { BlockLeases } from "./short-circuit/leases.ts";
-import { servePassthrough } from "./passthrough/handlers.ts";
+import { servePassthrough } from "./short-circuit/passthrough.ts";
 import { serveLocations } from "./read/locations.ts";
 import { serveLocalWrites } from "./short-circuit/local-writes.ts";
 import type { ContainerReads } from "./short-circuit/container-reads.ts";
@@ -68,44 +68,16 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
   // may still hold another cluster's data.
   const isKnown = () => options.worker() !== undefined;
   const shared = (connection: number) => (isKnown() ? proved.get(connection) : undefined);
-  const { leaseMs } = leases;
-
-  server.handle(workerApi.leaseBlockFile, async (request, { connection }) => {
-    if (!isKnown()) return { address: undefined };
-    const blockFile = await blockStore.lookUp(request.blockFile);
-    if (blockFile === undefined || proved.get(connection.id)?.has(blockFile.directory) !== true) {
-      return { address: undefined };
-    }
-    // While the tiers are full, grant no lease on a clean block file. A lease would prevent its
-    // eviction, and writers need the space.
-    if (blockStore.isFull && !blockFile.dirty) return { address: undefined };
-    // Give out no paths on a hung disk, because reading them would block the client's I/O threads
-    // too.
-    if (blockFile.directory.hangs) return { address: undefined };
-    const length = blockFile.soundLength;
-    if (length === 0) return { address: undefined };
-    blockStore.touch(blockFile);
-    if (request.promote === true) blockStore.promoteSoon(blockFile);
-    leases.take(connection.id, blockFile);
-    const { path, offset, blockSizeBytes } = blockFile;
-    const firstBlock = crcsOf(blockFile.blocks.get(0)!);
-    return { address: { path, offset, length, leaseMs, blockSizeBytes, firstBlock } };
-  });
 
   serveLocations(server, options, shared);
   servePassthrough(server, options, shared);
-  serveChecksums(server, blockStore, shared);
+  serveDamageReports(server, blockStore, shared);
 
   serveLocalWrites(server, {
     writers: options.writers,
     leases,
     blockSizeBytes: blockStore.blockSizeBytes,
     shared,
-  });
-
-  server.handle(workerApi.releaseBlockFiles, async ({ blockFiles }, { connection }) => {
-    for (const blockFile of blockFiles) leases.release(connection.id, blockFileName(blockFile));
-    return {};
   });
 
   server.handle(workerApi.syncBlockFiles, async (request, { principal }) => {

@@ -5,7 +5,7 @@ import type { WorkerId } from "../../src/lib/ids.ts";
 export interface Situation {
   /** The owner of every stripe, and its stand-ins. Default: 7, 8 and 9. */
   readonly rank?: readonly number[];
-  /** The workers on the reader's machine. The first one joins stripes. */
+  /** The workers on the reader's machine. */
   readonly near?: readonly number[];
   /** The workers whose storage the reader can access. */
   readonly shared?: readonly number[];
@@ -24,7 +24,6 @@ export function clusterView(situation: Situation): ClusterView {
       of: () => rank,
       first: () => rank[0],
       local: () => [...rank.slice(0, 1), ...near.filter((id) => id !== rank[0] && !avoids(id))],
-      joiners: () => near,
       isNear: (id) => near.includes(id),
       isShared: (id) => shared.includes(id),
     },

@@ -39,11 +39,8 @@ export function layoutInStore(file: {
 }
 
 const nothingShared = {
-  opened: () => undefined,
-  open: () => Promise.resolve(undefined),
   sharing: { prove: () => Promise.resolve(undefined), isProven: () => false, proven: [] },
   shares: () => Promise.resolve(false),
-  noteReads: () => Promise.resolve(),
   sharesNow: () => false,
 };
 

@@ -116,4 +116,29 @@ describe("Placement", () => {
     assert.deepEqual(rank(12 * MiB), rank(20 * MiB - 1));
     assert.notDeepEqual(rank(20 * MiB), rank(20 * MiB - 1));
   });
+
+  it("gives a host's stripes of an immutable object to one of its workers, if it fits", async () => {
+    await check(({ workers, stripes }) => {
+      const hostOf = (id: WorkerId) => `${id % 3}`;
+      const placement = new Placement(workers.map((each) => ({ ...each, host: hostOf(each.id) })));
+      const owners = new Set<WorkerId>();
+      for (const stripe of stripes.slice(0, 100)) {
+        const [whole, huge] = [512 * MiB, 513 * MiB].map((wholeBytes) => ({
+          ...stripe,
+          wholeBytes,
+        }));
+        const rank = placement.rank(whole!);
+        assert.deepEqual(rank.map(hostOf), placement.rank(stripe).map(hostOf));
+        assert.deepEqual([placement.owner(whole!), new Set(rank).size], [rank[0], 9]);
+        assert.deepEqual(placement.rank(huge!), placement.rank(stripe));
+        owners.add(rank[0]!);
+      }
+      assert.equal(owners.size, 3);
+      assert.ok(owners.has(placement.owner(stripes[0]!)!));
+      const object = { ...stripes[0]!, wholeBytes: MiB };
+      assert.equal(placement.soleOwner(object), undefined);
+      const alone = new Placement(workers.map((each) => ({ ...each, host: "a" })));
+      assert.equal(alone.soleOwner(object), alone.owner({ ...stripes[77]!, wholeBytes: MiB }));
+    }, 5);
+  });
 });

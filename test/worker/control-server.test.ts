@@ -46,9 +46,10 @@ describe("a worker's control server", () => {
     const { directories } = await client.call(workerApi.tiers, {}, options);
     return Promise.all(directories.map((each) => readFile(join(each, "nonce"), "utf8")));
   };
-  const lease = async (client: RpcClient, inode: number) =>
-    (await client.call(workerApi.leaseBlockFile, { blockFile: blockFileOf(inode) }, options))
-      .address;
+  const lease = async (client: RpcClient, inode: number) => {
+    const file = { blockFile: blockFileOf(inode), size: MiB, isImmutable: true, keepsAll: true };
+    return (await client.call(workerApi.openWhole, { ...file, lease: inode }, options)).file;
+  };
 
   const start = async (leaseMs: number) => {
     isKnown = true;
@@ -140,7 +141,7 @@ describe("a worker's control server", () => {
     assert.deepEqual(whole.local, [true, true]);
     const address = await lease(sharer, 1);
     assert.ok(address !== undefined);
-    assert.deepEqual([address.offset, address.length, address.leaseMs], [0, MiB, 30_000]);
+    assert.equal(address.leaseMs, 30_000);
     assert.ok((await readFile(address.path)).equals(bytes));
     assert.equal(await lease(sharer, 7), undefined, "not here");
     // The proof applies per connection, so the other client still has no access.
@@ -161,8 +162,10 @@ describe("a worker's control server", () => {
     await start(30_000);
     const client = connect();
     const request = { blockFile: blockFileOf(1), blockIndex: 0, offset: 0 };
+    const ranges = [{ ...request, blockLength: MiB, length: MiB }];
     const crcs = async () =>
-      (await client.call(workerApi.blockChecksums, request, options)).block?.crcs;
+      (await client.call(workerApi.locatePages, { ranges, promote: false }, options)).places[0]
+        ?.crcs;
     assert.equal(await crcs(), undefined);
     await client.call(workerApi.proveLocal, { nonces: await readNonces(client) }, options);
     const blockFile = blockStore.peek(blockFileOf(1))!;
@@ -183,8 +186,7 @@ describe("a worker's control server", () => {
     await write(writers, blockFileOf(3), bytes);
     assert.ok(blockStore.report(blockFileOf(1)));
     assert.equal(blockStore.report(blockFileOf(2)), undefined);
-    const blockFiles = [blockFileOf(1)];
-    await client.call(workerApi.releaseBlockFiles, { blockFiles }, options);
+    await client.call(workerApi.closeWhole, { lease: 1 }, options);
     assert.equal(blockStore.peek(blockFileOf(1))!.leases, 0);
   });
 

@@ -14,7 +14,6 @@ import { RpcClient } from "../../src/rpc/tcp/client.ts";
 import type { Method } from "../../src/rpc/tcp/method.ts";
 import { RpcServer } from "../../src/rpc/tcp/server.ts";
 import { WorkerBlockService } from "../../src/worker/block-service.ts";
-import { joinStripes } from "../../src/worker/passthrough/join.ts";
 import { serveControl } from "../../src/worker/control-server.ts";
 import { compactPacks } from "../../src/worker/packs/compaction.ts";
 import { BlockLeases } from "../../src/worker/short-circuit/leases.ts";
@@ -122,8 +121,11 @@ async function startWorker(root: string) {
       const request = { blockFile: id, content, crc, sync: flag, toDisk: seed % 2 === 0 };
       return call(workerApi.writeBlockFile, request);
     },
-    ({ id }) => call(workerApi.leaseBlockFile, { blockFile: id }),
-    ({ id }) => call(workerApi.releaseBlockFiles, { blockFiles: [id] }),
+    ({ id, size, flag }) => {
+      const object = { blockFile: id, size, isImmutable: flag, keepsAll: true };
+      return call(workerApi.openWhole, { ...object, lease: id.inode });
+    },
+    ({ id }) => call(workerApi.closeWhole, { lease: id.inode }),
     ({ id, flag }) => call(workerApi.syncBlockFiles, { blockFiles: [id], toDisk: flag }),
     async ({ id, seed }) => {
       const methods = Object.values(workerApi) as Method<object, unknown>[];
@@ -152,7 +154,7 @@ async function startWorker(root: string) {
       const { stripes } = blockStore;
       return flag
         ? stripes.put(block, 0, [Buffer.alloc(unitBytes)])
-        : joinStripes(blockStore, { id, size: unitBytes, reason: "load", signal: never });
+        : blockStore.whole.prepare({ id, size: unitBytes, isLoad: true }).done;
     },
     // Disk faults and background work
     stored((blockFile) => (blockFile.hasFailedSync = true)),

@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { crc32 } from "node:zlib";
 import type { BlockRead, BlockFileId } from "../../src/blocks/types.ts";
 import { type Clock, sleep, systemClock } from "../../src/lib/clock.ts";
+import { formatVersion } from "../../src/lib/codec/format-version.ts";
 import type { TierConfig } from "../../src/lib/config/config.ts";
 import type { InodeId, MountId, WriteId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
@@ -98,6 +99,7 @@ export async function openStore(
   blockBytes = blockSizeBytes,
   clock: Clock = systemClock,
   limits?: DiskLimits,
+  clusterVersion = formatVersion,
 ): Promise<{ blockStore: BlockStore; writers: BlockFileWriters }> {
   const blockStore = await BlockStore.open({
     tiers: await openTiers(tiers, bootId, limits),
@@ -106,6 +108,7 @@ export async function openStore(
     clock,
     logger: silentLogger,
   });
+  blockStore.fillings.noteClusterVersion(clusterVersion);
   await blockStore.scanned;
   return { blockStore, writers: new BlockFileWriters(blockStore) };
 }

@@ -14,7 +14,11 @@ import { blockInodeOf } from "../pages.ts";
 
 /** The subset of the RPC type `FileLayout` needed for reading. */
 export interface Layout {
-  readonly status: { readonly inode: InodeId; readonly size: number };
+  readonly status: {
+    readonly inode: InodeId;
+    readonly size: number;
+    readonly isImmutable?: boolean | undefined;
+  };
   readonly blockInode?: InodeId | undefined;
   readonly blockSizeBytes: number;
   readonly segments: readonly LayoutSegment[];
@@ -118,13 +122,16 @@ export function* hole(length: number): Iterable<Uint8Array> {
  * (staging) object.
  */
 export function sourceOf(
-  { ufs, blockSizeBytes }: Pick<Layout, "ufs" | "blockSizeBytes">,
+  { ufs, blockSizeBytes, status }: Pick<Layout, "ufs" | "blockSizeBytes" | "status">,
   { writeId, blockIndex, staged }: NonNullable<LayoutSegment["block"]>,
 ): UfsSource | undefined {
   const object = ufs?.writeId === writeId ? ufs : staged;
   if (object === undefined) return undefined;
   const { mountId, path, fingerprint } = object;
-  return { mountId, path, fingerprint, blockOffset: blockIndex * blockSizeBytes };
+  const source = { mountId, path, fingerprint, blockOffset: blockIndex * blockSizeBytes };
+  return object === ufs && status.isImmutable === true
+    ? { wholeBytes: status.size, ...source }
+    : source;
 }
 
 /**

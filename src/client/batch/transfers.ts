@@ -268,5 +268,5 @@ function rangeOf({ loads }: Route, { range }: Piece): BlockRange {
 function stripeOf({ layout, range }: Piece) {
   const { blockSizeBytes } = layout;
   const offset = range.blockIndex * blockSizeBytes + range.offset;
-  return { inode: blockInodeOf(layout), offset, blockSizeBytes };
+  return { inode: blockInodeOf(layout), offset, blockSizeBytes, wholeBytes: range.ufs?.wholeBytes };
 }

@@ -15,7 +15,7 @@ import type { WorkerId } from "../../lib/ids.ts";
 import { retain } from "../../lib/memory/buffer-pool.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
-import { maxPassthroughBytes, minReportedBytes } from "../../rpc/protocol/bulk-reads.ts";
+import { maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
 import {
   type FileLayout,
   type FileStatus,
@@ -77,7 +77,6 @@ export class FileReader {
   #closed = false;
   #hasToldPrefetcher = false;
   #bytesRead = 0;
-  #reportedBytes = 0;
   /** Whether this reader has returned data of this version. */
   #hasRead = false;
   #returned: ReturnedBytes;
@@ -124,7 +123,7 @@ export class FileReader {
 
   /** Returns a local block file that contains exactly this version, if there is one. */
   async localFile(): Promise<LocalFile | undefined> {
-    const { version, size, isImmutable } = this.status;
+    const { version, size, isImmutable = false } = this.status;
     if (size === 0 || size > maxPassthroughBytes) return undefined;
     const first = this.layouts.known(0) ?? (await this.#locate(0));
     const [{ segments, blockSizeBytes, ufs }, inode] = [first, blockInodeOf(first)];
@@ -142,10 +141,13 @@ export class FileReader {
       at = fileOffset + length;
     }
     if (writeId === undefined || this.status.version !== version) return undefined;
-    const stripe = ufs?.writeId === writeId ? { inode, offset: 0, blockSizeBytes } : undefined;
+    const object = { inode, offset: 0, blockSizeBytes, wholeBytes: isImmutable ? size : undefined };
+    const stripe = ufs?.writeId === writeId ? object : undefined;
     const read = { kind: "whole", holders: segments[0]!.locations, stripe } as const;
     const holders = chooseRoutes(read, this.#sources).map(({ worker }) => worker);
-    const held = await this.#sources.local.hold({ inode, writeId }, holders, size, { isImmutable });
+    const soleOwner = stripe && this.#sources.owners.soleOwner(stripe);
+    const wanted = { blockFile: { inode, writeId }, size, isImmutable, soleOwner };
+    const held = await this.#sources.local.hold(wanted, holders);
     // Count the whole file as read now. With FUSE passthrough, the kernel reads the block file
     // without calling this client again.
     if (held !== undefined) this.#countRead(size);
@@ -240,22 +242,9 @@ export class FileReader {
   }
 
   close(): void {
-    if (!this.#closed) this.#reportReads();
     this.#closed = true;
     this.layouts.close();
     this.#readAhead.close();
-  }
-
-  /** Lets a worker on this machine prepare a file for passthrough if it is read again. */
-  #reportReads(): void {
-    const [layout] = this.layouts.windows.values();
-    const bytes = this.#bytesRead - this.#reportedBytes;
-    if (layout === undefined || bytes === 0 || this.#bytesRead <= minReportedBytes) return;
-    this.#reportedBytes = this.#bytesRead;
-    const { local, owners } = this.#sources;
-    const inode = blockInodeOf(layout);
-    const near = owners.joiners({ inode, blockSizeBytes: layout.blockSizeBytes });
-    void local.noteReads(inode, bytes, near);
   }
 
   #returnedOf(status: FileStatus): ReturnedBytes {
@@ -283,8 +272,6 @@ export class FileReader {
     const half = this.status.size / 2;
     const wasHalfRead = this.#bytesRead >= half;
     this.#bytesRead += bytes;
-    // A handle may stay open for long, and the next reader should find the file prepared.
-    if (this.#bytesRead - this.#reportedBytes >= half) this.#reportReads();
     if (wasHalfRead) return;
     const layout = this.layouts.windows.get(0);
     if (this.#bytesRead >= half && layout !== undefined) this.#sources.onHalfRead?.(layout);
@@ -356,7 +343,10 @@ export class FileReader {
     if (position >= layout.status.size) return;
     const segment = segmentAt(layout, position);
     let length = Math.min(range.length, segmentEnd(layout, position) - position);
-    if (segment?.block === undefined) return plan.addHole(length);
+    if (segment?.block === undefined) {
+      plan.addHole(length);
+      return;
+    }
     const { prefetcher } = this.#sources;
     const [cursor, before] = [{ layout, segment, position }, plan.length];
     // Parallel reads of a large file must reach the read-ahead in order.

@@ -110,12 +110,9 @@ export class Owners {
     return [owner, ...workers.placement.rankAll(stripe).filter((id) => others.includes(id))];
   }
 
-  /** Returns the workers on this machine. The first joins the file's stripes for passthrough. */
-  joiners(file: Omit<StripeAt, "offset">): WorkerId[] {
-    const near = this.#nearWorkers();
-    if (near.length < 2) return near;
-    const rank = this.#options.workers.placement.rankLive({ ...file, offset: 0 });
-    return rank.filter((id) => near.includes(id));
+  /** Returns the worker that owns every stripe of an object, if one does whatever their hashes. */
+  soleOwner(object: Omit<StripeAt, "offset">): WorkerId | undefined {
+    return this.#options.workers.placement.soleOwner(object, this.zone);
   }
 
   #isHere({ host, address }: WorkerInfo): boolean {

@@ -38,14 +38,12 @@ export interface RoutedRead {
   readonly holders: readonly WorkerId[];
   /** The stripe that contains the range, or undefined if the data is dirty. */
   readonly stripe: StripeAt | undefined;
-  /** For `inPlace`: whether a worker may have joined the file's stripes for passthrough. */
-  readonly mayBeJoined?: boolean;
   /** For `get`: whether one has missed before, which suggests that the last holders have no data. */
   readonly hasMissed?: boolean;
 }
 
 export interface ClusterView {
-  readonly owners: Pick<Owners, "of" | "first" | "local" | "joiners" | "isNear" | "isShared">;
+  readonly owners: Pick<Owners, "of" | "first" | "local" | "isNear" | "isShared">;
   readonly replicas: Pick<ReplicaChoice, "inOrder" | "avoids" | "isDown">;
 }
 
@@ -76,13 +74,8 @@ export function chooseRoutes(read: RoutedRead, { owners, replicas }: ClusterView
     case "inPlace": {
       if (stripe === undefined) return via("inPlace", holders);
       const loaders = owners.local(stripe);
-      const probed = new Set(holders.filter((id) => id !== loaders[0] && owners.isNear(id)));
-      // Where several workers share this machine, one may have taken over the stripes of the others.
-      // A stripe that remains on its owner may be in a faster tier, so the owner is probed first.
-      const [joiner, other] = read.mayBeJoined === true ? owners.joiners(stripe) : [];
-      if (other !== undefined && joiner !== loaders[0])
-        probed.add(loaders[0] ?? joiner!).add(joiner!);
-      return [...via("inPlace", [...probed]), ...via("inPlace", loaders, true)];
+      const probed = holders.filter((id) => id !== loaders[0] && owners.isNear(id));
+      return [...via("inPlace", probed), ...via("inPlace", loaders, true)];
     }
     case "whole": {
       const near =

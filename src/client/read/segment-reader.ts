@@ -7,7 +7,6 @@ import { maxGetBytes } from "../../blocks/read/get.ts";
 import { readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient } from "../../blocks/types.ts";
 import type { StripeAt } from "../../rpc/placement.ts";
-import { isJoinableSize } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
 import type { PageRange } from "../../rpc/protocol/worker-api.ts";
 import { ReadPlan } from "../executor/read-plan.ts";
@@ -76,9 +75,8 @@ export class SegmentReader {
     if (this.#trustsPlaces && pages.has(range, length)) return true;
     const source = sourceOf(layout, segment.block!);
     if (source !== undefined) await owners.ready();
-    const { promote, cache, status } = layout;
-    const mayBeJoined = status.isImmutable === true && isJoinableSize(status.size);
-    for (const { worker, loads, holders } of this.#routes("inPlace", cursor, mayBeJoined)) {
+    const { promote, cache } = layout;
+    for (const { worker, loads, holders } of this.#routes("inPlace", cursor)) {
       // Dirty data has few holders, so each is worth a test, whatever the name of its machine.
       const shared = await (source ? owners.shared(worker) : local.sharing.prove(worker));
       if (shared === undefined) continue;
@@ -144,10 +142,10 @@ export class SegmentReader {
     return true;
   }
 
-  #routes(kind: RoutedRead["kind"], cursor: Cursor, mayBeJoined = false): Route[] {
+  #routes(kind: RoutedRead["kind"], cursor: Cursor): Route[] {
     const { block, locations: holders } = cursor.segment;
     const stripe = sourceOf(cursor.layout, block!) && stripeOf(cursor);
-    const read = { kind, holders, stripe, mayBeJoined, hasMissed: this.#hasMissed };
+    const read = { kind, holders, stripe, hasMissed: this.#hasMissed };
     return chooseRoutes(read, this.#sources);
   }
 
@@ -183,8 +181,10 @@ export function blockOffsetOf({ layout, segment, position }: Cursor): BlockOffse
 }
 
 function stripeOf(cursor: Cursor): StripeAt {
-  const { blockSizeBytes } = cursor.layout;
-  return { inode: blockInodeOf(cursor.layout), offset: inBlockFile(cursor), blockSizeBytes };
+  const { layout, segment } = cursor;
+  const { wholeBytes } = sourceOf(layout, segment.block!) ?? {};
+  const { blockSizeBytes } = layout;
+  return { inode: blockInodeOf(layout), offset: inBlockFile(cursor), blockSizeBytes, wholeBytes };
 }
 
 function inBlockFile({ layout, segment: { block, fileOffset }, position }: Cursor): number {

@@ -60,8 +60,6 @@ export class ColocatedWorker {
   readonly id = randomUUID();
   readonly connection: RpcClient;
   readonly #directories: readonly SharedDirectory[];
-  /** Names of the block files leased to this client. */
-  readonly leased = new Set<string>();
   /** After a failure, short-circuit writes are disabled until this time. */
   writesDisabledUntilMs = Number.NEGATIVE_INFINITY;
   /**
@@ -201,14 +199,6 @@ export class ColocatedWorkers {
   isProven(id: WorkerId): boolean {
     const address = this.#options.workers.get(id)?.address;
     return address !== undefined && this.#proofs.get(address)?.link !== undefined;
-  }
-
-  /**
-   * Returns whether the leases taken through `shared` are still valid, which they are until the
-   * connection to that worker is dropped.
-   */
-  async isHeld(shared: ColocatedWorker): Promise<boolean> {
-    return (await this.#proofs.get(shared.connection.address)?.proof) === shared;
   }
 
   /** Renews a worker's leases periodically while `shared.leases` is above zero. */

@@ -1,11 +1,9 @@
 /** Describes a co-located worker's tier directory and opens its files for reading. */
 import { basename } from "node:path";
-import { type CachedRead, loadCachedRead } from "../../lib/os/cached-read.ts";
 import type { DiskCalls } from "../../lib/os/disk-calls.ts";
 import { guardFile, openGuarded, type TierFile } from "../../lib/os/guarded-file.ts";
 import { MemoryFile } from "../../lib/os/memory-file.ts";
 import type { ContainerTier } from "./container-tier.ts";
-import { LocalBlockFile } from "./local-block-file.ts";
 
 export interface SharedDirectory {
   /** The path as the worker sees it. */
@@ -15,19 +13,6 @@ export interface SharedDirectory {
   readonly calls: DiskCalls;
   /** Set if the directory is in another container. All access must then go through this object. */
   readonly container?: ContainerTier | undefined;
-}
-
-/** Opens `length` bytes of a tier file, from byte `base` on. */
-export async function openBlockFile(
-  directory: SharedDirectory,
-  path: string,
-  range: { readonly base: number; readonly length: number },
-): Promise<LocalBlockFile> {
-  const { inMemory, calls } = directory;
-  const read = inMemory ? undefined : await loadCachedRead();
-  const readCached: CachedRead | undefined = read && ((...args) => !calls.hangs && read(...args));
-  const file = await openForReading(directory, path);
-  return new LocalBlockFile(file, { ...range, inMemory, readCached });
 }
 
 /** Opens a tier file. In memory, that is synchronous, which is faster than the thread pool. */

@@ -17,7 +17,6 @@ async function load() {
   const library = await loadCLibrary();
   return {
     mmap: library.declareAsync("intptr_t mmap(intptr_t, size_t, int, int, int, long)"),
-    mprotect: library.declareAsync("int mprotect(intptr_t, size_t, int)"),
     madvise: library.declareAsync("int madvise(intptr_t, size_t, int)"),
     munmap: library.declareAsync("int munmap(intptr_t, size_t)"),
     addressOf: (array: ArrayBufferView) => library.addressOf(array),

@@ -179,6 +179,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       writebackLeaseMs: grantedMs,
       cancelled: parts.leading()?.dispatcher.cancelledOf(beat.worker) ?? [],
       restoredId: clusterOf(metastore)?.restoredId,
+      clusterVersion: parts.machine.clusterVersion,
       ...(leaderTerm && mounts()),
       ...mastersOf(raft),
     };

@@ -13,7 +13,7 @@ import { lru } from "../../lib/collections/lru.ts";
 import { hasCode, knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { spread } from "../../rpc/failure-domains.ts";
-import { maxJoinedBytes, maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
+import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Medium, UfsObject } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
@@ -25,7 +25,6 @@ import {
   workerOf,
   workersOf,
 } from "../state/core/queries.ts";
-import { statusForOpen } from "../state/context/immutable.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { CachedObject, CacheLookup } from "./cache-lookup.ts";
 import {
@@ -102,7 +101,7 @@ export interface ReplicaCopyOptions {
 }
 
 type NewCopyTask = Extract<NewTask, { kind: "copyBlockFile" }>;
-type Stripes = Pick<MissingPiece, "stripes" | "bytes" | "holders">;
+type Stripes = Pick<MissingPiece, "stripes" | "bytes" | "holders" | "wholeOn">;
 
 interface Minimum {
   readonly min: number;
@@ -376,8 +375,8 @@ export class BlockFileCopier {
   }
 
   /**
-   * Has the workers that cache all of a file in stripes turn those into one block file, which
-   * FUSE passthrough needs. Never rejects, because the file stays cached either way.
+   * Has the workers that cache all of a file make it one verified block file, which FUSE
+   * passthrough needs. Never rejects, because the file stays cached either way.
    */
   async join(
     object: StoredObject,
@@ -386,7 +385,9 @@ export class BlockFileCopier {
   ): Promise<void> {
     const join = (target: WorkerId) =>
       this.#cache(object, "join", { target, medium: undefined, signal });
-    await Promise.allSettled(this.#stripedHolders(object, cached).map(join));
+    // A smaller file can be verified when it is opened.
+    const holders = this.#wholeHolders(object, cached, object.size <= maxJoinedBytes);
+    await Promise.allSettled(holders.map(join));
   }
 
   /** Like `join`, but in the background, unless many copies are running. Then returns false. */
@@ -394,7 +395,7 @@ export class BlockFileCopier {
     const nowMs = this.#options.clock.monotonicMs();
     const name = nameOf(object.inode, object.writeId);
     const isDue = nowMs >= (this.#joinedAtMs.get(name) ?? -Infinity) + policies.background.maxMs;
-    const holders = isDue ? this.#stripedHolders(object, cached) : [];
+    const holders = isDue ? this.#wholeHolders(object, cached, true) : [];
     if (holders.length === 0) return true;
     if (this.#inFlight.has(name) || this.#count >= maxConcurrent / 2) return false;
     for (const target of holders) {
@@ -405,13 +406,11 @@ export class BlockFileCopier {
     return true;
   }
 
-  #stripedHolders({ inode, size }: StoredObject, cached: CachedObject): WorkerId[] {
-    const { reader } = this.#options;
-    const striped = cached.withAllInStripes(size).filter((id) => acceptsNewReplicas(reader, id));
-    if (striped.length === 0 || size > maxPassthroughBytes) return [];
-    const file = inodeOf(reader, inode);
-    const isImmutable = file !== undefined && statusForOpen(reader, file).isImmutable === true;
-    return isImmutable || size <= maxJoinedBytes ? striped : [];
+  #wholeHolders(object: StoredObject, cached: CachedObject, inStripes: boolean): WorkerId[] {
+    const { reader, plan } = this.#options;
+    const all = cached.withAll(object.size, { inStripes });
+    const able = all.filter((id) => acceptsNewReplicas(reader, id));
+    return able.length > 0 && plan().suitsPassthrough(object) ? able : [];
   }
 
   /**
@@ -645,9 +644,11 @@ export class BlockFileCopier {
     const task = { kind: "copyBlockFile", inode, writeId, size, ufs, medium } as const;
     if (piece === "join") await this.#run({ ...task, from: [], isJoin: true }, to, size);
     else {
-      const { stripes, holders, bytes } = piece;
+      const { stripes, holders, bytes, wholeOn } = piece;
       const from = holders.filter((id) => id !== target);
-      await this.#run({ ...task, from, stripes, bytesPerSecond, isPinned }, to, bytes);
+      const isKnown = clusterOf(this.#options.reader)!.version >= 18;
+      const isWhole = (isKnown && wholeOn.includes(target)) || undefined;
+      await this.#run({ ...task, from, stripes, bytesPerSecond, isPinned, isWhole }, to, bytes);
     }
   }
 

@@ -137,9 +137,13 @@ export class CachedObject {
     return this.#files.has(worker);
   }
 
-  /** Returns the workers that have all `size` bytes in stripes. */
-  withAllInStripes(size: number): WorkerId[] {
-    return this.workers.filter((id) => !this.hasFile(id) && this.#workers.get(id)! >= size);
+  /** Returns the workers that seem to have all `size` bytes. With `inStripes`, not in one file. */
+  withAll(size: number, { inStripes = false } = {}): WorkerId[] {
+    return this.workers.filter((id) => {
+      const ranges = this.#files.get(id) ?? [];
+      const inFile = ranges.reduce((sum, { from, to }) => sum + to - from, 0);
+      return inFile + this.#workers.get(id)! >= size && !(inStripes && inFile >= size);
+    });
   }
 
   /**

@@ -9,11 +9,13 @@
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { stripesIn } from "../../blocks/pages.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
-import { Placement } from "../../rpc/placement.ts";
+import { Placement, type StripeAt } from "../../rpc/placement.ts";
+import { maxJoinedBytes, maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { ByteRange } from "../state/extents/extents.ts";
 import type { Inode } from "../state/core/model.ts";
-import { clusterOf, workersOf } from "../state/core/queries.ts";
+import { statusForOpen } from "../state/context/immutable.ts";
+import { clusterOf, inodeOf, workersOf } from "../state/core/queries.ts";
 import type { CachedObject } from "./cache-lookup.ts";
 import { sourceOf } from "../state/core/file-states.ts";
 
@@ -49,6 +51,8 @@ export interface MissingPiece {
   bytes: number;
   readonly holders: readonly WorkerId[];
   readonly targets: readonly WorkerId[];
+  /** The workers that will have the whole object, and should keep it in one file. */
+  readonly wholeOn: readonly WorkerId[];
 }
 
 /** Data that neither its home nor another worker has space for. */
@@ -101,8 +105,11 @@ export class CachePlan {
   readonly #draining: readonly WorkerId[];
   readonly #placement: Placement;
   readonly #blockSizeBytes: number;
+  readonly #reader: PointReader;
+  readonly #immutable = new WeakMap<StoredObject, boolean>();
 
   constructor(reader: PointReader) {
+    this.#reader = reader;
     const workers = workersOf(reader);
     const hosts = workers.flatMap(({ state, host }) => (state === "live" ? host : []));
     this.#sharesHost = hosts.length > 1 && new Set(hosts).size === 1;
@@ -122,8 +129,26 @@ export class CachePlan {
   }
 
   /** Ranks the live members of a zone for the stripe at `offset`. */
-  rank({ inode }: StoredObject, offset: number, zone?: string): WorkerId[] {
-    return this.#placement.rankLive({ inode, offset, blockSizeBytes: this.#blockSizeBytes }, zone);
+  rank(object: StoredObject, offset: number, zone?: string): WorkerId[] {
+    return this.#placement.rankLive(this.#stripeAt(object, offset), zone);
+  }
+
+  /** Returns whether a worker that has all of an object should keep it in one file. */
+  suitsPassthrough(object: StoredObject): boolean {
+    const { size } = object;
+    return size <= maxJoinedBytes || (size <= maxPassthroughBytes && this.#isImmutable(object));
+  }
+
+  #stripeAt(object: StoredObject, offset: number): StripeAt {
+    const wholeBytes = offset > 0 && this.#isImmutable(object) ? object.size : undefined;
+    return { inode: object.inode, offset, blockSizeBytes: this.#blockSizeBytes, wholeBytes };
+  }
+
+  #isImmutable(object: StoredObject): boolean {
+    return this.#immutable.getOrInsertComputed(object, () => {
+      const file = inodeOf(this.#reader, object.inode);
+      return file !== undefined && statusForOpen(this.#reader, file).isImmutable === true;
+    });
   }
 
   /** Returns the homes of `replicas` replicas of the object's first stripes, in all zones. */
@@ -151,6 +176,7 @@ export class CachePlan {
     const isUsable = (worker: WorkerId) => available.has(worker) || presumed.includes(worker);
     const isWhole = this.#isKeptWhole(object);
     const pieces: MissingPiece[] = [];
+    const wholeOn: WorkerId[] = [];
     const open = new Map<string, MissingPiece>();
     const lacks = new Map<WorkerId, Lack>();
     /** The last holders that must stay recorded, because they have data or are about to get some. */
@@ -158,6 +184,8 @@ export class CachePlan {
       object.lastHolders.filter((id) => cached.workers.includes(id) || presumed.includes(id)),
     );
     let [isShort, overflows] = [false, false];
+    /** The workers that have or get every stripe so far. */
+    let withAll: WorkerId[] | undefined;
     for await (const stripe of this.stripesOf(object)) {
       const bytes = stripe.to - stripe.from;
       const holders = cached.holdersOf(stripe);
@@ -166,11 +194,7 @@ export class CachePlan {
       const having = [...firm, ...presumed].filter(isUsable);
       const targets: WorkerId[] = [];
       for (const zone of this.#placement.zones) {
-        const at = {
-          inode: object.inode,
-          offset: stripe.from,
-          blockSizeBytes: this.#blockSizeBytes,
-        };
+        const at = this.#stripeAt(object, stripe.from);
         // The usual case needs no sorting.
         const isOwned = () => having.includes(this.#placement.owner(at, zone)!);
         if (replicas === 1 && preferred === undefined && isOwned()) continue;
@@ -209,16 +233,19 @@ export class CachePlan {
           } else lacks.set(home, { worker: home, bytes: (lacks.get(home)?.bytes ?? 0) + bytes });
         }
       }
+      const all = [...holders, ...targets];
+      withAll = withAll?.filter((id) => all.includes(id)) ?? all;
       if (targets.length === 0) continue;
       const key = `${holders.join()} ${targets.join()}`;
       let piece = open.get(key);
       if (!piece || piece.stripes.length === maxStripes || piece.bytes + bytes > maxBytes) {
-        pieces.push((piece = { stripes: [], bytes: 0, holders, targets }));
+        pieces.push((piece = { stripes: [], bytes: 0, holders, targets, wholeOn }));
         open.set(key, piece);
       }
       piece.stripes.push(stripe);
       piece.bytes += bytes;
     }
+    if (pieces.length > 0 && this.suitsPassthrough(object)) wholeOn.push(...withAll!);
     const isRecorded = [...named].every((id) => object.lastHolders.includes(id));
     // Last holders without data give up their places, or readers might not ask the new ones.
     const all = [...new Set([...named, ...object.lastHolders])];
@@ -275,7 +302,8 @@ export class CachePlan {
 
   /**
    * FUSE passthrough needs the whole file on a co-located worker. That is worth giving up the
-   * placement by stripes only if every worker is on the same host.
+   * placement by stripes only if every worker is on the same host. `Placement` does it for
+   * immutable objects of any size.
    */
   #isKeptWhole(object: StoredObject): boolean {
     const [first] = stripesIn({ from: 0, to: object.size }, this.#blockSizeBytes);

@@ -94,7 +94,7 @@ export async function copyFile(
           onProgress({ bytes: piece.bytes, leftBytes: Math.ceil(left / replicas) });
         }
       });
-      // A worker joins a small file by itself. For a large one, that could outlast a task's timeout.
+      // A worker may still be gathering or verifying the stripes that it had before.
       const object = objectOf(options, inode);
       if (object !== undefined && object.size > maxJoinedBytes) {
         await options.copier.join(object, await options.lookup.find(allOf(object)), { signal });
@@ -155,11 +155,11 @@ async function piecesOf(
     if (shortfall === undefined) await retry.pause();
     else await copier.join(object, cached, limits);
   }
-  for (const { stripes, bytes, targets, ...piece } of shortfall.pieces) {
+  for (const { stripes, bytes, targets, wholeOn, ...piece } of shortfall.pieces) {
     const [holders, left] = [[...piece.holders], [...targets]];
     const addReplica = async () => {
       const target = left.shift()!;
-      await copier.load(object, { stripes, bytes, holders: [...holders] }, target, limits);
+      await copier.load(object, { stripes, bytes, holders: [...holders], wholeOn }, target, limits);
       holders.push(target);
     };
     pieces.push({ bytes, missing: targets.length, addReplica });

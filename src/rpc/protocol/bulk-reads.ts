@@ -15,18 +15,11 @@ export const maxBatchItems = 4096;
 export const maxLocatedFiles = 1024;
 
 /**
- * A load or pin keeps an object of up to this size in one file, which FUSE passthrough needs. Larger
- * ones are worth the copy only if they are immutable.
+ * A load or pin keeps an object of up to this size in one file, which FUSE passthrough needs, and an
+ * open waits while that much is copied or verified. Larger objects must be immutable.
  */
 export const maxJoinedBytes = 64 * 1024 * 1024;
 export const maxPassthroughBytes = 64 * 1024 ** 3;
-/** A handle that reads less, such as a header with the kernel's read-ahead, never causes a join. */
-export const minReportedBytes = 8 * 1024 * 1024;
-
-/** Returns whether workers prepare a file of this size for passthrough when it is read again. */
-export function isJoinableSize(size: number): boolean {
-  return size > minReportedBytes && size <= maxPassthroughBytes;
-}
 
 /**
  * Files are prefetched once a client has read one in `filesPerRead` of a directory or data set, or

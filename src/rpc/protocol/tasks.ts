@@ -441,10 +441,12 @@ export const task = union({
     /** Copy only these stripes of a persisted block file. */
     stripes: appended(list(byteRange)),
     toDisk: appended(toDisk),
-    /** Fetch nothing. If the worker has the whole object in stripes, turn those into one file. */
+    /** Fetch nothing. If the worker has the whole object, make it one verified file. */
     isJoin: appended(boolean),
     /** A pin or a minimum replica count requires this replica. */
     isPinned: appended(boolean),
+    /** This and other tasks give the worker the whole object, so it stores the stripes in one file. */
+    isWhole: fieldSince(18, boolean),
   },
   /** Asks what the worker has of bytes [from, to) of each block file. Counts as no access. */
   findCached: {
@@ -950,6 +952,8 @@ export const heartbeatReply = struct({
   pins: appended(pinChangeList),
   /** Those after `obsoleteAfter`, the oldest first. The worker must take them before `obsolete`. */
   carryOvers: appended(list(carryOver)),
+  /** It may have risen since the worker has registered. */
+  clusterVersion: fieldSince(18, unsigned()),
 });
 export type HeartbeatReply = Infer<typeof heartbeatReply>;
 

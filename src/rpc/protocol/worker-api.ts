@@ -14,30 +14,12 @@ import {
   struct,
   text,
   unsigned,
-  word,
 } from "../../lib/codec/schema.ts";
 import { method, streamMethod } from "../tcp/method.ts";
-import { diskTrouble, medium, tierUsage, unclaimedData } from "./namespace.ts";
+import { diskTrouble, tierUsage, unclaimedData } from "./namespace.ts";
 import { blockFileId as blockFile } from "./ids.ts";
 import { processApi } from "./process-api.ts";
 import { blockToken } from "../../security/block-tokens.ts";
-
-/** The CRC-32 of each 64 KiB of a block's first `length` bytes. The last may cover less. */
-const blockCrcs = struct({ length: unsigned(), crcs: list(unsigned()) });
-export type BlockCrcs = Infer<typeof blockCrcs>;
-
-/** The location of data in a tier file, valid while the block lease lasts. */
-const localFile = struct({
-  /** Absolute path of the file. The requested data starts at `offset`. */
-  path: text,
-  offset: unsigned(),
-  /** Number of bytes available from the start of the requested data. */
-  length: unsigned(),
-  leaseMs: unsigned(),
-  blockSizeBytes: unsigned(),
-  /** The checksums of the block at `offset`. `blockChecksums` returns those of later blocks. */
-  firstBlock: blockCrcs,
-});
 
 /** Bytes [offset, offset + length) of a block, within one stripe. */
 const pageRange = struct({
@@ -53,6 +35,7 @@ const pageRange = struct({
       path: name,
       fingerprint: text,
       blockOffset: unsigned(),
+      wholeBytes: appended(unsigned()),
     }),
   ),
   /** See `BlockRead.holders`. */
@@ -72,13 +55,6 @@ const pagePlace = struct({
   crcs: list(unsigned()),
 });
 export type PagePlace = Infer<typeof pagePlace>;
-
-/** A stripe that has all its pages. It is replaceable unless it is pinned or a second copy. */
-const wholeStripe = struct({ offset: unsigned(), isReplaceable: boolean });
-export type WholeStripe = Infer<typeof wholeStripe>;
-
-/** A complete block file, and the offsets of the stripes that it has just got from other workers. */
-const joined = struct({ stripes: list(unsigned()), isSecondCopy: boolean, medium });
 
 /** Handle of a short-circuit write. Random, so that it is unique across worker restarts. */
 const writer = unsigned();
@@ -115,20 +91,6 @@ export const workerApi = {
     struct({ local: list(boolean) }),
   ),
   /**
-   * Leases a block file so that the client can read it directly. It stays in place until `leaseMs`
-   * after the last `renewLeases`. Returns no location if the file is missing or the client cannot
-   * access its directory.
-   */
-  leaseBlockFile: method(
-    "leaseBlockFile",
-    struct({
-      blockFile,
-      /** Promote the block file to the fastest tier. */
-      promote: appended(boolean),
-    }),
-    struct({ address: optional(localFile) }),
-  ),
-  /**
    * Returns where ranges of blocks are in the tier files, in the order asked. Missing pages are
    * loaded first. There is no lease, so data can move at any time, and the client must verify each
    * read. A range has no place if it is not cached and the worker does not admit or cannot load it.
@@ -151,12 +113,6 @@ export const workerApi = {
       content: appended(struct({ bytes, crc: unsigned() })),
     }),
   ),
-  /** Returns a block's checksums, unless it is missing or the client cannot access its directory. */
-  blockChecksums: method(
-    "blockChecksums",
-    struct({ blockFile, blockIndex: unsigned() }),
-    struct({ block: optional(blockCrcs) }),
-  ),
   /**
    * Reports a failed direct read at `offset` of a block. The worker verifies that part itself. If
    * it is corrupt, a cached block is dropped and a dirty one is reported for repair.
@@ -175,43 +131,25 @@ export const workerApi = {
     struct({ pages: list(struct({ blockFile, blockIndex: unsigned(), offset: unsigned() })) }),
     struct({}),
   ),
-  /** Lists the cached stripes of an object, for `reportReads` at another worker on this host. */
-  listStripes: method("listStripes", struct({ blockFile }), struct({ stripes: list(wholeStripe) })),
   /**
-   * Counts reads of an immutable file that could not use FUSE passthrough. Once they are enough, the
-   * worker joins and verifies the file before it responds.
+   * Leases a verified file that consists of the `size` bytes of a block file, for FUSE passthrough.
+   * The lease lasts until `leaseMs` after the last `renewLeases`.
+   * Without such a file, the worker stores the pages of an immutable object so that a later call may succeed.
    */
-  reportReads: method(
-    "reportReads",
+  openWhole: method(
+    "openWhole",
     struct({
       blockFile,
       size: unsigned(),
-      readBytes: unsigned(),
-      /** The other workers on this host. */
-      neighbors: list(struct({ worker: unsigned<WorkerId>(), stripes: list(wholeStripe) })),
+      /** Names the lease on this connection. */
+      lease: unsigned(),
+      isImmutable: boolean,
+      /** The worker owns every stripe of the object. */
+      keepsAll: boolean,
     }),
-    struct({ joined: optional(joined) }),
+    struct({ file: optional(struct({ ...ownFile, leaseMs: unsigned() })) }),
   ),
-  /** Drops the stripes that a join at `holder` has replaced. Later misses ask that worker first. */
-  cedeStripes: method(
-    "cedeStripes",
-    struct({ blockFile, holder: unsigned<WorkerId>(), joined }),
-    struct({}),
-  ),
-  /**
-   * Returns whether the worker's verification of a leased data file still holds. `refused` means
-   * that too much of its tier is leased. With `hasStripes`, `locatePages` may find a faster copy.
-   */
-  checkPassthrough: method(
-    "checkPassthrough",
-    struct({ blockFile, ...ownFile }),
-    struct({ verdict: word("verified", "unverified", "refused"), hasStripes: boolean }),
-  ),
-  releaseBlockFiles: method(
-    "releaseBlockFiles",
-    struct({ blockFiles: list(blockFile) }),
-    struct({}),
-  ),
+  closeWhole: method("closeWhole", struct({ lease: unsigned() }), struct({})),
   /**
    * Starts a short-circuit write: creates a block file that only this client writes, sequentially.
    * The write ends when its lease expires or the block file is reopened; flushed data survives.

@@ -31,17 +31,12 @@ const rules: Record<keyof typeof workerApi, (principal: Principal) => boolean> =
   status: isClient,
   syncBlockFiles: isClient,
   proveLocal: maySeeTiers,
-  leaseBlockFile: maySeeTiers,
   locatePages: maySeeTiers,
-  blockChecksums: maySeeTiers,
   verifyBlock: maySeeTiers,
-  releaseBlockFiles: maySeeTiers,
   touchPages: maySeeTiers,
   renewLeases: maySeeTiers,
-  reportReads: maySeeTiers,
-  listStripes: maySeeTiers,
-  cedeStripes: maySeeTiers,
-  checkPassthrough: maySeeTiers,
+  openWhole: maySeeTiers,
+  closeWhole: maySeeTiers,
   beginBlockFile: maySeeTiers,
   growBlockFile: maySeeTiers,
   flushBlockFile: maySeeTiers,
@@ -64,13 +59,9 @@ const rules: Record<keyof typeof workerApi, (principal: Principal) => boolean> =
  */
 const readMethods = new Set<string>([
   "proveLocal",
-  "leaseBlockFile",
   "locatePages",
-  "blockChecksums",
   "verifyBlock",
-  "releaseBlockFiles",
   "touchPages",
-  "renewLeases",
 ] satisfies (keyof typeof workerApi)[]);
 
 /** Like `authorizeControl`, but lets any user attempt short-circuit reads. */

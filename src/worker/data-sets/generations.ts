@@ -217,7 +217,7 @@ export function* stripesOf(
     const blockOffset = at - offset;
     const blockLength = Math.min(blockSizeBytes, size - blockOffset);
     const length = Math.min(to - at, blockLength - offset, stripeBytes - (offset % stripeBytes));
-    const ufs = { mountId, path, fingerprint, blockOffset };
+    const ufs = { mountId, path, fingerprint, blockOffset, wholeBytes: size };
     const blockIndex = blockOffset / blockSizeBytes;
     yield {
       blockFile,

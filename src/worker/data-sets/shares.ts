@@ -33,8 +33,7 @@ import {
   type StoredObject,
   stripesOf,
 } from "./generations.ts";
-import { maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
-import { joinLoaded } from "../tasks/replicate-task.ts";
+import { maxBulkFileBytes, maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
 
 type ShareTask = Extract<Task, { kind: "share" }>;
 type Work = Omit<ShareTask, "kind" | "taskId">;
@@ -208,7 +207,7 @@ export class Shares {
         const failures = (await eachPin((open, work) => this.#process(open, work, signal))).flatMap(
           (each) => each.failures,
         );
-        // A joined file outlives the public copies that were made of it.
+        // A whole file outlives the public copies that were made of it.
         if (hasPublicCopies === true) await dropOthers();
         onPinned();
         pinned.failure = failures[0]?.detail;
@@ -256,15 +255,20 @@ export class Shares {
     const [{ placement }, own, { blockSizeBytes }] = [list, worker()!, blockStore];
     const zone = list.known.get(own)?.cacheZone;
     const owns = ({ blockFile: { inode }, ufs, offset }: Stripe) => {
-      const at = { inode, offset: ufs.blockOffset + offset, blockSizeBytes };
+      const { blockOffset, wholeBytes } = ufs;
+      const at = { inode, offset: blockOffset + offset, blockSizeBytes, wholeBytes };
       const first = work.replicas === 1 ? placement.owner(at, zone) : undefined;
       if (first !== undefined && placement.isLive(first)) return first === own;
       return placement.rankLive(at, zone).slice(0, work.replicas).includes(own);
     };
     for await (const objects of this.#selected(open, work, totals)) {
-      for (const object of objects)
+      for (const object of objects) {
+        const { size } = object;
+        const mayBeWhole = size > maxBulkFileBytes && size <= maxPassthroughBytes;
+        const isWhole = mayBeWhole && stripesOf(object, blockSizeBytes).every(owns);
         for (const stripe of stripesOf(object, blockSizeBytes))
-          if (owns(stripe)) yield { object, stripe };
+          if (isWhole || owns(stripe)) yield { object, stripe, isWhole };
+      }
     }
   }
 
@@ -295,8 +299,8 @@ export class Shares {
     const failed = new WeakSet<StoredObject>();
     const heldBytes = new WeakMap<StoredObject, number>();
     let askedBytes = 0;
-    const load = async (each: { object: StoredObject; stripe: Stripe }): Promise<void> => {
-      const { object, stripe } = each;
+    const load = async (each: OwnStripe): Promise<void> => {
+      const { object, stripe, isWhole } = each;
       const { offset, length, ufs } = stripe;
       const cached = blockStore.stripes.find(stripe, offset, offset + length);
       const isThere = cached?.end === offset + length;
@@ -317,13 +321,14 @@ export class Shares {
           );
         }
         if (isThere) blockStore.uses.reloaded(cached.blockFile);
+        const whole = { id: object.blockFile, size: object.size, isLoad: true };
+        const hold = () => loader.hold(stripe, ufs, { reason: "load", signal });
         if (!isThere || cached.blockFile.isSecondCopy)
-          await loader.hold(stripe, ufs, { reason: "load", signal });
+          await (isWhole ? blockStore.fillings.during(whole, hold) : hold());
         if (!isThere) done.movedBytes += length;
-        const { blockFile: id, size } = object;
-        if (length === size || size > maxPassthroughBytes) return;
+        if (!isWhole || length === whole.size) return;
         heldBytes.set(object, (heldBytes.get(object) ?? 0) + length);
-        if (heldBytes.get(object) === size) await joinLoaded(blockStore, { id, size, signal });
+        if (heldBytes.get(object) === whole.size) await blockStore.whole.prepare(whole).done;
       } catch (thrown) {
         signal.throwIfAborted();
         if (thrown instanceof NotPublic) {
@@ -331,7 +336,7 @@ export class Shares {
           const from = ufs.blockOffset + offset;
           const [same] = stripesOf(plain, blockStore.blockSizeBytes, { from, to: from + length });
           if (!blockStore.space.pinned.has(stripe.blockFile.inode)) done.ownBytes -= length;
-          return load({ object: plain, stripe: same! });
+          return load({ object: plain, stripe: same!, isWhole });
         }
         if (failed.has(object)) return;
         failed.add(object);
@@ -348,6 +353,13 @@ export class Shares {
     await pMap(this.#ownStripes(open, work, done), load, { concurrency: loadsAtOnce });
     return done;
   }
+}
+
+interface OwnStripe {
+  readonly object: StoredObject;
+  readonly stripe: Stripe;
+  /** Whether this worker gets all stripes of the object. */
+  readonly isWhole: boolean;
 }
 
 interface Matched {

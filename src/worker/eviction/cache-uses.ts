@@ -6,7 +6,7 @@
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
-import type { BlockFile, Tier } from "../storage/block-file.ts";
+import { type BlockFile, fillingStripe, type Tier } from "../storage/block-file.ts";
 import type { BlockFileIndex } from "../storage/block-file-index.ts";
 import { hashOf } from "../storage/id-rows.ts";
 import type { Capacity } from "../tiers/capacity.ts";
@@ -151,10 +151,11 @@ export class CacheUses {
     index.setUsage(blockFile, { ...usage, usedMs });
   }
 
-  /** Call when a clean block file grows. */
-  grown(blockFile: BlockFile, bytes: number): void {
+  /** Call when a clean block file grows, by bytes that were admitted for the file `admitted`. */
+  grown(blockFile: BlockFile, bytes: number, admitted = blockFile.id): void {
     const { index } = this.#options;
-    const isReused = this.#arrived(blockFile.key, bytes) || index.usageOf(blockFile).isReused;
+    const isReused =
+      this.#arrived(blockFileName(admitted), bytes) || index.usageOf(blockFile).isReused;
     index.setUsage(blockFile, { usedMs: this.#nowMs(), isReused });
   }
 
@@ -225,6 +226,7 @@ export class CacheUses {
 
   #evict(tier: Tier, bytes: number, isSecondCopy: boolean): void {
     for (const { id, blocks } of this.#options.space.evictColdest(tier, bytes, isSecondCopy)) {
+      if (id.stripe === fillingStripe) continue;
       const pages = id.stripe === undefined ? firstPagesOf(blocks.get(0)?.length ?? 0) : blocks;
       for (const [page, { length }] of pages) this.#admission.noteEvicted(keyOf(id, page), length);
     }

@@ -205,6 +205,7 @@ export class WorkerHeartbeat {
           );
         }
         this.#registration ??= response;
+        blockStore.fillings.noteClusterVersion(response.clusterVersion);
         this.#leaderAnsweredMs = performance.now();
         this.#tasks.follow(response.term ?? 0);
         logger.info(response, "registered");
@@ -370,6 +371,7 @@ export class WorkerHeartbeat {
           { deadlineMs: waitMs + responseTimeoutMs, signal },
         );
         silent = false;
+        blockStore.fillings.noteClusterVersion(reply.clusterVersion);
         hadTasks = reply.tasks.length > 0;
         if (reply.leader) this.#leaderAnsweredMs = performance.now();
         this.#hasReported ||= reply.leader && report.complete && !reply.resync;

@@ -135,16 +135,20 @@ function placeOf(blockStore: BlockStore, range: PageRange) {
     const position = blockFile.offset + index * blockSizeBytes + start;
     return { blockFile, index, position, offset: start, length, crcs };
   }
+  // A filling file also has the pages of other stripes.
+  const firstOfStripe = index - Math.floor((range.offset - start) / pageBytes);
+  const maxLength = Math.min(stripeBytes, blockStore.blockSizeBytes - start);
+  const endOfStripe = firstOfStripe + maxLength / pageBytes;
   let first = index;
-  while (blocks.has(first - 1)) first--;
+  while (first > firstOfStripe && blocks.has(first - 1)) first--;
   const crcs: number[] = [];
   let length = 0;
-  for (let page = first; blocks.has(page); page++) {
+  for (let page = first; page < endOfStripe && blocks.has(page); page++) {
     crcs.push(...blocks.get(page)!.crcs);
     length += blocks.get(page)!.length;
   }
-  const position = first * pageBytes;
-  return { blockFile, index, position, offset: start + position, length, crcs };
+  const offset = start + (first - firstOfStripe) * pageBytes;
+  return { blockFile, index, position: first * pageBytes, offset, length, crcs };
 }
 
 function requireFew(count: number): void {

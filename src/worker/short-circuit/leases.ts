@@ -8,7 +8,7 @@ import type { BlockFile, Tier } from "../storage/block-file.ts";
 
 interface Holder {
   expiresMs: number;
-  readonly blockFiles: Map<string, BlockFile>;
+  readonly blockFiles: Map<number, BlockFile>;
   /** Callbacks to run when the leases end. */
   readonly endings: Set<() => void>;
 }
@@ -27,11 +27,12 @@ export class BlockLeases {
     this.#sweep();
   }
 
-  /** Leases a block file to a connection and renews its other leases. */
-  take(connection: number, blockFile: BlockFile): void {
+  /** Leases a block file to a connection under the number `lease`, and renews its other leases. */
+  take(connection: number, blockFile: BlockFile, lease: number): void {
     const holder = this.#renewed(connection);
-    if (holder.blockFiles.get(blockFile.key) === blockFile) return;
-    holder.blockFiles.set(blockFile.key, blockFile);
+    if (holder.blockFiles.get(lease) === blockFile) return;
+    this.release(connection, lease);
+    holder.blockFiles.set(lease, blockFile);
     blockFile.leases += 1;
   }
 
@@ -53,12 +54,13 @@ export class BlockLeases {
     if (holder !== undefined) holder.expiresMs = this.#clock.monotonicMs() + this.leaseMs;
   }
 
-  release(connection: number, key: string): void {
+  /** Ends a lease, and returns its block file. */
+  release(connection: number, lease: number): BlockFile | undefined {
     const holder = this.#holders.get(connection);
-    const blockFile = holder?.blockFiles.get(key);
-    if (blockFile === undefined) return;
-    holder?.blockFiles.delete(key);
-    this.#end(blockFile);
+    const blockFile = holder?.blockFiles.get(lease);
+    holder?.blockFiles.delete(lease);
+    if (blockFile !== undefined) this.#end(blockFile);
+    return blockFile;
   }
 
   releaseAll(connection: number): void {

@@ -36,6 +36,13 @@ const isLittleEndian = new Uint8Array(Uint32Array.of(1).buffer)[0] === 1;
 /** Bytes covered by one CRC. */
 export const crcUnitBytes = unitBytes;
 
+/** The `stripe` in the id of a filling file. No stripe starts at this offset. */
+export const fillingStripe = 1;
+
+export function fillingIdOf({ inode, writeId }: BlockFileId): BlockFileId {
+  return { inode, writeId, stripe: fillingStripe };
+}
+
 /** Largest block file that is stored in a shared pack file. */
 export const maxPackedBytes = 256 * 1024;
 

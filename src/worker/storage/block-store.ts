@@ -45,7 +45,10 @@ import type { Usage } from "../eviction/eviction-policy.ts";
 import { BlockFileIndex } from "./block-file-index.ts";
 import { FileRemovals } from "./file-removals.ts";
 import { DirtyBlockFiles } from "./dirty-block-files.ts";
-import { VerifiedFiles } from "../passthrough/verified-files.ts";
+import { FillingFiles } from "./filling-files.ts";
+import { Turns } from "./turns.ts";
+import { VerifiedFiles } from "./verified-files.ts";
+import { WholeFiles } from "./whole-files.ts";
 import { Placement } from "../tiers/placement.ts";
 import { Capacity } from "../tiers/capacity.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
@@ -80,6 +83,9 @@ export class BlockStore {
   readonly changes = new ChangeLog((row) => this.index.idAt(row));
   readonly uses: CacheUses;
   readonly stripes: Stripes = new Stripes(this);
+  readonly fillings: FillingFiles;
+  readonly whole: WholeFiles;
+  readonly turns = new Turns();
   readonly carryOvers: CarryOvers;
   readonly checks: ReplicaChecks;
   readonly verified: VerifiedFiles;
@@ -115,6 +121,8 @@ export class BlockStore {
     const { tiers, protectMs, clock, logger } = options;
     const index = (this.index = new BlockFileIndex(options));
     this.#removals = new FileRemovals(logger);
+    this.fillings = new FillingFiles(this, clock);
+    this.whole = new WholeFiles(this, logger);
     this.carryOvers = new CarryOvers(this, logger);
     const open = (blockFile: BlockFile) =>
       this.#open(blockFile, (directory, path) => directory.openFile(path, "r"));
@@ -123,7 +131,7 @@ export class BlockStore {
       removals: this.#removals,
       open,
       noteDamage: (blockFile, blocks) => this.checks.noteAll(blockFile, blocks),
-      removed: (path) => this.verified.forget(path),
+      moved: (blockFile) => this.verified.moved(blockFile),
       grown: (blockFile, bytes) => {
         index.charged(blockFile, bytes);
         this.#dirty.charged(blockFile, bytes);
@@ -136,10 +144,7 @@ export class BlockStore {
       changed,
       logger,
     });
-    this.verified = new VerifiedFiles({
-      checks: this.checks,
-      clock,
-    });
+    this.verified = new VerifiedFiles(this.checks);
     const drop = (blockFile: BlockFile) => this.drop(blockFile);
     const dropClean = (blockFile: BlockFile) => this.dropClean(blockFile);
     this.space = new Capacity({ tiers, index, dropClean, clock, logger });
@@ -705,7 +710,6 @@ export class BlockStore {
     this.#notify(blockFile);
     blockFile.leases = 0;
     this.settleLeases(blockFile);
-    this.verified.forget(blockFile.path);
     const { key, directory, record, exclusiveLock } = blockFile;
     this.#removals.add(key, directory, async () => {
       // If the block file is being moved to another directory, wait for the move to delete its
@@ -765,15 +769,21 @@ export class BlockStore {
     await this.settle();
   }
 
+  /** Returns the pending deletion of a dropped block file. It rejects on a hung disk. */
+  removalOf({ key }: BlockFile): Promise<void> | undefined {
+    return this.#removals.of(key);
+  }
+
   /** Waits for pending file deletions. */
   async settle(): Promise<void> {
     await this.#removals.settle();
   }
 
   async close(): Promise<void> {
-    this.verified.close();
     this.#scan?.stop();
     await this.carryOvers.close();
+    await this.whole.close();
+    await this.fillings.close();
     await this.#scanned;
     await this.settle();
     for (const tier of this.#options.tiers) {

@@ -12,31 +12,15 @@
  *    short-circuit reader of the old version may still have the file open.
  * 3. A failure loses only cached data.
  */
-import { link } from "node:fs/promises";
 import { pageBytes, stripeBytes, stripesIn, stripeStart } from "../../blocks/pages.ts";
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { CarryOver } from "../../rpc/protocol/tasks.ts";
-import type { BlockFile } from "./block-file.ts";
-import type { BlockFileIndex } from "./block-file-index.ts";
-import type { Store, Stripes } from "./stripes.ts";
-
-/** The part of the block store that carry-overs use. */
-interface BlockStore extends Store {
-  readonly stripes: Stripes;
-  readonly scanned: Promise<void>;
-  readonly index: Pick<BlockFileIndex, "usageOf">;
-  readonly uses: { reused(blockFile: BlockFile): void };
-  charge(blockFile: BlockFile, bytes: number): void;
-  settleLeases(blockFile: BlockFile): void;
-  read(
-    id: BlockFileId,
-    blockIndex: number,
-    range: { readonly offset: number; readonly length: number },
-  ): AsyncIterable<Uint8Array>;
-}
+import { type BlockFile, fillingIdOf } from "./block-file.ts";
+import { relink } from "./relink.ts";
+import type { StripedStore } from "./stripes.ts";
 
 interface Queued extends CarryOver {
   readonly oldId: BlockFileId;
@@ -46,14 +30,14 @@ interface Queued extends CarryOver {
 }
 
 export class CarryOvers {
-  readonly #store: BlockStore;
+  readonly #store: StripedStore;
   readonly #logger: Logger;
   /** By the name of the new object. */
   readonly #queued = new Map<string, Queued>();
   #last = Promise.resolve();
   #isClosed = false;
 
-  constructor(store: BlockStore, logger: Logger) {
+  constructor(store: StripedStore, logger: Logger) {
     this.#store = store;
     this.#logger = logger;
   }
@@ -115,7 +99,8 @@ export class CarryOvers {
     const offsets = new Set<number>();
     await store.stripes.forEachOf(oldId, ({ id }) => offsets.add(id.stripe!));
     const whole = store.peek(oldId);
-    const stored = { from: 0, to: whole?.end ?? 0 };
+    const filledTo = store.peek(fillingIdOf(oldId))?.end ?? 0;
+    const stored = { from: 0, to: Math.max(whole?.end ?? 0, filledTo) };
     for (const { from } of stripesIn(stored, store.blockSizeBytes)) offsets.add(from);
     // Making space for the copies must not evict their source.
     if (whole !== undefined) whole.leases += 1;
@@ -131,7 +116,7 @@ export class CarryOvers {
 
   /**
    * Links a block file whose full blocks are unchanged, as after an append. That of a small object
-   * becomes stripes, because a load would drop it for being incomplete.
+   * becomes stripes, which a load can gather without twice their space.
    */
   async #linkBlockFile(queued: Queued): Promise<void> {
     const { blockSizeBytes } = this.#store;
@@ -179,28 +164,8 @@ export class CarryOvers {
     blockLength?: number,
   ): Promise<void> {
     const store = this.#store;
-    const replace = async () => {
-      const { tier, directory, isSecondCopy } = old;
-      const place = { tier, directory, isSecondCopy, ...(blockLength && { blockLength }) };
-      const made = await store.create(id, { loaded: true, dirty: false, bytes: 0, ...place });
-      await store.placement.exclusively(made, async () => {
-        await directory.call(() => link(old.path, made.path));
-        if (old.dropped || old.dirty) return;
-        const blocks = [...old.blocks].filter(([index, { length }]) => isKept(index, length));
-        const { bytes } = old;
-        if (store.index.usageOf(old).isReused) store.uses.reused(made);
-        store.dropClean(old);
-        store.charge(made, bytes);
-        await store.publish(made, new Map(blocks), { sync: false });
-      });
-    };
-    await store.stripes.inTurn(id, async () => {
-      if ((await store.lookUp(id)) !== undefined) return;
-      while (old.exclusiveLock !== undefined) await old.exclusiveLock;
-      const isIntact = !old.dropped && !old.isUnverified && old.damaged.size === 0;
-      if (isIntact && !old.dirty && old.writers === 0 && old.record === undefined)
-        await store.placement.exclusively(old, replace);
-    });
+    const blocks = () => [...old.blocks].filter(([index, { length }]) => isKept(index, length));
+    await store.turns.run(id, () => relink(store, old, { id, blocks, blockLength }));
   }
 
   /** Copies the unchanged pages of a stripe that only the old object has, except second copies. */

@@ -29,8 +29,8 @@ export interface BlockFileMovesOptions {
   readonly noteDamage: (blockFile: BlockFile, blocks: readonly number[]) => void;
   /** Called with the number of bytes by which a block file's accounted space grew or shrank. */
   readonly grown: (blockFile: BlockFile, bytes: number) => void;
-  /** Called with the path of an old copy that is being removed. */
-  readonly removed: (path: string) => void;
+  /** Called when a block file was found intact and is in its new place. Never rejects. */
+  readonly moved: (blockFile: BlockFile) => Promise<void>;
 }
 
 /**
@@ -138,12 +138,12 @@ export class BlockFileMoves {
       const { directory: left, bytes: freed } = former;
       blockFile.formerFiles = [...blockFile.formerFiles, { directory: left, path, bytes: freed }];
       this.settleLeases(blockFile);
+      await this.#options.moved(blockFile);
       return;
     }
     // Remove the old copy now. If it is in a pack file, that is safe even while a client reads it,
     // because pack data is never overwritten. If it is corrupt, it is quarantined, so that an
     // operator can try to recover more of it.
-    this.#options.removed(path);
     former.directory.usedBytes -= former.bytes;
     await this.#remove(source, { preserve: !isIntact });
   }
@@ -156,7 +156,6 @@ export class BlockFileMoves {
     if (blockFile.leases > 0) return;
     for (const { directory, path, bytes } of blockFile.takeFormerFiles()) {
       assert(blockFile.dropped || path !== blockFile.path, "a move deletes the current data file");
-      this.#options.removed(path);
       directory.usedBytes -= bytes;
       const remove = () => directory.call(() => unlink(path));
       this.#options.removals.add(blockFile.key, directory, remove);

@@ -11,6 +11,7 @@ import {
   crcUnitBytes,
   decodeSidecar,
   type DecodedSidecar,
+  fillingStripe,
   type Tier,
 } from "./block-file.ts";
 import { discard, isMissing, writeSidecar } from "./data-files.ts";
@@ -77,7 +78,9 @@ export async function load(named: Named): Promise<Found | undefined> {
   if (blockFile.dirty && !(isWhole && isTrusted)) await keepIntact(named, known, size);
   const { end } = blockFile;
   if (end === 0) throw new WeirError("Corrupt", `Block file "${key}" has no intact data`);
-  if (size > end) {
+  // A client may be reading pages that a filling file's sidecar does not list yet. After a truncation
+  // and a later write, it would find zeros there.
+  if (size > end && blockFile.id.stripe !== fillingStripe) {
     await tolerateDiskError(
       directory,
       directory.call(() => truncate(path, end)),

@@ -1,42 +1,31 @@
 /**
  * Stores the cached pages of UFS objects. A stripe is a clean, sparse block file whose "blocks" are
- * pages, so it is moved, verified, evicted and recovered like any other block file.
+ * pages, so it is moved, verified, evicted and recovered like any other block file. An object's
+ * filling file (`filling-files.ts`) counts as one of its stripes.
  *
  * Invariant: a read visits at most the stripes of one block.
  */
-import { type BlockInfo, GrowingBlocks } from "../../blocks/block-checksums.ts";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { type BlockFileId, blockFileName, type BlockRead } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
-import { writeAllFully } from "../../lib/os/file-io.ts";
 import { markSecondCopy } from "../eviction/second-copies.ts";
-import type { Placement } from "../tiers/placement.ts";
-import type { BlockFile, NewBlockFile } from "./block-file.ts";
+import { type BlockFile, fillingIdOf, fillingStripe, type NewBlockFile } from "./block-file.ts";
+import type { FillingFiles } from "./filling-files.ts";
+import { lengthOf, writePages } from "./page-writes.ts";
+import type { Store } from "./store.ts";
 
-/** The part of the block store that stripes are built on. */
-export interface Store {
-  readonly blockSizeBytes: number;
-  readonly placement: Pick<Placement, "exclusively">;
-  peek(id: BlockFileId): BlockFile | undefined;
-  lookUp(id: BlockFileId): Promise<BlockFile | undefined>;
-  create(id: BlockFileId, options: NewBlockFile): Promise<BlockFile>;
-  grow(blockFile: BlockFile, bytes: number): boolean;
-  shrink(blockFile: BlockFile, bytes: number): void;
-  move(blockFile: BlockFile, bytes: number): Promise<void>;
-  publish(
-    blockFile: BlockFile,
-    blocks: ReadonlyMap<number, BlockInfo>,
-    options: { sync: boolean },
-  ): Promise<void>;
-  dropClean(blockFile: BlockFile): void;
+export interface StripedStore extends Store {
+  readonly stripes: Stripes;
+  readonly fillings: FillingFiles;
+  readonly whole: { grown(id: BlockFileId): Promise<void> };
 }
 
 type Block = Pick<BlockRead, "blockFile" | "blockIndex">;
 
 type Kind = Pick<BlockRead, "blockLength"> & Pick<NewBlockFile, "isSecondCopy">;
 
-/** Cached bytes that start at `offset` of block `index` of a stripe or an ordinary block file. */
+/** Cached bytes that start at `offset` of block `index` of a file of pages or an ordinary block file. */
 export interface Cached {
   readonly blockFile: BlockFile;
   readonly index: number;
@@ -47,17 +36,13 @@ export interface Cached {
 
 /** Stripes visited per event loop iteration. */
 const perTurn = 200;
-/** Below this size, a write to memory costs less than three trips to the thread pool. */
-const smallWriteBytes = 1024 * 1024;
 
 export class Stripes {
-  readonly #store: Store;
+  readonly #store: StripedStore;
   /** The stripes of each object, and the bytes that they use. */
   readonly #objects = new Map<string, { readonly stripes: Set<BlockFile>; bytes: number }>();
-  /** The last queued write of each stripe. Writes take turns, because growing may move the file. */
-  readonly #writes = new Map<string, Promise<unknown>>();
 
-  constructor(store: Store) {
+  constructor(store: StripedStore) {
     this.#store = store;
   }
 
@@ -75,32 +60,40 @@ export class Stripes {
   /**
    * Returns the longest start of bytes [from, to) of a block that one file has, without recording an
    * access. The ordinary block file is used only if it has them all. If it is a second copy, the
-   * owner's stripe comes first, which would otherwise look unused. So does one in a faster tier.
+   * owner's stripe comes first, which would otherwise look unused.
    */
   find(block: Block, from: number, to: number): Cached | undefined {
     const whole = this.#store.peek(block.blockFile);
     if (whole === undefined || to > (whole.blocks.get(block.blockIndex)?.length ?? 0))
       return this.#findPages(block, from, to);
-    const mayHaveStripes = whole.isSecondCopy || (whole.tier.place > 0 && !whole.record);
-    const pages = mayHaveStripes ? this.#findPages(block, from, to) : undefined;
-    if (pages?.end === to) {
-      const { tier, isSecondCopy } = pages.blockFile;
-      if (tier.place < whole.tier.place || (whole.isSecondCopy && !isSecondCopy)) return pages;
-    }
+    const pages = whole.isSecondCopy ? this.#findPages(block, from, to) : undefined;
+    if (pages?.end === to && !pages.blockFile.isSecondCopy) return pages;
     return { blockFile: whole, index: block.blockIndex, offset: from, end: to };
   }
 
   #findPages(block: Block, from: number, to: number): Cached | undefined {
-    const stripe = this.#store.peek(this.idOf(block, from));
-    if (stripe === undefined) return undefined;
+    const store = this.#store;
+    const found = this.findIn(store.peek(this.idOf(block, from)), block, from, to);
+    if (found?.end === to) return found;
+    const filled = this.findIn(store.peek(fillingIdOf(block.blockFile)), block, from, to);
+    return (filled?.end ?? 0) > (found?.end ?? 0) ? filled : found;
+  }
+
+  /** Like `find`, in one stripe or filling file. The result never leaves the stripe of `from`. */
+  findIn(blockFile: BlockFile | undefined, block: Block, from: number, to: number) {
+    if (blockFile === undefined) return undefined;
     const start = from - (from % stripeBytes);
-    const index = Math.floor((from - start) / pageBytes);
-    let end = start + index * pageBytes;
-    for (let i = index; end < to && end === start + i * pageBytes; i++) {
-      end += stripe.blocks.get(i)?.length ?? 0;
+    const limit = Math.min(to, start + stripeBytes);
+    const first =
+      blockFile.id.stripe === fillingStripe ? this.idOf(block, from).stripe! / pageBytes : 0;
+    const page = Math.floor((from - start) / pageBytes);
+    let end = start + page * pageBytes;
+    for (let i = page; end < limit && end === start + i * pageBytes; i++) {
+      end += blockFile.blocks.get(first + i)?.length ?? 0;
     }
     if (end <= from) return undefined;
-    return { blockFile: stripe, index, offset: from % pageBytes, end: Math.min(end, to) };
+    const offset = from % pageBytes;
+    return { blockFile, index: first + page, offset, end: Math.min(end, limit) } satisfies Cached;
   }
 
   /**
@@ -108,9 +101,13 @@ export class Stripes {
    * @throws WeirError `NoSpace`; disk errors
    */
   async put(block: Block & Kind, offset: number, chunks: readonly Uint8Array[]) {
-    const id = this.idOf(block, offset);
-    const put = () => this.#put(id, block, offset % stripeBytes, chunks);
-    await this.inTurn(id, put);
+    const { fillings, turns, whole } = this.#store;
+    const [id, within] = [this.idOf(block, offset), offset % stripeBytes];
+    const pages = { position: id.stripe! + within, isSecondCopy: block.isSecondCopy === true };
+    // The writes of a stripe take turns, because growing may move the file.
+    if (!(await fillings.put(id, pages, chunks)))
+      await turns.run(id, () => this.#put(id, block, within, chunks));
+    await whole.grown(block.blockFile);
   }
 
   /** Drops all stripes of an object. */
@@ -169,18 +166,6 @@ export class Stripes {
     return object?.stripes.has(blockFile) === true ? object : undefined;
   }
 
-  /** Runs `write` after the earlier writes of the same stripe or block file. */
-  async inTurn<T>(id: BlockFileId, write: () => Promise<T>): Promise<T> {
-    const key = blockFileName(id);
-    const writing = (this.#writes.get(key) ?? Promise.resolve()).then(write, write);
-    this.#writes.set(key, writing);
-    try {
-      return await writing;
-    } finally {
-      if (this.#writes.get(key) === writing) this.#writes.delete(key);
-    }
-  }
-
   async #put(
     id: BlockFileId,
     { blockLength, isSecondCopy }: Kind,
@@ -188,7 +173,7 @@ export class Stripes {
     chunks: readonly Uint8Array[],
   ) {
     const store = this.#store;
-    const bytes = chunks.reduce((sum, { length }) => sum + length, 0);
+    const bytes = lengthOf(chunks);
     let stripe = await store.lookUp(id);
     for (; stripe?.exclusiveLock !== undefined; stripe = store.peek(id)) await stripe.exclusiveLock;
     // An earlier reader gave another length, so the last page may be incomplete.
@@ -203,10 +188,7 @@ export class Stripes {
       });
     } else await this.#grow(stripe, bytes);
     if (isSecondCopy !== true) markSecondCopy(stripe, false);
-    await this.write(stripe, position, [chunks], {
-      reserved: bytes,
-      isSmall: bytes < smallWriteBytes,
-    });
+    await this.#write(stripe, position, chunks);
   }
 
   /** Reserves `bytes` more in a file, moving it if necessary. */
@@ -221,48 +203,19 @@ export class Stripes {
     }
   }
 
-  /** Writes and publishes blocks of a clean file. Releases the `reserved` bytes after an error. */
-  async write(
-    target: BlockFile,
-    position: number,
-    batches: AsyncIterable<readonly Uint8Array[]> | Iterable<readonly Uint8Array[]>,
-    { reserved, isSmall = false }: { readonly reserved: number; readonly isSmall?: boolean },
-  ): Promise<void> {
+  async #write(stripe: BlockFile, position: number, chunks: readonly Uint8Array[]): Promise<void> {
     const store = this.#store;
-    while (target.exclusiveLock !== undefined) await target.exclusiveLock;
-    if (target.dropped) throw wasDropped(target);
-    const { directory, path, blocks } = target;
-    const fill = async (): Promise<ReadonlyMap<number, BlockInfo>> => {
-      const checksums = new GrowingBlocks(target.blockSizeBytes);
-      const flags = blocks.size === 0 ? "w" : "r+";
-      const file = await (isSmall
-        ? directory.openForPieces(path, flags)
-        : directory.openFile(path, flags));
-      let at = position;
-      try {
-        for await (const chunks of batches) {
-          await writeAllFully(file, chunks, at);
-          for (const chunk of chunks) {
-            checksums.add(at, chunk);
-            at += chunk.length;
-          }
-        }
-      } finally {
-        await file.close();
-      }
-      return checksums.infos();
-    };
-    await store.placement.exclusively(target, async () => {
-      const written = await fill().catch((error: unknown) => {
-        // An error of a join's source is not the fault of this disk.
-        if (!(error instanceof WeirError)) directory.noteError(error, "write");
-        // A joined file has the only copy of its earlier blocks.
-        if (target.id.stripe === undefined) store.shrink(target, reserved);
-        else store.dropClean(target);
+    while (stripe.exclusiveLock !== undefined) await stripe.exclusiveLock;
+    if (stripe.dropped) throw wasDropped(stripe);
+    const { blocks } = stripe;
+    await store.placement.exclusively(stripe, async () => {
+      const writing = writePages(stripe, position, chunks, { isNew: blocks.size === 0 });
+      const written = await writing.catch((error: unknown) => {
+        store.dropClean(stripe);
         throw error;
       });
-      for (const index of written.keys()) store.shrink(target, blocks.get(index)?.length ?? 0);
-      await store.publish(target, written, { sync: false });
+      for (const index of written.keys()) store.shrink(stripe, blocks.get(index)?.length ?? 0);
+      await store.publish(stripe, written, { sync: false });
     });
   }
 }

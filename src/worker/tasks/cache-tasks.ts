@@ -1,9 +1,11 @@
 /** The tasks that find and drop stored data. */
+import { pageBytes, stripeBytes, stripesIn, stripeStart } from "../../blocks/pages.ts";
 import { waitAtMost } from "../../lib/clock.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
+import { maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { CachedData, Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import { markSecondCopy } from "../eviction/second-copies.ts";
-import type { BlockFile } from "../storage/block-file.ts";
+import { type BlockFile, fillingIdOf, fillingStripe } from "../storage/block-file.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import { storedBytesOf } from "../storage/stripes.ts";
 
@@ -23,17 +25,25 @@ export async function findCached(
   const found: CachedData[] = [];
   for (const [index, { inode, writeId, from, to }] of objects.entries()) {
     if (index % perTurn === perTurn - 1) await ownLoopIteration();
-    const stripes: CachedData["stripes"][number][] = [];
+    const stripes = new Map<number, CachedData["stripes"][number]>();
     await blockStore.stripes.forEachOf({ inode, writeId }, (stripe) => {
-      const [offset, bytes] = [stripe.id.stripe!, storedBytesOf(stripe)];
-      if (bytes > 0 && offset >= from && offset < to)
-        stripes.push({ offset, bytes, ...markOf(stripe) });
+      const offset = stripe.id.stripe!;
+      if (offset === fillingStripe || offset < from || offset >= to) return;
+      const bytes = storedBytesOf(stripe);
+      if (bytes > 0) stripes.set(offset, { offset, bytes, ...markOf(stripe) });
     });
-    // Look here last, because a join moves data from the stripes to this file.
+    // Look at these last, because data moves from the stripes to them.
     const whole = blockStore.peek({ inode, writeId });
+    const filling = blockStore.peek(fillingIdOf({ inode, writeId }));
     const ranges = whole === undefined ? [] : rangesOf(whole);
-    if (ranges.length + stripes.length > 0)
-      found.push({ index, ranges, stripes, ...markOf(whole) });
+    for (const { bytes, ...range } of filling ? filledIn(filling, { from, to }, blockStore) : []) {
+      const [offset, known] = [range.from, stripes.get(range.from)];
+      if (bytes === range.to - range.from) extend(ranges, range);
+      else if (bytes > (known?.bytes ?? 0))
+        stripes.set(offset, { offset, bytes, ...markOf(filling) });
+    }
+    if (ranges.length + stripes.size > 0)
+      found.push({ index, ranges, stripes: [...stripes.values()], ...markOf(whole ?? filling) });
   }
   return { kind: "cached", taskId, found };
 }
@@ -42,16 +52,35 @@ function markOf(blockFile: BlockFile | undefined) {
   return blockFile?.isSecondCopy === true ? { isSecondCopy: true } : {};
 }
 
-function rangesOf({ blocks, damaged, blockSizeBytes }: BlockFile): CachedData["ranges"] {
-  const ranges: { from: number; to: number }[] = [];
+interface Range {
+  from: number;
+  to: number;
+}
+
+function rangesOf({ blocks, damaged, blockSizeBytes }: BlockFile): Range[] {
+  const ranges: Range[] = [];
   for (const index of [...blocks.keys()].sort((a, b) => a - b)) {
-    if (damaged.has(index)) continue;
     const from = index * blockSizeBytes;
-    const to = from + blocks.get(index)!.length;
-    if (ranges.at(-1)?.to === from) ranges.at(-1)!.to = to;
-    else ranges.push({ from, to });
+    if (!damaged.has(index)) extend(ranges, { from, to: from + blocks.get(index)!.length });
   }
   return ranges;
+}
+
+function extend(ranges: Range[], range: Range): void {
+  if (ranges.at(-1)?.to === range.from) ranges.at(-1)!.to = range.to;
+  else ranges.push(range);
+}
+
+/** Yields the stripes that start in a range, with the bytes that a filling file has of each. */
+function* filledIn(filling: BlockFile, range: Range, { blockSizeBytes }: BlockStore) {
+  const all = { from: stripeStart(range.from, blockSizeBytes), to: range.to + stripeBytes };
+  for (const { from, to } of stripesIn(all, blockSizeBytes)) {
+    if (from >= Math.min(range.to, maxPassthroughBytes)) return;
+    let bytes = 0;
+    for (let at = from; at < to; at += pageBytes)
+      bytes += filling.blocks.get(at / pageBytes)?.length ?? 0;
+    yield { from, to, bytes };
+  }
 }
 
 export async function dropBlockFiles(

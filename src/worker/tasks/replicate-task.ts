@@ -11,7 +11,6 @@ import { hasCode, WeirError } from "../../lib/errors.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import { syncedToDiskBytes } from "../../rpc/protocol/durability.ts";
 import type { Task } from "../../rpc/protocol/tasks.ts";
-import { type Join, joinStripes } from "../passthrough/join.ts";
 import { readReplicas } from "../read/layout-source.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
 import type { BlockStore } from "../storage/block-store.ts";
@@ -102,60 +101,34 @@ async function cache(
   const { inode, writeId, size, bytesPerSecond, isJoin = false } = task;
   const blockFile = { inode, writeId };
   const { blockSizeBytes } = blockStore;
-  const found = await blockStore.lookUp(blockFile);
-  const isSmall = size <= maxJoinedBytes;
-  // A partial block file cannot be completed, and would keep a whole one from being made.
-  const mustDrop =
-    isSmall && !isJoin && found?.dirty === false && found.writers === 0 && found.soundLength < size;
-  if (mustDrop) blockStore.dropClean(found);
-  // The leader asks only for the missing stripes, and expects the dropped ones to be here too.
-  const wanted =
-    (mustDrop ? undefined : task.stripes) ?? stripesIn({ from: 0, to: size }, blockSizeBytes);
-  const ranges = function* () {
-    for (const { from, to } of wanted) {
-      const blockIndex = Math.floor(from / blockSizeBytes);
-      const blockLength = Math.min(blockSizeBytes, size - blockIndex * blockSizeBytes);
-      yield {
-        blockFile,
-        blockIndex,
-        blockLength,
-        offset: from % blockSizeBytes,
-        length: to - from,
-      };
-    }
-  };
+  const object = { id: blockFile, size };
+  if (isJoin) {
+    await blockStore.whole.prepare({ ...object, isLoad: true }).done;
+    return;
+  }
+  const wanted = task.stripes ?? stripesIn({ from: 0, to: size }, blockSizeBytes);
   let dueMs = performance.now();
-  await pMap(
-    isJoin ? [] : ranges(),
-    async (range) => {
-      if (bytesPerSecond !== undefined) {
-        const waitMs = dueMs - performance.now();
-        dueMs += (range.length / bytesPerSecond) * 1000;
-        await sleep(Math.max(0, waitMs), signal);
-      }
-      signal.throwIfAborted();
-      const source = { ...ufs, blockOffset: range.blockIndex * blockSizeBytes };
-      const others = task.from.length > 0 ? readReplicas(range, task.from, client) : undefined;
-      await loader.hold(range, source, { reason: "load", others, signal });
-    },
-    { concurrency: stripesAtOnce },
-  );
-  if (isSmall || isJoin) await joinLoaded(blockStore, { id: blockFile, size, signal });
-}
-
-/** Prepares a loaded object for passthrough. If that fails, it is still cached. Never rejects. */
-export async function joinLoaded(
-  blockStore: BlockStore,
-  join: Pick<Join, "id" | "size" | "signal">,
-): Promise<void> {
-  const { id, size, signal } = join;
-  const work = async () => {
-    await joinStripes(blockStore, { ...join, reason: "load" });
-    // A smaller file can be verified when it is opened.
-    const whole = size <= maxJoinedBytes ? undefined : blockStore.peek(id);
-    if (whole !== undefined) await blockStore.verified.verify(whole, size, signal);
+  const loadStripe = async ({ from, to }: { from: number; to: number }) => {
+    const blockIndex = Math.floor(from / blockSizeBytes);
+    const blockLength = Math.min(blockSizeBytes, size - blockIndex * blockSizeBytes);
+    const [offset, length] = [from % blockSizeBytes, to - from];
+    const range = { blockFile, blockIndex, blockLength, offset, length };
+    if (bytesPerSecond !== undefined) {
+      const waitMs = dueMs - performance.now();
+      dueMs += (range.length / bytesPerSecond) * 1000;
+      await sleep(Math.max(0, waitMs), signal);
+    }
+    signal.throwIfAborted();
+    const source = { ...ufs, blockOffset: range.blockIndex * blockSizeBytes };
+    const others = task.from.length > 0 ? readReplicas(range, task.from, client) : undefined;
+    await loader.hold(range, source, { reason: "load", others, signal });
   };
-  await work().catch(() => undefined);
+  const load = () => pMap(wanted, loadStripe, { concurrency: stripesAtOnce });
+  const isWhole = task.isWhole === true || (task.stripes === undefined && size <= maxJoinedBytes);
+  await (isWhole ? blockStore.fillings.during(object, load) : load());
+  // Long work could outlast this task's timeout. The leader waits for it with a task of its own.
+  if (isWhole || size <= maxJoinedBytes)
+    await blockStore.whole.prepare({ ...object, isLoad: true }).brief;
 }
 
 /** Reads a range of the block file from the source workers. */

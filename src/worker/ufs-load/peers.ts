@@ -37,7 +37,8 @@ const sampled = { oneIn: 32, forMisses: 1024, thenOneIn: 512 };
 
 type Range = Pick<BlockRead, "offset" | "length">;
 /** A byte of a block. */
-type BlockByte = Pick<BlockRead, "blockFile" | "blockIndex" | "offset">;
+type BlockByte = Pick<BlockRead, "blockFile" | "blockIndex" | "offset"> &
+  Partial<Pick<BlockRead, "ufs">>;
 type HeldByte = BlockByte & Pick<BlockRead, "blockLength" | "holders">;
 
 export interface PeerRead extends HeldByte, Range {
@@ -246,9 +247,10 @@ export class Peers {
     });
   }
 
-  #stripeOf({ blockFile: { inode }, blockIndex, offset }: BlockByte): StripeAt {
+  #stripeOf({ blockFile: { inode }, blockIndex, offset, ufs }: BlockByte): StripeAt {
     const { blockSizeBytes } = this.#options;
-    return { inode, offset: blockIndex * blockSizeBytes + offset, blockSizeBytes };
+    const { wholeBytes } = ufs ?? {};
+    return { inode, offset: blockIndex * blockSizeBytes + offset, blockSizeBytes, wholeBytes };
   }
 }
 

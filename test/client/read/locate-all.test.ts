@@ -53,7 +53,8 @@ describe("a reader that fetches the full layout of a large file", () => {
     const first = { ...whole, status: { ...whole.status, size }, objectHolders: [holder] };
     const layouts = { cached: (_: unknown, offset: number) => (offset === 0 ? first : undefined) };
     const asked: unknown[] = [];
-    const hold = async (_: unknown, ...rest: unknown[]) => void asked.push(rest.slice(0, 2));
+    const hold = async (file: { size: number }, workers: unknown) =>
+      void asked.push([workers, file.size]);
     const local = { sharesNow: () => true, hold };
     await readerOf(first, {} as never, [holder], { layouts, local }).localFile();
     assert.deepEqual(asked, [[[holder], size]]);

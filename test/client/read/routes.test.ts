@@ -3,7 +3,7 @@ import { chooseRoutes, type RoutedRead } from "../../../src/client/read/routes.t
 import type { InodeId, WorkerId } from "../../../src/lib/ids.ts";
 import { clusterView, type Situation } from "../cluster-view.ts";
 
-interface Case extends Situation, Pick<RoutedRead, "mayBeJoined" | "hasMissed"> {
+interface Case extends Situation, Pick<RoutedRead, "hasMissed"> {
   readonly holders?: readonly number[];
   readonly isDirty?: boolean;
 }
@@ -50,16 +50,6 @@ const claims: Record<RoutedRead["kind"], readonly Claim[]> = {
       "1 in place, 2 in place, 7 loads in place, 2 loads in place",
     ],
     ["asks an owner that is a holder only once", { holders: [7], near: [7] }, "7 loads in place"],
-    [
-      "probes the owner and then the joiner before it loads a file that may be joined",
-      { near: [3, 7], mayBeJoined: true },
-      "7 in place, 3 in place, 7 loads in place, 3 loads in place",
-    ],
-    [
-      "probes nobody if the owner is the joiner",
-      { near: [7, 3], mayBeJoined: true },
-      "7 loads in place, 3 loads in place",
-    ],
   ],
   whole: [
     ["tries all holders of dirty data", dirty, "1 in place, 2 in place"],

@@ -470,12 +470,7 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     bucket.takeCounts();
     const before = await passed();
     await scan();
-    const isPassed = async () => {
-      await (await fs.open(path)).close();
-      return !hasPassthrough || (await passed()) > before;
-    };
-    await eventually("a passthrough open", isPassed, 60_000);
-    await scan();
+    assert.ok(!hasPassthrough || (await passed()) > before);
     assert.equal(bucket.takeCounts().bytes, 0);
   });
 
@@ -486,19 +481,30 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     await (await fs.open(at("large/f"))).close();
     await command("fs", "load", "/large");
     const before = await passed();
-    // The client remembers for a moment that no local worker had the file.
-    await eventually("a passthrough open", async () => {
-      assert.deepEqual(await fs.readFile(at("large/f")), Buffer.alloc(3_000_000, 1));
-      return !hasPassthrough || (await passed()) > before;
-    });
+    assert.deepEqual(await fs.readFile(at("large/f")), Buffer.alloc(3_000_000, 1));
+    assert.ok(!hasPassthrough || (await passed()) > before);
   });
+
+  for (const immutable of [true, false]) {
+    const kind = immutable ? "data set" : "read-only mount";
+    it(`uses passthrough at the first open after the load of a ${kind}`, async () => {
+      const [name, bytes] = [`first-${immutable}`, Buffer.alloc(maxJoinedBytes + 1000, "seven b")];
+      await fs.mkdir(inUfs(name), { recursive: true });
+      await fs.writeFile(inUfs(`${name}/f`), bytes);
+      if (immutable) await localSet(name, []);
+      else await admin.mounts.add(`/${name}`, `file://${inUfs(name)}`, { readOnly: true });
+      await command("fs", "load", `/${name}`);
+      const before = await passed();
+      assert.ok((await fs.readFile(at(`${name}/f`))).equals(bytes));
+      assert.ok(!hasPassthrough || (await passed()) > before);
+    });
+  }
 
   it("keeps a large loaded file in one block file, which passthrough needs", async () => {
     const bytes = Buffer.alloc(maxJoinedBytes + 1000, "seven b");
     await fs.mkdir(inUfs("joined"), { recursive: true });
     await fs.writeFile(inUfs("joined/f"), bytes);
     await localSet("joined", []);
-    // A load would spread the file over the two workers.
     await command("fs", "load", "--replicas", "2", "/joined");
     const { inode } = (await firstReadOf(admin, "/joined/f")).blockFile;
     // A mount with a user's token may deny `find` even a look at its root.

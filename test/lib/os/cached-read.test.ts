@@ -4,7 +4,7 @@ import { open, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { loadCachedRead } from "../../../src/lib/os/cached-read.ts";
 import { eventually } from "../../support/eventually.ts";
-import { pageOut } from "../../worker/passthrough/page-out.ts";
+import { pageOut } from "../../support/page-out.ts";
 import { temporaryDirectory } from "../../worker/tools.ts";
 
 describe("a read from the page cache", () => {

@@ -3,7 +3,6 @@ import { existsSync } from "node:fs";
 import { open, readdir, rm, truncate } from "node:fs/promises";
 import { join } from "node:path";
 import { mock } from "node:test";
-import { LocalBlockFile } from "../../../src/client/short-circuit/local-block-file.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { DiskCalls } from "../../../src/lib/os/disk-calls.ts";
 import { watchPacks } from "../../../src/worker/packs/compaction.ts";
@@ -86,17 +85,11 @@ describe("packed block files", () => {
     World.with(["MEM"], async (world) => {
       await world.put([1, 2]);
       await assert.rejects(world.read(1, 1001), { code: "NotFound" });
-      const { path, offset: base } = world.get(1);
-      const place = { base, length: 1000, inMemory: true };
-      const local = new LocalBlockFile(await open(path), place);
+      const { path, offset } = world.get(1);
+      await using file = await open(path);
       await world.drop([1]);
       await world.put([3]);
-      const bytes = Buffer.alloc(1000);
-      assert.equal(await local.read(bytes, 1), false);
-      assert.equal(await local.idIfEndsAt(1000), undefined);
-      await local.read(bytes, 0);
-      assert.deepEqual(bytes, contentOf(1));
-      await local.retire();
+      assert.deepEqual((await file.read(Buffer.alloc(1000), 0, 1000, offset)).buffer, contentOf(1));
     }));
 
   it("are compacted in a tier that is full of dirty data, except while leased", () =>

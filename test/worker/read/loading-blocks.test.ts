@@ -178,7 +178,7 @@ describe("an uncached file read through a co-located worker", () => {
     assert.equal(streamed, 0);
     const blockFile = blockFileOf(1, writeId);
     assert.equal(blockStore.peek(blockFile)!.path, blockStore.peek(blockFileOf(7))!.path);
-    assert.equal(await local.hold(blockFile, [worker], size), undefined);
+    assert.equal(await local.hold({ blockFile, size, isImmutable: true }, [worker]), undefined);
   });
 
   it("is read sequentially without streaming, and fetched from the UFS once", async () => {

@@ -17,7 +17,7 @@ import type { Principal } from "../../../src/security/principal.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { serveLocations } from "../../../src/worker/read/locations.ts";
-import { serveChecksums } from "../../../src/worker/short-circuit/checksums.ts";
+import { serveDamageReports } from "../../../src/worker/short-circuit/damage-reports.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { BlockLoader } from "../../../src/worker/ufs-load/block-loader.ts";
@@ -92,7 +92,7 @@ describe("locating pages for a co-located client", () => {
       logger: silentLogger,
     });
     serveLocations(server, { blockStore, loader, tokens }, shared);
-    serveChecksums(server, blockStore, shared);
+    serveDamageReports(server, blockStore, shared);
     client = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
   });
   afterEach(async () => {

@@ -11,7 +11,6 @@ import { hasCode } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
-import { joinStripes } from "../../../src/worker/passthrough/join.ts";
 import { BlockLoader } from "../../../src/worker/ufs-load/block-loader.ts";
 import {
   ObjectLoads,
@@ -511,12 +510,7 @@ describe("the block loader", () => {
   it("joins no stripes that have a gap, even if their bytes add up to the size", async () => {
     await start();
     for (const at of [0, stripeBytes]) await hold(1, at, MiB, "load");
-    await joinStripes(blockStore, {
-      id: blockFileOf(1),
-      size: 2 * MiB,
-      reason: "load",
-      signal: never,
-    });
+    await blockStore.whole.prepare({ id: blockFileOf(1), size: 2 * MiB, isLoad: true }).done;
     await read(1, MiB, MiB, 2 * MiB);
   });
 

@@ -201,17 +201,14 @@ export const attacks: Attack[] = [
       ),
   },
   {
-    goal: "make a worker list, join or drop the stripes of another user's file",
+    goal: "make a worker prepare or lease another user's file for passthrough",
     async run(scene) {
       const { blockFile } = (await mountFiles(scene)).closed;
-      const joined = { stripes: [0], isSecondCopy: false, medium: "MEM" as const };
-      const report = { blockFile, size: 2 ** 30, readBytes: 2 ** 32, neighbors: [] };
+      const request = { blockFile, size: 1, lease: 1, isImmutable: true, keepsAll: true };
       return onControlPort(scene, async (rpc) => {
         const calls = await Promise.allSettled([
-          rpc.call(workerApi.listStripes, { blockFile }, limits),
-          rpc.call(workerApi.reportReads, report, limits),
-          rpc.call(workerApi.cedeStripes, { blockFile, holder: 1 as WorkerId, joined }, limits),
-          rpc.call(workerApi.checkPassthrough, { blockFile, path: "", fileId: 1 }, limits),
+          rpc.call(workerApi.openWhole, request, limits),
+          rpc.call(workerApi.closeWhole, { lease: 1 }, limits),
         ]);
         return calls.some(({ status }) => status === "fulfilled");
       });

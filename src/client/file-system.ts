@@ -69,6 +69,8 @@ export interface HandleState {
 }
 
 export interface OpenOptions {
+  /** Gets the handle, as no decorator has wrapped it, if it is a `SmallFile` that a local worker serves. */
+  readonly onSmallFile?: ((file: FileHandle) => void) | undefined;
   /**
    * The saved state of a handle to restore. Set when this client has taken over the session of an
    * exited process that had the file open.

@@ -30,7 +30,7 @@ export interface InodeClientOptions {
   /** See write/spare-leases.ts. Others briefly see a closed file as open, so only mounts set it. */
   readonly spareLeases?: boolean | undefined;
   /** Tells which inodes `masters` answers for from an index. They need no cache and no lease. */
-  readonly dataSets?: Pick<Grants, "covers" | "snapshotOf" | "with"> | undefined;
+  readonly dataSets?: Pick<Grants, "covers" | "snapshotOf" | "grantedMs" | "with"> | undefined;
   readonly blocks: BlockClient;
   readonly threads?: ClientThreads | undefined;
   readonly clock: Clock;

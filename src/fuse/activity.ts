@@ -35,6 +35,10 @@ const batchMs = 10;
 export class Activity {
   /** Number of passthrough opens. Their reads bypass this process and are not counted. */
   passedFiles = 0;
+  /** Number of requests that the fast path for data sets has answered. */
+  fastRequests = 0;
+  /** Called when the access log gets a reader. */
+  onTracing: () => void = () => undefined;
   readonly #clock: Clock;
   readonly #sinceMs: number;
   readonly #kinds = new Map<string, Counters>();
@@ -60,13 +64,12 @@ export class Activity {
     return this.#clock.monotonicMs();
   }
 
-  /** Records a finished operation. `errno` is 0 or negative; `size` is the bytes transferred. */
-  done(
-    operation: string,
-    { startedMs, errno, size }: { startedMs: number; errno: number; size: number },
-    details: () => AccessDetails,
-  ): void {
-    const ms = this.nowMs() - startedMs;
+  get isTracing(): boolean {
+    return this.#tracer !== undefined;
+  }
+
+  /** Counts a finished operation. `errno` is 0 or negative; `size` is the bytes transferred. */
+  count(operation: string, { ms, errno, size }: { ms: number; errno: number; size: number }): void {
     const kind = this.#kinds.get(operation) ?? this.#enter(operation);
     kind.count++;
     kind.totalMs += ms;
@@ -77,6 +80,16 @@ export class Activity {
       this.#errors[name] = (this.#errors[name] ?? 0) + 1;
       kind.errors++;
     } else if (operation === "read" || operation === "write") this.#bytes[operation] += size;
+  }
+
+  /** Like `count`, and also logs the operation. */
+  done(
+    operation: string,
+    { startedMs, errno, size }: { startedMs: number; errno: number; size: number },
+    details: () => AccessDetails,
+  ): void {
+    const ms = this.nowMs() - startedMs;
+    this.count(operation, { ms, errno, size });
     if (this.#tracer === undefined) return;
     const call = {
       time: new Date(this.#clock.wallMs()).toISOString(),
@@ -100,6 +113,7 @@ export class Activity {
       readBytes: this.#bytes.read,
       writtenBytes: this.#bytes.write,
       passedFiles: this.passedFiles,
+      fastRequests: this.fastRequests,
       ...more,
     };
     const operations = [...this.#kinds].sort().map(([operation, kind]) => {
@@ -113,6 +127,7 @@ export class Activity {
   /** Opens a log of all subsequent operations. */
   openLog(): AccessLog {
     this.#tracer ??= new Tracer(this.#paths);
+    this.onTracing();
     const log = new AccessLog(() => {
       this.#readers.delete(log);
       if (this.#readers.size > 0) return;

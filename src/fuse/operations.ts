@@ -29,10 +29,17 @@ import { permission } from "../rpc/inode-rules/access.ts";
 import type { Caller, FileStatus, Timestamp } from "../rpc/protocol/namespace.ts";
 import { deviceOf, diskBlockBytes, nodeKindOf, type BlockCapacity } from "./attributes.ts";
 import { BackupSaves } from "./backup-saves.ts";
+import { firstGivenHandle } from "./handle-numbers.ts";
 import type { PathPlace } from "../client/path-names.ts";
 import { timestampAt } from "../rpc/inode-rules/relatime.ts";
 
 type NameChecks = Pick<OpenOptions, "named" | "missedMove">;
+
+interface Reopening {
+  readonly inode: InodeId;
+  readonly flags: number;
+  readonly resumed: OpenOptions["resumed"];
+}
 
 const permissionMask = 0o7777;
 
@@ -157,7 +164,7 @@ export class PosixOperations {
   async open(
     inode: InodeId,
     flags: number,
-    { named = false, missedMove }: NameChecks = {},
+    { named = false, missedMove, onSmallFile }: NameChecks & Pick<OpenOptions, "onSmallFile"> = {},
   ): Promise<number> {
     const access = flags & flagBits.accessMode;
     const write = access !== flagBits.readOnly;
@@ -173,6 +180,7 @@ export class PosixOperations {
       truncate,
       named,
       missedMove,
+      onSmallFile,
       access:
         (access === flagBits.writeOnly ? 0 : permission.read) |
         (write || truncate ? permission.write : 0),
@@ -194,10 +202,20 @@ export class PosixOperations {
    * checked when it was first opened. Returns false if the file is gone: the handle then fails with
    * EIO.
    */
-  async reopen(
-    handle: number,
-    { inode, flags, resumed }: { inode: InodeId; flags: number; resumed: OpenOptions["resumed"] },
-  ): Promise<boolean> {
+  async reopen(handle: number, file: Reopening): Promise<boolean> {
+    if (handle < firstGivenHandle) this.#open.next = Math.max(this.#open.next, handle + 1);
+    try {
+      await this.openAs(handle, file);
+      return true;
+    } catch (error) {
+      if (hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader", "Busy")) throw error;
+      this.#open.lost.add(handle);
+      return false;
+    }
+  }
+
+  /** Opens a file for which the kernel already has a handle. */
+  async openAs(handle: number, { inode, flags, resumed }: Reopening): Promise<void> {
     const write = (flags & flagBits.accessMode) !== flagBits.readOnly;
     const options = {
       read: true,
@@ -208,15 +226,7 @@ export class PosixOperations {
       sharesPageCache: sharesPageCache(flags),
     };
     const files = isExecution(flags) ? this.#mounted : this.#fileSystem;
-    this.#open.next = Math.max(this.#open.next, handle + 1);
-    try {
-      this.#open.handles.set(handle, await files.open(inode, options));
-      return true;
-    } catch (error) {
-      if (hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader", "Busy")) throw error;
-      this.#open.lost.add(handle);
-      return false;
-    }
+    this.#open.handles.set(handle, await files.open(inode, options));
   }
 
   /**

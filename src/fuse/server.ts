@@ -135,7 +135,7 @@ export async function startFuse(
       .then(onGone);
   };
   const squashed = config.fuse.allSquash && shown instanceof MountView ? shown : undefined;
-  const mounting = { operationsBy, activity, onLost, logger, start, squashed };
+  const mounting = { operationsBy, activity, onLost, logger, start, squashed, root };
   const { transport, operations, connection } = await mount(config, mounting);
   start.metrics?.collect("weir_fuse_open_files", () => operations.openHandles);
   if (options.inherited === undefined) options.set({ ...config.fuse, transport });
@@ -205,13 +205,14 @@ async function mount(
   parts: {
     readonly start: StartOptions;
     readonly squashed: MountView | undefined;
+    readonly root: InodeId;
     readonly operationsBy: (transport: Transport) => PosixOperations;
     readonly activity: Activity;
     readonly onLost: () => void;
     readonly logger: Logger;
   },
 ): Promise<{ transport: Transport; operations: PosixOperations; connection?: KernelConnection }> {
-  const { operationsBy, activity, onLost, logger, start, squashed } = parts;
+  const { operationsBy, activity, onLost, logger, start, squashed, root } = parts;
   const { transport: configured, ...settings } = config.fuse;
   // Older versions of fusermount refuse `nodiratime`, which the kernel only shows.
   const flags = kernelFlagsOf((key) => settingOf(config, key)).filter(
@@ -233,6 +234,7 @@ async function mount(
         ...options,
         ...start,
         squashed,
+        root,
         client: config.client,
         activity,
         clock: systemClock,

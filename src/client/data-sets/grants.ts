@@ -196,21 +196,39 @@ export class Grants {
    * @throws WeirError `PermissionDenied`; `NotFound` if it was unmounted; `Unavailable` if its build fails
    */
   async grantOf(masters: MasterConnection, inode: InodeId): Promise<Grant> {
-    const { cache, clock } = this.#options;
+    const { clock } = this.#options;
     const root = isDataSetId(inode) ? this.#generationOf(inode)?.root : inode;
     const known = root && this.#grants.get(keyOf(masters, root));
     const nowMs = clock.monotonicMs();
     if (known === undefined || nowMs >= known.expiresAtMs) return this.#request(masters, inode);
-    const isUnchanged = (status: FileStatus) => {
-      const now = cache.status(status.inode);
-      return now !== undefined && isSameTime(now.ctime, status.ctime);
-    };
     if (nowMs < known.uncheckedUntilMs) return known;
-    if (nowMs < known.renewAtMs && known.chain.every(isUnchanged)) return known;
+    if (nowMs < known.renewAtMs && this.#isUnchanged(known)) return known;
     return this.#request(masters, root!, { failsFast: true }).catch((error: unknown) => {
       if (!hasCode(error, "Unavailable", "DeadlineExceeded")) throw error;
       known.uncheckedUntilMs = clock.monotonicMs() + outageMs;
       return known;
+    });
+  }
+
+  /**
+   * Returns how long a snapshot may be used without calling `grantOf` again. That is not positive unless
+   * its generation is the current one.
+   */
+  grantedMs({ access, first }: Snapshot): number {
+    const { cache, clock } = this.#options;
+    const grant = this.#grants.peek(keyOf(access.masters, access.root.inode));
+    if (grant !== access || grant.current !== first) return 0;
+    const nowMs = clock.monotonicMs();
+    const uncheckedMs = Math.min(grant.uncheckedUntilMs, grant.expiresAtMs) - nowMs;
+    if (uncheckedMs > 0 || !this.#isUnchanged(grant)) return uncheckedMs;
+    const cachedMs = grant.chain.map(({ inode }) => cache.statusMs(inode));
+    return Math.min(grant.renewAtMs - nowMs, ...cachedMs);
+  }
+
+  #isUnchanged({ chain }: Grant): boolean {
+    return chain.every((status: FileStatus) => {
+      const now = this.#options.cache.status(status.inode);
+      return now !== undefined && isSameTime(now.ctime, status.ctime);
     });
   }
 

@@ -22,6 +22,7 @@ import { readAs } from "../read/layouts.ts";
 import { type FileHandle, minLocalFileBytes, type OpenOptions } from "../file-system.ts";
 import type { ReadSources } from "../read/file-reader.ts";
 import type { Grants } from "./grants.ts";
+import { OpenPacks } from "./open-packs.ts";
 import type { Scans } from "./scans.ts";
 import type { Copy, Snapshot } from "./snapshot.ts";
 
@@ -30,7 +31,7 @@ const keptBytes = 32 * 1024 ** 2;
 
 interface Sources
   extends Pick<ReadSources, "local" | "pages" | "owners" | "blocks" | "readBytes" | "byMount"> {
-  readonly grants: Pick<Grants, "with">;
+  readonly grants: Pick<Grants, "with" | "grantedMs">;
   readonly scans: Scans | undefined;
   readonly transfers: Pick<Transfers, "read">;
   readonly readType: ReadType;
@@ -49,34 +50,53 @@ export class SmallFiles {
     sizeCalculation: ({ length }) => length,
   });
   readonly sources: Sources;
+  readonly openPacks: OpenPacks;
 
   constructor(sources: Sources) {
     this.sources = sources;
+    this.openPacks = new OpenPacks(sources.pages);
+  }
+
+  /** Returns whether an entry is a file that is read as a whole, from the cache. */
+  isSmall({ access }: Snapshot, { object }: Entry): boolean {
+    const { cache, promote, blockSizeBytes } = access;
+    const { kind = "symlink", size = 0 } = object ?? {};
+    const isCached = this.sources.readType === "CACHE" && cache !== false && promote !== true;
+    const fits = size > 0 && size < Math.min(minLocalFileBytes, blockSizeBytes);
+    return kind !== "symlink" && fits && isCached;
+  }
+
+  /** Counts `length` bytes that were read from a pack. `isFirst` marks the first read of a handle. */
+  countRead(
+    { snapshot }: Pick<SmallFileOpening, "snapshot">,
+    length: number,
+    isFirst: boolean,
+  ): void {
+    const counts = this.sources.byMount.of(snapshot.access.origin);
+    this.sources.readBytes.local += length;
+    counts.readBytes += length;
+    if (isFirst) counts.readRequests++;
   }
 
   /** Opens an entry of a data set. Returns undefined if it needs an ordinary handle. @throws as `open` */
   async open(user: Opener, inode: InodeId, options: OpenOptions): Promise<FileHandle | undefined> {
-    const { grants, local, readType } = this.sources;
+    const { grants, local } = this.sources;
     // A data set is read-only, so any other open fails.
     if (!options.read || options.write || options.truncate === true) return undefined;
     return await grants.with(user.masters, inode, async (snapshot) => {
-      const { cache, promote, blockSizeBytes } = snapshot.access;
       const entry = await snapshot.entryOf(inode);
       // The kernel may ask a handle for its attributes.
       if (options.sharesPageCache === true) await snapshot.prepare([entry]);
-      const { kind = "symlink", size = 0 } = entry.object ?? {};
       const onlyReads = ((options.access ?? 0) & ~permission.read) === 0;
-      const isSmall = size > 0 && size < Math.min(minLocalFileBytes, blockSizeBytes);
-      const isCached = readType === "CACHE" && cache !== false && promote !== true;
-      const isOwn =
-        kind !== "symlink" && onlyReads && isSmall && isCached && local.sharing.hasProven;
-      const opening = { user, options, snapshot, entry };
+      const isOwn = onlyReads && this.isSmall(snapshot, entry) && local.sharing.hasProven;
+      const opening = { files: this, user, options, snapshot, entry };
       const isChecked = options.resumed === undefined && snapshot.needsCheck(entry);
       if (!isChecked) return isOwn ? new SmallFile(this, opening) : undefined;
       const start = await (isOwn ? this.load(opening) : this.#readStart(opening));
       if (start === undefined) await snapshot.admit(entry);
       else snapshot.stored.notePublic(entry.position);
-      if (!onlyReads || start?.length !== size) return undefined;
+      if (!onlyReads || start === undefined || start.length !== entry.object!.size)
+        return undefined;
       const file = new SmallFile(this, opening, isOwn);
       this.contents.set(file, start);
       return file;
@@ -84,7 +104,7 @@ export class SmallFiles {
   }
 
   /** Returns the whole content of a small file from a worker on this machine, or undefined after a failure. */
-  async load({ snapshot, entry }: Opening): Promise<Uint8Array | undefined> {
+  async load({ snapshot, entry }: SmallFileOpening): Promise<Uint8Array | undefined> {
     const { pages } = this.sources;
     const { hasPublicCopies, seesPrivate } = snapshot.access;
     const copies = [snapshot.copyOf(entry)];
@@ -119,7 +139,7 @@ export class SmallFiles {
   }
 
   /** Reads all of a file that would be fetched in one piece anyway, or else its first byte. */
-  async #readStart({ snapshot, entry }: Opening): Promise<Uint8Array | undefined> {
+  async #readStart({ snapshot, entry }: SmallFileOpening): Promise<Uint8Array | undefined> {
     const { transfers, readType } = this.sources;
     const { size } = entry.object!;
     const range = { offset: 0, length: size <= shortEarlyReadBytes ? size : 1 };
@@ -129,18 +149,19 @@ export class SmallFiles {
   }
 }
 
-interface Opening {
+export interface SmallFileOpening {
+  readonly files: SmallFiles;
   readonly user: Opener;
   readonly options: OpenOptions;
   readonly snapshot: Snapshot;
   readonly entry: Entry;
 }
 
-class SmallFile implements FileHandle {
+export class SmallFile implements FileHandle {
   readonly status: FileStatus;
   readonly size: number;
   readonly #all: SmallFiles;
-  readonly #opening: Opening;
+  readonly opening: SmallFileOpening;
   /** Whether `SmallFiles.load` serves it. Otherwise it has only the bytes that its open has read. */
   readonly #isLocal: boolean;
   /** The kernel may send the reads of one file at once. */
@@ -148,14 +169,15 @@ class SmallFile implements FileHandle {
   #ordinary: Promise<FileHandle> | undefined;
   #hasRead = false;
 
-  constructor(all: SmallFiles, opening: Opening, isLocal = true) {
+  constructor(all: SmallFiles, opening: SmallFileOpening, isLocal = true) {
     const { snapshot, entry } = opening;
     this.#all = all;
-    this.#opening = opening;
+    this.opening = opening;
     this.status = snapshot.statusOf(entry, undefined);
     this.size = this.status.size;
     this.#isLocal = isLocal;
     all.handles.add(this);
+    if (isLocal) opening.options.onSmallFile?.(this);
   }
 
   async read(offset: number, length: number): Promise<Uint8Array> {
@@ -177,25 +199,24 @@ class SmallFile implements FileHandle {
     target.set(content.subarray(offset, offset + length));
     if (length < this.size && handles.has(this)) contents.set(this, content);
     // `Transfers` has counted the bytes of any other file.
-    const counts = this.#isLocal && sources.byMount.of(this.#opening.snapshot.access.origin);
-    if (counts) {
-      sources.readBytes.local += length;
-      counts.readBytes += length;
-    }
+    if (this.#isLocal) this.#all.countRead(this.opening, length, !this.#hasRead);
     if (this.#hasRead) return length;
     this.#hasRead = true;
-    if (counts) counts.readRequests++;
     // Even a reader of headers has the whole file fetched, so prefetching wastes nothing.
-    sources.scans?.onRead(this.#opening.user.masters, this.status);
+    sources.scans?.onRead(this.opening.user.masters, this.status);
     return length;
   }
 
   async #load(): Promise<Uint8Array | undefined> {
-    return this.#isLocal ? this.#all.load(this.#opening) : undefined;
+    if (!this.#isLocal) return undefined;
+    const { snapshot, entry } = this.opening;
+    const content = await this.#all.load(this.opening);
+    this.#all.openPacks.offer(snapshot.copyOf(entry).blockFile);
+    return content;
   }
 
   #openOrdinary(): Promise<FileHandle> {
-    const { user, options, snapshot, entry } = this.#opening;
+    const { user, options, snapshot, entry } = this.opening;
     // The rights were checked at the open, and a later revocation does not concern an open file.
     const resolved = { status: this.status, layout: snapshot.layoutOf(entry) };
     return (this.#ordinary ??= user.open(this.status.inode, { ...options, resolved }));

@@ -167,6 +167,13 @@ export class MetadataCache implements ChangeListener {
     return (this.leased(inode) ?? this.lookedUp(inode))?.status ?? this.#singleStatus(inode)?.value;
   }
 
+  /** Returns how long the present result of `status` may be relied on without asking again. */
+  statusMs(inode: InodeId): number {
+    const entry =
+      (this.leased(inode) ?? this.lookedUp(inode)) ? "leased" : this.#singleStatus(inode);
+    return entry === undefined ? 0 : this.#validity.recentMs(entry);
+  }
+
   /** Returns an inode's entry if it is valid by a lease. */
   leased(inode: InodeId): Entry | undefined {
     const entry = this.listings.covered(inode);

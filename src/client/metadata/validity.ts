@@ -88,16 +88,26 @@ export class Validity {
     return Math.max(0, requestedAtMs + lifetimeMs - this.#clock.monotonicMs());
   }
 
+  /** Returns how long from now an entry stays at most `blindLifetimeMs` out of date, whatever happens. */
+  recentMs(entry: CacheEntry<unknown> | "leased"): number {
+    if (entry === "leased") return blindLifetimeMs;
+    const confirmedMs = this.isFeedLive && isWatched(entry) ? this.confirmedMs : -Infinity;
+    return Math.max(entry.requestedAtMs, confirmedMs) + blindLifetimeMs - this.#clock.monotonicMs();
+  }
+
   /** Returns whether an entry is valid, apart from the limit of `leftMs`. */
   byTimeOrFeed(entry: CacheEntry<unknown>): boolean {
     const nowMs = this.#clock.monotonicMs();
     const isConfirmed = this.isFeedLive && nowMs - this.confirmedMs < blindLifetimeMs;
-    const { state, since } = entry.watch;
-    // A watch that was refused starts again from a later index.
-    const isCovered = since <= Math.min(entry.index, entry.linkedAtIndex ?? Infinity);
-    if (isConfirmed && state === "active" && isCovered) return true;
-    const willBeWatched = isConfirmed && state !== "refused";
+    if (isConfirmed && isWatched(entry)) return true;
+    const willBeWatched = isConfirmed && entry.watch.state !== "refused";
     const isYoung = nowMs - entry.requestedAtMs < blindLifetimeMs;
     return isYoung && (entry.value !== undefined || willBeWatched);
   }
+}
+
+/** Returns whether the feed reports every change since the entry was read. */
+function isWatched({ watch, index, linkedAtIndex = Infinity }: CacheEntry<unknown>): boolean {
+  // A watch that was refused starts again from a later index.
+  return watch.state === "active" && watch.since <= Math.min(index, linkedAtIndex);
 }

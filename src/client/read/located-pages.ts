@@ -41,7 +41,7 @@ const callOptions = { deadlineMs: callTimeoutMs };
 /** A byte of a block. */
 export type BlockOffset = Pick<PageRange, "blockFile" | "blockIndex" | "offset">;
 
-interface WorkerFile extends TierPath {
+export interface WorkerFile extends TierPath {
   readonly worker: ColocatedWorker;
 }
 
@@ -62,11 +62,11 @@ interface Wanted {
 }
 
 export class LocatedPages {
+  readonly packs = new PackTable<WorkerFile>();
   readonly #clock: Clock;
   /** The known places in each stripe. */
   readonly #places: LRUCache<string, Place[]>;
   readonly #files = new OpenTierFiles();
-  readonly #packs = new PackTable<WorkerFile>();
   /** Direct reads are reported to their worker periodically, which needs them for eviction. */
   readonly #unreported = new Map<ColocatedWorker, BlockOffset[]>();
   #cancelSweep: (() => void) | undefined;
@@ -133,7 +133,7 @@ export class LocatedPages {
     const pack = this.#placeAt(range)?.file;
     const isPack = pack !== undefined && isPackName(basename(pack.path));
     const index = isPack ? await this.#readIndex(pack, 0, indexBytes) : undefined;
-    if (index !== undefined) this.#packs.add(pack!, index);
+    if (index !== undefined) this.packs.add(pack!, index);
     return undefined;
   }
 
@@ -145,7 +145,7 @@ export class LocatedPages {
   }
 
   async #placeInPack({ inode, writeId }: BlockFileId): Promise<Place | undefined> {
-    const known = this.#packs.find(writeId);
+    const known = this.packs.find(writeId);
     const bytes = known && (await this.#readIndex(known.pack, known.slot * slotBytes, slotBytes));
     const slot = bytes && readSlot(bytes, 0);
     if (typeof slot !== "object" || slot.id.inode !== inode || slot.id.writeId !== writeId)
@@ -321,9 +321,14 @@ export class LocatedPages {
   #count(place: Place, at: BlockOffset, nowMs: number): void {
     if (nowMs - place.countedMs < sweepMs) return;
     place.countedMs = nowMs;
-    const reads = this.#unreported.get(place.file.worker) ?? [];
-    reads.push(at);
-    this.#unreported.set(place.file.worker, reads);
+    this.touch(place.file.worker, at);
+  }
+
+  /** Tells a worker, within `sweepMs`, that a page was read. */
+  touch(worker: ColocatedWorker, at: BlockOffset): void {
+    if (this.#isClosed) return;
+    this.#cancelSweep ??= this.#clock.after(sweepMs, () => this.#sweep());
+    this.#unreported.getOrInsertComputed(worker, () => []).push(at);
   }
 
   #sweep(): void {

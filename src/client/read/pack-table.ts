@@ -4,7 +4,8 @@
  * names 511 others, and then they need no call to the worker.
  *
  * It is a hash table of 8 bytes per object, with only 32 bits of each id. The reader checks the slot, so
- * an entry may be wrong or stale. Entries are never deleted: a full table starts again.
+ * an entry may be wrong or stale. Entries are never deleted: a full table starts again. Other threads
+ * read it without a lock, even while it grows.
  */
 import { indexBytes, slotBytes, slotCount, slotField } from "../../blocks/pack-slots.ts";
 import { isDataSetId, type WriteId } from "../../lib/ids.ts";
@@ -13,24 +14,33 @@ import { isDataSetId, type WriteId } from "../../lib/ids.ts";
 const capacity = { first: 2 ** 12, max: 2 ** 24 };
 const maxLoad = 3 / 4;
 /** So many packs hold 1 TiB. */
-const maxPacks = 2 ** 17;
+export const maxPacks = 2 ** 17;
+
+/** Returns where the object with this write id may be: `slotCount` times a pack's number, plus a slot. */
+export function findSlot(pairs: Uint32Array, writeId: WriteId): number | undefined {
+  const value = pairs[placeOf(pairs, writeId >>> 0) + 1]!;
+  return value === 0 ? undefined : value - 1;
+}
 
 export class PackTable<Pack extends { readonly key: string }> {
-  /** Pairs of a hash and a value, which is 0 if the pair is free. */
-  #pairs = new Uint32Array(0);
+  #pairs: Uint32Array<SharedArrayBuffer> | undefined;
   #count = 0;
   #packs: Pack[] = [];
   /** The positions in `#packs`, by key. */
   readonly #numbers = new Map<string, number>();
 
+  /** Pairs of a hash and a value, which is 0 if the pair is free. The array grows in place. */
+  get pairs(): Uint32Array<SharedArrayBuffer> {
+    const limits = { maxByteLength: 8 * capacity.max };
+    return (this.#pairs ??= new Uint32Array(new SharedArrayBuffer(8 * capacity.first, limits)));
+  }
+
   /** Returns where the object with this write id may be. */
-  find(writeId: WriteId): { pack: Pack; slot: number } | undefined {
-    const value = this.#count === 0 ? 0 : this.#pairs[this.#placeOf(writeId >>> 0) + 1]!;
-    if (value === 0) return undefined;
-    return {
-      pack: this.#packs[Math.floor((value - 1) / slotCount)]!,
-      slot: (value - 1) % slotCount,
-    };
+  find(writeId: WriteId): { pack: Pack; number: number; slot: number } | undefined {
+    const place = this.#pairs && findSlot(this.#pairs, writeId);
+    if (place === undefined) return undefined;
+    const number = Math.floor(place / slotCount);
+    return { pack: this.#packs[number]!, number, slot: place % slotCount };
   }
 
   /** Adds the objects in the index of a pack file. */
@@ -46,33 +56,35 @@ export class PackTable<Pack extends { readonly key: string }> {
   }
 
   #makeRoom(): void {
-    const old = this.#pairs;
-    const hasRoom = this.#count + slotCount <= (maxLoad * old.length) / 2;
+    const { pairs } = this;
+    const hasRoom = this.#count + slotCount <= (maxLoad * pairs.length) / 2;
     if (hasRoom && this.#packs.length < maxPacks) return;
     this.#count = 0;
-    if (hasRoom || old.length === 2 * capacity.max) {
-      old.fill(0);
+    if (hasRoom || pairs.length === 2 * capacity.max) {
+      pairs.fill(0);
       this.#packs = [];
       this.#numbers.clear();
       return;
     }
-    this.#pairs = new Uint32Array(Math.max(2 * capacity.first, 2 * old.length));
+    const old = pairs.slice();
+    pairs.fill(0).buffer.grow(2 * pairs.byteLength);
     for (let at = 0; at < old.length; at += 2)
       if (old[at + 1] !== 0) this.#set(old[at]!, old[at + 1]!);
   }
 
   #set(hash: number, value: number): void {
-    const at = this.#placeOf(hash);
-    if (this.#pairs[at + 1] === 0) this.#count++;
-    this.#pairs[at] = hash;
-    this.#pairs[at + 1] = value;
+    const { pairs } = this;
+    const at = placeOf(pairs, hash);
+    if (pairs[at + 1] === 0) this.#count++;
+    pairs[at] = hash;
+    pairs[at + 1] = value;
   }
+}
 
-  /** Returns the start of the pair with this hash, or of the free one that would get it. */
-  #placeOf(hash: number): number {
-    const pairs = this.#pairs;
-    let at = (2 * hash) % pairs.length;
-    while (pairs[at + 1] !== 0 && pairs[at] !== hash) at = (at + 2) % pairs.length;
-    return at;
-  }
+/** Returns the start of the pair with this hash, or of the free one that would get it. */
+function placeOf(pairs: Uint32Array, hash: number): number {
+  const { length } = pairs;
+  let at = (2 * hash) % length;
+  while (pairs[at + 1] !== 0 && pairs[at] !== hash) at = (at + 2) % length;
+  return at;
 }

@@ -40,6 +40,11 @@ export class Callers {
     this.#threads.set(thread, { by, untilMs: nowMs + groupsMs });
     return by;
   }
+
+  /** Returns how long the groups that `operationsOf` has used for a caller stay valid. */
+  knownMs({ uid, gid, pid }: Header): number {
+    return (this.#threads.peek(`${pid} ${uid} ${gid}`)?.untilMs ?? 0) - this.#clock.monotonicMs();
+  }
 }
 
 /** Returns the name and id of a thread's process, as in `cp[4711]`, if the thread is visible. */

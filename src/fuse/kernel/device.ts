@@ -1,5 +1,6 @@
 /**
- * Reads requests from /dev/fuse and writes replies to it.
+ * Reads requests from /dev/fuse on the main thread, and writes replies to it. For other threads that
+ * read it, see intake/readers.ts.
  *
  * The descriptor is non-blocking and polled by the event loop. No read or reply blocks on the device,
  * so the process can exit at once. The supervisor then replaces it, or the kernel fails all
@@ -11,13 +12,14 @@
  *
  * Invariant: nothing is written after the descriptor is closed, since its number may be reused.
  */
-import { closeSync, constants, openSync, write, writeSync } from "node:fs";
+import { closeSync, constants, openSync, write, writeSync, writevSync } from "node:fs";
 import { Socket, type SocketConstructorOpts } from "node:net";
 import type { Delivery, ReadPlan } from "../../client/executor/read-plan.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { sharedBuffer } from "../../lib/memory/buffer-pool.ts";
 import type { Channel } from "../../lib/threads/channel.ts";
 import { type ReplyFunctions, sendPieces } from "../threads/reply.ts";
+import { inHeader, opcode } from "./protocol/structures.ts";
 import type { Splicer } from "./splicer.ts";
 
 /** Maximum payload of one request or reply. */
@@ -37,10 +39,19 @@ interface StreamBinding {
 }
 
 export interface DeviceListener {
-  /** Handles a request. `message` is overwritten after the call, unless `keep` is called. */
+  /**
+   * Handles a request. A WRITE is in a `sharedBuffer`, which the listener must recycle. Any other message
+   * is overwritten after the call.
+   */
   onRequest(message: Buffer): void;
+  /** Called before the descriptor is closed. Resolves once no other thread reads it. */
+  onClosing?(): Promise<void>;
   /** Called when the kernel has closed the connection, as after an unmount. */
   onGone(): void;
+}
+
+export function isWrite(message: Buffer): boolean {
+  return message.length >= inHeader.bytes && message.readUInt32LE(inHeader.opcode) === opcode.write;
 }
 
 export class Device {
@@ -82,12 +93,19 @@ export class Device {
     const handle = openStream(this.descriptor);
     const onClosing = () => {
       this.#isOpen = false;
-      return Promise.allSettled([this.#notified, ...this.#sending]).then(() => undefined);
+      return Promise.allSettled([this.#notified, listener.onClosing?.(), ...this.#sending]).then(
+        () => undefined,
+      );
     };
     const stream = new DeviceStream(handle, onClosing, {
       buffer: () => this.#target,
       callback: (length) => {
-        listener.onRequest(this.#message.subarray(0, length));
+        const message = this.#message.subarray(0, length);
+        if (isWrite(message)) {
+          this.#message = sharedBuffer(messageBytes);
+          this.#target = asUnshared(this.#message);
+        }
+        listener.onRequest(message);
         return true;
       },
     });
@@ -109,20 +127,15 @@ export class Device {
     this.#stream?.resume();
   }
 
-  /** Leaves the current request's `sharedBuffer` to the caller, who must recycle it. */
-  keep(): void {
-    this.#message = sharedBuffer(messageBytes);
-    this.#target = asUnshared(this.#message);
-  }
-
   /**
    * Sends a reply. Returns false if the request is no longer pending.
    * @throws WeirError `InvalidArgument` if the kernel rejects the reply
    */
-  send(reply: Buffer): boolean {
+  send(reply: Buffer | Uint8Array[]): boolean {
     if (!this.#isOpen) return false;
     try {
-      writeSync(this.descriptor, reply);
+      if (Array.isArray(reply)) writevSync(this.descriptor, reply);
+      else writeSync(this.descriptor, reply);
       return true;
     } catch (thrown) {
       if ((thrown as NodeJS.ErrnoException).code !== "EINVAL") return false;

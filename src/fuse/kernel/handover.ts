@@ -59,18 +59,21 @@ interface Mark {
 /**
  * Returns a function to call with each request's id. It periodically saves the latest id and those
  * still unanswered. If the kernel cannot resend requests after a crash, the supervisor uses these
- * ids to fail them, so that programs do not hang.
+ * ids to fail them, so that programs do not hang. The function returns the id from which it must see
+ * requests again. Those before may be answered without it.
  */
 export function markRequests(
   state: SavedState,
   unanswered: () => number[],
-): (unique: number) => void {
+): (unique: number) => number {
   const saved = state.value<Mark>("requests");
   let marked = -markDistance;
   return (unique) => {
-    if (unique - marked < markDistance) return;
-    marked = unique;
-    saved.set({ unique, unanswered: unanswered() });
+    if (unique - marked >= markDistance) {
+      marked = unique;
+      saved.set({ unique, unanswered: unanswered() });
+    }
+    return marked + markDistance;
   };
 }
 

@@ -2,7 +2,9 @@
 import { createHash } from "node:crypto";
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
+import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { defaultDataThreads } from "../../lib/os/cpu-limit.ts";
 import type { Activity } from "../activity.ts";
 import type { PosixOperations } from "../operations.ts";
 import type { SavedState } from "../saved-state.ts";
@@ -15,6 +17,7 @@ import { type CLibrary, loadCLibrary } from "../../lib/os/libc.ts";
 import { Device, streamBinding } from "./device.ts";
 import { isDeviceSocket, needsFusermount } from "./fusermount.ts";
 import type { Backlog } from "./handover.ts";
+import { Readers } from "./intake/readers.ts";
 import { PageDropper } from "./caching/page-dropper.ts";
 import { KernelServer, type KernelServerOptions } from "./server.ts";
 import { Service } from "./service.ts";
@@ -65,7 +68,9 @@ export interface KernelMountOptions extends Supervision, Omit<Config["fuse"], "t
   readonly squashed?: ServiceOptions["squashed"];
   /** Tells this cluster's file handles from those of another, which has the same inode ids. */
   readonly clusterId?: string | undefined;
-  readonly client: Pick<Config["client"], "shortCircuit">;
+  readonly client: Pick<Config["client"], "dataThreads" | "shortCircuit">;
+  /** The mounted directory. */
+  readonly root: InodeId;
   readonly threads?: MountThreads | undefined;
   readonly activity: Activity;
   readonly clock: Clock;
@@ -98,7 +103,7 @@ export async function mountKernel(
   const { inherited } = saved;
   const areLocksShared = inherited?.areLocksShared ?? options.locks === "cluster";
   const library = await cLibrary(logger);
-  const { shortCircuit } = options.client;
+  const { dataThreads = defaultDataThreads(), shortCircuit } = options.client;
   const splicer = library && shortCircuit ? new Splicer(library, logger) : undefined;
   const { descriptor } = options;
   const device = new Device(splicer, isDeviceSocket(descriptor) ? undefined : descriptor);
@@ -125,15 +130,13 @@ export async function mountKernel(
   const calls = mayPass ? library && backingCallsOf(library) : undefined;
   const includesMutable = options.passthrough === "always";
   const passing = calls && { calls, includesMutable, device: device.descriptor, logger };
-  const onPassed = () => {
-    activity.passedFiles++;
-  };
-  const parts = { operations, clock, lifetimes, dropper, passing, onPassed, state };
+  const parts = { operations, clock, lifetimes, dropper, passing, activity, state };
   const { squashed } = options;
   const view = {
     squashed,
     hidesCallers: options.idmap,
     hasRootAlias,
+    root: options.root,
     isSubdirectory: options.subdirectory !== "/",
   };
   const service = new Service({ ...parts, ...view, device, leasedNameMs, isKernelThread });
@@ -157,11 +160,20 @@ export async function mountKernel(
     onReady: (error, agreed) => onReady(error, agreed),
     onGone: () => onGone(),
   });
+  const { fastPath } = service;
+  const readers = new Readers({
+    device,
+    server,
+    fastPath,
+    library,
+    maxThreads: dataThreads,
+    logger,
+  });
   if (inherited === undefined) {
     try {
       const agreed = await new Promise<Parameters<typeof onReady>[1]>((resolve, reject) => {
         onReady = (error, result) => (error === undefined ? resolve(result) : reject(error));
-        device.listen(server);
+        device.listen(readers);
       });
       const { usesPassthrough: passthrough, allowsDirect, cachesListings } = agreed!;
       if (cachesListings) service.allowCachedListings();
@@ -185,7 +197,7 @@ export async function mountKernel(
     if (inherited.cachesListings) service.allowCachedListings();
     await service.restore(backlog.failedHandles);
     server.replay([...backlog.closes, ...backlog.requests]);
-    device.listen(server);
+    device.listen(readers);
     logger.info({ openFiles: operations.openHandles }, "took over the mount");
   }
   // Install the caller's `onGone` only now that mounting has succeeded. A failed attempt also
@@ -196,7 +208,7 @@ export async function mountKernel(
   const saving = setInterval(save, saveEveryMs).unref();
   return {
     device: deviceNumber,
-    drain: (whenIdle) => server.drain(device, whenIdle),
+    drain: (whenIdle) => server.drain(readers, whenIdle),
     save,
     disconnect: () => {
       clearInterval(saving);

@@ -31,6 +31,8 @@ interface Try {
 }
 
 export class OpenRetries {
+  /** Called when a retry by a thread is expected from now on. */
+  onRefused: (thread: number) => void = () => undefined;
   readonly #clock: Clock;
   readonly #isKernelThread: (thread: number) => boolean;
   /** The expected retries by thread id, oldest first. */
@@ -91,6 +93,7 @@ export class OpenRetries {
   }
 
   #begin(thread: number, inode: InodeId): void {
+    this.onRefused(thread);
     this.#forgetOld();
     const shared = thread === unknownThread ? this.#tries.get(thread) : undefined;
     const { refused = new Set<InodeId>(), found = new Set<InodeId>() } = shared ?? {};

@@ -124,10 +124,15 @@ export class SavedHandles {
     return [...this.#open].find(([, { saved }]) => saved.request === request)?.[0];
   }
 
-  opened(handle: number, opened: Omit<SavedHandle, "state">): void {
+  has(handle: number): boolean {
+    return this.#open.has(handle);
+  }
+
+  opened(handle: number, opened: Omit<SavedHandle, "state">): SavedHandle {
     const saved = { state: this.#operations.stateOf(handle)!, ...opened };
     this.#open.set(handle, { saved, writesInFlight: 0 });
     this.#table.set(handle, saved);
+    return saved;
   }
 
   /** Marks the handle dirty in the saved state, so that a crash is noticed, then runs `write`. */

@@ -49,7 +49,7 @@ interface InFlight {
 
 export interface KernelServerOptions {
   readonly state?: SavedState;
-  readonly device: Pick<Device, "keep" | "send">;
+  readonly device: Pick<Device, "send">;
   readonly service: Pick<Service, "serve" | "allowDirectFiles">;
   readonly activity: Activity;
   readonly clock: Clock;
@@ -74,17 +74,18 @@ export interface KernelServerOptions {
 }
 
 export class KernelServer implements DeviceListener {
+  /** See `markRequests`. */
+  readonly mark: (unique: number) => number;
   readonly #options: KernelServerOptions;
   readonly #unanswered: PendingRequests;
   /** Requests still executing, including those already answered because of a signal. */
   readonly #inFlight = new Map<number, InFlight>();
-  readonly #mark: (unique: number) => void;
   /** During a restart, the requests parked for the new process to serve, encoded in base64. */
   #parked: string[] | undefined;
 
   constructor(options: KernelServerOptions) {
     this.#options = options;
-    this.#mark = markRequests(options.state ?? new SavedState(), () => this.#unanswered.uniques);
+    this.mark = markRequests(options.state ?? new SavedState(), () => this.#unanswered.uniques);
     this.#unanswered = new PendingRequests({
       clock: options.clock,
       signalOf: pendingSignalOf,
@@ -101,7 +102,7 @@ export class KernelServer implements DeviceListener {
     // caller, so all count as root, who under `all_squash` has just the token's rights.
     const header = this.#options.allowsIdmap === true ? { ...sent, uid: 0, gid: 0 } : sent;
     const { unique } = header;
-    this.#mark(unique);
+    this.mark(unique);
     let body: Body;
     try {
       body = decodeBody(message);
@@ -139,7 +140,7 @@ export class KernelServer implements DeviceListener {
    *   serving then continues
    */
   async drain(
-    device: Pick<Device, "pause" | "resume">,
+    readers: { pause(): Promise<void>; resume(): void },
     whenIdle?: () => Promise<void>,
   ): Promise<string[]> {
     const { clock } = this.#options;
@@ -161,7 +162,7 @@ export class KernelServer implements DeviceListener {
       // Finish lock requests before pausing the device. Granting a lock invalidates cached pages,
       // which causes further FUSE requests (page-dropper.ts).
       await finish(({ kind }) => kind === "setlk");
-      device.pause();
+      await readers.pause();
       await finish(({ copy }) => copy === undefined);
       // The mount is frozen now, so it must not wait out an outage. The commits go on.
       const idle = Promise.resolve(whenIdle?.()).then(() => true);
@@ -173,7 +174,7 @@ export class KernelServer implements DeviceListener {
     } catch (error) {
       this.#parked = undefined;
       this.replay(parked);
-      device.resume();
+      readers.resume();
       throw error;
     }
     const waits = [...this.#inFlight].filter(([unique]) => this.#unanswered.settle(unique));
@@ -192,7 +193,7 @@ export class KernelServer implements DeviceListener {
   }
 
   async #serve(header: Header, body: Served, copy?: string): Promise<void> {
-    const { device, service, activity, logger } = this.#options;
+    const { service, activity, logger } = this.#options;
     const { unique, pid } = header;
     const startedMs = activity.nowMs();
     const ended = (errno: number, size = 0, reply?: Buffer) => {
@@ -201,8 +202,6 @@ export class KernelServer implements DeviceListener {
         accessDetailsOf(header, body, reply),
       );
     };
-    // A write's data is a view of the message. A writer that needs it for longer retains it.
-    if (body.kind === "write") device.keep();
     const isLockWait = body.kind === "setlk" && body.waits;
     const waiting = isLockWait || body.kind === "announce" ? new AbortController() : undefined;
     this.#unanswered.add(unique, pid, body, isLockWait ? () => waiting!.abort() : undefined);

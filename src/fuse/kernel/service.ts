@@ -2,7 +2,8 @@
  * Executes FUSE requests with the caller's credentials and builds the replies. Attribute reads,
  * calls on open handles and the kernel's own queries use the mount's credentials.
  */
-import type { InodeId } from "../../lib/ids.ts";
+import { type InodeId, rootInodeId } from "../../lib/ids.ts";
+import { firstGivenHandle } from "../handle-numbers.ts";
 import { setAttributes, getXattr, setXattr, listXattrs } from "./calls/attributes.ts";
 import { openDirectory, readDirectory } from "./calls/listings.ts";
 import { lookUp, link, removeDirectory } from "./calls/names.ts";
@@ -10,6 +11,7 @@ import { open, create, restored, flush, replyToCommit, release } from "./calls/o
 import { read } from "./calls/read.ts";
 import { ServedMount, type ServiceOptions, type Served, done } from "./calls/served-mount.ts";
 import { write, copyRange } from "./calls/write.ts";
+import { FastPath } from "./fast-path/fast-path.ts";
 import { bytesReply, offsetReply, statfsReply, type KernelResponse } from "./protocol/replies.ts";
 import type { Header } from "./protocol/requests.ts";
 import { output } from "./protocol/structures.ts";
@@ -25,10 +27,13 @@ const notInFile = -6;
 const namingKinds: ReadonlySet<Served["kind"]> = new Set(["lookup", "create", "readdirplus"]);
 
 export class Service {
+  readonly fastPath: FastPath;
   readonly #mount: ServedMount;
 
   constructor(options: ServiceOptions) {
     this.#mount = new ServedMount(options);
+    const { root = rootInodeId, hidesCallers = false } = options;
+    this.fastPath = this.#mount.fastPath = new FastPath(this.#mount, { root, hidesCallers });
   }
 
   /** Brings the saved state of all handles up to date. */
@@ -58,7 +63,11 @@ export class Service {
 
   /** `signal` cancels a lock wait or a hint. @throws WeirError from the underlying operation */
   serve(header: Header, body: Served, signal?: AbortSignal): Promise<KernelResponse> {
-    return this.#mount.saved.during(body, () => serve(this.#mount, header, body, signal));
+    const mount = this.#mount;
+    if (body.kind === "release" && body.handle >= firstGivenHandle)
+      return Promise.resolve(this.fastPath.handles.release(header.node, body)).then(() => done);
+    const run = () => mount.saved.during(body, () => serve(mount, header, body, signal));
+    return this.fastPath.prepare(header, body)?.then(run) ?? run();
   }
 }
 

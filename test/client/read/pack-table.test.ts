@@ -23,7 +23,8 @@ describe("the table of packed objects", () => {
         indexOf(Array.from({ length: slotCount }, (_, i) => idOf(n * slotCount + i))),
       );
     for (let n = 0; n < packs.length * slotCount; n++) {
-      const expected = { pack: packs[Math.floor(n / slotCount)], slot: n % slotCount };
+      const number = Math.floor(n / slotCount);
+      const expected = { pack: packs[number], number, slot: n % slotCount };
       assert.deepEqual(table.find(idOf(n)), expected);
     }
     assert.equal(table.find(idOf(packs.length * slotCount)), undefined);
@@ -33,7 +34,7 @@ describe("the table of packed objects", () => {
     const table = new PackTable();
     table.add({ key: "old" }, indexOf([idOf(1)]));
     table.add({ key: "new" }, indexOf([17, idOf(1)]));
-    assert.deepEqual(table.find(idOf(1)), { pack: { key: "new" }, slot: 1 });
+    assert.deepEqual(table.find(idOf(1)), { pack: { key: "new" }, number: 1, slot: 1 });
     assert.equal(table.find(17 as WriteId), undefined);
   });
 });

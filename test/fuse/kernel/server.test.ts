@@ -58,8 +58,8 @@ class ServedFiles {
       this.dropped.push(inode);
     };
     dropper.inodeAt = (_, name) => (name === "for-the-dropper" ? this.dropped[0] : undefined);
-    const onPassed = () => undefined;
-    const of = { operations, lifetimes, dropper, onPassed, passing, hasRootAlias };
+    const activity = new Activity(systemClock);
+    const of = { operations, lifetimes, dropper, activity, passing, hasRootAlias };
     const parts = { ...of, clock: systemClock };
     const send = (reply: Buffer) => {
       const unique = reply.readUInt32LE(outHeader.unique);
@@ -70,7 +70,7 @@ class ServedFiles {
       return this.isHeard;
     };
     this.#server = new KernelServer({
-      device: { send, keep: () => undefined },
+      device: { send },
       service: new Service({
         ...parts,
         device: { notify: async () => undefined, sendPlan: async () => false },
@@ -78,7 +78,7 @@ class ServedFiles {
       clock: systemClock,
       logger: silentLogger,
       areLocksShared: true,
-      activity: new Activity(systemClock),
+      activity,
       usesPassthrough: false,
       onReady: () => undefined,
       onGone: () => undefined,

@@ -17,7 +17,7 @@
  */
 import { addToSet, deleteFromSet } from "../../../lib/collections/groups.ts";
 import { lru } from "../../../lib/collections/lru.ts";
-import type { InodeId } from "../../../lib/ids.ts";
+import { type InodeId, isDataSetId } from "../../../lib/ids.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { openFlag } from "../protocol/structures.ts";
 
@@ -81,6 +81,8 @@ export class PageCache {
 
   /** Returns whether the cached pages are valid for this version. */
   has({ inode, version }: FileVersion): boolean {
+    // The id of a data set's file stands for one content, even after a restart or a restore.
+    if (isDataSetId(inode)) return true;
     const cached = this.#cached.get(inode);
     return cached !== undefined && this.#isOwn(inode, cached, version);
   }
@@ -125,7 +127,7 @@ export class PageCache {
     const isWritten = others.some((each) => each.writes === "cached");
     if (isDivergent) return openFlag.directIo | (isWritten ? openFlag.keepCache : 0);
     const keepsPages = isPageless || this.has(status);
-    this.#cached.set(inode, version);
+    if (!isDataSetId(inode)) this.#cached.set(inode, version);
     if (!keepsPages && size > 0) this.#droppers.set(inode, new Set());
     const droppers = this.#droppers.get(inode)?.add(handle);
     return keepsPages && droppers === undefined ? openFlag.keepCache : 0;

@@ -13,7 +13,7 @@
  *
  * Invariant: a handle is closed again if the reply that opened it cannot be delivered.
  */
-import type { OpenOptions } from "../../../client/file-system.ts";
+import type { FileHandle, OpenOptions } from "../../../client/file-system.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import { isControlFile } from "../../control-files.ts";
@@ -99,7 +99,7 @@ async function opened(
     mount.direct.add(handle);
     return openReply(handle, open | openFlag.directIo);
   }
-  mount.onPassed();
+  mount.activity.passedFiles++;
   return openReply(handle, flushFlag(mount, handle, flags) | openFlag.passthrough, backing);
 }
 
@@ -119,10 +119,14 @@ async function openNamed(mount: ServedMount, header: Header, flags: number): Pro
   try {
     // Open without O_APPEND and let each WRITE request say whether it appends. fcntl(2) can
     // change the flag later, and mmap writes through the same handle must never append.
-    return await mount.asCaller(header).open(node, flags & ~appends, {
+    let small: FileHandle | undefined;
+    const handle = await mount.asCaller(header).open(node, flags & ~appends, {
+      onSmallFile: (file) => (small = file),
       named: !isOpen && !wasNamed,
       missedMove: missedMoveOf(mount, header),
     });
+    if (small !== undefined) mount.fastPath?.onOpened(header, handle, small);
+    return handle;
   } catch (error) {
     if (!hasCode(error, "NotFound")) throw error;
   }

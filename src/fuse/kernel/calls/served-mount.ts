@@ -2,11 +2,13 @@
  * The state that the calls of one mount share. Most of it tracks what the kernel has cached. The other
  * files of this folder each serve one group of requests.
  */
+import type { FileHandle } from "../../../client/file-system.ts";
 import type { Clock } from "../../../lib/clock.ts";
 import { hasCode } from "../../../lib/errors.ts";
-import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
+import { type InodeId, isDataSetId, rootInodeId } from "../../../lib/ids.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { isControlFile } from "../../control-files.ts";
+import type { Activity } from "../../activity.ts";
 import type { MountView } from "../../mount-view.ts";
 import type { PosixOperations } from "../../operations.ts";
 import { ReadOrder } from "../../read-order.ts";
@@ -71,12 +73,21 @@ export interface ServiceOptions {
   readonly isSubdirectory?: boolean;
   readonly isKernelThread?: (thread: number) => boolean;
   readonly dropper: PageDropper;
-  /** Called for each passthrough open. */
-  readonly onPassed: () => void;
+  readonly activity: Activity;
+  /** The mounted directory. Default: the namespace's root. */
+  readonly root?: InodeId;
   /** Undefined if passthrough is disabled. */
   readonly passing?:
     | Pick<PassthroughOptions, "calls" | "includesMutable" | "device" | "logger">
     | undefined;
+}
+
+/** What the calls need of fast-path/fast-path.ts, which is built on them. */
+export interface FastPathHooks {
+  /** Records that the service has opened a small file of a data set as `handle`. */
+  onOpened(header: Header, handle: number, file: FileHandle): void;
+  /** Returns whether a file is open through a handle that the service does not know. */
+  isOpen(file: InodeId): boolean;
 }
 
 export class ServedMount {
@@ -107,7 +118,8 @@ export class ServedMount {
    */
   readonly #dropping = new Map<InodeId, boolean>();
   readonly dropper: PageDropper;
-  readonly onPassed: () => void;
+  readonly activity: Activity;
+  fastPath: FastPathHooks | undefined;
   readonly locks: KernelLocks;
   readonly passthrough: Passthrough | undefined;
   readonly openRetries: OpenRetries;
@@ -119,7 +131,7 @@ export class ServedMount {
   readonly synchronous = new Set<number>();
 
   constructor(options: ServiceOptions) {
-    const { operations, clock, lifetimes, dropper, passing, onPassed } = options;
+    const { operations, clock, lifetimes, dropper, passing } = options;
     const { state = new SavedState() } = options;
     this.saved = new SavedHandles(operations, state);
     this.rootGeneration = options.hasRootAlias === true ? rootAliasGeneration : 0;
@@ -137,7 +149,7 @@ export class ServedMount {
     this.squashed = options.squashed;
     const isOpen = (handle: number) => operations.stateOf(handle) !== undefined;
     this.owners = options.squashed && new ShownOwners(isOpen, clock);
-    this.onPassed = onPassed;
+    this.activity = options.activity;
     this.clock = clock;
     this.openRetries = new OpenRetries(clock, options.isKernelThread);
     this.privileges = new Privileges(operations);
@@ -223,6 +235,7 @@ export class ServedMount {
   }
 
   isOpen(file: InodeId): boolean {
+    if (isDataSetId(file) && this.fastPath?.isOpen(file) === true) return true;
     return this.pages.isOpen(file) || this.passthrough?.isOpen(file) === true;
   }
 

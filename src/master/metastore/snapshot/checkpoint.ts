@@ -5,10 +5,11 @@
  *
  * Chunk format: file name length (1) | file name | next bytes of that file
  */
-import { type FileHandle, mkdir, open, readdir, readFile } from "node:fs/promises";
+import { type FileHandle, mkdir, open, readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { syncPath } from "../../../lib/os/file-io.ts";
+import { openFilesLimit } from "../../../lib/os/open-files-limit.ts";
 import { toWeirError, WeirError } from "../../../lib/errors.ts";
 import { at, unreadable } from "../leveldb/check.ts";
 
@@ -128,7 +129,7 @@ export class Checkpoint {
     const names = new Set((await readdir(this.#directory)).filter(isDatabaseFile));
     await this.#closeFiles([...this.#handles.keys()].filter((name) => !names.has(name)));
     const missing = [...names].filter((name) => !this.#handles.has(name));
-    const maxFiles = (await openFilesLimit()) * maxOpenPart;
+    const maxFiles = openFilesLimit() * maxOpenPart;
     await mapInBatches(missing, async (name) => {
       if (openFiles >= maxFiles) throw tooManyFiles(this.#directory);
       openFiles++;
@@ -203,12 +204,6 @@ async function mapInBatches<T, R>(all: readonly T[], work: (each: T) => Promise<
     results.push(...(await Promise.all(begun)));
   }
   return results;
-}
-
-/** Returns the open file limit (proc_pid_limits(5)), or infinity if it is unknown. */
-async function openFilesLimit(): Promise<number> {
-  const limits = await readFile("/proc/self/limits", "latin1").catch(() => "");
-  return Number(/^Max open files +(\d+)/m.exec(limits)?.[1] ?? Number.POSITIVE_INFINITY);
 }
 
 function tooManyFiles(directory: string): WeirError {

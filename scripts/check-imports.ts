@@ -78,20 +78,28 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
 };
 
 /**
- * The folders of the state machine, from the bottom up. A file may import from its own folder and
- * from earlier ones. "." holds the machine itself.
+ * Folder → its subfolders, from the bottom up. A file may import from its own subfolder and from earlier
+ * ones. "." holds the folder's own files. A deeper folder that is not listed belongs to its parent.
  */
-const stateLayers = [
-  ...["core", "context"],
-  ...["cluster", "mounts", "policies", "extents", "retention", "access", "sessions", "multipart"],
-  ...["writeback", "directory-leases", "namespace", "conflicts", "trash", "content"],
-  ...["lineage", "tree-ops"],
-  ...["namespace", "removal", "multipart", "content", "writeback", "lineage"].map(
-    (name) => `commands/${name}`,
-  ),
-  ...["commands", "."],
-];
-const stateRoot = "master/state";
+const layers: Readonly<Record<string, readonly string[]>> = {
+  "master/state": [
+    ...["core", "context"],
+    ...["cluster", "mounts", "policies", "extents", "retention", "access", "sessions", "multipart"],
+    ...["writeback", "directory-leases", "namespace", "conflicts", "trash", "content"],
+    ...["lineage", "tree-ops"],
+    ...["namespace", "removal", "multipart", "content", "writeback", "lineage"].map(
+      (name) => `commands/${name}`,
+    ),
+    ...["commands", "."],
+  ],
+  master: [
+    ...["metastore", "state", "auth", "runtime"],
+    ...["rate-limits", "workers", "reads", "directory-leases", "sessions"],
+    ...["ufs-sync", "replication", "gc", "writeback", "problems", "notifications"],
+    ...["lineage", "data-sets", "tree-ops", "backup", "fsck"],
+    ...["leader", "handlers", "monitoring", "."],
+  ],
+};
 
 /** Matches imports as the formatter writes them. */
 const imports = /(?:from |import |import\()"(\.[^"]+\.ts|nats)"/g;
@@ -142,13 +150,20 @@ function whyNot(file: string, imported: string): string | undefined {
   if (imported === "nats") return folder === "blocks" ? undefined : "only src/blocks speaks NATS";
   const allowed = [folder, ...(mayImport[folder] ?? [])];
   const target = join(dirname(file), imported);
-  if ([file, target].every((each) => each.startsWith(`${stateRoot}/`))) {
-    const [from, to] = [file, target].map((each) => relative(stateRoot, dirname(each)) || ".");
-    const unlisted = [from!, to!].find((each) => !stateLayers.includes(each));
-    if (unlisted !== undefined) return `add "${unlisted}" to stateLayers and to the code map`;
-    const isUpward = stateLayers.indexOf(to!) > stateLayers.indexOf(from!);
-    return isUpward ? `"${to!}" is a higher layer of the state machine than "${from!}"` : undefined;
+  // The innermost folder comes first.
+  for (const [root, order] of Object.entries(layers)) {
+    if (![file, target].every((each) => each.startsWith(`${root}/`))) continue;
+    const [from, to] = [file, target].map((each) => layerOf(relative(root, dirname(each)), order));
+    const unlisted = [from!, to!].find((each) => !order.includes(each));
+    if (unlisted !== undefined) return `add "${root}/${unlisted}" to layers and to the code map`;
+    const isUpward = order.indexOf(to!) > order.indexOf(from!);
+    return isUpward ? `"${to!}" is a higher layer of ${root}/ than "${from!}"` : undefined;
   }
   if (allowed.some((each) => target === each || target.startsWith(`${each}/`))) return undefined;
   return `it may import only ${allowed.join(", ")}`;
+}
+
+function layerOf(folder: string, order: readonly string[]): string {
+  const isOwn = order.includes(folder) || !folder.includes("/");
+  return isOwn ? folder || "." : layerOf(dirname(folder), order);
 }

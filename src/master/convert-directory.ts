@@ -37,7 +37,11 @@ import { Database } from "./metastore/database.ts";
 import { type NamedDatabase, openNext } from "./metastore/snapshot/replacement.ts";
 import type { StoredPosition } from "./metastore/stored-rows.ts";
 import { everything } from "./metastore/types.ts";
-import { checkMetastoreFormat, journalFormatOf, storedPositionOf } from "./stored-format.ts";
+import {
+  checkMetastoreFormat,
+  journalFormatOf,
+  storedPositionOf,
+} from "./metastore/stored-format.ts";
 
 const convertedJournal = "journal.converted";
 const databaseOptions = {

@@ -4,7 +4,7 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import { seededRandom } from "../../src/lib/clock.ts";
-import { storedPositionOf } from "../../src/master/stored-format.ts";
+import { storedPositionOf } from "../../src/master/metastore/stored-format.ts";
 import type { Home } from "../compat/conversion/home.ts";
 import { releasedBuild } from "../support/released-builds.ts";
 import { withOldCluster } from "./old-cluster.ts";

@@ -15,7 +15,8 @@ import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { isAccessKey, ordinaryUserOf, type Principal } from "../../security/principal.ts";
 import type { Identities } from "./identities.ts";
-import { type Roles, rolesOfMethod, users } from "./roles.ts";
+import { type Roles, users } from "../state/access/roles.ts";
+import { rolesOfMethod } from "./roles.ts";
 import { rolesOfCommand } from "../state/command-table.ts";
 
 const superusers: Roles = ["admin", "master", "worker"];

@@ -4,21 +4,10 @@
  * machine check file permissions after this role check.
  */
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { Principal } from "../../security/principal.ts";
+import { admins, readers, type Roles, users, viewers, writers } from "../state/access/roles.ts";
 
-export type Roles = readonly Principal["role"][];
-
-export const admins: Roles = ["admin"];
 const workers: Roles = ["worker"];
 const adminsAndWorkers: Roles = ["admin", "worker"];
-/**
- * Roles for policy and job operations. Mounts and gateways are excluded: they may claim any uid, so
- * root on such a host could otherwise set quotas or run jobs as any user.
- */
-export const users: Roles = ["admin", "user"];
-const viewers: Roles = [...users, "read-only"];
-export const writers: Roles = [...users, "mount", "gateway"];
-export const readers: Roles = [...writers, "read-only"];
 const readersAndWorkers: Roles = [...readers, "worker"];
 const members: Roles = [...readersAndWorkers, "master"];
 const joinedHosts: Roles = ["master", "worker", "gateway", "mount", "admin"];

@@ -35,13 +35,13 @@ import { type Command, entryPayload, ownRequest } from "../../rpc/protocol/comma
 import { joinedHost } from "../../rpc/protocol/hosts.ts";
 import { MachineHost } from "../runtime/machine-host.ts";
 import { joinTokensOf } from "../state/access/hosts.ts";
-import { allAccounts } from "../reads/accounts.ts";
+import { allAccounts } from "../auth/accounts.ts";
 import { sessionsPage } from "../reads/listings.ts";
 import { hostRange } from "../state/core/keys.ts";
 import { clockOf, mountsOf } from "../state/core/queries.ts";
 import { openMetastore } from "../metastore/level-store.ts";
 import { everything, type Metastore } from "../metastore/types.ts";
-import { checkMetastoreFormat } from "../stored-format.ts";
+import { checkMetastoreFormat } from "../metastore/stored-format.ts";
 import { restoringName } from "./format.ts";
 import { type IndexedBackup, indexBackup } from "./indexed.ts";
 import type { OnRead, VerifiedBackup } from "./read.ts";

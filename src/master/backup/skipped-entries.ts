@@ -14,10 +14,11 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
 import { syncPath } from "../../lib/os/file-io.ts";
 import { openMetastore } from "../metastore/level-store.ts";
+import type { SkippedEntry } from "../runtime/machine-host.ts";
 
 const fileName = "skipped-entries.json";
 const skippedEntries = z.array(z.object({ index: z.int(), term: z.int() }));
-export type SkippedEntry = z.infer<typeof skippedEntries>[number];
+export type { SkippedEntry };
 
 /**
  * Returns the entries that the master with this data directory must not apply.

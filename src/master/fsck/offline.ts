@@ -8,7 +8,7 @@ import type { FsckEnd, FsckProgress } from "../../rpc/protocol/fsck-items.ts";
 import { indexBackup } from "../backup/indexed.ts";
 import { openMetastore } from "../metastore/level-store.ts";
 import { type RowSource, runCheck } from "./run-check.ts";
-import { checkMetastoreFormat } from "../stored-format.ts";
+import { checkMetastoreFormat } from "../metastore/stored-format.ts";
 import { requireSupportedState } from "../runtime/machine-host.ts";
 
 /**

@@ -38,7 +38,7 @@ import type { CachedReplica } from "../replication/cache-plan.ts";
 import { type Caches, replicasToFree } from "../replication/cached-replicas.ts";
 import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import { policiesPage } from "../reads/listings.ts";
-import { type BacklogOptions, isUfsBehind } from "../writeback/backlog.ts";
+import { type BacklogOptions, isUfsBehind } from "../runtime/backlog.ts";
 import { TreeWalk } from "../reads/tree-walk.ts";
 
 const intervalMs = 1000;

@@ -43,7 +43,7 @@ import {
   workersOf,
 } from "../state/core/queries.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
-import { ownerOf } from "./block-tokens.ts";
+import { ownerOf } from "./access/block-tokens.ts";
 import {
   existingInode,
   type MasterParts,

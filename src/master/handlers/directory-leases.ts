@@ -16,7 +16,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { CallContext } from "../../rpc/tcp/server.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
-import { isKnownOwner } from "../auth/session-owners.ts";
+import { isKnownOwner } from "./access/session-owners.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, inodeStatus, mountOf } from "../state/core/queries.ts";
 import { grantableMode, leasesLeft } from "../state/directory-leases/eligibility.ts";

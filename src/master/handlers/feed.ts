@@ -12,11 +12,11 @@ import {
 import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { maxConnectionsPerUser } from "../../rpc/tcp/user-budgets.ts";
 import { hasRole, ordinaryUserOf, type Principal } from "../../security/principal.ts";
-import { isKnownOwner } from "../auth/session-owners.ts";
+import { isKnownOwner } from "./access/session-owners.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Subscriber, Subscription } from "../reads/change-feed.ts";
 import { FeedBudget } from "../reads/feed-budget.ts";
-import { costOfRows } from "../runtime/fair-calls.ts";
+import { costOfRows } from "../auth/fair-calls.ts";
 import { isHidden, mayTraverse } from "../state/access/visibility.ts";
 import { inodeOf, sessionOf } from "../state/core/queries.ts";
 import { type MasterParts, withReadBarrier } from "./context.ts";

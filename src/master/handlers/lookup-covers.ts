@@ -10,7 +10,7 @@ import { type Cover, maxRenewedNames } from "../../rpc/protocol/directory-leases
 import type { LookupCover } from "../../rpc/protocol/master/namespace.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import type { Principal } from "../../security/principal.ts";
-import { isKnownOwner } from "../auth/session-owners.ts";
+import { isKnownOwner } from "./access/session-owners.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, lookup, may, statusOf } from "../state/core/queries.ts";

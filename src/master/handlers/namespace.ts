@@ -84,8 +84,8 @@ import {
 } from "../auth/read-permissions.ts";
 import { nameOfCleanFile } from "../ufs-sync/write-checks.ts";
 import { nearestValue } from "../state/core/path-policies.ts";
-import { isKnownOwner } from "../auth/session-owners.ts";
-import { listedLayouts, visibleLayout, withLayout, withReadTokens } from "./block-tokens.ts";
+import { isKnownOwner } from "./access/session-owners.ts";
+import { listedLayouts, visibleLayout, withLayout, withReadTokens } from "./access/block-tokens.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
 import { isHidden, mayTraverse } from "../state/access/visibility.ts";
 import { acquireForListing, lifetimesOf, listedLease } from "./directory-leases.ts";

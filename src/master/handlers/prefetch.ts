@@ -26,7 +26,7 @@ import {
   type MasterServer,
   readBarrier,
 } from "./context.ts";
-import { listedLayouts } from "./block-tokens.ts";
+import { listedLayouts } from "./access/block-tokens.ts";
 import { leaseBarrier } from "./lease-barrier.ts";
 import type { CallContext } from "../../rpc/tcp/server.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";

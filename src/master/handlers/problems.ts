@@ -36,7 +36,7 @@ import {
   stuckTreeOps,
   stuckWriteback,
 } from "../problems/stuck-work.ts";
-import type { LeaderServices } from "../runtime/leader-services.ts";
+import type { LeaderServices } from "../leader/leader-services.ts";
 import { confirmedLeader, type MasterParts, type MasterServer, readBarrier } from "./context.ts";
 import { backpressureHint, type WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
@@ -45,7 +45,7 @@ import { requireSuperuser } from "../auth/read-permissions.ts";
 import { mayTraverse } from "../state/access/visibility.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
-import { findUnfinalizedUpgrade } from "../runtime/upgrade.ts";
+import { findUnfinalizedUpgrade } from "./upgrade.ts";
 import { dataSetProblems } from "../data-sets/summaries.ts";
 
 /** Maximum number of lost files to count, so that the request stays fast after a large loss. */

@@ -17,7 +17,7 @@ import type { Inode } from "../state/core/model.ts";
 import { type Found, statusOf } from "../state/core/queries.ts";
 import { withDataSet } from "../state/core/data-sets.ts";
 import { pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
-import { listedLayouts } from "./block-tokens.ts";
+import { listedLayouts } from "./access/block-tokens.ts";
 import { isNeverSynced, type MasterParts, type MasterServer, readBarrier } from "./context.ts";
 import { revalidatePath } from "./fresh-paths.ts";
 import { leaseBarrier } from "./lease-barrier.ts";

@@ -27,7 +27,7 @@ import { isDecided, sequenceWindow } from "../state/sessions/session-table.ts";
 import { postOpAttributesOf } from "../reads/post-op-attributes.ts";
 import { checkUfs, ufsToCheck } from "../ufs-sync/mount-check.ts";
 import { isFresh, type MasterParts, type MasterServer, readBarrier } from "./context.ts";
-import { costOfRows } from "../runtime/fair-calls.ts";
+import { costOfRows } from "../auth/fair-calls.ts";
 import type { Outcome } from "../runtime/proposer.ts";
 import { inheritedChanges, preservePrefixRights } from "./prefix-rights.ts";
 import { withDefaultOwner } from "./default-owner.ts";
@@ -37,8 +37,8 @@ import {
   movesBlockedDirectory,
 } from "./rename-check.ts";
 import { hasRole, type Principal } from "../../security/principal.ts";
-import { isKnownOwner, ownsSession, sessionOwnerOf } from "../auth/session-owners.ts";
-import { writeTokensOf } from "./block-tokens.ts";
+import { isKnownOwner, ownsSession, sessionOwnerOf } from "./access/session-owners.ts";
+import { writeTokensOf } from "./access/block-tokens.ts";
 import { checkLeaseCount, withPermittedLeases, grantsOfRequest } from "./directory-leases.ts";
 import { holdingsOf } from "../state/directory-leases/table.ts";
 import type { Link } from "../state/core/model.ts";

@@ -16,7 +16,7 @@ import {
   liveHoldersOf,
 } from "../state/core/queries.ts";
 import { confirmedLeader, type MasterParts } from "./context.ts";
-import { isKnownOwner } from "../auth/session-owners.ts";
+import { isKnownOwner } from "./access/session-owners.ts";
 
 const uploadsAtOnce = 4;
 /** A request is answered after this time, while its uploads continue. */

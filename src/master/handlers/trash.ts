@@ -3,7 +3,7 @@ import { decode } from "../../lib/codec/schema.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { TrashItem } from "../../rpc/protocol/trash.ts";
 import type { StateReader } from "../metastore/types.ts";
-import { allAccounts } from "../reads/accounts.ts";
+import { allAccounts } from "../auth/accounts.ts";
 import { keysOf } from "../reads/listings.ts";
 import { trashKey, trashRange } from "../state/core/keys.ts";
 import { clockOf } from "../state/core/queries.ts";

@@ -2,7 +2,7 @@
 import type { InodeId } from "../../lib/ids.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { LeaderServices } from "../runtime/leader-services.ts";
+import type { LeaderServices } from "../leader/leader-services.ts";
 import {
   inodeOf,
   mountOf,

@@ -3,7 +3,7 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import { blockInodeOf, stripeBytes, stripesIn, stripeStart } from "../../blocks/pages.ts";
 import type { WriteId } from "../../lib/ids.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
-import type { CachedObject, CacheLookup } from "../replication/cache-lookup.ts";
+import type { CachedObject, CacheLookup } from "../workers/cache-lookup.ts";
 
 const segmentsPerTurn = 500;
 

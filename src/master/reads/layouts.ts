@@ -31,7 +31,7 @@ import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { extentsOf } from "./listings.ts";
 import type { Locations } from "../workers/locations.ts";
-import type { CacheLookup } from "../replication/cache-lookup.ts";
+import type { CacheLookup } from "../workers/cache-lookup.ts";
 import { withCachedLocations } from "./cached-locations.ts";
 import { beforeOverwrite, previousOf } from "../state/extents/previous-content.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";

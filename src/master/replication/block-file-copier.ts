@@ -26,7 +26,7 @@ import {
   workersOf,
 } from "../state/core/queries.ts";
 import type { Locations } from "../workers/locations.ts";
-import type { CachedObject, CacheLookup } from "./cache-lookup.ts";
+import type { CachedObject, CacheLookup } from "../workers/cache-lookup.ts";
 import {
   allOf,
   type CachePlan,

@@ -16,7 +16,7 @@ import type { ByteRange } from "../state/extents/extents.ts";
 import type { Inode } from "../state/core/model.ts";
 import { statusForOpen } from "../state/context/immutable.ts";
 import { clusterOf, inodeOf, workersOf } from "../state/core/queries.ts";
-import type { CachedObject } from "./cache-lookup.ts";
+import type { CachedObject } from "../workers/cache-lookup.ts";
 import { sourceOf } from "../state/core/file-states.ts";
 
 /** Limits for one copy task. */

@@ -3,7 +3,7 @@ import type { WorkerId } from "../../lib/ids.ts";
 import type { Inode } from "../state/core/model.ts";
 import { isHolder } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { CacheLookup } from "./cache-lookup.ts";
+import type { CacheLookup } from "../workers/cache-lookup.ts";
 import { allOf, type CachedReplica, type CachePlan, storedObjectOf } from "./cache-plan.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { waitAtMost } from "../../lib/clock.ts";

@@ -36,7 +36,7 @@ import {
   workersOf,
 } from "../state/core/queries.ts";
 import { maxBulkFileBytes } from "../../rpc/protocol/bulk-reads.ts";
-import type { CachedObject } from "./cache-lookup.ts";
+import type { CachedObject } from "../workers/cache-lookup.ts";
 import {
   allOf,
   type CachedReplica,

@@ -24,7 +24,6 @@ import type { Metastore, PointReader } from "../metastore/types.ts";
 import { WriteSet } from "../metastore/write-set.ts";
 import { abortError } from "./signals.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import type { SkippedEntry } from "../backup/skipped-entries.ts";
 import { incompatibility } from "../../lib/codec/format-version.ts";
 import { thisBuild } from "../../lib/package.ts";
 import { UnsupportedVersion } from "../state/cluster/cluster-version.ts";
@@ -36,6 +35,12 @@ export interface AppliedEvent {
   readonly term: number;
   readonly payload: EntryPayload | undefined;
   readonly applied: AppliedEntry | undefined;
+}
+
+/** An entry whose requests are refused, because applying them crashes every master. */
+export interface SkippedEntry {
+  readonly index: number;
+  readonly term: number;
 }
 
 /** A larger entry is a batch, for which throughput matters more than latency. */

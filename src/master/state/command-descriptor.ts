@@ -5,7 +5,7 @@
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { Failure } from "../../rpc/protocol/command-result.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
-import type { Roles } from "../auth/roles.ts";
+import type { Roles } from "./access/roles.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Context } from "./context/context.ts";
 import type { Link } from "./core/model.ts";

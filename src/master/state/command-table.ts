@@ -94,7 +94,7 @@ import {
 import { setProperties } from "./writeback/properties.ts";
 import { unlinkConditionally } from "./commands/writeback/conditional-writes.ts";
 import { type Check, describe, type Descriptor, type UfsChecks } from "./command-descriptor.ts";
-import { admins, readers, type Roles, users, writers } from "../auth/roles.ts";
+import { admins, readers, type Roles, users, writers } from "./access/roles.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import { accessAclName, defaultAclName } from "../../rpc/inode-rules/acl.ts";
 import type { PointReader } from "../metastore/types.ts";

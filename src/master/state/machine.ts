@@ -48,7 +48,7 @@ import { requireNoReservation } from "./writeback/reserved-entries.ts";
 import { descriptorOf, entriesOf, targetsOf } from "./command-table.ts";
 import { RangePlan } from "./ranges.ts";
 import type { PointReader, ScanRange } from "../metastore/types.ts";
-import { admins } from "../auth/roles.ts";
+import { admins } from "./access/roles.ts";
 import { requireSuperuser } from "./access/permissions.ts";
 import { inodeOfTarget } from "./core/targets.ts";
 

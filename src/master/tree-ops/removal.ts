@@ -17,7 +17,7 @@ import type { TreeOp } from "../state/core/model.ts";
 import { edgeOf, inodeOf, may, treeOpOf } from "../state/core/queries.ts";
 import type { LoadAttributes } from "../ufs-sync/attributes.ts";
 import { directoriesBelow, namePages } from "../reads/listings.ts";
-import { type BacklogOptions, untilUfsCatchesUp } from "../writeback/backlog.ts";
+import { type BacklogOptions, untilUfsCatchesUp } from "../runtime/backlog.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";

@@ -28,7 +28,7 @@ import type { TreeOp } from "../state/core/model.ts";
 import { inodeOf, treeOpOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { RateLimiter } from "../runtime/rate-limit.ts";
-import { isUfsBehind } from "../writeback/backlog.ts";
+import { isUfsBehind } from "../runtime/backlog.ts";
 import { removeTree, type TreeRemovalOptions } from "./removal.ts";
 import { type NameBelow, namesBelow, openTreeDirectories, treeOpsPage } from "../reads/listings.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";

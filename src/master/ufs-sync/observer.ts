@@ -22,7 +22,7 @@ import type { Logger } from "../../lib/logger.ts";
 import type { Slots } from "../../lib/slots.ts";
 import { refusedNameCodes } from "../../rpc/protocol/conflicts.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
-import { SlowRevalidation } from "../problems/slow-revalidation.ts";
+import { SlowRevalidation } from "./slow-revalidation.ts";
 import { namesBelow } from "../reads/listings.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 import { abortable } from "../runtime/signals.ts";

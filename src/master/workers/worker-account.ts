@@ -3,7 +3,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { sharedIdOf } from "../state/access/users.ts";
-import { allAccounts } from "../reads/accounts.ts";
+import { allAccounts } from "../auth/accounts.ts";
 
 /** @throws WeirError `ConfigInvalid` if a user who is no admin has the worker's uid or gid */
 export async function requireOwnAccount(

@@ -21,7 +21,7 @@ import { convertMasters } from "../../../src/master/convert-directory.ts";
 import { checkOffline } from "../../../src/master/fsck/offline.ts";
 import { StateHash } from "../../../src/master/metastore/state-hash.ts";
 import { everything } from "../../../src/master/metastore/types.ts";
-import { storedPositionOf } from "../../../src/master/stored-format.ts";
+import { storedPositionOf } from "../../../src/master/metastore/stored-format.ts";
 import { convertTiers } from "../../../src/worker/tiers/convert-directory.ts";
 import { weirIn } from "../../integration/support/weir-command.ts";
 import { contentsOf } from "../contents.ts";

@@ -21,7 +21,7 @@ import { rootInodeId } from "../../../src/lib/ids.ts";
 import { replaceFile } from "../../../src/lib/os/private-files.ts";
 import { TokenKeys } from "../../../src/master/auth/token-keys.ts";
 import { openMetastore } from "../../../src/master/metastore/level-store.ts";
-import { allAccounts } from "../../../src/master/reads/accounts.ts";
+import { allAccounts } from "../../../src/master/auth/accounts.ts";
 import { restoreBackup } from "../../../src/master/backup/restore.ts";
 import { BlockTokens } from "../../../src/security/block-tokens.ts";
 import { Keyring } from "../../../src/security/keyring.ts";

@@ -16,7 +16,7 @@ import { connectWithToken } from "../../../src/kubernetes/client.ts";
 import type { OidcConfig } from "../../../src/lib/config/oidc-config.ts";
 import type { WeirError } from "../../../src/lib/errors.ts";
 import { queueOption } from "../../../src/lib/s3-limits.ts";
-import { Provider } from "../../../src/master/auth/oidc/provider.ts";
+import { Provider } from "../../../src/master/handlers/oidc/provider.ts";
 import { mountRefusal } from "../../../src/ufs/errors.ts";
 import { authorizerFor } from "../../../src/ufs/gcs/credentials.ts";
 import { discard, HttpClient } from "../../../src/ufs/http/client.ts";

@@ -12,7 +12,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { type InodeId, rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
 import { fencedOps } from "../../../src/master/writeback/fence.ts";
 import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
-import { CachedObject } from "../../../src/master/replication/cache-lookup.ts";
+import { CachedObject } from "../../../src/master/workers/cache-lookup.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import { PendingMoves } from "../../../src/master/reads/pending-moves.ts";
 import { TaskDispatcher } from "../../../src/master/workers/task-dispatcher.ts";

@@ -18,7 +18,7 @@ import { RecallTimers } from "../../../src/master/directory-leases/recall-timers
 import {
   type LeaderServices,
   startLeaderServices,
-} from "../../../src/master/runtime/leader-services.ts";
+} from "../../../src/master/leader/leader-services.ts";
 import type { Leadership } from "../../../src/master/runtime/leadership.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import type { MasterParts } from "../../../src/master/handlers/context.ts";

@@ -564,11 +564,11 @@ export const session = struct({
   executedBelow: unsigned(),
   /** The session's pending waits for locks, if any. */
   waits: appended(list(struct({ owner: name, inode: inodeId }))),
-  /** The principal that may use the session (auth/session-owners.ts). */
+  /** The principal that may use the session (handlers/access/session-owners.ts). */
   owner: appended(text),
   /** Identifies the ranges of inode ids that the session has reserved for new files, if any. */
   reservations: appended(list(writeId)),
-  /** Present if the session was opened with a token (sessions/holds.ts). */
+  /** Present if the session was opened with a token (handlers/holds.ts). */
   hold: appended(sessionHold),
   /** Cluster time since which only the hold key has renewed the session. */
   heldSinceMs: appended(unsigned()),

@@ -1,0 +1,56 @@
+/** Starts the services that work through directory trees: recursive changes and data jobs. */
+import type { TreeOpId } from "../../lib/ids.ts";
+import { runDataJob } from "../tree-ops/data-job.ts";
+import { scheduleDataPolicies } from "../tree-ops/policy-schedule.ts";
+import { TreeOps } from "../tree-ops/runner.ts";
+import { StepFailures } from "../tree-ops/step-failures.ts";
+import { pendingChangesAt } from "../writeback/pending-changes.ts";
+import type { ServiceContext } from "./context.ts";
+import type { ReplicationServices } from "./replication.ts";
+import type { UfsServices } from "./ufs.ts";
+import type { WritebackServices } from "./writeback.ts";
+
+export interface TreeOpServices {
+  readonly treeOps: TreeOps;
+  readonly stepFailures: StepFailures;
+}
+
+export function startTreeOps(
+  { shared, workers, drop }: ServiceContext,
+  {
+    observer,
+    writeback,
+    hurryWriteback,
+    bulkLoader,
+    replicas,
+  }: UfsServices & WritebackServices & ReplicationServices,
+): TreeOpServices {
+  void scheduleDataPolicies(shared);
+  const stepFailures = new StepFailures(shared);
+  const onStepFailure = (id: TreeOpId, thrown: unknown) => stepFailures.add(id, thrown);
+  const treeOps = new TreeOps({
+    ...shared,
+    onStepFailure,
+    isBacklogStuck: (mount) => writeback.isBacklogStuck(mount),
+    load: (directory, signal) => observer.loadSinceMove(directory, signal),
+    loadAttributes: observer.loadAttributes,
+    runDataJob: (id, signal) =>
+      runDataJob(id, signal, {
+        ...shared,
+        drop,
+        load: (directory, stop) => observer.load(directory, stop),
+        isInformed: workers.isInformed,
+        onStepFailure,
+        loadAttributes: observer.loadAttributes,
+        copier: replicas.copier,
+        bulkLoader,
+        workers: () => workers.staying().length,
+        roomOn: workers.roomOn,
+        pendingChanges: (inode, lastOp) => {
+          hurryWriteback();
+          return pendingChangesAt(shared.reader, writeback, inode, lastOp);
+        },
+      }),
+  });
+  return { treeOps, stepFailures };
+}

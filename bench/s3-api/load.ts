@@ -92,7 +92,7 @@ export class Connection {
       });
   }
 
-  /** Returns the size of the response's body. Fails unless the status is 200. */
+  /** Returns the size of the response's body. Fails unless the status is 200 or 206. */
   send({ method, path, headers, body }: SignedRequest): Promise<number> {
     const lines = Object.entries(headers).map(([name, value]) => `${name}: ${value}\r\n`);
     this.#socket ??= this.#connect(this.#url, this.#ca);
@@ -108,7 +108,7 @@ export class Connection {
         const end = head.indexOf("\r\n\r\n");
         if (end < 0) return;
         const size = Number(/^content-length: (\d+)/im.exec(head)?.[1]);
-        if (!head.startsWith("HTTP/1.1 200") || Number.isNaN(size)) reject(new Error(head));
+        if (!/^HTTP\/1\.1 20[06]/.test(head) || Number.isNaN(size)) reject(new Error(head));
         else if (received === end + 4 + size) {
           if (/^connection: close/im.test(head.slice(0, end))) this.close();
           resolve(size);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
-import { admins, writers } from "../../../src/master/auth/roles.ts";
+import { admins, writers } from "../../../src/master/state/access/roles.ts";
 import { describe as row } from "../../../src/master/state/command-descriptor.ts";
 import { removeXattr } from "../../../src/master/state/commands/namespace/xattrs.ts";
 import { pendingAttributesOf } from "../../../src/master/state/preload.ts";

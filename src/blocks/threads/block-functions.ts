@@ -1,6 +1,5 @@
 /** The transfers of a client's data thread: an ordinary block client with connections of its own. */
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
-import { rememberChunkChecksums } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { ThreadContext } from "../../lib/threads/pool.ts";
@@ -9,12 +8,13 @@ import { createBlockClient } from "../client.ts";
 import type { NatsServer } from "../nats-connection/access.ts";
 import { copyBytes, recycle } from "../../lib/memory/buffer-pool.ts";
 import { ConnectionPool } from "../nats-connection/pool.ts";
-import { type BlockFileWriter, writeChunks } from "../types.ts";
+import { writeFunctions } from "../write/executor.ts";
 import type {
   ClientMainFunctions,
   ClientThreadFunctions,
   ClientThreadSettings,
   Transfer,
+  WriteRequest,
 } from "./client-calls.ts";
 import { threadCredentials } from "./security.ts";
 
@@ -37,7 +37,6 @@ export function blockFunctions({
   });
   const client = createBlockClient(pool, { ...settings, logger });
   const running = new Map<number, AbortController>();
-  const writers = new Map<number, BlockFileWriter>();
 
   function onWait(wait: unknown): void {
     const { startMs, ufsMs } = wait as Wait;
@@ -77,38 +76,12 @@ export function blockFunctions({
       });
       return filled;
     },
-    open: (transfer, chain, blockFile, options) =>
-      ifConnected(transfer, async (signal) => {
-        const writer = await client.openBlockFile(chain, blockFile, { ...options, signal });
-        writers.set(transfer.id, writer);
-        return writer.workers;
-      }),
-    write(id, chunks) {
-      const writer = writers.get(id)!;
-      let position = writer.length;
-      const checksummed = chunks.map(({ bytes, crcs }) => {
-        rememberChunkChecksums(bytes, crcs, position);
-        position += bytes.length;
-        return bytes;
-      });
-      return writeChunks(writer, checksummed);
-    },
-    preferDisk: (id) => writers.get(id)?.preferDisk?.(),
-    async flush(id, options) {
-      const writer = writers.get(id)!;
-      await writer.flush(options);
-      return writer.workers;
-    },
-    async close(id, options) {
-      const writer = writers.get(id)!;
-      await writer.close(options);
-      return writer.workers;
-    },
-    cancel(id) {
-      running.get(id)?.abort(cancelled);
-      void writers.get(id)?.abort();
-      writers.delete(id);
-    },
+    cancel: (id) => running.get(id)?.abort(cancelled),
+    ...writeFunctions<WriteRequest>(({ transfer, chain, blockFile, options }, control) =>
+      ifConnected(transfer!, () =>
+        client.openBlockFile(chain, blockFile, { ...options, ...control }),
+      ),
+    ),
     revoke: (ids) => credentials?.revocations.add(ids),
   };
 }

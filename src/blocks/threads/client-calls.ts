@@ -2,7 +2,8 @@
 import type { WorkerId } from "../../lib/ids.ts";
 import type { NatsLogin } from "../../security/nats-logins/account.ts";
 import type { NatsServer } from "../nats-connection/access.ts";
-import type { BlockClient, BlockFileId, BlockRead, FlushOptions } from "../types.ts";
+import type { BlockClient, BlockFileId, BlockRead } from "../types.ts";
+import type { WriteFunctions } from "../write/executor.ts";
 import type { RevocationFunctions, ThreadTrust } from "./security.ts";
 
 export interface ClientThreadSettings {
@@ -23,29 +24,21 @@ export interface Transfer {
 
 export type OpenOptions = Parameters<BlockClient["openBlockFile"]>[2];
 
-/** The calls of a `BlockFileWriter`. Those that can change its `workers` return them. */
-interface WriterFunctions {
-  /** Returns undefined if the thread has no connection, and has sent nothing. */
-  open(
-    transfer: Transfer,
-    chain: readonly WorkerId[],
-    blockFile: BlockFileId,
-    options: Omit<OpenOptions, "signal">,
-  ): Promise<readonly WorkerId[] | undefined>;
-  /** `crcs` are those of a chunk's units. */
-  write(id: number, chunks: { bytes: Uint8Array; crcs: Uint32Array }[]): Promise<void>;
-  preferDisk(id: number): void;
-  flush(id: number, options: FlushOptions): Promise<readonly WorkerId[]>;
-  close(id: number, options: { keep: boolean }): Promise<readonly WorkerId[]>;
+export interface WriteRequest {
+  readonly chain: readonly WorkerId[];
+  readonly blockFile: BlockFileId;
+  readonly options: Omit<OpenOptions, "signal">;
+  /** The main thread needs none. */
+  readonly transfer?: Transfer;
 }
 
-export interface ClientThreadFunctions extends WriterFunctions, RevocationFunctions {
+export interface ClientThreadFunctions extends WriteFunctions<WriteRequest>, RevocationFunctions {
   /**
    * Fills a shared buffer with verified bytes, and returns their number. That is the whole length,
    * or 0 if the thread has no connection.
    */
   read(transfer: Transfer, request: BlockRead, buffer: Uint8Array): Promise<number>;
-  /** Cancels a read or aborts a write. */
+  /** Cancels a read. */
   cancel(id: number): void;
 }
 

@@ -33,7 +33,7 @@ import type {
   Transfer,
 } from "./client-calls.ts";
 import { forwardRevocations, trustOf } from "./security.ts";
-import { ThreadedWriter } from "./threaded-writer.ts";
+import { ThreadedWrites } from "./threaded-writer.ts";
 
 /** Handing over a smaller read saves the main thread too little. */
 const minReadBytes = 512 * 1024;
@@ -53,6 +53,7 @@ export class ThreadedBlockClient implements BlockClient {
   readonly threads: ThreadPool<ClientThreadFunctions>;
   readonly putWhole: BlockClient["putWhole"];
   readonly #options: ThreadedClientOptions;
+  readonly #writes: ThreadedWrites;
   readonly #onFilled = new Map<number, (bytes: number) => void>();
   readonly #onQueued = new Map<number, ReadControl["onQueued"]>();
   readonly #closing = new AbortController();
@@ -77,6 +78,7 @@ export class ThreadedBlockClient implements BlockClient {
     };
     const { module } = options;
     this.threads = new ThreadPool({ module, maxThreads, settings, functions, logger });
+    this.#writes = new ThreadedWrites(own, this.threads, (...args) => this.#transfer(...args));
     this.#stopForwarding = security && forwardRevocations(security.credentials, this.threads);
   }
 
@@ -88,19 +90,12 @@ export class ThreadedBlockClient implements BlockClient {
       : this.#readLarge(worker, request, options);
   }
 
-  async openBlockFile(
+  openBlockFile(
     chain: readonly WorkerId[],
     blockFile: BlockFileId,
     options: OpenOptions,
   ): Promise<BlockFileWriter> {
-    const { own } = this.#options;
-    if (options.isLarge === true && chain[0] !== undefined) {
-      const transfer = await this.#transfer(chain[0], options.signal);
-      const thread = await this.threads.acquireForLong();
-      const writer = thread && new ThreadedWriter(thread, transfer);
-      if (await writer?.open(chain, blockFile, options)) return writer!;
-    }
-    return own.openBlockFile(chain, blockFile, options);
+    return this.#writes.open(chain, blockFile, options);
   }
 
   async close(): Promise<void> {

@@ -31,6 +31,7 @@ export interface WriteServer {
   readonly isOnThread?: boolean;
 }
 
+const calls: ReadonlySet<string> = new Set(["flush", "close", "preferDisk", "release", "skip"]);
 /** Maximum number of queued messages other than chunks, which flow control does not limit. */
 const maxQueuedCalls = 1024;
 /** Limit on the idle timeout that a writer may request for the next worker. */
@@ -56,8 +57,7 @@ export async function serveWrite(
     stream.fail(new WeirError("ProtocolError", `${write.operation}: ${reason}`));
   stream.onMessage = (message) => {
     const { header, payload } = message;
-    const isCall =
-      ["flush", "close", "preferDisk", "release"].includes(header.kind) && payload.length === 0;
+    const isCall = calls.has(header.kind) && payload.length === 0;
     if (header.kind !== "chunk" && !isCall) {
       refuse(`got a "${header.kind}" message`);
       return;
@@ -75,7 +75,7 @@ export async function serveWrite(
     wake?.();
   };
   const onAbort = (): void => {
-    write.abortDownstream();
+    write.stopWaiting();
     // Give this stream's flow-control credit back to other writers now. The normal cleanup waits
     // for the current disk operation, which may hang forever.
     share.close();
@@ -101,7 +101,9 @@ export async function serveWrite(
         wake = undefined;
       } else {
         count(message, -1);
-        await inTurn(message.payload.length, () => write.handle(message));
+        // A skip waits for other streams of the same user, which need the turn.
+        if (message.header.kind === "skip") await write.skip(message.header.bytes);
+        else await inTurn(message.payload.length, () => write.handle(message));
       }
     }
   } catch (error) {
@@ -134,7 +136,7 @@ class ServedWrite {
   }
 
   async open(): Promise<void> {
-    const { blockFile, resumeAt, token, chain, silenceMs, isLarge } = this.#request;
+    const { blockFile, resumeAt, token, chain, silenceMs, isLarge, lane } = this.#request;
     this.#stream.startIoTimeout();
     this.#sink = await this.#server.service.openBlockFile(blockFile, { resumeAt, token });
     this.#stream.stopIoTimeout();
@@ -144,8 +146,10 @@ class ServedWrite {
         const options = {
           resumeAt,
           signal,
-          degrade: true,
+          degrade: !this.#isLane,
+          onFailure: this.#isLane ? (error: Error) => this.#dropDownstream(error) : undefined,
           isLarge,
+          lane,
           silenceMs: silenceMs && Math.min(silenceMs, longestSilenceMs),
         };
         this.#next = await this.#server.client.openBlockFile(chain, blockFile, {
@@ -196,15 +200,30 @@ class ServedWrite {
     this.#stream.send({ kind: "done", id: header.id, ...this.#chainStatus() });
   }
 
+  async skip(bytes: number): Promise<void> {
+    const sink = this.#sink!;
+    if (sink.skip === undefined || this.#request.lane === undefined)
+      throw new WeirError("ProtocolError", `${this.operation}: it has no other streams`);
+    await this.#both(
+      () => sink.skip!(bytes),
+      async (next) => next.skip?.(bytes),
+    );
+  }
+
   /** Aborts an unclosed write, keeping only flushed data. */
   async end(): Promise<void> {
     if (this.closed) return;
     await Promise.allSettled([this.#sink?.abort(), this.#next?.abort()]);
   }
 
-  /** Stops waiting for the next worker, which may be dead. */
-  abortDownstream(): void {
+  /** Stops waiting for the next worker and for the write's other streams, which may be dead. */
+  stopWaiting(): void {
     void this.#next?.abort();
+    if (this.#request.lane !== undefined) this.#sink?.abort().catch(() => undefined);
+  }
+
+  get #isLane(): boolean {
+    return this.#request.lane?.joins === true;
   }
 
   async #append(header: { offset: number; crc: number }, chunk: Uint8Array): Promise<void> {
@@ -249,11 +268,17 @@ class ServedWrite {
     try {
       await action();
     } catch (error) {
-      this.#downstreamError = toWeirError(error, this.operation).message;
-      const next = this.#next;
-      this.#next = undefined;
-      await next?.abort().catch(() => undefined);
+      this.#dropDownstream(error);
     }
+  }
+
+  /** A lane fails instead of going on, or the next worker would wait for its batches forever. */
+  #dropDownstream(error: unknown): void {
+    this.#downstreamError ??= toWeirError(error, this.operation).message;
+    const next = this.#next;
+    this.#next = undefined;
+    next?.abort().catch(() => undefined);
+    if (this.#isLane) this.#stream.fail(new WeirError("Unavailable", this.#downstreamError));
   }
 
   #chainStatus() {

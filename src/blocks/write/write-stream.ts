@@ -14,7 +14,7 @@ import { ClientStream } from "../client-stream.ts";
 import type { BlockConnection } from "../nats-connection/connection.ts";
 import type { ConnectionPool } from "../nats-connection/pool.ts";
 import { chunkCost, SendWindow } from "../flow-control/credit.ts";
-import type { Message } from "../messages.ts";
+import type { Header, Message, OpenHeader } from "../messages.ts";
 import {
   type BlockFileId,
   blockFileName,
@@ -31,6 +31,8 @@ export interface OpenOptions {
   readonly resumeAt: number;
   readonly token?: BlockToken | undefined;
   readonly isLarge?: boolean | undefined;
+  readonly lane?: OpenHeader["lane"];
+  readonly onFailure?: ((error: Error) => void) | undefined;
   readonly degrade: boolean;
   readonly deadlineMs: number;
   readonly signal: AbortSignal;
@@ -111,22 +113,22 @@ class StreamWriter implements BlockFileWriter {
   }
 
   async open(): Promise<void> {
-    const { blockFile, resumeAt, token, chain, deadlineMs, isLarge } = this.#options;
+    const { blockFile, resumeAt, token, chain, deadlineMs, isLarge, lane } = this.#options;
     await this.#call((id) => {
       if (id !== 0) throw new WeirError("Internal", `${this.#operation}: it is already open`);
-      const next = { chain: chain.slice(1), silenceMs: Math.ceil(deadlineMs) };
+      const next = { chain: chain.slice(1), silenceMs: Math.ceil(deadlineMs), lane };
       this.#stream.request("open", { kind: "open", blockFile, resumeAt, token, isLarge, ...next });
     });
   }
 
   preferDisk(): void {
-    if (this.#prefersDisk || this.#failure !== undefined) return;
+    if (!this.#prefersDisk) this.#notify({ kind: "preferDisk" });
     this.#prefersDisk = true;
-    try {
-      this.#stream.send({ kind: "preferDisk" });
-    } catch (error) {
-      this.stop(error as Error);
-    }
+  }
+
+  skip(bytes: number): void {
+    this.#length += bytes;
+    this.#notify({ kind: "skip", bytes });
   }
 
   write(chunk: Uint8Array): Promise<void> {
@@ -195,6 +197,16 @@ class StreamWriter implements BlockFileWriter {
     this.#window.abort(error);
     for (const call of this.#waiting.values()) call.reject(error);
     this.#waiting.clear();
+    this.#options.onFailure?.(error);
+  }
+
+  /** Sends a message that has no response. The next call reports a failure. */
+  #notify(header: Header): void {
+    try {
+      if (this.#failure === undefined) this.#stream.send(header);
+    } catch (error) {
+      this.stop(error as Error);
+    }
   }
 
   /** Waits for the credit of a full message, if the window allows one. Returns its length. */

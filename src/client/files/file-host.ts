@@ -120,7 +120,7 @@ export function makeWriteTargets(
     waits,
     spares,
     cleanup,
-    blockFiles: new BlockFileOpener({ blocks, sharing, clock, logger }),
+    blockFiles: new BlockFileOpener({ blocks, sharing, threads: options.threads, clock, logger }),
     budget,
     synced: versions.synced,
     defaultWriteReplicas: writeReplicas,

@@ -17,11 +17,13 @@ import {
   type BlockFileWriter,
   writeChunks,
 } from "../../blocks/types.ts";
+import { checksumBatch, lengthOf } from "../../blocks/write/executor.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
+import { type BatchThreads, checksumOn, isWorthThread } from "./batch-threads.ts";
 import { WritableTierFile } from "./tier-file.ts";
 import { callTimeoutMs, type ColocatedWorker } from "./colocated-workers.ts";
 
@@ -30,6 +32,8 @@ import { callTimeoutMs, type ColocatedWorker } from "./colocated-workers.ts";
  * of bytes written so far, so small files reserve little.
  */
 const maxAheadBytes = 16 * 1024 * 1024;
+/** With threads, one batch is stored and one checksummed, while the next ones are ready. */
+const overlappingWrites = 4;
 /** Timeout of a worker call, which may have to sync or move a whole block file. */
 const attemptTimeoutMs = 300_000;
 
@@ -43,6 +47,7 @@ interface LocalWriterParts {
   readonly begun: Begun;
   /** Writes the same data to the other workers in the replication chain. */
   readonly next: BlockFileWriter | undefined;
+  readonly threads: BatchThreads | undefined;
   /** Called once, with the first error of the worker or its file. */
   readonly onFailure: () => void;
   /** Called once when the file is released. `isClosed` is false if a write is still in flight. */
@@ -62,8 +67,10 @@ export class LocalWriter implements BlockFileWriter {
   #flushedLength = 0;
   /** Bytes reserved by the worker, counted from the start of the file. */
   #reservedBytes = 0;
-  /** The running file operation. */
-  #inFlight: Promise<unknown> = Promise.resolve();
+  /** The end of the latest file operation. */
+  #inFlight = Promise.resolve();
+  /** Resolves once `#blocks` has the latest batch. */
+  #added = Promise.resolve();
   #failure: WeirError | undefined;
   #isOver = false;
   #prefersDisk = false;
@@ -84,11 +91,16 @@ export class LocalWriter implements BlockFileWriter {
     return this.#length;
   }
 
+  get maxWrites(): number {
+    if (this.#next !== undefined) return this.#next.maxWrites ?? 1;
+    return this.#parts.threads === undefined ? 1 : overlappingWrites;
+  }
+
   preferDisk(): void {
     if (this.#prefersDisk) return;
     this.#prefersDisk = true;
     // The request travels with the next reservation, during which the worker may move the file.
-    this.#reservedBytes = this.#length;
+    this.#inFlight = this.#inFlight.then(() => void (this.#reservedBytes = 0));
     this.#next?.preferDisk?.();
   }
 
@@ -97,26 +109,31 @@ export class LocalWriter implements BlockFileWriter {
   }
 
   /**
-   * Appends all chunks with one vectored write, which avoids an event loop round trip per chunk.
+   * Appends all chunks with one vectored write. Batches reach the file one after the other, as the
+   * kernel's lock would make them, while other threads checksum and send the next ones.
    */
   async writeAll(chunks: readonly Uint8Array[]): Promise<void> {
-    await this.#both(
-      async () => {
-        const end = chunks.reduce((sum, { length }) => sum + length, this.#length);
-        if (end > this.#reservedBytes) await this.#reserveSpace(end);
-        this.#check();
-        const written = this.#file.write(chunks, this.#length);
-        // If the write fails, these checksums are never used.
-        let at = this.#length;
-        for (const chunk of chunks) {
-          this.#blocks.add(at, chunk);
-          at += chunk.length;
-        }
-        await written;
-        this.#length = end;
-      },
-      (next) => writeChunks(next, chunks),
-    );
+    this.#check();
+    const { threads } = this.#parts;
+    const batch = { position: this.#length, chunks };
+    const end = (this.#length += lengthOf(chunks));
+    // Otherwise the last destination has a thread compute the checksums for all.
+    if (threads === undefined || !isWorthThread(batch)) checksumBatch(batch);
+    const store = async () => {
+      if (end > this.#reservedBytes) await this.#reserveSpace(batch.position, end);
+      this.#check();
+      await this.#file.write(batch, threads);
+    };
+    const sent = this.#withNext((next) => writeChunks(next, chunks));
+    const checksummed = sent.then(() => checksumOn(threads, batch));
+    await (this.#added = Promise.all([this.#added, this.#onFile(store), checksummed]).then(() => {
+      let at = batch.position;
+      for (const chunk of chunks) {
+        this.#blocks.add(at, chunk);
+        at += chunk.length;
+      }
+    }));
+    this.#check();
   }
 
   async flush(options: { sync: boolean }): Promise<void> {
@@ -157,14 +174,21 @@ export class LocalWriter implements BlockFileWriter {
     there: (next: BlockFileWriter) => Promise<void>,
   ): Promise<void> {
     this.#check();
-    const own = here().catch((error: unknown) => {
-      if (this.#failure !== undefined) return;
-      this.#failure = toWeirError(error, this.#operation);
-      if (this.#failure.code !== "NoSpace") this.#parts.onFailure();
-    });
-    this.#inFlight = own;
-    await Promise.all([own, this.#withNext(there)]);
+    await Promise.all([this.#onFile(here), this.#withNext(there)]);
     this.#check();
+  }
+
+  /** Runs a step on the local file after the earlier ones, unless one has failed. Never rejects. */
+  #onFile(step: () => Promise<void>): Promise<void> {
+    return (this.#inFlight = this.#inFlight.then(async () => {
+      try {
+        if (this.#failure === undefined) await step();
+      } catch (error) {
+        if (this.#failure !== undefined) return;
+        this.#failure = toWeirError(error, this.#operation);
+        if (this.#failure.code !== "NoSpace") this.#parts.onFailure();
+      }
+    }));
   }
 
   async #withNext(action: (next: BlockFileWriter) => Promise<void>): Promise<void> {
@@ -180,9 +204,9 @@ export class LocalWriter implements BlockFileWriter {
     if (this.#failure !== undefined) throw this.#failure;
   }
 
-  async #reserveSpace(min: number): Promise<void> {
+  async #reserveSpace(writtenBytes: number, min: number): Promise<void> {
     const { shared, begun } = this.#parts;
-    const max = min + Math.min(this.#length, maxAheadBytes);
+    const max = min + Math.min(writtenBytes, maxAheadBytes);
     for (;;) {
       const request = { writer: begun.writer, min, max, toDisk: this.#prefersDisk };
       const { end, ...place } = await this.#call(workerApi.growBlockFile, request);

@@ -7,15 +7,14 @@
  * 2. Every call has a timeout. A hung disk blocks some pool threads, but not the caller.
  * 3. The descriptor stays open while I/O is in flight, so a late write cannot reach another file.
  */
-import { constants, fstatSync, writevSync } from "node:fs";
+import { constants, fstatSync } from "node:fs";
 import { normalize } from "node:path";
+import { type Batch, lengthOf, storeBatch } from "../../blocks/write/executor.ts";
 import type { DiskCalls } from "../../lib/os/disk-calls.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { openGuarded, type TierFile, untilFree } from "../../lib/os/guarded-file.ts";
+import { type BatchThreads, isWorthThread, storeOn } from "./batch-threads.ts";
 import type { ColocatedWorker } from "./colocated-workers.ts";
-
-/** Writes to a memory tier below this size are synchronous, which beats using the thread pool. */
-const syncWriteLimitBytes = 256 * 1024;
 
 export interface Place {
   readonly path: string;
@@ -68,18 +67,21 @@ export class WritableTierFile {
   }
 
   /**
-   * Writes all of `chunks` consecutively, starting at `position`.
+   * Writes a whole batch. In memory, a data thread does that, or this one if the batch is small.
+   * libuv's threads write the rest, so that a hung disk blocks no data thread.
    * @throws WeirError `DeadlineExceeded` if the disk hangs; otherwise `Unavailable`
    */
-  async write(chunks: readonly Uint8Array[], position: number): Promise<void> {
+  async write(batch: Batch, threads?: BatchThreads): Promise<void> {
+    const { chunks, position } = batch;
     const { path } = this.#place;
-    const length = chunks.reduce((sum, each) => sum + each.length, 0);
-    const isAtOnce = this.#inMemory && length < syncWriteLimitBytes;
-    for (let at = 0; at < length;) {
+    const length = lengthOf(chunks);
+    const isAtOnce = this.#inMemory && !isWorthThread(batch);
+    let at = this.#inMemory && !isAtOnce ? await storeOn(threads, batch, this.#file.fd) : 0;
+    while (at < length) {
       const rest = skipBytes(chunks, at);
       try {
         at += isAtOnce
-          ? writevSync(this.#file.fd, rest, position + at)
+          ? storeBatch({ position: position + at, chunks: rest }, this.#file.fd)
           : (await this.#file.writev(rest, position + at)).bytesWritten;
       } catch (cause) {
         this.#late = untilFree(rest[0]!)?.then(() => (this.#late = undefined));

@@ -15,6 +15,7 @@ import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { currentBootId } from "../../lib/os/boot-id.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
+import type { BatchThreads } from "../short-circuit/batch-threads.ts";
 import { type Begun, LocalWriter } from "../short-circuit/local-writer.ts";
 import { WritableTierFile } from "../short-circuit/tier-file.ts";
 import {
@@ -48,6 +49,7 @@ export interface OpeningOptions {
 export interface BlockFileOpenerParts {
   readonly blocks: Pick<BlockClient, "openBlockFile">;
   readonly sharing: ColocatedWorkers;
+  readonly threads?: BatchThreads | undefined;
   readonly clock: Clock;
   readonly logger: Logger;
 }
@@ -166,7 +168,7 @@ export class BlockFileOpener {
     blockFile: BlockFileId,
     options: OpeningOptions,
   ): Promise<BlockFileWriter | undefined> {
-    const { sharing, clock } = this.#parts;
+    const { sharing, threads, clock } = this.#parts;
     const shared = worker === undefined ? undefined : await sharing.prove(worker);
     if (worker === undefined || shared === undefined || shared.isInContainer) return undefined;
     if (clock.monotonicMs() < shared.writesDisabledUntilMs) return undefined;
@@ -190,7 +192,8 @@ export class BlockFileOpener {
     const streamed = { ...options, whole: undefined };
     const next =
       others.length === 0 ? undefined : await this.#openOthers(others, blockFile, streamed);
-    return new LocalWriter({ worker, shared, blockFile, begun, next, onFailure, onEnd }, file);
+    const parts = { worker, shared, blockFile, begun, next, threads, onFailure, onEnd };
+    return new LocalWriter(parts, file);
   }
 
   /** Asks the worker to create a block file, and opens it. */

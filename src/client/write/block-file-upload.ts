@@ -10,9 +10,11 @@
  */
 import { assert } from "../../lib/assert.ts";
 import { type BlockFileWriter, writeChunks } from "../../blocks/types.ts";
+import { lengthOf } from "../../blocks/write/executor.ts";
 import { checksummed } from "../../lib/codec/chunk-checksums.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import { recycle, retain } from "../../lib/memory/buffer-pool.ts";
 import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
@@ -21,7 +23,7 @@ import type { WholeContent } from "../short-circuit/colocated-workers.ts";
 import { ClosedWriter, isWholeOnDisk } from "./block-file-opener.ts";
 import type { WriteLease } from "./lease.ts";
 import type { WriteLog } from "./log.ts";
-import { maxUnsentBytes, WriteFlowControl } from "./flow-control.ts";
+import { WriteFlowControl } from "./flow-control.ts";
 import type { WriteTargets } from "./targets.ts";
 import { SpaceWait } from "./space-wait.ts";
 import { NeverReached } from "../../blocks/nats-connection/pool.ts";
@@ -36,6 +38,7 @@ const maxResends = 8;
 const wholeBytes = 64 * 1024;
 /** A writer that has this much when it opens a block file is likely to write much more. */
 const largeBytes = 512 * 1024;
+const minBatchBytes = 1024 * 1024;
 /** Maximum bytes per write batch. */
 const batchBytes = 4 * 1024 * 1024;
 /**
@@ -54,6 +57,8 @@ interface BlockFile {
   readonly chain: readonly WorkerId[];
   /** Position in the write log of the block file's first byte. */
   readonly base: number;
+  /** The batches in flight, oldest first. The next send or flush reports their failure. */
+  readonly writes: Promise<void>[];
   /** Whether a commit may reference this block file. If so, its flushed data must be kept. */
   named: boolean;
   /** Whether some of the block file's committed data may not be on disk yet. */
@@ -166,7 +171,18 @@ export class BlockFileUpload {
    * during a commit, which pauses uploads.
    */
   isBehind({ isCommitting }: { readonly isCommitting: boolean }): boolean {
-    return this.unsentBytes > (isCommitting ? maxUnsentBytes : this.#flowControl.unsentLimitBytes);
+    const flow = this.#flowControl;
+    return this.unsentBytes > (isCommitting ? flow.pausedLimitBytes : flow.unsentLimitBytes);
+  }
+
+  /** Whether a batch is ready. A long write sends larger ones, which cost this thread less. */
+  get hasBatch(): boolean {
+    return this.unsentBytes >= Math.min(batchBytes, Math.max(minBatchBytes, this.#log.end / 8));
+  }
+
+  /** The uncommitted bytes that may be buffered before a write waits for a commit. */
+  get allowedBytes(): number {
+    return Math.min(this.#targets.budget.shareBytes, this.#flowControl.wantedBytes);
   }
 
   get unpublishedBytes(): number {
@@ -255,13 +271,13 @@ export class BlockFileUpload {
             this.#sent + first.length === to &&
             first.length <= wholeBytes;
           const whole = isWhole ? this.#wholeOf(first, flush) : undefined;
-          const { writer, base } = (this.#blockFile ??= await this.#open(
+          const blockFile = (this.#blockFile ??= await this.#open(
             { retry, endMs, wait },
             whole,
           ));
+          const { writer, base } = blockFile;
           if (this.#prefersDisk()) writer.preferDisk?.();
-          if (writer.length < end - base) await writeChunks(writer, chunks);
-          this.#flowControl.taken(end - this.#sent);
+          if (writer.length < end - base) await this.#write(blockFile, chunks);
           this.#sent = end;
         }
         if (flush === undefined) return;
@@ -295,22 +311,30 @@ export class BlockFileUpload {
     }
   }
 
-  #wholeOf(content: Uint8Array, { sync, isLast }: Flush): WholeContent {
+  /** Starts to write a batch, and waits until the block file's writer can take another. */
+  async #write({ writer, writes }: BlockFile, chunks: readonly Uint8Array[]): Promise<void> {
+    // A failed writer drops its log while threads may still be reading these buffers.
+    const written = writeChunks(writer, chunks.map(retain))
+      .then(() => this.#flowControl.taken(lengthOf(chunks)))
+      .finally(() => chunks.forEach(recycle));
+    written.catch(() => undefined);
+    writes.push(written);
+    while (writes.length >= (writer.maxWrites ?? 1)) await writes.shift();
+  }
+
+  #wholeOf(bytes: Uint8Array, { sync, isLast }: Flush): WholeContent {
+    const content = checksummed(bytes);
     return { content, sync, toDisk: sync && !this.#isMemoryOnly(), isOptional: !isLast };
   }
 
-  /**
-   * Returns the next batch of unsent chunks that start before log position `to`, and its end. Their
-   * checksums are computed here, once for all replicas.
-   */
+  /** Returns the next batch of unsent chunks that start before log position `to`, and its end. */
   #unsent(to: number, { sealing }: { sealing: boolean }): { chunks: Uint8Array[]; end: number } {
     const chunks: Uint8Array[] = [];
-    const base = this.#blockFile?.base ?? this.#sent;
     let end = this.#sent;
     while (end < Math.min(to, this.#sent + batchBytes)) {
       const chunk = this.#log.chunkAt(end, sealing);
       if (chunk === undefined) break;
-      chunks.push(checksummed(chunk, end - base));
+      chunks.push(chunk);
       end += chunk.length;
     }
     return { chunks, end };
@@ -322,7 +346,8 @@ export class BlockFileUpload {
    */
   async #flushed(flush: Flush, { retry, endMs }: Attempts, spaceWait?: SpaceWait): Promise<void> {
     if (this.#blockFile === undefined) return;
-    const { writer, chain } = this.#blockFile;
+    const { writer, chain, writes } = this.#blockFile;
+    while (writes.length > 0) await writes.shift();
     await writer.flush(flush);
     const required = this.#writeReplicas();
     if (writer.workers.length >= required) return;
@@ -514,7 +539,8 @@ export class BlockFileUpload {
     this.#isWriteIdSpent = whole !== undefined;
     const extendedMs = Math.max(endMs, this.#targets.clock.monotonicMs() + wait.leftMs);
     const writer = await this.#openOn(chain, { resumeAt: 0, endMs: extendedMs, whole });
-    return { writer, chain, base: this.#sent, named: false, unsynced: false, isScattered: false };
+    const base = this.#sent;
+    return { writer, chain, base, writes: [], named: false, unsynced: false, isScattered: false };
   }
 
   async #openOn(

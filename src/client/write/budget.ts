@@ -3,12 +3,13 @@
  * grow. Uncommitted data occupies client memory. On the workers, neither uncommitted data nor a
  * block file that is still open can be moved to the UFS to free space.
  */
+import { memoryFor } from "../../lib/memory/limit.ts";
 import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import { spaceOf } from "./placement.ts";
 import type { Workers } from "../workers.ts";
 
-/** Maximum uncommitted bytes per writer. It is large because each commit costs a Raft log entry. */
-const defaultMaxBytes = 64 * 1024 * 1024;
+/** Maximum uncommitted bytes per writer. Only a fast one uses them; see `WriteFlowControl`. */
+const defaultMaxBytes = 1024 ** 3;
 const minBytes = 1024 * 1024;
 const maxStreamedBlockFileBytes = 1024 ** 3;
 
@@ -19,9 +20,9 @@ export class WriteMemory {
   readonly #totalBytes: number;
 
   /** Smaller buffers mean more frequent commits. A writer always gets at least 1 MiB. */
-  constructor({ writerBytes = defaultMaxBytes, totalBytes = 8 * defaultMaxBytes } = {}) {
+  constructor({ writerBytes = defaultMaxBytes, totalBytes = Number.POSITIVE_INFINITY } = {}) {
     this.#writerBytes = writerBytes;
-    this.#totalBytes = totalBytes;
+    this.#totalBytes = Math.min(totalBytes, memoryFor("writes"));
   }
 
   get shareBytes(): number {

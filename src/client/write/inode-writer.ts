@@ -31,7 +31,6 @@ import { type Changed, type Lease, WriteLease } from "./lease.ts";
 import { WriteLog } from "./log.ts";
 import type { WriteTargets } from "./targets.ts";
 
-const chunkBytes = 1024 * 1024;
 /** A background commit starts when a writer has filled this fraction of its buffer allowance. */
 const commitAheadPart = 2 / 3;
 /** Maximum age of uncommitted data, so that files that are never flushed still become visible. */
@@ -325,9 +324,9 @@ export class InodeWriter {
     this.#lease.used(data.length);
     const now = timestampAt(this.#targets.clock.wallMs());
     this.#writtenAt = timeOfChange(now, this.#status, { ctime: this.#writtenAt });
-    if (this.#upload.unsentBytes >= chunkBytes) this.#pump();
+    if (this.#upload.hasBatch) this.#pump();
     this.#targets.budget.hold(this);
-    const filled = this.#upload.unpublishedBytes / this.#targets.budget.shareBytes;
+    const filled = this.#upload.unpublishedBytes / this.#upload.allowedBytes;
     if (filled > commitAheadPart) this.#commitAhead();
     const isCommitting = this.#committingAhead !== undefined;
     if (this.#pending.count > pendingPiecesLimit) await this.#commitPending();

@@ -6,23 +6,18 @@
  * 1. Positions only grow; the log holds [start, end).
  * 2. Every chunk but the last is `chunkBytes` long, unless it was sealed earlier.
  * 3. A borrowed buffer is returned exactly once, when its chunk is dropped.
+ * 4. Large chunks are in shared memory, so data threads need no copy of them.
  */
-import { untilFree } from "../../lib/os/guarded-file.ts";
+import { minThreadBytes } from "../../blocks/types.ts";
+import { copyBytes, recycle, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
 import type { Loan } from "../file-system.ts";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 
 const chunkBytes = 1024 * 1024;
-/** Writes of at least this size borrow the caller's buffer, if offered, to avoid a copy. */
-const minLentBytes = chunkBytes / 2;
+/** Copying a smaller write costs less than a chunk of its own. */
+const minLentBytes = 64 * 1024;
 /** Initial buffer size of a chunk. It is small because most files are. */
 const firstAllocationBytes = 16 * 1024;
-/** A pool of chunk buffers shared by all logs, to reduce allocation and garbage collection. */
-const spares: Uint8Array[] = [];
-/** Maximum number of pooled buffers: enough for the uncommitted data of one file. */
-const maxSpares = 64;
-/** The pool is emptied after this time. */
-const sparesMs = 10_000;
-let poolTimer: NodeJS.Timeout | undefined;
 
 interface Chunk {
   readonly position: number;
@@ -49,7 +44,7 @@ export class WriteLog {
   /** Appends `data` by copying or borrowing it. Returns the position of its first byte. */
   append(data: Uint8Array, loan?: Loan): number {
     const position = this.#end;
-    if (loan !== undefined && data.length >= minLentBytes) {
+    if (loan !== undefined && isWorthKeeping(data)) {
       const last = this.#chunks.at(-1);
       if (last !== undefined) last.sealed = true;
       const { length } = data;
@@ -69,7 +64,7 @@ export class WriteLog {
         const allocation = mayStaySmall ? Math.min(chunkBytes, min) : chunkBytes;
         chunk = {
           position: this.#end,
-          bytes: (allocation === chunkBytes && spares.pop()) || new Uint8Array(allocation),
+          bytes: allocate(allocation),
           length: 0,
           sealed: false,
         };
@@ -77,14 +72,13 @@ export class WriteLog {
       }
       const newLength = Math.min(chunkBytes, chunk.length + data.length - taken);
       if (newLength > chunk.bytes.length) {
-        const larger = new Uint8Array(
-          Math.min(chunkBytes, Math.max(newLength, chunk.bytes.length * 4)),
-        );
-        larger.set(chunk.bytes.subarray(0, chunk.length));
+        const larger = allocate(Math.min(chunkBytes, Math.max(newLength, chunk.bytes.length * 4)));
+        copyBytes(chunk.bytes.subarray(0, chunk.length), larger);
+        recycle(chunk.bytes);
         chunk.bytes = larger;
       }
       const length = newLength - chunk.length;
-      chunk.bytes.set(data.subarray(taken, taken + length), chunk.length);
+      copyBytes(data.subarray(taken, taken + length), chunk.bytes, chunk.length);
       chunk.length = newLength;
       this.#end += length;
       taken += length;
@@ -113,14 +107,14 @@ export class WriteLog {
       const chunk = this.#chunks[i]!;
       const from = position + copied - chunk.position;
       const length = Math.min(chunk.length - from, target.length - copied);
-      target.set(chunk.bytes.subarray(from, from + length), copied);
+      copyBytes(chunk.bytes.subarray(from, from + length), target, copied);
       copied += length;
     }
   }
 
   /**
    * Drops the chunks that end at or before `position`. Their memory may be reused, so buffers that
-   * `chunkAt` returned for them must no longer be used.
+   * `chunkAt` returned for them must no longer be used, unless they were retained.
    */
   dropBefore(position: number): void {
     let dropped = 0;
@@ -128,10 +122,7 @@ export class WriteLog {
       const { bytes, giveBack, ...chunk } = this.#chunks[dropped]!;
       if (chunk.position + chunk.length > position) break;
       giveBack?.();
-      const isSpare =
-        giveBack === undefined && bytes.length === chunkBytes && spares.length < maxSpares;
-      // Return the buffer to the pool only if no hung disk write is still reading from it.
-      if (isSpare && untilFree(bytes) === undefined) keepSpare(bytes);
+      if (giveBack === undefined) recycle(bytes);
       dropped++;
     }
     if (dropped > 0) this.#chunks = this.#chunks.slice(dropped);
@@ -144,10 +135,11 @@ export class WriteLog {
   }
 }
 
-function keepSpare(bytes: Uint8Array): void {
-  spares.push(bytes);
-  poolTimer ??= setTimeout(() => {
-    spares.length = 0;
-    poolTimer = undefined;
-  }, sparesMs).unref();
+function allocate(length: number): Uint8Array {
+  return length < minThreadBytes ? new Uint8Array(length) : sharedBuffer(length);
+}
+
+/** A borrowed write holds its whole buffer, which must not be much more than the budget counts. */
+function isWorthKeeping({ length, buffer }: Uint8Array): boolean {
+  return length >= minLentBytes && length >= 0.4 * buffer.byteLength;
 }

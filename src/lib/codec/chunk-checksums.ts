@@ -24,6 +24,10 @@ export function chunkChecksumsOf(bytes: Uint8Array, position = 0): Uint32Array {
   return checksums;
 }
 
+export function hasChunkChecksums(bytes: Uint8Array): boolean {
+  return known.has(bytes);
+}
+
 /** Caches the checksums of a buffer, which must not change afterwards. */
 export function rememberChunkChecksums(bytes: Uint8Array, crcs: Uint32Array, position = 0): void {
   known.set(bytes, { lead: position % unitBytes, crcs });

@@ -25,19 +25,23 @@ export async function openBatchingSink(
   /** A batch ends between checksum units, so `checksums` starts with the part of one before it. */
   const batchAt = (from: number) => {
     const checksums = new BlockChecksums({ length: length % unitBytes, crcs: new Uint32Array() });
-    return { from, to: from, checksums };
+    return { from, to: from, position: length, checksums };
   };
   let batch = batchAt(0);
   let appended = Promise.resolve();
 
+  /** Where the main thread's view of this stream ends. */
+  let submittedLength = length;
+
   const submit = async (): Promise<void> => {
     await appended;
-    const { from, to, checksums } = batch;
-    if (to === from) return;
+    if (length === submittedLength) return;
+    submittedLength = length;
+    const { checksums, ...range } = batch;
     const crcs = [...checksums.info().crcs];
-    appended = main.call("append", id, { from, to, crcs, busyMs: report() });
+    appended = main.call("append", id, { ...range, crcs, busyMs: report() });
     appended.catch(() => undefined);
-    batch = batchAt(halfBytes - from);
+    batch = batchAt(halfBytes - range.from);
   };
   const drain = () => submit().then(() => appended);
 
@@ -57,13 +61,18 @@ export async function openBatchingSink(
         if (batch.checksums.length === halfBytes) await submit();
       }
     },
+    // Other streams may be waiting for the bytes so far. The skip itself goes with the next batch.
+    skip: async (bytes) => {
+      if (batch.to > batch.from) await submit();
+      length += bytes;
+      batch = batchAt(batch.from);
+    },
     preferDisk: () => appended.then(() => main.call("preferDisk", id)),
     flush: ({ sync, toDisk }) => drain().then(() => main.call("flush", id, { sync, toDisk })),
     close: async ({ keep }) => {
       await (keep ? drain() : appended.catch(() => undefined));
       await main.call("close", id, { keep });
     },
-    // The main thread aborts the real sink when the stream has ended, as it does after a crash.
-    abort: async () => undefined,
+    abort: async () => main.notify("abort", id),
   };
 }

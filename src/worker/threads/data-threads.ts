@@ -8,14 +8,15 @@ import { type Destination, lengthOf, type Part } from "../../blocks/read/send-pa
 import type { LargeWrite, ServerThreads } from "../../blocks/server.ts";
 import { forwardRevocations, trustOf } from "../../blocks/threads/security.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { memoryFor } from "../../lib/memory/limit.ts";
 import { type PoolThread, ThreadPool } from "../../lib/threads/pool.ts";
 import type { MainFunctions, ThreadFunctions, ThreadSettings } from "./functions.ts";
-import { SharedBuffers } from "./shared-buffers.ts";
+import { sharedBufferBytes, SharedBuffers } from "./shared-buffers.ts";
 import { ThreadedWrite } from "./threaded-write.ts";
 
 /**
  * Each holds a shared buffer, and one of the 16 subscriptions that NATS allows a connection. Further
- * writes stay on the main thread.
+ * writes stay on the main thread. Lanes are optional, and leave half of the places to other writes.
  */
 const writesPerThread = 8;
 
@@ -66,9 +67,10 @@ export class DataThreads implements ServerThreads {
       preferDisk: (id) => this.#writes.get(id)!.run(async (sink) => sink.preferDisk?.()),
       flush: (id, options) => this.#writes.get(id)!.run((sink) => sink.flush(options)),
       close: (id, options) => this.#writes.get(id)!.run((sink) => sink.close(options)),
+      abort: (id) => void this.#writes.get(id)?.abort(),
     };
     this.#workers = peers.workers;
-    this.#writeBuffers = new SharedBuffers(writesPerThread * maxThreads);
+    this.#writeBuffers = new SharedBuffers(Math.ceil(memoryFor("writes") / 2 / sharedBufferBytes));
     const module = "worker/threads/data-thread";
     this.maxThreads = maxThreads;
     this.pool = new ThreadPool({ module, maxThreads, settings, functions, logger });
@@ -104,7 +106,8 @@ export class DataThreads implements ServerThreads {
       const thread = await this.pool.acquireForLong();
       if (thread === undefined) return false;
       try {
-        if (this.#countWrite(thread, 1) > writesPerThread) return false;
+        const max = write.header.lane?.joins === true ? writesPerThread / 2 : writesPerThread;
+        if (this.#countWrite(thread, 1) > max) return false;
         const isReady = await thread.call("connect").then(
           () => true,
           () => false,

@@ -37,7 +37,9 @@ export interface WriteTransfer {
 export interface Batch {
   readonly from: number;
   readonly to: number;
-  /** As from `chunkChecksumsOf`, at the bytes' position in the block file. */
+  /** Their position in the block file. Other streams of the write may bring the bytes before it. */
+  readonly position: number;
+  /** As from `chunkChecksumsOf`. */
   readonly crcs: readonly number[];
   /** The time that the thread has spent on them. */
   readonly busyMs: number;
@@ -67,4 +69,5 @@ export interface MainFunctions {
   preferDisk(id: number): Promise<void>;
   flush(id: number, options: FlushOptions): Promise<void>;
   close(id: number, options: { keep: boolean }): Promise<void>;
+  abort(id: number): void;
 }

@@ -31,11 +31,12 @@ export class ThreadedWrite {
   }
 
   /** Calls `onPiece` within each turn, with the number of bytes that it has stored. */
-  append({ from, to, crcs }: Batch, onPiece: (bytes: number) => void): Promise<void> {
+  append({ from, to, position, crcs }: Batch, onPiece: (bytes: number) => void): Promise<void> {
     const sink = this.#sink!;
     const bytes = this.#buffer.subarray(from, to);
-    rememberChunkChecksums(bytes, Uint32Array.from(crcs), sink.length);
+    rememberChunkChecksums(bytes, Uint32Array.from(crcs), position);
     const appendAll = async () => {
+      if (position > sink.length) await sink.skip!(position - sink.length);
       for (let at = 0; at < bytes.length;) {
         const max = this.#write.isShared() ? maxTurnBytes : Infinity;
         const piece = partOf(bytes, at, at + max - (sink.length % unitBytes));
@@ -53,10 +54,16 @@ export class ThreadedWrite {
     return (this.#running = this.#inTurn(0, () => call(this.#sink!)));
   }
 
-  /** Waits until the buffer is unused. Unless the sink was closed, only flushed data remains. */
-  async end(): Promise<void> {
-    await this.#running.catch(() => undefined);
+  /** Ends any wait for other streams. Unless the sink was closed, only flushed data remains. */
+  async abort(): Promise<void> {
     await this.#sink?.abort().catch(() => undefined);
+  }
+
+  /** Aborts the write, and waits until the buffer is unused. */
+  async end(): Promise<void> {
+    await Promise.allSettled([this.abort(), this.#running]);
+    // The running call may have been the one that opens the sink.
+    await this.abort();
   }
 
   async #inTurn(bytes: number, work: () => Promise<void>): Promise<void> {

@@ -27,7 +27,7 @@ describe("a tier file written directly by a client", () => {
         return writev.call(this, [Buffer.concat(pieces).subarray(0, 7)], position);
       } as FileHandle["writev"];
       try {
-        await file.write(chunks, 2);
+        await file.write({ position: 2, chunks });
       } finally {
         handles.writev = writev;
         await file.close();

@@ -1,0 +1,43 @@
+/** Hands the large batches of short-circuit writes to data threads. No work depends on them. */
+import type { ClientThreadFunctions } from "../../blocks/threads/client-calls.ts";
+import { minThreadBytes } from "../../blocks/types.ts";
+import { type Batch, checksumBatch, lengthOf, portable } from "../../blocks/write/executor.ts";
+import { hasChunkChecksums } from "../../lib/codec/chunk-checksums.ts";
+import type { PoolThread } from "../../lib/threads/pool.ts";
+
+type Thread = Pick<PoolThread<ClientThreadFunctions>, "call" | "release">;
+
+export interface BatchThreads {
+  acquire(): Thread | undefined;
+}
+
+/** Caches the checksums with the batch's chunks, unless a stream has done so. Never rejects. */
+export async function checksumOn(threads: BatchThreads | undefined, batch: Batch): Promise<void> {
+  if (batch.chunks.every(hasChunkChecksums)) return;
+  const call = (thread: Thread) => thread.call("checksumBatch", portable(batch));
+  const running = onThread(threads, batch, call);
+  checksumBatch(batch, running && (await running));
+}
+
+/** Writes to a file in memory. Returns the bytes written, after which the caller must continue. */
+export async function storeOn(threads: BatchThreads | undefined, batch: Batch, descriptor: number) {
+  const call = (thread: Thread) => thread.call("storeBatch", portable(batch), descriptor);
+  return (await onThread(threads, batch, call)) ?? 0;
+}
+
+export function isWorthThread({ chunks }: Batch): boolean {
+  return lengthOf(chunks) >= minThreadBytes;
+}
+
+/** The result is undefined if no thread has done the work. None uses the batch after that. */
+function onThread<T>(
+  threads: BatchThreads | undefined,
+  batch: Batch,
+  call: (thread: Thread) => Promise<T>,
+): Promise<T | undefined> | undefined {
+  const thread = isWorthThread(batch) ? threads?.acquire() : undefined;
+  if (thread === undefined) return undefined;
+  return call(thread)
+    .catch(() => undefined)
+    .finally(() => thread.release());
+}

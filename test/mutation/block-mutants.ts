@@ -87,7 +87,7 @@ export const blockMutants: readonly Mutant[] = [
   },
   {
     name: "completes a strict write with too few holders",
-    file: "src/client/write/block-file-upload.ts",
+    file: "src/client/write/replica-check.ts",
     find: "        if (!isStrict) {",
     replace: "        if (true) {",
     suites: ["test/client/write/inode-writer.test.ts"],

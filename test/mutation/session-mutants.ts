@@ -97,8 +97,8 @@ export const sessionMutants: readonly Mutant[] = [
   {
     name: "keeps a recalled lease",
     file: "src/client/write/inode-writer.ts",
-    find: "    if (this.#lease.held === undefined || this.#failure !== undefined) return;\n    void this.#exclusively",
-    replace: "    if (this.#lease.held !== undefined) return;\n    void this.#exclusively",
+    find: '    if (this.#state.name === "unleased" || this.#state.name === "failed") return;',
+    replace: "    if (this.#lease.held !== undefined) return;",
     suites: ["test/client/write/inode-writer.test.ts"],
   },
   {

@@ -1,43 +1,32 @@
 /**
  * Uploads a file's buffered writes (the write log) to a block file on a chain of workers.
  *
- * Invariants
- * 1. Data leaves the log only after it is committed. If a worker dies, the data is resent to
- *    another chain under a new write id.
- * 2. Failed workers are replaced before a commit if possible. If there are still too few replicas,
- *    the commit proceeds and the leader adds the rest later; with `isStrict`, it fails instead.
- * 3. Data on workers is discarded only if its commit is certain never to be applied.
+ * Invariant: data leaves the log only after it is committed. If a worker dies, the data is resent to
+ * another chain under a new write id.
  */
-import { assert } from "../../lib/assert.ts";
-import { type BlockFileWriter, writeChunks } from "../../blocks/types.ts";
+import type { BlockFileWriter } from "../../blocks/types.ts";
 import { lengthOf } from "../../blocks/write/executor.ts";
+import { assert } from "../../lib/assert.ts";
 import { checksummed } from "../../lib/codec/chunk-checksums.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import { recycle, retain } from "../../lib/memory/buffer-pool.ts";
-import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
-import { Retry } from "../../lib/retry/retry.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
-import { extentsOf, type Piece } from "./pending-extents.ts";
 import type { WholeContent } from "../short-circuit/colocated-workers.ts";
+import { Attempts } from "./attempts.ts";
 import { ClosedWriter, isWholeOnDisk } from "./block-file-opener.ts";
+import { WriteFlowControl } from "./flow-control.ts";
 import type { WriteLease } from "./lease.ts";
 import type { WriteLog } from "./log.ts";
-import { WriteFlowControl } from "./flow-control.ts";
-import type { WriteTargets } from "./targets.ts";
+import { OpenBlockFile, openWriter } from "./open-block-file.ts";
+import { extentsOf, type Piece } from "./pending-extents.ts";
+import { ReplicaCheck, type ReplicaParts, TooFewReplicas } from "./replica-check.ts";
 import { SpaceWait } from "./space-wait.ts";
-import { NeverReached } from "../../blocks/nats-connection/pool.ts";
-import { isSilence, OutageWait } from "../../rpc/leader-discovery/outages.ts";
+import type { WriteTargets } from "./targets.ts";
 
-/**
- * How often in a row the data is resent to a worker that drops out of the chain but responds. Each
- * thread of the largest default pool may crash once before the main thread takes over.
- */
-const maxResends = 8;
-/** A complete block file up to this size is sent with the open request. */
-const wholeBytes = 64 * 1024;
 /** A writer that has this much when it opens a block file is likely to write much more. */
 const largeBytes = 512 * 1024;
+/** A complete block file up to this size is sent with the open request. */
+const wholeBytes = 64 * 1024;
 const minBatchBytes = 1024 * 1024;
 /** Maximum bytes per write batch. */
 const batchBytes = 4 * 1024 * 1024;
@@ -52,31 +41,6 @@ const minSealBytes = 64 * 1024 * 1024;
  */
 const maxScatteredBytes = 256 * 1024 * 1024;
 
-interface BlockFile {
-  readonly writer: BlockFileWriter;
-  readonly chain: readonly WorkerId[];
-  /** Position in the write log of the block file's first byte. */
-  readonly base: number;
-  /** The batches in flight, oldest first. The next send or flush reports their failure. */
-  readonly writes: Promise<void>[];
-  /** Whether a commit may reference this block file. If so, its flushed data must be kept. */
-  named: boolean;
-  /** Whether some of the block file's committed data may not be on disk yet. */
-  unsynced: boolean;
-  /** Set once it has a copy in the UFS. It may then no longer grow. */
-  isSpilled?: true;
-  /**
-   * Workers that have confirmed that the block file is on a disk tier. It stays there until it is
-   * persisted.
-   */
-  onDisk?: readonly WorkerId[];
-  /**
-   * Whether the block file contains non-sequential writes, so that its offsets differ from the
-   * file's.
-   */
-  isScattered: boolean;
-}
-
 /** How workers must store the data of a commit. */
 interface Flush {
   /** Fsync the data if it is on a disk tier. */
@@ -87,30 +51,11 @@ interface Flush {
   readonly mayBeWhole?: boolean;
 }
 
-/** Each attempt sends all uncommitted data again, so the pause grows longer than usual. */
-const chainFailure: RetryPolicy = { ...policies.transient, maxMs: 1000 };
-
-/** The failed attempts at a step, and its deadline, which some failures move. */
-interface Attempts {
-  readonly retry: Retry;
-  readonly endMs: number;
-  readonly wait: OutageWait;
-}
-
-/** A flush has succeeded, but not on all workers of its chain. */
-class TooFewReplicas extends WeirError {}
-
-interface UploadParts {
-  readonly inode: InodeId;
+interface UploadParts extends ReplicaParts {
   /** The inode in the names of the block files. */
   readonly blockFileInode: InodeId;
-  readonly targets: WriteTargets;
   readonly log: WriteLog;
   readonly lease: WriteLease;
-  /** Returns the number of write replicas currently required. */
-  readonly writeReplicas: () => number;
-  /** Whether the write fails if there are too few replicas. */
-  readonly isStrict: () => boolean;
   /** Whether a sync may leave the data in a memory tier. */
   readonly isMemoryOnly: () => boolean;
   /** Whether the data should bypass memory tiers. */
@@ -128,7 +73,8 @@ export class BlockFileUpload {
   readonly #isMemoryOnly: () => boolean;
   readonly #prefersDisk: () => boolean;
   readonly #flowControl: WriteFlowControl;
-  #blockFile: BlockFile | undefined;
+  readonly #replicas: ReplicaCheck;
+  #blockFile: OpenBlockFile | undefined;
   /** Log positions [0, #sent) were sent to workers; [0, #published) are committed. */
   #sent = 0;
   #published = 0;
@@ -140,8 +86,6 @@ export class BlockFileUpload {
   /** Set once the block file is closed for good. Further writes need a new write id. */
   #isSealed = false;
   #hasUnsyncedSealed = false;
-  /** The number of resends to healthy workers since a flush was last accepted. */
-  #resends = 0;
   /**
    * True while writing the file's first block file, which may grow larger than later ones. Cleared
    * once a block file with committed data reaches that size or runs out of space.
@@ -159,6 +103,7 @@ export class BlockFileUpload {
     this.#isStrict = isStrict;
     this.#isMemoryOnly = isMemoryOnly;
     this.#prefersDisk = parts.prefersDisk;
+    this.#replicas = new ReplicaCheck(parts);
     this.#flowControl = new WriteFlowControl(targets.clock);
   }
 
@@ -223,10 +168,7 @@ export class BlockFileUpload {
       sealOnly?: true,
     ) => Promise<T>,
   ): Promise<T> {
-    const { clock, operationTimeoutMs } = this.#targets;
-    let endMs = clock.monotonicMs() + operationTimeoutMs;
-    const wait = new OutageWait(this.#targets.outages);
-    for (const retry = new Retry(chainFailure, { clock }); ;) {
+    for (const attempts = new Attempts(this.#targets); ;) {
       await this.#send(to, flush);
       const extents = await this.#extentsOf(pieces);
       try {
@@ -240,7 +182,7 @@ export class BlockFileUpload {
           await this.#targets.stageSealed(this.#inode, to - blockFile.base);
           blockFile.isSpilled = true;
         }
-        const result = await this.#runCommit((holders) => commit(extents, holders));
+        const result = await blockFile.runCommit((holders) => commit(extents, holders));
         blockFile.unsynced = !isDurable && !spills;
         blockFile.isScattered ||= pieces.some(
           (each) => each.fileOffset !== each.logOffset - blockFile.base,
@@ -248,19 +190,17 @@ export class BlockFileUpload {
         return result;
       } catch (error) {
         if (!hasCode(error, "Stale")) throw error;
-        if (retry.failures === 0) endMs = this.#withTimeForAnother(endMs);
-        await this.#replace(error, { retry, endMs, wait });
+        if (attempts.retry.failures === 0) attempts.leaveTime();
+        await this.#replace(error, attempts);
       }
     }
   }
 
   async #send(to: number, flush: Flush | undefined): Promise<void> {
-    const { clock, operationTimeoutMs } = this.#targets;
-    let endMs = clock.monotonicMs() + operationTimeoutMs;
-    let wait = new OutageWait(this.#targets.outages);
+    const { clock } = this.#targets;
     let lastError: unknown;
     let spaceWait: SpaceWait | undefined;
-    for (const retry = new Retry(chainFailure, { clock }); ;) {
+    for (const attempts = new Attempts(this.#targets); ;) {
       try {
         while (this.#sent < to) {
           const { chunks, end } = this.#unsent(to, { sealing: flush !== undefined });
@@ -271,55 +211,45 @@ export class BlockFileUpload {
             this.#sent + first.length === to &&
             first.length <= wholeBytes;
           const whole = isWhole ? this.#wholeOf(first, flush) : undefined;
-          const blockFile = (this.#blockFile ??= await this.#open(
-            { retry, endMs, wait },
-            whole,
-          ));
+          const blockFile = (this.#blockFile ??= await this.#open(attempts, whole));
           const { writer, base } = blockFile;
           if (this.#prefersDisk()) writer.preferDisk?.();
-          if (writer.length < end - base) await this.#write(blockFile, chunks);
+          const onWritten = () => this.#flowControl.taken(lengthOf(chunks));
+          if (writer.length < end - base) await blockFile.write(chunks, onWritten);
           this.#sent = end;
         }
         if (flush === undefined) return;
-        await this.#flushed(flush, { retry, endMs, wait }, spaceWait);
-        this.#resends = 0;
+        const blockFile = this.#blockFile;
+        if (blockFile !== undefined) {
+          await blockFile.flush(flush);
+          await this.#replicas.require(blockFile, attempts, spaceWait);
+        }
+        this.#replicas.reset();
         return;
       } catch (error) {
         if (hasCode(error, "NoSpace")) {
           spaceWait ??= new SpaceWait(this.#inode, this.#targets);
           await this.#waitForSpace(spaceWait, error);
-          endMs = clock.monotonicMs() + operationTimeoutMs;
-          wait = new OutageWait(this.#targets.outages);
+          attempts.restart();
           lastError = error;
           // `spaceWait` has already paused, so only count the failure. `chooseChain` rotates the
           // workers by that count, so that the writer does not keep starting at the same full one.
-          retry.count();
+          attempts.retry.count();
           continue;
         }
-        const isFirst = retry.failures === 0;
+        const isFirst = attempts.retry.failures === 0;
         // A slow first flush can use up most of the timeout, and succeed on too few workers. That
         // data could be committed as it is, and the retry only seeks another replica. It gets a
         // whole timeout, so that it does not fail a close that would otherwise have succeeded.
-        if (isFirst && error instanceof TooFewReplicas && !this.#isStrict())
-          endMs = clock.monotonicMs() + operationTimeoutMs;
-        if (isFirst) endMs = this.#withTimeForAnother(endMs);
+        if (isFirst && error instanceof TooFewReplicas && !this.#isStrict()) attempts.leaveTime(1);
+        if (isFirst) attempts.leaveTime();
         // If the deadline cut the last attempt short, the previous error is more informative.
-        const isCutShort = hasCode(error, "DeadlineExceeded") && clock.monotonicMs() >= endMs;
+        const isCutShort =
+          hasCode(error, "DeadlineExceeded") && clock.monotonicMs() >= attempts.endMs;
         if (isFirst || !isCutShort) lastError = error;
-        await this.#replace(lastError, { retry, endMs, wait });
+        await this.#replace(lastError, attempts);
       }
     }
-  }
-
-  /** Starts to write a batch, and waits until the block file's writer can take another. */
-  async #write({ writer, writes }: BlockFile, chunks: readonly Uint8Array[]): Promise<void> {
-    // A failed writer drops its log while threads may still be reading these buffers.
-    const written = writeChunks(writer, chunks.map(retain))
-      .then(() => this.#flowControl.taken(lengthOf(chunks)))
-      .finally(() => chunks.forEach(recycle));
-    written.catch(() => undefined);
-    writes.push(written);
-    while (writes.length >= (writer.maxWrites ?? 1)) await writes.shift();
   }
 
   #wholeOf(bytes: Uint8Array, { sync, isLast }: Flush): WholeContent {
@@ -338,62 +268,6 @@ export class BlockFileUpload {
       end += chunk.length;
     }
     return { chunks, end };
-  }
-
-  /**
-   * Flushes the data on all workers of the chain and checks that there are enough replicas.
-   * @throws WeirError `Unavailable` or `NoSpace` if the caller should retry to get more replicas
-   */
-  async #flushed(flush: Flush, { retry, endMs }: Attempts, spaceWait?: SpaceWait): Promise<void> {
-    if (this.#blockFile === undefined) return;
-    const { writer, chain, writes } = this.#blockFile;
-    while (writes.length > 0) await writes.shift();
-    await writer.flush(flush);
-    const required = this.#writeReplicas();
-    if (writer.workers.length >= required) return;
-    const targets = this.#targets;
-    const { clock, operationTimeoutMs } = targets;
-    const isStrict = this.#isStrict();
-    const dropped = chain.filter((each) => !writer.workers.includes(each));
-    const warnOfLoss = (): void => {
-      if (dropped.length === 0) return;
-      targets.logger.warn({ inode: this.#inode, dropped }, "committing with fewer replicas");
-    };
-    // If retries approach the deadline, accept fewer replicas rather than fail the write.
-    if (!isStrict && retry.failures > 0 && clock.monotonicMs() > endMs - operationTimeoutMs / 2) {
-      if (this.#resends > 0) targets.avoid(dropped);
-      warnOfLoss();
-      return;
-    }
-    const [isFull, isHealthy] = await Promise.all([
-      targets.isAnyFull(dropped),
-      this.#resends < maxResends && targets.isAnyHealthy(dropped),
-    ]);
-    if (isFull) {
-      // Full tiers are normal under heavy writes. Wait for space instead of dropping a replica.
-      const isComing = isStrict || (await targets.spaceOutlook(this.#inode)).space === "coming";
-      if (isComing || spaceWait?.isLeaderInformed !== true) {
-        throw new WeirError("NoSpace", `Cannot write inode ${this.#inode}: a worker is full`);
-      }
-    }
-    // A worker can drop out of the chain and still be healthy, as when a data thread ends on either
-    // side. If no other worker can take its place, avoiding it would commit the data with a replica
-    // too few. The data is sent to it again instead, up to `maxResends` times.
-    if (isHealthy && !isFull && !(await targets.hasOthers(chain))) this.#resends++;
-    else {
-      targets.avoid(dropped);
-      const timeoutMs = endMs - clock.monotonicMs();
-      const polls = new Retry(policies.reconnect, { clock, timeoutMs });
-      while (!(await targets.hasOthers(chain))) {
-        if (!isStrict) {
-          warnOfLoss();
-          return;
-        }
-        if (!(await polls.again())) break;
-      }
-    }
-    const reason = `only ${writer.workers.length} of ${required} required replicas were written`;
-    throw new TooFewReplicas("Unavailable", `Cannot write inode ${this.#inode}: ${reason}`);
   }
 
   /** Converts ranges of the write log to extents of the current block file. */
@@ -415,23 +289,6 @@ export class BlockFileUpload {
     assert(this.#published <= to && to <= this.#sent, "the write log drops unsent bytes");
     this.#published = to;
     this.#log.dropBefore(to);
-  }
-
-  /**
-   * Runs a commit. From then on the masters may reference the block file, so it is marked as not to
-   * be discarded, unless the commit was definitely rejected.
-   */
-  async #runCommit<T>(commit: (holders: readonly WorkerId[]) => Promise<T>): Promise<T> {
-    const blockFile = this.#blockFile!;
-    const namedBefore = blockFile.named;
-    blockFile.named = true;
-    try {
-      return await commit(blockFile.writer.workers);
-    } catch (error) {
-      const refused = error instanceof WeirError && error.outcome === "notApplied";
-      if (refused) blockFile.named = namedBefore;
-      throw error;
-    }
   }
 
   /**
@@ -462,8 +319,8 @@ export class BlockFileUpload {
   }
 
   /** Moves a synced block file out of memory tiers. Returns false if no replica is on disk. */
-  async #makeDurable(blockFile: BlockFile): Promise<boolean> {
-    const { writer, onDisk = [] } = blockFile;
+  async #makeDurable(blockFile: OpenBlockFile): Promise<boolean> {
+    const { writer, onDisk } = blockFile;
     if (this.#isMemoryOnly() || isWholeOnDisk(writer)) return true;
     if (writer.workers.some((each) => onDisk.includes(each))) return true;
     const { writeId, token } = this.#lease.held!;
@@ -522,7 +379,7 @@ export class BlockFileUpload {
     this.#log.dropBefore(this.#log.end);
     const blockFile = this.#blockFile;
     this.#blockFile = undefined;
-    if (blockFile !== undefined) discard(blockFile);
+    blockFile?.discard();
   }
 
   /** Disconnects from the workers, which keep the flushed data. */
@@ -530,81 +387,42 @@ export class BlockFileUpload {
     void this.#blockFile?.writer.abort().catch(() => undefined);
   }
 
-  async #open({ retry, endMs, wait }: Attempts, whole?: WholeContent): Promise<BlockFile> {
+  async #open(attempts: Attempts, whole?: WholeContent): Promise<OpenBlockFile> {
     if (this.#isSealed) await this.#lease.renew();
     this.#isSealed = false;
     const writeReplicas = this.#writeReplicas();
-    const attempt = retry.failures;
+    const attempt = attempts.retry.failures;
     const chain = await this.#targets.chain({ inode: this.#inode, writeReplicas, attempt });
     this.#isWriteIdSpent = whole !== undefined;
-    const extendedMs = Math.max(endMs, this.#targets.clock.monotonicMs() + wait.leftMs);
-    const writer = await this.#openOn(chain, { resumeAt: 0, endMs: extendedMs, whole });
-    const base = this.#sent;
-    return { writer, chain, base, writes: [], named: false, unsynced: false, isScattered: false };
+    const writer = await this.#openOn(chain, { resumeAt: 0, endMs: attempts.extendedEndMs, whole });
+    return new OpenBlockFile(writer, chain, this.#sent);
   }
 
-  async #openOn(
+  #openOn(
     chain: readonly WorkerId[],
-    {
-      resumeAt,
-      endMs,
-      whole,
-    }: { resumeAt: number; endMs: number; whole?: WholeContent | undefined },
+    options: { resumeAt: number; endMs: number; whole?: WholeContent | undefined },
   ): Promise<BlockFileWriter> {
-    const { clock, blockFiles } = this.#targets;
     const { writeId, token } = this.#lease.held!;
-    const abort = new AbortController();
-    const cancelTimer = clock.after(Math.max(1, endMs - clock.monotonicMs()), () =>
-      abort.abort(deadlineExceeded(this.#inode)),
-    );
-    try {
-      return await blockFiles.openBlockFile(
-        chain,
-        { inode: this.#blockFileInode, writeId },
-        { resumeAt, token, signal: abort.signal, whole, isLarge: this.#log.end >= largeBytes },
-      );
-    } catch (error) {
-      // An aborted call reports only `Cancelled`, so check the signal to tell whether it timed out.
-      const isLate = abort.signal.aborted;
-      await this.#targets.distrustUnresponsive(chain);
-      // Avoid the chain's first worker even if it passed the RPC probe: it may be cut off from
-      // NATS.
-      if (isLate || isSilence(error) || error instanceof NeverReached)
-        this.#targets.avoid(chain.slice(0, 1));
-      throw isLate ? deadlineExceeded(this.#inode) : error;
-    } finally {
-      cancelTimer();
-    }
-  }
-
-  /**
-   * Extends the deadline if needed to leave time for one retry, because a slow disk may have used
-   * it all up on the first attempt.
-   */
-  #withTimeForAnother(endMs: number): number {
-    const { clock, operationTimeoutMs } = this.#targets;
-    return Math.max(endMs, clock.monotonicMs() + operationTimeoutMs / 3);
+    const blockFile = { inode: this.#blockFileInode, writeId };
+    const isLarge = this.#log.end >= largeBytes;
+    const opening = { inode: this.#inode, chain, blockFile, token, isLarge, ...options };
+    return openWriter(this.#targets, opening);
   }
 
   /** Prepares to resend uncommitted data to another chain, under a new write id. */
-  async #replace(error: unknown, { retry, endMs, wait }: Attempts): Promise<void> {
-    const { clock, logger } = this.#targets;
+  async #replace(error: unknown, attempts: Attempts): Promise<void> {
+    const { logger } = this.#targets;
     const failure = toWeirError(error, `Cannot write inode ${this.#inode}`);
-    if (!isRetryable(failure)) throw failure;
-    // Any silent worker could take the data once it responds again.
-    if (isSilence(failure)) wait.extend();
-    else if (!hasCode(failure, "Corrupt", "Internal", "ProtocolError"))
-      await wait.extendIfSilent("any");
-    if (clock.monotonicMs() >= endMs && wait.leftMs === 0) throw failure;
+    await attempts.requireAnother(failure);
     const old = this.#blockFile;
     this.#blockFile = undefined;
     // Discard the failed block file before the backoff, since other writers may need its space.
-    if (old !== undefined) discard(old);
+    old?.discard();
     logger.warn(
       { inode: this.#inode, error: failure.message },
       "replication chain failed; retrying with another one",
     );
-    await retry.pause();
+    await attempts.retry.pause();
     // If the block file was never opened, no data exists under its write id, so the retry can reuse
     // the id. A rejected block token is the exception: a new write id comes with a new token.
     if (old === undefined && !this.#isWriteIdSpent && failure.code !== "Unauthenticated") return;
@@ -628,7 +446,7 @@ export class BlockFileUpload {
     this.#blockFile = undefined;
     this.#sent = this.#published;
     if (old !== undefined) {
-      discard(old);
+      old.discard();
       this.#hasUnsyncedSealed ||= old.unsynced;
       this.#isFirst &&= !old.named;
     }
@@ -643,7 +461,7 @@ export class BlockFileUpload {
    * Syncs the block file through the rest of the chain after its first worker has failed. Returns
    * whether that succeeded.
    */
-  async #syncHolders(blockFile: BlockFile): Promise<boolean> {
+  async #syncHolders(blockFile: OpenBlockFile): Promise<boolean> {
     const [first, ...chain] = blockFile.writer.workers;
     if (first === undefined || chain.length === 0) return false;
     const { clock, operationTimeoutMs, logger } = this.#targets;
@@ -655,7 +473,7 @@ export class BlockFileUpload {
       const resumeAt = this.#published - blockFile.base;
       const writer = await this.#openOn(chain, { resumeAt, endMs });
       void blockFile.writer.abort().catch(() => undefined);
-      this.#blockFile = { ...blockFile, writer, chain };
+      this.#blockFile = Object.assign(blockFile, { writer, chain });
       this.#sent = this.#published;
       await writer.flush({ sync: true });
       return true;
@@ -664,29 +482,4 @@ export class BlockFileUpload {
       return false;
     }
   }
-}
-
-/**
- * Abandons a block file without waiting. Flushed data stays if a commit may refer to it; the leader
- * deletes it later if none does.
- */
-function discard({ writer, named }: BlockFile): void {
-  const gone = named ? writer.abort() : writer.close({ keep: false });
-  gone.catch(() => undefined);
-}
-
-/** Returns whether a retry on another chain may succeed. */
-function isRetryable(failure: WeirError): boolean {
-  return hasCode(
-    failure,
-    ...(["Unavailable", "DeadlineExceeded", "Busy", "Unauthenticated"] as const),
-    ...(["NotFound", "Stale", "Corrupt", "ProtocolError", "Internal"] as const),
-  );
-}
-
-function deadlineExceeded(inode: InodeId): WeirError {
-  return new WeirError(
-    "DeadlineExceeded",
-    `Cannot write inode ${inode}: timed out waiting for workers to accept the data`,
-  );
 }

@@ -94,13 +94,15 @@ export function writeFunctions<Request>(open: OpenStream<Request>) {
     /** With `hasLanes`, the worker stores the end of the batch without waiting for more. */
     sendBatch(id: number, batch: Batch, hasLanes: boolean): Promise<BatchChecksums> {
       const stream = streamOf(id);
-      return (stream.sent = stream.sent.then(async () => {
+      const sent = stream.sent.then(async () => {
         const writer = writerAt(id, batch.position);
         const checksums = checksumBatch(batch);
         await writeChunks(writer, batch.chunks);
         if (hasLanes) writer.skip!(0);
         return checksums;
-      }));
+      });
+      stream.sent = sent;
+      return sent;
     },
     preferDisk: (id: number): void => streams.get(id)?.writer?.preferDisk?.(),
     async flushWrite(id: number, length: number, options: FlushOptions) {

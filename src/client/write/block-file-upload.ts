@@ -27,7 +27,9 @@ import type { WriteTargets } from "./targets.ts";
 const largeBytes = 512 * 1024;
 /** A complete block file up to this size is sent with the open request. */
 const wholeBytes = 64 * 1024;
+/** A writer sends batches from this size on, until it has written `longBytes`. */
 const minBatchBytes = 1024 * 1024;
+const longBytes = 64 * 1024 * 1024;
 /** Maximum bytes per write batch. */
 const batchBytes = 4 * 1024 * 1024;
 /**
@@ -122,7 +124,7 @@ export class BlockFileUpload {
 
   /** Whether a batch is ready. A long write sends larger ones, which cost this thread less. */
   get hasBatch(): boolean {
-    return this.unsentBytes >= Math.min(batchBytes, Math.max(minBatchBytes, this.#log.end / 8));
+    return this.unsentBytes >= (this.#log.end < longBytes ? minBatchBytes : batchBytes);
   }
 
   /** The uncommitted bytes that may be buffered before a write waits for a commit. */

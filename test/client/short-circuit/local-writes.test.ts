@@ -1,19 +1,23 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
-import { open, stat, symlink } from "node:fs/promises";
+import { mkdtemp, open, rm, stat, symlink } from "node:fs/promises";
 import { join } from "node:path";
 import { blockFileName } from "../../../src/blocks/types.ts";
+import type { Batch } from "../../../src/blocks/write/executor.ts";
 import { maxPutBytes } from "../../../src/blocks/write/put.ts";
 import type { NewFile } from "../../../src/client/commit/operations.ts";
 import { SmallWrites } from "../../../src/client/commit/small-writes.ts";
+import type { BatchThreads } from "../../../src/client/short-circuit/batch-threads.ts";
+import type { ClientThreads } from "../../../src/client/threads/functions.ts";
+import { ThreadPool } from "../../../src/lib/threads/pool.ts";
 import { BlockFileOpener } from "../../../src/client/write/block-file-opener.ts";
 import {
   ColocatedWorker,
   ColocatedWorkers,
 } from "../../../src/client/short-circuit/colocated-workers.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
-import { crc32 } from "../../../src/lib/codec/crc32.ts";
+import { checksummedBytes, crc32 } from "../../../src/lib/codec/crc32.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -44,7 +48,7 @@ import {
 } from "../../worker/tools.ts";
 
 const MiB = 1024 * 1024;
-const blockBytes = MiB + 1000;
+let blockBytes: number;
 const [here, there] = [1 as WorkerId, 2 as WorkerId];
 const id = blockFileOf(7);
 
@@ -88,7 +92,7 @@ describe("a short-circuit write", () => {
     await writers.close();
     await blockStore.close();
   };
-  const share = (diskTimeoutMs: number): void => {
+  const share = (diskTimeoutMs: number, threads?: BatchThreads): void => {
     sharing = new ColocatedWorkers({
       clock: systemClock,
       logger: silentLogger,
@@ -107,6 +111,7 @@ describe("a short-circuit write", () => {
       logger: silentLogger,
       blocks: streamed,
       sharing,
+      threads,
     });
   };
   const begin = (chain = [here]) => opener.openBlockFile(chain, id, { resumeAt: 0, signal: never });
@@ -120,6 +125,7 @@ describe("a short-circuit write", () => {
   };
 
   beforeEach(async () => {
+    blockBytes = MiB + 1000;
     root = await temporaryDirectory();
     await start();
     client = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
@@ -162,6 +168,73 @@ describe("a short-circuit write", () => {
     assert.ok((await read(bytes.length)).equals(bytes));
     assert.ok(streamed.blockFiles.get("7.100")!.equals(bytes));
   });
+
+  for (const place of ["on a disk", "in memory"]) {
+    describe(`with data threads, ${place}`, function () {
+      this.timeout(60_000);
+      const bytes = Buffer.from(new SharedArrayBuffer(7 * MiB));
+      const batchBytes = MiB + 4321;
+      let threads: ClientThreads;
+      let calls: string[];
+      /** Runs when a thread has been given a call. */
+      let onCall: (() => void) | undefined;
+
+      beforeEach(async () => {
+        bytes.set(randomBytes(bytes.length));
+        await stop();
+        // Checksums can be shared only if blocks consist of whole units.
+        blockBytes = 2 * MiB;
+        if (place === "in memory") {
+          await root.remove();
+          const path = await mkdtemp("/dev/shm/weir-worker-");
+          root = { path, remove: () => rm(path, { recursive: true }) };
+        }
+        await start(undefined, server.port);
+        const module = "client/threads/client-thread";
+        const settings = () => ({ clusterName: "test", name: "test", deadlineMs: 1000 });
+        const options = { module, maxThreads: 1, settings, functions: {}, logger: silentLogger };
+        threads = new ThreadPool(options);
+        const thread = (await threads.acquireForLong())!;
+        [calls, onCall] = [[], undefined];
+        const call = (name: "storeBatch", batch: Batch, descriptor: number) => {
+          calls.push(name);
+          return thread.call(name, batch, descriptor).finally(onCall);
+        };
+        sharing.close();
+        share(30_000, { acquire: () => ({ call, release: () => undefined }) } as unknown as BatchThreads);
+      });
+      afterEach(() => threads.close());
+
+      const writeOverlapping = async () => {
+        const writer = await begin();
+        assert.ok(writer.maxWrites! > 1);
+        const writes: Promise<void>[] = [];
+        for (let at = 0; at < bytes.length; at += batchBytes) {
+          if (writes.length === writer.maxWrites) await writes.shift();
+          writes.push(writer.writeAll!([bytes.subarray(at, at + batchBytes)]));
+        }
+        await Promise.all(writes);
+        await writer.close({ keep: true });
+      };
+
+      it("leaves the bytes to other threads", async () => {
+        const before = checksummedBytes();
+        await writeOverlapping();
+        // This thread is also the worker's, and cuts the batches at the ends of blocks.
+        assert.ok(checksummedBytes() - before < bytes.length / 10);
+        const countOf = (name: string) => calls.filter((each) => each === name).length;
+        assert.equal(countOf("checksumBatch"), 7);
+        if (place === "in memory") assert.equal(countOf("storeBatch"), 7);
+        assert.ok((await read(bytes.length)).equals(bytes));
+      });
+
+      it("loses nothing if the thread dies", async () => {
+        onCall = () => void threads.restart();
+        await writeOverlapping();
+        assert.ok((await read(bytes.length)).equals(bytes));
+      });
+    });
+  }
 
   it("sends a small complete file in one message, falling back to NATS", async () => {
     const content = randomBytes(5000);

@@ -6,6 +6,7 @@ import * as fc from "fast-check";
 import { InodeWriter } from "../../../src/client/write/inode-writer.ts";
 import { WriterCleanup } from "../../../src/client/write/cleanup.ts";
 import { WriteBudget } from "../../../src/client/write/budget.ts";
+import { WriteFlowControl } from "../../../src/client/write/flow-control.ts";
 import type { WriteTargets } from "../../../src/client/write/targets.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
@@ -17,6 +18,7 @@ import type {
   WorkerId,
   WriteId,
 } from "../../../src/lib/ids.ts";
+import { memoryFor } from "../../../src/lib/memory/limit.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts";
 import { type CommandResult, unwrap } from "../../../src/rpc/protocol/command-result.ts";
@@ -780,7 +782,7 @@ describe("the writer of a file", () => {
     const alone = budget.shareBytes;
     const writers = Array.from({ length: 64 }, () => ({}));
     for (const each of writers) budget.hold(each);
-    assert(writers.length * budget.shareBytes <= 8 * alone);
+    assert(writers.length * budget.shareBytes <= Math.min(8 * alone, memoryFor("writes")));
     for (const each of writers) budget.release(each);
     assert.equal(budget.shareBytes, alone);
     const file = new FakeFile();
@@ -1088,5 +1090,16 @@ describe("the writer of a large file whose workers stall", () => {
   it("buffers at most 32 MiB at any throughput, even if a commit starts meanwhile [slow]", async () => {
     assert.equal(await takenAfter(30, 0), 32);
     assert.equal(await takenAfter(48, 0), 32);
+  });
+
+  it("lets a fast writer commit less often, and buffer what a commit's pause holds up", () => {
+    const [clock, MiB] = [new ManualClock(), 1024 * 1024];
+    const flow = new WriteFlowControl(clock);
+    const limits = () => [flow.wantedBytes / MiB, flow.pausedLimitBytes / MiB];
+    flow.taken(400 * MiB);
+    clock.advance(100);
+    assert.deepEqual(limits(), [600, 200]);
+    clock.advance(100);
+    assert.deepEqual(limits(), [64, 32]);
   });
 });

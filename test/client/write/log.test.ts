@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import * as fc from "fast-check";
 import { WriteLog } from "../../../src/client/write/log.ts";
+import { retain, sharedBuffer } from "../../../src/lib/memory/buffer-pool.ts";
 
 describe("the write log", () => {
   it("returns appended data from any position until it is dropped", async () => {
@@ -61,6 +62,29 @@ describe("the write log", () => {
     const position = log.append(Buffer.alloc(700_000), { take: () => () => undefined }) + 700_000;
     log.append(Buffer.alloc(16));
     assert.ok(log.chunkAt(position, true)!.buffer.byteLength <= 16 * 1024);
+  });
+
+  it("borrows a write of 128 KiB only if it fills much of its buffer", () => {
+    const log = new WriteLog();
+    const loan = { take: () => () => undefined };
+    const isBorrowed = (data: Uint8Array) =>
+      log.chunkAt(log.append(data, loan), true)!.buffer === data.buffer;
+    assert.equal(isBorrowed(sharedBuffer(128 * 1024)), true);
+    assert.equal(isBorrowed(sharedBuffer(1024 * 1024).subarray(0, 128 * 1024)), false);
+  });
+
+  it("collects small writes in shared memory, which is not reused while it is retained", () => {
+    const log = new WriteLog();
+    const fill = (value: number) => {
+      const position = log.end;
+      for (let i = 0; i < 256; i++) log.append(Buffer.alloc(4096, value));
+      return log.chunkAt(position, false)!;
+    };
+    const sending = retain(fill(1));
+    assert.ok(sending.buffer instanceof SharedArrayBuffer);
+    log.dropBefore(log.end);
+    fill(2);
+    assert.ok(sending.every((byte) => byte === 1));
   });
 
   it("returns a partial chunk only after it is sealed", () => {

@@ -163,22 +163,23 @@ describe("a write with several streams", function () {
       });
     }
 
-    const victims = {
-      "the client": () => [...client.threads.threads].at(-1)!,
-      "the first worker": () => [...to[0]!.threads.pool.threads].at(-1)!,
-      "the second worker": () => [...to[1]!.threads.pool.threads].at(-1)!,
+    // The client comes last, because a worker keeps the stream of a dead thread for half a minute.
+    const crashes = {
+      "the first worker": () => to[0]!.threads.pool.restart(),
+      "the second worker": () => to[1]!.threads.pool.restart(),
+      "the client": () => [...client.threads.threads].at(-1)!.terminate(),
     };
-    for (const [name, victim] of Object.entries(victims)) {
+    for (const [name, crash] of Object.entries(crashes)) {
       it(`fails, and keeps the flushed data, if a thread of ${name} dies`, async () => {
         const writer = await begin();
         const flushedLength = writer.length;
         const writing = async () => {
-          await Promise.all([write(writer, 2), victim().terminate()]);
+          await Promise.all([write(writer, 2), crash()]);
           for (let i = 0; i < 8; i++) await write(writer, 2);
           await writer.flush({ sync: false });
         };
         await assert.rejects(writing(), { code: "Unavailable" });
-        // The first worker learns of a dead client thread only from its silence.
+        // A later writer displaces any stream that is left.
         for (const { blockStore, writers } of to) {
           assert.equal(blockStore.peek(id)!.prefixLength, flushedLength);
           await (await writers.open(id, { resumeAt: flushedLength })).abort();

@@ -23,18 +23,15 @@ export function createBlockClient(pool: ConnectionPool, options: BlockClientOpti
   const reader = new RangeReader({ pool, clusterName, deadlineMs, closing: closing.signal });
   return {
     read: (worker, request, control) => reader.read(worker, request, control),
-    openBlockFile: (chain, blockFile, { resumeAt, token, signal, degrade, silenceMs, isLarge }) =>
+    openBlockFile: (chain, blockFile, { degrade, silenceMs, ...stream }) =>
       openWriter({
         pool,
         clusterName,
         chain,
         blockFile,
-        resumeAt,
-        token,
-        isLarge,
+        ...stream,
         degrade: degrade ?? false,
         deadlineMs: silenceMs ?? deadlineMs,
-        signal,
       }),
     putWhole: (worker, request) => sendPut(pool, { clusterName, worker }, request),
     close: async () => {

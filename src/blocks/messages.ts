@@ -96,6 +96,8 @@ export const header = union({
     silenceMs: optional(unsigned()),
     token: appended(blockToken),
     isLarge: appended(boolean),
+    /** Names a write that has several streams. All but the first join it; see write/lanes.ts. */
+    lane: appended(struct({ key: text, joins: boolean })),
   },
   /**
    * Acknowledges `open`. `holders` lists the workers that are storing the data. `trouble` explains
@@ -142,6 +144,8 @@ export const header = union({
   stored: { isOnDisk: fieldSince(18, boolean) },
   /** Returns the credit of an idle writer. It is answered by a `grant`. */
   release: { bytes: unsigned() },
+  /** Ends a batch of chunks, and leaves the next `bytes` to other streams. It has no response. */
+  skip: { bytes: unsigned() },
 });
 export type Header = Infer<typeof header>;
 export type ErrorHeader = Extract<Header, { kind: "error" }>;

@@ -23,6 +23,7 @@ import {
 } from "./messages.ts";
 import { ReadServer } from "./read/serve-read.ts";
 import { rangesOf } from "./read/wire-tokens.ts";
+import { Lanes } from "./write/lanes.ts";
 import { serveWrite } from "./write/serve-write.ts";
 import { type SendingThreads, ServerStream } from "./server-stream.ts";
 import { type BlockService, type BlockUser, type Turn, unknownUser } from "./types.ts";
@@ -31,7 +32,8 @@ import { PutServer } from "./write/put.ts";
 
 /** A write stream that has not been opened yet. */
 export interface LargeWrite
-  extends Pick<ServeBlocksOptions, "clusterName" | "worker" | "service" | "attemptTimeoutMs"> {
+  extends Pick<ServeBlocksOptions, "clusterName" | "worker" | "attemptTimeoutMs"> {
+  readonly service: Pick<BlockService, "openBlockFile">;
   readonly header: OpenHeader;
   readonly stream: ServerStream;
   readonly turn: Turn;
@@ -93,6 +95,7 @@ export function serveBlocks(
   });
   const isShared = () => queue.isShared;
   const puts = new PutServer(service, options.onRefused);
+  const lanes = new Lanes(service);
   const root = workerSubject(options.clusterName, worker);
   const client = createBlockClient(options.peers, options);
   const streams = new Map<string, { stream: ServerStream; done: Promise<void> }>();
@@ -111,7 +114,7 @@ export function serveBlocks(
   const write = async (
     header: OpenHeader,
     stream: ServerStream,
-    turn: Turn,
+    user: BlockUser | undefined,
     slots?: CreditPool,
   ) => {
     const behind = header.chain.length;
@@ -124,9 +127,13 @@ export function serveBlocks(
     let share: CreditShare | undefined;
     try {
       share = await connection.credit.open(wait);
-      if (header.isLarge && (await threads?.write({ header, stream, turn, isShared, ...options })))
-        return;
-      await serveWrite({ worker, service, client, turn }, header, stream, share);
+      const server = { worker, service: lanes.serviceFor(header, user), turn: turnOf(user) };
+      const large = { ...options, ...server, header, stream, isShared };
+      if (header.isLarge && (await threads?.write(large))) return;
+      // The writer does without the lane, whose data would otherwise move to the main thread.
+      if (header.lane?.joins === true && (threads?.maxThreads ?? 0) > 0)
+        throw new WeirError("Busy", "Cannot add a stream to a write: the data threads are busy");
+      await serveWrite({ ...server, client }, header, stream, share);
     } finally {
       share?.close();
       slot?.close();
@@ -153,7 +160,7 @@ export function serveBlocks(
     const run = (slots?: CreditPool) =>
       header.kind === "read"
         ? reads.serve({ ranges, credit: header.credit, stream, turn, user: name })
-        : write(header, stream, turn, slots);
+        : write(header, stream, user, slots);
     entry.done = (name === undefined ? run() : users.run(name, run)).catch((error: unknown) => {
       if (error instanceof Overloaded) options.onRefused?.();
       stream.fail(toWeirError(error, "Cannot serve a block stream"));

@@ -197,6 +197,8 @@ export interface BlockFileSink {
   preferDisk?(): Promise<void>;
   /** The caller may reuse the chunk once this has succeeded. */
   append(chunk: Uint8Array): Promise<void>;
+  /** Leaves the next bytes to the write's other streams, and may wait for them. */
+  skip?(bytes: number): Promise<void>;
   /** Makes appended bytes readable. With `sync`, also fsyncs them on a disk tier. */
   flush(options: FlushOptions): Promise<void>;
   /**
@@ -220,6 +222,10 @@ export interface BlockFileWriter {
   preferDisk?(): void;
   /** Appends several chunks at once. Implemented only where that is faster than `write`. */
   writeAll?(chunks: readonly Uint8Array[]): Promise<void>;
+  /** How many calls of `writeAll` may overlap at present. Default: 1. No other call overlaps them. */
+  readonly maxWrites?: number;
+  /** Sends the earlier chunks on their way, and leaves the next bytes to the write's other streams. */
+  skip?(bytes: number): void;
   /** Resolves when every worker of the chain holds all bytes so far (on disk, with `sync`). */
   flush(options: FlushOptions): Promise<void>;
   close(options: { keep: boolean }): Promise<void>;
@@ -277,6 +283,10 @@ export interface BlockClient {
       silenceMs?: number | undefined;
       /** Whether enough data will follow to be worth a data thread. */
       isLarge?: boolean | undefined;
+      /** See write/lanes.ts. */
+      lane?: { readonly key: string; readonly joins: boolean } | undefined;
+      /** Called if the stream fails or is aborted, also between calls. */
+      onFailure?: ((error: Error) => void) | undefined;
     },
   ): Promise<BlockFileWriter>;
   /**

@@ -69,9 +69,10 @@ export class ThreadedWrites {
     const functions = writeFunctions<WriteRequest>(({ chain, blockFile, options }, control) =>
       own.openBlockFile(chain, blockFile, { ...options, ...control }),
     );
-    const call = async (name: keyof Functions, ...args: unknown[]): Promise<unknown> =>
+    const notify = (name: keyof Functions, ...args: unknown[]): unknown =>
       Reflect.apply(functions[name], undefined, args);
-    this.main = { call, notify: call, release: () => undefined } as Runner;
+    const call = async (name: keyof Functions, ...args: unknown[]) => await notify(name, ...args);
+    this.main = { call, notify, release: () => undefined } as Runner;
   }
 
   /** See `BlockClient.openBlockFile`. */
@@ -189,8 +190,10 @@ class ThreadedWriter implements BlockFileWriter {
     const step = this.#step;
     if (step === undefined || this.length - step.position < laneStepBytes) return;
     const nowMs = performance.now();
-    if (nowMs - step.startMs > laneStepMs || nowMs < this.#writes.lanesPausedUntilMs)
-      return this.#beginStep();
+    if (nowMs - step.startMs > laneStepMs || nowMs < this.#writes.lanesPausedUntilMs) {
+      this.#beginStep();
+      return;
+    }
     this.#step = undefined;
     // If a worker refuses the lane, this write asks for no more.
     this.#addLane().then(
@@ -212,11 +215,16 @@ class ThreadedWriter implements BlockFileWriter {
     const thread = await threads.acquireForLong();
     if (thread === undefined) return;
     const hasThread = this.#streams.some(({ runner }) => runner !== main);
-    if (hasThread && streams.values().some(({ runner }) => runner === thread))
-      return thread.release();
+    if (hasThread && streams.values().some(({ runner }) => runner === thread)) {
+      thread.release();
+      return;
+    }
     const { stream } = (await openStream(this.#writes, thread, request, signal)) ?? {};
     if (stream === undefined) return;
-    if (signal.aborted || this.#isClosed) return endStream(this.#writes, stream);
+    if (signal.aborted || this.#isClosed) {
+      endStream(this.#writes, stream);
+      return;
+    }
     this.#streams.push(stream);
     this.#watch(stream);
     if (this.#streams.length > 2) return;

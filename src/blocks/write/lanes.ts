@@ -48,8 +48,12 @@ export class Lanes {
         const key = JSON.stringify([user?.name, blockFileName(blockFile), lane.key]);
         if (lane.joins) return sinkOfStream(this.#writes.get(key), options.resumeAt);
         const sink = await this.#service.openBlockFile(blockFile, options);
-        const changed = Promise.withResolvers<void>();
-        const write: SharedWrite = { sink, end: sink.length, isOver: false, changed };
+        const write: SharedWrite = {
+          sink,
+          end: sink.length,
+          isOver: false,
+          changed: Promise.withResolvers(),
+        };
         this.#writes.set(key, write);
         return sinkOfStream(write, sink.length, () => {
           write.isOver = true;
@@ -92,7 +96,11 @@ function sinkOfStream(
     },
     ...(sink.downstreamToken && { downstreamToken: () => sink.downstreamToken!() }),
     skip: async (bytes) => {
-      for (length += bytes; sink.length < length; await write.changed.promise) check();
+      length += bytes;
+      while (sink.length < length) {
+        check();
+        await write.changed.promise;
+      }
     },
     append: async (chunk) => {
       check();

@@ -1,7 +1,7 @@
 /**
- * Reads the small files of data sets through a worker on this machine. Training opens each once, so the
- * layouts, versions and read-ahead of an ordinary handle would be most of the cost. Such a file never
- * changes and is read as a whole: from its pack if it is cached, or else with one call to the worker.
+ * Reads the small files of data sets. Training opens each once, so the layouts, versions and read-ahead
+ * of an ordinary handle would be most of the cost. Such a file never changes and is read as a whole:
+ * from its pack if a worker on this machine has it, or else with one request to a worker.
  *
  * It also checks the opens of all files of a shared data set, where the user's rights need that. The check
  * is the first read: whoever gets bytes of the public copy may have them (security/public-copies.ts).
@@ -10,10 +10,13 @@
  */
 import { LRUCache } from "lru-cache";
 import { shortEarlyReadBytes } from "../../blocks/pages.ts";
+import { readRange } from "../../blocks/read/whole-range.ts";
 import type { Entry } from "../../data-sets/index-reader.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import { copyBytes } from "../../lib/memory/buffer-pool.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
+import { isSilence } from "../../rpc/leader-discovery/outages.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { ReadType } from "../../rpc/protocol/path-policy.ts";
@@ -21,6 +24,7 @@ import { piecesOf, type Transfers } from "../batch/transfers.ts";
 import { readAs } from "../read/layouts.ts";
 import { type FileHandle, minLocalFileBytes, type OpenOptions } from "../file-system.ts";
 import type { ReadSources } from "../read/file-reader.ts";
+import { chooseRoutes } from "../read/routes.ts";
 import type { Grants } from "./grants.ts";
 import { OpenPacks } from "./open-packs.ts";
 import type { Scans } from "./scans.ts";
@@ -30,7 +34,7 @@ import type { Copy, Snapshot } from "./snapshot.ts";
 const keptBytes = 32 * 1024 ** 2;
 
 interface Sources
-  extends Pick<ReadSources, "local" | "pages" | "owners" | "blocks" | "readBytes" | "byMount"> {
+  extends Pick<ReadSources, "local" | "pages" | "owners" | "replicas" | "blocks" | "readBytes" | "byMount"> {
   readonly grants: Pick<Grants, "with" | "grantedMs">;
   readonly scans: Scans | undefined;
   readonly transfers: Pick<Transfers, "read">;
@@ -43,11 +47,16 @@ interface Opener {
   readonly open: (inode: InodeId, options: OpenOptions) => Promise<FileHandle>;
 }
 
+interface Content {
+  readonly bytes: Uint8Array;
+  readonly from: "local" | "remote";
+}
+
 export class SmallFiles {
   readonly handles = new Set<SmallFile>();
-  readonly contents = new LRUCache<SmallFile, Uint8Array>({
+  readonly contents = new LRUCache<SmallFile, Content>({
     maxSize: keptBytes,
-    sizeCalculation: ({ length }) => length,
+    sizeCalculation: ({ bytes }) => bytes.length,
   });
   readonly sources: Sources;
   readonly openPacks: OpenPacks;
@@ -66,21 +75,22 @@ export class SmallFiles {
     return kind !== "symlink" && fits && isCached;
   }
 
-  /** Counts `length` bytes that were read from a pack. `isFirst` marks the first read of a handle. */
+  /** Counts `length` bytes that were read. `isFirst` marks the first read of a handle. */
   countRead(
     { snapshot }: Pick<SmallFileOpening, "snapshot">,
     length: number,
     isFirst: boolean,
+    from: Content["from"] = "local",
   ): void {
     const counts = this.sources.byMount.of(snapshot.access.origin);
-    this.sources.readBytes.local += length;
+    this.sources.readBytes[from] += length;
     counts.readBytes += length;
     if (isFirst) counts.readRequests++;
   }
 
   /** Opens an entry of a data set. Returns undefined if it needs an ordinary handle. @throws as `open` */
   async open(user: Opener, inode: InodeId, options: OpenOptions): Promise<FileHandle | undefined> {
-    const { grants, local } = this.sources;
+    const { grants } = this.sources;
     // A data set is read-only, so any other open fails.
     if (!options.read || options.write || options.truncate === true) return undefined;
     return await grants.with(user.masters, inode, async (snapshot) => {
@@ -88,14 +98,14 @@ export class SmallFiles {
       // The kernel may ask a handle for its attributes.
       if (options.sharesPageCache === true) await snapshot.prepare([entry]);
       const onlyReads = ((options.access ?? 0) & ~permission.read) === 0;
-      const isOwn = onlyReads && this.isSmall(snapshot, entry) && local.sharing.hasProven;
+      const isOwn = onlyReads && this.isSmall(snapshot, entry);
       const opening = { files: this, user, options, snapshot, entry };
       const isChecked = options.resumed === undefined && snapshot.needsCheck(entry);
       if (!isChecked) return isOwn ? new SmallFile(this, opening) : undefined;
       const start = await (isOwn ? this.load(opening) : this.#readStart(opening));
       if (start === undefined) await snapshot.admit(entry);
       else snapshot.stored.notePublic(entry.position);
-      if (!onlyReads || start === undefined || start.length !== entry.object!.size)
+      if (!onlyReads || start === undefined || start.bytes.length !== entry.object!.size)
         return undefined;
       const file = new SmallFile(this, opening, isOwn);
       this.contents.set(file, start);
@@ -103,49 +113,67 @@ export class SmallFiles {
     });
   }
 
-  /** Returns the whole content of a small file from a worker on this machine, or undefined after a failure. */
-  async load({ snapshot, entry }: SmallFileOpening): Promise<Uint8Array | undefined> {
+  /** Returns the whole content of a small file, or undefined after a failure. */
+  async load({ snapshot, entry }: SmallFileOpening): Promise<Content | undefined> {
     const { pages } = this.sources;
     const { hasPublicCopies, seesPrivate } = snapshot.access;
     const copies = [snapshot.copyOf(entry)];
     if (hasPublicCopies === true && seesPrivate) copies.push(snapshot.plainCopyOf(entry));
-    const content = Buffer.allocUnsafe(entry.object!.size);
-    for (const { blockFile } of copies)
-      if (await pages.readObject(blockFile, content)) return content;
+    if (this.sources.local.sharing.hasProven) {
+      const bytes = Buffer.allocUnsafe(entry.object!.size);
+      for (const { blockFile } of copies)
+        if (await pages.readObject(blockFile, bytes)) return { bytes, from: "local" };
+    }
     for (const copy of copies) {
       const fetched = await this.#fetch(snapshot, copy).catch(() => undefined);
       if (fetched !== undefined) return fetched;
-      if (await pages.readObject(copy.blockFile, content)) return content;
     }
     return undefined;
   }
 
-  /** Asks the worker that rule 2 of read/routes.ts chooses. */
-  async #fetch(snapshot: Snapshot, copy: Copy): Promise<Uint8Array | undefined> {
-    const { pages, owners, blocks } = this.sources;
-    const { blockFile, size: length, mountId, path, fingerprint } = copy;
+  /** Has a co-located worker store the file. If there is none, or it declines, asks the owner. */
+  async #fetch(snapshot: Snapshot, copy: Copy): Promise<Content | undefined> {
+    const { pages, owners, replicas, blocks } = this.sources;
+    const { blockFile, size, mountId, path, fingerprint } = copy;
     const { blockSizeBytes } = snapshot.access;
+    const ufs = { mountId, path, fingerprint, blockOffset: 0, wholeBytes: size };
+    const range = { blockFile, blockIndex: 0, blockLength: size, offset: 0, length: size, ufs };
+    const stripe = { inode: blockFile.inode, offset: 0, blockSizeBytes, wholeBytes: size };
+    const token = snapshot.tokenOf(copy);
     await owners.ready();
-    for (const worker of owners.local({ inode: blockFile.inode, offset: 0, blockSizeBytes })) {
-      const shared = await owners.shared(worker);
+    const routes = chooseRoutes({ kind: "batch", holders: [], stripe }, this.sources);
+    for (const { worker, transport } of routes) {
+      const shared = transport === "inPlace" ? await owners.shared(worker) : undefined;
       if (shared === undefined) continue;
-      const ufs = { mountId, path, fingerprint, blockOffset: 0 };
-      const range = { blockFile, blockIndex: 0, blockLength: length, offset: 0, length, ufs };
-      const token = snapshot.tokenOf(copy);
       const tokens = token && [(await blocks.currentToken?.(token)) ?? token];
-      return pages.fetchObject(shared, range, tokens);
+      await pages.locateObject(shared, range, tokens);
+      const bytes = Buffer.allocUnsafe(size);
+      if (await pages.readObject(blockFile, bytes)) return { bytes, from: "local" };
+      break;
     }
-    return undefined;
+    const owner = routes.find(({ transport }) => transport === "network")?.worker;
+    // A slow owner needs the hedging of an ordinary handle, which also follows a redirect.
+    if (owner === undefined || replicas.avoids(owner)) return undefined;
+    const read = replicas.begin(owner);
+    try {
+      const request = { ...range, cache: true, reader: owners.reader, token };
+      const bytes = await readRange(blocks, owner, request);
+      read.ended("done");
+      return { bytes, from: "remote" };
+    } catch (error) {
+      read.ended(isSilence(error) ? "failed" : "done");
+      return undefined;
+    }
   }
 
   /** Reads all of a file that would be fetched in one piece anyway, or else its first byte. */
-  async #readStart({ snapshot, entry }: SmallFileOpening): Promise<Uint8Array | undefined> {
+  async #readStart({ snapshot, entry }: SmallFileOpening): Promise<Content | undefined> {
     const { transfers, readType } = this.sources;
     const { size } = entry.object!;
     const range = { offset: 0, length: size <= shortEarlyReadBytes ? size : 1 };
     const [piece] = piecesOf(readAs(snapshot.layoutOf(entry), readType), range);
     await transfers.read([piece!]);
-    return piece!.content;
+    return piece!.content && { bytes: piece!.content, from: "remote" };
   }
 }
 
@@ -163,21 +191,22 @@ export class SmallFile implements FileHandle {
   readonly #all: SmallFiles;
   readonly opening: SmallFileOpening;
   /** Whether `SmallFiles.load` serves it. Otherwise it has only the bytes that its open has read. */
-  readonly #isLocal: boolean;
+  readonly #isOwn: boolean;
   /** The kernel may send the reads of one file at once. */
-  #loading: Promise<Uint8Array | undefined> | undefined;
+  #loading: Promise<Content | undefined> | undefined;
   #ordinary: Promise<FileHandle> | undefined;
   #hasRead = false;
 
-  constructor(all: SmallFiles, opening: SmallFileOpening, isLocal = true) {
+  constructor(all: SmallFiles, opening: SmallFileOpening, isOwn = true) {
     const { snapshot, entry } = opening;
     this.#all = all;
     this.opening = opening;
     this.status = snapshot.statusOf(entry, undefined);
     this.size = this.status.size;
-    this.#isLocal = isLocal;
+    this.#isOwn = isOwn;
     all.handles.add(this);
-    if (isLocal) opening.options.onSmallFile?.(this);
+    // Threads can serve only the files that are in local packs.
+    if (isOwn && all.sources.local.sharing.hasProven) opening.options.onSmallFile?.(this);
   }
 
   async read(offset: number, length: number): Promise<Uint8Array> {
@@ -196,10 +225,10 @@ export class SmallFile implements FileHandle {
         : undefined;
     this.#loading = undefined;
     if (content === undefined) return (await this.#openOrdinary()).readInto(target, offset);
-    target.set(content.subarray(offset, offset + length));
+    copyBytes(content.bytes.subarray(offset, offset + length), target);
     if (length < this.size && handles.has(this)) contents.set(this, content);
     // `Transfers` has counted the bytes of any other file.
-    if (this.#isLocal) this.#all.countRead(this.opening, length, !this.#hasRead);
+    if (this.#isOwn) this.#all.countRead(this.opening, length, !this.#hasRead, content.from);
     if (this.#hasRead) return length;
     this.#hasRead = true;
     // Even a reader of headers has the whole file fetched, so prefetching wastes nothing.
@@ -207,11 +236,11 @@ export class SmallFile implements FileHandle {
     return length;
   }
 
-  async #load(): Promise<Uint8Array | undefined> {
-    if (!this.#isLocal) return undefined;
+  async #load(): Promise<Content | undefined> {
+    if (!this.#isOwn) return undefined;
     const { snapshot, entry } = this.opening;
     const content = await this.#all.load(this.opening);
-    this.#all.openPacks.offer(snapshot.copyOf(entry).blockFile);
+    if (content?.from === "local") this.#all.openPacks.offer(snapshot.copyOf(entry).blockFile);
     return content;
   }
 

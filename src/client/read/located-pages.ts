@@ -24,7 +24,6 @@ import { callTimeoutMs, type ColocatedWorker } from "../short-circuit/colocated-
 import { OpenTierFiles, type TierPath, verifiedMs } from "../short-circuit/open-tier-files.ts";
 import { indexBytes, isPackName, readSlot, slotBytes } from "../../blocks/pack-slots.ts";
 import type { BlockFileId } from "../../blocks/types.ts";
-import { crc32 } from "../../lib/codec/crc32.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { PackTable } from "./pack-table.ts";
 
@@ -114,27 +113,24 @@ export class LocatedPages {
   }
 
   /**
-   * Has the worker load all of a small object of a data set. Returns its content after a miss. After a
-   * hit, `readObject` finds it, and the others in its pack. Never rejects.
+   * Has the worker load all of a small object of a data set, so that `readObject` finds it. After a
+   * hit, that also finds the others in its pack. Never rejects.
    */
-  async fetchObject(
+  async locateObject(
     worker: ColocatedWorker,
     range: PageRange,
     tokens: FileLayout["tokens"],
-  ): Promise<Uint8Array | undefined> {
-    const request = { ranges: [range], promote: undefined, tokens, takesContent: true };
+  ): Promise<void> {
+    const request = { ranges: [range], promote: undefined, tokens };
     const found = await worker.connection
       .call(workerApi.locatePages, request, callOptions)
       .catch(() => undefined);
-    const { bytes, crc } = found?.content ?? {};
-    if (bytes !== undefined)
-      return bytes.length === range.length && crc32(bytes) === crc ? bytes : undefined;
     this.#note(worker, request.ranges, found);
-    const pack = this.#placeAt(range)?.file;
+    // A pack that is still filling would have its index read again for each file.
+    const pack = found?.hasLoaded === true ? undefined : this.#placeAt(range)?.file;
     const isPack = pack !== undefined && isPackName(basename(pack.path));
     const index = isPack ? await this.#readIndex(pack, 0, indexBytes) : undefined;
     if (index !== undefined) this.packs.add(pack!, index);
-    return undefined;
   }
 
   /** Fills `target` with all of a small object of a data set, if that needs no call to a worker. */

@@ -104,13 +104,12 @@ export const workerApi = {
       tokens: appended(list(blockToken)),
       /** The ranges are read later, if at all, so this call does not count as a use. */
       isAhead: appended(boolean),
-      /** The only range is at most a page. After a miss, respond with its bytes as soon as they arrive. */
-      takesContent: appended(boolean),
     }),
     struct({
       paths: list(text),
       places: list(optional(pagePlace)),
-      content: appended(struct({ bytes, crc: unsigned() })),
+      /** Whether a range was missing at first. */
+      hasLoaded: appended(boolean),
     }),
   ),
   /**

@@ -2,7 +2,7 @@
  * Tells clients on this machine where ranges of blocks are in the tier files, so that they can read
  * them directly. No lease is taken, so the data may move afterwards.
  */
-import { allowsRead, withRowProofs } from "../../blocks/access.ts";
+import { allowsRead } from "../../blocks/access.ts";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -15,7 +15,6 @@ import type { BlockStore } from "../storage/block-store.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
 import type { BlockRead } from "../../blocks/types.ts";
-import { crc32 } from "../../lib/codec/crc32.ts";
 
 interface LocationOptions {
   readonly blockStore: BlockStore;
@@ -52,7 +51,7 @@ export function serveLocations(
     const mayLoad = (read: BlockRead) => {
       if (read.ufs === undefined || directories.size === 0) return false;
       if (maySeeTiers(principal)) return true;
-      valid ??= (request.tokens ?? []).map((token) => withRowProofs(token, ranges)).filter(isValid);
+      valid ??= (request.tokens ?? []).filter(isValid);
       return valid.some((token) => allowsRead(token, read, blockSizeBytes));
     };
     const load = async (range: PageRange) => {
@@ -72,11 +71,6 @@ export function serveLocations(
       if (ufs === undefined) await blockStore.lookUp(blockFile);
     const hits = ranges.map((range) => placeOf(blockStore, range));
     // After an error the client reads through the worker, and gets the error that way.
-    const only = request.takesContent === true && !hits[0] ? ranges[0] : undefined;
-    if (only !== undefined && only.length <= pageBytes && mayLoad(readOf(only))) {
-      const content = await contentOf(loader, readOf(only), call.signal).catch(() => undefined);
-      return { paths: [], places: [], content };
-    }
     const missed = ranges.filter((_, i) => hits[i]?.blockFile.isSecondCopy !== false);
     if (missed.length > 0) await Promise.allSettled(missed.map(load));
     const paths = new Map<string, number>();
@@ -93,7 +87,7 @@ export function serveLocations(
       if (!paths.has(path)) paths.set(path, paths.size);
       return { file: paths.get(path)!, ...place };
     });
-    return { paths: [...paths.keys()], places };
+    return { paths: [...paths.keys()], places, ...(hits.includes(undefined) && { hasLoaded: true }) };
   });
 
   server.handle(workerApi.touchPages, async ({ pages }, { connection }) => {
@@ -110,13 +104,6 @@ export function serveLocations(
 
 function readOf({ blockFile, blockIndex, blockLength, offset, length, ufs, holders }: PageRange) {
   return { blockFile, blockIndex, blockLength, offset, length, ufs, holders, cache: true };
-}
-
-async function contentOf(loader: BlockLoader, read: BlockRead, signal: AbortSignal) {
-  const chunks: Uint8Array[] = [];
-  for await (const chunk of loader.read(read, signal, { mayForward: true })) chunks.push(chunk);
-  const bytes = chunks.length === 1 ? chunks[0]! : Buffer.concat(chunks);
-  return { bytes, crc: crc32(bytes) };
 }
 
 /** Returns where the run of cached pages is that covers a range, as far as its stripe goes. */

@@ -6,7 +6,6 @@ import { bisect } from "../lib/collections/sorted-ids.ts";
 import { rootMountId } from "../lib/ids.ts";
 import { type BlockToken, type Grant, grantFor, locationDigest } from "../security/block-tokens.ts";
 import { tagOfBlockFile } from "../security/object-ids.ts";
-import { splitSealed } from "../security/sealed-rows.ts";
 import type { BlockRange, BlockRead } from "./types.ts";
 
 /** Returns the grant for reading a block file up to the end of the given block. */
@@ -17,24 +16,6 @@ export function readGrant(
   const { inode, writeId } = blockFile;
   const size = blockIndex * blockSizeBytes + blockLength;
   return { inode, writeId, size, ufs: ufs && locationDigest(ufs) };
-}
-
-/**
- * A client of format 17 passes a sealed fingerprint on, but leaves its proof out of the grant
- * (security/sealed-rows.ts). Returns its token with the grants that a newer client would send for these
- * reads, and any other token itself. A data set's grants are not signed, so this gives no right.
- */
-export function withRowProofs<T extends BlockToken | undefined>(
-  token: T,
-  reads: readonly Pick<BlockRead, "blockFile" | "ufs">[],
-): T {
-  if (token?.dataSet === undefined || token.grants[0]?.ufs?.includes(":") === true) return token;
-  if (!reads.some(({ ufs }) => ufs && splitSealed(ufs.fingerprint))) return token;
-  const grants = reads.flatMap(({ blockFile, ufs }) => {
-    const grant = grantFor(token, blockFile);
-    return grant && ufs ? { ...grant, ufs: locationDigest(ufs) } : [];
-  });
-  return { ...token, grants };
 }
 
 /** Returns whether a read grant includes all of the bytes [from, to) of its block file. */

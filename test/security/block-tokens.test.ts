@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { createSecretKey, randomBytes } from "node:crypto";
-import { allowsRead, withRowProofs } from "../../src/blocks/access.ts";
+import { allowsRead } from "../../src/blocks/access.ts";
 import { withTokenRenewal } from "../../src/client/token-renewal.ts";
 import { systemClock } from "../../src/lib/clock.ts";
 import {
@@ -133,15 +133,6 @@ describe("The token for a data set", () => {
       assert.ok(!opens(row, { path: "g" }) && !opens(row, { size: 6 }));
       assert.ok(!opens({ blockFile, fingerprint: `${sealed}A` }));
       assert.ok(!opens({ ...row, blockFile: blockFileOfObject("0".repeat(22), mountId) }));
-      const opensForFormat17 = (at: string) => {
-        const grants = [{ ...blockFile, size, ufs: digestOf(mountId, at, sealed) }];
-        const own = tokens.issue({ mode: "read", owner: "ann", grants: [], dataSet: mountId });
-        const ufs = { mountId, path: at, fingerprint: sealed, blockOffset: 0 };
-        const read = { blockFile, blockIndex: 0, blockLength: size, offset: 0, length: size, ufs };
-        const sent = withRowProofs({ ...own, grants }, [read]);
-        return tokens.isAuthentic(sent) && allowsRead(sent, read, 1024);
-      };
-      assert.deepEqual([opensForFormat17(path), opensForFormat17("g")], [true, false]);
       assert.ok(!opens(plain));
       assert.ok(!opens({ fingerprint, blockFile: blockFileOfObject(id, undefined) }));
     }

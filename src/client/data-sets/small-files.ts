@@ -34,7 +34,10 @@ import type { Copy, Snapshot } from "./snapshot.ts";
 const keptBytes = 32 * 1024 ** 2;
 
 interface Sources
-  extends Pick<ReadSources, "local" | "pages" | "owners" | "replicas" | "blocks" | "readBytes" | "byMount"> {
+  extends Pick<
+    ReadSources,
+    "local" | "pages" | "owners" | "replicas" | "blocks" | "readBytes" | "byMount"
+  > {
   readonly grants: Pick<Grants, "with" | "grantedMs">;
   readonly scans: Scans | undefined;
   readonly transfers: Pick<Transfers, "read">;

@@ -85,11 +85,10 @@ export const workerApi = {
    * proves that it can access a tier directory by sending the content of its `nonce` file, or "" if
    * it cannot read it. Returns which directories matched. Host names are never used for this.
    */
-  proveLocal: method(
-    "proveLocal",
-    struct({ nonces: list(text) }),
-    struct({ local: list(boolean) }),
-  ),
+  proveLocal: {
+    ...method("proveLocal", struct({ nonces: list(text) }), struct({ local: list(boolean) })),
+    since: 18,
+  },
   /**
    * Returns where ranges of blocks are in the tier files, in the order asked. Missing pages are
    * loaded first. There is no lease, so data can move at any time, and the client must verify each

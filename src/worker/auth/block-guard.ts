@@ -8,7 +8,7 @@
  * has expired. Likewise, a `create` token proves only that a new file's inode id was reserved at
  * the time.
  */
-import { allowsRead, readGrant, withRowProofs } from "../../blocks/access.ts";
+import { allowsRead, readGrant } from "../../blocks/access.ts";
 import {
   type BlockClient,
   type BlockFileId,
@@ -91,7 +91,7 @@ export class BlockGuard implements BlockService {
   ): AsyncIterable<Uint8Array | S> {
     const { service, blockSizeBytes } = this.#options;
     try {
-      const token = await this.#verify(withRowProofs(request.token, [request]));
+      const token = await this.#verify(request.token);
       // A user who claimed to be an owner could have sole copies evicted first.
       const mayClaim = token.owner === "" || (request.purpose ?? "probe") === "probe";
       const mayKeep = request.keep !== "load" || token.mayLoad === true;

@@ -87,7 +87,11 @@ export function serveLocations(
       if (!paths.has(path)) paths.set(path, paths.size);
       return { file: paths.get(path)!, ...place };
     });
-    return { paths: [...paths.keys()], places, ...(hits.includes(undefined) && { hasLoaded: true }) };
+    return {
+      paths: [...paths.keys()],
+      places,
+      ...(hits.includes(undefined) && { hasLoaded: true }),
+    };
   });
 
   server.handle(workerApi.touchPages, async ({ pages }, { connection }) => {

@@ -229,7 +229,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "deletes dirty data that a restored backup does not know",
-      file: "src/worker/storage/block-store.ts",
+      file: "src/worker/storage/tracked-replicas.ts",
       find: "const state = this.unclaimed.get(blockFile);",
       replace: "this.unclaimed.delete(blockFile); const state = this.unclaimed.get(blockFile);",
     },

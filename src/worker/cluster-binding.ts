@@ -240,7 +240,7 @@ export class ClusterBinding {
   }
 
   #bindingAt(bookmark: Bookmark): Binding {
-    return { ...bookmark, hasUnclaimed: this.#options.blockStore.unclaimed.size > 0 };
+    return { ...bookmark, hasUnclaimed: this.#options.blockStore.tracked.unclaimed.size > 0 };
   }
 
   /** Returns the record of each directory that needs one, or undefined for a new directory. */
@@ -282,7 +282,7 @@ export class ClusterBinding {
       const asked = batch.map(({ id, prefixLength }) => ({ ...id, length: prefixLength }));
       const names = new Set((await findUnclaimed(asked)).map(blockFileName));
       for (const blockFile of batch) {
-        if (names.has(blockFile.key)) blockStore.unclaimed.set(blockFile, "reported");
+        if (names.has(blockFile.key)) blockStore.tracked.unclaimed.set(blockFile, "reported");
         else if (isReused(blockFile)) {
           throw new WeirError(
             "ConfigInvalid",
@@ -292,7 +292,7 @@ export class ClusterBinding {
         }
       }
     }
-    if (blockStore.unclaimed.size === 0) return;
+    if (blockStore.tracked.unclaimed.size === 0) return;
     logger.warn(
       { ...blockStore.diskTrouble?.unclaimed, hint: "see weir workers discard --help" },
       "keeping unpersisted data that the restored backup does not know",

@@ -6,7 +6,7 @@ import type { BlockStore } from "./storage/block-store.ts";
 
 export function serveUnclaimed(server: RpcServer, blockStore: BlockStore, logger: Logger): void {
   server.handleStream(workerApi.readUnclaimed, async function* () {
-    for (const { id, blocks, blockSizeBytes } of [...blockStore.unclaimed.keys()]) {
+    for (const { id, blocks, blockSizeBytes } of [...blockStore.tracked.unclaimed.keys()]) {
       for (const [index, { length }] of [...blocks]) {
         let offset = index * blockSizeBytes;
         for await (const bytes of blockStore.read(id, index, { offset: 0, length })) {
@@ -19,7 +19,7 @@ export function serveUnclaimed(server: RpcServer, blockStore: BlockStore, logger
 
   server.handle(workerApi.discardUnclaimed, async () => {
     const discarded = blockStore.diskTrouble?.unclaimed ?? { blockFiles: 0, bytes: 0 };
-    blockStore.discardUnclaimed();
+    blockStore.tracked.discardUnclaimed();
     await blockStore.settle();
     logger.warn(discarded, "discarded the unclaimed data");
     return discarded;

@@ -410,7 +410,7 @@ export class WorkerHeartbeat {
   async #handleReply(master: RpcClient, reply: HeartbeatReply, sentMs: number): Promise<void> {
     const { blockStore, logger } = this.#options;
     // The master takes the next report as proof that the others are gone.
-    for (const blockFile of reply.wanted ?? []) blockStore.track(blockFile);
+    for (const blockFile of reply.wanted ?? []) blockStore.tracked.track(blockFile);
     if (reply.register) await this.#registerAgain();
     this.#restoredId = reply.restoredId ?? this.#restoredId;
     if (reply.schemes !== undefined) this.#options.onSchemes?.(reply.schemes);
@@ -438,14 +438,14 @@ export class WorkerHeartbeat {
     const inUfs = new Set(untracked.map(blockFileName));
     const committed = new Map(reply.abandoned?.map((each) => [blockFileName(each), each.size]));
     // A release may be long in coming, or never come. The operator must hear of the data before that.
-    for (const each of reply.abandoned ?? []) blockStore.noteAbandoned(each, each.size);
+    for (const each of reply.abandoned ?? []) blockStore.tracked.noteAbandoned(each, each.size);
     for (const id of released) {
       const name = blockFileName(id);
       blockStore
         .release(id, { isInUfs: inUfs.has(name), abandonedAt: committed.get(name) ?? Infinity })
         .catch(warn(id));
     }
-    for (const id of untracked) blockStore.untrack(id).catch(warn(id));
+    for (const id of untracked) blockStore.tracked.untrack(id).catch(warn(id));
     for (const each of reply.carryOvers ?? []) blockStore.carryOvers.add(each);
     if (reply.obsolete !== undefined) await this.#orphans.take(reply.obsolete);
   }

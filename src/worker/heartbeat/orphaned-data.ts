@@ -105,7 +105,7 @@ export class OrphanedData {
       try {
         const found = await masters.call(masterApi.checkCached, { blockFiles }, options);
         // After a restore from a backup, cached data may count as unpersisted again.
-        for (const id of found.unpersisted) blockStore.track(id);
+        for (const id of found.unpersisted) blockStore.tracked.track(id);
         await blockStore.carryOvers.pending;
         for (const id of found.orphaned) await this.#drop(id);
         return;

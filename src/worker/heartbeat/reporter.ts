@@ -14,7 +14,9 @@ const pageSize = 1000;
  */
 const dirtyPerHeartbeat = 500;
 
-type Reported = Pick<BlockStore, "changes" | "isScanned" | "trackedReport" | "trackedReports">;
+interface Reported extends Pick<BlockStore, "isScanned"> {
+  readonly tracked: Pick<BlockStore["tracked"], "changes" | "report" | "reports">;
+}
 
 export class Reporter {
   readonly #blockStore: Reported;
@@ -53,7 +55,7 @@ export class Reporter {
      */
     slot: "wanted" | "held" | undefined;
   } {
-    const log = this.#blockStore.changes;
+    const log = this.#blockStore.tracked.changes;
     const isBegun = this.#sequence > 0;
     let changes = isBegun ? log.since(this.#acknowledged, pageSize, this.#begunAt) : undefined;
     if (changes === undefined) {
@@ -73,7 +75,7 @@ export class Reporter {
     const changed = new Map<string, BlockFileReport>();
     const removed: BlockFileId[] = [];
     for (const { blockFile } of changes) {
-      const report = this.#blockStore.trackedReport(blockFile);
+      const report = this.#blockStore.tracked.report(blockFile);
       if (report === undefined) removed.push(blockFile);
       else changed.set(blockFileName(report), report);
     }
@@ -115,7 +117,7 @@ export class Reporter {
 
   #nextDirty(): readonly BlockFileReport[] {
     const found: BlockFileReport[] = [];
-    this.#dirty ??= this.#blockStore.trackedReports();
+    this.#dirty ??= this.#blockStore.tracked.reports();
     while (found.length < dirtyPerHeartbeat) {
       const next = this.#dirty.next();
       if (next.done === true) {

@@ -75,7 +75,7 @@ async function empty(
       // Verify the replica, so that any unreadable blocks are reported to the masters for repair.
       if (!isHang(err)) await blockStore.checks.check(blockFile).catch(() => undefined);
     }
-    if (!blockFile.isStranded) blockStore.strand(blockFile);
+    if (!blockFile.isStranded) blockStore.tracked.strand(blockFile);
   }
   return left;
 }

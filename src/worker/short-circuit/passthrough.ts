@@ -11,8 +11,10 @@ import type { BlockLeases } from "./leases.ts";
 
 /** The kernel keeps a passthrough file until it is closed. Writers need the rest of the last tier. */
 const maxLeasedShare = 0.75;
-/** The closes of a file in memory after which it is worth a copy into huge pages. */
+/** The uses of a file in memory after which it is worth a copy into huge pages. */
 const usesBeforeHugePages = 3;
+/** A file that is closed sooner than it could be read at this speed was hardly used. */
+const fastestBytesPerMs = 16 * 1024 ** 2;
 
 /** `shared` returns the tier directories that the client on a connection has proved it can access. */
 export function servePassthrough(
@@ -20,8 +22,8 @@ export function servePassthrough(
   { blockStore, leases }: { readonly blockStore: BlockStore; readonly leases: BlockLeases },
   shared: (connection: number) => ReadonlySet<TierDirectory> | undefined,
 ): void {
-  /** How often each file was left without a reader since it came into memory. */
-  const uses = new WeakMap<BlockFile, number>();
+  /** How often each large file was used since it came into memory, and when its latest use began. */
+  const uses = new WeakMap<BlockFile, { count: number; sinceMs: number }>();
   let collapsing = Promise.resolve();
 
   server.handle(workerApi.openWhole, async (request, { connection, signal }) => {
@@ -43,16 +45,19 @@ export function servePassthrough(
     // The worker sees none of the reads that follow.
     blockStore.touch(blockFile);
     if (isLarge) blockStore.uses.reused(blockFile);
+    if (isLarge && blockFile.leases === 0)
+      uses.set(blockFile, { count: uses.get(blockFile)?.count ?? 0, sinceMs: performance.now() });
     leases.take(connection.id, blockFile, lease);
     return { file: { path: stamp.path, fileId: stamp.fileId, leaseMs: leases.leaseMs } };
   });
 
   server.handle(workerApi.closeWhole, async ({ lease }, { connection }) => {
     const blockFile = leases.release(connection.id, lease);
-    if (blockFile?.leases !== 0 || blockFile.bytes <= stripeBytes) return {};
-    const count = blockFile.directory.persistent ? 0 : (uses.get(blockFile) ?? 0) + 1;
-    uses.set(blockFile, count);
-    if (count === usesBeforeHugePages)
+    const use = blockFile?.leases === 0 ? uses.get(blockFile) : undefined;
+    if (blockFile === undefined || use === undefined) return {};
+    if (performance.now() - use.sinceMs < blockFile.bytes / fastestBytesPerMs) return {};
+    use.count = blockFile.directory.persistent ? 0 : use.count + 1;
+    if (use.count === usesBeforeHugePages)
       collapsing = collapsing.then(() => collapse(blockFile)).catch(() => undefined);
     return {};
   });

@@ -8,9 +8,6 @@
  * 2. Block files that are dirty, leased, being written or being loaded are never evicted.
  * 3. `index` holds exactly the block files that are readable or being created. Their bytes
  *    count toward their tiers' usage.
- * 4. `changes` lists only tracked block files, the ones that are reported to the masters. A dirty
- *    one is tracked, and stays so until the leader has confirmed that its data is in the UFS.
- * 5. An unclaimed block file stays dirty, whatever the masters say, until `discardUnclaimed`.
  */
 import { pageBytes } from "../../blocks/pages.ts";
 import { type BlockFileId, blockFileName, type Demand, type Sent } from "../../blocks/types.ts";
@@ -20,31 +17,24 @@ import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { DiskTrouble, TierUsage } from "../../rpc/protocol/namespace.ts";
 import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
-import { ChangeLog } from "../heartbeat/change-log.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
 import { BlockFile, maxPackedBytes, type NewBlockFile, type Tier } from "./block-file.ts";
 import { readBlockFile } from "./block-reader.ts";
-import {
-  blockOf,
-  discard,
-  syncData,
-  syncNewRecord,
-  writeSidecar,
-  writeWhole,
-} from "./data-files.ts";
+import { blockOf, discard, syncNewRecord, writeSidecar, writeWhole } from "./data-files.ts";
 import { CarryOvers } from "./carry-overs.ts";
 import { BlockFileMoves } from "./moves.ts";
 import { joinPages, sendRanges } from "./stored-ranges.ts";
 import { Stripes } from "./stripes.ts";
 import { BlockFileScan } from "./startup-scan.ts";
 import { ReplicaChecks, type Opened, type ReadOthers } from "../integrity/replica-checks.ts";
-import { isDiskError, isFullDisk } from "../integrity/disk-errors.ts";
+import { isDiskError } from "../integrity/disk-errors.ts";
+import { diskTroubleOf } from "../integrity/disk-trouble.ts";
 import { isEvictable } from "../eviction/eviction.ts";
 import { CacheUses, type MissReason } from "../eviction/cache-uses.ts";
 import type { Usage } from "../eviction/eviction-policy.ts";
 import { BlockFileIndex } from "./block-file-index.ts";
 import { FileRemovals } from "./file-removals.ts";
-import { DirtyBlockFiles } from "./dirty-block-files.ts";
+import { reportOf, TrackedReplicas } from "./tracked-replicas.ts";
 import { FillingFiles } from "./filling-files.ts";
 import { Turns } from "./turns.ts";
 import { VerifiedFiles } from "./verified-files.ts";
@@ -80,7 +70,7 @@ const fullForMs = 3000;
 export class BlockStore {
   readonly blockSizeBytes: number;
   readonly index: BlockFileIndex;
-  readonly changes = new ChangeLog((row) => this.index.idAt(row));
+  readonly tracked: TrackedReplicas;
   readonly uses: CacheUses;
   readonly stripes: Stripes = new Stripes(this);
   readonly fillings: FillingFiles;
@@ -91,14 +81,6 @@ export class BlockStore {
   readonly verified: VerifiedFiles;
   readonly space: Capacity;
   readonly placement: Placement;
-  /**
-   * The dirty block files with data that the masters do not know. One is `reported` like any
-   * other, because the backup may know its first part. It becomes `silent` when the masters have no
-   * use for it, or they would order its deletion again and again.
-   */
-  readonly unclaimed = new Map<BlockFile, "reported" | "silent">();
-  /** Block files that stay for their committed bytes, after an operator has discarded the rest. */
-  readonly #discarded = new WeakSet<BlockFile>();
   /** While it is set, new block files wait for it. It never rejects. See `ClusterBinding`. */
   beforeCreate: Promise<unknown> | undefined;
   /** The highest write id in each directory at startup. Known before the scan completes. */
@@ -106,9 +88,6 @@ export class BlockStore {
   /** Called when a block file was created or deleted, has lost a block, or has become clean. */
   readonly listeners = new Set<(id: BlockFileId) => void>();
   readonly #options: BlockStoreOptions;
-  readonly #dirty = new DirtyBlockFiles();
-  /** The clean block files that are tracked. */
-  readonly #spare = new Set<BlockFile>();
   readonly #removals: FileRemovals;
   readonly #moves: BlockFileMoves;
   #fullUntilMs = Number.NEGATIVE_INFINITY;
@@ -120,13 +99,15 @@ export class BlockStore {
     this.blockSizeBytes = options.blockSizeBytes;
     const { tiers, protectMs, clock, logger } = options;
     const index = (this.index = new BlockFileIndex(options));
+    const drop = (blockFile: BlockFile) => this.drop(blockFile);
+    this.tracked = new TrackedReplicas(index, drop);
     this.#removals = new FileRemovals(logger);
     this.fillings = new FillingFiles(this, clock);
     this.whole = new WholeFiles(this, logger);
     this.carryOvers = new CarryOvers(this, logger);
     const open = (blockFile: BlockFile) =>
       this.#open(blockFile, (directory, path) => directory.openFile(path, "r"));
-    const changed = (blockFile: BlockFile) => this.#changed(blockFile);
+    const changed = (blockFile: BlockFile) => this.tracked.changed(blockFile);
     this.#moves = new BlockFileMoves({
       removals: this.#removals,
       open,
@@ -134,7 +115,7 @@ export class BlockStore {
       moved: (blockFile) => this.verified.moved(blockFile),
       grown: (blockFile, bytes) => {
         index.charged(blockFile, bytes);
-        this.#dirty.charged(blockFile, bytes);
+        this.tracked.dirty.charged(blockFile, bytes);
         this.stripes.charged(blockFile, bytes);
       },
     });
@@ -145,7 +126,6 @@ export class BlockStore {
       logger,
     });
     this.verified = new VerifiedFiles(this.checks);
-    const drop = (blockFile: BlockFile) => this.drop(blockFile);
     const dropClean = (blockFile: BlockFile) => this.dropClean(blockFile);
     this.space = new Capacity({ tiers, index, dropClean, clock, logger });
     this.uses = new CacheUses({ tiers, index, space: this.space, protectMs, clock });
@@ -171,7 +151,7 @@ export class BlockStore {
     const found = (blockFile: BlockFile, ageMs: number) => {
       blockFile.directory.found(blockFile.bytes);
       const row = blockStore.#add(blockFile, blockStore.uses.recovered(ageMs));
-      if (blockStore.#isTracked(blockFile)) blockStore.changes.note(row);
+      if (blockStore.tracked.has(blockFile)) blockStore.tracked.changes.note(row);
     };
     const takeBack = (id: BlockFileId) => {
       const blockFile = blockStore.peek(id);
@@ -221,7 +201,7 @@ export class BlockStore {
   }
 
   get dirtyBlockFiles(): Iterable<BlockFile> {
-    return this.#dirty;
+    return this.tracked.dirty;
   }
 
   get count(): number {
@@ -230,31 +210,7 @@ export class BlockStore {
 
   /** Known disk problems, or undefined if there are none. */
   get diskTrouble(): DiskTrouble | undefined {
-    const { damagedBlocks, repairedBlocks } = this.checks;
-    const directories = this.#options.tiers.flatMap((tier) => tier.directories);
-    const full = directories.filter(({ isDiskFull }) => isDiskFull).map(({ path }) => path);
-    const failing = directories.flatMap((directory) => {
-      const { path, failure: reason, hangs } = directory;
-      if (reason === undefined) return [];
-      const entry = { path, reason, blockFiles: this.dirtyCountIn(directory) };
-      return [hangs ? { ...entry, hangs } : entry];
-    });
-    const quarantined = directories
-      .filter(({ quarantine }) => quarantine.bytes > 0)
-      .map(({ quarantinePath: path, quarantine }) => ({ path, bytes: quarantine.bytes }));
-    const troubledCount = failing.length + full.length + quarantined.length;
-    if (damagedBlocks + troubledCount + this.unclaimed.size === 0) return undefined;
-    let bytes = 0;
-    for (const each of this.unclaimed.keys()) bytes += each.bytes;
-    const unclaimed = { blockFiles: this.unclaimed.size, bytes };
-    return {
-      damagedBlocks,
-      repairedBlocks,
-      failing,
-      ...(full.length > 0 && { full }),
-      ...(unclaimed.blockFiles > 0 && { unclaimed }),
-      ...(quarantined.length > 0 && { quarantined }),
-    };
+    return diskTroubleOf(this);
   }
 
   /** Whether a write was refused for lack of space in the last few seconds. */
@@ -263,7 +219,7 @@ export class BlockStore {
   }
 
   get dirtyBytes(): number {
-    return this.#dirty.bytes;
+    return this.tracked.dirty.bytes;
   }
 
   /**
@@ -515,50 +471,6 @@ export class BlockStore {
   }
 
   /**
-   * Fsyncs a block file that has no writer. A block file in a memory tier is left alone, or moved
-   * to a disk tier if `toDisk` is set. With `toDisk`, a small one also moves into a pack file, where
-   * concurrent calls share their fsyncs.
-   * @throws as `syncData`
-   */
-  async sync(blockFile: BlockFile, { toDisk = false } = {}): Promise<void> {
-    while (blockFile.exclusiveLock !== undefined) await blockFile.exclusiveLock;
-    const pack = toDisk && this.#isWorthPacking(blockFile);
-    if (toDisk && !blockFile.directory.persistent) {
-      await this.placement.moveToDisk(blockFile, { pack });
-      return;
-    }
-    if (pack) {
-      try {
-        await this.placement.rewrite(blockFile, "repack");
-        return;
-      } catch (error) {
-        // Syncing the file in place needs no space for a copy.
-        if (!isFullDisk(error)) throw error;
-      }
-    }
-    const { directory, record } = blockFile;
-    // A block file in a shared pack file never counts as already synced. After a worker restart,
-    // its index entry may say "synced" although the entry itself has not reached the disk.
-    const isSynced = record === undefined && blockFile.syncedRevision === blockFile.revision;
-    if (!directory.persistent || isSynced) return;
-    await this.placement.exclusively(blockFile, async () => {
-      if (record === undefined) {
-        const file = await directory.openFile(blockFile.path, "r+");
-        await syncData(blockFile, file).finally(() => file.close());
-      } else await syncData(blockFile, { datasync: () => record.pack.sync() });
-      await writeSidecar(blockFile, { sync: true });
-    });
-  }
-
-  /** Whether this is a small, intact, dirty block file that was never packed or synced. */
-  #isWorthPacking(blockFile: BlockFile): boolean {
-    const { record, dirty, loaded, syncedRevision, hasFailedSync, bytes } = blockFile;
-    if (record !== undefined || !dirty || loaded || syncedRevision > 0 || hasFailedSync)
-      return false;
-    return this.isPackable(bytes) && blockFile.soundLength === bytes;
-  }
-
-  /**
    * Call when a client's lease on the block file ends. If it was the last one, deletes old data
    * files left by moves and lets eviction consider the block file again.
    */
@@ -577,94 +489,27 @@ export class BlockStore {
   ): Promise<void> {
     if (blockFile.dropped) throw notHere(blockFile.id, 0);
     for (const [index, block] of blocks) blockFile.blocks.set(index, block);
-    this.#changed(blockFile);
+    this.tracked.changed(blockFile);
     await writeSidecar(blockFile, options);
   }
 
   /** Marks a block file as dirty, because it is being written again. */
   markDirty(blockFile: BlockFile): void {
     assert(!blockFile.loaded, "a replica that may have gaps becomes dirty");
-    const isNew = !blockFile.dirty;
-    blockFile.dirty = true;
-    this.#dirty.add(blockFile);
-    this.#spare.delete(blockFile);
-    if (isNew) this.#changed(blockFile);
-  }
-
-  /** Starts reporting a clean block file to the masters, if it is here. */
-  track(id: BlockFileId): void {
-    const blockFile = this.peek(id);
-    if (blockFile === undefined || this.#isTracked(blockFile)) return;
-    if (blockFile.dirty) this.unclaimed.set(blockFile, "reported");
-    else this.#setSpare(blockFile, true);
-    this.#changed(blockFile);
-  }
-
-  /** Call it when the masters no longer need a block file. Returns true if it must stay anyway. */
-  keepIfUnclaimed(blockFile: BlockFile): boolean {
-    const state = this.unclaimed.get(blockFile);
-    if (state === "reported") {
-      this.unclaimed.set(blockFile, "silent");
-      this.changes.noteRemoval(blockFile.row!);
-    }
-    return state !== undefined;
-  }
-
-  /** Deletes the unclaimed block files. Those that the masters may still need become ordinary ones. */
-  discardUnclaimed(): void {
-    for (const [blockFile, state] of this.unclaimed) {
-      if (state === "silent") this.drop(blockFile);
-      else this.#discarded.add(blockFile);
-    }
-    this.unclaimed.clear();
-  }
-
-  /** Makes a dirty block file unclaimed if it was synced and is longer than its vanished writer committed. */
-  noteAbandoned(id: BlockFileId, committedSize: number): void {
-    const blockFile = this.peek(id);
-    if (blockFile?.dirty !== true || blockFile.writers > 0) return;
-    const hasSyncedTail = blockFile.syncedRevision > 0 && blockFile.prefixLength > committedSize;
-    if (hasSyncedTail && !this.unclaimed.has(blockFile) && !this.#discarded.has(blockFile))
-      this.unclaimed.set(blockFile, "reported");
-  }
-
-  /** Stops reporting a block file, unless it is dirty. */
-  async untrack(id: BlockFileId): Promise<void> {
-    const blockFile = this.peek(id);
-    if (blockFile?.isSpare !== true) return;
-    this.#setSpare(blockFile, false);
-    this.changes.noteRemoval(blockFile.row!);
-    await writeSidecar(blockFile, { sync: false });
-  }
-
-  #setSpare(blockFile: BlockFile, isSpare: boolean): void {
-    blockFile.isSpare = isSpare;
-    blockFile.onChange?.(blockFile);
-    if (isSpare) this.#spare.add(blockFile);
-    else this.#spare.delete(blockFile);
-  }
-
-  /** Reports to the masters that a dirty replica cannot be moved off its failing disk. */
-  strand(blockFile: BlockFile): void {
-    blockFile.isStranded = true;
-    this.#changed(blockFile);
+    this.tracked.markDirty(blockFile);
   }
 
   /**
    * Marks a block file as clean, which allows its eviction. It stays tracked unless `isInUfs`.
-   * `abandonedAt` is as for `noteAbandoned`, which misses a block file that the startup scan has not reached.
+   * `abandonedAt` is as for `TrackedReplicas.noteAbandoned`, which misses a block file that the startup scan has not reached.
    */
   async release(id: BlockFileId, { isInUfs = false, abandonedAt = Infinity } = {}): Promise<void> {
     const blockFile = await this.lookUp(id);
     if (blockFile?.dirty !== true || blockFile.writers > 0) return;
-    this.noteAbandoned(id, abandonedAt);
-    if (this.keepIfUnclaimed(blockFile)) return;
-    if (isInUfs) this.changes.noteRemoval(blockFile.row!);
-    else this.#setSpare(blockFile, true);
-    blockFile.dirty = false;
-    this.#dirty.delete(blockFile);
+    this.tracked.noteAbandoned(id, abandonedAt);
+    if (this.tracked.keepIfUnclaimed(blockFile)) return;
+    this.tracked.markClean(blockFile, isInUfs);
     this.space.resetBackoff(blockFile.tier);
-    this.#changed(blockFile);
     this.#notify(blockFile);
     for (const blockIndex of [...blockFile.damaged]) this.#dropBlock(blockFile, blockIndex);
     await writeSidecar(blockFile, { sync: false });
@@ -675,7 +520,7 @@ export class BlockStore {
    * missing blocks to be fetched again.
    */
   #dropBlock(blockFile: BlockFile, blockIndex: number): void {
-    assert(!this.#dirty.has(blockFile), "a block of a dirty replica is deleted");
+    assert(!this.tracked.dirty.has(blockFile), "a block of a dirty replica is deleted");
     const { length } = blockFile.blocks.get(blockIndex)!;
     blockFile.forgetDamaged(blockIndex);
     if (
@@ -688,7 +533,7 @@ export class BlockStore {
     blockFile.blocks.delete(blockIndex);
     blockFile.loaded = true;
     this.#charge(blockFile, -length);
-    this.#changed(blockFile);
+    this.tracked.changed(blockFile);
     this.#notify(blockFile);
     // A failure to save this change can be ignored: after a restart, the corrupt block would be
     // detected and dropped again.
@@ -697,7 +542,7 @@ export class BlockStore {
 
   /** Like `drop`, for callers that must never delete dirty data. */
   dropClean(blockFile: BlockFile): void {
-    assert(!this.#dirty.has(blockFile), "a dirty replica is deleted as cache");
+    assert(!this.tracked.dirty.has(blockFile), "a dirty replica is deleted as cache");
     this.drop(blockFile);
   }
 
@@ -722,39 +567,12 @@ export class BlockStore {
 
   /** Returns a block file's heartbeat report, or undefined if it is missing or empty. */
   report(id: BlockFileId): BlockFileReport | undefined {
-    const blockFile = this.peek(id);
-    if (blockFile === undefined || blockFile.blocks.size === 0) return undefined;
-    const { dirty, loaded, damaged, isEndangered } = blockFile;
-    const blocks = [...blockFile.blocks.keys()]
-      .filter((index) => !damaged.has(index))
-      .sort((a, b) => a - b);
-    const isDense = !loaded && damaged.size === 0;
-    const length = isDense ? blockFile.prefixLength : undefined;
-    // Keep the spread last. An object literal that starts with a spread is slow, because V8 creates
-    // a new hidden class for it on every call.
-    const entry = { blocks, dirty, length, ...blockFile.id };
-    return isEndangered ? { ...entry, isEndangered } : entry;
-  }
-
-  /** Like `report`, but returns undefined for a block file that is not tracked. */
-  trackedReport(id: BlockFileId): BlockFileReport | undefined {
-    const blockFile = this.peek(id);
-    return blockFile && this.#isTracked(blockFile) ? this.report(id) : undefined;
-  }
-
-  /** Lazily yields a report for each tracked block file. */
-  *trackedReports(): Generator<BlockFileReport, undefined> {
-    for (const tracked of [this.#dirty, this.#spare]) {
-      for (const { id } of tracked) {
-        const report = this.trackedReport(id);
-        if (report !== undefined) yield report;
-      }
-    }
+    return reportOf(this.peek(id));
   }
 
   /** Counts the dirty block files in a directory. */
   dirtyCountIn(directory: TierDirectory): number {
-    return this.#dirty.countIn(directory);
+    return this.tracked.dirty.countIn(directory);
   }
 
   /** Deletes the evictable block files that match. */
@@ -793,17 +611,13 @@ export class BlockStore {
 
   /** Returns the block file's row in the index. */
   #add(blockFile: BlockFile, usage: Usage): number {
-    if (blockFile.dirty) this.#dirty.add(blockFile);
-    if (blockFile.isSpare) this.#spare.add(blockFile);
+    this.tracked.add(blockFile);
     this.stripes.add(blockFile);
     return this.index.add(blockFile, usage, this.space.pinned.has(blockFile.id.inode));
   }
 
   #delete(blockFile: BlockFile): void {
-    if (this.#isTracked(blockFile)) this.changes.noteRemoval(blockFile.row!);
-    this.#dirty.delete(blockFile);
-    this.#spare.delete(blockFile);
-    this.unclaimed.delete(blockFile);
+    this.tracked.delete(blockFile);
     this.stripes.delete(blockFile);
     this.index.delete(blockFile);
   }
@@ -814,18 +628,10 @@ export class BlockStore {
 
   #charge(blockFile: BlockFile, bytes: number): void {
     this.index.charged(blockFile, bytes);
-    this.#dirty.charged(blockFile, bytes);
+    this.tracked.dirty.charged(blockFile, bytes);
     this.stripes.charged(blockFile, bytes);
     blockFile.bytes += bytes;
     blockFile.directory.usedBytes += bytes;
-  }
-
-  #isTracked(blockFile: BlockFile): boolean {
-    return blockFile.dirty ? this.unclaimed.get(blockFile) !== "silent" : blockFile.isSpare;
-  }
-
-  #changed(blockFile: BlockFile): void {
-    if (blockFile.row !== undefined && this.#isTracked(blockFile)) this.changes.note(blockFile.row);
   }
 
   #full({ key, loaded }: Pick<BlockFile, "key" | "loaded">): WeirError {

@@ -22,6 +22,7 @@ import type { TierFile } from "../../lib/os/guarded-file.ts";
 import type { BlockStore } from "./block-store.ts";
 import { areEqual, type BlockFile } from "./block-file.ts";
 import { syncData } from "./data-files.ts";
+import { syncBlockFile } from "./syncs.ts";
 import { isFullDisk } from "../integrity/disk-errors.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import { copyToOwnFile } from "./own-file.ts";
@@ -163,7 +164,7 @@ export class BlockFileWriters {
       const dirtyBytes = blockFile.dirty ? blockFile.soundLength : 0;
       if (dirtyBytes < (end ?? 0))
         throw missing(`it has ${dirtyBytes} dirty bytes, expected ${end}`);
-      if (!isSynced) await this.#blockStore.sync(blockFile, { toDisk });
+      if (!isSynced) await syncBlockFile(this.#blockStore, blockFile, { toDisk });
       if (toDisk && !blockFile.directory.persistent) {
         throw new WeirError("NoSpace", `Cannot sync block file "${key}": no disk tier has space`);
       }

@@ -98,7 +98,7 @@ export async function dropBlockFiles(
     });
     const blockFile = only ? undefined : await blockStore.lookUp({ inode, writeId });
     if (blockFile === undefined || (blockFile.dirty && !includesDirty)) continue;
-    if (!blockStore.keepIfUnclaimed(blockFile)) drop(blockFile);
+    if (!blockStore.tracked.keepIfUnclaimed(blockFile)) drop(blockFile);
   }
   return { kind: "dropped", taskId };
 }

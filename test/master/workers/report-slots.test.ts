@@ -30,10 +30,12 @@ describe("full reports", () => {
     const changes = new ChangeLog((row) => ({ inode: row as InodeId, writeId: id as WriteId }));
     for (let inode = 1; inode <= count; inode++) changes.note(inode);
     const reporter = new Reporter({
-      changes,
       isScanned: true,
-      trackedReports: () => none(),
-      trackedReport: (blockFile) => ({ ...blockFile, blocks: [0], dirty: false, length: 1 }),
+      tracked: {
+        changes,
+        reports: () => none(),
+        report: (blockFile) => ({ ...blockFile, blocks: [0], dirty: false, length: 1 }),
+      },
     });
     const of = { worker: id as WorkerId, incarnation: "a" };
     const beat = (): boolean => {

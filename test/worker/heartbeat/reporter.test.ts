@@ -60,8 +60,8 @@ describe("a worker's block report", () => {
     for (let inode = 20_000; inode < 120_500; inode++) changes.noteRemoval(inode);
     const report = (id: BlockFileId) =>
       id.inode > 6_000 ? undefined : { ...id, blocks: [0], dirty: false, length: 1 };
-    const trackedReports = function* (): Generator<never, undefined> {};
-    const paged = new Reporter({ changes, isScanned: true, trackedReport: report, trackedReports });
+    const reports = function* (): Generator<never, undefined> {};
+    const paged = new Reporter({ isScanned: true, tracked: { changes, report, reports } });
     assert.equal(paged.next().slot, "wanted");
     paged.slotAnswered(true);
     const told = new Set<number>();
@@ -76,7 +76,7 @@ describe("a worker's block report", () => {
   });
 
   it("repeatedly cycles through all dirty block files", () => {
-    const trackedReports = function* () {
+    const reports = function* () {
       for (let inode = 1; inode <= 1200; inode++) {
         yield { ...blockFileOf(inode), blocks: [0], dirty: true, length: 1 };
       }
@@ -84,10 +84,8 @@ describe("a worker's block report", () => {
     };
     const changes = new ChangeLog(blockFileOf);
     const turns = new Reporter({
-      changes,
       isScanned: true,
-      trackedReport: () => undefined,
-      trackedReports,
+      tracked: { changes, report: () => undefined, reports },
     });
     const told = Array.from({ length: 4 }, () => {
       const { changed } = turns.next();
@@ -107,14 +105,14 @@ describe("a worker's block report", () => {
     await write(2);
     report();
     assert.deepEqual(known(), [2]);
-    await blockStore.untrack(blockFileOf(2));
+    await blockStore.tracked.untrack(blockFileOf(2));
     report();
     assert.deepEqual(known(), [2], "it is dirty");
     await blockStore.release(blockFileOf(2));
     report();
     assert.deepEqual(known(), [2], "other workers retain it");
-    await blockStore.untrack(blockFileOf(2));
-    blockStore.track(blockFileOf(1));
+    await blockStore.tracked.untrack(blockFileOf(2));
+    blockStore.tracked.track(blockFileOf(1));
     report();
     assert.deepEqual(known(), [1]);
     blockStore.markDirty(blockStore.peek(blockFileOf(2))!);
@@ -129,7 +127,7 @@ describe("a worker's block report", () => {
         else await write(inode);
         await blockStore.release(blockFileOf(inode), { isInUfs: inode === 3 });
       }
-      await blockStore.untrack(blockFileOf(2));
+      await blockStore.tracked.untrack(blockFileOf(2));
       await blockStore.close();
       ({ blockStore } = await openStore(twoTiers(directory.path, [1e6, 1e6])));
       await blockStore.scanned;

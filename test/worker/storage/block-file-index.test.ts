@@ -3,6 +3,7 @@ import * as fc from "fast-check";
 import { type BlockFileId, blockFileName } from "../../../src/blocks/types.ts";
 import type { BlockFile } from "../../../src/worker/storage/block-file.ts";
 import { IdRows } from "../../../src/worker/storage/id-rows.ts";
+import { syncBlockFile } from "../../../src/worker/storage/syncs.ts";
 import { bytesPerCachedFile, collectGarbage } from "../../support/index-memory.ts";
 import { contentOf, range, World } from "../packs/world.ts";
 import { blockFileOf } from "../tools.ts";
@@ -44,9 +45,10 @@ describe("the block file index", () => {
         return [...facts, blockFile.syncedRevision > 0, blockStore.report(blockFile.id)];
       };
       await world.put([1], length);
-      await blockStore.sync(world.get(1));
+      await syncBlockFile(blockStore, world.get(1));
       for (const change of [
-        () => blockStore.release(blockFileOf(1)).then(() => blockStore.untrack(blockFileOf(1))),
+        () =>
+          blockStore.release(blockFileOf(1)).then(() => blockStore.tracked.untrack(blockFileOf(1))),
         () => world.read(1),
         () => blockStore.placement.place(world.get(1), "HDD"),
         () => blockStore.placement.rewrite(world.get(1), "repack"),
@@ -68,7 +70,7 @@ describe("the block file index", () => {
     World.with(["SSD"], async (world) => {
       await world.put(range(1, 4));
       for (const inode of range(1, 4)) await world.blockStore.release(blockFileOf(inode));
-      for (const inode of range(1, 4)) await world.blockStore.untrack(blockFileOf(inode));
+      for (const inode of range(1, 4)) await world.blockStore.tracked.untrack(blockFileOf(inode));
       const held = world.get(1);
       world.get(2).leases += 1;
       world.blockStore.markDirty(world.get(3));

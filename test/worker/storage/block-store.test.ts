@@ -438,7 +438,7 @@ describe("block store", () => {
     const bytes = randomBytes(2 * MiB + 300_000);
     await write(writers, id, bytes);
     await flipByte(blockStore.peek(id)!.path, MiB + 200_000);
-    const before = blockStore.changes.sequence;
+    const before = blockStore.tracked.changes.sequence;
     const read = (blockIndex: number, offset: number, length: number) =>
       collect(blockStore.read(id, blockIndex, { offset, length }));
     const got: number[] = [];
@@ -466,7 +466,7 @@ describe("block store", () => {
       length: undefined,
     });
     assert.deepEqual(
-      blockStore.changes.since(before, 10)!.map(({ blockFile }) => blockFile),
+      blockStore.tracked.changes.since(before, 10)!.map(({ blockFile }) => blockFile),
       [id],
     );
     assert.equal(blockStore.peek(id)!.soundLength, MiB);

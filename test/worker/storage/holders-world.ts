@@ -262,14 +262,14 @@ class WorkerProcess {
   }
 
   async #take(master: Master, reply: HeartbeatReply, sentMs: number): Promise<void> {
-    for (const id of reply.wanted ?? []) this.blockStore.track(id);
+    for (const id of reply.wanted ?? []) this.blockStore.tracked.track(id);
     if (reply.register) await this.#register(master);
     if (this.isDead || !reply.leader || !this.#tasks.take(reply, sentMs)) return;
     for (const id of reply.released ?? []) {
       await this.#world.working(() => this.blockStore.release(id));
     }
     for (const id of reply.untracked ?? []) {
-      await this.#world.working(() => this.blockStore.untrack(id));
+      await this.#world.working(() => this.blockStore.tracked.untrack(id));
     }
   }
 

@@ -11,7 +11,7 @@ describe("dropBlockFiles", () => {
       ]);
       const blockFiles = [blockFileOf(1), blockFileOf(2)];
       for (const id of blockFiles) await blockStore.put(id, Buffer.from("data"), { loaded: false });
-      blockStore.unclaimed.set(blockStore.peek(blockFiles[0]!)!, "reported");
+      blockStore.tracked.unclaimed.set(blockStore.peek(blockFiles[0]!)!, "reported");
       await dropBlockFiles(
         { kind: "dropBlockFiles", taskId: 1, blockFiles, includesDirty: true },
         blockStore,

@@ -12,13 +12,15 @@
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import type { ReadRange } from "../file-system.ts";
 import type { PartSource } from "./read-ahead.ts";
+import { maxWindowBytes, type WindowLimits } from "./window-size.ts";
 
 const MiB = 1024 * 1024;
 export const regionBytes = 64 * MiB;
 /** How far to load after a read; and on both sides, once `wideShare` of the file was read. */
 const reachBytes = { near: 64 * MiB, wide: 256 * MiB };
 const wideShare = 1 / 8;
-const maxLoads = 16;
+/** More run at once if the reach grows, which it does with the bytes read. */
+const minLoads = 16;
 /** Shorter reads say little about their pages, and are not recorded. */
 const minReadBytes = 32 * 1024;
 /** Limits the memory for one file. The records start again beyond this. */
@@ -70,12 +72,19 @@ export class LoadAhead {
   #read = new PageSet();
   /** The pages that were read, fetched or loaded. */
   #requested = new PageSet();
+  /** The stripes from which a search has found nothing to load. */
+  readonly #exhausted = new Set<number>();
+  readonly #limits: Pick<WindowLimits, "cacheShareBytes">;
   #loads = 0;
   /** After a load has failed or was declined, none starts until this many bytes were read. */
   #pausedUntilBytes = 0;
   #latest: { readonly end: number; readonly source: LoadSource } | undefined;
 
-  constructor({ version, size }: { readonly version: number; readonly size: number }) {
+  constructor(
+    { version, size }: { readonly version: number; readonly size: number },
+    limits = { cacheShareBytes: 0 },
+  ) {
+    this.#limits = limits;
     this.version = version;
     this.#size = size;
   }
@@ -90,6 +99,7 @@ export class LoadAhead {
     if (range.length < minReadBytes) return;
     if (this.#regions.size === maxRegions) {
       this.#regions.clear();
+      this.#exhausted.clear();
       [this.#read, this.#requested, this.#pausedUntilBytes] = [new PageSet(), new PageSet(), 0];
     }
     const end = range.offset + range.length;
@@ -105,29 +115,34 @@ export class LoadAhead {
   #advance(): void {
     const { bytes } = this.#read;
     if (2 * bytes <= this.#regions.size * regionBytes || bytes < this.#pausedUntilBytes) return;
-    while (
-      this.#latest &&
-      this.#loads < maxLoads &&
-      this.#requested.bytes + stripeBytes <= 2 * bytes
-    ) {
-      const { source } = this.#latest;
-      const gap = this.#gapNear(this.#latest.end);
+    if (this.#latest === undefined) return;
+    const { source, end: position } = this.#latest;
+    const stripe = Math.floor(position / stripeBytes);
+    if (this.#exhausted.has(stripe)) return;
+    const farBytes = Math.min(bytes, maxWindowBytes, this.#limits.cacheShareBytes);
+    const maxLoads = Math.max(minLoads, farBytes / stripeBytes);
+    while (this.#loads < maxLoads && this.#requested.bytes + stripeBytes <= 2 * bytes) {
+      const gap = this.#gapNear(position, farBytes);
+      if (gap === undefined) this.#exhausted.add(stripe);
       const end = gap && source.partEnd(gap.offset, gap.length);
       if (gap === undefined || end === undefined) return;
       void this.#load({ offset: gap.offset, length: end - gap.offset }, source);
     }
   }
 
-  #gapNear(position: number): ReadRange | undefined {
+  #gapNear(position: number, farBytes: number): ReadRange | undefined {
     const gapIn = (from: number, to: number) =>
       this.#requested.gapIn(
         Math.floor(Math.max(0, from) / pageBytes),
         Math.min(to, this.#size) / pageBytes,
       );
-    const near = gapIn(position, position + reachBytes.near);
-    if (near !== undefined || this.#read.bytes < wideShare * this.#size) return near;
     const stripe = position - (position % stripeBytes);
-    return gapIn(stripe - reachBytes.wide, stripe + reachBytes.wide);
+    const wideBytes = this.#read.bytes < wideShare * this.#size ? 0 : reachBytes.wide;
+    return (
+      gapIn(position, position + reachBytes.near) ??
+      gapIn(stripe - wideBytes, stripe + wideBytes) ??
+      gapIn(position, position + farBytes)
+    );
   }
 
   async #load(range: ReadRange, source: LoadSource): Promise<void> {

@@ -99,7 +99,8 @@ export class ReadAhead {
     // ahead when they are large. Without this discount, the two windows would multiply.
     const aheadBytes = runBytes - clamp(16 * length - MiB, MiB, 8 * MiB);
     if (aheadBytes > 0) {
-      const limit = wantedEnd + clamp(aheadBytes, MiB, stream.window.bytes);
+      const wanted = wantedEnd + clamp(aheadBytes, MiB, stream.window.bytes);
+      const limit = Math.min(wanted, this.#table.nextRunAfter(wantedEnd) + maxPartBytes - 1);
       return { stream, wantedEnd, limit, runBytes };
     }
     // The rest of a page costs no UFS traffic, because workers fetch whole pages.
@@ -207,6 +208,8 @@ export class ReadAhead {
     for (let at = Math.max(from, stream.nextLoad); at < to && budget.mayFetch && source.load;) {
       const end = source.partEnd(at, stripeBytes);
       if (end === undefined || end > Math.min(to, from + budget.cacheShareBytes)) return;
+      // Loads are larger than parts, so they take longer. That hides a gain until they dominate.
+      if (stream.window.bytes < 4 * stream.heldBytes) stream.window.forgetSpeed();
       budget.fetches++;
       void source.load?.({ offset: at, length: end - at }).then((isLoaded) => {
         budget.fetches--;

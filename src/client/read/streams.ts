@@ -110,6 +110,14 @@ export class StreamTable {
     return this.handles >= maxHandlesPerTable;
   }
 
+  /** Returns the start of the next long stream, as where the slice of another thread begins. */
+  nextRunAfter(position: number): number {
+    let next = Number.POSITIVE_INFINITY;
+    for (const { start, bytes } of this.streams)
+      if (start >= position && start < next && bytes > 2 * jitterBytes) next = start;
+    return next;
+  }
+
   /** Returns the index of the part that contains `position`, or else of the next one. */
   indexAt(position: number): number {
     return bisect(this.parts.length, (index) => this.parts[index]!.end <= position);

@@ -11,7 +11,7 @@ import type { Clock } from "../../lib/clock.ts";
 const MiB = 1024 * 1024;
 /** Any stream may have this window, once it has read as much. */
 export const baseWindowBytes = 64 * MiB;
-const maxWindowBytes = 1024 * MiB;
+export const maxWindowBytes = 1024 * MiB;
 /** A reader that waits for less of a round is itself the limit. */
 const minWaitShare = 1 / 10;
 /** A source that delivers a whole window in this time has no latency worth hiding. */
@@ -54,6 +54,11 @@ export class WindowSize {
     if (round !== undefined) this.#resize(position - round.start, nowMs - round.startMs);
     this.#round = { start: position, startMs: nowMs };
     this.#waitedMs = 0;
+  }
+
+  /** Makes the next round incomparable to the earlier ones, because its requests will differ. */
+  forgetSpeed(): void {
+    this.#speed = 0;
   }
 
   reset(): void {

@@ -242,7 +242,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   const traffic = TrafficReporter.to(masters, [inodes.traffic.byMount], () => {
     const { local, remote } = inodes.readBytes;
     const writeBytes = inodes.traffic.writtenBytes;
-    const missBytes = inodes.prefetcher?.scheduler.missBytes ?? 0;
+    const { missBytes } = inodes.queue;
     return { readBytes: local + remote, shortCircuitBytes: local, writeBytes, missBytes };
   });
   const close = async () => {

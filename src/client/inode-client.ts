@@ -27,7 +27,7 @@ import type { Workers } from "./workers.ts";
 import { announce } from "./batch/announce.ts";
 import type { Transfers } from "./batch/transfers.ts";
 import type { Commits } from "./commit/commits.ts";
-import type { Prefetcher } from "./prefetch/prefetcher.ts";
+import type { FetchQueue } from "./prefetch/queue.ts";
 import type { ClientTraffic } from "./traffic.ts";
 import { isSyncedByClose } from "../rpc/protocol/durability.ts";
 import { isWriteThrough } from "./write/until-persisted.ts";
@@ -35,7 +35,7 @@ import type { SmallFiles } from "./data-sets/small-files.ts";
 
 interface Dependencies extends LocalState {
   readonly workers: Workers;
-  readonly prefetcher: Prefetcher | undefined;
+  readonly queue: FetchQueue;
   readonly transfers: Transfers;
   readonly smallFiles: SmallFiles | undefined;
   readonly traffic: ClientTraffic;
@@ -53,7 +53,7 @@ export class InodeClient extends InodeCommands implements FileSystem {
   readonly commits: Commits;
   readonly workers: Workers;
   /** Undefined if prefetching is off. */
-  readonly prefetcher: Prefetcher | undefined;
+  readonly queue: FetchQueue;
   readonly transfers: Transfers;
   readonly traffic: ClientTraffic;
   readonly #dependencies: Dependencies;
@@ -65,7 +65,7 @@ export class InodeClient extends InodeCommands implements FileSystem {
     super(options, dependencies);
     this.#dependencies = dependencies;
     this.workers = dependencies.workers;
-    this.prefetcher = dependencies.prefetcher;
+    this.queue = dependencies.queue;
     this.transfers = dependencies.transfers;
     this.traffic = dependencies.traffic;
     ({

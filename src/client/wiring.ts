@@ -25,10 +25,11 @@ import { LockOwners } from "./locks/lock-owners.ts";
 import { Atimes } from "./metadata/atimes.ts";
 import { ReadOnlyMounts } from "./metadata/read-only-mounts.ts";
 import { Prefetcher } from "./prefetch/prefetcher.ts";
+import { FetchQueue } from "./prefetch/queue.ts";
 import { Layouts } from "./read/layouts.ts";
 import { LocatedPages } from "./read/located-pages.ts";
 import { Owners } from "./read/owners.ts";
-import { ReadBudget } from "./read/read-ahead.ts";
+import { ReadBudget, readMemoryBytes } from "./read/read-budget.ts";
 import { distanceTo, ReplicaChoice } from "./read/replica-choice.ts";
 import { PagedFiles } from "./read/returned-bytes.ts";
 import { Waits } from "./session/waits.ts";
@@ -48,12 +49,11 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
   const { operationTimeoutMs } = config.client;
   const traffic = new ClientTraffic();
   const reads = makeReadSources(options, traffic);
-  const { workers, owners, local, layouts, prefetcher } = reads;
+  const { workers, owners, local, layouts, prefetcher, transfers, queue } = reads;
   const { sharing } = local;
-  const transfers = new Transfers(reads, blocks);
-  const scans = prefetcher && options.dataSets && new Scans(options.dataSets, transfers);
+  const scans = prefetcher && options.dataSets && new Scans(options.dataSets, queue);
   const [grants, { readType }] = [options.dataSets, config.client];
-  const smallFiles = grants && new SmallFiles({ ...reads, grants, scans, transfers, readType });
+  const smallFiles = grants && new SmallFiles({ ...reads, grants, scans, readType });
   const files = new SharedFiles();
   const versions = new OwnVersions();
   const cleanup = new WriterCleanup();
@@ -103,6 +103,7 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
     };
     const close = async (opens: OpenFiles) => {
       prefetcher?.close();
+      queue.unread.dropContents();
       reads.pages.close();
       await opens.close();
       delegations.close();
@@ -117,7 +118,7 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
       await local.close();
       workers.close();
     };
-    const exposed = { workers, prefetcher, transfers, smallFiles, traffic };
+    const exposed = { workers, queue, transfers, smallFiles, traffic };
     const state = { files, atimes, layouts, versions, waits, delegations };
     return new InodeClient(user, { ...exposed, ...state, connect, close, clientFor });
   }
@@ -158,9 +159,13 @@ function makeReadSources(options: InodeClientOptions, { readBytes, byMount }: Cl
     onRecoveryWait: options.onRecoveryWait,
     onFetched: (layout) => options.leaseHolder?.onLayout(layout),
   });
+  const budget = options.buffers?.reads ?? new ReadBudget(readMemoryBytes(config));
+  const transfers = new Transfers({ ...choice, local, blocks, readBytes, byMount });
+  const fetching = { ...options, ...choice, transfers, budget };
+  const queue = new FetchQueue(fetching);
+  budget.cacheBytes = () => queue.cacheBytes;
   const prefetches = config.client.prefetchBytes > 0;
-  const prefetcher = prefetches ? new Prefetcher({ ...options, ...choice }) : undefined;
-  const budget = options.buffers?.reads ?? new ReadBudget(config.client.readAheadBytes);
+  const prefetcher = prefetches ? new Prefetcher({ ...fetching, queue }) : undefined;
   // A read's deadline does not count the time during which this process is paused.
   const deadlines = { clock: new AwakeClock(clock), operationTimeoutMs, recoveryWaitMs };
   return {
@@ -169,6 +174,8 @@ function makeReadSources(options: InodeClientOptions, { readBytes, byMount }: Cl
     local,
     blocks,
     layouts,
+    transfers,
+    queue,
     prefetcher,
     budget,
     executor: new Executor(options.threads, readBytes),

@@ -7,7 +7,7 @@ import { ReplicaChoice } from "../../src/client/read/replica-choice.ts";
 import { FileReader, type ReadSources } from "../../src/client/read/file-reader.ts";
 import { LocatedPages } from "../../src/client/read/located-pages.ts";
 import { Owners, type OwnersOptions } from "../../src/client/read/owners.ts";
-import { ReadBudget } from "../../src/client/read/read-ahead.ts";
+import { ReadBudget } from "../../src/client/read/read-budget.ts";
 import { MountCounters } from "../../src/rpc/mount-counters.ts";
 import { seededRandom, systemClock } from "../../src/lib/clock.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../../src/lib/ids.ts";
@@ -74,6 +74,7 @@ export function readerOf(
     workers,
     owners: new Owners({ workers, sharing, replicas } as unknown as OwnersOptions),
     blocks,
+    queue: { want: () => Promise.resolve(false) },
     budget: new ReadBudget(),
     byMount: new MountCounters(),
     readBytes: { local: 0, remote: 0 },

@@ -2,7 +2,6 @@
  * Prepares a mount for files that a program will open soon. Workers fetch them, and the mount caches
  * their names, layouts and places, so that opening and reading one asks no master.
  */
-import pMap from "p-map";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -12,17 +11,10 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { cachingLookups } from "../directory-leases/lookup-loader.ts";
 import type { InodeMetadata } from "../metadata/inode-metadata.ts";
 import type { InodeClientOptions } from "../inode-client-options.ts";
-import {
-  batchLayoutOf,
-  maxHintedBytes,
-  type Piece,
-  piecesToKeep,
-  type Transfers,
-  windowBytes,
-  windowsAtOnce,
-} from "./transfers.ts";
+import type { FetchQueue } from "../prefetch/queue.ts";
+import { batchLayoutOf, maxHintedBytes, piecesToKeep } from "./transfers.ts";
 
-type Client = InodeMetadata & { readonly transfers: Transfers };
+type Client = InodeMetadata & { readonly queue: FetchQueue };
 
 interface Files {
   readonly parent: InodeId;
@@ -64,11 +56,7 @@ async function prefetch(
   { parent, paths }: Files,
   signal: AbortSignal | undefined,
 ): Promise<void> {
-  const fetch = async (window: readonly Piece[]) => {
-    requireWanted(signal);
-    await client.transfers.keep(window, "hint");
-    await client.transfers.locateKept(window);
-  };
+  const wish = { purpose: "list", isWanted: () => signal?.aborted !== true } as const;
   for (const some of batchesOf(paths, maxResolvedFiles)) {
     requireWanted(signal);
     const files = { parent, paths: some };
@@ -81,15 +69,8 @@ async function prefetch(
       const layout = batchLayoutOf(found, response.token, options.config.client.readType);
       return layout ? [...piecesToKeep(layout, "hint")] : [];
     });
-    await pMap(windowsOf(pieces), fetch, { concurrency: windowsAtOnce });
-  }
-}
-
-function* windowsOf(pieces: readonly Piece[]): Generator<Piece[]> {
-  for (let start = 0, end = 0; start < pieces.length; start = end) {
-    for (let bytes = 0; end < pieces.length && bytes < windowBytes; end++)
-      bytes += pieces[end]!.range.length;
-    yield pieces.slice(start, end);
+    await Promise.all(pieces.map((piece) => client.queue.want(piece, wish)));
+    requireWanted(signal);
   }
 }
 

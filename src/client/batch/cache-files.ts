@@ -7,7 +7,7 @@ import { quoted } from "../../lib/truncate-text.ts";
 import type { Paths } from "../paths.ts";
 import { streamItem } from "./read-files.ts";
 import { type BatchFile, type Item, resolveAll, type Stream } from "./resolver.ts";
-import { type Piece, piecesToKeep, windowBytes, windowsAtOnce } from "./transfers.ts";
+import { type Piece, piecesToKeep } from "./transfers.ts";
 
 export type Keep = NonNullable<BlockRange["keep"]>;
 
@@ -19,6 +19,9 @@ export interface CachedFile {
 }
 
 const readsAtOnce = 8;
+/** Limits what one list has queued at the workers, where its user's reads wait too. */
+const windowBytes = 64 * 1024 * 1024;
+const windowsAtOnce = 3;
 
 /** Pieces to cache, and the items whose pieces are all in this window or in earlier ones. */
 interface Window {
@@ -39,7 +42,8 @@ export async function* cacheFiles(
   const [failed, declined] = [new WeakSet<BatchFile>(), new WeakSet<BatchFile>()];
   const loadId = keep === "load" ? randomUUID() : undefined;
   const send = async ({ pieces, ended }: Window) => {
-    await paths.inodes.transfers.keep([...pieces.keys()], keep, loadId);
+    const { transfers } = paths.inodes;
+    await Promise.all(pieces.keys().map((piece) => transfers.keep(piece, { keep, loadId })));
     for (const [{ content, isDeclined }, file] of pieces)
       if (content === undefined) (isDeclined === true ? declined : failed).add(file);
     return ended;

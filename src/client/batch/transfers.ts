@@ -2,30 +2,34 @@
  * Moves pieces of many files with few requests per worker. It never retries: a piece that fails is
  * left to the ordinary reader.
  */
-import pMap from "p-map";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { allowsRead } from "../../blocks/access.ts";
 import { blockInodeOf, stripeBytes } from "../../blocks/pages.ts";
 import { sourceOf } from "../../blocks/read/layout-reader.ts";
 import { readRange } from "../../blocks/read/whole-range.ts";
-import type { BlockClient, BlockRange } from "../../blocks/types.ts";
-import { batchesOf } from "../../lib/collections/batches.ts";
+import type { BlockRange } from "../../blocks/types.ts";
 import { hasCode, redirectOf } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
+import { Slots } from "../../lib/slots.ts";
 import { isSilence } from "../../rpc/leader-discovery/outages.ts";
 import { maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { ReadType } from "../../rpc/protocol/path-policy.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import { objectWindow, readAs, segmentAt, segmentEnd } from "../read/layouts.ts";
-import { chooseRoutes } from "../read/routes.ts";
-import { blockOffsetOf, SegmentReader, type SegmentSources } from "../read/segment-reader.ts";
+import { chooseRoutes, type Route } from "../read/routes.ts";
+import {
+  blockOffsetOf,
+  type Cursor,
+  SegmentReader,
+  type SegmentSources,
+} from "../read/segment-reader.ts";
+import type { ColocatedWorker } from "../short-circuit/colocated-workers.ts";
 import type { ClientTraffic } from "../traffic.ts";
 
 const localReadsAtOnce = 4;
-/** A hint covers this much of a file. Read-ahead has reached its full window by then. */
+/** A hint covers this much of a file. Read-ahead has a large window by then. */
 export const maxHintedBytes = 64 * 1024 * 1024;
-/** Limits what one list has queued at the workers, where its user's reads wait too. */
-export const windowBytes = 64 * 1024 * 1024;
-export const windowsAtOnce = 3;
 
 /** A range within one stripe of a block file. */
 export interface Piece {
@@ -37,18 +41,18 @@ export interface Piece {
   isDeclined?: boolean;
 }
 
-/** A worker to ask, and whether it may load the piece from the UFS. */
-interface Route {
-  readonly worker: WorkerId;
-  readonly isLocal: boolean;
-  readonly loads: boolean;
-  readonly isRedirected?: boolean;
-}
-
 type Keeping = Pick<BlockRange, "keep" | "loadId">;
-type Redirect = (piece: Piece, relay: WorkerId) => void;
-
 type Sources = SegmentSources & Pick<ClientTraffic, "readBytes" | "byMount">;
+
+export function pieceAt(cursor: Cursor, length: number): Piece {
+  const { layout, segment } = cursor;
+  const [block, holders] = [segment.block!, segment.locations];
+  const source = { ufs: sourceOf(layout, block), holders, cache: layout.cache !== false };
+  return {
+    layout,
+    range: { ...blockOffsetOf(cursor), blockLength: block.length, length, ...source },
+  };
+}
 
 /** Yields the pieces of a range within a file, without its holes. */
 export function* piecesOf(
@@ -60,11 +64,9 @@ export function* piecesOf(
     const segment = segmentAt(layout, position);
     let size = Math.min(offset + length, segmentEnd(layout, position)) - position;
     if (segment?.block !== undefined) {
-      const { block, locations: holders } = segment;
-      const at = blockOffsetOf({ layout, segment, position });
-      size = Math.min(size, stripeBytes - (at.offset % stripeBytes));
-      const source = { ufs: sourceOf(layout, block), holders, cache: layout.cache !== false };
-      yield { layout, range: { ...at, blockLength: block.length, length: size, ...source } };
+      const cursor = { layout, segment, position };
+      size = Math.min(size, stripeBytes - (blockOffsetOf(cursor).offset % stripeBytes));
+      yield pieceAt(cursor, size);
     }
     position += size;
   }
@@ -90,30 +92,18 @@ export function batchLayoutOf(
 
 export class Transfers {
   readonly #sources: Sources;
-  readonly #blocks: BlockClient;
+  readonly #localReads = new Slots(localReadsAtOnce);
+  /** The calls that will be sent at the end of this turn of the event loop, by worker and token. */
+  readonly #locating = new Map<string, { ranges: BlockRange[]; done: Promise<unknown> }>();
 
-  constructor(sources: Sources, blocks: BlockClient) {
+  constructor(sources: Sources) {
     this.#sources = sources;
-    this.#blocks = blocks;
   }
 
+  /** Sets the `content` of the pieces that it can read. */
   async read(pieces: readonly Piece[]): Promise<void> {
-    const { owners, byMount } = this.#sources;
-    await this.#readLocated(pieces);
-    await owners.ready();
-    const known = new Map<WorkerId, Promise<boolean>>();
-    const isShared = (id: WorkerId) =>
-      known.get(id) ?? known.set(id, owners.shared(id).then(Boolean)).get(id)!;
-    const routes = new Map<Piece, Route[]>();
-    for (const piece of pieces)
-      if (piece.content === undefined) routes.set(piece, await this.#routesOf(piece, isShared));
-    await this.#follow(routes);
-    for (const { layout, range, content } of pieces) {
-      if (content === undefined || layout.ufs?.writeId !== range.blockFile.writeId) continue;
-      const counts = byMount.of(layout.ufs.mountId);
-      counts.readBytes += range.length;
-      counts.readRequests++;
-    }
+    await this.#sources.owners.ready();
+    await Promise.all(pieces.map((piece) => this.#read(piece)));
   }
 
   /** Reads a range of a file that is all of one UFS object. @throws WeirError as `readLayout` */
@@ -128,141 +118,102 @@ export class Transfers {
     return bytes;
   }
 
-  /** Has the owners cache pieces that are in a UFS. */
-  async keep(
-    pieces: readonly Piece[],
-    keep: NonNullable<BlockRange["keep"]>,
-    loadId?: string,
-  ): Promise<void> {
+  /** Has the owner cache a piece that is in a UFS. Returns the owner if it does. */
+  async keep(piece: Piece, keeping: Keeping): Promise<WorkerId | undefined> {
     const { owners } = this.#sources;
     await owners.ready();
-    const routesOf = (piece: Piece) => owners.of(stripeOf(piece)).slice(0, 1).map(toOwner);
-    await this.#follow(new Map(pieces.map((piece) => [piece, routesOf(piece)])), { keep, loadId });
+    const owner = owners.first(stripeOf(piece));
+    if (owner !== undefined)
+      await this.request(owner, piece, { ...keeping, reader: owners.reader });
+    return piece.content && owner;
   }
 
-  /** Learns where co-located owners have kept pieces, so that reading those needs no request. */
-  async locateKept(pieces: readonly Piece[]): Promise<void> {
-    const { owners, pages } = this.#sources;
-    const byOwner = new Map<WorkerId, BlockRange[]>();
-    for (const piece of pieces) {
-      const [owner] = owners.of(stripeOf(piece));
-      // The read's own request is what promotes a file.
-      if (owner === undefined || piece.layout.promote === true) continue;
-      if (!byOwner.has(owner)) byOwner.set(owner, []);
-      byOwner.get(owner)!.push({ ...piece.range, ufs: undefined });
-    }
-    const locate = async ([owner, ranges]: [WorkerId, BlockRange[]]) => {
-      const shared = await owners.shared(owner);
-      if (shared === undefined) return;
-      for (const some of batchesOf(ranges, maxLocatedFiles)) await pages.locate(shared, some);
+  routesOf(piece: Piece, kind: "batch" | "prefetch"): Route[] {
+    const { ufs, holders } = piece.range;
+    return chooseRoutes({ kind, holders, stripe: ufs && stripeOf(piece) }, this.#sources);
+  }
+
+  /** Learns where a co-located worker has a piece. Concurrent calls share a request. */
+  async locate(worker: ColocatedWorker, piece: Piece, { loads = false } = {}): Promise<void> {
+    const { pages, blocks } = this.#sources;
+    const token = loads ? tokenOf(piece) : undefined;
+    const key = [worker.id, loads, token?.signature].join();
+    const send = async (ranges: BlockRange[]) => {
+      await nextTurn();
+      if (this.#locating.get(key)?.ranges === ranges) this.#locating.delete(key);
+      const tokens = token && [(await blocks.currentToken?.(token)) ?? token];
+      await pages.locate(worker, ranges, { tokens });
     };
-    await Promise.all(Array.from(byOwner, locate));
-  }
-
-  /** Settles which routes are read in place. Only the first co-located worker is asked to load. */
-  async #routesOf(piece: Piece, isShared: (id: WorkerId) => Promise<boolean>): Promise<Route[]> {
-    const { ufs, holders, cache } = piece.range;
-    const read = { kind: "batch", holders, stripe: ufs && stripeOf(piece) } as const;
-    const routes: Route[] = [];
-    let hasLoader = false;
-    for (const { worker, loads, transport } of chooseRoutes(read, this.#sources)) {
-      if (transport !== "inPlace") {
-        routes.push({ worker, loads, isLocal: transport === "either" && (await isShared(worker)) });
-      } else if (!hasLoader && (await isShared(worker))) {
-        hasLoader = true;
-        routes.push({ worker, loads: cache, isLocal: true });
-      }
+    let call = this.#locating.get(key);
+    if (call === undefined || call.ranges.length === maxLocatedFiles) {
+      const ranges: BlockRange[] = [];
+      this.#locating.set(key, (call = { ranges, done: send(ranges) }));
     }
-    return routes;
+    call.ranges.push(loads ? piece.range : { ...piece.range, ufs: undefined });
+    await call.done;
   }
 
-  /** Tries each piece's routes in turn. Local pieces with the same route and token are located together. */
-  async #follow(routes: ReadonlyMap<Piece, Route[]>, keeping: Keeping = {}): Promise<void> {
-    const redirect: Redirect = (piece, worker) =>
-      routes.get(piece)!.unshift({ ...toOwner(worker), isRedirected: true });
-    for (;;) {
-      const groups = new Map<string, { route: Route; pieces: Piece[] }>();
-      for (const [piece, left] of routes) {
-        const route = piece.content === undefined ? left.shift() : undefined;
-        if (route === undefined) continue;
-        const key = [
-          route.worker,
-          route.isLocal,
-          route.loads,
-          route.isRedirected,
-          piece.layout.tokens?.[0]?.signature,
-        ].join();
-        if (!groups.has(key)) groups.set(key, { route, pieces: [] });
-        groups.get(key)!.pieces.push(piece);
-      }
-      if (groups.size === 0) return;
-      const requests = [...groups.values()].flatMap(({ route, pieces }) =>
-        route.isLocal
-          ? batchesOf(pieces, maxLocatedFiles).map((some) => this.#locate(route, some))
-          : pieces.map((piece) => this.#request(route, piece, keeping, redirect)),
-      );
-      await Promise.all(requests);
-    }
-  }
-
-  async #locate(route: Route, pieces: readonly Piece[]): Promise<void> {
-    const { owners, pages } = this.#sources;
-    const shared = await owners.shared(route.worker);
-    if (shared === undefined) return;
-    const token = route.loads ? pieces[0]!.layout.tokens?.[0] : undefined;
-    const tokens = token && [(await this.#blocks.currentToken?.(token)) ?? token];
-    await pages.locate(
-      shared,
-      pieces.map((piece) => rangeOf(route, piece)),
-      { tokens },
-    );
-    await this.#readLocated(pieces);
-  }
-
-  async #readLocated(pieces: readonly Piece[]): Promise<void> {
-    const { pages, readBytes } = this.#sources;
-    const located = pieces.filter(({ range }) => pages.has(range, range.length));
-    const read = async (piece: Piece) => {
-      const target = Buffer.allocUnsafeSlow(piece.range.length);
-      if ((await pages.read(piece.range, target)) !== target.length) return;
-      piece.content = target;
-      readBytes.local += target.length;
-    };
-    await pMap(located, read, { concurrency: localReadsAtOnce });
-  }
-
-  async #request(route: Route, piece: Piece, keeping: Keeping, redirect: Redirect): Promise<void> {
-    const { owners, replicas, readBytes } = this.#sources;
-    const { worker, isRedirected } = route;
+  /** Asks a worker for a piece over the network, with `fields` in place of its own. Never rejects. */
+  async request(worker: WorkerId, piece: Piece, fields: Partial<BlockRange>): Promise<void> {
+    const { blocks, replicas } = this.#sources;
     if (replicas.isDown(worker)) return;
-    const range = rangeOf(route, piece);
-    const purpose = range.ufs === undefined ? ("probe" as const) : undefined;
-    const fields = {
-      purpose,
-      reader: owners.reader,
-      isRedirected,
-      token: piece.layout.tokens?.[0],
-    };
+    const request = { ...piece.range, ...fields, token: tokenOf(piece) };
+    if (request.ufs === undefined) request.purpose = "probe";
     const read = replicas.begin(worker);
     try {
-      piece.content = await readRange(this.#blocks, worker, { ...range, ...keeping, ...fields });
-      readBytes.remote += piece.content.length;
+      piece.content = await readRange(blocks, worker, request);
       read.ended("done");
     } catch (error) {
-      const relay = redirectOf(error);
-      if (relay !== undefined) redirect(piece, relay);
       piece.isDeclined = hasCode(error, "NoSpace");
       read.ended(isSilence(error) ? "failed" : "done");
+      const relay = redirectOf(error);
+      if (relay === undefined || request.isRedirected === true) return;
+      await this.request(relay, piece, { ...fields, ufs: piece.range.ufs, isRedirected: true });
     }
+  }
+
+  async #read(piece: Piece): Promise<void> {
+    const { owners, readBytes, byMount } = this.#sources;
+    const { layout, range } = piece;
+    await this.#readLocated(piece);
+    let hasLoader = false;
+    for (const { worker, loads, transport } of piece.content ? [] : this.routesOf(piece, "batch")) {
+      // Only the first co-located worker is asked to load.
+      if (transport === "inPlace" && hasLoader) continue;
+      const shared = transport === "network" ? undefined : await owners.shared(worker);
+      if (shared !== undefined) {
+        hasLoader ||= transport === "inPlace";
+        await this.locate(shared, piece, { loads: loads && range.cache });
+        await this.#readLocated(piece);
+      } else if (transport !== "inPlace") {
+        const ufs = loads ? range.ufs : undefined;
+        await this.request(worker, piece, { ufs, reader: owners.reader });
+        readBytes.remote += piece.content?.length ?? 0;
+      }
+      if (piece.content !== undefined) break;
+    }
+    if (piece.content === undefined || layout.ufs?.writeId !== range.blockFile.writeId) return;
+    const counts = byMount.of(layout.ufs.mountId);
+    counts.readBytes += range.length;
+    counts.readRequests++;
+  }
+
+  async #readLocated(piece: Piece): Promise<void> {
+    const { pages, readBytes } = this.#sources;
+    const { range } = piece;
+    if (!pages.has(range, range.length)) return;
+    await this.#localReads.run(async () => {
+      const target = Buffer.allocUnsafeSlow(range.length);
+      if ((await pages.read(range, target)) !== target.length) return;
+      piece.content = target;
+      readBytes.local += target.length;
+    });
   }
 }
 
-function toOwner(worker: WorkerId): Route {
-  return { worker, isLocal: false, loads: true };
-}
-
-function rangeOf({ loads }: Route, { range }: Piece): BlockRange {
-  return loads ? range : { ...range, ufs: undefined };
+function tokenOf({ layout: { tokens, blockSizeBytes }, range }: Piece): BlockToken | undefined {
+  const isOnly = tokens?.length === 1;
+  return isOnly ? tokens[0] : tokens?.find((each) => allowsRead(each, range, blockSizeBytes));
 }
 
 function stripeOf({ layout, range }: Piece) {

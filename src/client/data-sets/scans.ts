@@ -6,7 +6,8 @@
 import { lru } from "../../lib/collections/lru.ts";
 import { type InodeId, isDataSetId } from "../../lib/ids.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
-import { piecesToKeep, type Transfers } from "../batch/transfers.ts";
+import { piecesToKeep } from "../batch/transfers.ts";
+import type { FetchQueue } from "../prefetch/queue.ts";
 import type { Grants } from "./grants.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 
@@ -28,13 +29,13 @@ interface Scan {
 
 export class Scans {
   readonly #grants: Pick<Grants, "snapshotOf">;
-  readonly #transfers: Transfers;
+  readonly #queue: FetchQueue;
   /** By `last` divided by `maxStep`. */
   readonly #scans = lru<number, Scan>(64);
 
-  constructor(grants: Pick<Grants, "snapshotOf">, transfers: Transfers) {
+  constructor(grants: Pick<Grants, "snapshotOf">, queue: FetchQueue) {
     this.#grants = grants;
-    this.#transfers = transfers;
+    this.#queue = queue;
   }
 
   /** Records that a user has read at least half of a file. */
@@ -81,10 +82,8 @@ export class Scans {
       }
     }
     const token = snapshot.tokenFor(layouts);
-    const pieces = layouts.flatMap((each) => [
-      ...piecesToKeep({ ...each, tokens: token && [token] }, "hint"),
-    ]);
-    await this.#transfers.keep(pieces, "hint");
-    await this.#transfers.locateKept(pieces);
+    for (const layout of layouts)
+      for (const piece of piecesToKeep({ ...layout, tokens: token && [token] }, "hint"))
+        void this.#queue.want(piece, { purpose: "list" });
   }
 }

@@ -8,7 +8,7 @@ import { type InodeId, isDataSetId, type MountId } from "../../lib/ids.ts";
 import { isPartitionSize, partitionSamples } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import { idleMs } from "./directory-scan.ts";
-import type { Scheduler } from "./scheduler.ts";
+import type { FetchQueue } from "./queue.ts";
 
 /** Number of partitions whose reads are remembered. */
 const maxRemembered = 20_000;
@@ -16,7 +16,7 @@ const maxRemembered = 20_000;
 const maxBackoffReads = 32;
 
 export class Partitions {
-  readonly #scheduler: Scheduler;
+  readonly #queue: FetchQueue;
   readonly #clock: Clock;
   readonly #readMs = lru<InodeId, number>(maxRemembered);
   /** The latest partitions that were read, oldest first. */
@@ -30,8 +30,8 @@ export class Partitions {
   #cursor: InodeId | undefined;
   #batch: "none" | "running" | "due again" = "none";
 
-  constructor(scheduler: Scheduler, clock: Clock) {
-    this.#scheduler = scheduler;
+  constructor(queue: FetchQueue, clock: Clock) {
+    this.#queue = queue;
     this.#clock = clock;
   }
 
@@ -47,7 +47,7 @@ export class Partitions {
     }
     const run = this.#run;
     run.readBytes += size;
-    if (this.#scheduler.onUsed(inode)) run.unreadBytes = Math.max(0, run.unreadBytes - size);
+    if (this.#queue.onUsed(inode)) run.unreadBytes = Math.max(0, run.unreadBytes - size);
     else this.#cursor = inode;
     this.#samples = [...this.#samples, inode].slice(-partitionSamples);
     if (++run.reads >= this.#neededReads) this.#schedule();
@@ -67,7 +67,7 @@ export class Partitions {
     const isRunning = this.#batch !== "none";
     this.#batch = isRunning ? "due again" : "running";
     if (isRunning) return;
-    this.#scheduler.enqueue(() =>
+    this.#queue.enqueue(() =>
       this.#load().finally(() => {
         const isDue = this.#batch === "due again";
         this.#batch = "none";
@@ -77,12 +77,12 @@ export class Partitions {
   }
 
   async #load(): Promise<void> {
-    const { unread, budgetBytes, mayLoad } = this.#scheduler;
+    const { unread, budgetBytes, mayLoad } = this.#queue;
     const [run, after, maxBytes] = [this.#run, this.#cursor, unread.freeBytes(budgetBytes)];
     if (after === undefined || maxBytes <= 0 || !mayLoad) return;
     const partitions = { ...run, samples: this.#samples, after, maxBytes };
     const wasRead = (inode: InodeId) => this.#wasRead(inode);
-    const { loaded, isLimited } = await this.#scheduler.load({ partitions }, wasRead);
+    const { loaded, isLimited } = await this.#queue.load({ partitions }, wasRead);
     for (const { inode, size } of loaded) if (!wasRead(inode)) run.unreadBytes += size;
     if (run !== this.#run || (loaded.length === 0 && isLimited)) return;
     // A client cannot tell a hit from a miss, so it backs off while the leader finds nothing to load.

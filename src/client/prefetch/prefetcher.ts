@@ -1,5 +1,5 @@
 /**
- * Chooses the files to prefetch, and hands them to the `Scheduler` in batches. Small files are
+ * Chooses the files to prefetch, and hands them to the `FetchQueue` in batches. Small files are
  * chosen from the listing of a leased directory. If a worker on this machine has one, only its
  * place is fetched, and if a remote worker has it, its content. For larger files, see partitions.ts.
  *
@@ -9,18 +9,14 @@
  * 2. A read never fails because of a prefetch, and never waits for a batch.
  * 3. Only a read starts a batch, so prefetching stops when the program stops reading.
  */
-import { readRange } from "../../blocks/read/whole-range.ts";
-import type { BlockClient } from "../../blocks/types.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import type { InodeId } from "../../lib/ids.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { LeaseHolder } from "../directory-leases/holder.ts";
 import { type Entry, type Listing, positionOfRead } from "../metadata/listings.ts";
 import { PageLoader } from "../directory-leases/page-loader.ts";
 import type { ReadRange } from "../file-system.ts";
-import type { LocatedPages } from "../read/located-pages.ts";
 import type { ReplicaChoice } from "../read/replica-choice.ts";
-import { chooseRoutes } from "../read/routes.ts";
 import { Credit } from "./credit.ts";
 import {
   type ColdFile,
@@ -31,8 +27,8 @@ import {
   type Part,
 } from "./directory-scan.ts";
 import { Partitions } from "./partitions.ts";
-import { Scheduler, type SchedulerOptions } from "./scheduler.ts";
-import { batchesOf, isSmallSize, rangeOf, type SmallFile, smallFileOf } from "./small-file.ts";
+import type { FetchQueue, FetchQueueOptions } from "./queue.ts";
+import { isSmallSize, smallFileOf } from "./small-file.ts";
 import type { LeaseOptions } from "../directory-leases/unlisted.ts";
 
 /** Locating this many files on a co-located worker costs little more than locating one. */
@@ -42,16 +38,15 @@ const abandonMs = 20_000;
 /** Number of data sets whose credit is remembered. */
 const maxCredits = 1000;
 
-export interface PrefetcherOptions extends LeaseOptions, SchedulerOptions {
+export interface PrefetcherOptions extends LeaseOptions, FetchQueueOptions {
   /** Without directory leases, only partitions are prefetched. */
   readonly leaseHolder?: LeaseHolder | undefined;
-  readonly blocks: BlockClient;
-  readonly pages: LocatedPages;
+  readonly queue: FetchQueue;
   readonly replicas: ReplicaChoice;
 }
 
 export class Prefetcher {
-  readonly scheduler: Scheduler;
+  readonly #queue: FetchQueue;
   readonly #options: PrefetcherOptions;
   readonly #scans = new DirectoryScans();
   #smallReadMs = Number.NEGATIVE_INFINITY;
@@ -60,14 +55,14 @@ export class Prefetcher {
 
   constructor(options: PrefetcherOptions) {
     this.#options = options;
-    this.scheduler = new Scheduler(options);
-    this.#partitions = new Partitions(this.scheduler, options.clock);
+    this.#queue = options.queue;
+    this.#partitions = new Partitions(this.#queue, options.clock);
   }
 
   /** Returns a range of the file's content, if that was prefetched. */
   read(layout: FileLayout, range: ReadRange): Uint8Array | undefined {
     const file = smallFileOf(layout);
-    return file && this.scheduler.unread.read(file, range);
+    return file && this.#queue.unread.read(file.range, range);
   }
 
   /** Records the first read of an open file, which may start prefetching its small neighbours. */
@@ -75,22 +70,27 @@ export class Prefetcher {
     const { leaseHolder, clock } = this.#options;
     const file = smallFileOf(layout);
     if (file === undefined || leaseHolder === undefined) return;
-    this.scheduler.onUsed(file.inode);
-    const entry = leaseHolder.listings.covered(file.inode);
-    const directory = entry?.listing.directory ?? leaseHolder.demand.parents.get(file.inode);
+    const { inode } = file.range.blockFile;
+    this.#queue.onUsed(inode);
+    const entry = leaseHolder.listings.covered(inode);
+    const directory = entry?.listing.directory ?? leaseHolder.demand.parents.get(inode);
     if (directory === undefined) return;
     const scan = this.#scans.get(directory) ?? new DirectoryScan();
     this.#smallReadMs = clock.monotonicMs();
     // Reads from before the lease count too, because each file that is read on demand costs more.
-    scan.onRead(file, this.#creditOf(directory, scan), this.#smallReadMs);
-    const parts = entry ? scan.partsAt(entry.listing, entry.name, this.#has(file)) : [];
+    scan.onRead(
+      { inode, size: file.range.length },
+      this.#creditOf(directory, scan),
+      this.#smallReadMs,
+    );
+    const parts = entry ? scan.partsAt(entry.listing, entry.name, this.#queue.has(file)) : [];
     this.#scans.keep(directory, scan);
     if (entry === undefined) return;
     const load = () => {
       if (layout.cache !== false) this.#loadNear(entry, scan);
     };
     for (const part of parts)
-      this.scheduler.enqueue(() => this.#survey(entry.listing, part).then(load));
+      this.#queue.enqueue(() => this.#survey(entry.listing, part).then(load));
     load();
   }
 
@@ -102,21 +102,23 @@ export class Prefetcher {
   async locateWithSiblings(layout: FileLayout): Promise<void> {
     const { leaseHolder, owners, pages, replicas } = this.#options;
     const file = smallFileOf(layout);
-    const listing = file && leaseHolder?.listings.covered(file.inode)?.listing;
-    if (file === undefined || listing === undefined || this.#has(file)) return;
+    const listing = file && leaseHolder?.listings.covered(file.range.blockFile.inode)?.listing;
+    if (file === undefined || listing === undefined || this.#queue.has(file)) return;
     if (listing.entries.size > maxLocatedSiblings) return;
-    const holder = replicas.inOrder(file.locations).find((id) => owners.isNear(id));
+    const holder = replicas.inOrder(file.range.holders).find((id) => owners.isNear(id));
     const scan = this.#scans.get(listing.directory);
     // Ask once, because the holder may have evicted the files.
     if (holder === undefined || scan?.isLocated !== false) return;
     scan.isLocated = true;
     const shared = await owners.shared(holder).catch(() => undefined);
     if (shared === undefined) return;
-    const siblings = [...listing.entries.values()]
-      .flatMap(({ layout: its }) => (its && smallFileOf(its)) ?? [])
-      .filter((each) => each.inode !== file.inode && each.locations.includes(holder));
-    const missing = siblings.filter((each) => !this.#has(each));
-    if (missing.length > 0) await pages.locate(shared, [file, ...missing].map(rangeOf));
+    const missing = [...listing.entries.values()]
+      .flatMap(({ layout: its, inode }) =>
+        its && inode !== layout.status.inode ? (smallFileOf(its) ?? []) : [],
+      )
+      .filter((each) => each.range.holders.includes(holder) && !this.#queue.has(each));
+    const ranges = [file, ...missing].map(({ range }) => ({ ...range, ufs: undefined }));
+    if (missing.length > 0) await pages.locate(shared, ranges);
   }
 
   /** Records that half of a file has been read. Reading only headers prefetches no partitions. */
@@ -143,18 +145,13 @@ export class Prefetcher {
     return this.#options.clock.monotonicMs() - this.#smallReadMs < abandonMs;
   }
 
-  #has(file: SmallFile): boolean {
-    const { pages } = this.#options;
-    return this.scheduler.unread.hasContent(file) || pages.has(rangeOf(file), file.size);
-  }
-
   #isWanted({ listing, inode }: Entry): boolean {
     return this.#isActive && this.#scans.get(listing.directory)?.wasRead(inode) === false;
   }
 
   /** Prefetches the cached files of a part, and notes the others in it. */
   async #survey(listing: Listing, part: Part): Promise<void> {
-    const { unread } = this.scheduler;
+    const { unread } = this.#queue;
     const entries = part.names.flatMap((name) => listing.entries.get(name) ?? []);
     try {
       if (entries.filter((entry) => this.#isWanted(entry)).length < minFiles) return;
@@ -177,13 +174,13 @@ export class Prefetcher {
 
   /** Queues loads of the files near one that was read, as far as credit and budget allow. */
   #loadNear({ listing, name }: Entry, scan: DirectoryScan): void {
-    while (scan.hasColdNear(name) && this.scheduler.mayLoad) {
-      const { unread, budgetBytes } = this.scheduler;
+    while (scan.hasColdNear(name) && this.#queue.mayLoad) {
+      const { unread, budgetBytes } = this.#queue;
       const taken = scan.takeCold(name, { budgetBytes, freeBytes: unread.freeBytes(budgetBytes) });
       if (taken.length === 0) return;
       // Reserve the budget now, because several batches run at once.
       for (const { inode, size } of taken) unread.add(inode, size, budgetBytes);
-      this.scheduler.enqueue(() => this.#load(listing, scan, taken));
+      this.#queue.enqueue(() => this.#load(listing, scan, taken));
     }
   }
 
@@ -192,14 +189,14 @@ export class Prefetcher {
     const { directory } = listing;
     const leaseHolder = this.#options.leaseHolder!;
     const { listings } = leaseHolder;
-    const { unread, mayLoad } = this.scheduler;
+    const { unread, mayLoad } = this.#queue;
     const wasRead = (inode: InodeId) => unread.get(inode) === undefined;
     const notLoaded = new Set(taken.map(({ inode }) => inode));
     const inodes = [...notLoaded].filter((inode) => !wasRead(inode));
     try {
       if (inodes.length === 0 || !mayLoad || !this.#isActive) return;
       const files = { directory, inodes };
-      const { loaded, located } = await this.scheduler.load({ files }, wasRead);
+      const { loaded, located } = await this.#queue.load({ files }, wasRead);
       for (const { inode } of loaded) notLoaded.delete(inode);
       // As with a page of the listing, the lease must have been held throughout.
       if (located === undefined || listings.of(directory) !== listing) return;
@@ -223,60 +220,15 @@ export class Prefetcher {
    * still missing, or whose layouts are unknown.
    */
   async #gather(entries: readonly Entry[]): Promise<Entry[]> {
-    const missing: Entry[] = [];
-    const files = new Map<SmallFile, Entry>();
-    for (const entry of entries) {
+    const isMissing = async (entry: Entry) => {
       const { layout, status } = entry;
-      const file = layout && smallFileOf(layout);
-      if (file !== undefined) files.set(file, entry);
-      else if (!layout && status.kind === "file" && isSmallSize(status.size)) missing.push(entry);
-    }
-    await this.#options.owners.ready();
-    let left = [...files.keys()].filter((file) => !this.#has(file));
-    const isWanted = (file: SmallFile) => this.#isWanted(files.get(file)!);
-    const routesOf = ({ locations: holders, placedBy: stripe }: SmallFile) =>
-      chooseRoutes({ kind: "prefetch", holders, stripe }, this.#options);
-    const routes = new Map(left.map((file) => [file, routesOf(file)]));
-    for (const round of [0, 1]) {
-      const byWorker = new Map<WorkerId, SmallFile[]>();
-      for (const file of left) {
-        const worker = routes.get(file)?.[round]?.worker;
-        if (worker !== undefined) byWorker.set(worker, [...(byWorker.get(worker) ?? []), file]);
-      }
-      await Promise.all(Array.from(byWorker, ([id, its]) => this.#getFrom(id, its, isWanted)));
-      left = left.filter((file) => !this.#has(file));
-    }
-    return [...missing, ...left.filter(isWanted).map((file) => files.get(file)!)];
-  }
-
-  /** Gets the places of files from a co-located worker, or their content from a remote one. */
-  async #getFrom(worker: WorkerId, files: SmallFile[], isWanted: (file: SmallFile) => boolean) {
-    const { owners, pages, logger } = this.#options;
-    const shared = this.#isActive ? await owners.shared(worker) : undefined;
-    if (shared !== undefined) return pages.locate(shared, files.map(rangeOf));
-    const fetch = (batch: SmallFile[]) =>
-      this.scheduler.transfers.run(() => this.#fetchBatch(worker, batch.filter(isWanted)));
-    await Promise.all(batchesOf(files).map(fetch)).catch((err: unknown) =>
-      logger.debug({ err, worker }, "prefetch failed"),
-    );
-  }
-
-  /** Fetches as many files as fit in the budget. */
-  async #fetchBatch(worker: WorkerId, batch: readonly SmallFile[]): Promise<void> {
-    const { unread, budgetBytes } = this.scheduler;
-    const contents = batch.flatMap((file) => unread.reserve(file, budgetBytes) ?? []);
-    const fetch = async (content: (typeof contents)[number]) => {
-      const { file } = content;
-      const request = {
-        ...rangeOf(file),
-        cache: false,
-        purpose: "probe",
-        token: file.token,
-      } as const;
-      content.bytes = await readRange(this.#options.blocks, worker, request).catch(() => undefined);
-      if (content.bytes === undefined) unread.delete(file.inode);
+      if (layout === undefined) return status.kind === "file" && isSmallSize(status.size);
+      const [file, isWanted] = [smallFileOf(layout), () => this.#isWanted(entry)];
+      if (file === undefined || !this.#isActive) return false;
+      return !(await this.#queue.want(file, { purpose: "neighbour", isWanted })) && isWanted();
     };
-    await Promise.all(contents.map(fetch));
+    const outcomes = await Promise.all(entries.map(isMissing));
+    return entries.filter((_, index) => outcomes[index]);
   }
 }
 

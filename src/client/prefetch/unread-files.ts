@@ -2,10 +2,11 @@
  * Tracks files that were prefetched but not read yet, and holds the content of those that came from
  * remote workers. Their total size is capped, to limit the waste if nobody reads them.
  */
+import type { BlockRange } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { ReadRange } from "../file-system.ts";
-import type { SmallFile } from "./small-file.ts";
+import type { ReadBudget } from "../read/read-budget.ts";
 
 /** After this long, an unread prefetched file may be forgotten to make space for another. */
 const keepMs = 60_000;
@@ -16,20 +17,23 @@ interface Unread {
   /** Whether the file was loaded from the UFS. */
   isMiss: boolean;
   /** Set once memory is reserved. `bytes` is undefined while the request is in flight. */
-  content?: { readonly file: SmallFile; bytes?: Uint8Array | undefined; readBytes: number };
+  content?: { readonly writeId: WriteId; bytes?: Uint8Array | undefined; readBytes: number };
 }
 
 export class UnreadFiles {
-  readonly #clock: Pick<Clock, "monotonicMs">;
-  readonly #maxContentBytes: number;
+  readonly #clock: Clock;
+  readonly #memory: ReadBudget;
   /** Oldest first. */
   readonly #files = new Map<InodeId, Unread>();
   #bytes = 0;
   #contentBytes = 0;
+  /** Whether content was fetched or read since the last check. */
+  #isInUse = false;
+  #isWatched = false;
 
-  constructor(clock: Pick<Clock, "monotonicMs">, maxContentBytes: number) {
+  constructor(clock: Clock, memory: ReadBudget) {
     this.#clock = clock;
-    this.#maxContentBytes = maxContentBytes;
+    this.#memory = memory;
   }
 
   /** Tracks a file, unless it does not fit in `budgetBytes`. */
@@ -43,12 +47,14 @@ export class UnreadFiles {
   }
 
   /** Like `add`, but also reserves memory. The caller stores the content in the result. */
-  reserve(file: SmallFile, budgetBytes: number): Unread["content"] {
-    const fits = () => this.#contentBytes + weightOf(file.size) <= this.#maxContentBytes;
-    const unread = this.#makeSpace(fits) && this.add(file.inode, file.size, budgetBytes);
+  reserve({ blockFile, length }: BlockRange, budgetBytes: number): Unread["content"] {
+    const fits = () => this.#memory.fits(this.#contentBytes, weightOf(length));
+    const unread = this.#makeSpace(fits) && this.add(blockFile.inode, length, budgetBytes);
     if (!unread) return undefined;
-    this.#contentBytes += weightOf(file.size);
-    return (unread.content = { file, readBytes: 0 });
+    this.#countContent(weightOf(length));
+    this.#isInUse = true;
+    if (!this.#isWatched) this.#dropWhenIdle();
+    return (unread.content = { writeId: blockFile.writeId, readBytes: 0 });
   }
 
   /** Returns the part of `budgetBytes` that is free, or held by files that `add` would drop. */
@@ -67,17 +73,24 @@ export class UnreadFiles {
     return file !== undefined && !file.isMiss && file.content === undefined;
   }
 
-  hasContent({ inode, writeId, size }: SmallFile): boolean {
-    const { file, bytes } = this.#files.get(inode)?.content ?? {};
-    return bytes !== undefined && file!.writeId === writeId && file!.size === size;
+  hasContent({ blockFile, blockIndex, offset, length }: BlockRange): boolean {
+    const { size, content } = this.#files.get(blockFile.inode) ?? {};
+    const isWhole = blockIndex === 0 && offset === 0 && length === size;
+    return isWhole && content?.bytes !== undefined && content.writeId === blockFile.writeId;
   }
 
-  /** Fills `target` from `position`. Returns false if the content is not held. */
-  read(file: SmallFile, { offset, length }: ReadRange): Uint8Array | undefined {
+  /** Returns a range of a whole file's content, if that is held. */
+  read(file: BlockRange, { offset, length }: ReadRange): Uint8Array | undefined {
     if (!this.hasContent(file)) return undefined;
-    const content = this.#files.get(file.inode)!.content!;
-    if ((content.readBytes += length) >= file.size) this.delete(file.inode);
+    const content = this.#files.get(file.blockFile.inode)!.content!;
+    this.#isInUse = true;
+    if ((content.readBytes += length) >= file.length) this.delete(file.blockFile.inode);
     return content.bytes!.subarray(offset, offset + length);
+  }
+
+  /** Returns all memory. */
+  dropContents(): void {
+    for (const [inode, { content }] of this.#files) if (content !== undefined) this.delete(inode);
   }
 
   delete(inode: InodeId): Unread | undefined {
@@ -85,8 +98,20 @@ export class UnreadFiles {
     if (unread === undefined) return undefined;
     this.#files.delete(inode);
     this.#bytes -= weightOf(unread.size);
-    if (unread.content !== undefined) this.#contentBytes -= weightOf(unread.size);
+    if (unread.content !== undefined) this.#countContent(-weightOf(unread.size));
     return unread;
+  }
+
+  #countContent(bytes: number): void {
+    this.#contentBytes += bytes;
+    this.#memory.usedBytes += bytes;
+  }
+
+  #dropWhenIdle(): void {
+    if (!this.#isInUse) this.dropContents();
+    this.#isWatched = this.#isInUse;
+    this.#isInUse = false;
+    if (this.#isWatched) this.#clock.after(keepMs, () => this.#dropWhenIdle(), "unref");
   }
 
   /** Drops files older than `keepMs` until `fits` returns true, and returns whether it does. */

@@ -21,12 +21,14 @@ import {
   type FileStatus,
   layoutWindowBytes,
 } from "../../rpc/protocol/namespace.ts";
+import { pieceAt } from "../batch/transfers.ts";
 import type { ClientTraffic } from "../traffic.ts";
 import { type Executor, ReadPlan } from "../executor/read-plan.ts";
 import type { LocalFile, OpenOptions, ReadRange } from "../file-system.ts";
 import { type Layouts, samePlaces, segmentAt, segmentEnd } from "./layouts.ts";
 import { LoadAhead, type LoadSource, regionBytes } from "./load-ahead.ts";
 import type { Prefetcher } from "../prefetch/prefetcher.ts";
+import type { FetchQueue } from "../prefetch/queue.ts";
 import { isSmallSize } from "../prefetch/small-file.ts";
 import { type Read, ReadAhead } from "./read-ahead.ts";
 import type { ReadBudget } from "./read-budget.ts";
@@ -52,6 +54,7 @@ type ReadCounters = Pick<ClientTraffic, "readBytes" | "byMount">;
 export interface ReadSources extends SegmentSources, RetryLimits, ReadCounters {
   readonly layouts: Layouts;
   readonly executor: Executor;
+  readonly queue: Pick<FetchQueue, "want">;
   readonly prefetcher: Prefetcher | undefined;
   /** Called once half of a file has been read, to prefetch the files that follow. */
   readonly onHalfRead?: (layout: FileLayout) => void;
@@ -100,6 +103,7 @@ export class FileReader {
       {
         partEnd: (offset, maxBytes) => this.layouts.partEnd(offset, maxBytes),
         fetch: (range, signal) => this.#fetchPart(range, signal),
+        load: (range) => this.#load(range),
       },
       sources.budget,
       this.#tableFor(status),
@@ -291,7 +295,7 @@ export class FileReader {
     const { version, size } = this.status;
     if (read.isExpected || size <= regionBytes) return read;
     if ((this.#shared.loadAhead?.version ?? -1) < version)
-      this.#shared.loadAhead = new LoadAhead(this.status);
+      this.#shared.loadAhead = new LoadAhead(this.status, this.#sources.budget);
     const source: LoadSource = {
       partEnd: (at, maxBytes) =>
         this.#closed || this.status.version !== version
@@ -299,7 +303,7 @@ export class FileReader {
           : this.layouts.partEnd(at, maxBytes),
       load: (range) => this.#load(range),
     };
-    this.#loadAhead?.onRead({ offset, length }, read.stream.bytes, source);
+    this.#loadAhead?.onRead({ offset, length }, read.runBytes + length, source);
     return read;
   }
 
@@ -311,9 +315,11 @@ export class FileReader {
   async #load({ offset: position, length }: ReadRange): Promise<boolean> {
     const layout = this.layouts.known(position)!;
     const segment = segmentAt(layout, position);
-    return (
-      segment?.block === undefined || this.#segments.load({ layout, segment, position }, length)
-    );
+    if (segment?.block === undefined) return true;
+    const piece = pieceAt({ layout, segment, position }, length);
+    if (piece.range.ufs === undefined || !piece.range.cache) return false;
+    this.#loadAhead?.onFetch({ offset: position, length });
+    return await this.#sources.queue.want(piece, { purpose: "window" });
   }
 
   /** Fills `target` step by step, so that a huge read retains no more than its read-ahead window. */

@@ -27,7 +27,7 @@ const minReadBytes = 32 * 1024;
 const maxRegions = 1024;
 const pagesPerStripe = stripeBytes / pageBytes;
 
-export type LoadSource = Required<Pick<PartSource, "partEnd" | "load">>;
+export type LoadSource = Pick<PartSource, "partEnd" | "load">;
 
 /** A sparse bitmap with one word per stripe. */
 class PageSet {
@@ -148,7 +148,7 @@ export class LoadAhead {
   async #load(range: ReadRange, source: LoadSource): Promise<void> {
     this.#request(range);
     this.#loads++;
-    const isLoaded = await source.load(range).catch(() => false);
+    const isLoaded = await source.load(range);
     this.#loads--;
     if (isLoaded) this.#advance();
     else this.#pausedUntilBytes = this.#read.bytes + regionBytes;

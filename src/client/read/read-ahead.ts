@@ -20,9 +20,6 @@ import type { ReadBudget } from "./read-budget.ts";
 import { type ChunkTaker, jitterBytes, Part, Stream, StreamTable, switched } from "./streams.ts";
 import { baseWindowBytes } from "./window-size.ts";
 
-export { ReadBudget } from "./read-budget.ts";
-export { StreamTable } from "./streams.ts";
-
 const MiB = 1024 * 1024;
 /** A small read is extended to a multiple of this. */
 const alignmentBytes = 16 * 1024;
@@ -50,7 +47,7 @@ export interface PartSource {
   /** Yields the bytes in order, or nothing if they can now be read on this machine. */
   fetch(range: ReadRange, signal: AbortSignal): AsyncIterable<Uint8Array>;
   /** Resolves when a worker has the range, with true, or when it is clear that none will. Never rejects. */
-  load?(range: ReadRange): Promise<boolean>;
+  load(range: ReadRange): Promise<boolean>;
 }
 
 /** A read in progress. */
@@ -205,13 +202,13 @@ export class ReadAhead {
   /** Has the workers load the whole stripes of a window that does not fit in this client's memory. */
   #load(stream: Stream, { from, to }: { from: number; to: number }): void {
     const [budget, source] = [this.#budget, this.#source];
-    for (let at = Math.max(from, stream.nextLoad); at < to && budget.mayFetch && source.load;) {
+    for (let at = Math.max(from, stream.nextLoad); at < to && budget.mayFetch;) {
       const end = source.partEnd(at, stripeBytes);
       if (end === undefined || end > Math.min(to, from + budget.cacheShareBytes)) return;
       // Loads are larger than parts, so they take longer. That hides a gain until they dominate.
       if (stream.window.bytes < 4 * stream.heldBytes) stream.window.forgetSpeed();
       budget.fetches++;
-      void source.load?.({ offset: at, length: end - at }).then((isLoaded) => {
+      void source.load({ offset: at, length: end - at }).then((isLoaded) => {
         budget.fetches--;
         if (!isLoaded) stream.nextLoad = Number.POSITIVE_INFINITY;
       });

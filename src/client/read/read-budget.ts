@@ -40,11 +40,16 @@ export class ReadBudget {
   }
 
   /**
-   * Returns whether a stream may have `bytes` more. It gets at most as much as stays free, which
-   * divides the memory evenly among busy streams. Idle streams give theirs up.
+   * Returns whether a holder of `heldBytes` may have `bytes` more. It gets at most as much as stays
+   * free, which divides the memory evenly among the busy streams and the prefetched files.
    */
+  fits(heldBytes: number, bytes: number): boolean {
+    return heldBytes + bytes <= this.#limitBytes - this.usedBytes;
+  }
+
+  /** Returns whether a stream may have a part of `bytes`. Idle streams give their memory up for it. */
   allows(stream: Stream, bytes: number): boolean {
-    const fits = () => stream.heldBytes + bytes <= this.#limitBytes - this.usedBytes;
+    const fits = () => this.fits(stream.heldBytes, bytes);
     for (const other of this.streams) {
       if (fits() || other === stream || this.readBytes - other.readAt < this.#limitBytes) break;
       other.restart(other.end);

@@ -68,7 +68,7 @@ export class SegmentReader {
    * Makes a range within one stripe readable by `addLocal`, loading it if necessary. Returns
    * false if no worker on this machine has it or will cache it.
    */
-  async makeLocal(cursor: Cursor, length: number, { isAhead = false } = {}): Promise<boolean> {
+  async makeLocal(cursor: Cursor, length: number): Promise<boolean> {
     const { pages, owners, local } = this.#sources;
     const { layout, segment } = cursor;
     const range = { ...blockOffsetOf(cursor), blockLength: segment.block!.length, length };
@@ -81,7 +81,7 @@ export class SegmentReader {
       const shared = await (source ? owners.shared(worker) : local.sharing.prove(worker));
       if (shared === undefined) continue;
       const load = { ...range, ufs: cache === false ? undefined : source, holders };
-      const options = loads && { tokens: await this.#tokensFor(layout, load), isAhead };
+      const options = loads && { tokens: await this.#tokensFor(layout, load) };
       const responds = await pages.locate(shared, [loads ? load : range], { promote, ...options });
       // Otherwise every part would wait for a stalled holder before it tries the others.
       if (!responds && source === undefined) local.sharing.forget(shared.connection);
@@ -89,25 +89,6 @@ export class SegmentReader {
       if (loads || pages.has(range, length)) return pages.has(range, length);
     }
     return false;
-  }
-
-  /**
-   * Has the worker that will serve a range within one stripe fetch it from the UFS. Returns false if
-   * there is nothing to fetch, or no worker keeps it.
-   */
-  async load(cursor: Cursor, length: number): Promise<boolean> {
-    const { blocks, owners } = this.#sources;
-    const { layout, segment } = cursor;
-    const [ufs, holders] = [sourceOf(layout, segment.block!), segment.locations];
-    if (ufs === undefined || layout.cache === false) return false;
-    if (await this.makeLocal(cursor, length, { isAhead: true })) return true;
-    const owner = owners.first(stripeOf(cursor));
-    if (owner === undefined || holders.some((id) => owners.isNear(id))) return false;
-    const blockLength = segment.block!.length;
-    const range = { ...blockOffsetOf(cursor), blockLength, length, ufs, holders, cache: true };
-    const token = layout.tokens?.find((each) => allowsRead(each, range, layout.blockSizeBytes));
-    const [kept] = (await blocks.readBatch?.(owner, { reads: [range], token, keep: "hint" })) ?? [];
-    return typeof kept === "object" && kept[0] === 1;
   }
 
   async #tokensFor({ tokens, blockSizeBytes }: FileLayout, range: PageRange) {

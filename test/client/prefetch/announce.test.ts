@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
 import { announce } from "../../../src/client/batch/announce.ts";
 import type { Piece } from "../../../src/client/batch/transfers.ts";
+import { FetchQueue } from "../../../src/client/prefetch/queue.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -14,8 +15,8 @@ describe("Announcing many large files to a mount", () => {
 
   function run(onDone?: () => void, signal?: AbortSignal, outcomes: object[] = []) {
     const counts = (files = { sent: 0, done: 0, mostQueued: 0 });
-    const keep = async (pieces: Piece[]) => {
-      const count = pieces.reduce((sum, { range }) => sum + range.length, 0) / size;
+    const keep = async ({ range }: Piece) => {
+      const count = range.length / size;
       counts.sent += count;
       counts.mostQueued = Math.max(counts.mostQueued, counts.sent - counts.done);
       await setImmediate();
@@ -26,7 +27,13 @@ describe("Announcing many large files to a mount", () => {
       outcomes,
       layouts: paths.map(() => layout),
     });
-    const client = { read, transfers: { keep, locateKept: () => undefined } };
+    const queue = new FetchQueue({
+      transfers: { keep, routesOf: () => [] },
+      owners: { ready: () => undefined },
+      pages: { has: () => false },
+      logger: silentLogger,
+    } as never);
+    const client = { read, queue };
     const options = { config: { client: { readType: "CACHE" } }, logger: silentLogger };
     const paths = Array.from({ length: 200 }, (_, index) => `${index}`);
     return announce(client as never, options as never, { parent: rootInodeId, paths }, signal);

@@ -2,6 +2,8 @@ import assert from "node:assert/strict";
 import { Credit } from "../../../src/client/prefetch/credit.ts";
 import { DirectoryScan, DirectoryScans } from "../../../src/client/prefetch/directory-scan.ts";
 import { UnreadFiles } from "../../../src/client/prefetch/unread-files.ts";
+import { ReadBudget } from "../../../src/client/read/read-budget.ts";
+import { systemClock } from "../../../src/lib/clock.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 
 describe("The selection of files to prefetch", () => {
@@ -55,7 +57,7 @@ describe("The selection of files to prefetch", () => {
 
   it("displaces only those unread files that are old", () => {
     let nowMs = 0;
-    const files = new UnreadFiles({ monotonicMs: () => nowMs }, 0);
+    const files = new UnreadFiles({ ...systemClock, monotonicMs: () => nowMs }, new ReadBudget(0));
     const add = (inode: number) => files.add(inode as InodeId, 10_000, 20_000) !== undefined;
     assert.deepEqual([1, 2, 3].map(add), [true, true, false]);
     files.delete(1 as InodeId);

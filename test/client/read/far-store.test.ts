@@ -71,31 +71,32 @@ function worldOf(options: Options = {}) {
     return async (offset: number, length: number) => {
       counts.read += length;
       const read = ahead.begin(offset, length);
-      loadAhead.onRead({ offset, length }, read.runBytes, source);
+      loadAhead.onRead({ offset, length }, read.runBytes + length, source);
       if (pagesOf({ offset, length }).every((each) => located.has(each)))
         ahead.advance(read, offset + length);
       else {
-        for (let done = 0; done < length; ) {
+        for (let done = 0; done < length;) {
           const rest = { offset: offset + done, length: length - done };
-          done += (await ahead.readViews(read, rest, () => undefined)).length;
+          done += (await ahead.read(read, rest, () => undefined)).length;
         }
       }
       counts.maxMemory = Math.max(counts.maxMemory, budget.usedBytes);
       assert.ok(counts.fetched <= 2.5 * counts.read, JSON.stringify(counts));
     };
   };
-  /** Runs the threads to their end, and returns their speed in MB/s. */
+  /** Runs the threads to their end. */
   const run = async (threads: number, thread: (index: number) => Promise<void>) => {
     const state = { isDone: false };
     const all = Promise.all(Array.from({ length: threads }, (_, index) => thread(index)));
     all.finally(() => (state.isDone = true)).catch(() => undefined);
-    for (await nextTurn(); !state.isDone; await nextTurn()) {
+    await nextTurn();
+    while (!state.isDone) {
       const next = timers.sort((a, b) => b.atMs - a.atMs).pop()!;
       time.nowMs = next.atMs;
       next.fire();
+      await nextTurn();
     }
     await all;
-    return counts.read / time.nowMs / 1000;
   };
   const scan = (pauseMs = 0) => {
     const read = open();
@@ -111,7 +112,7 @@ describe("reading from a far store", () => {
     describe(isLocal ? "through a local worker" : "through a remote worker", () => {
       it("one stream has 64 requests in flight, and fetches each byte once", async () => {
         const { counts, scan } = worldOf({ isLocal });
-        console.log(await scan(), counts);
+        await scan();
         assert.ok(counts.maxInFlight >= 64, JSON.stringify(counts));
         assert.deepEqual([counts.fetched, counts.sent], [size, isLocal ? 0 : size]);
       });
@@ -131,7 +132,7 @@ describe("reading from a far store", () => {
           const reads = Array.from({ length: handles }, open);
           const count = size / length / (order === "all" ? 1 : threads);
           let queued = 0;
-          const speed = await run(threads, async (thread) => {
+          await run(threads, async (thread) => {
             for (let step = 0; step < count; step++) {
               const at = {
                 queue: queued++,
@@ -144,7 +145,6 @@ describe("reading from a far store", () => {
                 await reads[thread % handles]!(at * length + done, Math.min(length, MiB));
             }
           });
-          console.log(speed, JSON.stringify(counts));
           assert.ok(counts.maxInFlight >= 64, JSON.stringify(counts));
         });
       }
@@ -153,7 +153,7 @@ describe("reading from a far store", () => {
 
   it("a window beyond the client's memory waits in the workers' caches", async () => {
     const { counts, scan } = worldOf({ memoryBytes: 128 * MiB });
-    console.log(await scan(), counts);
+    await scan();
     assert.ok(counts.maxInFlight >= 64 && counts.maxMemory <= 128 * MiB, JSON.stringify(counts));
   });
 

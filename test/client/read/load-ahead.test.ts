@@ -81,7 +81,7 @@ describe("loading ahead", () => {
   });
 
   it("pauses after a failure", async () => {
-    const { counts, read } = fileOf(1024, () => Promise.reject(new Error("broken")));
+    const { counts, read } = fileOf(1024, () => Promise.resolve(false));
     await read(0, 96);
     assert.equal(counts.loads, 4);
   });

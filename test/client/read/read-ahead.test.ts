@@ -2,7 +2,9 @@ import assert from "node:assert/strict";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import * as fc from "fast-check";
 import type { ReadRange } from "../../../src/client/file-system.ts";
-import { ReadAhead, ReadBudget, StreamTable } from "../../../src/client/read/read-ahead.ts";
+import { ReadAhead } from "../../../src/client/read/read-ahead.ts";
+import { ReadBudget } from "../../../src/client/read/read-budget.ts";
+import { StreamTable } from "../../../src/client/read/streams.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 
 const KiB = 1024;
@@ -18,6 +20,7 @@ function fileOf(size: number, budget = new ReadBudget(), table?: StreamTable) {
     {
       partEnd: (offset, maxBytes) =>
         offset < size ? Math.min(size, offset + maxBytes) : undefined,
+      load: () => Promise.resolve(false),
       async *fetch({ offset, length }, signal) {
         asked.push({ offset, length });
         await nextTurn();

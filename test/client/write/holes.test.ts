@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { FileReader, type ReadSources } from "../../../src/client/read/file-reader.ts";
 import { Layouts } from "../../../src/client/read/layouts.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
-import { ReadBudget } from "../../../src/client/read/read-ahead.ts";
+import { ReadBudget } from "../../../src/client/read/read-budget.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import type { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";

@@ -106,8 +106,7 @@ describe("Prefetching [needs: s3]", function () {
   async function begin(settings: Partial<Config["client"]> = {}, first = leading): Promise<void> {
     await connect(settings);
     await read(first);
-    const { prefetcher } = reader.inodes;
-    await eventually("the prefetch", () => prefetcher!.scheduler.batches === 0 || undefined);
+    await eventually("the prefetch", () => reader.inodes.queue.batches === 0 || undefined);
   }
 
   for (const shortCircuit of [true, false]) {
@@ -115,11 +114,11 @@ describe("Prefetching [needs: s3]", function () {
 
     it(`costs one GET per object, and then reads without the ${kind} worker`, async () => {
       await begin({ shortCircuit });
-      assert.equal(reader.inodes.prefetcher!.scheduler.missBytes, 0);
+      assert.equal(reader.inodes.queue.missBytes, 0);
       cluster.workers[0]!.pause();
       await read(others).finally(() => cluster.workers[0]!.resume());
       assert.deepEqual(requestsFor(others), Array(others.length).fill("GET"));
-      assert.equal(reader.inodes.prefetcher!.scheduler.missBytes, others.length * fileBytes);
+      assert.equal(reader.inodes.queue.missBytes, others.length * fileBytes);
       const { mode, uid, mtime } = await admin.stat(`${root}/f50`);
       assert.deepEqual([mode, uid, mtime.sec, mtime.nsec], [0o640, 1234, 77, 5]);
     });
@@ -154,7 +153,7 @@ describe("Prefetching [needs: s3]", function () {
     tap.beforeCall = async ({ path }) =>
       !stuck.includes(basename(path)) || new Promise((go) => held.set(basename(path), go));
     await connect();
-    const { scheduler } = reader.inodes.prefetcher!;
+    const { queue } = reader.inodes;
     try {
       // In this order, the leader does not read attributes ahead.
       await read(leading.toReversed());
@@ -165,15 +164,15 @@ describe("Prefetching [needs: s3]", function () {
       await read(["f05"]);
       held.get("f20")!(true);
       await running;
-      assert.equal(scheduler.batches, 1);
+      assert.equal(queue.batches, 1);
     } finally {
       tap.beforeCall = () => Promise.resolve(true);
       for (const go of held.values()) go(true);
     }
-    await eventually("the prefetch", () => scheduler.batches === 0 || undefined);
+    await eventually("the prefetch", () => queue.batches === 0 || undefined);
     await read(others);
     assert.deepEqual(requestsFor(others), Array(others.length).fill("GET"));
-    assert.equal(scheduler.missBytes, others.length * fileBytes);
+    assert.equal(queue.missBytes, others.length * fileBytes);
   });
 
   it("loads only the next few files for a reader that stops after 5 %", async () => {
@@ -245,7 +244,7 @@ describe("Prefetching [needs: s3]", function () {
     const rest = chunks.filter((name) => !samples.includes(name));
     const fetched = () => rest.filter((name) => requestsFor([name]).includes("GET"));
     const settled = () =>
-      eventually("the prefetch", () => !reader.inodes.prefetcher?.scheduler.batches || undefined);
+      eventually("the prefetch", () => !reader.inodes.queue.batches || undefined);
 
     const put = (name: string, Body: Buffer, mode = "644") => {
       const [Key, Metadata] = [`${root.slice(1)}/${name}`, { "weir-mode": mode }];
@@ -293,7 +292,7 @@ describe("Prefetching [needs: s3]", function () {
     it("stays ahead of the reader, with one GET per object", async () => {
       await scan([...samples, ...rest]);
       assert.deepEqual(requestsFor(rest), Array(rest.length).fill("GET"));
-      assert.equal(reader.inodes.prefetcher!.scheduler.missBytes, rest.length * chunkBytes);
+      assert.equal(reader.inodes.queue.missBytes, rest.length * chunkBytes);
     });
 
     for (const [settings, count] of [

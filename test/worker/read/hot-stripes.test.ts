@@ -135,7 +135,7 @@ describe("hot stripes", function () {
       async readBatch(layouts: FileLayout[]) {
         const pieces = layouts.map(pieceOf);
         const counters = { readBytes: { local: 0, remote: 0 }, byMount: new MountCounters() };
-        await new Transfers({ ...(sources as SegmentSources), ...counters }, blocks).read(pieces);
+        await new Transfers({ ...(sources as SegmentSources), ...counters }).read(pieces);
         for (const each of pieces)
           assert.ok(content.subarray(0, each.range.length).equals(each.content!));
       },

@@ -5,6 +5,7 @@
  */
 import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError } from "../../lib/errors.ts";
+import { memoryFor } from "../../lib/memory/limit.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { recycle } from "../../lib/memory/buffer-pool.ts";
 import type { AccessDetails } from "../../lib/access-log.ts";
@@ -267,6 +268,7 @@ export class KernelServer implements DeviceListener {
       usesPassthrough,
       skipsPermissions,
       allowsIdmap,
+      readMemoryBytes: memoryFor("reads"),
     });
     if (agreed === undefined || (allowsIdmap && (agreed.flags2 & initFlag2.allowIdmap) === 0)) {
       const { major, minor } = offered;

@@ -164,6 +164,8 @@ describe("FUSE protocol messages", () => {
     );
     assert.equal(negotiate({ ...offered, ...flags, flags: 0 }, wanted)!.flags, 0);
     assert.equal(negotiate({ ...offered, ...flags, minor: 30 }, wanted), undefined);
+    const large = negotiate({ ...offered, ...flags }, { ...wanted, readMemoryBytes: 2 ** 29 })!;
+    assert.deepEqual([large.maxBackground, large.congestion], [256, 192]);
     const lockFlags = 0b100_0000_0010;
     const alone = negotiate({ ...offered, ...flags }, { ...wanted, areLocksShared: false })!;
     assert.equal(agreed.flags ^ alone.flags, lockFlags, "locks stay with the kernel");

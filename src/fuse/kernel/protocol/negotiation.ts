@@ -40,9 +40,8 @@ const features =
  */
 const locks = initFlag.posixLocks | initFlag.flockLocks;
 
-/** Limit and congestion threshold for background requests such as read-ahead. */
-const maxBackground = 64;
-const congestion = 48;
+/** The kernel's read-ahead and `O_DIRECT` reads are background requests, and each may need a buffer. */
+const background = { min: 64, max: 1024, readMemoryShare: 1 / 2 };
 export const pageBytes = 4096;
 
 /** Returns whether OPENDIR can discard a cached listing. Linux 6.9 to 6.12 may keep it regardless. */
@@ -62,9 +61,10 @@ export function negotiate(
     usesPassthrough: boolean;
     skipsPermissions?: boolean;
     allowsIdmap?: boolean;
+    readMemoryBytes?: number;
   }>,
 ): InitResponse | undefined {
-  const { maxBytes, areLocksShared, usesPassthrough } = options;
+  const { maxBytes, areLocksShared, usesPassthrough, readMemoryBytes = 0 } = options;
   const { major, minor } = offered;
   if (major !== protocol.major || minor < protocol.minMinor) return undefined;
   // To turn off the kernel's permission checks, FUSE_POSIX_ACL must be off too, because it implies
@@ -74,13 +74,15 @@ export function negotiate(
     initFlag2.directMmap |
     (usesPassthrough ? initFlag2.passthrough : 0) |
     (options.allowsIdmap === true ? initFlag2.allowIdmap : 0);
+  const affordable = Math.floor((background.readMemoryShare * readMemoryBytes) / maxBytes);
+  const maxBackground = Math.max(background.min, Math.min(affordable, background.max));
   return {
     minor: Math.min(minor, protocol.minor),
     maxReadahead: offered.maxReadahead,
     flags: offered.flags & (areLocksShared ? features | locks : features) & ~unwanted,
     flags2: offered.flags2 & features2,
     maxBackground,
-    congestion,
+    congestion: Math.floor((3 * maxBackground) / 4),
     maxWrite: maxBytes,
     maxPages: maxBytes / pageBytes,
     stackDepth: usesPassthrough ? 1 : 0,

@@ -143,6 +143,12 @@ export class CacheUses {
     this.#options.index.setUsage(blockFile, { usedMs: this.#nowMs(), isReused: true });
   }
 
+  /** Returns whether a block file was reused, or loaded, within `protectMs`. */
+  isProtected(blockFile: BlockFile): boolean {
+    const { usedMs, isReused } = this.#options.index.usageOf(blockFile);
+    return isReused && this.#nowMs() < usedMs + this.#options.protectMs;
+  }
+
   /** Moves a block file that will be read soon away from eviction. Only that read counts as a use. */
   hinted(blockFile: BlockFile): void {
     const { index } = this.#options;

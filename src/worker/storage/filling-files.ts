@@ -212,22 +212,41 @@ export class FillingFiles {
     );
   }
 
-  /** Chooses the fastest tier with room for the whole file, so that it need not move as it grows. */
+  /**
+   * Chooses the fastest tier with room for the whole file, so that it need not move as it grows. A
+   * load otherwise takes the tier with the coldest data, but not if its stripes would fit in the free
+   * space of several tiers: the data to evict could be an earlier file of the same load.
+   */
   #tierFor(object: Expected, isSecondCopy: boolean): Tier | undefined {
-    const store = this.#store;
-    const claimed = new Map<Tier, number>();
-    for (const [name, { id, tier, size, untilMs }] of this.#growing) {
-      const isOver = untilMs <= this.#clock.monotonicMs();
-      const rest = size - (store.peek(id)?.bytes ?? 0);
-      if (isOver) this.#growing.delete(name);
-      else claimed.set(tier, (claimed.get(tier) ?? 0) + rest);
-    }
+    const { space, index } = this.#store;
+    for (const [name, { untilMs }] of this.#growing)
+      if (untilMs <= this.#clock.monotonicMs()) this.#growing.delete(name);
     if (object.isLoad !== true && this.#growing.size >= maxGrowing) return undefined;
+    const roomIn = (tier: Tier) => Math.max(0, space.roomIn(tier) - this.#claimsIn(tier).restBytes);
     const tiers = this.tiersFor(object, isSecondCopy);
-    const hasRoom = (tier: Tier) =>
-      store.space.fitsBelowWatermark(tier, (claimed.get(tier) ?? 0) + object.size) &&
-      object.size <= tier.directoryFor()!.freeBytes;
-    return tiers.find(hasRoom) ?? (object.isLoad === true ? tiers.at(-1) : undefined);
+    const free = tiers.find(
+      (tier) => object.size <= Math.min(roomIn(tier), tier.directoryFor()!.freeBytes),
+    );
+    if (free !== undefined || object.isLoad !== true) return free;
+    const roomBytes = this.#store.tiers.reduce((sum, tier) => sum + roomIn(tier), 0);
+    if (roomBytes + this.#store.stripes.bytesOf(object.id) >= object.size) return undefined;
+    const clearable = tiers.filter((tier) => {
+      const { pinnedBytes, dirtyBytes } = index.heldIn(tier);
+      const keptBytes = pinnedBytes + dirtyBytes + this.#claimsIn(tier).bytes;
+      return keptBytes + object.size <= space.watermarksOf(tier).highBytes;
+    });
+    return space.coldestFor(object.size, clearable)?.tier;
+  }
+
+  /** Returns the final size of the growing files in a tier, and how much of it is still to come. */
+  #claimsIn(tier: Tier) {
+    const claims = { bytes: 0, restBytes: 0 };
+    for (const each of this.#growing.values()) {
+      if (each.tier !== tier) continue;
+      claims.bytes += each.size;
+      claims.restBytes += each.size - (this.#store.peek(each.id)?.bytes ?? 0);
+    }
+    return claims;
   }
 
   /** Call when an object's ordinary block file has replaced its filling file. */

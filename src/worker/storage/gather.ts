@@ -6,7 +6,7 @@
  * Invariants
  * 1. A stripe is dropped only once its copy is readable, so an interruption loses nothing.
  * 2. Nothing is read from the UFS or from another worker.
- * 3. Only a load may evict data that is not a second copy.
+ * 3. Only a load may evict data that is not a second copy, and never data that was just loaded.
  */
 import { stripesIn } from "../../blocks/pages.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -70,7 +70,7 @@ export async function gather(
     // The stripes of a tier with several disks may free space only on the others.
     const diskBytes = tier.directories.length > 1 ? bytesOf(steps.flat()) : bytesOf(steps[0]!);
     const { freeBytes } = filling?.directory ?? tier.directoryFor()!;
-    return diskBytes <= freeBytes && victimsFor(store, tier, bytes) !== undefined;
+    return diskBytes <= freeBytes && victimsFor(store, tier, bytes, isLoad) !== undefined;
   };
   const copy = async (file: BlockFile) => {
     markSecondCopy(file, isSecondCopy);
@@ -92,7 +92,7 @@ export async function gather(
   for (const each of held) each.leases += 1;
   try {
     const tiers = filling ? [filling.tier] : store.fillings.tiersFor(object, isSecondCopy);
-    const tier = tiers.find(hasRoom) ?? (isLoad ? tiers.at(-1) : undefined);
+    const tier = tiers.find(hasRoom);
     if (tier !== undefined)
       await store.fillings.writeTo(object, { isSecondCopy, tierOf: () => tier }, copy);
   } finally {
@@ -121,22 +121,29 @@ function growthOf(step: Step, target: Target): number {
 }
 
 function makeRoom(store: StripedStore, file: BlockFile, bytes: number, isLoad: boolean): void {
-  const victims = victimsFor(store, file.tier, bytes);
-  for (const victim of victims ?? []) store.space.evict(victim);
-  if (victims === undefined && !(isLoad && store.space.make(file.tier, bytes, false)))
+  const victims = victimsFor(store, file.tier, bytes, isLoad);
+  if (victims === undefined)
     throw new WeirError("NoSpace", "Cannot gather the stripes of a file: the tier is full");
+  for (const victim of victims) store.space.evict(victim);
 }
 
 /**
  * Returns the replicas to evict so that a tier can grow by `bytes` below its high watermark, or
- * undefined if that would take more than second copies that were never reused.
+ * undefined if that would take more than second copies that were never reused, or for a load more
+ * than unprotected data.
  */
-function victimsFor({ space, index }: StripedStore, tier: Tier, bytes: number) {
+function victimsFor(
+  { space, index, uses }: StripedStore,
+  tier: Tier,
+  bytes: number,
+  isLoad: boolean,
+) {
   const victims: BlockFile[] = [];
   let missing = bytes - space.roomIn(tier);
   for (const each of index.coldestFirst(tier, ["free"])) {
-    if (missing <= 0 || !each.isSecondCopy || index.usageOf(each).isReused) break;
-    if (!isEvictable(each)) continue;
+    const isSpare = each.isSecondCopy && (isLoad || !index.usageOf(each).isReused);
+    if (missing <= 0 || !(isSpare || (isLoad && !uses.isProtected(each)))) break;
+    if (!isEvictable(each) || space.isPinned(each)) continue;
     victims.push(each);
     missing -= each.bytes;
   }

@@ -14,10 +14,11 @@ export interface Store {
   readonly blockSizeBytes: number;
   readonly tiers: readonly Tier[];
   readonly scanned: Promise<void>;
-  readonly index: Pick<BlockFileIndex, "usageOf" | "coldestFirst">;
-  readonly uses: Pick<CacheUses, "reused" | "grown">;
+  readonly index: Pick<BlockFileIndex, "usageOf" | "coldestFirst" | "heldIn">;
+  readonly uses: Pick<CacheUses, "reused" | "grown" | "isProtected">;
   readonly space: Capacity;
   readonly placement: Pick<Placement, "exclusively">;
+  readonly stripes: { bytesOf(id: BlockFileId): number };
   readonly verified: VerifiedFiles;
   readonly turns: Turns;
   peek(id: BlockFileId): BlockFile | undefined;

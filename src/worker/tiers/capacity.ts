@@ -104,8 +104,8 @@ export class Capacity {
   }
 
   /** Returns the replica to evict first for `bytes` of new cached data, if any may be evicted. */
-  coldestFor(bytes: number): BlockFile | undefined {
-    const tiers = this.#options.tiers.filter((tier) => bytes <= tier.limitBytes);
+  coldestFor(bytes: number, among = this.#options.tiers): BlockFile | undefined {
+    const tiers = among.filter((tier) => bytes <= tier.limitBytes);
     return this.#coldestOf(tiers, (tier) => this.#evictable(tier));
   }
 

@@ -212,6 +212,27 @@ describe("a large read-only file", function () {
     assert.deepEqual([await open(), used()], ["at once", [0, size]]);
   });
 
+  it("evicts no earlier file of its load to be whole, if its stripes fit", async () => {
+    await start({ quotas: [8 * MiB, 16 * MiB] });
+    const earlier = { loaded: true, dirty: false, bytes: 9 * MiB, tier: store().tiers[1]! };
+    store().uses.reused(await store().create(blockFileOf(2), earlier));
+    await load();
+    assert.deepEqual([store().space.evictions, store().stripes.bytesOf(file)], [0, size]);
+  });
+
+  it("is loaded in place of the coldest data of a full cache", async () => {
+    await start({ quotas: [16 * MiB, 16 * MiB] });
+    for (const [i, tier] of store().tiers.entries())
+      await store().create(blockFileOf(2 + i), {
+        loaded: true,
+        dirty: false,
+        bytes: 15 * MiB,
+        tier,
+      });
+    await load();
+    assert.deepEqual([await open(), written(), used()], ["at once", size, [size, 15 * MiB]]);
+  });
+
   it("stays in stripes if it exceeds every tier, if it may change, or in format 17", async () => {
     for (const [i, options] of [
       { quotas: [8 * MiB, 8 * MiB] },

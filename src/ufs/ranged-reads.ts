@@ -6,6 +6,7 @@
  */
 import { WeirError } from "../lib/errors.ts";
 import { requireComplete } from "./errors.ts";
+import { BulkBody } from "./transfers/bulk-body.ts";
 import type { ReadOptions } from "./types.ts";
 
 export interface RangeResponse {
@@ -33,7 +34,7 @@ export interface CheckedRange {
   readonly chunks: AsyncIterable<Uint8Array>;
 }
 
-type Wanted = Pick<ReadOptions, "offset" | "length" | "size">;
+type Wanted = Pick<ReadOptions, "offset" | "length" | "size" | "into">;
 
 /**
  * Returns the wanted bytes of a response, or undefined if the range starts past the object's end.
@@ -88,10 +89,14 @@ function rangeIn(
   if (length <= 0) return undefined;
 
   // The HTTP client enforces a Content-Length, so the usual body needs no further layer.
-  if (contentLength !== undefined && sent === length)
-    return { size, length, chunks: response.body };
+  const { body } = response;
+  if (contentLength !== undefined && sent === length) {
+    const { into } = wanted;
+    const chunks = into && body instanceof BulkBody ? body.chunks(into, offset) : body;
+    return { size, length, chunks };
+  }
   const skip = isPartial ? 0 : offset;
-  return { size, length, chunks: cut(response.body, { skip, length, sent }, operation) };
+  return { size, length, chunks: cut(body, { skip, length, sent }, operation) };
 }
 
 /** Yields `length` bytes after the first `skip`, of a body that should have `sent` bytes. */

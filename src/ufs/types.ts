@@ -362,6 +362,13 @@ export interface Move {
   readonly onDenied?: ((path: string, error: WeirError) => void) | undefined;
 }
 
+/**
+ * Returns a part of a `sharedBuffer` for the next chunk, which starts at `offset`. The chunk may be
+ * shorter, and has cached checksums, whose units count from the start of the buffer. The function is
+ * called only after the previous chunk has been consumed.
+ */
+export type ChunkMemory = (offset: number) => Uint8Array;
+
 export interface ReadOptions {
   readonly offset: number;
   readonly length: number;
@@ -377,6 +384,8 @@ export interface ReadOptions {
    * range, that is cheaper than streaming.
    */
   readonly buffered?: boolean | undefined;
+  /** Chunks may be views of this memory, which a data thread has filled and checksummed. */
+  readonly into?: ChunkMemory | undefined;
   /** Returns the read's current priority under a rate limit. Default: that of the UFS view. */
   readonly priority?: (() => Priority) | undefined;
   /** Receives the file's attributes if the UFS sends them with the content, as S3 does. */
@@ -548,6 +557,8 @@ export interface FileStart {
 /** Asks `stat` for up to `length` bytes of a file, if they cost no further request. */
 export interface StartRequest {
   readonly length: number;
+  /** As in `ReadOptions`. It is not called before `take`. */
+  readonly into?: ChunkMemory | undefined;
   /** Must consume or cancel the download. */
   readonly take: (start: FileStart) => void;
   /** Receives the result of `clientPropertiesOf`, if the download shows all of it. */
@@ -621,7 +632,10 @@ export interface UnderFileSystem {
    * @throws WeirError `Stale` if the file no longer has `fingerprint`, `NotFound` if it is missing
    */
   read(path: string, options: ReadOptions): AsyncIterable<Uint8Array>;
-  /** Writes a whole file, creating its parents. Returns its fingerprint once it is durable. */
+  /**
+   * Writes a whole file, creating its parents. Returns its fingerprint once it is durable. A chunk in
+   * shared memory is valid only until the next one is requested.
+   */
   write(path: string, source: AsyncIterable<Uint8Array>, options: WriteOptions): Promise<string>;
   /**
    * Creates several new files in existing directories, more cheaply than calling `write` for each.

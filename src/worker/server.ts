@@ -56,6 +56,7 @@ import { persistDirtyData, secureDirtyData } from "./shutdown.ts";
 import { TaskExecutor } from "./tasks/executor.ts";
 import { Pins } from "./eviction/pins.ts";
 import { LogStore } from "./jobs/log-store.ts";
+import { peerClient } from "./threads/peer-reads.ts";
 import { UfsMounts } from "./tasks/ufs-mounts.ts";
 import { outputStager } from "./writeback/staging-tasks.ts";
 import { followMasters } from "../security/joining/known-masters.ts";
@@ -247,7 +248,13 @@ export async function startWorker(
   });
   masters.pin.onRestored = onRestored;
   const tokens = BlockTokens.of(config, keyring, systemClock, () => binding.bookmark);
-  const transport = createBlockClient(peers, { clusterName, logger });
+  const transportWith = (deadlineMs?: number) =>
+    peerClient(
+      peers,
+      { clusterName, logger, deadlineMs },
+      { pool: dataThreads.pool, workers: workerList.known },
+    );
+  const transport = transportWith();
   const signed = (each: BlockClient) =>
     tokens ? withOwnTokens(each, tokens, own.blockSizeBytes) : each;
   const client = signed(transport);
@@ -281,9 +288,7 @@ export async function startWorker(
     list: workerList,
     worker: () => id,
     client,
-    probeClient: signed(
-      createBlockClient(peers, { clusterName, logger, deadlineMs: probeTimeoutMs }),
-    ),
+    probeClient: signed(transportWith(probeTimeoutMs)),
     blockSizeBytes: own.blockSizeBytes,
     clock: systemClock,
   });

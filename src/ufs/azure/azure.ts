@@ -9,11 +9,15 @@ import type { StoreClock } from "../object-store/clock.ts";
 import { type HiddenKey, withEncryption } from "../object-store/encrypting-store.ts";
 import { ObjectFileSystem } from "../object-store/file-system.ts";
 import { flagReader, readDefaults } from "../object-store/options.ts";
-import { maxSockets } from "../http/bulk-agents.ts";
+import { BulkClient, maxSockets } from "../transfers/bulk-client.ts";
 import type { UnderFileSystem, Warn } from "../types.ts";
+import { bulkPolicy } from "./bulk-policy.ts";
 import { Container } from "./container.ts";
 import { requireFlatAccount } from "./data-lake.ts";
 import { defaultCredential, proxyOptions } from "./identity.ts";
+
+/** A transfer fails after its connection has been silent for this long. */
+const silenceMs = 60_000;
 
 type Options = Readonly<Record<string, string>>;
 
@@ -49,9 +53,22 @@ export async function openAzure(
   const pool = { keepAlive: true, maxSockets };
   const agent = url.protocol === "http:" ? new Agent(pool) : new SecureAgent({ ...pool, ca });
   withProxy(agent, ca);
-  onEachRequest(agent, (request) => {
+  const bulk = new BulkClient({
+    ca,
+    maxSockets,
+    connectTimeoutMs: silenceMs,
+    idleTimeoutMs: silenceMs,
+  });
+  const disconnect = () => {
+    agent.destroy();
+    bulk.close();
+  };
+  const observe = () => {
     onRequest?.();
-    const onResponse = storeClock?.measure();
+    return storeClock?.measure();
+  };
+  onEachRequest(agent, (request) => {
+    const onResponse = observe();
     request.once("response", ({ headers }) => request.destroyed || onResponse?.(headers));
   });
 
@@ -65,15 +82,17 @@ export async function openAzure(
         : await defaultCredential();
   // Disable the SDK's retries. requests.ts retries instead, so that each attempt first checks that
   // this worker may still write to the UFS.
-  const pipeline = { agent, proxyOptions, retryOptions: { maxTries: 1 } };
+  const policy = await bulkPolicy(bulk, observe);
+  const additionalPolicies = [{ policy, position: "perRetry" as const }];
+  const pipeline = { agent, proxyOptions, retryOptions: { maxTries: 1 }, additionalPolicies };
   const client = new sdk.ContainerClient(url.href, credential, pipeline);
   if (isTrial === true) {
     await requireFlatAccount(client, `Cannot use ${uri}`).catch((thrown: unknown) => {
-      agent.destroy();
+      disconnect();
       throw thrown;
     });
   }
-  const blobs = new Container({ client, agent, root: prefix, warn }, { attributes, defaults });
+  const blobs = new Container({ client, disconnect, root: prefix, warn }, { attributes, defaults });
   const store = withEncryption(blobs, hiddenKey, options, refuse);
   return new ObjectFileSystem(uri, store, maxHoleBytes(options, refuse));
 }

@@ -8,12 +8,12 @@
  * ids take their length.
  */
 import { createHash } from "node:crypto";
-import { Readable } from "node:stream";
 import type { BlockBlobClient } from "@azure/storage-blob";
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { refuseIfAborted } from "../errors.ts";
-import { digestOf, type PartOptions, sendParts, withGrace } from "../object-store/parts.ts";
+import { type PartOptions, sendParts, withGrace } from "../object-store/parts.ts";
+import { digestOf, isForThread } from "../transfers/movers.ts";
 import { request } from "./requests.ts";
 
 /** The length of the SDK's own ids. */
@@ -22,7 +22,6 @@ const usualIdBytes = 48;
 const uniqueIdBytes = 16;
 /** With shorter ids, two uploads at the same time could replace each other's blocks. */
 const minIdBytes = 4;
-const sliceBytes = 256 * 1024;
 
 /** Sends the blocks that the service does not have yet, and returns the ids of all blocks. */
 export async function stageBlocks(
@@ -51,24 +50,16 @@ export async function stageBlocks(
     if (taken.has(id) && idBytes >= uniqueIdBytes) return id;
     for (let salt = 0; taken.has(id); salt++) id = hashOf(`${id} ${salt}`, idBytes);
     taken.add(id);
-    const send = (options: { abortSignal: AbortSignal }, onProgress: () => void) => {
+    const send = (options: { abortSignal: AbortSignal }) => {
       refuseIfAborted(cancelled, operation);
-      const slices = () => Readable.from(slicesOf(body, onProgress), { objectMode: false });
-      return blob.stageBlock(id, slices, body.length, options);
+      return blob.stageBlock(id, body, body.length, options);
     };
+    // Blocks that share a slow link can take any time.
     await withGrace(cancelled, ({ abortSignal }) =>
-      request(operation, abortSignal, send, body.length),
+      request(operation, abortSignal, send, isForThread(body) ? Infinity : body.length),
     );
     return id;
   });
-}
-
-/** Blocks that share a slow link take long, so their timeout restarts with each slice. */
-function* slicesOf(body: Buffer, onProgress: () => void): Iterable<Buffer> {
-  for (let at = 0; at < body.length; at += sliceBytes) {
-    onProgress();
-    yield body.subarray(at, at + sliceBytes);
-  }
 }
 
 function hashOf(data: Buffer | string, outputLength: number): string {

@@ -5,7 +5,6 @@
  * Invariant: uploads and copies are conditional on the expected version, or else on the one seen just
  * before, so a request that arrives late cannot replace a newer blob.
  */
-import type { Agent } from "node:http";
 import { isDeepStrictEqual } from "node:util";
 import type { BlobRequestConditions, BlockBlobClient, ContainerClient } from "@azure/storage-blob";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -43,7 +42,7 @@ import { azureError, blobAt, ifMatch, ignoreServiceCodes, request } from "./requ
 
 interface Connection {
   readonly client: ContainerClient;
-  readonly agent: Agent;
+  readonly disconnect: () => void;
   readonly root: string;
   readonly warn: Warn;
 }
@@ -67,16 +66,16 @@ export class Container extends ObjectStore {
   override readonly unsafeNames = () => unsafeInAzure;
   override readonly enforces = () => Promise.resolve(true);
   readonly #client: ContainerClient;
-  readonly #agent: Agent;
+  readonly #disconnect: () => void;
   readonly #lister: BlobLister;
 
-  constructor({ client, agent, root, warn }: Connection, options: StoreOptions) {
+  constructor({ client, disconnect, root, warn }: Connection, options: StoreOptions) {
     super();
     this.root = root;
     this.options = options;
     this.properties = new BlobProperties(client, warn);
     this.#client = client;
-    this.#agent = agent;
+    this.#disconnect = disconnect;
     this.#lister = new BlobLister(client);
   }
 
@@ -88,7 +87,7 @@ export class Container extends ObjectStore {
   }
 
   close(): void {
-    this.#agent.destroy();
+    this.#disconnect();
   }
 
   async head(key: string, operation: string, signal?: AbortSignal): Promise<Head | undefined> {

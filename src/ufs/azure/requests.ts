@@ -61,13 +61,14 @@ export function ifMatch(fingerprint: string | undefined): BlobRequestConditions 
 }
 
 /**
- * Sends an idempotent request, and retries transient failures. `onProgress` restarts the timeout.
+ * Sends an idempotent request, and retries transient failures.
+ * @param bodyBytes Infinite leaves the timeout to `BulkClient`, which measures silence
  * @throws WeirError
  */
 export async function request<T>(
   operation: string,
   signal: AbortSignal | undefined,
-  send: (options: { abortSignal: AbortSignal }, onProgress: () => void) => Promise<T>,
+  send: (options: { abortSignal: AbortSignal }) => Promise<T>,
   bodyBytes = 0,
 ): Promise<T> {
   let token = await retries.acquireInitialRetryToken();
@@ -75,10 +76,11 @@ export async function request<T>(
     refuseIfAborted(signal, operation);
     const timeout = new AbortController();
     const expire = () => timeout.abort(new DOMException("No response", "TimeoutError"));
-    const timer = setTimeout(expire, responseTimeoutMs + bodyBytes / slowBytesPerMs);
+    const timeoutMs = responseTimeoutMs + bodyBytes / slowBytesPerMs;
+    const timer = timeoutMs === Infinity ? undefined : setTimeout(expire, timeoutMs);
     const abortSignal = signal ? AbortSignal.any([signal, timeout.signal]) : timeout.signal;
     try {
-      return await send({ abortSignal }, () => timer.refresh());
+      return await send({ abortSignal });
     } catch (thrown) {
       const error = isMalformed(thrown)
         ? new WeirError(

@@ -22,7 +22,8 @@ interface ErrorBody {
 
 export type Query = Readonly<Record<string, string | number | undefined>>;
 
-interface ApiRequest extends Pick<HttpRequest, "method" | "headers" | "body" | "bufferedBytes"> {
+interface ApiRequest
+  extends Pick<HttpRequest, "method" | "headers" | "body" | "bufferedBytes" | "isBulk"> {
   readonly path: string;
   readonly query: Query;
   /** A status of 300 or more that is not an error. */

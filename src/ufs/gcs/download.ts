@@ -1,17 +1,18 @@
 /** Reads a range of one generation of an object, as it is stored. */
-import { crc32c } from "@node-rs/crc32";
 import { WeirError } from "../../lib/errors.ts";
 import { connectionError } from "../errors.ts";
 import { discard } from "../http/client.ts";
 import type { Download } from "../object-store/store.ts";
 import { type CheckedRange, checkedRange } from "../ranged-reads.ts";
+import { crc32cOf } from "../transfers/movers.ts";
 import type { ReadOptions } from "../types.ts";
 import type { Call, JsonApi } from "./api.ts";
 import { encodeChecksum, fingerprintAt } from "./resources.ts";
 
 const rangeNotSatisfiable = 416;
 
-interface ObjectRange extends Pick<ReadOptions, "offset" | "length" | "size"> {
+interface ObjectRange
+  extends Pick<ReadOptions, "offset" | "length" | "size" | "buffered" | "into"> {
   readonly key: string;
   readonly generation: string;
 }
@@ -30,6 +31,7 @@ export async function download(
       query: { alt: "media", ifGenerationMatch: generation },
       // Unless gzip is accepted, the service decompresses a gzip-encoded object and ignores the range.
       headers: { range: `bytes=${offset}-${offset + length - 1}`, "accept-encoding": "gzip" },
+      isBulk: !wanted.buffered,
       acceptedStatus: rangeNotSatisfiable,
     },
     call,
@@ -72,7 +74,7 @@ async function* verified(
     for await (const chunk of chunks) {
       missing -= chunk.length;
       if (checksum !== undefined) {
-        crc = crc32c(chunk, crc);
+        crc = await crc32cOf(chunk, crc);
         if (missing === 0 && encodeChecksum(crc) !== checksum) {
           throw new WeirError("ProtocolError", `${operation}: the content has a wrong checksum`);
         }

@@ -1,7 +1,7 @@
 /** A UFS on a Google Cloud Storage bucket or prefix. */
 import { mountRefusal } from "../errors.ts";
 import { maxHoleBytes } from "../holes.ts";
-import { maxSockets } from "../http/bulk-agents.ts";
+import { maxSockets } from "../transfers/bulk-client.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
 import { HttpClient } from "../http/client.ts";
 import type { StoreClock } from "../object-store/clock.ts";

@@ -5,7 +5,6 @@
  * keeps the previous object if the content was damaged on the way.
  */
 import { randomUUID } from "node:crypto";
-import { crc32c } from "@node-rs/crc32";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { timeoutSignal } from "../../lib/clock.ts";
 import type { RetryPolicy } from "../../lib/retry/policies.ts";
@@ -14,6 +13,7 @@ import { discard } from "../http/client.ts";
 import { type PartOptions, sendParts, smallestPartBytes } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import { assertLength } from "../paths.ts";
+import { crc32cOf } from "../transfers/movers.ts";
 import type { AclKeeper } from "./acls.ts";
 import { type Call, type JsonApi, jsonBody, jsonOf, type Query } from "./api.ts";
 import { encodeChecksum, type Resource, resourceOf } from "./resources.ts";
@@ -44,7 +44,7 @@ function insertion(api: JsonApi, object: NewObject, uploadType: string, predefin
 }
 
 /** @throws WeirError `Stale` if the precondition fails */
-export function uploadWhole(
+export async function uploadWhole(
   api: JsonApi,
   object: NewObject,
   content: Buffer,
@@ -53,7 +53,10 @@ export function uploadWhole(
   const boundary = randomUUID();
   const headers = { "content-type": `multipart/related; boundary=${boundary}` };
   const start = (type?: string) => `--${boundary}\r\nContent-Type: ${type}\r\n\r\n`;
-  const checked = { ...resourceOf(object.properties), crc32c: encodeChecksum(crc32c(content)) };
+  const checked = {
+    ...resourceOf(object.properties),
+    crc32c: encodeChecksum(await crc32cOf(content)),
+  };
   return object.acls.create(checked, call.operation, async (resource, predefinedAcl) => {
     const description = start("application/json; charset=UTF-8") + JSON.stringify(resource);
     const body = [
@@ -94,7 +97,7 @@ export async function uploadInChunks(
   try {
     const parts = { ...call, partBytes: smallestPartBytes, concurrency: 1 };
     await sendParts(withLastByteHeld(source, call), parts, async (bytes) => {
-      crc = crc32c(bytes, crc);
+      crc = await crc32cOf(bytes, crc);
       created = await sendChunk(api, session, { bytes, offset, crc }, call);
       offset += bytes.length;
     });

@@ -1,6 +1,6 @@
 /**
  * HTTP client for web server, WebHDFS and Google Cloud Storage mounts. It uses undici, and retries
- * failed requests with the same policy as the S3 client.
+ * failed requests with the same policy as the S3 client. Large transfers go through `BulkClient`.
  */
 import { type IncomingHttpHeaders, type IncomingMessage, request as plainRequest } from "node:http";
 import { request as secureRequest } from "node:https";
@@ -14,6 +14,9 @@ import { connectionError, isTransient } from "../errors.ts";
 import { isRetryableStatus } from "../../lib/ufs-failures.ts";
 import { sleep } from "../../lib/clock.ts";
 import { Retries } from "../resilience/retries.ts";
+import { BulkClient } from "../transfers/bulk-client.ts";
+import { slicesOf } from "../transfers/exchange.ts";
+import { isForThread } from "../transfers/movers.ts";
 
 export interface HttpRequest {
   readonly method: "GET" | "HEAD" | "PUT" | "POST" | "PATCH" | "DELETE";
@@ -24,6 +27,8 @@ export interface HttpRequest {
   readonly body?: readonly Uint8Array[];
   /** Receive a body of up to this size before returning, so that one that breaks off is retried. */
   readonly bufferedBytes?: number | undefined;
+  /** The response is a large download. */
+  readonly isBulk?: boolean;
   /** Called by `sendWithRetries` before each attempt. Throws to forbid it. */
   readonly beforeAttempt?: () => void;
 }
@@ -43,12 +48,14 @@ interface Credentials {
 
 const idleTimeoutMs = 30_000;
 const maxRedirects = 5;
+/** undici restarts its timeout with each slice, so a slow upload is not taken for a stalled one. */
 const sliceBytes = 128 * 1024;
 
 export class HttpClient {
   /** Called for each request, including retries and redirects. */
   onRequest: (() => void) | undefined;
   readonly #agent: Dispatcher;
+  readonly #bulk: BulkClient;
   readonly #credentials: Credentials | undefined;
   readonly #ca: string[] | undefined;
   readonly #retries = new Retries();
@@ -57,8 +64,10 @@ export class HttpClient {
     agent: Dispatcher,
     credentials: Credentials | undefined,
     ca: string[] | undefined,
+    maxSockets: number,
   ) {
     this.#ca = ca;
+    this.#bulk = new BulkClient({ ca, maxSockets, connectTimeoutMs: idleTimeoutMs, idleTimeoutMs });
     this.#agent = agent;
     this.#credentials = credentials;
   }
@@ -72,11 +81,12 @@ export class HttpClient {
     const timeouts = { headersTimeout: idleTimeoutMs, bodyTimeout: idleTimeoutMs };
     const connect = { ca, timeout: idleTimeoutMs };
     const agent = await createDispatcher({ connections, ...timeouts }, connect);
-    return new HttpClient(agent, credentials, ca);
+    return new HttpClient(agent, credentials, ca, connections);
   }
 
   close(): void {
     void this.#agent.destroy();
+    this.#bulk.close();
   }
 
   /**
@@ -84,40 +94,51 @@ export class HttpClient {
    * @throws WeirError if the connection fails
    */
   async send(request: HttpRequest, operation: string): Promise<HttpResponse> {
-    const { method, url, signal } = request;
-    const credentials = url.origin === this.#credentials?.origin ? this.#credentials : undefined;
-    const size = request.body?.reduce((sum, piece) => sum + piece.length, 0);
+    const { signal } = request;
     try {
       signal?.throwIfAborted();
       this.onRequest?.();
-      const { statusCode, headers, body } = await this.#agent.request({
-        method,
-        signal: signal ?? null,
-        origin: url.origin,
-        path: url.pathname + url.search,
-        headers: {
-          authorization: credentials?.authorization,
-          "content-length": size?.toString(),
-          ...request.headers,
-        },
-        body: size ? Readable.from(slicesOf(request.body!)) : null,
-        // Keep the connection open. By default undici closes it after a HEAD request, and a listing
-        // sends one such request per file.
-        reset: false,
-      });
-      // Prevent an unhandled error event if the body fails before anyone reads it. A later reader
-      // still gets the error.
-      body.on("error", () => undefined);
-      // Keep only the first value of each header, because proxies sometimes repeat single-valued
-      // headers such as ETag.
-      for (const [name, value] of Object.entries(headers)) headers[name] = [value].flat()[0];
-      const response = { status: statusCode, headers, body };
+      const { statusCode: status, headers, body } = await this.#dispatch(request);
+      const response = { status, headers, body };
       if (request.bufferedBytes === undefined) return response;
       const content = await readBody(response, request.bufferedBytes, operation, signal);
       return { ...response, body: Readable.from([content]) };
     } catch (thrown) {
       throw connectionError(thrown, operation, signal);
     }
+  }
+
+  async #dispatch({ method, url, signal, body: pieces = [], ...request }: HttpRequest) {
+    const credentials = url.origin === this.#credentials?.origin ? this.#credentials : undefined;
+    const size = pieces.reduce((sum, piece) => sum + piece.length, 0);
+    const head = {
+      method,
+      origin: url.origin,
+      path: url.pathname + url.search,
+      headers: {
+        ...(credentials && { authorization: credentials.authorization }),
+        ...(size > 0 && { "content-length": String(size) }),
+        ...request.headers,
+      },
+    };
+    if (request.isBulk === true || pieces.some(isForThread))
+      return await this.#bulk.send({ ...head, body: pieces }, signal);
+    const response = await this.#agent.request({
+      ...head,
+      signal: signal ?? null,
+      body: size > 0 ? Readable.from(slicesOf(pieces, sliceBytes)) : null,
+      // Keep the connection open. By default undici closes it after a HEAD request, and a listing
+      // sends one such request per file.
+      reset: false,
+    });
+    const { headers, body } = response;
+    // Prevent an unhandled error event if the body fails before anyone reads it. A later reader
+    // still gets the error.
+    body.on("error", () => undefined);
+    // Keep only the first value of each header, because proxies sometimes repeat single-valued
+    // headers such as ETag.
+    for (const [name, value] of Object.entries(headers)) headers[name] = [value].flat()[0];
+    return response;
   }
 
   /**
@@ -192,13 +213,6 @@ export class HttpClient {
       url = target;
     }
     throw new WeirError("Unavailable", `${operation}: too many redirects`);
-  }
-}
-
-/** undici restarts its timeout with each slice, so a slow upload is not taken for a stalled one. */
-function* slicesOf(pieces: readonly Uint8Array[]): Iterable<Uint8Array> {
-  for (const piece of pieces) {
-    for (let at = 0; at < piece.length; at += sliceBytes) yield piece.subarray(at, at + sliceBytes);
   }
 }
 

@@ -153,7 +153,7 @@ class HttpFiles {
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const operation = cannot(this, "read", path);
     const url = this.#urlOf(path, operation);
-    const { signal } = options;
+    const { signal, buffered, into } = options;
     let { offset, length, fingerprint } = options;
     for (let retry: Retry | undefined; length > 0;) {
       let received = 0;
@@ -162,8 +162,9 @@ class HttpFiles {
           "accept-encoding": "identity",
           range: `bytes=${offset}-${offset + length - 1}`,
         };
-        const response = await this.#follow({ method: "GET", url, headers, signal }, operation);
-        const range = rangeIn(response, { offset, length, fingerprint }, operation);
+        const request = { method: "GET", url, headers, signal, isBulk: !buffered } as const;
+        const response = await this.#follow(request, operation);
+        const range = rangeIn(response, { offset, length, fingerprint, into }, operation);
         if (range === undefined) return;
         fingerprint = fingerprintOf(response.headers, range.size);
         length = range.length;

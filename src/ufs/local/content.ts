@@ -5,7 +5,7 @@ import { type FileHandle, link, lstat, open, rename, unlink } from "node:fs/prom
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { ignoring, writeAll, syncPath } from "../../lib/os/file-io.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import { pooledBuffer } from "../../lib/memory/buffer-pool.ts";
+import { pooledBuffer, recycle, retain } from "../../lib/memory/buffer-pool.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Anchor } from "./anchor.ts";
 import { conflictError, requireExpected } from "../conditions.ts";
@@ -22,9 +22,12 @@ import {
 import type { HiddenKey } from "../object-store/encrypting-store.ts";
 import { applyProperties, readProperties } from "./xattrs.ts";
 import { assertLength } from "../paths.ts";
+import { checksumOnThread, isForThread } from "../transfers/movers.ts";
 import type { ByteRange, Conditional, Expected, ReadOptions, WriteOptions } from "../types.ts";
 
 const readChunkBytes = 1024 ** 2;
+/** The most that is read into the caller's memory at once. Each chunk costs the main thread three calls. */
+const lentChunkBytes = 4 * 1024 ** 2;
 /** The usual file system block size. A smaller hole saves no space. */
 const smallestHoleBytes = 4096;
 /** Bytes of zeros to skip before yielding to the event loop. */
@@ -62,8 +65,12 @@ export async function* readOpened(
   for (;;) {
     refuseIfAborted(options.signal, operation);
     // Take another buffer for each chunk, because the consumer may retain it.
-    const buffer = pooledBuffer(Math.min(readChunkBytes, end - offset));
-    const { bytesRead } = await handle.read(buffer, 0, buffer.length, offset);
+    const memory = options.into?.(offset) ?? pooledBuffer(Math.min(readChunkBytes, end - offset));
+    // A read that hangs outlives its caller, who then recycles the memory.
+    const buffer = retain(memory.subarray(0, Math.min(lentChunkBytes, end - offset)));
+    const { bytesRead } = await handle
+      .read(buffer, 0, buffer.length, offset)
+      .finally(() => recycle(buffer));
     const now = await handle.stat({ bigint: true });
     const actual = fingerprintOf(now);
     const isTouched = options.isExact === true && differInChangeTime(expected, actual);
@@ -74,8 +81,9 @@ export async function* readOpened(
       );
     }
     if (bytesRead === 0) return;
+    const chunk = buffer.subarray(0, bytesRead);
+    yield options.into && isForThread(chunk) ? await checksumOnThread(chunk) : chunk;
     offset += bytesRead;
-    yield buffer.subarray(0, bytesRead);
     if (offset >= end) return;
   }
 }

@@ -98,7 +98,7 @@ class EncryptingStore extends ObjectStore {
     const skipped = wanted.offset % sectorBytes;
     const offset = wanted.offset - skipped;
     const whole = Math.ceil((skipped + wanted.length) / sectorBytes) * sectorBytes;
-    const body = await this.#inner.get(key, { ...wanted, offset, length: whole });
+    const body = await this.#inner.get(key, { ...wanted, offset, length: whole, into: undefined });
     if (body === undefined) return undefined;
     const length = Math.max(0, Math.min(wanted.length, body.length - skipped));
     const stored = completeChunks(body, `Cannot read "${key}"`);

@@ -10,7 +10,6 @@
  */
 import { Readable } from "node:stream";
 import pMap from "p-map";
-import { largeChunks } from "../http/large-chunks.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { isIndexPath, isLogPath, isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
 import { conflictError, requireExpected } from "../conditions.ts";
@@ -236,7 +235,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     let key = original;
     /** Computed only after a failure, because it takes a hash. */
     let replaced: string | undefined;
-    const { size, signal, buffered } = options;
+    const { size, signal, buffered, into } = options;
     let { offset, length, fingerprint } = options;
     let retry: Retry | undefined;
     while (length > 0) {
@@ -247,13 +246,13 @@ export class ObjectFileSystem implements UnderFileSystem {
         // overwrite has the same content, but may have different attributes.
         const isOriginal = key !== replaced && fingerprint === options.fingerprint;
         const onAttributes = isOriginal ? options.onAttributes : undefined;
-        const wanted = { offset, length, fingerprint, size, signal, buffered, onAttributes };
+        const wanted = { offset, length, fingerprint, size, signal, buffered, into, onAttributes };
         const body = await this.#store.get(key, wanted);
         if (body === undefined) return;
         // Pin the version, so that a resumed download reads the same content.
         fingerprint = body.fingerprint;
         length = Math.min(length, body.length);
-        for await (const chunk of buffered ? body.chunks : largeChunks(body.chunks, length)) {
+        for await (const chunk of body.chunks) {
           received += chunk.length;
           offset += chunk.length;
           length -= chunk.length;

@@ -5,14 +5,13 @@
  * The write timeout does not run while a part is sent, because it cannot see the part's progress.
  * Each request has a timeout of its own, which a slow transfer does not trigger.
  */
-import { createHash } from "node:crypto";
-import { setImmediate as nextTurn } from "node:timers/promises";
 import { joinSignals } from "../../lib/abort.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { copyBytes, recycle, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
 import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
 import { refuseIfAborted } from "../errors.ts";
 import { assertLength } from "../paths.ts";
+import { copyOnThread, isForThread } from "../transfers/movers.ts";
 import type { WriteOptions } from "../types.ts";
 import type { UploadMemory } from "./upload-memory.ts";
 
@@ -32,18 +31,8 @@ export function partBytesOf(size: number): number {
  * How long a cancelled upload still waits for the response to its last request; see `withGrace`.
  */
 const graceMs = 5000;
-/** A body of up to this size is hashed in one step, and sent under the write timeout. */
+/** A body of up to this size is sent under the write timeout. */
 const stepBytes = 1024 ** 2;
-
-/** Hashes a part in steps, so that heartbeats do not wait for it. */
-export async function digestOf(algorithm: string, part: Buffer): Promise<Buffer> {
-  const hash = createHash(algorithm);
-  for (let offset = 0; offset < part.length; offset += stepBytes) {
-    hash.update(part.subarray(offset, offset + stepBytes));
-    await nextTurn();
-  }
-  return hash.digest();
-}
 
 /** Pauses the write timeout until `waiting` settles. */
 export function untimed<T>(
@@ -181,7 +170,8 @@ async function* splitIntoParts(
       let taken = 0;
       while (taken < chunk.length) {
         const piece = chunk.subarray(taken, taken + part.length - filled);
-        copyBytes(piece, part, filled);
+        if (isForThread(piece)) await copyOnThread(piece, part.subarray(filled));
+        else copyBytes(piece, part, filled);
         taken += piece.length;
         filled += piece.length;
         if (filled < part.length) continue;

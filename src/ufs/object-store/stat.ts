@@ -230,6 +230,7 @@ async function statByGet(
   const range = {
     offset: 0,
     length: start.length,
+    into: start.into,
     buffered: start.length <= maxBufferedStartBytes,
   };
   const body = await store.get(key, { signal: download.signal, ...range });

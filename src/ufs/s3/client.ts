@@ -3,7 +3,7 @@ import type { S3Client, S3ClientConfig } from "@aws-sdk/client-s3";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
 import { Retries } from "../resilience/retries.ts";
 import { repeatConflictingRequests } from "./conflicts.ts";
-import { connectionsOf } from "./connections.ts";
+import { bulkClientOf, connectionsOf } from "./connections.ts";
 import { sendMd5OnDemand } from "./content-md5.ts";
 import { credentialsOf } from "./credentials.ts";
 import { sendGetsDirectly } from "./direct-gets.ts";
@@ -14,7 +14,7 @@ import {
   payForRequests,
   recognizeMissingKeys,
   reloadRejectedCredentials,
-  hashBodiesInSteps,
+  hashBodiesOnThreads,
   sendExpiresAsText,
   sendMetadataAsUtf8,
   type Sdk,
@@ -59,6 +59,7 @@ export async function clientOf(
   }
   const ca = await loadCaCertificates(caFile, refuse);
   const { settings, session } = await credentialsOf(options, bucketOptions, ca);
+  const bulk = bulkClientOf(ca);
   const config: S3ClientConfig = {
     region: await regionOf(options),
     ...(endpoint === undefined ? {} : { endpoint }),
@@ -70,7 +71,7 @@ export async function clientOf(
     requestChecksumCalculation: "WHEN_REQUIRED",
     responseChecksumValidation: "WHEN_REQUIRED",
     ...connectionsOf(ca),
-    requestHandler: new ControlledHandler(() => connectionsOf(ca).requestHandler),
+    requestHandler: new ControlledHandler(connectionsOf(ca).requestHandler, bulk),
     // See requests.ts for what this demands of callers.
     cacheMiddleware: true,
   };
@@ -86,14 +87,14 @@ export async function clientOf(
   sendMetadataAsUtf8(client);
   sendExpiresAsText(client);
   sendMd5OnDemand(client);
-  hashBodiesInSteps(client);
+  hashBodiesOnThreads(client);
   omitExpectForProxy(client);
   if (bucketOptions.sse !== undefined) {
     encryptObjects(client, bucketOptions);
     encryptPartsOnDemand(client, bucketOptions);
   }
   if (bucketOptions.requesterPays) payForRequests(client);
-  sendGetsDirectly(client, ca, onRequest);
+  sendGetsDirectly(client, { ca, bulk }, onRequest);
   // A session from before a change of the trust policy would pass the trial, and fail an hour later.
   if (isTrial) await session?.renew();
   return client;

@@ -5,7 +5,7 @@
  */
 import type { S3Client } from "@aws-sdk/client-s3";
 import { httpStatusOf } from "../errors.ts";
-import { digestOf } from "../object-store/parts.ts";
+import { digestOf } from "../transfers/movers.ts";
 
 export function sendMd5OnDemand(client: S3Client): void {
   let isDemanded = false;

@@ -1,7 +1,7 @@
 /**
- * Sends the GETs that fetch small objects with undici, past most of the SDK. For each request, the SDK
- * resolves the endpoint's rules and interprets the schemas of all headers. With Node's HTTP client, that
- * is half of all that a worker spends on a small file.
+ * Sends the GETs that fetch file data past most of the SDK. For each request, the SDK resolves the
+ * endpoint's rules and interprets the schemas of all headers. With Node's HTTP client, that is half of
+ * all that a worker spends on a small file. Short ranges use undici, and long ones `BulkClient`.
  *
  * Invariants
  * 1. The SDK decides where requests go, and signs them. A direct GET copies the last one that it has sent.
@@ -13,7 +13,8 @@ import type { GetObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
 import type { Dispatcher } from "undici";
 import { linkAbort } from "../../lib/abort.ts";
 import { createDispatcher } from "../../lib/proxy/dispatcher.ts";
-import { maxSockets } from "../http/bulk-agents.ts";
+import { keepAliveMs } from "../transfers/agents.ts";
+import { type BulkClient, maxSockets } from "../transfers/bulk-client.ts";
 import { connectionTimeoutMs, idleTimeoutMs } from "./connections.ts";
 import { controlOf, type ResponseBody } from "./requests.ts";
 
@@ -38,24 +39,31 @@ interface Template {
 interface Response {
   readonly statusCode: number;
   readonly headers: HeaderValues;
-  readonly chunks: Buffer[];
+  readonly body: ResponseBody;
 }
 
 const commonHeaders = ["host", "user-agent", "x-amz-content-sha256", "x-amz-request-payer"];
-/** S3 closes a connection that has been idle for about 20 s. */
-const keepAliveTimeout = 15_000;
 const metadataPrefix = "x-amz-meta-";
 const maxErrorBytes = 64 * 1024;
 
 /** Applies to the GETs with `RequestControl.directBytes`. Call it after adding the other middleware. */
 export function sendGetsDirectly(
   client: S3Client,
-  ca: string[] | undefined,
+  { ca, bulk }: { ca: string[] | undefined; bulk: BulkClient },
   onRequest?: () => void,
 ) {
   let template: Template | undefined;
   let pool: Promise<Dispatcher> | undefined;
-  const timeouts = { headersTimeout: idleTimeoutMs, bodyTimeout: idleTimeoutMs, keepAliveTimeout };
+  const timeouts = {
+    headersTimeout: idleTimeoutMs,
+    bodyTimeout: idleTimeoutMs,
+    keepAliveTimeout: keepAliveMs,
+  };
+  const createPool = () =>
+    createDispatcher(
+      { connections: maxSockets, ...timeouts },
+      { ca, timeout: connectionTimeoutMs },
+    );
 
   client.middlewareStack.add(
     (next, context) => async (args) => {
@@ -87,20 +95,19 @@ export function sendGetsDirectly(
       const { directBytes, abortSignal } = control;
       if (directBytes === undefined || template === undefined) return next(args);
       const { origin } = template;
-      const request = await signed(template, args.input as GetObjectCommandInput, client);
-      pool ??= createDispatcher(
-        { connections: maxSockets, ...timeouts },
-        { ca, timeout: connectionTimeoutMs },
-      );
-      const dispatcher = await pool;
+      const input = args.input as GetObjectCommandInput;
+      const request = { method: "GET", origin, ...(await signed(template, input, client)) };
+      const dispatcher = control.isBulk === true ? undefined : await (pool ??= createPool());
       abortSignal?.throwIfAborted();
       onRequest?.();
       const limits = { maxBytes: Math.max(directBytes, maxErrorBytes), abortSignal };
-      const response = await send(dispatcher, { origin, ...request }, limits);
+      const response = await (dispatcher === undefined
+        ? bulk.send(request, abortSignal).catch(() => undefined)
+        : send(dispatcher, request, limits));
       if (response?.statusCode === 206) return { response, output: outputOf(response) };
       // The SDK may find that the bucket has moved, and the next success shows where to.
       template = undefined;
-      control.firstResponse = response && { ...response, body: Readable.from(response.chunks) };
+      control.firstResponse = response && { ...response, body: Readable.from(response.body) };
       return next(args);
     },
     { step: "initialize", priority: "low", name: "sendGetsDirectly" },
@@ -141,48 +148,49 @@ async function signed(
 /** Returns undefined if the connection fails, the response is too long, or the signal aborts. */
 function send(
   dispatcher: Dispatcher,
-  request: { origin: string; path: string; headers: HeaderValues },
+  request: { method: string; origin: string; path: string; headers: HeaderValues },
   { maxBytes, abortSignal }: { maxBytes: number; abortSignal: AbortSignal | undefined },
 ): Promise<Response | undefined> {
   let unlink: (() => void) | undefined;
   let response: Response;
+  const chunks: Buffer[] = [];
   let bytes = 0;
   return new Promise((resolve) => {
     const end = (result: Response | undefined) => {
       unlink?.();
       resolve(result);
     };
-    dispatcher.dispatch(
-      { method: "GET", ...request },
-      {
-        onRequestStart(controller) {
-          unlink?.();
-          unlink = linkAbort(abortSignal, controller);
-        },
-        onResponseStart(_, statusCode, headers) {
-          // Proxies sometimes repeat a header.
-          for (const name in headers)
-            if (Array.isArray(headers[name])) headers[name] = headers[name][0];
-          response = { statusCode, headers: headers as HeaderValues, chunks: [] };
-        },
-        onResponseData(controller, chunk) {
-          response.chunks.push(chunk);
-          if ((bytes += chunk.length) > maxBytes) controller.abort(new Error("too long"));
-        },
-        onResponseEnd: () => end(response),
-        onResponseError: () => end(undefined),
+    dispatcher.dispatch(request, {
+      onRequestStart(controller) {
+        unlink?.();
+        unlink = linkAbort(abortSignal, controller);
       },
-    );
+      onResponseStart(_, statusCode, headers) {
+        // Proxies sometimes repeat a header.
+        for (const name in headers)
+          if (Array.isArray(headers[name])) headers[name] = headers[name][0];
+        response = { statusCode, headers: headers as HeaderValues, body: bodyOf(chunks) };
+      },
+      onResponseData(controller, chunk) {
+        chunks.push(chunk);
+        if ((bytes += chunk.length) > maxBytes) controller.abort(new Error("too long"));
+      },
+      onResponseEnd() {
+        response.headers["content-length"] = String(bytes);
+        end(response);
+      },
+      onResponseError: () => end(undefined),
+    });
   });
 }
 
 /** Returns the fields of the SDK's output that describe the content and the file's attributes. */
-function outputOf({ statusCode, headers, chunks }: Response) {
+function outputOf({ statusCode, headers, body }: Response) {
   const Metadata: HeaderValues = {};
   for (const name in headers)
     if (name.startsWith(metadataPrefix))
       Metadata[name.slice(metadataPrefix.length)] = headers[name]!;
-  const modified = headers["last-modified"];
+  const { "last-modified": modified, "content-length": length } = headers;
   return {
     $metadata: { httpStatusCode: statusCode },
     ETag: headers["etag"],
@@ -190,8 +198,8 @@ function outputOf({ statusCode, headers, chunks }: Response) {
     Metadata,
     VersionId: headers["x-amz-version-id"],
     ContentRange: headers["content-range"],
-    ContentLength: chunks.reduce((sum, { length }) => sum + length, 0),
-    Body: bodyOf(chunks),
+    ContentLength: length === undefined ? undefined : Number(length),
+    Body: body,
   };
 }
 

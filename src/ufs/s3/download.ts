@@ -56,8 +56,14 @@ export async function getObject(
   const etag = conditionOf(fingerprint);
   const IfMatch = etag === undefined ? undefined : `"${etag}"`;
   const Range = `bytes=${offset}-${offset + length - 1}`;
-  const directBytes = buffered && etag !== undefined && !acceptsEncodings ? length : undefined;
-  const control = { abortSignal, isShortRead: buffered, directBytes, acceptsEncodings };
+  const directBytes = etag !== undefined && !acceptsEncodings ? length : undefined;
+  const control = {
+    abortSignal,
+    isShortRead: buffered,
+    isBulk: !buffered,
+    directBytes,
+    acceptsEncodings,
+  };
   const input = controlled({ Bucket, Key: key, VersionId, Range, IfMatch }, control);
   const head = await client.send(new sdk.GetObjectCommand(input)).catch((thrown: unknown) => {
     if (httpStatusOf(thrown) === 416) return unsatisfiable(thrown);

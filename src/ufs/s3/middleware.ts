@@ -1,5 +1,4 @@
 /** AWS SDK middleware. */
-import { createHash } from "node:crypto";
 import { Readable } from "node:stream";
 import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
 import { hasCode } from "../../lib/errors.ts";
@@ -9,7 +8,7 @@ import { listObjects } from "./listing.ts";
 import { controlOf } from "./requests.ts";
 import type { StoreClock } from "../object-store/clock.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
-import { shareEventLoop } from "../../lib/event-loop.ts";
+import { digestOf, isForThread } from "../transfers/movers.ts";
 import { proxyChooserOf } from "../../lib/proxy/settings.ts";
 
 const requestPayerHeader = "x-amz-request-payer";
@@ -246,24 +245,16 @@ export function sendMetadataAsUtf8(client: S3Client): void {
   );
 }
 
-const hashStepBytes = 1024 * 1024;
-
 /**
- * Computes the hash that a request's signature covers in steps. The SDK would hash a whole part at
- * once, and again for each retry, while the worker's heartbeats wait.
+ * Computes the hash that a request's signature covers on a data thread. The SDK would hash a whole part
+ * on the main thread, and again for each retry, while the worker's heartbeats wait.
  */
-export function hashBodiesInSteps(client: S3Client): void {
+export function hashBodiesOnThreads(client: S3Client): void {
   client.middlewareStack.add(
     (next) => async (args) => {
       const { body, headers } = args.request as { body: unknown; headers: Record<string, string> };
-      if (body instanceof Uint8Array && body.length > hashStepBytes) {
-        const hash = createHash("sha256");
-        for (let at = 0; at < body.length; at += hashStepBytes) {
-          await shareEventLoop(hashStepBytes);
-          hash.update(body.subarray(at, at + hashStepBytes));
-        }
-        headers["x-amz-content-sha256"] = hash.digest("hex");
-      }
+      if (isForThread(body))
+        headers["x-amz-content-sha256"] = (await digestOf("sha256", body)).toString("hex");
       return await next(args);
     },
     { step: "build", priority: "low" },

@@ -9,12 +9,14 @@
 import { pipeline, Readable, Transform } from "node:stream";
 import type { S3Client } from "@aws-sdk/client-s3";
 import { NodeHttpHandler, type NodeHttpHandlerOptions } from "@smithy/node-http-handler";
+import { buildQueryString } from "@smithy/core/protocols";
 import { linkAbort } from "../../lib/abort.ts";
 import { WeirError } from "../../lib/errors.ts";
+import type { BulkClient } from "../transfers/bulk-client.ts";
+import { isForThread } from "../transfers/movers.ts";
 
 /** A short response is held in memory, so this bounds the memory if a server ignores a range. */
 const maxShortBytes = 64 * 1024 ** 2;
-const maxWriteBytes = 256 * 1024 ** 2;
 const emptyDocument = Buffer.from("<Result/>");
 
 export interface Connection {
@@ -30,8 +32,10 @@ export type ResponseBody = AsyncIterable<Uint8Array> & Partial<Pick<Readable, "d
 
 export interface RequestControl {
   readonly abortSignal?: AbortSignal | undefined;
-  /** The response is short. Such requests have their own connections, which no download can hold. */
+  /** The response is short, and is held in memory. */
   readonly isShortRead?: boolean;
+  /** The response is a large download. */
+  readonly isBulk?: boolean;
   /** Sends `Accept-Encoding`. See download.ts. */
   readonly acceptsEncodings?: boolean;
   /** Throws to prevent an attempt. */
@@ -114,14 +118,13 @@ export function controlRequests(client: S3Client, onRequest?: () => void): void 
   );
 }
 
-/** The SDK's HTTP handler, with the signals of `controlled` and a second pool for short reads. */
+/** The SDK's HTTP handler, with the signals of `controlled`. It leaves file data to `bulk`. */
 export class ControlledHandler extends NodeHttpHandler {
-  readonly #shortReads: NodeHttpHandler;
+  readonly #bulk: BulkClient;
 
-  /** @param settings Returns the settings of one pool, with agents of its own */
-  constructor(settings: () => NodeHttpHandlerOptions) {
-    super(settings());
-    this.#shortReads = new NodeHttpHandler(settings());
+  constructor(settings: NodeHttpHandlerOptions, bulk: BulkClient) {
+    super(settings);
+    this.#bulk = bulk;
   }
 
   override async handle(
@@ -133,13 +136,22 @@ export class ControlledHandler extends NodeHttpHandler {
     if (firstResponse !== undefined) return { response: firstResponse };
     // The header is not signed, because Google's front end changes it.
     if (control.acceptsEncodings === true) request.headers["accept-encoding"] = "gzip, br, zstd";
-    // A part of a huge object has up to 5 GiB, but TLS takes less than 2 GiB in one write.
-    const body: unknown = request.body;
-    if (body instanceof Uint8Array && body.length > maxWriteBytes)
-      request.body = Readable.from(slicesOf(body));
     const options = abortSignal === undefined ? given : { abortSignal };
-    if (!isShortRead) return super.handle(request, options);
-    const { response } = await this.#shortReads.handle(request, options);
+    const content: unknown = request.body;
+    if (control.isBulk === true || isForThread(content)) {
+      const { method, protocol, hostname, port, path, headers } = request;
+      const query = buildQueryString(request.query);
+      const sent = {
+        method,
+        origin: `${protocol}//${hostname}${port === undefined ? "" : `:${port}`}`,
+        path: query === "" ? path : `${path}?${query}`,
+        headers,
+        body: isForThread(content) ? [content] : [],
+      };
+      return { response: await this.#bulk.send(sent, options?.abortSignal as AbortSignal) };
+    }
+    const { response } = await super.handle(request, options);
+    if (!isShortRead) return { response };
     const isBounded = Number(response.headers["content-length"]) <= maxShortBytes;
     if (!isBounded) response.body = limited(response.body as Readable);
     if (onDocument === undefined || response.statusCode >= 300) return { response };
@@ -152,14 +164,9 @@ export class ControlledHandler extends NodeHttpHandler {
   }
 
   override destroy(): void {
-    this.#shortReads.destroy();
+    this.#bulk.close();
     super.destroy();
   }
-}
-
-function* slicesOf(body: Uint8Array): Generator<Uint8Array> {
-  for (let at = 0; at < body.length; at += maxWriteBytes)
-    yield body.subarray(at, at + maxWriteBytes);
 }
 
 /** Returns a stream of `body` that fails after `maxShortBytes`. */

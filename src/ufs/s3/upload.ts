@@ -8,7 +8,6 @@ import { hasCode } from "../../lib/errors.ts";
 import { isRefusal } from "../../lib/ufs-failures.ts";
 import { isNoSuchObject, refuseIfAborted, s3Error } from "../errors.ts";
 import {
-  digestOf,
   type PartOptions,
   runParts,
   sendParts,
@@ -18,6 +17,7 @@ import {
 } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import { fingerprintOf } from "../object-store/responses.ts";
+import { digestOf } from "../transfers/movers.ts";
 import type { ByteRange, Unchanged } from "../types.ts";
 import type { Assumed, Condition, Fence } from "./fence.ts";
 import type { Sdk } from "./middleware.ts";

@@ -21,6 +21,7 @@ import {
 import { escapedName } from "../http/names.ts";
 import { latin1Of, splitPath } from "../paths.ts";
 import { checkedRange } from "../ranged-reads.ts";
+import type { ReadOptions } from "../types.ts";
 import { notePage } from "../resilience/progress.ts";
 
 export interface FileStatus {
@@ -167,13 +168,19 @@ export class WebHdfs {
    */
   async open(
     path: string,
-    { offset, length, size }: Readonly<Record<"offset" | "length" | "size", number>>,
+    wanted: ReadOptions & { readonly size: number },
     confirm: () => Promise<void>,
     operation: string,
     signal?: AbortSignal,
   ): Promise<AsyncIterable<Uint8Array>> {
+    const { offset, length, size } = wanted;
     const url = this.#urlOf(path, { op: "OPEN", offset, length });
-    const request = { url, headers: { "accept-encoding": "identity" }, signal };
+    const request = {
+      url,
+      headers: { "accept-encoding": "identity" },
+      signal,
+      isBulk: !wanted.buffered,
+    };
     const response = await this.#http.follow({ method: "GET", ...request }, operation);
     await requireSuccess(response, operation, "Unavailable").catch((thrown: unknown) => {
       // One file's missing blocks must not make the whole mount unavailable.
@@ -195,7 +202,7 @@ export class WebHdfs {
       body,
       discard: () => discard(response),
     };
-    return checkedRange({ offset, length, size }, sent, operation)!.chunks;
+    return checkedRange(wanted, sent, operation)!.chunks;
   }
 
   /** Creates a file and its parents. The namenode redirects the upload to a datanode. */

@@ -175,7 +175,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const operation = cannot(this, "read", path);
-    const { signal } = options;
+    const { signal, buffered, into } = options;
     let { offset, length, fingerprint } = options;
     for (let retry: Retry | undefined; length > 0;) {
       refuseIfAborted(signal, operation);
@@ -188,7 +188,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
           if (fingerprintIfAny(await this.#hdfs.status(place, operation)) !== fingerprintOf(status))
             throw new WeirError("Unavailable", `${operation}: the file keeps being replaced`);
         };
-        const range = { offset, length, size: status.length };
+        const range = { offset, length, size: status.length, buffered, into };
         for await (const piece of await this.#hdfs.open(place, range, confirm, operation, signal)) {
           fingerprint = fingerprintOf(status);
           received += piece.length;
@@ -607,7 +607,8 @@ async function* counted(
     refuseIfAborted(signal, operation);
     given += chunk.length;
     if (given > size) assertLength(given, size, operation);
-    yield chunk;
+    // The request reads ahead, and the source may reuse shared memory.
+    yield chunk.buffer instanceof SharedArrayBuffer ? Buffer.from(chunk) : chunk;
   }
   assertLength(given, size, operation);
 }

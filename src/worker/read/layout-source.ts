@@ -3,25 +3,29 @@
  * service first, which asks a stripe's owner on a miss, and then the holders.
  */
 import { hole, type Layout, readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
-import type { BlockClient, BlockRead } from "../../blocks/types.ts";
+import { type BlockClient, type BlockRead, minThreadBytes } from "../../blocks/types.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId, WriteId } from "../../lib/ids.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
 import { type AskForLayout, laterPage, layoutPages } from "./layout-pages.ts";
-import type { Others } from "../ufs-load/block-loader.ts";
+import type { Others } from "../ufs-load/miss.ts";
 import { ObjectPieces, type Outcome, pieceBytes } from "./object-pieces.ts";
+import { type OwnRead, PieceMemory } from "./piece-memory.ts";
 import { shareEventLoop } from "../../lib/event-loop.ts";
+import { isForThread } from "../../ufs/transfers/movers.ts";
 import type { ByteRange } from "../../ufs/types.ts";
 
 export interface LayoutSourceOptions {
   /** Reads through this worker's block service. */
-  readonly read: (request: BlockRead, signal: AbortSignal) => AsyncIterable<Uint8Array>;
+  readonly read: OwnRead;
   readonly client: BlockClient;
   readonly worker: () => WorkerId | undefined;
   /** Fetches further pages of a partial layout. */
   readonly ask: AskForLayout;
+  /** Receives large pieces. Each is then valid only until the next one is requested. */
+  readonly memory?: PieceMemory;
 }
 
 /**
@@ -36,21 +40,25 @@ const gatheredBytes = 256 * 1024;
  * Reads a whole file, given the first page of its layout. To salvage a damaged file, set `lost` to
  * the id of the write whose data is lost. Its unreadable bytes are then returned as zeros.
  * With `readObject`, the ranges of the UFS object come from there instead of any cache. Otherwise,
- * the sorted ranges `omitted` of the first page are skipped.
+ * the sorted ranges `omitted` of the first page are skipped. With `isLent`, data threads read large
+ * chunks into shared memory, where each is valid only until the next one is requested.
  * @throws WeirError as `readLayout`; `Stale` if the file's version changes between layout pages
  */
-export function readWholeFile(
+export async function* readWholeFile(
   layout: FileLayout,
   options: LayoutSourceOptions,
   signal: AbortSignal,
   lost?: WriteId,
   omitted: readonly ByteRange[] = [],
   readObject?: ReadObject,
+  isLent = false,
 ): AsyncIterable<Uint8Array> {
-  return coalesce(
+  using memory = isLent ? new PieceMemory() : undefined;
+  const sources = memory ? { ...options, memory } : options;
+  yield* coalesce(
     readObject === undefined
-      ? readPages(layout, options, signal, lost, omitted)
-      : readUncached(layout, options, signal, readObject),
+      ? readPages(layout, sources, signal, lost, omitted)
+      : readUncached(layout, sources, signal, readObject),
   );
 }
 
@@ -122,7 +130,7 @@ async function* coalesce(source: AsyncIterable<Uint8Array>): AsyncIterable<Uint8
   let smallBytes = 0;
   for await (const piece of source) {
     // The consumer may hash the data, and holes are read without any I/O.
-    await shareEventLoop(piece.length);
+    if (!isForThread(piece)) await shareEventLoop(piece.length);
     const isSmall = piece.length < unitBytes;
     if (isSmall) {
       small.push(piece);
@@ -204,7 +212,10 @@ export async function* readRangeOf(
       // If the object has changed or is gone, the cache may still have just these bytes.
       if (early !== undefined && !hasCode(early.error, "Stale", "NotFound")) return bytesOf(early);
       if (length >= unitBytes) {
-        return here({ ...base, offset, length: Math.min(length, pieceBytes) });
+        const piece = { ...base, offset, length: Math.min(length, pieceBytes) };
+        const { memory, read } = options;
+        if (memory === undefined || length < minThreadBytes) return here(piece);
+        return bytesOf(await memory.fill(piece, read, signal));
       }
       const start = offset - (offset % unitBytes);
       const name = `${block}.${start}`;
@@ -238,7 +249,7 @@ async function readHere(
   const parts: Uint8Array[] = [];
   try {
     for await (const part of read(request, signal)) parts.push(part);
-    return { bytes: Buffer.concat(parts) };
+    return { bytes: parts.length === 1 ? parts[0]! : Buffer.concat(parts) };
   } catch (error) {
     return { bytes: Buffer.concat(parts), error };
   }
@@ -261,5 +272,9 @@ export function readReplicas(
     blockSizeBytes: length,
     segments: [{ fileOffset: 0, length, block, locations }],
   };
-  return (range, signal) => readLayout(layout, range, { client, signal, cache: false });
+  return (range, signal, { into } = {}) => {
+    const read: BlockClient["read"] = (worker, request, control) =>
+      client.read(worker, request, { ...control, ...{ into } });
+    return readLayout(layout, range, { client: { read }, signal, cache: false });
+  };
 }

@@ -32,13 +32,19 @@ interface Place {
   readonly position: number;
 }
 
+/** Lends units of a block that is in shared memory. They start at `position` of the block. */
+export type Lender<S> = (
+  units: { readonly position: number; readonly length: number },
+  send: (source: Uint8Array) => Promise<S>,
+) => Promise<S>;
+
 /**
  * Sends bytes [from, to) of a block. In a stripe, they may continue into later pages. Returns the
  * offset that it reached: it stops at any failure, which a verified read then finds or avoids.
  */
 export async function* sendRanges<S extends Sent>(
   sender: StoredSender<S>,
-  place: Place,
+  place: Place | Lender<S>,
   block: BlockInfo,
   { from, to }: { readonly from: number; readonly to: number },
 ): AsyncGenerator<S, number> {
@@ -52,8 +58,11 @@ export async function* sendRanges<S extends Sent>(
     const crcs = [...block.crcs.subarray(start / unitBytes, endUnit)];
     const send = (source: StoredRange["source"]) =>
       sender.send({ source, length, crcs, from: at - start, to: stop - start });
-    const units = { position: place.position + start, length };
-    const sent = await withSource(place, units, sender.maxThreads, send).catch(() => undefined);
+    const sending =
+      typeof place === "function"
+        ? place({ position: start, length }, send)
+        : withSource(place, { position: place.position + start, length }, sender.maxThreads, send);
+    const sent = await sending.catch(() => undefined);
     if (sent === undefined) break;
     yield sent;
     at = stop;

@@ -7,7 +7,7 @@ import { hasCode } from "../../lib/errors.ts";
 import { bulkLoadConcurrency } from "../../rpc/protocol/bulk-reads.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { ReadAttributes, UfsTimestamp } from "../../ufs/types.ts";
-import type { Others } from "../ufs-load/block-loader.ts";
+import type { Others } from "../ufs-load/miss.ts";
 import type { CopyOptions } from "./replicate-task.ts";
 import type { CompactOptions } from "./rewrite-task.ts";
 import type { Rights } from "../../rpc/inode-rules/rights.ts";

@@ -7,7 +7,9 @@ import { threadCredentials } from "../../blocks/threads/security.ts";
 import { checksummedBytes } from "../../lib/codec/crc32.ts";
 import { serveThread } from "../../lib/threads/pool.ts";
 import type { WorkerId } from "../../lib/ids.ts";
+import { type Incoming, transferFunctions } from "../../ufs/transfers/functions.ts";
 import { openBatchingSink } from "./batching-sink.ts";
+import { peerReader } from "./peer-reads.ts";
 import { writeReceiver } from "./receive-write.ts";
 import type { MainFunctions, ThreadFunctions, ThreadSettings } from "./functions.ts";
 
@@ -29,6 +31,8 @@ serveThread<ThreadSettings, MainFunctions>(({ settings, main, logger }): ThreadF
     security: credentials && { credentials, login: (peer) => main.call("peerLogin", peer) },
   });
   const writes = writeReceiver(connection, peers, logger);
+  const streams = new Map<number, Incoming>();
+  const readPeer = peerReader(peers, logger);
   let reportedBytes = 0;
   let reportedMs = 0;
   const report = (): number => {
@@ -39,6 +43,11 @@ serveThread<ThreadSettings, MainFunctions>(({ settings, main, logger }): ThreadF
     return busyMs;
   };
   return {
+    ...transferFunctions(streams),
+    readPeer: (id, transfer) => {
+      servers.set(transfer.worker, transfer.server);
+      streams.set(id, readPeer(transfer));
+    },
     revoke: (ids) => credentials?.revocations.add(ids),
     send: async (range, destination) => {
       await connection.ready(connectTimeoutMs);

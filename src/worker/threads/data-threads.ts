@@ -10,6 +10,7 @@ import { forwardRevocations, trustOf } from "../../blocks/threads/security.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { memoryFor } from "../../lib/memory/limit.ts";
 import { type PoolThread, ThreadPool } from "../../lib/threads/pool.ts";
+import { moveTransfersTo } from "../../ufs/transfers/movers.ts";
 import type { MainFunctions, ThreadFunctions, ThreadSettings } from "./functions.ts";
 import { sharedBufferBytes, SharedBuffers } from "./shared-buffers.ts";
 import { ThreadedWrite } from "./threaded-write.ts";
@@ -36,6 +37,7 @@ export class DataThreads implements ServerThreads {
   movedBytes = 0;
   readonly #checksummedBytes = new BigUint64Array(new SharedArrayBuffer(8));
   readonly #closing = new AbortController();
+  readonly #stopTransfers: () => void;
   readonly #stopForwarding: (() => void) | undefined;
   /** The number of reads in flight, since when there has been one, and the total before. */
   readonly #busy = { count: 0, sinceMs: 0, totalMs: 0 };
@@ -74,6 +76,7 @@ export class DataThreads implements ServerThreads {
     const module = "worker/threads/data-thread";
     this.maxThreads = maxThreads;
     this.pool = new ThreadPool({ module, maxThreads, settings, functions, logger });
+    this.#stopTransfers = moveTransfersTo(this.pool);
     this.#stopForwarding = security && forwardRevocations(security.credentials, this.pool);
   }
 
@@ -123,6 +126,7 @@ export class DataThreads implements ServerThreads {
 
   close(): Promise<void> {
     this.#closing.abort();
+    this.#stopTransfers();
     this.#stopForwarding?.();
     return this.pool.close();
   }

@@ -7,6 +7,8 @@ import type { WorkerId } from "../../lib/ids.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import type { FlushOptions } from "../../blocks/types.ts";
 import type { NatsLogin } from "../../security/nats-logins/account.ts";
+import type { TransferFunctions } from "../../ufs/transfers/functions.ts";
+import type { PeerTransfer } from "./peer-reads.ts";
 
 export interface ThreadSettings {
   /** The client name shown in the NATS servers' monitoring. */
@@ -45,7 +47,9 @@ export interface Batch {
   readonly busyMs: number;
 }
 
-export interface ThreadFunctions extends RevocationFunctions {
+export interface ThreadFunctions extends RevocationFunctions, TransferFunctions {
+  /** Opens a read from another worker as the stream `id`. */
+  readPeer(id: number, transfer: PeerTransfer): void;
   /** Runs `sendParts`, and waits until the NATS server has the chunks. */
   send(parts: readonly Part[], destination: Destination): Promise<void>;
   /** Waits for the connection to the worker's own server. */

@@ -23,9 +23,9 @@ import type {
   UnderFileSystem,
 } from "../../ufs/types.ts";
 import { Fetch } from "./fetch.ts";
+import { readMemory } from "./memory.ts";
 
-/** Beyond this, lookups fetch only attributes. Each download counts as at least `minBytes`. */
-const maxBytes = 64 * 1024 ** 2;
+/** Each download counts as at least this much. */
 const minBytes = 16 * 1024;
 const keepMs = 20_000;
 const sweepMs = 1000;
@@ -66,6 +66,8 @@ export class EarlyReads {
   /** Oldest first. */
   readonly #kept = new Map<string, Kept>();
   #keptBytes = 0;
+  /** Beyond this, lookups fetch only attributes. */
+  readonly #maxBytes = readMemory("earlyReads");
   #cancelSweep: (() => void) | undefined;
   /** The files that were looked up without a range, until their first read. */
   readonly #unread = lru<string, { size: number; number: number }>(4096);
@@ -88,12 +90,16 @@ export class EarlyReads {
     const habit = this.#habitOf(at);
     const guess = habit !== undefined && habit.credit >= credits.needed ? habit.length : 0;
     const length = Math.min(this.#firstStripeBytes, wanted.length ?? guess);
-    const isFetched = length > 0 && this.#keptBytes < maxBytes;
-    const take = (start: FileStart) => this.#keep(at, start);
+    const isFetched = length > 0 && this.#keptBytes < this.#maxBytes;
+    let fetch: Fetch | undefined;
+    const isShared = length > shortEarlyReadBytes;
+    const take = (start: FileStart) =>
+      this.#keep(at, start, (fetch = new Fetch(0, start.length, isShared)));
+    const into = isShared ? (offset: number) => fetch!.memoryAt(offset) : undefined;
     const stat = await at.ufs.stat(
       at.path,
       hint,
-      isFetched ? { length, take, onProperties } : undefined,
+      isFetched ? { length, take, into, onProperties } : undefined,
     );
     if (wanted.length === undefined && stat?.kind === "file") {
       this.#unread.set(keyOf(at), { size: stat.size, number: ++this.#lookups });
@@ -116,10 +122,8 @@ export class EarlyReads {
     if (read.offset >= kept.length) return undefined;
     const [{ fetch }, to] = [kept, Math.min(end, kept.length)];
     await fetch.until(() => fetch.end >= to || fetch.state === "over", read.signal);
-    if (fetch.end < to) return undefined;
-    const isOneChunk = read.offset === 0 && fetch.chunks[0]?.length === to;
-    const bytes = isOneChunk ? fetch.chunks[0]! : Buffer.allocUnsafeSlow(to - read.offset);
-    if (!isOneChunk) fetch.copy(bytes, read.offset);
+    if (fetch.end < to || fetch.isReleased) return undefined;
+    const bytes = fetch.slice(read.offset, to);
     kept.unreadBytes -= bytes.length;
     const isDone = kept.unreadBytes <= 0 && fetch.end >= kept.length;
     if (isDone && this.#kept.get(key) === kept) this.#remove(key);
@@ -151,14 +155,13 @@ export class EarlyReads {
     });
   }
 
-  #keep(at: MountedPath, start: FileStart): void {
+  #keep(at: MountedPath, start: FileStart, fetch: Fetch): void {
     const { stat, length, cancel } = start;
     // The sizes of concurrent downloads were not known when they started.
-    if (this.#keptBytes >= 2 * maxBytes) {
+    if (this.#keptBytes >= 2 * this.#maxBytes) {
       cancel();
       return;
     }
-    const fetch = new Fetch(0, length);
     fill(fetch, start).catch(() => undefined);
     const untilMs = this.#clock.monotonicMs() + keepMs;
     this.#remove(keyOf(at))?.cancel();
@@ -188,6 +191,7 @@ export class EarlyReads {
   #remove(key: string): Kept | undefined {
     const kept = this.#kept.get(key);
     if (this.#kept.delete(key)) this.#keptBytes -= Math.max(minBytes, kept!.length);
+    kept?.fetch.release();
     return kept;
   }
 }

@@ -6,15 +6,15 @@ import { LRUCache } from "lru-cache";
 import { pageBytes } from "../../blocks/pages.ts";
 import { deleteFromSet } from "../../lib/collections/groups.ts";
 import type { Fetch } from "./fetch.ts";
+import { readMemory } from "./memory.ts";
 
-const maxRetainedBytes = 64 * 1024 * 1024;
 const retainMs = 30_000;
 
 export class FetchTable {
   readonly #byStripe = new Map<string, Set<Fetch>>();
   /** The stripe of each finished fetch. */
   readonly #retained = new LRUCache<Fetch, string>({
-    maxSize: maxRetainedBytes,
+    maxSize: readMemory("retained"),
     sizeCalculation: (_, { from, to }) => Math.max(pageBytes, to - from),
     ttl: retainMs,
     ttlAutopurge: true,
@@ -39,8 +39,7 @@ export class FetchTable {
 
   remove(stripe: string, fetch: Fetch): void {
     deleteFromSet(this.#byStripe, stripe, fetch);
-    // Slow readers continue from the disk, so that they tie up no more than a page.
-    if (fetch.to - fetch.from > pageBytes) fetch.release();
+    fetch.release();
   }
 
   /** Postpones the removal of a fetch that has all its bytes. */

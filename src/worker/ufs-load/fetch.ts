@@ -1,17 +1,21 @@
-/** Fetches of adjacent pages, and the queue that bounds their memory. */
+/**
+ * A fetch of adjacent pages. A long one has one buffer of shared memory: a data thread receives into it,
+ * libuv's threads store it, and data threads send it to remote readers.
+ *
+ * Invariant: nobody keeps a view of that buffer, except between `retain` and `recycle`.
+ */
 import { setMaxListeners } from "node:events";
-import { recycle } from "../../lib/memory/buffer-pool.ts";
+import { BlockChecksums } from "../../blocks/block-checksums.ts";
 import { pageBytes } from "../../blocks/pages.ts";
-import type { Demand, Sent } from "../../blocks/types.ts";
-import type { WeirError } from "../../lib/errors.ts";
-import type { InodeId, MountId } from "../../lib/ids.ts";
+import {
+  chunkChecksumsOf,
+  partOf,
+  rememberChunkChecksums,
+} from "../../lib/codec/chunk-checksums.ts";
+import { WeirError } from "../../lib/errors.ts";
+import { copyBytes, recycle, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
 import type { MissReason } from "../eviction/cache-uses.ts";
-
-const MiB = 1024 * 1024;
-/** A small fetch counts as this much, which limits the number of requests. */
-const minBytes = MiB;
-/** The largest chunk that is copied out of a fetch. */
-const pieceBytes = 512 * 1024;
+import { UfsTime } from "./ufs-time.ts";
 
 /**
  * The longest chain of other workers' fetches that a miss may wait for: none, the owner's, or a
@@ -34,7 +38,10 @@ export class Fetch {
   isPastPeers = false;
   /** Nobody waits for the bytes yet. */
   isBackground = false;
-  chunks: Uint8Array[] = [];
+  readonly ufsTime = new UfsTime();
+  /** A short fetch has ordinary memory instead, which its readers may keep. */
+  readonly isShared: boolean;
+  isReleased = false;
   /** The block offset up to which bytes have arrived. */
   end: number;
   /** `fetched` means that the UFS has confirmed the version; `over`, that storing has ended too. */
@@ -42,9 +49,13 @@ export class Fetch {
   /** Why the bytes did not arrive, and why they were not stored. */
   failure: WeirError | undefined;
   refusal: WeirError | undefined;
+  /** It is taken only when the first bytes are due, because a fetch may be queued for long. */
+  #memory: Uint8Array | undefined;
+  readonly #checksums = new BlockChecksums();
   readonly #waiting = new Set<() => void>();
 
-  constructor(from: number, to: number) {
+  constructor(from: number, to: number, isShared = to - from > pageBytes) {
+    this.isShared = isShared;
     this.from = from;
     this.to = to;
     this.end = from;
@@ -59,19 +70,45 @@ export class Fetch {
     return true;
   }
 
+  /** Returns the memory from block offset `offset` on. See `ChunkMemory`. */
+  readonly memoryAt = (offset: number): Uint8Array => {
+    if (this.isReleased) throw new WeirError("Cancelled", "Cannot continue a fetch: it has ended");
+    const length = this.to - this.from;
+    this.#memory ??= this.isShared ? sharedBuffer(length) : Buffer.allocUnsafeSlow(length);
+    return this.#memory.subarray(offset - this.from);
+  };
+
+  /** Takes over the next chunk, which may already lie in its place. */
   add(chunk: Uint8Array): void {
-    this.chunks.push(chunk);
+    this.#checksums.add(chunk);
+    if (!this.isShared && chunk.length === this.to - this.from) this.#memory = chunk;
+    else if (chunk.buffer !== this.#memory?.buffer) {
+      copyBytes(chunk, this.memoryAt(this.end));
+      recycle(chunk);
+    }
     this.end += chunk.length;
     this.wake();
   }
 
-  /** Gives up the bytes. Readers have only copies of them. */
+  /** Returns the bytes that have arrived, with their cached checksums. */
+  bytes(): Uint8Array {
+    const bytes = this.memoryAt(this.from).subarray(0, this.end - this.from);
+    rememberChunkChecksums(bytes, this.#checksums.info().crcs);
+    return bytes;
+  }
+
+  /** Returns bytes [from, to) of the block for the caller to keep. `spare` may be used for a copy. */
+  slice(from: number, to: number, spare?: Uint8Array): Uint8Array {
+    const part = partOf(this.bytes(), from - this.from, to - this.from);
+    return this.isShared ? copyOf(part, from, spare) : part;
+  }
+
+  /** Gives up shared memory. Slow readers continue from the disk, so that they tie up no more than a page. */
   release(): void {
-    const { chunks } = this;
-    this.chunks = [];
-    // A write that has timed out may still read them.
-    if (this.refusal !== undefined) return;
-    for (const chunk of chunks) recycle(chunk);
+    if (!this.isShared || this.isReleased) return;
+    this.isReleased = true;
+    if (this.#memory !== undefined) recycle(this.#memory);
+    this.#memory = undefined;
   }
 
   wake(): void {
@@ -81,6 +118,7 @@ export class Fetch {
   /** Waits for a condition on this fetch. Rejects if the fetch fails first, or `signal` aborts. */
   async until(isMet: () => boolean, signal: AbortSignal): Promise<void> {
     if (!isMet() && this.failure === undefined && !signal.aborted) {
+      const noteWait = this.ufsTime.observe(signal);
       await new Promise<void>((resolve) => {
         const wake = (): void => {
           if (!isMet() && this.failure === undefined && !signal.aborted) return;
@@ -93,144 +131,17 @@ export class Fetch {
         setMaxListeners(0, signal);
         signal.addEventListener("abort", wake);
       });
+      noteWait();
     }
     signal.throwIfAborted();
     if (this.failure !== undefined) throw this.failure;
   }
-
-  /** Fills `target` with the bytes at `from`, so that a stalled reader keeps no chunks alive. */
-  copy(target: Uint8Array, from: number): void {
-    const to = from + target.length;
-    let at = this.from;
-    for (const chunk of this.chunks) {
-      if (at >= to) break;
-      const start = Math.max(from, at);
-      if (at + chunk.length > from) target.set(chunk.subarray(start - at, to - at), start - from);
-      at += chunk.length;
-    }
-  }
 }
 
-/** Yields bytes [from, to) of a block as they arrive. Ends early if the fetch releases them. */
-export async function* follow(
-  fetch: Fetch,
-  { from, to }: { readonly from: number; readonly to: number },
-  signal: AbortSignal,
-  demand?: Demand<Sent>,
-): AsyncIterable<Uint8Array> {
-  fetch.join(signal);
-  let buffer = Buffer.alloc(0);
-  for (let at = from; at < to;) {
-    // A UFS sends small chunks, and each piece costs a message.
-    await fetch.until(
-      () => fetch.end >= Math.min(to, at + pageBytes) || fetch.state === "over",
-      signal,
-    );
-    const max = Math.min(pieceBytes, (await demand?.()) ?? pieceBytes);
-    if (fetch.chunks.length === 0) return;
-    const length = Math.min(to, fetch.end, at + max) - at;
-    // With `demand`, the reader is done with a piece when it asks for the next one.
-    if (demand === undefined || buffer.length < length) buffer = Buffer.allocUnsafeSlow(length);
-    const piece = buffer.subarray(0, length);
-    fetch.copy(piece, at);
-    at += piece.length;
-    yield piece;
-  }
-}
-
-/** The waiting fetches of each file. Files take turns, so a scan does not delay a small read. */
-type Waiting = Map<
-  InodeId,
-  { readonly bytes: number; readonly sharedBytes: number; readonly start: () => void }[]
->;
-
-interface Mount {
-  usedBytes: number;
-  readonly demanded: Waiting;
-  readonly background: Waiting;
-}
-
-interface Request {
-  readonly mountId: MountId;
-  readonly inode: InodeId;
-  readonly length: number;
-  readonly isBackground: boolean;
-}
-
-/** Background fetches go last, and leave half of the memory and requests free for readers. */
-export class FetchQueue {
-  readonly #mounts = new Map<MountId, Mount>();
-  readonly #maxBytes: number;
-  readonly #isLimited: (mount: MountId) => boolean;
-  #usedBytes = 0;
-
-  /**
-   * One UFS gets only half of `maxBytes`, so that a slow one cannot stall the rest. A mount with rate
-   * limits has its half to itself: its fetches mostly wait, and use no memory meanwhile.
-   */
-  constructor(maxBytes: number, isLimited: (mount: MountId) => boolean = () => false) {
-    this.#isLimited = isLimited;
-    this.#maxBytes = maxBytes;
-  }
-
-  /** Runs `work` when there is memory for `length` bytes. A UFS can always run one fetch. */
-  async run(
-    { mountId, inode, length, isBackground }: Request,
-    work: () => Promise<void>,
-  ): Promise<void> {
-    const bytes = Math.max(minBytes, length);
-    const sharedBytes = this.#isLimited(mountId) ? 0 : bytes;
-    const mount: Mount = this.#mounts.get(mountId) ?? {
-      usedBytes: 0,
-      demanded: new Map(),
-      background: new Map(),
-    };
-    this.#mounts.set(mountId, mount);
-    await new Promise<void>((start) => {
-      const files = isBackground ? mount.background : mount.demanded;
-      const waiting = files.get(inode) ?? [];
-      files.set(inode, waiting);
-      waiting.push({ bytes, sharedBytes, start });
-      this.#serve(mount);
-    });
-    try {
-      await work();
-    } finally {
-      this.#usedBytes -= sharedBytes;
-      mount.usedBytes -= bytes;
-      const neediest = [...this.#mounts.values()].sort((a, b) => a.usedBytes - b.usedBytes);
-      for (const each of neediest) this.#serve(each);
-      if (mount.usedBytes === 0) this.#mounts.delete(mountId);
-    }
-  }
-
-  /** Gives the queued background fetches of a file the priority of a read. */
-  promote(mountId: MountId, inode: InodeId): void {
-    const mount = this.#mounts.get(mountId);
-    const waiting = mount?.background.get(inode);
-    if (mount === undefined || waiting === undefined) return;
-    mount.background.delete(inode);
-    mount.demanded.set(inode, [...(mount.demanded.get(inode) ?? []), ...waiting]);
-    this.#serve(mount);
-  }
-
-  #serve(mount: Mount): void {
-    this.#start(mount, mount.demanded, this.#maxBytes);
-    if (mount.demanded.size === 0) this.#start(mount, mount.background, this.#maxBytes / 2);
-  }
-
-  #start(mount: Mount, files: Waiting, maxBytes: number): void {
-    for (const [inode, waiting] of files) {
-      const { bytes, sharedBytes, start } = waiting[0]!;
-      const fits =
-        mount.usedBytes + bytes <= maxBytes / 2 && this.#usedBytes + sharedBytes <= maxBytes;
-      if (!fits && mount.usedBytes > 0) return;
-      this.#usedBytes += sharedBytes;
-      mount.usedBytes += bytes;
-      waiting.shift();
-      files.delete(inode);
-      if (waiting.length > 0) files.set(inode, waiting);
-      start();
-    }
-  }
+/** Copies a chunk that lies at `position` of its block, with its checksums. */
+function copyOf(chunk: Uint8Array, position: number, spare: Uint8Array | undefined): Uint8Array {
+  const copy = spare?.subarray(0, chunk.length) ?? Buffer.allocUnsafeSlow(chunk.length);
+  copyBytes(chunk, copy);
+  rememberChunkChecksums(copy, chunkChecksumsOf(chunk, position), position);
+  return copy;
 }

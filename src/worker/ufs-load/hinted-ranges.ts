@@ -6,6 +6,7 @@
  * Invariant: a reader never waits for a hint that is still queued, which may be behind that reader.
  */
 import { type Clock, systemClock } from "../../lib/clock.ts";
+import { readMemory } from "./memory.ts";
 
 interface Range {
   readonly offset: number;
@@ -20,7 +21,6 @@ interface Hint extends Range {
   content?: Promise<Uint8Array | undefined>;
 }
 
-const defaultMaxBytes = 256 * 1024 * 1024;
 /** A hint counts as at least this much, which limits their number. */
 const minBytes = 8 * 1024;
 const hintLifetimeMs = 120_000;
@@ -31,7 +31,7 @@ export class HintedRanges {
   readonly #clock: Clock;
   #freeBytes: number;
 
-  constructor(maxBytes = defaultMaxBytes, clock: Clock = systemClock) {
+  constructor(maxBytes = readMemory("hints"), clock: Clock = systemClock) {
     this.#freeBytes = maxBytes;
     this.#clock = clock;
   }

@@ -9,7 +9,7 @@
  * 2. No failure of a peer fails a read, and a peer that is down delays few.
  */
 import { stripeBytes } from "../../blocks/pages.ts";
-import type { BlockClient, BlockRead, UfsSource } from "../../blocks/types.ts";
+import type { BlockClient, BlockRead, ReadControl, UfsSource } from "../../blocks/types.ts";
 import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import { hasCode, redirectOf } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
@@ -17,6 +17,7 @@ import type { StripeAt } from "../../rpc/placement.ts";
 import { neverHeardMs } from "../../rpc/protocol/namespace.ts";
 import { isSilent } from "../../rpc/protocol/worker-silence.ts";
 import type { WorkerList } from "../../rpc/worker-list.ts";
+import type { Receiver } from "./miss.ts";
 
 /** A miss refreshes a worker list that is older than `freshMs`, and waits if it is stale. */
 const freshMs = 1000;
@@ -105,8 +106,13 @@ export class Peers {
   }
 
   /** Yields as much of the start of a range within one stripe as the peers supply. */
-  async *read(read: PeerRead, signal: AbortSignal): AsyncIterable<Uint8Array> {
+  async *read(
+    read: PeerRead,
+    signal: AbortSignal,
+    { into, ufsTime }: Receiver = {},
+  ): AsyncIterable<Uint8Array> {
     const { probeClient } = this.#options;
+    const control = { signal, into, onUfsWait: (ms: number) => ufsTime?.add(ms) };
     const { blockFile, blockIndex, blockLength, forward, isHandover } = read;
     const end = read.offset + read.length;
     let { offset } = read;
@@ -121,12 +127,12 @@ export class Peers {
           ? this.#forward(
               worker,
               { ...range, ...forward!, holders, reader, purpose: "forward" },
-              signal,
+              control,
             )
           : probeClient.read(
               worker,
               { ...range, cache: false, purpose: isHandover ? "handover" : "probe" },
-              { signal },
+              control,
             );
       try {
         for await (const chunk of chunks) {
@@ -147,13 +153,13 @@ export class Peers {
   async *#forward(
     owner: WorkerId,
     request: BlockRead,
-    signal: AbortSignal,
+    control: ReadControl,
   ): AsyncIterable<Uint8Array> {
     const { client } = this.#options;
     let { offset, length } = request;
     const restFrom = async function* (worker: WorkerId, fields: Partial<BlockRead>) {
       const rest = { ...request, offset, length, ...fields };
-      for await (const chunk of client.read(worker, rest, { signal })) {
+      for await (const chunk of client.read(worker, rest, control)) {
         offset += chunk.length;
         length -= chunk.length;
         yield chunk;
@@ -169,7 +175,7 @@ export class Peers {
     try {
       if (this.#usable([relay]).length > 0) yield* restFrom(relay, { isRedirected: true });
     } catch (error) {
-      signal.throwIfAborted();
+      control.signal?.throwIfAborted();
       this.#avoidIfDown(relay, error);
     }
     if (length > 0) yield* restFrom(owner, { reader: undefined });

@@ -21,7 +21,7 @@ export interface UfsReadsOptions {
 
 /** `isPreload` is set if no client is reading, so that the fetch does not count as a cache miss. */
 export type Source = UfsSource &
-  Pick<ReadOptions, "onAttributes" | "priority"> & { readonly isPreload?: boolean };
+  Pick<ReadOptions, "onAttributes" | "priority" | "into"> & { readonly isPreload?: boolean };
 
 /**
  * How long a refused read answers for later reads of the object. The kernel, the client and other
@@ -66,17 +66,18 @@ export class UfsReads {
   ): AsyncIterable<Uint8Array> {
     if (range.length === 0) return;
     const ufs = await this.#options.mounts.get(source.mountId);
-    const { onAttributes, priority } = source;
+    const { onAttributes, priority, into } = source;
     const fingerprint = openFingerprint(this.#options.keyring, source);
     const object = `${source.mountId} ${fingerprint} ${source.path}`;
     const refusal = this.#refusals.get(object);
     // A mount that has got new credentials is another `ufs`.
     if (refusal?.ufs === ufs) throw refusal.error;
-    const buffered = range.length <= pageBytes;
+    // Only a read in steps can reuse the memory of its chunks.
+    const buffered = range.length <= pageBytes && into === undefined;
     const { offset, length, size } = range;
     // These bytes join others that were cached earlier, so the file must not have changed at all.
     const version = { fingerprint, isExact: true, size };
-    const options = { signal, buffered, onAttributes, priority, offset, length, ...version };
+    const options = { signal, buffered, onAttributes, priority, into, offset, length, ...version };
     const start = await this.early.take(
       { ufs, mountId: source.mountId, path: source.path },
       options,

@@ -27,6 +27,7 @@ export interface FileSources {
     lost?: WriteId,
     omitted?: readonly ByteRange[],
     readObject?: ReadObject,
+    isLent?: boolean,
   ) => AsyncIterable<Uint8Array>;
   readonly holeBytesOf: (layout: FileLayout, signal: AbortSignal) => Promise<number>;
 }

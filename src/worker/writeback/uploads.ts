@@ -179,9 +179,9 @@ async function upload(
     replacedRights = outsideRights(replaced, base.rights, wanted);
     if (replacedRights !== undefined) throw conflictError(`Cannot write "${path}"`);
   };
-  async function* bytes(omitted?: readonly ByteRange[]): AsyncIterable<Uint8Array> {
+  async function* bytes(omitted?: readonly ByteRange[], isLent = false): AsyncIterable<Uint8Array> {
     try {
-      yield* readFile(layout, signal, lost, omitted, readObject);
+      yield* readFile(layout, signal, lost, omitted, readObject, isLent);
     } catch (thrown) {
       readError = thrown;
       throw thrown;
@@ -228,7 +228,7 @@ async function upload(
     // file would undo that. So the rights are checked again after the last chunk.
     async function* checkedBytes(): AsyncIterable<Uint8Array> {
       let takenBytes = 0;
-      for await (const chunk of bytes(copied)) {
+      for await (const chunk of bytes(copied, true)) {
         takenBytes += chunk.length;
         yield chunk;
         // Report whole MiB. Otherwise the stuck upload of a small file would seem to advance

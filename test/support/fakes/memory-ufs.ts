@@ -111,7 +111,7 @@ export class MemoryUfs implements UnderFileSystem {
     const parts: Uint8Array[] = [];
     for await (const part of source) {
       refuseIfAborted(options.signal, "Cannot write");
-      parts.push(part);
+      parts.push(Buffer.from(part));
     }
     const content = Buffer.concat(parts);
     assertLength(content.length, options.size, "Cannot write");

@@ -267,18 +267,19 @@ describe("an S3 request", () => {
     const get = async (bucket: Bucket, signal?: AbortSignal) =>
       (await bucket.get(key, { offset: 0, length: 9, buffered: true, signal }))!.chunks;
 
-    it("keeps a connection of its own after HEAD, and takes a repeated ETag once", async () => {
+    it("keeps its connection after HEAD, and takes a repeated ETag once", async () => {
       const bucket = await open();
       let connections = 0;
       server.on("connection", () => connections++);
       await bucket.putEmpty(key, {}, "");
+      await nextTurn();
       respond = (response) =>
         void response.writeHead(200, { ETag: ["a", "b"], "content-length": 2 ** 30 }).end();
       for (let i = 0; i < 3; i++) {
         assert.equal((await bucket.head(key, ""))?.ETag, "a");
         await nextTurn();
       }
-      assert.equal(connections, 2);
+      assert.equal(connections, 1);
     });
 
     for (const framing of [

@@ -6,6 +6,7 @@ import { serveBlocks } from "../../../src/blocks/server.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
+import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { WorkerBlockService } from "../../../src/worker/block-service.ts";
 import { DataThreads } from "../../../src/worker/threads/data-threads.ts";
 import { BlockLoader } from "../../../src/worker/ufs-load/block-loader.ts";
@@ -22,14 +23,20 @@ export async function startThreadedWorker(
     medium,
     maxThreads,
     quotaBytes = 8 * stripeBytes,
-  }: { medium: "MEM" | "SSD"; maxThreads: number; quotaBytes?: number },
+    mounted,
+  }: {
+    medium: "MEM" | "SSD";
+    maxThreads: number;
+    quotaBytes?: number;
+    mounted?: () => UnderFileSystem;
+  },
 ) {
   const worker = id as WorkerId;
   const root = await temporaryDirectory();
   const tier = { medium, directories: [join(root.path, "tier")], quotaBytes };
   const { blockStore, writers } = await openStore([tier], 1, stripeBytes);
   const ufs = await openUfs({ uri: `file://${root.path}`, readOnly: false, options: {} });
-  const mounts = { get: () => Promise.resolve(ufs) };
+  const mounts = { get: () => Promise.resolve(mounted?.() ?? ufs) };
   const loader = new BlockLoader({ clusterId: () => "cluster", blockStore, mounts, logger });
   const service = new WorkerBlockService(blockStore, loader, writers);
   const own = { server: { url, name: "test" }, name: "worker", logger };
@@ -46,6 +53,7 @@ export async function startThreadedWorker(
     blockStore,
     writers,
     loader,
+    service,
     threads,
     /** Waits for a thread, if the pool may have one. */
     thread: async () => {

@@ -3,6 +3,7 @@ import type { MountId } from "../../../src/lib/ids.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { EarlyReads } from "../../../src/worker/ufs-load/early-reads.ts";
+import { readMemory } from "../../../src/worker/ufs-load/memory.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 import { contentOf, keyOf, SyntheticBucket } from "../../support/servers/synthetic-bucket.ts";
 
@@ -87,7 +88,8 @@ describe("EarlyReads", function () {
   });
 
   it("stops fetching when its memory is full, until the bytes expire", async () => {
-    assert.equal(await getsOf(66, () => lookUp(mib)), 64);
+    const fitting = Math.ceil(readMemory("earlyReads") / mib);
+    assert.equal(await getsOf(fitting + 2, () => lookUp(mib)), fitting);
     clock.advance(21_000);
     assert.equal(await getsOf(1, () => lookUp(mib)), 1);
   });

@@ -1,0 +1,117 @@
+/**
+ * Bounds the memory of fetches in flight. Each UFS has a *lane* for each number of hops.
+ *
+ * Invariant: a lane can always run one fetch, so it never waits for those of another lane.
+ */
+import { pageBytes } from "../../blocks/pages.ts";
+import type { InodeId, MountId } from "../../lib/ids.ts";
+import type { Hops } from "./fetch.ts";
+
+/** One lane gets only this much of the memory, so that a slow UFS cannot stall the rest. */
+const laneShare = 0.8;
+/** The most requests of one lane. It equals the limit of a UFS's guard, which waits only briefly. */
+const maxRequests = 256;
+
+/** The waiting fetches of each file. Files take turns, so a scan does not delay a small read. */
+type Waiting = Map<
+  InodeId,
+  { readonly bytes: number; readonly sharedBytes: number; readonly start: () => void }[]
+>;
+
+interface Lane {
+  /** The lane starts a fetch only if all lanes together then use no more than this. */
+  readonly limitBytes: number;
+  usedBytes: number;
+  readonly demanded: Waiting;
+  readonly background: Waiting;
+}
+
+interface Request {
+  readonly mountId: MountId;
+  readonly hops: Hops;
+  readonly inode: InodeId;
+  readonly length: number;
+  readonly isBackground: boolean;
+}
+
+/** Background fetches go last, and leave half of the memory and requests free for readers. */
+export class FetchQueue {
+  readonly #lanes = new Map<string, Lane>();
+  readonly #maxBytes: number;
+  readonly #isLimited: (mount: MountId) => boolean;
+  #usedBytes = 0;
+
+  /** A mount with rate limits has its share to itself: its fetches mostly wait, and touch no memory meanwhile. */
+  constructor(maxBytes: number, isLimited: (mount: MountId) => boolean = () => false) {
+    this.#isLimited = isLimited;
+    this.#maxBytes = maxBytes;
+  }
+
+  /** Runs `work` when there is memory for `length` bytes. */
+  async run(
+    { mountId, hops, inode, length, isBackground }: Request,
+    work: () => Promise<void>,
+  ): Promise<void> {
+    const bytes = Math.max(
+      length,
+      pageBytes,
+      Math.floor((this.#maxBytes * laneShare) / maxRequests),
+    );
+    const sharedBytes = this.#isLimited(mountId) ? 0 : bytes;
+    const key = `${mountId} ${hops}`;
+    const lane = this.#lanes.getOrInsertComputed(key, () => ({
+      // Forwarded fetches wait for other workers' own ones, which must find memory.
+      limitBytes: this.#maxBytes * (hops === 0 ? 1 : laneShare),
+      usedBytes: 0,
+      demanded: new Map(),
+      background: new Map(),
+    }));
+    await new Promise<void>((start) => {
+      const files = isBackground ? lane.background : lane.demanded;
+      const waiting = files.get(inode) ?? [];
+      files.set(inode, waiting);
+      waiting.push({ bytes, sharedBytes, start });
+      this.#serve(lane);
+    });
+    try {
+      await work();
+    } finally {
+      this.#usedBytes -= sharedBytes;
+      lane.usedBytes -= bytes;
+      const neediest = [...this.#lanes.values()].sort((a, b) => a.usedBytes - b.usedBytes);
+      for (const each of neediest) this.#serve(each);
+      if (lane.usedBytes === 0) this.#lanes.delete(key);
+    }
+  }
+
+  /** Gives the queued background fetches of a file the priority of a read. */
+  promote(mountId: MountId, hops: Hops, inode: InodeId): void {
+    const lane = this.#lanes.get(`${mountId} ${hops}`);
+    const waiting = lane?.background.get(inode);
+    if (lane === undefined || waiting === undefined) return;
+    lane.background.delete(inode);
+    lane.demanded.set(inode, [...(lane.demanded.get(inode) ?? []), ...waiting]);
+    this.#serve(lane);
+  }
+
+  #serve(lane: Lane): void {
+    this.#start(lane, lane.demanded, 1);
+    if (lane.demanded.size === 0) this.#start(lane, lane.background, 1 / 2);
+  }
+
+  #start(lane: Lane, files: Waiting, share: number): void {
+    for (const [inode, waiting] of files) {
+      const { bytes, sharedBytes, start } = waiting[0]!;
+      const fits =
+        lane.usedBytes + bytes <= this.#maxBytes * laneShare * share &&
+        this.#usedBytes + sharedBytes <= lane.limitBytes * share;
+      if (!fits && lane.usedBytes > 0) return;
+      this.#usedBytes += sharedBytes;
+      lane.usedBytes += bytes;
+      waiting.shift();
+      files.delete(inode);
+      if (waiting.length > 0) files.set(inode, waiting);
+      start();
+    }
+  }
+}

@@ -12,7 +12,7 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
   metrics: ["lib", "security"],
   raft: ["lib", "security"],
   journal: ["lib", "raft"],
-  rpc: ["lib", "security", "blocks/pages.ts"],
+  rpc: ["lib", "security", "blocks/messages.ts", "blocks/pages.ts"],
   "data-sets": ["lib", "rpc/protocol/data-sets.ts"],
   conversion: ["lib"],
   diagnostics: ["lib", "security", "metrics", "rpc"],

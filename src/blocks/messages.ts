@@ -20,7 +20,6 @@
  * Messages to a worker carry a reply subject, so a dead worker causes an immediate "no responders".
  */
 import type { InodeId, MountId, WorkerId, WriteId } from "../lib/ids.ts";
-import { fieldSince } from "../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -58,7 +57,7 @@ export const blockRange = struct({
   blockLength: unsigned(),
   offset: unsigned(),
   length: unsigned(),
-  cache: boolean,
+  cache: appended(boolean),
   purpose: appended(word("probe", "handover", "forward")),
   ufs: appended(ufsSource),
   holders: appended(list(worker)),
@@ -75,6 +74,14 @@ const part = struct({ range: unsigned(), offset: unsigned(), length: unsigned(),
 export type PartHeader = Infer<typeof part>;
 /** The most that a part adds to a header. */
 export const partHeaderBytes = 24;
+
+/** See `BlockPut`. The payload is the concatenated content of the parts. */
+export const putFields = {
+  parts: list(struct({ blockFile, length: unsigned(), crc: unsigned() })),
+  sync: boolean,
+  toDisk: boolean,
+  token: appended(blockToken),
+};
 
 export const header = union({
   read: {
@@ -130,18 +137,8 @@ export const header = union({
   error: { code: text, message: text, redirectTo: appended(worker), range: appended(unsigned()) },
   cancel: {},
   alive: {},
-  /**
-   * Stores several new block files in one request. The payload is their concatenated content, and
-   * `crc` is the payload's checksum.
-   */
-  put: {
-    parts: list(struct({ blockFile, length: unsigned() })),
-    crc: unsigned(),
-    token: optional(blockToken),
-    toDisk: fieldSince(18, boolean),
-  },
-  /** A worker of format 17 ignores `toDisk`, which the missing `isOnDisk` tells the client. */
-  stored: { isOnDisk: fieldSince(18, boolean) },
+  put: putFields,
+  stored: { isOnDisk: boolean },
   /** Returns the credit of an idle writer. It is answered by a `grant`. */
   release: { bytes: unsigned() },
   /** Ends a batch of chunks, and leaves the next `bytes` to other streams. It has no response. */
@@ -150,6 +147,7 @@ export const header = union({
 export type Header = Infer<typeof header>;
 export type ErrorHeader = Extract<Header, { kind: "error" }>;
 export type ReadHeader = Extract<Header, { kind: "read" }>;
+export type PutHeader = Omit<Extract<Header, { kind: "put" }>, "kind">;
 export type OpenHeader = Extract<Header, { kind: "open" }>;
 
 export interface Message {

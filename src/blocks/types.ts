@@ -126,14 +126,16 @@ export interface WholeBlockFile {
 }
 
 /**
- * A request to store several small, new block files in one message. Their inodes do not exist yet:
- * the client has only reserved the ids. See put.ts for the size limits.
+ * A request to store several small, complete block files with one message. Over NATS, their inodes do
+ * not exist yet: the client has only reserved the ids. See put.ts for the size limits.
  */
 export interface BlockPut {
   readonly files: readonly WholeBlockFile[];
-  readonly token: BlockToken | undefined;
-  /** Asks the worker to store the files in a disk tier if one has room, and to sync them together. */
+  readonly token?: BlockToken | undefined;
+  /** Asks the worker to store the files in a disk tier if one has room. */
   readonly toDisk?: boolean | undefined;
+  /** Syncs the files together if they are on a disk. Default: `toDisk`. */
+  readonly sync?: boolean | undefined;
 }
 
 /** The user whose share of a worker a request uses. */

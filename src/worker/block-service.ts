@@ -19,6 +19,7 @@ import { ListLoads } from "./read/list-loads.ts";
 import { SmallReads } from "./read/small-reads.ts";
 import type { BlockLoader } from "./ufs-load/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
+import { putFiles } from "./storage/put-files.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
 import type { StagedObject } from "../rpc/protocol/namespace.ts";
 
@@ -140,14 +141,8 @@ export class WorkerBlockService implements BlockService {
     return staged && { ...staged, blockOffset: blockIndex * this.#blockStore.blockSizeBytes };
   }
 
-  async putWhole({ files, toDisk = false }: BlockPut): Promise<boolean> {
-    const puts = files.map(({ blockFile, bytes }) =>
-      this.#writers.put(blockFile, bytes, { sync: toDisk, toDisk }),
-    );
-    // Wait for all writes before reporting a failure. The request must count toward the server's
-    // limit for as long as any write still uses its data.
-    await Promise.allSettled(puts);
-    return !(await Promise.all(puts)).includes(false);
+  putWhole(put: BlockPut): Promise<boolean> {
+    return putFiles(this.#writers, put);
   }
 
   openBlockFile(blockFile: BlockFileId, options: { resumeAt: number }): Promise<BlockFileSink> {

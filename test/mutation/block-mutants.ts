@@ -5,14 +5,14 @@ export const blockMutants: readonly Mutant[] = [
   {
     name: "grants read credit only when none is left",
     file: "src/blocks/read/read-stream.ts",
-    find: "grantedTo - nextOffset < smallestChunkBytes",
-    replace: "grantedTo === nextOffset",
+    find: "this.#grantedBytes - this.#arrivedBytes < smallestChunkBytes",
+    replace: "this.#grantedBytes === this.#arrivedBytes",
     suites: ["test/blocks/protocol.test.ts"],
   },
   {
     name: "keeps reading for a stalled client",
     file: "src/blocks/read/serve-read.ts",
-    find: "await window.has(Math.min(endOffset - offset, smallestChunkBytes));",
+    find: "await window.has(Math.min(leftBytes, smallestChunkBytes));",
     replace: "",
     suites: ["test/blocks/protocol.test.ts"],
   },

@@ -4,9 +4,10 @@ import { truncate } from "node:fs/promises";
 import { join } from "node:path";
 import * as fc from "fast-check";
 import type { BlockFileId, BlockFileSink } from "../../src/blocks/types.ts";
+import { headerOfPut } from "../../src/blocks/write/put.ts";
 import { systemClock } from "../../src/lib/clock.ts";
 import { FailureLog } from "../../src/lib/retry/failure-log.ts";
-import { bufferChecksumOf, unitBytes } from "../../src/lib/codec/chunk-checksums.ts";
+import { unitBytes } from "../../src/lib/codec/chunk-checksums.ts";
 import type { WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
 import { workerApi } from "../../src/rpc/protocol/worker-api.ts";
@@ -117,9 +118,12 @@ async function startWorker(root: string) {
     },
     ({ id, size, flag, seed }) => {
       const content = Buffer.alloc(size, 4);
-      const crc = bufferChecksumOf(content);
-      const request = { blockFile: id, content, crc, sync: flag, toDisk: seed % 2 === 0 };
-      return call(workerApi.writeBlockFile, request);
+      const put = {
+        files: [{ blockFile: id, bytes: content }],
+        sync: flag,
+        toDisk: seed % 2 === 0,
+      };
+      return call(workerApi.put, { header: headerOfPut(put), payload: content });
     },
     ({ id, size, flag }) => {
       const object = { blockFile: id, size, isImmutable: flag, keepsAll: true };

@@ -27,7 +27,9 @@ export function headerOf(ranges: readonly BlockRead[], credit: number): ReadHead
 /** Returns the ranges with their tokens, which are not verified. @throws WeirError `ProtocolError` */
 export function rangesOf({ ranges, tokens, tokenOf }: ReadHeader): BlockRead[] {
   const known = tokens.slice(0, ranges.length).map(decodedToken);
-  return ranges.map((range, index) => ({ ...range, token: known[tokenOf[index] ?? -1] }));
+  return ranges.map((range, index) => {
+    return { ...range, cache: range.cache === true, token: known[tokenOf[index] ?? -1] };
+  });
 }
 
 function decodedToken(bytes: Uint8Array): BlockToken {

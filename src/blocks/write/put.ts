@@ -2,30 +2,31 @@
  * The `put` request stores several small block files on a worker in one round trip, without opening
  * a stream. For flow control, a client has only one `put` in flight per worker, and an overloaded
  * worker responds with `Busy`.
+ *
+ * A co-located client sends the same request over its control connection (`workerApi.put`). That saves
+ * a close two passes through NATS, and works while NATS is down.
+ *
+ * The client and each worker checksum a file once. The worker stores the checksums that it has verified.
  */
-import { crc32 } from "../../lib/codec/crc32.ts";
+import { bufferChecksumOf, checksummed } from "../../lib/codec/chunk-checksums.ts";
 import { endWait, startWait } from "../../lib/waits.ts";
-import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { Overloaded } from "../../lib/fair-queue.ts";
 import type { WorkerId } from "../../lib/ids.ts";
+import { notConnected } from "../absent-worker.ts";
 import type { ConnectionPool } from "../nats-connection/pool.ts";
 import {
   decodeMessage,
   encodeMessage,
+  errorHeader,
+  errorOf,
   type Header,
   inboxRoot,
+  type PutHeader,
   streamOfInbox,
   workerSubject,
 } from "../messages.ts";
-import {
-  type BlockPut,
-  type BlockService,
-  fileCostBytes,
-  type Turn,
-  type WholeBlockFile,
-} from "../types.ts";
-
-type PutHeader = Extract<Header, { kind: "put" }>;
+import { type BlockPut, type BlockService, fileCostBytes, type Turn } from "../types.ts";
 
 /** Maximum payload size and number of block files in one `put` request. */
 export const maxPutBytes = 256 * 1024;
@@ -37,6 +38,14 @@ const maxRunningPerUser = 64;
 /** The timeout of a `put` is short, because the caller can fall back to streaming the data. */
 export const putTimeoutMs = 2000;
 
+/** Returns the header of a request. Its payload is the content of the files. */
+export function headerOfPut({ files, token, toDisk = false, sync = toDisk }: BlockPut): PutHeader {
+  const parts = files.map(({ blockFile, bytes }) => {
+    return { blockFile, length: bytes.length, crc: bufferChecksumOf(bytes) };
+  });
+  return { parts, sync, toDisk, token };
+}
+
 /**
  * Sends small block files to a worker and waits until it has stored them. Returns whether it has
  * synced them all in a disk tier.
@@ -45,22 +54,21 @@ export const putTimeoutMs = 2000;
 export async function sendPut(
   pool: ConnectionPool,
   { clusterName, worker }: { readonly clusterName: string; readonly worker: WorkerId },
-  { files, token, toDisk }: BlockPut,
+  put: BlockPut,
 ): Promise<boolean> {
   const startMs = startWait();
   const connection = await pool.connect(worker, putTimeoutMs);
+  const { files } = put;
   const operation = `Cannot store ${files.length} block files at worker ${worker}`;
-  const payload =
-    files.length === 1 ? files[0]!.bytes : Buffer.concat(files.map(({ bytes }) => bytes));
-  const parts = files.map(({ blockFile, bytes }) => ({ blockFile, length: bytes.length }));
-  const body = encodeMessage({ kind: "put", parts, crc: crc32(payload), token, toDisk }, payload);
+  const contents = files.map(({ bytes }) => bytes);
+  const body = encodeMessage({ kind: "put", ...headerOfPut(put) }, ...contents);
   let end: (() => void) | undefined;
   const response = new Promise<Uint8Array>((resolve, reject) => {
     const fail = (reason: string) =>
       reject(new WeirError("Unavailable", `${operation}: ${reason}`));
     const inbox = connection.openInbox(inboxRoot(clusterName), {
       message: resolve,
-      noResponders: () => fail("it is not connected to NATS"),
+      noResponders: () => fail(notConnected),
       disconnected: reject,
     });
     const timer = setTimeout(fail, putTimeoutMs, "it does not answer");
@@ -73,9 +81,9 @@ export async function sendPut(
     connection.send(subject, body, inbox.subject);
   });
   const { header } = decodeMessage(await response.finally(end));
-  if (header.kind === "stored") return header.isOnDisk === true;
+  if (header.kind === "stored") return header.isOnDisk;
   throw header.kind === "error"
-    ? new WeirError(knownCode(header.code), `${operation}: ${header.message}`)
+    ? errorOf(header, operation)
     : new WeirError("ProtocolError", `${operation}: it answered with "${header.kind}"`);
 }
 
@@ -105,10 +113,9 @@ export class PutServer {
       const storing = this.#store(header, payload, turn);
       this.#running.set(storing, user);
       const isOnDisk = await storing.finally(() => this.#running.delete(storing));
-      return { kind: "stored", ...(isOnDisk && { isOnDisk }) };
+      return { kind: "stored", isOnDisk };
     } catch (error) {
-      const { code, message } = toWeirError(error, "Cannot store the block files");
-      return { kind: "error", code, message };
+      return errorHeader(toWeirError(error, "Cannot store the block files"));
     }
   }
 
@@ -119,10 +126,10 @@ export class PutServer {
 
   async #store(header: PutHeader, payload: Uint8Array, turn: Turn | undefined): Promise<boolean> {
     if (this.#service.putWhole === undefined) throw new WeirError("NotSupported", "use a stream");
-    const files = split(header, payload);
-    const leave = turn && (await turn(payload.length + files.length * fileCostBytes));
+    const put = verifiedPut(header, payload);
+    const leave = turn && (await turn(payload.length + put.files.length * fileCostBytes));
     try {
-      return await this.#service.putWhole({ files, token: header.token, toDisk: header.toDisk });
+      return await this.#service.putWhole(put);
     } finally {
       leave?.();
     }
@@ -137,7 +144,8 @@ export class PutServer {
   }
 }
 
-function split({ parts, crc }: PutHeader, payload: Uint8Array): WholeBlockFile[] {
+/** Returns a received request. @throws WeirError `InvalidArgument`, `ProtocolError` or `Corrupt` */
+export function verifiedPut({ parts, ...fields }: PutHeader, payload: Uint8Array): BlockPut {
   if (parts.length > maxPutFiles || payload.length > maxPutBytes) {
     throw new WeirError(
       "InvalidArgument",
@@ -147,12 +155,12 @@ function split({ parts, crc }: PutHeader, payload: Uint8Array): WholeBlockFile[]
   let end = 0;
   const files = parts.map(({ blockFile, length }) => {
     end += length;
-    return { blockFile, bytes: payload.subarray(end - length, end) };
+    return { blockFile, bytes: checksummed(payload.subarray(end - length, end)) };
   });
   if (end !== payload.length || parts.some(({ length }) => length === 0)) {
     throw new WeirError("ProtocolError", "the lengths do not match the data, or one is zero");
   }
-  if (crc32(payload) !== crc)
+  if (files.some(({ bytes }, i) => bufferChecksumOf(bytes) !== parts[i]!.crc))
     throw new WeirError("Corrupt", "the data does not match its checksum");
-  return files;
+  return { ...fields, files };
 }

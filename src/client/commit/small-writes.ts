@@ -125,18 +125,15 @@ export class SmallWrites {
     this.#queues.set(worker, queue);
     try {
       while (queue.length > 0) {
-        // A file that would be alone in its message saves two passes through NATS.
-        const isAlone = () => leadingMessage(queue).length === 1;
         const shared = queue[0]!.isLocal ? await this.#colocated(worker) : undefined;
-        const outcome = shared && isAlone() ? await putLocally(shared, queue[0]!) : undefined;
-        if (outcome !== undefined) {
-          queue.shift()!.done(outcome);
-          continue;
+        const { blockFile, toDisk } = queue[0]!;
+        let files = leadingMessage(queue);
+        let isOnDisk = await shared?.put({ files, toDisk }, { deadlineMs: putTimeoutMs });
+        if (isOnDisk === undefined) {
+          const token = await reservations.token(blockFile.writeId);
+          files = leadingMessage(queue);
+          isOnDisk = await blocks.putWhole!(worker, { files, token, toDisk });
         }
-        const token = await reservations.token(queue[0]!.blockFile.writeId);
-        const files = leadingMessage(queue);
-        const toDisk = files[0]!.toDisk || undefined;
-        const isOnDisk = await blocks.putWhole!(worker, { files, token, toDisk });
         for (const each of queue.splice(0, files.length)) each.done(isOnDisk ? "onDisk" : "stored");
       }
     } catch (error) {
@@ -158,16 +155,6 @@ export class SmallWrites {
     if (hasCode(error, "Unavailable", "DeadlineExceeded"))
       await workers.distrustUnresponsive([worker]);
   }
-}
-
-/** Sends a file over a co-located worker's control connection. Returns undefined if that refuses. */
-async function putLocally(
-  worker: ColocatedWorker,
-  { blockFile, bytes, toDisk }: Queued,
-): Promise<Outcome | undefined> {
-  const whole = { content: bytes, sync: toDisk, toDisk };
-  const outcome = await worker.writeBlockFile(blockFile, whole, { deadlineMs: putTimeoutMs });
-  return outcome === "refused" ? undefined : outcome;
 }
 
 /**

@@ -8,9 +8,9 @@
 import { randomUUID } from "node:crypto";
 import { readFile, statfs } from "node:fs/promises";
 import { join } from "node:path";
-import type { BlockFileId } from "../../blocks/types.ts";
+import type { BlockPut } from "../../blocks/types.ts";
+import { headerOfPut } from "../../blocks/write/put.ts";
 import type { Clock } from "../../lib/clock.ts";
-import { bufferChecksumOf } from "../../lib/codec/chunk-checksums.ts";
 import { DiskCalls } from "../../lib/os/disk-calls.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -81,20 +81,15 @@ export class ColocatedWorker {
     return this.#directories.some(({ container }) => container !== undefined);
   }
 
-  /**
-   * Stores a small block file with one RPC. `onDisk` means that it is synced in a disk tier, and
-   * `refused` that the worker does not consider this client co-located.
-   */
-  async writeBlockFile(
-    { inode, writeId }: BlockFileId,
-    { content, sync, toDisk }: WholeContent,
+  /** Like `BlockClient.putWhole`. Returns undefined if the worker does not consider this client co-located. */
+  async put(
+    put: BlockPut,
     limits: { readonly deadlineMs: number; readonly signal?: AbortSignal },
-  ): Promise<"onDisk" | "stored" | "refused"> {
-    const crc = bufferChecksumOf(content);
-    const request = { blockFile: { inode, writeId }, content, crc, sync, toDisk };
-    const response = await this.connection.call(workerApi.writeBlockFile, request, limits);
-    if (!response.isWritten) return "refused";
-    return response.isOnDisk === true ? "onDisk" : "stored";
+  ): Promise<boolean | undefined> {
+    const contents = put.files.map(({ bytes }) => bytes);
+    const payload = contents.length === 1 ? contents[0]! : Buffer.concat(contents);
+    const request = { header: headerOfPut(put), payload };
+    return (await this.connection.call(workerApi.put, request, limits)).stored?.isOnDisk;
   }
 
   /** Returns the shared directory that contains `path`, if any. */

@@ -123,8 +123,9 @@ export class BlockFileOpener {
     signal: AbortSignal,
   ): Promise<boolean> {
     const limits = { deadlineMs: wholeTimeoutMs, signal };
-    const outcome = await shared.writeBlockFile(blockFile, whole, limits);
-    if (outcome !== "refused") return outcome === "onDisk";
+    const { content: bytes, sync, toDisk } = whole;
+    const isOnDisk = await shared.put({ files: [{ blockFile, bytes }], sync, toDisk }, limits);
+    if (isOnDisk !== undefined) return isOnDisk;
     // Falling back to streaming is unsafe here, because other workers may already have stored this
     // block file. Fail instead, so that the caller retries with a new one.
     this.#refusing.add(shared);

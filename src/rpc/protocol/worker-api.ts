@@ -1,15 +1,14 @@
 /**
  * The RPC methods on a worker's control port. Block data travels over NATS or through tier files;
- * only small co-located writes and misses use this port. Short-circuit I/O therefore works without NATS.
+ * only small co-located writes use this port. Short-circuit I/O therefore works without NATS.
  */
-import type { MountId, WorkerId } from "../../lib/ids.ts";
+import { blockRange, putFields } from "../../blocks/messages.ts";
 import {
   appended,
   boolean,
   bytes,
   type Infer,
   list,
-  name,
   optional,
   struct,
   text,
@@ -21,29 +20,10 @@ import { blockFileId as blockFile } from "./ids.ts";
 import { processApi } from "./process-api.ts";
 import { blockToken } from "../../security/block-tokens.ts";
 
-/** Bytes [offset, offset + length) of a block, within one stripe. */
-const pageRange = struct({
-  blockFile,
-  blockIndex: unsigned(),
-  blockLength: unsigned(),
-  offset: unsigned(),
-  length: unsigned(),
-  /** Where to load missing pages from. Without it, nothing is loaded. */
-  ufs: appended(
-    struct({
-      mountId: unsigned<MountId>(),
-      path: name,
-      fingerprint: text,
-      blockOffset: unsigned(),
-      wholeBytes: appended(unsigned()),
-    }),
-  ),
-  /** See `BlockRead.holders`. */
-  holders: appended(list(unsigned<WorkerId>())),
-});
-export type PageRange = Infer<typeof pageRange>;
+/** A range within one stripe. Without `ufs`, nothing is loaded. Only that and `holders` apply here. */
+export type PageRange = Infer<typeof blockRange>;
 
-/** Bytes [offset, offset + length) of a block, the cached pages around a `pageRange`, in its stripe. */
+/** Bytes [offset, offset + length) of a block, the cached pages around a `PageRange`, in its stripe. */
 const pagePlace = struct({
   /** An index in the response's `paths`. */
   file: unsigned(),
@@ -97,7 +77,7 @@ export const workerApi = {
   locatePages: method(
     "locatePages",
     struct({
-      ranges: list(pageRange),
+      ranges: list(blockRange),
       promote: optional(boolean),
       /** Nothing is loaded for an ordinary user, unless one of these allows the read. */
       tokens: appended(list(blockToken)),
@@ -191,20 +171,13 @@ export const workerApi = {
     struct({}),
   ),
   /**
-   * Writes a small, complete block file in one call. `isWritten` is false unless the client is
-   * co-located. `isOnDisk` means that it is synced in a disk tier.
+   * Stores small, complete block files (blocks/write/put.ts). It needs no token, and does nothing unless
+   * the client is co-located. `isOnDisk` means that all are synced in a disk tier.
    */
-  writeBlockFile: method(
-    "writeBlockFile",
-    struct({
-      blockFile,
-      content: bytes,
-      crc: unsigned(),
-      sync: boolean,
-      /** With `sync`, stores it in a disk tier if one has space. */
-      toDisk: appended(boolean),
-    }),
-    struct({ isWritten: boolean, isOnDisk: appended(boolean) }),
+  put: method(
+    "put",
+    struct({ header: struct(putFields), payload: bytes }),
+    struct({ stored: optional(struct({ isOnDisk: boolean })) }),
   ),
   /** Ends a short-circuit write. Keeps the flushed data if `keep`, and otherwise deletes it. */
   endBlockFile: method("endBlockFile", struct({ writer, keep: boolean }), struct({})),

@@ -113,7 +113,8 @@ export class BlockGuard implements BlockService {
     });
   }
 
-  async putWhole({ files, token: given, toDisk }: BlockPut): Promise<boolean> {
+  async putWhole(put: BlockPut): Promise<boolean> {
+    const { files, token: given } = put;
     const { service, clock } = this.#options;
     const blockFiles = files.map(({ blockFile }) => blockFile);
     try {
@@ -127,7 +128,7 @@ export class BlockGuard implements BlockService {
         throw new WeirError("LeaseLost", "Cannot write: the inode id is no longer reserved");
       }
       for (const name of names) this.#opened.set(name, true);
-      return await service.putWhole!({ files, token, toDisk });
+      return await service.putWhole!(put);
     } catch (error) {
       if (files.length > 0) this.#audit("writeBlock", blockFiles[0]!, given, error);
       return this.#rethrow(error);

@@ -40,7 +40,7 @@ const rules: Record<keyof typeof workerApi, (principal: Principal) => boolean> =
   beginBlockFile: maySeeTiers,
   growBlockFile: maySeeTiers,
   flushBlockFile: maySeeTiers,
-  writeBlockFile: maySeeTiers,
+  put: maySeeTiers,
   endBlockFile: maySeeTiers,
   readUnclaimed: isAdmin,
   discardUnclaimed: isAdmin,

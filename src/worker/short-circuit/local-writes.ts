@@ -7,11 +7,12 @@
  */
 import { randomInt } from "node:crypto";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
-import { blockFileName } from "../../blocks/types.ts";
+import { verifiedPut } from "../../blocks/write/put.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { bufferChecksumOf, checksummed, unitBytes } from "../../lib/codec/chunk-checksums.ts";
+import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
+import { putFiles } from "../storage/put-files.ts";
 import type { BlockFileWriters, LentBlockFile } from "../storage/sink.ts";
 import type { BlockLeases } from "./leases.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
@@ -82,15 +83,9 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
     return {};
   });
 
-  server.handle(workerApi.writeBlockFile, async (request, { connection }) => {
-    const { blockFile, content, crc, sync, toDisk = false } = request;
-    if ((shared(connection.id)?.size ?? 0) === 0) return { isWritten: false };
-    if (bufferChecksumOf(checksummed(content)) !== crc) {
-      const operation = `Cannot write block file "${blockFileName(blockFile)}"`;
-      throw new WeirError("Corrupt", `${operation}: checksum mismatch`);
-    }
-    const isOnDisk = await writers.put(blockFile, content, { sync, toDisk });
-    return isOnDisk ? { isWritten: true, isOnDisk } : { isWritten: true };
+  server.handle(workerApi.put, async ({ header, payload }, { connection }) => {
+    if ((shared(connection.id)?.size ?? 0) === 0) return { stored: undefined };
+    return { stored: { isOnDisk: await putFiles(writers, verifiedPut(header, payload)) } };
   });
 
   server.handle(workerApi.endBlockFile, async ({ writer, keep }, context) => {

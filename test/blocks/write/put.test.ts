@@ -17,13 +17,12 @@ function setUp() {
       return false;
     },
   });
-  const put = async (lengths: number[], { crc = crc32(payload), user = "a" } = {}) => {
-    const parts = lengths.map((length) => ({ blockFile, length }));
-    const response = await server.serve(
-      { kind: "put", parts, crc, token: undefined },
-      payload,
-      user,
-    );
+  const put = async (lengths: number[], { damage = 0, user = "a" } = {}) => {
+    let end = 0;
+    const parts = lengths.map((length) => {
+      return { blockFile, length, crc: crc32(payload.subarray(end, (end += length))) + damage };
+    });
+    const response = await server.serve({ parts, sync: false, toDisk: false }, payload, user);
     return response.kind === "error" ? response.code : response.kind;
   };
   return { stored, put };
@@ -32,7 +31,7 @@ function setUp() {
 describe("A put message", () => {
   it("is stored only if it is well-formed and intact", async () => {
     const { stored, put } = setUp();
-    assert.equal(await put([5], { crc: 1 }), "Corrupt");
+    assert.equal(await put([5], { damage: 1 }), "Corrupt");
     for (const lengths of [[], [4], [6], [0, 5]]) assert.equal(await put(lengths), "ProtocolError");
     assert.equal(await put(new Array<number>(maxPutFiles + 1).fill(1)), "InvalidArgument");
     assert.equal(await put([2, 3]), "stored");

@@ -5,7 +5,7 @@ import { mkdtemp, open, rm, stat, symlink } from "node:fs/promises";
 import { join } from "node:path";
 import { blockFileName } from "../../../src/blocks/types.ts";
 import type { Batch } from "../../../src/blocks/write/executor.ts";
-import { maxPutBytes } from "../../../src/blocks/write/put.ts";
+import { headerOfPut, maxPutBytes } from "../../../src/blocks/write/put.ts";
 import type { NewFile } from "../../../src/client/commit/operations.ts";
 import { SmallWrites } from "../../../src/client/commit/small-writes.ts";
 import type { BatchThreads } from "../../../src/client/short-circuit/batch-threads.ts";
@@ -17,7 +17,7 @@ import {
   ColocatedWorkers,
 } from "../../../src/client/short-circuit/colocated-workers.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
-import { checksummedBytes, crc32 } from "../../../src/lib/codec/crc32.ts";
+import { checksummedBytes } from "../../../src/lib/codec/crc32.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -201,7 +201,9 @@ describe("a short-circuit write", () => {
           return thread.call(name, batch, descriptor).finally(onCall);
         };
         sharing.close();
-        share(30_000, { acquire: () => ({ call, release: () => undefined }) } as unknown as BatchThreads);
+        share(30_000, {
+          acquire: () => ({ call, release: () => undefined }),
+        } as unknown as BatchThreads);
       });
       afterEach(() => threads.close());
 
@@ -253,17 +255,14 @@ describe("a short-circuit write", () => {
     const chain = await opener.openBlockFile([here, there], both, options);
     assert.deepEqual([chain.length, chain.workers], [content.length, [here, there]]);
     assert.ok(streamed.blockFiles.get(blockFileName(both))?.equals(content));
-    const damaged = { blockFile: blockFileOf(8), content, crc: 1, sync: false };
-    await assert.rejects(client.call(workerApi.writeBlockFile, damaged, { deadlineMs: 5000 }), {
-      code: "Corrupt",
-    });
   });
 
   describe("of a small new file", () => {
     const content = randomBytes(5000);
-    const request = { blockFile: id, content, crc: crc32(content), sync: false };
-    const put = (change = {}) =>
-      client.call(workerApi.writeBlockFile, { ...request, ...change }, { deadlineMs: 5000 });
+    const put = (bytes = content, payload = bytes) => {
+      const header = headerOfPut({ files: [{ blockFile: id, bytes }] });
+      return client.call(workerApi.put, { header, payload }, { deadlineMs: 5000 });
+    };
     /** The worker and the number of files of each message over NATS. */
     let messages: [WorkerId, number][];
     let examined: WorkerId[];
@@ -309,9 +308,21 @@ describe("a short-circuit write", () => {
       });
     }
 
-    it("leaves concurrent files to one message over NATS", async () => {
+    it("stores concurrent files with one call", async () => {
+      const shared = (await sharing.prove(here))!;
+      const [original, counts] = [shared.put.bind(shared), [] as number[]];
+      shared.put = (request, limits) => (
+        counts.push(request.files.length), original(request, limits)
+      );
       await Promise.all([7, 8, 9].map((inode) => store(blockFileOf(inode))));
-      assert.deepEqual([messages, blockStore.count], [[[here, 3]], 0]);
+      assert.deepEqual([messages, counts, blockStore.count], [[], [3], 3]);
+    });
+
+    it("is checksummed once by the client and once by the worker", async () => {
+      const data = randomBytes(110_000);
+      const before = checksummedBytes();
+      await store(id, data);
+      assert.equal(Math.floor((checksummedBytes() - before) / data.length), 2);
     });
 
     it("goes over NATS if the worker has no proof from the connection", async () => {
@@ -339,18 +350,17 @@ describe("a short-circuit write", () => {
     it("may be repeated, but stores no damaged or different bytes", async () => {
       await sharing.prove(here);
       const other = randomBytes(content.length);
-      await assert.rejects(put({ content: other }), { code: "Corrupt" });
+      await assert.rejects(put(content, other), { code: "Corrupt" });
       assert.equal(blockStore.count, 0);
-      for (let i = 0; i < 2; i++) assert.equal((await put()).isWritten, true);
-      await assert.rejects(put({ content: other, crc: crc32(other) }), { code: "InvalidArgument" });
+      for (let i = 0; i < 2; i++) assert.ok((await put()).stored);
+      await assert.rejects(put(other), { code: "InvalidArgument" });
       assert.deepEqual(await read(content.length), content);
     });
 
     it("is denied to other users, even where they may read the tiers", () => {
       const principal = { kind: "token", role: "user", uid: process.geteuid!() + 1 };
       for (const authorize of [authorizeControl, authorizeContainerReads]) {
-        const call = () =>
-          authorize(workerApi.writeBlockFile.name, request, { principal } as never);
+        const call = () => authorize(workerApi.put.name, {}, { principal } as never);
         assert.throws(call, { code: "NotPermitted" });
       }
     });

@@ -319,7 +319,7 @@ describe("a short-circuit write", () => {
     });
 
     it("is checksummed once by the client and once by the worker", async () => {
-      const data = randomBytes(110_000);
+      const data = randomBytes(blockBytes - 1);
       const before = checksummedBytes();
       await store(id, data);
       assert.equal(Math.floor((checksummedBytes() - before) / data.length), 2);

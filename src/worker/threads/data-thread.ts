@@ -2,7 +2,7 @@
 import { connectTimeoutMs, type NatsServer } from "../../blocks/nats-connection/access.ts";
 import { BlockConnection } from "../../blocks/nats-connection/connection.ts";
 import { ConnectionPool } from "../../blocks/nats-connection/pool.ts";
-import { sendStored } from "../../blocks/read/send-stored.ts";
+import { sendParts } from "../../blocks/read/send-parts.ts";
 import { threadCredentials } from "../../blocks/threads/security.ts";
 import { checksummedBytes } from "../../lib/codec/crc32.ts";
 import { serveThread } from "../../lib/threads/pool.ts";
@@ -49,9 +49,9 @@ serveThread<ThreadSettings, MainFunctions>(({ settings, main, logger }): ThreadF
       streams.set(id, readPeer(transfer));
     },
     revoke: (ids) => credentials?.revocations.add(ids),
-    send: async (range, destination) => {
+    send: async (parts, destination) => {
       await connection.ready(connectTimeoutMs);
-      await sendStored(connection, range, destination);
+      await sendParts(connection, parts, destination);
       report();
       await connection.flush();
     },

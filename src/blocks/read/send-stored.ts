@@ -1,1 +1,0 @@
-export { sendParts as sendStored } from "./send-parts.ts";

@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
-import { maxPutFiles, PutServer } from "../../../src/blocks/write/put.ts";
+import { headerOfPut, maxPutFiles, PutServer, verifiedPut } from "../../../src/blocks/write/put.ts";
 import type { BlockPut } from "../../../src/blocks/types.ts";
-import { crc32 } from "../../../src/lib/codec/crc32.ts";
+import { checksummed } from "../../../src/lib/codec/chunk-checksums.ts";
+import { checksummedBytes, crc32 } from "../../../src/lib/codec/crc32.ts";
 import type { InodeId, WriteId } from "../../../src/lib/ids.ts";
+import { blockOf } from "../../../src/worker/storage/data-files.ts";
 
 const blockFile = { inode: 5 as InodeId, writeId: 7 as WriteId };
 const payload = Buffer.from("abcde");
@@ -36,6 +38,19 @@ describe("A put message", () => {
     assert.equal(await put(new Array<number>(maxPutFiles + 1).fill(1)), "InvalidArgument");
     assert.equal(await put([2, 3]), "stored");
     assert.deepEqual(stored, ["ab", "cde"]);
+  });
+
+  it("is checksummed once by the client and once by each of two workers", () => {
+    const before = checksummedBytes();
+    const bytes = checksummed(Buffer.alloc(110_000, 7));
+    for (let replica = 0; replica < 2; replica++) {
+      const { files } = verifiedPut(
+        headerOfPut({ files: [{ blockFile, bytes }] }),
+        Buffer.from(bytes),
+      );
+      assert.equal(blockOf(files[0]!.bytes).length, bytes.length);
+    }
+    assert.equal(checksummedBytes() - before, 3 * bytes.length);
   });
 
   it("is refused while its user has too many in progress", async () => {

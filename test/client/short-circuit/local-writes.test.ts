@@ -318,13 +318,6 @@ describe("a short-circuit write", () => {
       assert.deepEqual([messages, counts, blockStore.count], [[], [3], 3]);
     });
 
-    it("is checksummed once by the client and once by the worker", async () => {
-      const data = randomBytes(blockBytes - 1);
-      const before = checksummedBytes();
-      await store(id, data);
-      assert.equal(Math.floor((checksummedBytes() - before) / data.length), 2);
-    });
-
     it("goes over NATS if the worker has no proof from the connection", async () => {
       sharing.prove = async () => new ColocatedWorker(client, []);
       assert.deepEqual(await store(), [here]);

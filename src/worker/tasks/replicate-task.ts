@@ -5,9 +5,10 @@
 import pMap from "p-map";
 import { stripesIn } from "../../blocks/pages.ts";
 import { type Layout, readLayout } from "../../blocks/read/layout-reader.ts";
-import type { BlockClient } from "../../blocks/types.ts";
+import { type BlockClient, type BlockFileSink, minThreadBytes } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
+import { recycle, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import { syncedToDiskBytes } from "../../rpc/protocol/durability.ts";
 import type { Task } from "../../rpc/protocol/tasks.ts";
@@ -21,6 +22,8 @@ export type CopyTask = Extract<Task, { kind: "copyBlockFile" }>;
 
 /** Stripes that one task loads at a time. */
 const stripesAtOnce = 8;
+/** A data thread receives this much of a dirty replica at a time. */
+const batchBytes = 2 * 1024 * 1024;
 
 export interface CopyOptions {
   readonly blockStore: BlockStore;
@@ -58,8 +61,7 @@ async function copyDirty(task: CopyTask, options: CopyOptions, signal: AbortSign
   const sink = await writers.open({ inode, writeId }, { resumeAt });
   try {
     if (task.toDisk !== undefined && size >= syncedToDiskBytes) await sink.preferDisk?.();
-    const rest = { offset: resumeAt, length: Math.max(0, size - resumeAt) };
-    for await (const chunk of readOthers(task, rest, options, signal)) await sink.append(chunk);
+    await appendRest(sink, task, options, signal);
     if (sink.length < size) {
       const reason = `got ${sink.length} bytes, expected ${size}`;
       throw new WeirError("Corrupt", `Cannot copy block file ${inode}.${writeId}: ${reason}`);
@@ -71,6 +73,31 @@ async function copyDirty(task: CopyTask, options: CopyOptions, signal: AbortSign
     throw error;
   }
   await sink.close({ keep: true });
+}
+
+/** Appends the missing bytes. A data thread receives and checksums them, if there are enough. */
+async function appendRest(
+  sink: BlockFileSink,
+  task: CopyTask,
+  options: CopyOptions,
+  signal: AbortSignal,
+): Promise<void> {
+  const rest = { offset: sink.length, length: Math.max(0, task.size - sink.length) };
+  let buffer: Uint8Array = new Uint8Array();
+  // A failed source or a hung disk may still use the previous buffer, which the pool then keeps back.
+  const into = () => {
+    recycle(buffer);
+    return (buffer = sharedBuffer(batchBytes));
+  };
+  const read: BlockClient["read"] = (worker, request, control) =>
+    options.client.read(worker, request, { ...control, ...{ into } });
+  const client = rest.length < minThreadBytes ? options.client : { ...options.client, read };
+  try {
+    for await (const chunk of readOthers(task, rest, { ...options, client }, signal))
+      await sink.append(chunk);
+  } finally {
+    recycle(buffer);
+  }
 }
 
 /** Verifies the existing local replica and repairs it if needed. */

@@ -43,15 +43,20 @@ describe("a replication task", () => {
   /** Number of bytes of a block that each peer serves before it fails. */
   let others: Map<WorkerId, number>;
   let given: number;
+  let givenShared: number;
 
   const client: BlockClient = {
-    async *read(worker, { blockIndex, offset, length }) {
+    async *read(worker, { blockIndex, offset, length }, control) {
+      const { into } = control as { into?: (offset: number) => Uint8Array };
       const end = Math.min(offset + length, others.get(worker)!);
       for (let at = offset; at < end; at += 100_000) {
         const from = blockIndex * blockSizeBytes;
         const chunk = bytes.subarray(from + at, from + Math.min(at + 100_000, end));
         given += chunk.length;
-        yield Promise.resolve(chunk);
+        const memory = into?.(at).subarray(0, chunk.length);
+        memory?.set(chunk);
+        if (memory?.buffer instanceof SharedArrayBuffer) givenShared += chunk.length;
+        yield Promise.resolve(memory ?? chunk);
       }
       if (end < offset + length) throw new WeirError("Unavailable", "Cannot read: it died");
     },
@@ -80,7 +85,7 @@ describe("a replication task", () => {
       [first, MiB],
       [second, MiB],
     ]);
-    given = 0;
+    given = givenShared = 0;
     await start();
   });
   afterEach(async () => {
@@ -118,6 +123,7 @@ describe("a replication task", () => {
     others.set(first, MiB / 3);
     await copy(false);
     assert.ok(bytes.equals(await content(id)));
+    assert.equal(givenShared, bytes.length, "a data thread could receive all bytes");
     assert.equal(blockStore.peek(id)!.dirty, true);
     await blockStore.close();
     await start();

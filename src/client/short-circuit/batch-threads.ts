@@ -7,16 +7,19 @@ import type { PoolThread } from "../../lib/threads/pool.ts";
 
 type Thread = Pick<PoolThread<ClientThreadFunctions>, "call" | "release">;
 
+/** Beyond this length, a block file waits for the first thread to start. */
+const longBytes = 8 * 1024 * 1024;
+
 export interface BatchThreads {
   acquire(): Thread | undefined;
+  acquireForLong(): Promise<Thread | undefined>;
 }
 
 /** Caches the checksums with the batch's chunks, unless a stream has done so. Never rejects. */
 export async function checksumOn(threads: BatchThreads | undefined, batch: Batch): Promise<void> {
   if (batch.chunks.every(hasChunkChecksums)) return;
   const call = (thread: Thread) => thread.call("checksumBatch", portable(batch));
-  const running = onThread(threads, batch, call);
-  checksumBatch(batch, running && (await running));
+  checksumBatch(batch, await onThread(threads, batch, call));
 }
 
 /** Writes to a file in memory. Returns the bytes written, after which the caller must continue. */
@@ -30,14 +33,16 @@ export function isWorthThread({ chunks }: Batch): boolean {
 }
 
 /** The result is undefined if no thread has done the work. None uses the batch after that. */
-function onThread<T>(
+async function onThread<T>(
   threads: BatchThreads | undefined,
   batch: Batch,
   call: (thread: Thread) => Promise<T>,
-): Promise<T | undefined> | undefined {
-  const thread = isWorthThread(batch) ? threads?.acquire() : undefined;
+): Promise<T | undefined> {
+  if (threads === undefined || !isWorthThread(batch)) return undefined;
+  const thread =
+    threads.acquire() ?? (batch.position < longBytes ? undefined : await threads.acquireForLong());
   if (thread === undefined) return undefined;
-  return call(thread)
+  return await call(thread)
     .catch(() => undefined)
     .finally(() => thread.release());
 }

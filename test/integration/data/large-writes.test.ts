@@ -26,8 +26,12 @@ describe("a large write", function () {
   /** Its odd length keeps writes and commits off the boundaries of checksum units. */
   const piece = randomBytes(MiB + 4321);
 
-  function connect(shortCircuit: boolean): Promise<WeirClient> {
-    const config = { ...cluster.config, client: { ...cluster.config.client, shortCircuit } };
+  function connect(
+    shortCircuit: boolean,
+    dataThreads = cluster.config.client.dataThreads,
+  ): Promise<WeirClient> {
+    const own = { ...cluster.config.client, shortCircuit, dataThreads };
+    const config = { ...cluster.config, client: own };
     return WeirClient.connect({ config, logger: silentLogger, name: "test" });
   }
 
@@ -90,11 +94,13 @@ describe("a large write", function () {
     return [...new Set(segments.map(({ locations }) => locations.map(zoneOf).sort().join()))];
   }
 
-  for (const shortCircuit of [true, false]) {
-    const mode = `${shortCircuit ? "with" : "without"} short-circuit I/O`;
+  const modes = [true, false].flatMap((each) => [[each, 0] as const, [each, 2] as const]);
+  for (const [shortCircuit, dataThreads] of modes) {
+    const mode = `${shortCircuit ? "with" : "without"} short-circuit I/O and ${dataThreads} threads`;
     it(`is stored and checksummed once per replica, ${mode}`, async () => {
       const count = 240;
-      const writer = await connect(shortCircuit);
+      const writer = await connect(shortCircuit, dataThreads);
+      const earlierBytes = await total("data_thread_bytes_total");
       try {
         // A file without a name is not written back, which would verify it once more.
         await writer.writeFile("/large", Buffer.alloc(0));
@@ -106,10 +112,13 @@ describe("a large write", function () {
         });
         const message = JSON.stringify(costs);
         assert.ok(costs.disks >= replicas && costs.tiers <= 1.05 * replicas, message);
-        assert.ok(costs.clientPasses >= 1 && costs.clientPasses <= 1.05, message);
+        // These are the main thread's passes. It stands in while a thread starts and connects.
+        if (dataThreads > 0) assert.ok(costs.clientPasses <= 0.25, message);
+        else assert.ok(costs.clientPasses >= 1 && costs.clientPasses <= 1.05, message);
         assert.ok(costs.workerPasses <= ((shortCircuit ? 0 : 1) + 0.05) * replicas, message);
         // A thread receives one whole replica, and its share of any bytes that are stored twice.
-        const onThreads = (await total("data_thread_bytes_total")) / (count * piece.length);
+        const movedBytes = (await total("data_thread_bytes_total")) - earlierBytes;
+        const onThreads = movedBytes / (count * piece.length);
         const repeated = costs.tiers - replicas;
         if (shortCircuit) assert.equal(onThreads, 0);
         else

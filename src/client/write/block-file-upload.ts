@@ -27,9 +27,8 @@ import type { WriteTargets } from "./targets.ts";
 const largeBytes = 512 * 1024;
 /** A complete block file up to this size is sent with the open request. */
 const wholeBytes = 64 * 1024;
-/** A writer sends batches from this size on, until it has written `longBytes`. */
 const minBatchBytes = 1024 * 1024;
-const longBytes = 64 * 1024 * 1024;
+const longBytes = 8 * 1024 * 1024;
 /** Maximum bytes per write batch. */
 const batchBytes = 4 * 1024 * 1024;
 /**
@@ -122,9 +121,10 @@ export class BlockFileUpload {
     return this.unsentBytes > (isCommitting ? flow.pausedLimitBytes : flow.unsentLimitBytes);
   }
 
-  /** Whether a batch is ready. A long write sends larger ones, which cost this thread less. */
+  /** Whether a batch is ready. A long write gives threads larger ones, since each is a call. */
   get hasBatch(): boolean {
-    return this.unsentBytes >= (this.#log.end < longBytes ? minBatchBytes : batchBytes);
+    const isLong = this.#log.end > longBytes && (this.#blockFile?.writer.maxWrites ?? 1) > 1;
+    return this.unsentBytes >= (isLong ? batchBytes : minBatchBytes);
   }
 
   /** The uncommitted bytes that may be buffered before a write waits for a commit. */

@@ -132,6 +132,30 @@ describe("a large write", function () {
     });
   }
 
+  for (const shortCircuit of [true, false]) {
+    const mode = `${shortCircuit ? "with" : "without"} short-circuit I/O`;
+    it(`loses no byte and no replica when the client's threads end, ${mode}`, async () => {
+      const writer = await connect(shortCircuit, 2);
+      try {
+        await writer.writeFile("/crashed", Buffer.alloc(0), { writeType: "MUST_CACHE" });
+        const file = await writer.open("/crashed", "r+");
+        const content = randomBytes(48 * MiB);
+        for (let at = 0; at < content.length; at += 2 * MiB) {
+          await file.write(at, content.subarray(at, at + 2 * MiB));
+          if (at === 20 * MiB) await file.sync();
+          if (at === 30 * MiB || at === 44 * MiB) await writer.threads!.restart();
+        }
+        await file.close();
+        const { segments } = await client.replicas.locations("/crashed");
+        for (const { locations } of segments) assert.equal(locations.length, replicas);
+        assert.ok((await buffer(client.readFile("/crashed"))).equals(content));
+        await writer.remove("/crashed");
+      } finally {
+        await writer.close();
+      }
+    });
+  }
+
   it("is read at scattered offsets without streams, which would send 16 KiB each", async () => {
     const reader = await connect(false);
     try {

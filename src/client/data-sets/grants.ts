@@ -20,10 +20,9 @@ import { StoredAttributes } from "./stored-attributes.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { quoted } from "../../lib/truncate-text.ts";
+import { memoryFor } from "../../lib/memory/limit.ts";
 import { hasInode } from "../../rpc/protocol/data-sets.ts";
 
-/** Holds the whole index of about 1.5 million files. */
-const pageCacheBytes = 64 * 1024 * 1024;
 /** How long a reader with a grant waits for the masters, and how long it then goes on without them. */
 const renewalWaitMs = 1000;
 const outageMs = 10_000;
@@ -69,7 +68,8 @@ export class Grants {
 
   constructor(options: GrantOptions) {
     this.#options = options;
-    this.#sources = { pages: indexCache(pageCacheBytes), read: options.read };
+    // 64 MiB hold the whole index of about 1.5 million files.
+    this.#sources = { pages: indexCache(Math.floor(memoryFor("caches") / 4)), read: options.read };
   }
 
   /** Returns whether an inode is in a data set, or is known to be the root of one. */

@@ -257,10 +257,6 @@ export interface BlockClient {
     request: Omit<BlockRead, "blockLength" | "cache">,
     whenLate: (giveUp: () => void) => () => void,
   ): Promise<Uint8Array | undefined>;
-  readBatch?(
-    worker: WorkerId,
-    request: { reads: [BlockRange]; token: BlockToken | undefined; keep: "hint" },
-  ): Promise<Uint8Array[]>;
   /** Returns a read token, or its renewal if it has expired. Never rejects. */
   currentToken?(token: BlockToken): Promise<BlockToken>;
   /**

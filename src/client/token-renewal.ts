@@ -97,13 +97,6 @@ export function withTokenRenewal(
         .catch(() => undefined)
         .finally(whenLate(() => late.abort()));
     },
-    readBatch(worker, { reads: [range], token, keep }) {
-      const kept = readRange(this, worker, { ...range, token, keep });
-      return kept.then(
-        () => [Uint8Array.of(1)],
-        () => [],
-      );
-    },
     async *read(worker, request, options) {
       let hasData = false;
       try {

@@ -5,7 +5,7 @@
  * shared memory. A hung disk thus blocks no data thread, and a slow network is not taken for one.
  */
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
-import { pooledBuffer, recycle } from "../../lib/memory/buffer-pool.ts";
+import { pooledBuffer, recycle, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
 import { pageBytes } from "../../blocks/pages.ts";
 import { SharedBuffers, sharedBufferBytes } from "../threads/shared-buffers.ts";
 import {
@@ -82,10 +82,9 @@ async function withSource<S>(
     return await send(buffer);
   };
   if (length < minThreadBytes) {
-    const buffer = pooledBuffer(length);
-    const sent = await readAndSend(buffer);
-    recycle(buffer);
-    return sent;
+    // Together with the other short ranges of its request, it may still be worth a thread.
+    const buffer = maxThreads > 0 ? sharedBuffer(length) : pooledBuffer(length);
+    return await readAndSend(buffer).finally(() => recycle(buffer));
   }
   const buffers = buffersByDirectory.get(directory) ?? new SharedBuffers(readsAtOnce + maxThreads);
   buffersByDirectory.set(directory, buffers);

@@ -132,6 +132,12 @@ for (const [medium, maxThreads] of [
         Promise.allSettled(
           offsets.map((offset) => readRange(client, worker.id, { ...request, offset, length })),
         );
+      // A disk's reads may end one by one, and a single short range is not worth a thread.
+      const before = worker.threads.movedBytes;
+      await readAll();
+      await idle();
+      if (medium === "MEM")
+        assert.equal(worker.threads.movedBytes - before, maxThreads * offsets.length * length);
       await flipByte(stored.path, offsets[3]! + 10);
       for (const [i, result] of (await readAll()).entries()) {
         if (result.status === "rejected") assert.deepEqual([i, result.reason.code], [3, "Corrupt"]);

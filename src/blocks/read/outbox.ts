@@ -5,8 +5,10 @@ import { SendWindow, smallestChunkBytes } from "../flow-control/credit.ts";
 import type { SendingThreads, ServerStream } from "../server-stream.ts";
 import { lengthOf, type Part } from "./send-parts.ts";
 
-interface Queued extends PromiseWithResolvers<void> {
-  part: Part;
+interface Queued {
+  readonly part: Part;
+  resolve(): void;
+  reject(error: unknown): void;
 }
 
 export class Outbox {
@@ -35,10 +37,10 @@ export class Outbox {
 
   /** The part's memory or file is in use until the call ends. @throws as `sendParts` */
   send(part: Part): Promise<void> {
-    const queued = { part, ...Promise.withResolvers<void>() };
-    this.#queue.push(queued);
-    if (!this.#isDraining) void this.#drain();
-    return queued.promise;
+    return new Promise((resolve, reject) => {
+      this.#queue.push({ part, resolve, reject });
+      if (!this.#isDraining) void this.#drain();
+    });
   }
 
   async #drain(): Promise<void> {
@@ -50,9 +52,9 @@ export class Outbox {
       const queued = this.#queue.splice(0);
       try {
         await this.#sendAll(queued.map(({ part }) => part));
-        for (const { resolve } of queued) resolve();
+        for (const each of queued) each.resolve();
       } catch (error) {
-        for (const { reject } of queued) reject(error);
+        for (const each of queued) each.reject(error);
       }
       stream.startIoTimeout();
     }

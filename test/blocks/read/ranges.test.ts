@@ -120,7 +120,7 @@ describe("a request for ranges", function () {
   });
 
   it("answers each range by itself, while another is slow, fails or is redirected", async () => {
-    const slow = Promise.withResolvers<void>();
+    const slow = Promise.withResolvers<undefined>();
     const { check } = await start(({ offset }) => {
       if (offset === 1) throw new WeirError("NotFound", "it is gone");
       if (offset === 2) throw new WeirError("Busy", "it is hot", { redirectTo: 7 as WorkerId });
@@ -132,7 +132,7 @@ describe("a request for ranges", function () {
       assert.rejects(hot!, { redirectTo: 7 }),
       last,
     ]);
-    slow.resolve();
+    slow.resolve(undefined);
     await first;
   });
 

@@ -271,7 +271,7 @@ export function describeBatches(parts: Parts): void {
     await assert.rejects(below, { code: denied });
   });
 
-  it("refuses oversized batches at the gateway, the leader and the worker", async () => {
+  it("refuses oversized batches at the gateway and the leader", async () => {
     const { admin } = parts;
     const many = <T>(length: number, item: T) => Array.from({ length }, () => item);
     const invalid = { code: "InvalidArgument" } as const;

@@ -211,6 +211,9 @@ export interface ReadRange {
   readonly length: number;
 }
 
+/** A plan needs no promise if its bytes are in a local file that is open. */
+export type Planned = ReadPlan | Promise<ReadPlan | undefined> | undefined;
+
 /** Lets a writer borrow the caller's buffer instead of copying it. */
 export interface Loan {
   /** Borrows the buffer. Call the returned function exactly once to return it. */
@@ -255,7 +258,7 @@ export interface FileHandle {
    * Like `read`, but only finds the bytes, so that a data thread can pass them on without a copy. The
    * caller must release the plan. It uses `readInto` if there is no plan, or if its run fails.
    */
-  plan?(range: ReadRange): Promise<ReadPlan | undefined> | undefined;
+  plan?(range: ReadRange): Planned;
   /**
    * Buffers all of `data` for writing, copying it unless `loan` is given. Appends at the current
    * end of the file if `offset` is undefined or the handle is in append mode. `mayContinue` says

@@ -16,9 +16,9 @@ import type {
   Loan,
   LocalFile,
   OpenOptions,
+  Planned,
   ReadRange,
 } from "../client/file-system.ts";
-import type { ReadPlan } from "../client/executor/read-plan.ts";
 import { systemClock } from "../lib/clock.ts";
 import { type Lru, lru } from "../lib/collections/lru.ts";
 import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
@@ -369,7 +369,7 @@ export class PosixOperations {
   }
 
   /** See `FileHandle.plan`. */
-  plan(handle: number, range: ReadRange): Promise<ReadPlan | undefined> | undefined {
+  plan(handle: number, range: ReadRange): Planned {
     return this.#handle(handle).plan?.(range);
   }
 

@@ -61,6 +61,11 @@ export class ReadOrder {
     }
   }
 
+  /** Returns whether an overlapping write is in flight. If not, a synchronous read is safe. */
+  isWritten(range: FileRange): boolean {
+    return this.#writes.size > 0 && this.#writesTo(range).length > 0;
+  }
+
   #writesTo(range: FileRange): Promise<unknown>[] {
     const found: Promise<unknown>[] = [];
     for (const [writing, written] of this.#writes) if (overlap(written, range)) found.push(writing);

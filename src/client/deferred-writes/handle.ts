@@ -5,11 +5,17 @@
  *
  * Invariant: calls that wait for a commit are forwarded in the order in which they arrived.
  */
-import type { ReadPlan } from "../executor/read-plan.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import type { FileHandle, HandleState, Loan, LocalFile, ReadRange } from "../file-system.ts";
+import type {
+  FileHandle,
+  HandleState,
+  Loan,
+  LocalFile,
+  Planned,
+  ReadRange,
+} from "../file-system.ts";
 import { BufferedFile } from "./buffered-file.ts";
 import type { PendingChanges } from "./pending-changes.ts";
 
@@ -66,7 +72,7 @@ export class DeferredHandle implements FileHandle {
     return part.length;
   }
 
-  plan(range: ReadRange): Promise<ReadPlan | undefined> | undefined {
+  plan(range: ReadRange): Planned {
     return this.#ordinary?.plan?.(range);
   }
 

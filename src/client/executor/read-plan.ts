@@ -12,6 +12,7 @@
 import { PathEstimate } from "../../blocks/flow-control/path-estimate.ts";
 import { recycle, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
 import type { Channel } from "../../lib/threads/channel.ts";
+import type { PoolThread } from "../../lib/threads/pool.ts";
 import type { ClientTraffic } from "../traffic.ts";
 import type { ClientFunctions, ClientThreads } from "../threads/functions.ts";
 import { type Fault, fillFrom, isStored, type Piece, type StoredPiece } from "./pieces.ts";
@@ -50,25 +51,41 @@ export class Executor {
   readonly readBytes: ClientTraffic["readBytes"];
   readonly #threads: ClientThreads | undefined;
   readonly #recent = new PathEstimate();
+  #running = 0;
 
   constructor(threads?: ClientThreads, readBytes = { local: 0, remote: 0 }) {
     this.#threads = threads;
     this.readBytes = readBytes;
   }
 
-  /** Returns a thread for a read of `length` bytes, which the caller must release. */
-  acquire(length: number) {
-    if (this.#threads === undefined || length < minThreadBytes) return undefined;
+  mayHandOver(length: number): boolean {
+    return this.#threads !== undefined && length >= minThreadBytes;
+  }
+
+  /** Returns a thread for a read of `length` bytes, which the caller must `release`. */
+  acquire(length: number): PoolThread<ClientFunctions> | undefined {
+    if (!this.mayHandOver(length)) return undefined;
     const nowMs = performance.now();
     this.#recent.noteConsumed(length, nowMs);
     const earned = Math.floor(this.#recent.bytesAt(nowMs) / bytesPerThread);
-    return this.#threads.acquire(Math.max(earned, this.#threads.threads.size));
+    // Taking turns among all threads would leave each with cold caches and unoptimized code.
+    const limit = Math.min(this.#running + 1, Math.max(earned, this.#threads!.threads.size));
+    const thread = this.#threads!.acquire(limit);
+    if (thread !== undefined) this.#running++;
+    return thread;
+  }
+
+  release(thread: PoolThread<ClientFunctions>): void {
+    this.#running--;
+    thread.release();
   }
 }
 
 export class ReadPlan {
   readonly pieces: Piece[] = [];
   length = 0;
+  /** False if this client may write the file at any moment, so that only `runAtOnce` is in order. */
+  isStable = true;
   readonly #executor: Executor | undefined;
   /** The source of each stored piece, at the same index. */
   readonly #sources: (PieceSource | undefined)[] = [];
@@ -130,21 +147,25 @@ export class ReadPlan {
           : delivery.here(this.pieces);
       } while (fault?.needsDisk === true);
     } finally {
-      thread?.release();
+      if (thread !== undefined) this.#executor!.release(thread);
     }
-    if (fault === undefined) {
-      for (const source of this.#sources) source?.onRead();
-      return true;
-    }
+    if (fault === undefined) return this.#succeed();
     this.#uncount();
     await this.#sources[fault.piece]!.onFault(fault.offset);
     return false;
   }
 
+  /** Runs a plan that needs neither a thread nor a disk. After false, nothing has happened. */
+  runAtOnce(here: Delivery["here"]): boolean {
+    if (this.isStable && this.#executor?.mayHandOver(this.length) === true) return false;
+    return here(this.pieces) === undefined && this.#succeed();
+  }
+
   /** Gives up the descriptors and buffers. Call it in any case, but not during a run. */
   release(): void {
-    for (const source of this.#sources.splice(0)) source?.release();
-    for (const piece of this.pieces.splice(0)) {
+    while (this.pieces.length > 0) {
+      this.#sources.pop()?.release();
+      const piece = this.pieces.pop()!;
       const bytes = isStored(piece) ? piece.loaded : piece;
       if (typeof bytes === "object") recycle(bytes);
     }
@@ -157,6 +178,11 @@ export class ReadPlan {
     this.release();
     this.length = 0;
     this.#isShared = true;
+  }
+
+  #succeed(): true {
+    for (const source of this.#sources) source?.onRead();
+    return true;
   }
 
   #add(piece: Piece, length: number, source?: PieceSource): void {

@@ -24,6 +24,7 @@ import type {
   Loan,
   LocalFile,
   OpenOptions,
+  Planned,
   ReadRange,
 } from "../file-system.ts";
 import type { SharedFile } from "./shared-file.ts";
@@ -210,24 +211,35 @@ export class OpenFile implements FileHandle {
     );
   }
 
-  async plan(range: ReadRange): Promise<ReadPlan | undefined> {
+  plan(range: ReadRange): Planned {
     this.#check(this.#options.read, "read");
     if (this.#options.followsEdits === true) this.#followTruncation();
     if (!this.#mayPlan(range)) return undefined;
     this.#noteRead();
+    const plan = this.#reader.planAtHand(range);
+    if (plan === undefined) return this.#isStable ? this.#planLater(range) : undefined;
+    plan.isStable = this.#isStable;
+    return plan;
+  }
+
+  async #planLater(range: ReadRange): Promise<ReadPlan | undefined> {
     const plan = await this.#reader.plan(range);
-    if (this.#mayPlan(range)) return plan;
+    if (this.#isStable && this.#mayPlan(range)) return plan;
     plan.discard();
     return undefined;
   }
 
-  /** Returns whether the committed version alone answers a read, also if its plan runs a little later. */
+  get #isStable(): boolean {
+    return this.#snapshot !== undefined || this.#file.writer === undefined;
+  }
+
+  /** Returns whether this handle's committed version alone answers a read. */
   #mayPlan({ offset, length }: ReadRange): boolean {
     const { version, size } = this.#reader.status;
     if (this.#snapshot !== undefined) return this.#snapshot.version === version;
     // The read may have to continue in a newer version; see `#followAtEnd` and `#readAppended`.
     const mayContinue = offset + length > size && (this.#file.reported?.version ?? 0) > version;
-    return this.#file.writer === undefined && offset < size && !mayContinue;
+    return this.#file.writer?.dirty !== true && offset < size && !mayContinue;
   }
 
   /** Records the first read of each version, for atime. */

@@ -172,6 +172,29 @@ export class FileReader {
     );
   }
 
+  /** Like `plan`, for the usual read of local data, which is too short to afford promises. */
+  planAtHand({ offset, length: wanted }: ReadRange): ReadPlan | undefined {
+    const { size } = this.status;
+    const length = Math.min(wanted, size - offset);
+    // A small file is verified with every read anyway.
+    const mayTry = length > 0 && (this.#hasRead || size < pageBytes);
+    const layout = mayTry ? this.layouts.known(offset) : undefined;
+    const segment = layout && segmentAt(layout, offset);
+    if (segment?.block === undefined || offset + length > segment.fileOffset + segment.length)
+      return undefined;
+    const cursor = { layout: layout!, segment, position: offset };
+    const plan = new ReadPlan(this.#sources.executor);
+    if (!this.#segments.addAtHand(plan, cursor, length)) return undefined;
+    this.#tellPrefetcher(layout!);
+    const read = this.#begin(offset, length);
+    this.#countForMount(read, cursor, length);
+    this.#readAhead.advance(read, offset + length);
+    this.#hasRead = true;
+    this.#returned.add(offset, offset + length);
+    this.#countRead(length);
+    return plan;
+  }
+
   /** Implements `FileHandle.plan` for this version. */
   async plan(range: ReadRange): Promise<ReadPlan> {
     const plan = new ReadPlan(this.#sources.executor);

@@ -220,10 +220,19 @@ export class LocatedPages {
     return this.#add(plan, this.#placeAt(at), at, wanted);
   }
 
+  /** Adds all of the range to the plan, if it is in one place of an open file. */
+  addAtHand(plan: ReadPlan, at: BlockOffset, wanted: Wanted): boolean {
+    const place = this.#placeAt(at);
+    const end = at.offset + wanted.length;
+    if (place === undefined || end > place.end || !this.#files.isOpen(place.file)) return false;
+    const isWhole = place.file.directory.inMemory || wanted.length <= maxDiskPieceBytes;
+    return isWhole && this.#add(plan, place, at, wanted) === true;
+  }
+
   #add(plan: ReadPlan, place: Place | undefined, at: BlockOffset, wanted: Wanted) {
     if (place === undefined || this.#isClosed) return false;
     const { key, directory, worker } = place.file;
-    const wasOpen = this.#files.has(place.file);
+    const wasOpen = this.#files.isOpen(place.file);
     const open = this.#use(place.file);
     const giveUp = () => {
       this.#forget(at, at.offset + 1);
@@ -238,7 +247,7 @@ export class LocatedPages {
       }
       const { inMemory } = directory;
       const start = at.offset - place.offset;
-      const maxBytes = inMemory ? Infinity : maxDiskPieceBytes - (start % unitBytes);
+      const maxBytes = inMemory ? Infinity : maxDiskPieceBytes;
       const end = start + Math.min(wanted.length, place.end - at.offset, maxBytes);
       const [first, last] = [Math.floor(start / unitBytes), Math.ceil(end / unitBytes)];
       const units = { from: first * unitBytes, to: Math.min(last * unitBytes, place.length) };

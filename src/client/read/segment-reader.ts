@@ -64,6 +64,12 @@ export class SegmentReader {
     return await this.#sources.pages.addTo(plan, blockOffsetOf(cursor), wanted);
   }
 
+  /** Adds all of the range to the plan, if that needs no wait. It is `trusted`. */
+  addAtHand(plan: ReadPlan, cursor: Cursor, length: number): boolean {
+    const wanted = { length, isTrusting: true, onStale: this.#onStale };
+    return this.#sources.pages.addAtHand(plan, blockOffsetOf(cursor), wanted);
+  }
+
   /**
    * Makes a range within one stripe readable by `addLocal`, loading it if necessary. Returns
    * false if no worker on this machine has it or will cache it.

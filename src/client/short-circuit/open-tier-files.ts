@@ -85,8 +85,8 @@ export class OpenTierFiles {
     return this.#files.size;
   }
 
-  has({ key }: TierPath): boolean {
-    return this.#files.has(key);
+  isOpen({ key }: TierPath): boolean {
+    return this.#files.peek(key)?.file !== undefined;
   }
 
   /** Returns the file, which may still be opening. The caller must release it. */

@@ -81,10 +81,11 @@ export class Device {
 
   /**
    * Returns the `max_read` mount option. It is halved if a full-size reply would not fit in the
-   * splice pipe, because two spliced replies are cheaper than one copied reply.
+   * splice pipe, because two spliced replies are cheaper than one copied reply. With data threads, it
+   * matters more that each request costs the main thread the same, whatever its size.
    */
   maxReadBytes(): number {
-    const fromFiles = this.#splicer?.prepare() ?? 0;
+    const fromFiles = this.usesThreads ? 0 : (this.#splicer?.prepare() ?? 0);
     return fromFiles < maxBytes && fromFiles >= maxBytes / 2 ? maxBytes / 2 : maxBytes;
   }
 
@@ -140,6 +141,17 @@ export class Device {
     } catch (thrown) {
       if ((thrown as NodeJS.ErrnoException).code !== "EINVAL") return false;
       throw toWeirError(thrown, "Cannot reply to the kernel");
+    }
+  }
+
+  /** Answers a READ if its plan can `runAtOnce`. */
+  sendAtOnce(unique: number, plan: ReadPlan): boolean {
+    const to = { device: this.descriptor, unique };
+    try {
+      return this.#isOpen && plan.runAtOnce((pieces) => sendPieces(to, pieces, this.#splicer));
+    } catch {
+      // `sendPlan` finds the error again.
+      return false;
     }
   }
 

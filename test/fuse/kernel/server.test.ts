@@ -73,7 +73,11 @@ class ServedFiles {
       device: { send },
       service: new Service({
         ...parts,
-        device: { notify: async () => undefined, sendPlan: async () => false },
+        device: {
+          notify: async () => undefined,
+          sendPlan: async () => false,
+          sendAtOnce: () => false,
+        },
       }),
       clock: systemClock,
       logger: silentLogger,
@@ -446,7 +450,7 @@ describe("The FUSE request server", () => {
       return served.ask(operation, inode, body);
     };
     await Promise.all([ask(opcode.write, 0, "new "), ask(opcode.read, 2), ask(opcode.read, 4)]);
-    assert.deepEqual(offered, [4, 2]);
+    assert.deepEqual(offered, [4]);
   });
 
   it("clears privileges on the destination of a copy, but not on the source", async () => {

@@ -106,13 +106,14 @@ for (const place of ["local", "remote"]) {
       for (const lastCall of [1, 20]) {
         await startThread();
         const [thread] = client.threads!.threads;
-        const call = thread!.call.bind(thread);
+        const call = thread!.call.bind(thread) as (name: string, ...args: unknown[]) => unknown;
         let replies = 0;
-        thread!.call = ((...args: Parameters<typeof call>) => {
-          const calling = call(...args);
-          if ((args[0] as string) === "reply" && ++replies === lastCall) void thread!.terminate();
+        const counted: typeof call = (name, ...args) => {
+          const calling = call(name, ...args);
+          if (name === "reply" && ++replies === lastCall) void thread!.terminate();
           return calling;
-        }) as typeof call;
+        };
+        Object.assign(thread!, { call: counted });
         await Promise.all([read("cached"), read("dirty")]);
         assert.ok(replies >= lastCall);
       }

@@ -62,7 +62,7 @@ export interface ServiceOptions {
   readonly squashed?: Pick<MountView, "checkAccess" | "shownTo"> | undefined;
   /** Set for an id-mapped mount, whose callers all look alike. */
   readonly hidesCallers?: boolean;
-  readonly device: Pick<Device, "notify" | "sendPlan">;
+  readonly device: Pick<Device, "notify" | "sendPlan" | "sendAtOnce">;
   readonly clock: Clock;
   readonly lifetimes: Lifetimes;
   /** The lifetime of names and listings that a lease covers. Default: that of other names. */

@@ -12,7 +12,6 @@ import { isVersionMismatch } from "../lib/codec/version-mismatch.ts";
 import { rootMountId, type WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import { currentBootId } from "../lib/os/boot-id.ts";
-import { discountingStarvation } from "../lib/os/cpu-starvation.ts";
 import { stateDirOf } from "../lib/config/worker-state-dir.ts";
 import { unmountReadOnlyBelow } from "../fuse/kernel/read-only.ts";
 import { removeTrees } from "../lineage/remove-trees.ts";
@@ -21,7 +20,7 @@ import { masterApi } from "../rpc/protocol/master-api.ts";
 import { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import { RpcServer } from "../rpc/tcp/server.ts";
 import { WorkerList } from "../rpc/worker-list.ts";
-import { openUfs, preloadLibraries } from "../ufs/open.ts";
+import { preloadLibraries } from "../ufs/open.ts";
 import { openNats, type WorkerNats } from "./nats/worker-nats.ts";
 import { watchPacks } from "./packs/compaction.ts";
 import { defaultProtectMs } from "./eviction/eviction-policy.ts";
@@ -41,7 +40,7 @@ import { convertTiers } from "./tiers/convert-directory.ts";
 import { watchFreeSpace, openTiers } from "./tiers/tiers.ts";
 import { WorkerHeartbeat } from "./heartbeat/heartbeat.ts";
 import { workerUuid } from "./identity.ts";
-import { holeBytesOf } from "./read/layout-pages.ts";
+import { askingMasters, holeBytesOf } from "./read/layout-pages.ts";
 import { type LayoutSourceOptions, readFileRange, readWholeFile } from "./read/layout-source.ts";
 import { type OwnRunner, openRunner } from "./jobs/runner.ts";
 import { existsInNamespace } from "./jobs/traced-job.ts";
@@ -57,11 +56,11 @@ import { TaskExecutor } from "./tasks/executor.ts";
 import { Pins } from "./eviction/pins.ts";
 import { LogStore } from "./jobs/log-store.ts";
 import { peerClient } from "./threads/peer-reads.ts";
-import { UfsMounts } from "./tasks/ufs-mounts.ts";
+import { openUfsAccess } from "./ufs-access.ts";
 import { outputStager } from "./writeback/staging-tasks.ts";
 import { followMasters } from "../security/joining/known-masters.ts";
 import { loadCredentials, secretFingerprint } from "../security/tls/credentials.ts";
-import { hostBoundaryOf, privatePathsOf } from "./auth/host-boundary.ts";
+import { privatePathsOf } from "./auth/host-boundary.ts";
 import { tokenChecks } from "./auth/user-tokens.ts";
 import { BlockTokens } from "../security/block-tokens.ts";
 import { BlockGuard, withOwnTokens } from "./auth/block-guard.ts";
@@ -70,9 +69,8 @@ import { ContainerReads } from "./short-circuit/container-reads.ts";
 import { AuditLog } from "../security/audit-log.ts";
 import type { Monitor } from "../metrics/monitor.ts";
 import { rpcObserver } from "../metrics/requests.ts";
-import { collectWorker, ufsObserver } from "./metrics.ts";
+import { collectWorker } from "./metrics.ts";
 import { Keyring } from "../security/keyring.ts";
-import { Throttles } from "./tasks/throttles.ts";
 import { withRetries } from "../lib/retry/retry.ts";
 import { policies } from "../lib/retry/policies.ts";
 import { FailureLog } from "../lib/retry/failure-log.ts";
@@ -123,11 +121,7 @@ const ufsTaskSlots = 32;
 const natsWaitMs = 2000;
 const startDeadlineMs = 10_000;
 const pinsDeadlineMs = 30_000;
-const mountTargetsDeadlineMs = 10_000;
-/** A call that is repeated loses its place in the queue. Pings detect a leader that is gone. */
-const ufsTokensDeadlineMs = 600_000;
 const writeStateDeadlineMs = 10_000;
-const layoutDeadlineMs = 30_000;
 const minHolderTimeoutMs = 10_000;
 /** How long a miss waits for a silent worker that may have the data, before it reads the UFS. */
 const probeTimeoutMs = 3000;
@@ -186,6 +180,8 @@ export async function startWorker(
     logger,
   );
   const metrics = monitor?.metrics;
+  const stopping = new AbortController();
+  setMaxListeners(0, stopping.signal);
   let blockRefusals = 0;
   const workerList = new WorkerList({ call: (...args) => masters.call(...args) });
   const observeCall = metrics && rpcObserver(metrics, () => blockRefusals);
@@ -259,29 +255,14 @@ export async function startWorker(
     tokens ? withOwnTokens(each, tokens, own.blockSizeBytes) : each;
   const client = signed(transport);
   const suspectMs = Math.min(config.master.workerSuspectMs, config.master.workerTimeoutMs);
-  const throttles = new Throttles(systemClock, (limit) => (request) => {
-    const options = { deadlineMs: ufsTokensDeadlineMs, idempotent: true, signal: stopping.signal };
-    return masters.call(masterApi.takeUfsTokens, { ...limit, ...request }, options);
-  });
-  const mounts = new UfsMounts({
-    throttles,
-    targets: () => {
-      const options = { deadlineMs: mountTargetsDeadlineMs, idempotent: true };
-      return masters.call(masterApi.mountTargets, {}, options);
-    },
-    open: async (target, hiddenKey, storeClock, onRequest) =>
-      openUfs({
-        ...target,
-        hiddenKey,
-        storeClock,
-        onRequest,
-        boundary: hostBoundaryOf(config),
-        options: decryptedOptions(target, keyring?.known ?? []),
-        warn: (message) => logger.warn({ uri: target.uri }, message),
-      }),
-    clock: discountingStarvation(systemClock),
+  const { throttles, mounts } = openUfsAccess({
+    config,
+    masters,
+    keyring,
+    metrics,
     localInFlight: threadsPerDevice,
-    observe: metrics && ufsObserver(metrics),
+    signal: stopping.signal,
+    logger,
   });
   const ufsOwner = (): string => heartbeat.ufsOwner;
   const cachePeers = new Peers({
@@ -336,20 +317,12 @@ export async function startWorker(
   // A failed read restarts a job or an upload, so wait for a silent holder until it is suspect.
   const holderTimeoutMs = Math.max(minHolderTimeoutMs, suspectMs);
   const sources: LayoutSourceOptions = {
-    read: (request, ended) => service.readOwn(request, ended),
+    // Only dirty data is read on demand, and that has no owner to forward a miss to.
+    read: (request, ended, demand) =>
+      demand ? service.read(request, ended, demand) : service.readOwn(request, ended),
     client: signed(createBlockClient(peers, { clusterName, logger, deadlineMs: holderTimeoutMs })),
     worker: () => id,
-    ask: async (range, signal) => {
-      const options = { deadlineMs: layoutDeadlineMs, idempotent: true, signal };
-      const request = {
-        ...range,
-        opened: true,
-        isForWorker: true,
-        verified: true,
-        consistency: "linearizable",
-      } as const;
-      return (await masters.call(masterApi.layout, request, options)).layout;
-    },
+    ask: askingMasters(masters),
   };
   const logs = new LogStore(() => mounts.get(rootMountId), logger);
   const queues = new QueuePoller(masters, (target) =>
@@ -506,9 +479,6 @@ export async function startWorker(
 
   let served: { close(): Promise<void> } | undefined;
   let stopped = false;
-  const stopping = new AbortController();
-  setMaxListeners(0, stopping.signal);
-  stopping.signal.addEventListener("abort", () => throttles.close());
   const noLeader = new FailureLog(
     "the search for a leader to register with",
     { logger },

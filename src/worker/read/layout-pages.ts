@@ -7,7 +7,11 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { type FileLayout, layoutPageExtents } from "../../rpc/protocol/namespace.ts";
+
+const layoutDeadlineMs = 30_000;
 
 /**
  * Number of layout pages to prefetch (about 60,000 extents). Fetching early makes it less likely
@@ -101,4 +105,18 @@ export async function holeBytesOf(
     for (const { block, length } of segments) if (block === undefined) bytes += length;
   }
   return bytes;
+}
+
+export function askingMasters(masters: Pick<MasterConnection, "call">): AskForLayout {
+  return async (range, signal) => {
+    const options = { deadlineMs: layoutDeadlineMs, idempotent: true, signal };
+    const request = {
+      ...range,
+      opened: true,
+      isForWorker: true,
+      verified: true,
+      consistency: "linearizable",
+    } as const;
+    return (await masters.call(masterApi.layout, request, options)).layout;
+  };
 }

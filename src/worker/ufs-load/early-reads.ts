@@ -123,7 +123,10 @@ export class EarlyReads {
     const [{ fetch }, to] = [kept, Math.min(end, kept.length)];
     await fetch.until(() => fetch.end >= to || fetch.state === "over", read.signal);
     if (fetch.end < to || fetch.isReleased) return undefined;
-    const bytes = fetch.slice(read.offset, to);
+    const into = fetch.isShared ? read.into?.(read.offset) : undefined;
+    const bytes = await (into
+      ? fetch.copyInto(into, read.offset, to)
+      : fetch.slice(read.offset, to));
     kept.unreadBytes -= bytes.length;
     const isDone = kept.unreadBytes <= 0 && fetch.end >= kept.length;
     if (isDone && this.#kept.get(key) === kept) this.#remove(key);

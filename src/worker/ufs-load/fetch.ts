@@ -13,7 +13,8 @@ import {
   rememberChunkChecksums,
 } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { copyBytes, recycle, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
+import { copyBytes, recycle, retain, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
+import { copyOnThread } from "../../ufs/transfers/movers.ts";
 import type { MissReason } from "../eviction/cache-uses.ts";
 import { UfsTime } from "./ufs-time.ts";
 
@@ -101,6 +102,18 @@ export class Fetch {
   slice(from: number, to: number, spare?: Uint8Array): Uint8Array {
     const part = partOf(this.bytes(), from - this.from, to - this.from);
     return this.isShared ? copyOf(part, from, spare) : part;
+  }
+
+  /** Like `slice`, on a data thread, for as many bytes as fit in `memory`. See `ChunkMemory`. */
+  async copyInto(memory: Uint8Array, from: number, to: number): Promise<Uint8Array> {
+    const start = from - this.from;
+    const part = retain(
+      partOf(this.bytes(), start, Math.min(to - this.from, start + memory.length)),
+    );
+    const copy = retain(memory.subarray(0, part.length));
+    rememberChunkChecksums(copy, chunkChecksumsOf(part, start), start);
+    await copyOnThread(part, copy).finally(() => [part, copy].forEach(recycle));
+    return copy;
   }
 
   /** Gives up shared memory. Slow readers continue from the disk, so that they tie up no more than a page. */

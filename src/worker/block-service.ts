@@ -95,9 +95,13 @@ export class WorkerBlockService implements BlockService {
   }
 
   /** Reads for this worker's own uploads and jobs. A miss goes to the stripe's owner. */
-  async *readOwn(request: BlockRead, signal: AbortSignal): AsyncIterable<Uint8Array> {
+  async *readOwn<S extends Sent = never>(
+    request: BlockRead,
+    signal: AbortSignal,
+    demand?: Demand<S>,
+  ): AsyncIterable<Uint8Array | S> {
     this.#requireValid(request);
-    yield* this.#read(request, signal, { mayForward: true });
+    yield* this.#read(request, signal, { demand, mayForward: true });
   }
 
   async *#read<S extends Sent = never>(

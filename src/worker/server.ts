@@ -317,9 +317,7 @@ export async function startWorker(
   // A failed read restarts a job or an upload, so wait for a silent holder until it is suspect.
   const holderTimeoutMs = Math.max(minHolderTimeoutMs, suspectMs);
   const sources: LayoutSourceOptions = {
-    // Only dirty data is read on demand, and that has no owner to forward a miss to.
-    read: (request, ended, demand) =>
-      demand ? service.read(request, ended, demand) : service.readOwn(request, ended),
+    read: (...read) => service.readOwn(...read),
     client: signed(createBlockClient(peers, { clusterName, logger, deadlineMs: holderTimeoutMs })),
     worker: () => id,
     ask: askingMasters(masters),

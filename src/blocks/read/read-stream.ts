@@ -28,6 +28,11 @@ export interface ReadOptions {
   readonly closing: AbortSignal;
 }
 
+export interface UfsObserver {
+  /** Receives the time for which the worker has waited for the UFS. */
+  readonly onUfsWait?: ((ms: number) => void) | undefined;
+}
+
 /**
  * To save messages, the reader waits until it can grant at least this fraction of its flow-control
  * window at once, and at least a page. It grants less only if the worker would otherwise stall.
@@ -38,7 +43,7 @@ const smallGrant = 1 / 4;
 export class WantedRange {
   readonly worker: WorkerId;
   readonly request: BlockRead;
-  readonly control: ReadControl;
+  readonly control: ReadControl & UfsObserver;
   readonly received: Uint8Array[] = [];
   state: "open" | "done" | "mismatched" | "failed" = "open";
   failure: Error | undefined;
@@ -193,6 +198,7 @@ export class ReadStream {
     let at = 0;
     for (const part of header.parts) {
       if (this.#openCount === 0) break;
+      if (header.ufsMs !== undefined) this.#rangeAt(part.range).control.onUfsWait?.(header.ufsMs);
       this.#accept(part, payload.subarray(at, (at += part.length)), header.ufsMs !== undefined);
     }
     recycle(payload);

@@ -6,6 +6,7 @@ import { Readable } from "node:stream";
 import { type BlockClientOptions, createBlockClient } from "../../blocks/client.ts";
 import type { NatsServer } from "../../blocks/nats-connection/access.ts";
 import type { ConnectionPool, PoolOptions } from "../../blocks/nats-connection/pool.ts";
+import type { UfsObserver } from "../../blocks/read/read-stream.ts";
 import type { BlockClient, BlockRead, ReadControl } from "../../blocks/types.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
@@ -17,10 +18,9 @@ import { Intake } from "../../ufs/transfers/intake.ts";
 import type { ChunkMemory } from "../../ufs/types.ts";
 import type { ThreadFunctions } from "./functions.ts";
 
-interface PeerControl extends ReadControl {
+interface PeerControl extends ReadControl, UfsObserver {
   /** Takes offsets in the block. */
   readonly into?: ChunkMemory | undefined;
-  readonly onUfsWait?: (ms: number) => void;
 }
 
 export interface PeerTransfer extends Omit<BlockClientOptions, "logger"> {

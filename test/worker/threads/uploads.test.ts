@@ -49,7 +49,7 @@ for (const [medium, maxThreads] of [
       const segments = [{ fileOffset: 0, length: size, block, locations: [worker.id] }];
       const layout = { status: { inode, size }, blockSizeBytes: stripeBytes, segments };
       const sources = {
-        read: (...read) => worker.service.read(...read),
+        read: (...read) => worker.service.readOwn(...read),
         worker: () => worker.id,
       } as LayoutSourceOptions;
       const file = layout as unknown as FileLayout;

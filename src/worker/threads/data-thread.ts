@@ -32,6 +32,7 @@ serveThread<ThreadSettings, MainFunctions>(({ settings, main, logger }): ThreadF
   });
   const writes = writeReceiver(connection, peers, logger);
   const streams = new Map<number, Incoming>();
+  const transfers = transferFunctions(streams);
   const readPeer = peerReader(peers, logger);
   let reportedBytes = 0;
   let reportedMs = 0;
@@ -43,7 +44,14 @@ serveThread<ThreadSettings, MainFunctions>(({ settings, main, logger }): ThreadF
     return busyMs;
   };
   return {
-    ...transferFunctions(streams),
+    ...transfers,
+    receive: (...args) => transfers.receive(...args).finally(report),
+    copyVerified: (...args) => transfers.copyVerified(...args).finally(report),
+    checksumsOf: (bytes) => {
+      const crcs = transfers.checksumsOf(bytes);
+      report();
+      return crcs;
+    },
     readPeer: (id, transfer) => {
       servers.set(transfer.worker, transfer.server);
       streams.set(id, readPeer(transfer));

@@ -3,7 +3,7 @@
  * tiers had no space for. A full cache thus relays hot stripes without evicting anything.
  */
 import { LRUCache } from "lru-cache";
-import { pageBytes } from "../../blocks/pages.ts";
+import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { deleteFromSet } from "../../lib/collections/groups.ts";
 import type { Fetch } from "./fetch.ts";
 import { readMemory } from "./memory.ts";
@@ -14,7 +14,8 @@ export class FetchTable {
   readonly #byStripe = new Map<string, Set<Fetch>>();
   /** The stripe of each finished fetch. */
   readonly #retained = new LRUCache<Fetch, string>({
-    maxSize: readMemory("retained"),
+    // The cache would neither keep nor dispose of a fetch that exceeds its size.
+    maxSize: Math.max(stripeBytes, readMemory("retained")),
     sizeCalculation: (_, { from, to }) => Math.max(pageBytes, to - from),
     ttl: retainMs,
     ttlAutopurge: true,

@@ -13,21 +13,19 @@ import { pageBytes } from "../../blocks/pages.ts";
 import { type BlockFileId, blockFileName, type Demand, type Sent } from "../../blocks/types.ts";
 import { assert } from "../../lib/assert.ts";
 import type { Clock } from "../../lib/clock.ts";
-import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { DiskTrouble, TierUsage } from "../../rpc/protocol/namespace.ts";
 import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
 import { BlockFile, maxPackedBytes, type NewBlockFile, type Tier } from "./block-file.ts";
-import { readBlockFile } from "./block-reader.ts";
+import { BlockReads, notHere } from "./block-reads.ts";
 import { blockOf, discard, syncNewRecord, writeSidecar, writeWhole } from "./data-files.ts";
 import { CarryOvers } from "./carry-overs.ts";
 import { BlockFileMoves } from "./moves.ts";
-import { joinPages, sendRanges } from "./stored-ranges.ts";
 import { Stripes } from "./stripes.ts";
 import { BlockFileScan } from "./startup-scan.ts";
-import { ReplicaChecks, type Opened, type ReadOthers } from "../integrity/replica-checks.ts";
-import { isDiskError } from "../integrity/disk-errors.ts";
+import { ReplicaChecks, type ReadOthers } from "../integrity/replica-checks.ts";
 import { diskTroubleOf } from "../integrity/disk-trouble.ts";
 import { isEvictable } from "../eviction/eviction.ts";
 import { CacheUses, type MissReason } from "../eviction/cache-uses.ts";
@@ -42,7 +40,6 @@ import { WholeFiles } from "./whole-files.ts";
 import { Placement } from "../tiers/placement.ts";
 import { Capacity } from "../tiers/capacity.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
-import type { ReadableFile } from "../../lib/os/guarded-file.ts";
 import { limitMemory } from "../tiers/tiers.ts";
 import { isDataSetId, type WriteId } from "../../lib/ids.ts";
 
@@ -88,6 +85,7 @@ export class BlockStore {
   /** Called when a block file was created or deleted, has lost a block, or has become clean. */
   readonly listeners = new Set<(id: BlockFileId) => void>();
   readonly #options: BlockStoreOptions;
+  readonly #reads: BlockReads;
   readonly #removals: FileRemovals;
   readonly #moves: BlockFileMoves;
   #fullUntilMs = Number.NEGATIVE_INFINITY;
@@ -101,12 +99,13 @@ export class BlockStore {
     const index = (this.index = new BlockFileIndex(options));
     const drop = (blockFile: BlockFile) => this.drop(blockFile);
     this.tracked = new TrackedReplicas(index, drop);
+    this.#reads = new BlockReads(this, logger);
     this.#removals = new FileRemovals(logger);
     this.fillings = new FillingFiles(this, clock);
     this.whole = new WholeFiles(this, logger);
     this.carryOvers = new CarryOvers(this, logger);
     const open = (blockFile: BlockFile) =>
-      this.#open(blockFile, (directory, path) => directory.openFile(path, "r"));
+      this.#reads.open(blockFile, (directory, path) => directory.openFile(path, "r"));
     const changed = (blockFile: BlockFile) => this.tracked.changed(blockFile);
     this.#moves = new BlockFileMoves({
       removals: this.#removals,
@@ -267,78 +266,14 @@ export class BlockStore {
     this.uses.nominate(blockFile, true);
   }
 
-  /**
-   * Reads a range of a block and verifies its checksums. `demand` returns how many bytes the reader
-   * can accept, which caps each chunk. In a stripe, the range may continue into later pages.
-   * With `demand.stored`, a replica that is not suspect is sent unverified instead.
-   * @throws WeirError `NotFound` if the range is missing; `Corrupt` if it is corrupt or unreadable
-   */
-  async *read<S extends Sent = never>(
+  /** See `BlockReads.read`. */
+  read<S extends Sent = never>(
     id: BlockFileId,
     blockIndex: number,
     range: { readonly offset: number; readonly length: number },
     demand?: Demand<S>,
   ): AsyncIterable<Uint8Array | S> {
-    const blockFile = await this.lookUp(id);
-    const end = range.offset + range.length;
-    const step = id.stripe === undefined ? end : pageBytes;
-    let block = this.find(id, blockIndex, Math.min(end, step), range.length);
-    if (blockFile === undefined || block === undefined) throw notHere(id, blockIndex);
-    let opened: Opened<ReadableFile> | undefined;
-    try {
-      opened = await this.#open(blockFile, (directory, path) => directory.openForPieces(path, "r"));
-      const { file, directory } = opened;
-      let from = range.offset;
-      if (demand?.stored && blockFile.damaged.size === 0 && !blockFile.isUnverified) {
-        const position = opened.offset + blockIndex * blockFile.blockSizeBytes;
-        const all = id.stripe === undefined ? block : joinPages(blockFile, blockIndex, end);
-        const place = { file, directory, position };
-        from = yield* sendRanges(demand.stored, place, all, { from, to: end });
-        if (from === end) return;
-      }
-      const source = { file, inMemory: !directory.persistent };
-      for (let offset = from, left = end; ; offset = Math.max(0, offset - step)) {
-        const position = opened.offset + blockIndex * blockFile.blockSizeBytes;
-        const length = Math.max(0, Math.min(left, step) - offset);
-        yield* readBlockFile(source, position, block, { offset, length }, demand);
-        left -= step;
-        if (left <= 0) return;
-        const next = blockFile.blocks.get(++blockIndex);
-        if (next === undefined || next.length < Math.min(left, step)) throw notHere(id, blockIndex);
-        block = next;
-      }
-    } catch (error) {
-      // If the block file has moved, corruption in the old file is irrelevant.
-      const isItsFile = opened === undefined || opened.path === blockFile.path;
-      if (hasCode(error, "Corrupt") && isItsFile) {
-        this.checks.note(blockFile, blockIndex, block, error);
-      }
-      throw error;
-    } finally {
-      await opened?.file.close();
-    }
-  }
-
-  async #open<F>(
-    blockFile: BlockFile,
-    open: (directory: TierDirectory, path: string) => Promise<F>,
-  ): Promise<Opened<F>> {
-    const { directory, path, offset } = blockFile;
-    try {
-      return { file: await open(directory, path), directory, path, offset };
-    } catch (cause) {
-      // The block file was moved during the open, so try its new path.
-      if (blockFile.path !== path) return this.#open(blockFile, open);
-      const error = toWeirError(cause, `Cannot read block file "${blockFile.key}"`);
-      if (error.code === "NotFound" && !blockFile.dropped) {
-        this.#options.logger.error(
-          { blockFile: blockFile.key, dirty: blockFile.dirty },
-          "a replica's data file is missing",
-        );
-        this.drop(blockFile);
-      }
-      throw isDiskError(cause) ? new WeirError("Corrupt", error.message, { cause }) : error;
-    }
+    return this.#reads.read(id, blockIndex, range, demand);
   }
 
   /**
@@ -641,11 +576,4 @@ export class BlockStore {
       `Cannot store block file "${key}": the tiers are full or out of service; ${this.dirtyBytes} dirty bytes are waiting to be persisted`,
     );
   }
-}
-
-export function notHere(id: BlockFileId, blockIndex: number): WeirError {
-  return new WeirError(
-    "NotFound",
-    `Cannot read block ${blockIndex} of "${blockFileName(id)}": this worker has no replica`,
-  );
 }

@@ -19,7 +19,7 @@ import type { Priority } from "../../lib/ufs-rate-limits.ts";
 import { noteRateLimit } from "../../lib/waits.ts";
 import { markSecondCopy, noteHandover } from "../eviction/second-copies.ts";
 import type { BlockFile } from "../storage/block-file.ts";
-import { notHere } from "../storage/block-store.ts";
+import { notHere } from "../storage/block-reads.ts";
 import type { Fetch } from "./fetch.ts";
 import { Fetcher } from "./fetcher.ts";
 import { bypass, follow } from "./follow.ts";

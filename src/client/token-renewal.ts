@@ -4,7 +4,6 @@
  * and after a worker has rejected it, because that clock may be wrong. One renewal extends all read
  * tokens of the same owner, so the cost does not grow with the number of files.
  */
-import { readRange } from "../blocks/read/whole-range.ts";
 import type { BlockClient } from "../blocks/types.ts";
 import { type Clock, systemClock, waitAtMost } from "../lib/clock.ts";
 import { lru } from "../lib/collections/lru.ts";
@@ -85,18 +84,6 @@ export function withTokenRenewal(
 
   return {
     currentToken,
-    get(worker, request, whenLate) {
-      const late = new AbortController();
-      const blockLength = request.offset + request.length;
-      return readRange(
-        this,
-        worker,
-        { ...request, blockLength, cache: false, purpose: "probe" },
-        late,
-      )
-        .catch(() => undefined)
-        .finally(whenLate(() => late.abort()));
-    },
     async *read(worker, request, options) {
       let hasData = false;
       try {

@@ -3,9 +3,9 @@
  * from the files of a co-located worker if possible, and otherwise streamed.
  */
 import { allowsRead } from "../../blocks/access.ts";
-import { maxGetBytes } from "../../blocks/read/get.ts";
 import { readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
-import type { BlockClient } from "../../blocks/types.ts";
+import { readRange } from "../../blocks/read/whole-range.ts";
+import { type BlockClient, maxProbeBytes } from "../../blocks/types.ts";
 import type { StripeAt } from "../../rpc/placement.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
 import type { PageRange } from "../../rpc/protocol/worker-api.ts";
@@ -106,19 +106,24 @@ export class SegmentReader {
 
   /** Returns whether `get` is worth trying. */
   mayGet({ layout }: Cursor, length: number): boolean {
-    return this.#streamsBeforeGet <= 0 && length <= maxGetBytes && layout.promote !== true;
+    return this.#streamsBeforeGet <= 0 && length <= maxProbeBytes && layout.promote !== true;
   }
 
-  /** Adds a range with one request for cached data. Returns false if it takes a stream. */
+  /** Adds a range with one probe, without hedging. Returns false if that misses or is late. */
   async get(plan: ReadPlan, cursor: Cursor, length: number): Promise<boolean> {
     const { blocks, replicas } = this.#sources;
     const { tokens, blockSizeBytes } = cursor.layout;
     const { blockFile, blockIndex, offset } = blockOffsetOf(cursor);
-    const request = { blockFile, blockIndex, offset, length, token: tokens?.[0] };
-    request.token = tokens?.find((each) => allowsRead(each, request, blockSizeBytes));
+    const blockLength = cursor.segment.block!.length;
+    const range = { blockFile, blockIndex, blockLength, offset, length, cache: false };
+    const token = tokens?.find((each) => allowsRead(each, range, blockSizeBytes));
     const worker = this.#routes("get", cursor)[0]?.worker;
     if (worker === undefined) return false;
-    const bytes = await blocks.get?.(worker, request, (giveUp) => replicas.whenLate(giveUp));
+    const late = new AbortController();
+    const cancelTimer = replicas.whenLate(() => late.abort());
+    const request = { ...range, purpose: "probe", token } as const;
+    const bytes = await readRange(blocks, worker, request, late).catch(() => undefined);
+    cancelTimer();
     if (bytes === undefined) {
       this.#hasMissed = true;
       this.#streamsBeforeGet = Math.min(2 ** this.#missesInRow++, maxStreamsBetweenGets);

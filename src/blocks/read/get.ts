@@ -1,1 +1,0 @@
-export { maxProbeBytes as maxGetBytes } from "../types.ts";

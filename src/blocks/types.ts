@@ -249,6 +249,10 @@ export interface ReadControl {
   readonly isUrgent?: boolean | undefined;
   /** Called when such a wait begins and ends. It says nothing about the worker's speed. */
   readonly onQueued?: ((isQueued: boolean) => void) | undefined;
+  /** Receives the time for which the worker has waited for the UFS. */
+  readonly onUfsWait?: ((ms: number) => void) | undefined;
+  /** Returns shared memory for the chunk at an offset of the block. A worker's data threads use it. */
+  readonly into?: ((offset: number) => Uint8Array) | undefined;
 }
 
 export interface BlockClient {

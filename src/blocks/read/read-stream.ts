@@ -28,11 +28,6 @@ export interface ReadOptions {
   readonly closing: AbortSignal;
 }
 
-export interface UfsObserver {
-  /** Receives the time for which the worker has waited for the UFS. */
-  readonly onUfsWait?: ((ms: number) => void) | undefined;
-}
-
 /**
  * To save messages, the reader waits until it can grant at least this fraction of its flow-control
  * window at once, and at least a page. It grants less only if the worker would otherwise stall.
@@ -43,7 +38,7 @@ const smallGrant = 1 / 4;
 export class WantedRange {
   readonly worker: WorkerId;
   readonly request: BlockRead;
-  readonly control: ReadControl & UfsObserver;
+  readonly control: ReadControl;
   readonly received: Uint8Array[] = [];
   state: "open" | "done" | "mismatched" | "failed" = "open";
   failure: Error | undefined;

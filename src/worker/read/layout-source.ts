@@ -274,7 +274,7 @@ export function readReplicas(
   };
   return (range, signal, { into } = {}) => {
     const read: BlockClient["read"] = (worker, request, control) =>
-      client.read(worker, request, { ...control, ...{ into } });
+      client.read(worker, request, { ...control, into });
     return readLayout(layout, range, { client: { read }, signal, cache: false });
   };
 }

@@ -5,10 +5,9 @@ import type { RevocationFunctions, ThreadTrust } from "../../blocks/threads/secu
 import type { OpenHeader } from "../../blocks/messages.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
-import type { FlushOptions } from "../../blocks/types.ts";
+import type { BlockRead, FlushOptions } from "../../blocks/types.ts";
 import type { NatsLogin } from "../../security/nats-logins/account.ts";
 import type { TransferFunctions } from "../../ufs/transfers/functions.ts";
-import type { PeerTransfer } from "./peer-reads.ts";
 
 export interface ThreadSettings {
   /** The client name shown in the NATS servers' monitoring. */
@@ -45,6 +44,15 @@ export interface Batch {
   readonly crcs: readonly number[];
   /** The time that the thread has spent on them. */
   readonly busyMs: number;
+}
+
+/** A read from another worker that a thread makes. */
+export interface PeerTransfer {
+  readonly clusterName: string;
+  readonly deadlineMs?: number | undefined;
+  readonly worker: WorkerId;
+  readonly server: NatsServer;
+  readonly request: BlockRead;
 }
 
 export interface ThreadFunctions extends RevocationFunctions, TransferFunctions {

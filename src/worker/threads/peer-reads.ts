@@ -4,10 +4,8 @@
  */
 import { Readable } from "node:stream";
 import { type BlockClientOptions, createBlockClient } from "../../blocks/client.ts";
-import type { NatsServer } from "../../blocks/nats-connection/access.ts";
 import type { ConnectionPool, PoolOptions } from "../../blocks/nats-connection/pool.ts";
-import type { UfsObserver } from "../../blocks/read/read-stream.ts";
-import type { BlockClient, BlockRead, ReadControl } from "../../blocks/types.ts";
+import type { BlockClient } from "../../blocks/types.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -15,19 +13,7 @@ import type { ThreadPool } from "../../lib/threads/pool.ts";
 import { BulkBody, threadEnded } from "../../ufs/transfers/bulk-body.ts";
 import type { Incoming } from "../../ufs/transfers/functions.ts";
 import { Intake } from "../../ufs/transfers/intake.ts";
-import type { ChunkMemory } from "../../ufs/types.ts";
-import type { ThreadFunctions } from "./functions.ts";
-
-interface PeerControl extends ReadControl, UfsObserver {
-  /** Takes offsets in the block. */
-  readonly into?: ChunkMemory | undefined;
-}
-
-export interface PeerTransfer extends Omit<BlockClientOptions, "logger"> {
-  readonly worker: WorkerId;
-  readonly server: NatsServer;
-  readonly request: BlockRead;
-}
+import type { PeerTransfer, ThreadFunctions } from "./functions.ts";
 
 /** Creates a block client whose reads run on a data thread if they name memory for that. */
 export function peerClient(
@@ -38,12 +24,15 @@ export function peerClient(
   const client = createBlockClient(peers, { logger, ...settings });
   return {
     ...client,
-    async *read(worker, request, control: PeerControl) {
+    async *read(worker, request, control) {
       const { into, signal, onUfsWait } = control;
       signal?.throwIfAborted();
       const server = into && threads.workers.get(worker)?.nats;
       const thread = server && threads.pool.acquire();
-      if (thread === undefined) return yield* client.read(worker, request, control);
+      if (thread === undefined) {
+        yield* client.read(worker, request, control);
+        return;
+      }
       const body = new BulkBody(thread, signal);
       body.onUfsWait = onUfsWait;
       body.toError = (failure) => {

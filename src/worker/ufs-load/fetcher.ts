@@ -161,6 +161,7 @@ export class Fetcher {
       try {
         if (!fetch.isAbandoned) {
           await this.#fill(fetch, block, source, others);
+          fetch.ufsTime.stop();
           fetch.state = "fetched";
           fetch.wake();
           await this.#store(fetch, block);

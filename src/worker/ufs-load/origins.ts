@@ -110,9 +110,13 @@ export class Origins {
       !from.isHint &&
       this.hinted.take(stripeKey(this.#options.blockStore, block, range.offset), range);
     if (hint) {
-      using _ = ufsTime?.count();
+      ufsTime?.start();
       const hinted = await hint;
-      if (hinted) return yield hinted;
+      ufsTime?.stop();
+      if (hinted) {
+        yield hinted;
+        return;
+      }
     }
     const isObject = isDataSetId(inode) && source.mountId !== rootMountId;
     const copy = isObject ? plainCopyOf({ ...block, fingerprint: source.fingerprint }) : undefined;
@@ -134,7 +138,7 @@ export class Origins {
     }
     from.onUfs?.();
     if (got === range.length) return;
-    using _ = ufsTime?.count();
+    ufsTime?.start();
     const offset = source.blockOffset + range.offset + got;
     const isLast = isObject && block.blockLength < this.#options.blockStore.blockSizeBytes;
     const size = isLast ? source.blockOffset + block.blockLength : undefined;

@@ -6,15 +6,13 @@ export class UfsTime {
   /** Set while the UFS is being read. */
   #sinceMs: number | undefined;
 
-  /** Counts the time until the result is disposed. */
-  count(): Disposable {
+  start(): void {
     this.#sinceMs = performance.now();
-    return {
-      [Symbol.dispose]: () => {
-        this.#pastMs = this.#totalMs;
-        this.#sinceMs = undefined;
-      },
-    };
+  }
+
+  stop(): void {
+    this.#pastMs = this.#totalMs;
+    this.#sinceMs = undefined;
   }
 
   /** Adds the time for which another worker has waited for the UFS. */

@@ -102,7 +102,7 @@ for (const maxThreads of [0, 1]) {
 
     it("has 64 requests in flight under a memory limit of 512 MiB", async () => {
       const request = { ...(await requestOf()), length: MiB };
-      const opened = Promise.withResolvers<void>();
+      const opened = Promise.withResolvers();
       bucket.gate = () => opened.promise;
       bucket.takeCounts();
       const source = request.ufs!;
@@ -111,7 +111,7 @@ for (const maxThreads of [0, 1]) {
         worker.loader.hold({ ...request, blockFile: blockFileOf(++inode) }, source, miss),
       );
       await until(() => bucket.inFlight === 64, "64 requests");
-      opened.resolve();
+      opened.resolve(undefined);
       await Promise.all(holds);
       assert.equal(bucket.takeCounts().maxInFlight, 64);
     });

@@ -21,6 +21,8 @@ const resourceLimits = { maxYoungGenerationSizeMb: 6, maxOldGenerationSizeMb: 25
 export interface ThreadPoolOptions {
   /** The threads' entry point, which calls `serveThread`. scripts/build.sh must list it. */
   readonly module: string;
+  /** The name of the threads, in the kernel and in the log. Default: "data". */
+  readonly name?: string;
   readonly maxThreads: number;
   /** Returns the settings for a new thread. */
   readonly settings: () => unknown;
@@ -144,12 +146,12 @@ export class ThreadPool<Remote extends Functions<Remote>> {
   }
 
   async #start(): Promise<void> {
-    const { module, settings, functions, logger } = this.#options;
+    const { module, name = "data", settings, functions, logger } = this.#options;
     const data = { release: runningRelease, settings: settings() };
     // Piping each thread's output to the program's would make Node warn of too many listeners.
     const output = { stdout: true, stderr: true };
     const worker = startThread(module, {
-      name: "data",
+      name,
       workerData: data,
       resourceLimits,
       ...output,
@@ -162,7 +164,7 @@ export class ThreadPool<Remote extends Functions<Remote>> {
         started: () => {
           this.#ready.add(thread);
           worker.unref();
-          logger.info({ threads: this.threads.size }, "data thread started");
+          logger.info({ threads: this.threads.size }, `${name} thread started`);
           resolve();
         },
         log: (level, fields, message) => logger[level](fields, message),

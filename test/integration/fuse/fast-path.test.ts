@@ -87,7 +87,7 @@ describe("the readers of a mount [needs: fuse] [needs: root]", function () {
     return Number(new RegExp(`${counter}: (\\d+)`).exec(io)![1]);
   }
 
-  async function addSet(path: string): Promise<string> {
+  async function addSet(path: string, { loads = true } = {}): Promise<string> {
     const directory = await fs.mkdtemp(join(home, "ufs-"));
     await fs.chmod(directory, 0o755);
     for (let file = 0; file < files; file++) {
@@ -96,13 +96,13 @@ describe("the readers of a mount [needs: fuse] [needs: root]", function () {
     }
     await admin.mounts.add(path, `file://${directory}`, { immutable: true, shared: true });
     await admin.dataSets.wait(path);
-    assert.equal((await weir(cluster.configPath, "fs", "load", path)).status, 0);
+    if (loads) assert.equal((await weir(cluster.configPath, "fs", "load", path)).status, 0);
     return directory;
   }
 
   /** Repeats a program's work until the fast path has answered `least` of its requests. */
   async function untilFast(name: string, least: number, work: () => Promise<unknown>) {
-    for (let round = 0; round < 200; round++) {
+    for (let round = 0; round < 100; round++) {
       const before = await statsOf(name);
       await work();
       const after = await statsOf(name);
@@ -175,6 +175,13 @@ describe("the readers of a mount [needs: fuse] [needs: root]", function () {
       },
       60_000,
     );
+  });
+
+  it("answer for the files that an earlier epoch has loaded", async () => {
+    await addSet("/cold", { loads: false });
+    const run = program();
+    for (let epoch = 0; epoch < 2; epoch++) assert.equal(await run('epoch("threads/cold")'), null);
+    await openFast(run, "threads/cold");
   });
 
   it("serve a mount of a data set's directory", async () => {

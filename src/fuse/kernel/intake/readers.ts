@@ -100,6 +100,7 @@ export class Readers implements DeviceListener {
     this.#epoll = library && new Epoll(library);
     this.pool = new ThreadPool({
       module: "fuse/kernel/intake/reader-thread",
+      name: "reader",
       maxThreads: this.#maxThreads,
       settings: () => undefined,
       functions: { arrived: () => this.#collect() } satisfies ReaderListener,

@@ -50,7 +50,7 @@ export function findPacked({ pairs, descriptors }: PacksMemory, { inode, writeId
 }
 
 export class OpenPacks {
-  readonly #pages: Pick<LocatedPages, "packs" | "touch">;
+  readonly #pages: Pick<LocatedPages, "packs" | "learnPack" | "touch">;
   /** By number. */
   readonly #open = new Map<number, OpenPack>();
   /** The files that threads may still be reading. They are closed at the next sweep. */
@@ -59,7 +59,7 @@ export class OpenPacks {
   #maxOpen = 0;
   #sweeper: NodeJS.Timeout | undefined;
 
-  constructor(pages: Pick<LocatedPages, "packs" | "touch">) {
+  constructor(pages: Pick<LocatedPages, "packs" | "learnPack" | "touch">) {
     this.#pages = pages;
   }
 
@@ -71,6 +71,16 @@ export class OpenPacks {
       pairs: this.#pages.packs.pairs,
       descriptors: new Int32Array(new SharedArrayBuffer(4 * maxPacks)),
     });
+  }
+
+  /**
+   * Like `offer`, at an open. A file that was loaded or prefetched for this client has a known place, so
+   * no read of it would ever look at its pack's index.
+   */
+  async prepare(blockFile: BlockFileId): Promise<void> {
+    if (this.#pages.packs.find(blockFile.writeId) === undefined)
+      await this.#pages.learnPack(blockFile);
+    this.offer(blockFile);
   }
 
   /** Opens the pack of an object in the background, if it is known. */

@@ -127,10 +127,15 @@ export class LocatedPages {
       .catch(() => undefined);
     this.#note(worker, request.ranges, found);
     // A pack that is still filling would have its index read again for each file.
-    const pack = found?.hasLoaded === true ? undefined : this.#placeAt(range)?.file;
-    const isPack = pack !== undefined && isPackName(basename(pack.path));
-    const index = isPack ? await this.#readIndex(pack, 0, indexBytes) : undefined;
-    if (index !== undefined) this.packs.add(pack!, index);
+    if (found?.hasLoaded !== true) await this.learnPack(range.blockFile);
+  }
+
+  /** Adds the pack at an object's known place to `packs`. Never rejects. */
+  async learnPack(blockFile: BlockFileId): Promise<void> {
+    const place = this.#placeAt({ blockFile, blockIndex: 0, offset: 0 });
+    if (place === undefined || !isPackName(basename(place.file.path))) return;
+    const index = await this.#readIndex(place.file, 0, indexBytes);
+    if (index !== undefined) this.packs.add(place.file, index);
   }
 
   /** Fills `target` with all of a small object of a data set, if that needs no call to a worker. */

@@ -65,7 +65,7 @@ export class FastPath implements FastPathHooks {
     const table = this.#tables.onOpen(opening, own.opened(handle));
     if (table === undefined) return;
     const { files, snapshot, entry } = opening;
-    files.openPacks.offer(snapshot.copyOf(entry).blockFile);
+    void files.openPacks.prepare(snapshot.copyOf(entry).blockFile);
     const nowMs = sharedNowMs();
     table.permit(
       header,

@@ -165,7 +165,7 @@ function precedes(a: number, b: number): boolean {
 }
 
 /** Returns a request's id, without the bit that marks it as resent. */
-export function idOf(message: Buffer): number {
+function idOf(message: Buffer): number {
   return message.readUIntLE(inHeader.unique, 6);
 }
 

@@ -144,7 +144,10 @@ export class Readers implements DeviceListener {
     const { server, fastPath } = this.#options;
     if (this.#responder !== undefined) {
       fastPath.allowUpTo(server.mark(decodeHeader(message).unique));
-      if (this.#responder.answer(message)) return this.#weigh(1);
+      if (this.#responder.answer(message)) {
+        this.#weigh(1);
+        return;
+      }
     }
     this.#weigh((isWrite(message) ? Math.floor(message.length / bytesPerPoint) : 0) - 1);
     server.onRequest(message);
@@ -177,7 +180,8 @@ export class Readers implements DeviceListener {
       polling = this.#epoll!.open(device.descriptor);
     } catch (error) {
       thread.release();
-      return this.#onFailure(error);
+      this.#onFailure(error);
+      return;
     }
     if (this.#turn === undefined) {
       this.#turn = Promise.withResolvers();

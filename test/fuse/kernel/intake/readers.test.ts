@@ -49,7 +49,10 @@ describe("the readers of /dev/fuse [needs: fuse]", function () {
       fastPath: { memory: undefined, onChange: nothing, allowUpTo: nothing, account: nothing },
     });
     device.listen({
-      onRequest: (message) => (readByMain++, readers.onRequest(message)),
+      onRequest: (message) => {
+        readByMain++;
+        readers.onRequest(message);
+      },
       onClosing: () => readers.onClosing(),
       onGone: () => readers.onGone(),
     });

@@ -28,7 +28,7 @@ import { Balancer } from "./eviction/balancer.ts";
 import { BlockLoader } from "./ufs-load/block-loader.ts";
 import { Peers } from "./ufs-load/peers.ts";
 import { HotStripes } from "./read/hot-stripes.ts";
-import { type FindStaged, WorkerBlockService } from "./block-service.ts";
+import { WorkerBlockService } from "./block-service.ts";
 import { BlockStore } from "./storage/block-store.ts";
 import { ClusterBinding } from "./cluster-binding.ts";
 import { BlockFileWriters } from "./storage/sink.ts";
@@ -125,11 +125,6 @@ const writeStateDeadlineMs = 10_000;
 const minHolderTimeoutMs = 10_000;
 /** How long a miss waits for a silent worker that may have the data, before it reads the UFS. */
 const probeTimeoutMs = 3000;
-/**
- * Timeout for asking the masters where a block file was spilled to in the UFS. It is short because
- * a reader is waiting.
- */
-const stagedObjectDeadlineMs = 2000;
 /** The default size of libuv's thread pool. */
 const threadsByDefault = 4;
 
@@ -255,7 +250,7 @@ export async function startWorker(
     tokens ? withOwnTokens(each, tokens, own.blockSizeBytes) : each;
   const client = signed(transport);
   const suspectMs = Math.min(config.master.workerSuspectMs, config.master.workerTimeoutMs);
-  const { throttles, mounts } = openUfsAccess({
+  const { throttles, mounts, findStaged } = openUfsAccess({
     config,
     masters,
     keyring,
@@ -284,10 +279,6 @@ export async function startWorker(
   });
   const writers = new BlockFileWriters(blockStore);
   const hot = new HotStripes(cachePeers, systemClock);
-  const findStaged: FindStaged = async (blockFile, signal) => {
-    const options = { deadlineMs: stagedObjectDeadlineMs, idempotent: true, signal };
-    return (await masters.call(masterApi.stagedObject, blockFile, options)).staged;
-  };
   const service = new WorkerBlockService(blockStore, loader, writers, findStaged, hot);
   const guard =
     tokens &&

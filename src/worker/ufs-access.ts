@@ -10,6 +10,7 @@ import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { Keyring } from "../security/keyring.ts";
 import { openUfs } from "../ufs/open.ts";
 import { hostBoundaryOf } from "./auth/host-boundary.ts";
+import type { FindStaged } from "./block-service.ts";
 import { ufsObserver } from "./metrics.ts";
 import { Throttles } from "./tasks/throttles.ts";
 import { UfsMounts } from "./tasks/ufs-mounts.ts";
@@ -17,6 +18,11 @@ import { UfsMounts } from "./tasks/ufs-mounts.ts";
 const mountTargetsDeadlineMs = 10_000;
 /** A call that is repeated loses its place in the queue. Pings detect a leader that is gone. */
 const ufsTokensDeadlineMs = 600_000;
+/**
+ * Timeout for asking the masters where a block file was spilled to in the UFS. It is short because
+ * a reader is waiting.
+ */
+const stagedObjectDeadlineMs = 2000;
 
 interface UfsAccessOptions {
   readonly config: Config;
@@ -57,5 +63,9 @@ export function openUfsAccess(options: UfsAccessOptions) {
     localInFlight,
     observe: metrics && ufsObserver(metrics),
   });
-  return { throttles, mounts };
+  const findStaged: FindStaged = async (blockFile, ended) => {
+    const limits = { deadlineMs: stagedObjectDeadlineMs, idempotent: true, signal: ended };
+    return (await masters.call(masterApi.stagedObject, blockFile, limits)).staged;
+  };
+  return { throttles, mounts, findStaged };
 }

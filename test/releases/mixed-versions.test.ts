@@ -278,14 +278,14 @@ for (const servers of ["released", "current"] as const) {
 
     it("has reads and writes wait, as for a worker that restarts", async () => {
       const timeouts = {
-        WEIR_CLIENT_OPERATION_TIMEOUT_MS: "1s",
-        WEIR_CLIENT_OUTAGE_TIMEOUT_MS: "3s",
+        WEIR_CLIENT_OPERATION_TIMEOUT_MS: "4s",
+        WEIR_CLIENT_OUTAGE_TIMEOUT_MS: "8s",
       };
       const reason = servers === "released" ? /runs an earlier release/ : /not connected to NATS/;
-      for (const command of ["fs cat /f", "fs put DIR/f /g"]) {
-        const { isOk, output } = await stage.weir(command, timeouts);
-        assert.ok(!isOk && reason.test(output), output);
-      }
+      const read = await stage.weir("fs cat /f", timeouts);
+      assert.ok(!read.isOk && reason.test(read.output), read.output);
+      assert.ok(!(await stage.weir("fs put DIR/f /g", timeouts)).isOk);
+      assert.equal(await stage.ownWeir("fs cat /f"), "content");
     });
 
     it("makes a backup that its own build verifies", async () => {

@@ -256,11 +256,6 @@ export interface ReadControl {
 }
 
 export interface BlockClient {
-  get?(
-    worker: WorkerId,
-    request: Omit<BlockRead, "blockLength" | "cache">,
-    whenLate: (giveUp: () => void) => () => void,
-  ): Promise<Uint8Array | undefined>;
   /** Returns a read token, or its renewal if it has expired. Never rejects. */
   currentToken?(token: BlockToken): Promise<BlockToken>;
   /**

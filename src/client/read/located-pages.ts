@@ -96,19 +96,15 @@ export class LocatedPages {
   async locate(
     worker: ColocatedWorker,
     ranges: readonly PageRange[],
-    {
-      promote,
-      tokens,
-      isAhead,
-    }: Pick<FileLayout, "promote" | "tokens"> & { isAhead?: boolean } = {},
+    { promote, tokens }: Pick<FileLayout, "promote" | "tokens"> = {},
   ): Promise<boolean> {
     let responds = true;
     const found = await worker.connection
-      .call(workerApi.locatePages, { ranges, promote, tokens, isAhead }, callOptions)
+      .call(workerApi.locatePages, { ranges, promote, tokens }, callOptions)
       .catch(
         (error: unknown) => void (responds = !hasCode(error, "Unavailable", "DeadlineExceeded")),
       );
-    this.#note(worker, ranges, found, isAhead);
+    this.#note(worker, ranges, found);
     return responds;
   }
 
@@ -175,7 +171,6 @@ export class LocatedPages {
     worker: ColocatedWorker,
     ranges: readonly PageRange[],
     found: Infer<typeof workerApi.locatePages.response> | undefined,
-    isAhead = false,
   ): void {
     const files = found?.paths.map((path) => {
       const directory = worker.directoryOf(path);
@@ -190,7 +185,7 @@ export class LocatedPages {
       }
       const { position, offset, length, crcs } = place;
       const end = Math.min(offset + length, range.blockLength);
-      const countedMs = range.ufs === undefined || isAhead ? -Infinity : this.#clock.monotonicMs();
+      const countedMs = range.ufs === undefined ? -Infinity : this.#clock.monotonicMs();
       const key = keyOf(range);
       const others = this.#places
         .get(key)

@@ -81,8 +81,6 @@ export const workerApi = {
       promote: optional(boolean),
       /** Nothing is loaded for an ordinary user, unless one of these allows the read. */
       tokens: appended(list(blockToken)),
-      /** The ranges are read later, if at all, so this call does not count as a use. */
-      isAhead: appended(boolean),
     }),
     struct({
       paths: list(text),

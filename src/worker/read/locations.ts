@@ -41,7 +41,7 @@ export function serveLocations(
   };
 
   server.handle(workerApi.locatePages, async (request, call) => {
-    const { ranges, promote, isAhead } = request;
+    const { ranges, promote } = request;
     const { connection, principal } = call;
     requireFew(ranges.length);
     for (const range of ranges) requireValid(range, blockSizeBytes);
@@ -62,7 +62,6 @@ export function serveLocations(
         reason: "read",
         holders,
         mayForward: true,
-        isAhead,
         signal,
       });
     };
@@ -81,8 +80,7 @@ export function serveLocations(
       const { directory, path } = blockFile;
       // Reading a hung disk would block the client's I/O threads too.
       if (!directories.has(directory) || directory.hangs) return undefined;
-      if (range.ufs !== undefined && isAhead !== true)
-        blockStore.touch(blockFile, index, range.length);
+      if (range.ufs !== undefined) blockStore.touch(blockFile, index, range.length);
       if (promote === true) blockStore.promoteSoon(blockFile);
       if (!paths.has(path)) paths.set(path, paths.size);
       return { file: paths.get(path)!, ...place };

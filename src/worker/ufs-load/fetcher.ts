@@ -86,7 +86,7 @@ export class Fetcher {
     if (!isBackground) for (const fetch of joined) this.promote(fetch, block, source);
     if (missing.length === 0) return joined;
     const isSecondCopy = miss.reason !== "load" && !origins.owns(block, range.from);
-    const reason = isSecondCopy ? "secondCopy" : miss.isAhead ? "prefetch" : miss.reason;
+    const reason = isSecondCopy ? "secondCopy" : miss.reason;
     const isAdmitted = this.#admits(block, missing, reason, miss);
     const isHot = isSecondCopy && miss.isRedirected === true;
     // Readers of a hot stripe or a small block share one request even if it is not stored.

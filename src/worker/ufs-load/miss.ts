@@ -26,8 +26,6 @@ export interface Miss extends Pick<BlockRead, "holders" | "isRedirected"> {
   readonly reason: Exclude<MissReason, "secondCopy">;
   /** Nobody waits for the bytes yet, so other fetches go first. Default: a load under a rate limit. */
   readonly isBackground?: boolean | undefined;
-  /** The read will ask again, so admission treats this miss as a prefetch. */
-  readonly isAhead?: boolean | undefined;
   /** Replaces the choice of `Peers`. */
   readonly others?: Others | undefined;
   /** The reader is on this machine, so it has not asked the stripe's owner. */

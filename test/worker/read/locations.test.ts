@@ -142,24 +142,6 @@ describe("locating pages for a co-located client", () => {
     ]);
   });
 
-  it("does not count a load ahead as a use, whether or not it is admitted", async () => {
-    const request = { promote: undefined, isAhead: true };
-    let range: PageRange;
-    for (let file = 1; ; file++) {
-      assert.ok(file <= 32, "the full cache refuses nothing");
-      range = { ...rangeOf(0, 0, blockSizeBytes), blockFile: blockFileOf(file) };
-      await client.call(workerApi.locatePages, { ...request, ranges: [range] }, options);
-      await loader.settle();
-      const stored = blockStore.stripes.find(range, 0, 1)?.blockFile;
-      if (stored === undefined) break;
-      assert.equal(stored.readBlocks, 0);
-      blockStore.uses.reused(stored);
-    }
-    assert.equal(blockStore.uses.refusedBytes, 0);
-    assert.equal(await locate(range), undefined);
-    assert.equal(blockStore.uses.refusedBytes, blockSizeBytes);
-  });
-
   it("locates written data", async () => {
     await write(writers, blockFileOf(1), bytes);
     assert.deepEqual((await locate(rangeOf(2, 10, 270_000)))?.range, [0, 300_000]);

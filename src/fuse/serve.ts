@@ -33,7 +33,6 @@ import { applyMemoryLimit } from "../lib/memory/settings.ts";
 import { collectGarbage, retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import { followCluster, restartAfterRestore } from "./cluster-changes.ts";
-import type { MountThreads } from "./threads/functions.ts";
 
 const operation = "Cannot run the mount";
 
@@ -142,7 +141,7 @@ async function main(): Promise<void> {
     remounted,
     clusterId,
     credentials: client.masters.credentials,
-    threads: client.threads as MountThreads | undefined,
+    threads: client.threads,
     keepsDeadMount: values["keep-dead-mount"],
     metrics: monitor.metrics,
     pathOf: async (inode) => {

@@ -1,7 +1,7 @@
 /** Streams a byte range of a file into an HTTP response, chunk by chunk. */
 import type { ServerResponse } from "node:http";
 import { TLSSocket } from "node:tls";
-import { isStored, type StoredPiece } from "../client/executor/pieces.ts";
+import { isStored } from "../client/executor/pieces.ts";
 import type { ReadPlan } from "../client/executor/read-plan.ts";
 import type { FileHandle, ReadRange } from "../client/file-system.ts";
 import { shareEventLoop } from "../lib/event-loop.ts";
@@ -106,7 +106,7 @@ async function nextChunk(
       return { length, unsent: pieces.map(retain) };
     if (!plan || !send || pieces.length !== 1 || !isStored(pieces[0]!))
       return await copy(file, range, plan);
-    if (await plan.verify()) return { length, unsent: send(pieces[0] as StoredPiece) };
+    if (await plan.verify()) return { length, unsent: send(pieces[0]) };
     return await copy(file, range, undefined);
   } finally {
     plan?.release();

@@ -6,12 +6,11 @@ import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { mock } from "node:test";
 import { promisify } from "node:util";
-import { ReadPlan } from "../../../src/client/executor/read-plan.ts";
+import { type Delivery, ReadPlan } from "../../../src/client/executor/read-plan.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { emptyBacklog } from "../../../src/fuse/kernel/handover.ts";
 import { SavedState } from "../../../src/fuse/saved-state.ts";
 import { type RunningMount, startFuse } from "../../../src/fuse/server.ts";
-import type { MountThreads } from "../../../src/fuse/threads/functions.ts";
 import { checksummedBytes } from "../../../src/lib/codec/crc32.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
@@ -48,7 +47,7 @@ for (const place of ["local", "remote"]) {
         descriptor: undefined,
         state: new SavedState(),
         backlog: emptyBacklog(),
-        threads: client.threads as MountThreads,
+        threads: client.threads,
       });
     });
     after(async () => {
@@ -74,18 +73,14 @@ for (const place of ["local", "remote"]) {
       // oxlint-disable-next-line typescript/unbound-method -- It is called with its `this`.
       const { run } = ReadPlan.prototype;
       let [planned, deliveredHere] = [0, 0];
-      mock.method(
-        ReadPlan.prototype,
-        "run",
-        function (this: ReadPlan, { here, there }: Parameters<typeof run>[0]) {
-          planned += this.length;
-          const counted: typeof here = (pieces) => {
-            deliveredHere += this.length;
-            return here(pieces);
-          };
-          return run.call(this, { here: counted, there });
-        },
-      );
+      mock.method(ReadPlan.prototype, "run", function (this: ReadPlan, delivery: Delivery) {
+        planned += this.length;
+        const counted: Delivery["here"] = (pieces) => {
+          deliveredHere += this.length;
+          return delivery.here(pieces);
+        };
+        return run.call(this, { ...delivery, here: counted });
+      });
       const before = checksummedBytes();
       for (const name of ["cached", "cached", "dirty"]) await read(name);
       mock.restoreAll();

@@ -6,6 +6,7 @@ import type { Msg } from "nats";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import { FairQueue, Overloaded, transferCost } from "../lib/fair-queue.ts";
 import type { WorkerId } from "../lib/ids.ts";
+import { memoryFor } from "../lib/memory/limit.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { BlockToken } from "../security/block-tokens.ts";
 import { createBlockClient } from "./client.ts";
@@ -72,8 +73,6 @@ export interface ServeBlocksOptions {
 
 /** Maximum number of workers that a write is forwarded to: eight replicas, minus this one. */
 const maxDownstream = 7;
-/** Memory budget for read buffers, divided evenly among the open streams. */
-const readBufferBytes = 128 * 1024 * 1024;
 
 /**
  * Matches the end of a stream's NATS subject. The ids are limited in length because the reply
@@ -100,6 +99,7 @@ export function serveBlocks(
   const client = createBlockClient(options.peers, options);
   const streams = new Map<string, { stream: ServerStream; done: Promise<void> }>();
 
+  const readBufferBytes = memoryFor("reads");
   const fairBytes = () => 2 ** Math.floor(Math.log2(readBufferBytes / streams.size));
 
   const reads = new ReadServer({ service, fairBytes, isShared, threads });

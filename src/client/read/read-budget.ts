@@ -2,7 +2,6 @@
 import { type Clock, systemClock } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { memoryFor } from "../../lib/memory/limit.ts";
-import type { Stream } from "./streams.ts";
 
 /** Leaves a quarter of a connection's 512 block streams to reads that a program waits for. */
 const maxFetches = 384;
@@ -11,6 +10,16 @@ const windowBytesPerPart = 1024 * 1024;
 
 export function readMemoryBytes({ client }: Config): number {
   return client.readAheadBytes ?? memoryFor("reads");
+}
+
+/** A stream of streams.ts, as the budget sees it. */
+interface Stream {
+  readonly end: number;
+  readonly heldBytes: number;
+  readonly readAt: number;
+  readonly parts: { readonly size: number };
+  readonly window: { readonly bytes: number };
+  restart(offset: number): void;
 }
 
 export class ReadBudget {

@@ -31,8 +31,8 @@ if is_stale "$stamp" || [ "$(cat "$stamp")" != "$(node --version)" ]; then
   mkdir -p dist
   node --version >dist/.building # sources that change meanwhile are newer than this
   rm -rf dist/programs
-  programs="cli/main master/main worker/main gateway/main fuse/main fuse/serve master/metastore/snapshot/reader master/metastore/snapshot/database-checker worker/storage/sidecar-reader worker/threads/data-thread ufs/local/batch-steps"
-  programs="$programs client/threads/client-thread fuse/threads/mount-thread fuse/kernel/intake/reader-thread"
+  programs="cli/main master/main worker/main gateway/main fuse/main fuse/serve master/metastore/snapshot/reader master/metastore/snapshot/database-checker worker/block-files/sidecar-reader worker/threads/data-thread ufs/local/batch-steps"
+  programs="$programs client/executor/client-thread fuse/threads/mount-thread fuse/kernel/intake/reader-thread"
   # A worker loads the Kubernetes client only if it runs jobs there.
   bundle $(printf 'src/%s.ts ' $programs) --external:@kubernetes/client-node
   bundle src/kubernetes/main.ts '--external:@grpc/*'

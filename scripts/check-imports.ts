@@ -79,7 +79,7 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
 
 /**
  * Folder → its subfolders, from the bottom up. A file may import from its own subfolder and from earlier
- * ones. "." holds the folder's own files. A deeper folder that is not listed belongs to its parent.
+ * ones. "." holds the folder's own files, unless they are listed. A deeper folder that is not listed belongs to its parent.
  */
 const layers: Readonly<Record<string, readonly string[]>> = {
   "master/state": [
@@ -98,6 +98,21 @@ const layers: Readonly<Record<string, readonly string[]>> = {
     ...["ufs-sync", "replication", "gc", "writeback", "problems", "notifications"],
     ...["lineage", "data-sets", "tree-ops", "backup", "fsck"],
     ...["leader", "handlers", "monitoring", "."],
+  ],
+  worker: [
+    ...["threads", "tiers", "eviction", "block-files", "storage", "maintenance"],
+    ...["mounts", "ufs-load", "auth", "read", "short-circuit"],
+    ...["data-sets", "jobs", "writeback", "tasks", "heartbeat", "nats", "."],
+  ],
+  client: [
+    ...["path-names.ts", "path-errors.ts", "caller.ts", "traffic.ts", "workers.ts"],
+    ...["executor", "inode-updates.ts", "file-system.ts", "derived-files.ts", "short-circuit"],
+    ...["metadata", "session", "retry-while-busy.ts", "directory-leases"],
+    ...["read", "write", "data-sets", "inode-client-options.ts", "prefetch", "files"],
+    ...["inodes", "locks", "commit", "inode-client.ts", "deferred-writes"],
+    ...["wiring.ts", "token-renewal.ts", "connection.ts", "paths.ts"],
+    ...["by-path", "batch", "trash", "lineage", "admin", "monitoring"],
+    ...["client.ts", "procedures", "sdk.ts"],
   ],
 };
 
@@ -153,7 +168,7 @@ function whyNot(file: string, imported: string): string | undefined {
   // The innermost folder comes first.
   for (const [root, order] of Object.entries(layers)) {
     if (![file, target].every((each) => each.startsWith(`${root}/`))) continue;
-    const [from, to] = [file, target].map((each) => layerOf(relative(root, dirname(each)), order));
+    const [from, to] = [file, target].map((each) => layerOf(relative(root, each), order));
     const unlisted = [from!, to!].find((each) => !order.includes(each));
     if (unlisted !== undefined) return `add "${root}/${unlisted}" to layers and to the code map`;
     const isUpward = order.indexOf(to!) > order.indexOf(from!);
@@ -163,7 +178,8 @@ function whyNot(file: string, imported: string): string | undefined {
   return `it may import only ${allowed.join(", ")}`;
 }
 
-function layerOf(folder: string, order: readonly string[]): string {
-  const isOwn = order.includes(folder) || !folder.includes("/");
-  return isOwn ? folder || "." : layerOf(dirname(folder), order);
+function layerOf(path: string, order: readonly string[]): string {
+  if (order.includes(path)) return path;
+  if (path.includes("/")) return layerOf(dirname(path), order);
+  return path.endsWith(".ts") && order.includes(".") ? "." : path;
 }

@@ -205,7 +205,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "acknowledges uploads that are only in memory",
-      file: "src/client/files/file-streams.ts",
+      file: "src/client/by-path/file-streams.ts",
       find: "if (!isMemoryOnly(handle.status)) await handle.sync();",
       replace: "",
     },

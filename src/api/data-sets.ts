@@ -1,5 +1,5 @@
 /** Converts the generations of a data set to their JSON form. */
-import type { GenerationList } from "../client/data-sets/data-sets.ts";
+import type { GenerationList } from "../client/by-path/data-sets.ts";
 import { redactUri } from "../lib/redact-uri.ts";
 import { pick } from "./fields.ts";
 import { toApiMessage } from "./paths.ts";

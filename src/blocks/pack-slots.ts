@@ -1,7 +1,7 @@
 /**
  * The index at the start of a pack file, which stores many small block files. Each slot describes one of
  * them. Numbers are little-endian, and an unused slot is all zeros. Workers write the slots
- * (worker/packs/slots.ts), and clients on their machine read them too.
+ * (worker/block-files/packs/slots.ts), and clients on their machine read them too.
  */
 import { unitBytes } from "../lib/codec/chunk-checksums.ts";
 import { crc32 } from "../lib/codec/crc32.ts";

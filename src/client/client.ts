@@ -16,7 +16,7 @@ import {
   type WriteType,
 } from "../rpc/protocol/namespace.ts";
 import type { Problem } from "../rpc/protocol/problems.ts";
-import { type AccessLists, readAcls, writeAcls } from "./metadata/acls.ts";
+import { type AccessLists, readAcls, writeAcls } from "./by-path/acls.ts";
 import { type CachedFile, cacheFiles, type Keep } from "./batch/cache-files.ts";
 import { type Chunk, readFiles } from "./batch/read-files.ts";
 import type { FileRange, Stream } from "./batch/resolver.ts";
@@ -26,8 +26,8 @@ import { Replicas } from "./admin/replicas.ts";
 import { DataPolicies } from "./admin/data-policies.ts";
 import { Users } from "./admin/users.ts";
 import { Writeback } from "./admin/writeback.ts";
-import { bytesOf, writeAndClose } from "./files/file-streams.ts";
-import { MultipartUploads } from "./files/multipart-uploads.ts";
+import { bytesOf, writeAndClose } from "./by-path/file-streams.ts";
+import { MultipartUploads } from "./by-path/multipart-uploads.ts";
 import type {
   AttributeChanges,
   DirectoryEntry,
@@ -42,9 +42,9 @@ import {
   type ReplaceOptions,
   type SnapshotOptions,
   type Content,
-} from "./files/whole-files.ts";
-import type { Published } from "./metadata/inode-commands.ts";
-import type { InodeUpdate } from "./metadata/inode-updates.ts";
+} from "./by-path/whole-files.ts";
+import type { Published } from "./inodes/inode-commands.ts";
+import type { InodeUpdate } from "./inode-updates.ts";
 import type { InodeClient } from "./inode-client.ts";
 import { Runs } from "./lineage/history/runs.ts";
 import { Lineages } from "./lineage/lineages.ts";
@@ -57,13 +57,13 @@ import { splitPath } from "./path-names.ts";
 import { PathPolicies } from "./admin/path-policies.ts";
 import { type FollowOptions, intendedRead, Paths, type ResolveOptions } from "./paths.ts";
 import { checkHealth } from "./monitoring/problems.ts";
-import { removeTree } from "./metadata/removal.ts";
+import { removeTree } from "./by-path/removal.ts";
 import type { SessionTicket } from "./session/session.ts";
 import { TreeOps } from "./admin/tree-ops.ts";
-import { DataSets } from "./data-sets/data-sets.ts";
+import { DataSets } from "./by-path/data-sets.ts";
 import { TreeSync, type TreeSyncOptions, type TreeSyncProgress } from "./admin/tree-sync.ts";
-import { KeyRemovals } from "./files/key-removals.ts";
-import { UfsBarriers } from "./files/ufs-barriers.ts";
+import { KeyRemovals } from "./by-path/key-removals.ts";
+import { UfsBarriers } from "./admin/ufs-barriers.ts";
 import { directoryPages } from "./metadata/directory-pages.ts";
 import { Trash } from "./trash/trash.ts";
 

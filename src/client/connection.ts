@@ -29,7 +29,7 @@ import { Watches } from "./metadata/watches.ts";
 import type { InodeId } from "../lib/ids.ts";
 import { idOfTopic, kindOfTopic } from "../rpc/protocol/master/feed.ts";
 import { TokenLapse } from "../rpc/leader-discovery/token-lapse.ts";
-import type { ClientThreads } from "./threads/functions.ts";
+import type { ClientThreads } from "./executor/functions.ts";
 import { Grants } from "./data-sets/grants.ts";
 import { DataSetRouter } from "./data-sets/router.ts";
 
@@ -184,7 +184,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   const streams = { clusterName, logger, deadlineMs: attemptTimeoutMs(operationTimeoutMs) };
   const own = createBlockClient(pool, streams);
   const { dataThreads: maxThreads = defaultDataThreads() } = config.client;
-  const { threadModule: module = "client/threads/client-thread" } = options;
+  const { threadModule: module = "client/executor/client-thread" } = options;
   const threaded =
     maxThreads === 0
       ? undefined

@@ -24,7 +24,7 @@ import type { ClientProperties } from "../lib/object-properties.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
 import type { Actor, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { PathPlace } from "./path-names.ts";
-import type { InodeUpdate } from "./metadata/inode-updates.ts";
+import type { InodeUpdate } from "./inode-updates.ts";
 
 export abstract class DerivedFiles implements FileSystem {
   protected readonly below: FileSystem;

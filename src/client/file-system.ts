@@ -14,7 +14,7 @@ import type {
   Timestamp,
   WriteType,
 } from "../rpc/protocol/namespace.ts";
-import type { InodeUpdate } from "./metadata/inode-updates.ts";
+import type { InodeUpdate } from "./inode-updates.ts";
 import type { ReadPlan } from "./executor/read-plan.ts";
 import type { PathPlace } from "./path-names.ts";
 import type { ClientProperties, PropertyFault } from "../lib/object-properties.ts";

@@ -10,7 +10,7 @@ import type { MetadataCache } from "./metadata/cache.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
 import type { ReadBudget } from "./read/read-budget.ts";
 import type { Session } from "./session/session.ts";
-import type { ClientThreads } from "./threads/functions.ts";
+import type { ClientThreads } from "./executor/functions.ts";
 import type { WriteMemory } from "./write/budget.ts";
 import type { Grants } from "./data-sets/grants.ts";
 

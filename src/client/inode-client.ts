@@ -18,20 +18,20 @@ import type {
 } from "./file-system.ts";
 import type { LockDelegations, SavedLocks } from "./locks/delegations.ts";
 import type { FileLocks } from "./locks/file-locks.ts";
-import { InodeCommands } from "./metadata/inode-commands.ts";
-import type { LocalState } from "./metadata/inode-metadata.ts";
-import type { OpenFiles } from "./files/open-files.ts";
+import { InodeCommands } from "./inodes/inode-commands.ts";
+import type { LocalState } from "./inodes/inode-metadata.ts";
+import type { OpenFiles } from "./inodes/open-files.ts";
 import type { OwnVersions } from "./files/own-versions.ts";
 import type { InodeClientOptions } from "./inode-client-options.ts";
 import type { Workers } from "./workers.ts";
-import { announce } from "./batch/announce.ts";
-import type { Transfers } from "./batch/transfers.ts";
+import { announce } from "./inodes/announce.ts";
+import type { Transfers } from "./read/transfers.ts";
 import type { Commits } from "./commit/commits.ts";
 import type { FetchQueue } from "./prefetch/queue.ts";
 import type { ClientTraffic } from "./traffic.ts";
 import { isSyncedByClose } from "../rpc/protocol/durability.ts";
 import { isWriteThrough } from "./write/until-persisted.ts";
-import type { SmallFiles } from "./data-sets/small-files.ts";
+import type { SmallFiles } from "./files/small-files.ts";
 
 interface Dependencies extends LocalState {
   readonly workers: Workers;

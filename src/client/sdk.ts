@@ -24,7 +24,7 @@ import type {
   WorkerInfo,
 } from "../rpc/protocol/namespace.ts";
 import type { Problem } from "../rpc/protocol/problems.ts";
-import type { AccessLists } from "./metadata/acls.ts";
+import type { AccessLists } from "./by-path/acls.ts";
 import type { FileRange } from "./batch/resolver.ts";
 import { WeirClient, type WriteFileOptions } from "./client.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
@@ -38,7 +38,7 @@ import { withCurrentCode, withLocalCode } from "./lineage/code-snapshots/snapsho
 import { type JobDefinition, withMetrics } from "./lineage/incremental-runs/definition.ts";
 import type { JobFreshness, ReproStep } from "./lineage/incremental-runs/jobs.ts";
 import type { SurveyOptions } from "./lineage/incremental-runs/survey.ts";
-import type { FileList as IndexedFiles, ListedFile } from "./data-sets/file-list.ts";
+import type { FileList as IndexedFiles, ListedFile } from "./by-path/file-list.ts";
 import { fromText, toText } from "./path-names.ts";
 
 export { type ErrorCode, type Outcome, WeirError } from "../lib/errors.ts";
@@ -50,7 +50,7 @@ export type {
   WorkerInfo,
 } from "../rpc/protocol/namespace.ts";
 export type { Acl, AclEntry, AclTag } from "../rpc/inode-rules/acl.ts";
-export type { AccessLists } from "./metadata/acls.ts";
+export type { AccessLists } from "./by-path/acls.ts";
 export type { WriteFileOptions } from "./client.ts";
 export type { FileHandle, RenameOptions } from "./file-system.ts";
 export type {

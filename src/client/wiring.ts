@@ -8,13 +8,13 @@ import { systemRandom } from "../lib/clock.ts";
 import { WeirError } from "../lib/errors.ts";
 import { cacheEntriesOf } from "../lib/memory/settings.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
-import { Transfers } from "./batch/transfers.ts";
+import { Transfers } from "./read/transfers.ts";
 import { Commits } from "./commit/commits.ts";
 import { Reservations } from "./commit/reservations.ts";
 import { SmallWrites } from "./commit/small-writes.ts";
 import { Executor } from "./executor/read-plan.ts";
-import { candidatesOf, makeFileHost, makeWriteTargets } from "./files/file-host.ts";
-import { OpenFiles } from "./files/open-files.ts";
+import { candidatesOf, makeFileHost, makeWriteTargets } from "./inodes/file-host.ts";
+import { OpenFiles } from "./inodes/open-files.ts";
 import { OwnVersions } from "./files/own-versions.ts";
 import { SharedFiles } from "./files/shared-files.ts";
 import type { InodeClientOptions } from "./inode-client-options.ts";
@@ -40,8 +40,8 @@ import { WriteBudget } from "./write/budget.ts";
 import { WriterCleanup } from "./write/cleanup.ts";
 import { SpareLeases } from "./write/spare-leases.ts";
 import type { FileLayout } from "../rpc/protocol/namespace.ts";
-import { Scans } from "./data-sets/scans.ts";
-import { SmallFiles } from "./data-sets/small-files.ts";
+import { Scans } from "./prefetch/data-set-scans.ts";
+import { SmallFiles } from "./files/small-files.ts";
 
 /** Returns a client that acts as `options.caller`. It sends no request until it is used. */
 export function createInodeClient(options: InodeClientOptions): InodeClient {

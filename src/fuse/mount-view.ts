@@ -17,7 +17,7 @@ import { processCaller } from "../client/caller.ts";
 import type { Config } from "../lib/config/config.ts";
 import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../lib/ids.ts";
-import { readAcls } from "../client/metadata/acls.ts";
+import { readAcls } from "../client/by-path/acls.ts";
 import { callerOfUser, isMember, mayAccess } from "../rpc/inode-rules/access.ts";
 import type { Actor, Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import { DerivedFiles } from "../client/derived-files.ts";

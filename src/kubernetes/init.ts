@@ -4,7 +4,7 @@
  * volumes. A run that is interrupted before it records leaves the next one to find the cluster.
  */
 import { parseArgs } from "node:util";
-import { initializeCluster } from "../client/admin/initialize.ts";
+import { initializeCluster } from "../client/procedures/initialize.ts";
 import { WeirError } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
 import { configOfProcess } from "../lib/os/process.ts";

@@ -35,7 +35,7 @@ import {
   repairHint,
 } from "../rpc/protocol/cluster-history.ts";
 import type { BlockToken } from "../security/block-tokens.ts";
-import type { BlockFile } from "./storage/block-file.ts";
+import type { BlockFile } from "./block-files/block-file.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import type { TierDirectory } from "./tiers/directory.ts";
 

@@ -12,9 +12,9 @@ import { randomBytes } from "node:crypto";
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
 import { toWeirError } from "../lib/errors.ts";
-import { isDiskError } from "./integrity/disk-errors.ts";
+import { isDiskError } from "./tiers/disk-errors.ts";
 import type { TierDirectory } from "./tiers/directory.ts";
-import type { Tier } from "./storage/block-file.ts";
+import type { Tier } from "./block-files/block-file.ts";
 
 /** Contents of the backup file `uuid-copy`. */
 interface Copy {

@@ -10,7 +10,7 @@ import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
 import type { TaskExecutor } from "./tasks/executor.ts";
 import type { DataThreads } from "./threads/data-threads.ts";
-import type { Throttles } from "./tasks/throttles.ts";
+import type { Throttles } from "./mounts/throttles.ts";
 
 interface WorkerParts {
   readonly blockStore: BlockStore;

@@ -10,8 +10,8 @@ import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
-import type { BlockFile } from "./storage/block-file.ts";
-import { saveBlockFiles } from "./tiers/saved-memory.ts";
+import type { BlockFile } from "./block-files/block-file.ts";
+import { saveBlockFiles } from "./storage/saved-memory.ts";
 
 const stallMs = 3000;
 /**

@@ -12,8 +12,8 @@ import { openUfs } from "../ufs/open.ts";
 import { hostBoundaryOf } from "./auth/host-boundary.ts";
 import type { FindStaged } from "./block-service.ts";
 import { ufsObserver } from "./metrics.ts";
-import { Throttles } from "./tasks/throttles.ts";
-import { UfsMounts } from "./tasks/ufs-mounts.ts";
+import { Throttles } from "./mounts/throttles.ts";
+import { UfsMounts } from "./mounts/ufs-mounts.ts";
 
 const mountTargetsDeadlineMs = 10_000;
 /** A call that is repeated loses its place in the queue. Pings detect a leader that is gone. */

@@ -4,7 +4,7 @@
  */
 import type { BlockClient } from "../../src/blocks/types.ts";
 import { ReplicaChoice } from "../../src/client/read/replica-choice.ts";
-import { FileReader, type ReadSources } from "../../src/client/read/file-reader.ts";
+import { FileReader, type ReadSources } from "../../src/client/files/file-reader.ts";
 import { LocatedPages } from "../../src/client/read/located-pages.ts";
 import { Owners, type OwnersOptions } from "../../src/client/read/owners.ts";
 import { ReadBudget } from "../../src/client/read/read-budget.ts";

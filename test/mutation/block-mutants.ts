@@ -45,7 +45,7 @@ export const blockMutants: readonly Mutant[] = [
   },
   {
     name: "overwrites synced block metadata with unsynced metadata",
-    file: "src/worker/storage/data-files.ts",
+    file: "src/worker/block-files/data-files.ts",
     find: "blockFile.syncedRevision > 0 && !synced ? beside : main",
     replace: "main",
     suites: ["test/worker/storage/power-cut.test.ts"],
@@ -59,7 +59,7 @@ export const blockMutants: readonly Mutant[] = [
   },
   {
     name: "trusts unsynced data after a reboot",
-    file: "src/worker/storage/recovered-block-file.ts",
+    file: "src/worker/block-files/recovered-block-file.ts",
     find: "run === undefined || run === bootId",
     replace: "run !== bootId + 0.5",
     suites: ["test/worker/storage/power-cut.test.ts"],

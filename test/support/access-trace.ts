@@ -2,7 +2,7 @@
 import { readFileSync } from "node:fs";
 import { RowHeap } from "../../src/lib/collections/row-heap.ts";
 import { Admission, rankOf, type Usage } from "../../src/worker/eviction/eviction-policy.ts";
-import { hashOf } from "../../src/worker/storage/id-rows.ts";
+import { hashOf } from "../../src/worker/block-files/id-rows.ts";
 import { blockFileOf } from "../worker/tools.ts";
 
 const protectMs = 3_600_000;

@@ -15,7 +15,7 @@ import { dirname, join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { stringify } from "yaml";
-import { type Initialized, initializeCluster } from "../../src/client/admin/initialize.ts";
+import { type Initialized, initializeCluster } from "../../src/client/procedures/initialize.ts";
 import { type Config, loadConfig } from "../../src/lib/config/config.ts";
 import {
   identify,

@@ -3,8 +3,8 @@ import { linkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { crc32 } from "../../src/lib/codec/crc32.ts";
 import type { InodeId, WriteId } from "../../src/lib/ids.ts";
-import { BlockTable } from "../../src/worker/storage/block-table.ts";
-import { BlockFile, encodeSidecar, type Tier } from "../../src/worker/storage/block-file.ts";
+import { BlockTable } from "../../src/worker/block-files/block-table.ts";
+import { BlockFile, encodeSidecar, type Tier } from "../../src/worker/block-files/block-file.ts";
 import type { TierDirectory } from "../../src/worker/tiers/directory.ts";
 
 /** Higher than any write id that the masters know, so none of the files counts as an orphan. */

@@ -6,7 +6,7 @@ import { chunkChecksumsOf } from "../../src/lib/codec/chunk-checksums.ts";
 import { MemoryFile } from "../../src/lib/os/memory-file.ts";
 import type { FileLayout } from "../../src/rpc/protocol/namespace.ts";
 import { type LayoutSourceOptions, readWholeFile } from "../../src/worker/read/layout-source.ts";
-import { checkBlock, readBlockFile } from "../../src/worker/storage/block-reader.ts";
+import { checkBlock, readBlockFile } from "../../src/worker/block-files/block-reader.ts";
 import { withTempDir } from "../support/temp-dir.ts";
 
 const size = 32 * 2 ** 20;

@@ -14,7 +14,7 @@ import { silentLogger } from "../../src/lib/logger.ts";
 import { BlockStore } from "../../src/worker/storage/block-store.ts";
 import { BlockFileWriters } from "../../src/worker/storage/sink.ts";
 import type { DiskLimits } from "../../src/lib/os/disk-calls.ts";
-import { openTiers } from "../../src/worker/tiers/tiers.ts";
+import { openTiers } from "../../src/worker/storage/tiers.ts";
 
 export const blockSizeBytes = 1024 * 1024;
 export const never: AbortSignal = new AbortController().signal;

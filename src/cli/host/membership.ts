@@ -4,7 +4,7 @@
  *
  * Invariant: a host initializes a cluster only while its record has no cluster id.
  */
-import { initializeCluster } from "../../client/admin/initialize.ts";
+import { initializeCluster } from "../../client/procedures/initialize.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { pollUntil, withRetries } from "../../lib/retry/retry.ts";

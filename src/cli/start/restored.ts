@@ -7,7 +7,7 @@ import { dirname, join } from "node:path";
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { initializeOnce } from "../../client/admin/initialize.ts";
+import { initializeOnce } from "../../client/procedures/initialize.ts";
 import { connectMasters } from "../../client/monitoring/cluster-view.ts";
 import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
 import { policies } from "../../lib/retry/policies.ts";

@@ -5,7 +5,7 @@ import type { TreeOpId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { DataJob, TreeChange, TreeOpInfo } from "../../rpc/protocol/namespace.ts";
 import type { Paths } from "../paths.ts";
-import { isIndexed, rangeAt } from "../data-sets/data-sets.ts";
+import { isIndexed, rangeAt } from "../by-path/data-sets.ts";
 
 export class TreeOps {
   readonly #paths: Paths;

@@ -13,7 +13,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Paths } from "../paths.ts";
-import { DataSets, type SyncOptions } from "../data-sets/data-sets.ts";
+import { DataSets, type SyncOptions } from "../by-path/data-sets.ts";
 import { join } from "node:path/posix";
 import { withoutInodes } from "../../lib/error-paths.ts";
 

@@ -13,10 +13,10 @@ import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { FileHandle } from "../file-system.ts";
-import { openSnapshot } from "../files/whole-files.ts";
+import { openSnapshot } from "../by-path/whole-files.ts";
 import type { Paths } from "../paths.ts";
 import { clamped, type FileRange, type Item, resolveAll, type Stream } from "./resolver.ts";
-import { type Piece, piecesOf } from "./transfers.ts";
+import { type Piece, piecesOf } from "../read/transfers.ts";
 
 /** The next bytes of an item, which the caller may keep, or its failure, which voids earlier ones. */
 export type Chunk = { readonly path: string } & (

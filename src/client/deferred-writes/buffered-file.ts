@@ -19,7 +19,7 @@ import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { maxNewFileChanges, type NewFileChange } from "../../rpc/protocol/reserved-inodes.ts";
 import type { NewFile, ReservedInode } from "../commit/operations.ts";
 import type { AttributeChanges, CreateOptions, FileHandle } from "../file-system.ts";
-import type { InodeUpdate } from "../metadata/inode-updates.ts";
+import type { InodeUpdate } from "../inode-updates.ts";
 import type { InodeClient } from "../inode-client.ts";
 import type { Effects, Overlay } from "./overlay.ts";
 import { asChmod, withAttributes } from "./predictions.ts";

@@ -25,7 +25,7 @@ import type {
   RenameOptions,
 } from "../file-system.ts";
 import type { InodeClient } from "../inode-client.ts";
-import type { InodeUpdate } from "../metadata/inode-updates.ts";
+import type { InodeUpdate } from "../inode-updates.ts";
 import type { PathPlace } from "../path-names.ts";
 import { BufferedFile } from "./buffered-file.ts";
 import { DeferredHandle } from "./handle.ts";

@@ -19,7 +19,7 @@ import { isLater, minus } from "../../rpc/inode-rules/relatime.ts";
 import { type Actor, type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { AttributeChanges, Ownership } from "../file-system.ts";
-import type { InodeUpdate } from "../metadata/inode-updates.ts";
+import type { InodeUpdate } from "../inode-updates.ts";
 
 const setIdBits = setUserId | setGroupId;
 const reservedPrefixes = [temporaryPrefix, markPrefix, escapePrefix];

@@ -1,5 +1,5 @@
 /**
- * Lets a lookup share the call that is already resolving its name for a hint (../batch/announce.ts).
+ * Lets a lookup share the call that is already resolving its name for a hint (../inodes/announce.ts).
  * A reader of cold files soon catches up with its hints. Its own lookups would then repeat their
  * work at several times the cost, and so keep them from getting ahead again.
  *

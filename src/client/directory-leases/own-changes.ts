@@ -13,7 +13,7 @@ import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Listings } from "../metadata/listings.ts";
-import { isUpdate } from "../metadata/inode-updates.ts";
+import { isUpdate } from "../inode-updates.ts";
 
 type Change =
   /** A directory entry was added or replaced, or removed if `status` is undefined. */

@@ -14,7 +14,7 @@ import { recycle, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
 import type { Channel } from "../../lib/threads/channel.ts";
 import type { PoolThread } from "../../lib/threads/pool.ts";
 import type { ClientTraffic } from "../traffic.ts";
-import type { ClientFunctions, ClientThreads } from "../threads/functions.ts";
+import type { ClientFunctions, ClientThreads } from "./functions.ts";
 import { type Fault, fillFrom, isStored, type Piece, type StoredPiece } from "./pieces.ts";
 import { verifyPieces } from "./pieces.ts";
 

@@ -17,7 +17,7 @@ import {
 } from "../../rpc/protocol/namespace.ts";
 import type { DraftKind, DraftOutcome } from "../write/draft.ts";
 import type { ReadPlan } from "../executor/read-plan.ts";
-import { FileReader, type ReadSources } from "../read/file-reader.ts";
+import { FileReader, type ReadSources } from "./file-reader.ts";
 import type {
   FileHandle,
   HandleState,

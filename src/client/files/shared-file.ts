@@ -4,7 +4,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import { laterOf } from "../../rpc/inode-rules/relatime.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { EditListener, FileHandle } from "../file-system.ts";
-import type { SharedReads } from "../read/file-reader.ts";
+import type { SharedReads } from "./file-reader.ts";
 import type { InodeWriter } from "../write/inode-writer.ts";
 
 /** A handle as the other users of its inode see it. `OpenFile` describes the methods. */

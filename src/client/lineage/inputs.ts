@@ -8,7 +8,7 @@ import type { Paths } from "../paths.ts";
 import { digestOf } from "../../data-sets/selection.ts";
 import { type InodeId, isDataSetId } from "../../lib/ids.ts";
 import { quoted } from "../../lib/truncate-text.ts";
-import { isIndexed } from "../data-sets/data-sets.ts";
+import { isIndexed } from "../by-path/data-sets.ts";
 
 /**
  * Describes a file, directory or glob as a job's input. An existing path is never taken as a glob.

@@ -26,7 +26,7 @@ import {
 } from "../../rpc/inode-rules/locks.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import type { InodeMetadata } from "../metadata/inode-metadata.ts";
+import type { InodeMetadata } from "../inodes/inode-metadata.ts";
 import type { ResponseFreshness } from "../metadata/cache.ts";
 import type { InodeClientOptions } from "../inode-client-options.ts";
 import type { SharedFiles } from "../files/shared-files.ts";

@@ -21,7 +21,7 @@ import { Retry } from "../../lib/retry/retry.ts";
 import { Slots } from "../../lib/slots.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { Piece, Transfers } from "../batch/transfers.ts";
+import type { Piece, Transfers } from "../read/transfers.ts";
 import type { LocatedPages } from "../read/located-pages.ts";
 import type { Owners } from "../read/owners.ts";
 import type { ReadBudget } from "../read/read-budget.ts";

@@ -1,5 +1,5 @@
 /** Composes the functions of a mount's data threads: those of any client, and its own. */
-import { type ClientThreadContext, clientFunctions } from "../../client/threads/functions.ts";
+import { type ClientThreadContext, clientFunctions } from "../../client/executor/functions.ts";
 import type { ThreadPool } from "../../lib/threads/pool.ts";
 import { replyFunctions } from "./reply.ts";
 

@@ -12,7 +12,7 @@ import type { LeaderTerm } from "../runtime/leadership.ts";
  * UFS to free space.
  */
 const spillWatermark = 0.75;
-/** Workers evict cached data above this fraction of their capacity (worker/tiers/capacity.ts). */
+/** Workers evict cached data above this fraction of their capacity (worker/storage/capacity.ts). */
 const evictionWatermark = 0.95;
 
 export class WorkerView {

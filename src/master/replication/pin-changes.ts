@@ -1,6 +1,6 @@
 /**
  * Lists the files whose pin may have changed, so that heartbeat responses can tell the workers to
- * ask about them again (worker/eviction/pins.ts). A minimum replica count counts as a pin. Runs for
+ * ask about them again (worker/maintenance/pins.ts). A minimum replica count counts as a pin. Runs for
  * one leader term.
  *
  * Invariant: if a file's pin changes, the file is listed afterwards, or the list restarts. A worker

@@ -4,7 +4,7 @@
  *
  * A *round* scans every subtree with a pin or a replication policy. It runs at the start of the term,
  * when the workers change, and when a full worker has space again. Between rounds, only changed files
- * are checked: log entries and the workers (worker/eviction/pins.ts) say which. Under-replicated
+ * are checked: log entries and the workers (worker/maintenance/pins.ts) say which. Under-replicated
  * dirty files have an index, which is scanned periodically.
  *
  * Invariants

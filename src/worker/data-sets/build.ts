@@ -23,7 +23,7 @@ import { digestOf } from "../../security/block-tokens.ts";
 import { blockFileOfObject, objectId, sealedPartId } from "../../security/object-ids.ts";
 import { rowKeyOf, rowProof, sealRow } from "../../security/sealed-rows.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
-import type { UfsMounts } from "../tasks/ufs-mounts.ts";
+import type { UfsMounts } from "../mounts/ufs-mounts.ts";
 import { bucketKeys, type Key, type KeySource, walkedKeys, withoutHidden } from "./keys.ts";
 import { withMarks } from "./marked-keys.ts";
 import { listedKeys, mergedKeys } from "./runs.ts";

@@ -28,7 +28,7 @@ import { requestConcurrency } from "../../ufs/resilience/retries.ts";
 import type { UfsStat, UnderFileSystem } from "../../ufs/types.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
 import type { Seen } from "../ufs-load/object-rights.ts";
-import { StoredAttributes } from "./stored.ts";
+import { StoredAttributes } from "../ufs-load/stored-objects.ts";
 
 const pageCacheBytes = 16 * 2 ** 20;
 const deadlineMs = 30_000;

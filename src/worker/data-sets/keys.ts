@@ -7,7 +7,7 @@ import { hasCode } from "../../lib/errors.ts";
 import type { ListedKey, UfsListEntry, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import { requestConcurrency } from "../../ufs/resilience/retries.ts";
-import { lastCharacter } from "./stored.ts";
+import { lastCharacter } from "../ufs-load/stored-objects.ts";
 
 export interface Key extends ListedKey {
   /** Default: "file". The fingerprint of a symbolic link is its target. */

@@ -10,7 +10,7 @@ import { linkBytes } from "../../ufs/object-store/keys.ts";
 import { requestConcurrency } from "../../ufs/resilience/retries.ts";
 import type { UfsStat } from "../../ufs/types.ts";
 import { directoryOf, type Key, type KeySource, type Listing } from "./keys.ts";
-import { statOfListed } from "./stored.ts";
+import { statOfListed } from "../ufs-load/stored-objects.ts";
 
 /** @param origin Where the keys come from. Only a list lacks the markers, and an inventory must not list. */
 export function withMarks(

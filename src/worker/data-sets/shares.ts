@@ -23,7 +23,7 @@ import { maxFailures } from "../../rpc/protocol/leader-commands.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { WorkerList } from "../../rpc/worker-list.ts";
 import { tagOfBlockFile, tagOfDataSet } from "../../security/object-ids.ts";
-import type { BlockFile } from "../storage/block-file.ts";
+import type { BlockFile } from "../block-files/block-file.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
 import { NotPublic } from "../ufs-load/object-rights.ts";

@@ -34,12 +34,13 @@ import {
 import type { NatsServer } from "../../blocks/nats-connection/access.ts";
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import type { Pins } from "../eviction/pins.ts";
+import type { Pins } from "../maintenance/pins.ts";
 import { runLookups } from "./lookups.ts";
 import { OrphanedData } from "./orphaned-data.ts";
 import { Reporter } from "./reporter.ts";
-import { WorkerTasks, type Attempt } from "../tasks/task-table.ts";
-import type { Throttles } from "../tasks/throttles.ts";
+import type { Attempt } from "../mounts/attempt.ts";
+import { WorkerTasks } from "../tasks/task-table.ts";
+import type { Throttles } from "../mounts/throttles.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import type { Shares } from "../data-sets/shares.ts";
 

@@ -11,7 +11,7 @@ import { pickRights } from "../../rpc/inode-rules/rights.ts";
 import type { PinnedObject } from "../../rpc/protocol/lineage/bucket-versions.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import { textOf } from "../../ufs/paths.ts";
-import type { UfsMounts } from "../tasks/ufs-mounts.ts";
+import type { UfsMounts } from "../mounts/ufs-mounts.ts";
 
 export type Buckets = Pick<UfsMounts, "get">;
 

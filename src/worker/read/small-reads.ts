@@ -11,7 +11,7 @@ import type { BlockRange } from "../../blocks/types.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { type CachedRead, loadCachedRead } from "../../lib/os/cached-read.ts";
 import type { ReadableFile } from "../../lib/os/guarded-file.ts";
-import { type BlockFile, unitIsIntact } from "../storage/block-file.ts";
+import { type BlockFile, unitIsIntact } from "../block-files/block-file.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 
 const openMs = 1000;

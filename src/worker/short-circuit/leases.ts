@@ -4,7 +4,7 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import type { BlockFile, Tier } from "../storage/block-file.ts";
+import type { BlockFile, Tier } from "../block-files/block-file.ts";
 
 interface Holder {
   expiresMs: number;

@@ -4,7 +4,7 @@ import { useHugePages } from "../../lib/os/huge-pages.ts";
 import { maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
-import type { BlockFile } from "../storage/block-file.ts";
+import type { BlockFile } from "../block-files/block-file.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { BlockLeases } from "./leases.ts";

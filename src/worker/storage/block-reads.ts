@@ -5,12 +5,12 @@ import { type BlockFileId, blockFileName, type Demand, type Sent } from "../../b
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { ReadableFile } from "../../lib/os/guarded-file.ts";
-import { isDiskError } from "../integrity/disk-errors.ts";
-import type { Opened, ReplicaChecks } from "../integrity/replica-checks.ts";
+import { isDiskError } from "../tiers/disk-errors.ts";
+import type { Opened, ReplicaChecks } from "../block-files/replica-checks.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
-import type { BlockFile } from "./block-file.ts";
-import { readBlockFile } from "./block-reader.ts";
-import { joinPages, sendRanges } from "./stored-ranges.ts";
+import type { BlockFile } from "../block-files/block-file.ts";
+import { readBlockFile } from "../block-files/block-reader.ts";
+import { joinPages, sendRanges } from "../block-files/stored-ranges.ts";
 
 /** `BlockStore` documents the members. */
 interface Storage {

@@ -18,29 +18,40 @@ import type { Logger } from "../../lib/logger.ts";
 import type { DiskTrouble, TierUsage } from "../../rpc/protocol/namespace.ts";
 import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
-import { BlockFile, maxPackedBytes, type NewBlockFile, type Tier } from "./block-file.ts";
+import {
+  BlockFile,
+  maxPackedBytes,
+  type NewBlockFile,
+  type Tier,
+} from "../block-files/block-file.ts";
 import { BlockReads, notHere } from "./block-reads.ts";
-import { blockOf, discard, syncNewRecord, writeSidecar, writeWhole } from "./data-files.ts";
+import {
+  blockOf,
+  discard,
+  syncNewRecord,
+  writeSidecar,
+  writeWhole,
+} from "../block-files/data-files.ts";
 import { CarryOvers } from "./carry-overs.ts";
 import { BlockFileMoves } from "./moves.ts";
 import { Stripes } from "./stripes.ts";
 import { BlockFileScan } from "./startup-scan.ts";
-import { ReplicaChecks, type ReadOthers } from "../integrity/replica-checks.ts";
-import { diskTroubleOf } from "../integrity/disk-trouble.ts";
+import { ReplicaChecks, type ReadOthers } from "../block-files/replica-checks.ts";
+import { diskTroubleOf } from "./disk-trouble.ts";
 import { isEvictable } from "../eviction/eviction.ts";
-import { CacheUses, type MissReason } from "../eviction/cache-uses.ts";
+import { CacheUses, type MissReason } from "./cache-uses.ts";
 import type { Usage } from "../eviction/eviction-policy.ts";
-import { BlockFileIndex } from "./block-file-index.ts";
-import { FileRemovals } from "./file-removals.ts";
+import { BlockFileIndex } from "../block-files/block-file-index.ts";
+import { FileRemovals } from "../block-files/file-removals.ts";
 import { reportOf, TrackedReplicas } from "./tracked-replicas.ts";
 import { FillingFiles } from "./filling-files.ts";
 import { Turns } from "./turns.ts";
 import { VerifiedFiles } from "./verified-files.ts";
 import { WholeFiles } from "./whole-files.ts";
-import { Placement } from "../tiers/placement.ts";
-import { Capacity } from "../tiers/capacity.ts";
+import { Placement } from "./placement.ts";
+import { Capacity } from "./capacity.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
-import { limitMemory } from "../tiers/tiers.ts";
+import { limitMemory } from "./tiers.ts";
 import { isDataSetId, type WriteId } from "../../lib/ids.ts";
 
 export interface BlockStoreOptions {

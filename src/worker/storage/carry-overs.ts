@@ -18,7 +18,7 @@ import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { CarryOver } from "../../rpc/protocol/tasks.ts";
-import { type BlockFile, fillingIdOf } from "./block-file.ts";
+import { type BlockFile, fillingIdOf } from "../block-files/block-file.ts";
 import { relink } from "./relink.ts";
 import type { StripedStore } from "./stripes.ts";
 

@@ -17,10 +17,10 @@ import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import { markSecondCopy } from "../eviction/second-copies.ts";
-import { type BlockFile, fillingIdOf, type Tier } from "./block-file.ts";
-import { isMissing, writeSidecar } from "./data-files.ts";
-import { lengthOf, writePages } from "./page-writes.ts";
+import { markSecondCopy } from "../block-files/second-copies.ts";
+import { type BlockFile, fillingIdOf, type Tier } from "../block-files/block-file.ts";
+import { isMissing, writeSidecar } from "../block-files/data-files.ts";
+import { lengthOf, writePages } from "../block-files/page-writes.ts";
 import type { Store } from "./store.ts";
 
 export interface WholeObject {

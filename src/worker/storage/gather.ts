@@ -11,8 +11,8 @@
 import { stripesIn } from "../../blocks/pages.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { isEvictable } from "../eviction/eviction.ts";
-import { markSecondCopy } from "../eviction/second-copies.ts";
-import { type BlockFile, fillingIdOf, type Tier } from "./block-file.ts";
+import { markSecondCopy } from "../block-files/second-copies.ts";
+import { type BlockFile, fillingIdOf, type Tier } from "../block-files/block-file.ts";
 import type { Expected } from "./filling-files.ts";
 import type { Cached, StripedStore } from "./stripes.ts";
 

@@ -8,7 +8,7 @@
 import { unlink } from "node:fs/promises";
 import { assert } from "../../lib/assert.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
-import type { BlockFile, Tier } from "./block-file.ts";
+import type { BlockFile, Tier } from "../block-files/block-file.ts";
 import {
   copyData,
   copyRecord,
@@ -16,10 +16,10 @@ import {
   removeSidecars,
   type StoredCopy,
   writeSidecar,
-} from "./data-files.ts";
-import type { Opened } from "../integrity/replica-checks.ts";
-import { isFullDisk } from "../integrity/disk-errors.ts";
-import type { FileRemovals } from "./file-removals.ts";
+} from "../block-files/data-files.ts";
+import type { Opened } from "../block-files/replica-checks.ts";
+import { isFullDisk } from "../tiers/disk-errors.ts";
+import type { FileRemovals } from "../block-files/file-removals.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
 
 export interface BlockFileMovesOptions {

@@ -1,10 +1,10 @@
 /** Takes a block file's data file away from short-circuit clients that may still have it open. */
 import { rename } from "node:fs/promises";
 import { WeirError } from "../../lib/errors.ts";
-import type { BlockFile } from "./block-file.ts";
-import { readFully } from "./block-reader.ts";
+import type { BlockFile } from "../block-files/block-file.ts";
+import { readFully } from "../block-files/block-reader.ts";
 import type { BlockStore } from "./block-store.ts";
-import { copyRange, removeFile } from "./data-files.ts";
+import { copyRange, removeFile } from "../block-files/data-files.ts";
 
 /**
  * Replaces the data file with a copy of its flushed bytes. A stalled short-circuit writer that

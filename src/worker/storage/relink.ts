@@ -2,7 +2,7 @@
 import { link } from "node:fs/promises";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
 import type { BlockFileId } from "../../blocks/types.ts";
-import type { BlockFile } from "./block-file.ts";
+import type { BlockFile } from "../block-files/block-file.ts";
 import type { Store } from "./store.ts";
 
 interface Successor {

@@ -20,13 +20,13 @@ import {
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
 import type { BlockStore } from "./block-store.ts";
-import { areEqual, type BlockFile } from "./block-file.ts";
-import { syncData } from "./data-files.ts";
+import { areEqual, type BlockFile } from "../block-files/block-file.ts";
+import { syncData } from "../block-files/data-files.ts";
 import { syncBlockFile } from "./syncs.ts";
-import { isFullDisk } from "../integrity/disk-errors.ts";
+import { isFullDisk } from "../tiers/disk-errors.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import { copyToOwnFile } from "./own-file.ts";
-import { WriteOut } from "./write-out.ts";
+import { WriteOut } from "../block-files/write-out.ts";
 
 /** A large write goes to a disk only if that has room for this much more. */
 const diskRoomBytes = 8 * 1024 * 1024;

@@ -17,11 +17,11 @@ import type { Logger } from "../../lib/logger.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { withRetries } from "../../lib/retry/retry.ts";
-import type { BlockFile, Tier } from "./block-file.ts";
+import type { BlockFile, Tier } from "../block-files/block-file.ts";
 import { isPackName } from "../../blocks/pack-slots.ts";
-import { isSuspect, readPack, verifyRecord } from "../packs/recovery.ts";
-import { discard, quarantine, removeCopy, removeFile } from "./data-files.ts";
-import { isDiskError, isHang, isResourceExhaustion } from "../integrity/disk-errors.ts";
+import { isSuspect, readPack, verifyRecord } from "../block-files/packs/recovery.ts";
+import { discard, quarantine, removeCopy, removeFile } from "../block-files/data-files.ts";
+import { isDiskError, isHang, isResourceExhaustion } from "../tiers/disk-errors.ts";
 import {
   asDescribed,
   type Found,
@@ -29,9 +29,9 @@ import {
   load,
   resolveDuplicate,
   tolerateDiskError,
-} from "./recovered-block-file.ts";
-import { filesOf, type ReadFiles } from "./sidecar-files.ts";
-import { SidecarThread } from "./sidecar-thread.ts";
+} from "../block-files/recovered-block-file.ts";
+import { filesOf, type ReadFiles } from "../block-files/sidecar-files.ts";
+import { SidecarThread } from "../block-files/sidecar-thread.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 
 const parallel = 16;

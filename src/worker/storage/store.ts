@@ -1,11 +1,11 @@
 /** The part of the block store on which the cache of UFS objects is built. */
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
 import type { BlockFileId } from "../../blocks/types.ts";
-import type { CacheUses } from "../eviction/cache-uses.ts";
-import type { Capacity } from "../tiers/capacity.ts";
-import type { Placement } from "../tiers/placement.ts";
-import type { BlockFile, NewBlockFile, Tier } from "./block-file.ts";
-import type { BlockFileIndex } from "./block-file-index.ts";
+import type { CacheUses } from "./cache-uses.ts";
+import type { Capacity } from "./capacity.ts";
+import type { Placement } from "./placement.ts";
+import type { BlockFile, NewBlockFile, Tier } from "../block-files/block-file.ts";
+import type { BlockFileIndex } from "../block-files/block-file-index.ts";
 import type { Turns } from "./turns.ts";
 import type { VerifiedFiles } from "./verified-files.ts";
 

@@ -9,10 +9,15 @@ import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { type BlockFileId, blockFileName, type BlockRead } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
-import { markSecondCopy } from "../eviction/second-copies.ts";
-import { type BlockFile, fillingIdOf, fillingStripe, type NewBlockFile } from "./block-file.ts";
+import { markSecondCopy } from "../block-files/second-copies.ts";
+import {
+  type BlockFile,
+  fillingIdOf,
+  fillingStripe,
+  type NewBlockFile,
+} from "../block-files/block-file.ts";
 import type { FillingFiles } from "./filling-files.ts";
-import { lengthOf, writePages } from "./page-writes.ts";
+import { lengthOf, writePages } from "../block-files/page-writes.ts";
 import type { Store } from "./store.ts";
 
 export interface StripedStore extends Store {

@@ -1,8 +1,8 @@
 /** Makes closed block files durable. */
-import { isFullDisk } from "../integrity/disk-errors.ts";
-import type { Placement } from "../tiers/placement.ts";
-import type { BlockFile } from "./block-file.ts";
-import { syncData, writeSidecar } from "./data-files.ts";
+import { isFullDisk } from "../tiers/disk-errors.ts";
+import type { Placement } from "./placement.ts";
+import type { BlockFile } from "../block-files/block-file.ts";
+import { syncData, writeSidecar } from "../block-files/data-files.ts";
 
 interface Storage {
   readonly placement: Placement;

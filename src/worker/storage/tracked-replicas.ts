@@ -8,11 +8,11 @@
  */
 import type { BlockFileId } from "../../blocks/types.ts";
 import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
-import { ChangeLog } from "../heartbeat/change-log.ts";
-import type { BlockFile } from "./block-file.ts";
-import type { BlockFileIndex } from "./block-file-index.ts";
-import { writeSidecar } from "./data-files.ts";
-import { DirtyBlockFiles } from "./dirty-block-files.ts";
+import { ChangeLog } from "./change-log.ts";
+import type { BlockFile } from "../block-files/block-file.ts";
+import type { BlockFileIndex } from "../block-files/block-file-index.ts";
+import { writeSidecar } from "../block-files/data-files.ts";
+import { DirtyBlockFiles } from "../block-files/dirty-block-files.ts";
 
 export class TrackedReplicas {
   readonly changes = new ChangeLog((row) => this.#index.idAt(row));

@@ -5,8 +5,8 @@
  * Invariant: a verification holds until the file's ctime changes or this process ends.
  */
 import { stat } from "node:fs/promises";
-import type { ReplicaChecks } from "../integrity/replica-checks.ts";
-import type { BlockFile } from "./block-file.ts";
+import type { ReplicaChecks } from "../block-files/replica-checks.ts";
+import type { BlockFile } from "../block-files/block-file.ts";
 
 export interface Stamp extends Pick<BlockFile, "directory" | "path"> {
   /** `st_ino` */

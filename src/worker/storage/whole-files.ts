@@ -16,11 +16,11 @@ import { hasCode } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
-import { type BlockFile, fillingIdOf } from "./block-file.ts";
+import { type BlockFile, fillingIdOf } from "../block-files/block-file.ts";
 import type { Expected, WholeObject } from "./filling-files.ts";
 import { bytesOf, gather, stepsOf } from "./gather.ts";
 import { relink } from "./relink.ts";
-import { joinPages } from "./stored-ranges.ts";
+import { joinPages } from "../block-files/stored-ranges.ts";
 import type { StripedStore } from "./stripes.ts";
 
 /** The longest wait of an open, on a slow disk or a busy worker. */

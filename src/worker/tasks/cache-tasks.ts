@@ -4,8 +4,8 @@ import { waitAtMost } from "../../lib/clock.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import { maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { CachedData, Task, TaskResult } from "../../rpc/protocol/tasks.ts";
-import { markSecondCopy } from "../eviction/second-copies.ts";
-import { type BlockFile, fillingIdOf, fillingStripe } from "../storage/block-file.ts";
+import { markSecondCopy } from "../block-files/second-copies.ts";
+import { type BlockFile, fillingIdOf, fillingStripe } from "../block-files/block-file.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import { storedBytesOf } from "../storage/stripes.ts";
 

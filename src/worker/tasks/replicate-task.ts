@@ -15,7 +15,7 @@ import type { Task } from "../../rpc/protocol/tasks.ts";
 import { readReplicas } from "../read/layout-source.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import type { BlockFile } from "../storage/block-file.ts";
+import type { BlockFile } from "../block-files/block-file.ts";
 import type { BlockFileWriters } from "../storage/sink.ts";
 
 export type CopyTask = Extract<Task, { kind: "copyBlockFile" }>;

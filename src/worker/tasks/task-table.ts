@@ -26,18 +26,7 @@ import { obsolete } from "../../ufs/errors.ts";
 import { RetryHistory } from "./retry-history.ts";
 import { WritebackLease } from "../writeback/lease.ts";
 import { type JobRun, RunningJobs } from "../jobs/running-jobs.ts";
-
-/**
- * Controls one attempt of a task: `signal` cancels it, and `permit` guards its changes to the UFS.
- * `onStillRunning` receives a promise for each UFS call that continues after being aborted.
- */
-export interface Attempt {
-  readonly signal: AbortSignal;
-  /** Called before each visible UFS change. Throws if the attempt may no longer proceed. */
-  readonly permit: () => void;
-  readonly onStillRunning: (ended: Promise<unknown>) => void;
-  readonly onProgress?: ((position?: number) => void) | undefined;
-}
+import type { Attempt } from "../mounts/attempt.ts";
 
 interface Running {
   readonly term: number;

@@ -15,7 +15,7 @@ import {
 import { WeirError } from "../../lib/errors.ts";
 import { copyBytes, recycle, retain, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
 import { copyOnThread } from "../../ufs/transfers/movers.ts";
-import type { MissReason } from "../eviction/cache-uses.ts";
+import type { MissReason } from "../storage/cache-uses.ts";
 import { UfsTime } from "./ufs-time.ts";
 
 /**

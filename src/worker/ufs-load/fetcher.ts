@@ -13,7 +13,7 @@ import { lru } from "../../lib/collections/lru.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { MountId } from "../../lib/ids.ts";
 import type { Priority } from "../../lib/ufs-rate-limits.ts";
-import type { MissReason } from "../eviction/cache-uses.ts";
+import type { MissReason } from "../storage/cache-uses.ts";
 import { Fetch } from "./fetch.ts";
 import { FetchQueue } from "./fetch-queue.ts";
 import { FetchTable } from "./fetch-table.ts";

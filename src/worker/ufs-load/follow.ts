@@ -6,7 +6,7 @@ import { pageBytes } from "../../blocks/pages.ts";
 import type { Demand, Sent } from "../../blocks/types.ts";
 import { chunkChecksumsOf, unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { recycle, retain, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
-import { type Lender, sendRanges } from "../storage/stored-ranges.ts";
+import { type Lender, sendRanges } from "../block-files/stored-ranges.ts";
 import type { Fetch } from "./fetch.ts";
 import type { Receiver } from "./miss.ts";
 import { UfsTime } from "./ufs-time.ts";

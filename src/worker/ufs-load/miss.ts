@@ -2,7 +2,7 @@
 import { type BlockRead, blockFileName } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { ChunkMemory } from "../../ufs/types.ts";
-import type { MissReason } from "../eviction/cache-uses.ts";
+import type { MissReason } from "../storage/cache-uses.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { Hops } from "./fetch.ts";
 import type { UfsTime } from "./ufs-time.ts";

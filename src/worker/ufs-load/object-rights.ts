@@ -10,7 +10,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { WriteId } from "../../lib/ids.ts";
 import { rowKeyOf, splitSealed, unsealRow } from "../../security/sealed-rows.ts";
 import type { ReadAttributes, UfsStat } from "../../ufs/types.ts";
-import { statOfVersion } from "../data-sets/stored.ts";
+import { statOfVersion } from "./stored-objects.ts";
 import type { UfsReadsOptions } from "./ufs-reads.ts";
 
 /** Its code makes a client ask the masters for another layout, as it does for a changed object. */

@@ -11,7 +11,7 @@ import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { batchConcurrency, type BatchOutcome, type UfsAction } from "../../rpc/protocol/tasks.ts";
 import type { NewFile, UnderFileSystem } from "../../ufs/types.ts";
-import type { Attempt } from "../tasks/task-table.ts";
+import type { Attempt } from "../mounts/attempt.ts";
 import type { FileSources } from "./actions.ts";
 import { WritebackExecutor } from "./executor.ts";
 import { BaseChecks } from "./base-checks.ts";

@@ -8,8 +8,8 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { type Task, type TaskResult, unmountedId } from "../../rpc/protocol/tasks.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
-import type { Attempt } from "../tasks/task-table.ts";
-import type { UfsMounts } from "../tasks/ufs-mounts.ts";
+import type { Attempt } from "../mounts/attempt.ts";
+import type { UfsMounts } from "../mounts/ufs-mounts.ts";
 import type { FileSources } from "./actions.ts";
 import type { StageOutput } from "../jobs/output-store.ts";
 

@@ -65,7 +65,7 @@ describe("a block client with data threads", function () {
     });
     const served = serveBlocks(connection, { ...named, worker, service, peers: pool });
     const own = createBlockClient(pool, named);
-    const limits = { maxThreads: 1, module: "client/threads/client-thread" };
+    const limits = { maxThreads: 1, module: "client/executor/client-thread" };
     client = new ThreadedBlockClient({ ...named, ...limits, own, pool, security });
     cleanUps.push(() => nats.stop());
     for (const each of [connection, pool, served, client]) cleanUps.push(() => each.close());

@@ -4,7 +4,7 @@ import type { BlockPut } from "../../../src/blocks/types.ts";
 import { checksummed } from "../../../src/lib/codec/chunk-checksums.ts";
 import { checksummedBytes, crc32 } from "../../../src/lib/codec/crc32.ts";
 import type { InodeId, WriteId } from "../../../src/lib/ids.ts";
-import { blockOf } from "../../../src/worker/storage/data-files.ts";
+import { blockOf } from "../../../src/worker/block-files/data-files.ts";
 
 const blockFile = { inode: 5 as InodeId, writeId: 7 as WriteId };
 const payload = Buffer.from("abcde");

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { DirectoryLeases } from "../../../src/client/directory-leases/directory-leases.ts";
+import { DirectoryLeases } from "../../../src/client/inodes/directory-leases.ts";
 import { LeaseHolder } from "../../../src/client/directory-leases/holder.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
 import { type InodeId, positionOf, type SessionId } from "../../../src/lib/ids.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { setImmediate as settle } from "node:timers/promises";
-import { DirectoryLeases } from "../../../src/client/directory-leases/directory-leases.ts";
+import { DirectoryLeases } from "../../../src/client/inodes/directory-leases.ts";
 import { LeaseHolder } from "../../../src/client/directory-leases/holder.ts";
 import { lookUpLeased } from "../../../src/client/directory-leases/lookup-loader.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";

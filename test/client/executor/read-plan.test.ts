@@ -9,7 +9,7 @@ import { Executor, ReadPlan } from "../../../src/client/executor/read-plan.ts";
 import { LocatedPages } from "../../../src/client/read/located-pages.ts";
 import type { ColocatedWorker } from "../../../src/client/short-circuit/colocated-workers.ts";
 import { verifiedMs } from "../../../src/client/short-circuit/open-tier-files.ts";
-import type { ClientThreads } from "../../../src/client/threads/functions.ts";
+import type { ClientThreads } from "../../../src/client/executor/functions.ts";
 import { unitBytes } from "../../../src/lib/codec/chunk-checksums.ts";
 import { checksummedBytes } from "../../../src/lib/codec/crc32.ts";
 import type { InodeId, WriteId } from "../../../src/lib/ids.ts";
@@ -17,7 +17,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { pooledBuffer, sharedBuffer } from "../../../src/lib/memory/buffer-pool.ts";
 import { DiskCalls, defaultDiskLimits } from "../../../src/lib/os/disk-calls.ts";
 import { ThreadPool } from "../../../src/lib/threads/pool.ts";
-import { blockOf } from "../../../src/worker/storage/data-files.ts";
+import { blockOf } from "../../../src/worker/block-files/data-files.ts";
 import { eventually } from "../../support/eventually.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 import { flipByte, temporaryDirectory } from "../../worker/tools.ts";
@@ -223,7 +223,7 @@ describe("the plan of a read", () => {
 
   it("runs on a data thread under load, and on the main thread if that crashes [slow]", async () => {
     const threads: ClientThreads = new ThreadPool({
-      module: "client/threads/client-thread",
+      module: "client/executor/client-thread",
       maxThreads: 1,
       settings: () => ({ clusterName: "test", name: "test", deadlineMs: 1000 }),
       functions: {},

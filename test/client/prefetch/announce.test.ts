@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
-import { announce } from "../../../src/client/batch/announce.ts";
-import type { Piece } from "../../../src/client/batch/transfers.ts";
+import { announce } from "../../../src/client/inodes/announce.ts";
+import type { Piece } from "../../../src/client/read/transfers.ts";
 import { FetchQueue } from "../../../src/client/prefetch/queue.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { Piece } from "../../../src/client/batch/transfers.ts";
+import type { Piece } from "../../../src/client/read/transfers.ts";
 import { FetchQueue } from "../../../src/client/prefetch/queue.ts";
 import { ReadBudget } from "../../../src/client/read/read-budget.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
-import { HeldVersions, type HeldVersionsOptions } from "../../../src/client/read/held-versions.ts";
+import { HeldVersions, type HeldVersionsOptions } from "../../../src/client/files/held-versions.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 
 type File = Parameters<HeldVersions["closed"]>[0];

@@ -9,7 +9,7 @@ import { headerOfPut, maxPutBytes } from "../../../src/blocks/write/put.ts";
 import type { NewFile } from "../../../src/client/commit/operations.ts";
 import { SmallWrites } from "../../../src/client/commit/small-writes.ts";
 import type { BatchThreads } from "../../../src/client/short-circuit/batch-threads.ts";
-import type { ClientThreads } from "../../../src/client/threads/functions.ts";
+import type { ClientThreads } from "../../../src/client/executor/functions.ts";
 import { ThreadPool } from "../../../src/lib/threads/pool.ts";
 import { BlockFileOpener } from "../../../src/client/write/block-file-opener.ts";
 import {
@@ -190,7 +190,7 @@ describe("a short-circuit write", () => {
           root = { path, remove: () => rm(path, { recursive: true }) };
         }
         await start(undefined, server.port);
-        const module = "client/threads/client-thread";
+        const module = "client/executor/client-thread";
         const settings = () => ({ clusterName: "test", name: "test", deadlineMs: 1000 });
         const options = { module, maxThreads: 1, settings, functions: {}, logger: silentLogger };
         threads = new ThreadPool(options);

@@ -1,6 +1,6 @@
 /** Tests seeking for data and holes while other clients change the file. */
 import assert from "node:assert/strict";
-import { FileReader, type ReadSources } from "../../../src/client/read/file-reader.ts";
+import { FileReader, type ReadSources } from "../../../src/client/files/file-reader.ts";
 import { Layouts } from "../../../src/client/read/layouts.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
 import { ReadBudget } from "../../../src/client/read/read-budget.ts";

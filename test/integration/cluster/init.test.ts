@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { Initialized } from "../../../src/client/admin/initialize.ts";
+import type { Initialized } from "../../../src/client/procedures/initialize.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";

@@ -9,7 +9,7 @@ import type { FileHandle } from "../../../src/client/file-system.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { maxPackedBytes } from "../../../src/worker/storage/block-file.ts";
+import { maxPackedBytes } from "../../../src/worker/block-files/block-file.ts";
 import { eventually } from "../../support/eventually.ts";
 import { damageIn } from "../../support/fsck.ts";
 import { ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";

@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { WeirClient } from "../../../src/client/client.ts";
-import { bytesOf } from "../../../src/client/files/file-streams.ts";
+import { bytesOf } from "../../../src/client/by-path/file-streams.ts";
 import { type Config, loadConfig } from "../../../src/lib/config/config.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";

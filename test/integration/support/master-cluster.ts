@@ -8,7 +8,7 @@ import { mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import { connect } from "node:net";
 import { join } from "node:path";
 import { stringify } from "yaml";
-import { type Initialized, initializeCluster } from "../../../src/client/admin/initialize.ts";
+import { type Initialized, initializeCluster } from "../../../src/client/procedures/initialize.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { toWeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId, type SessionId, type WorkerId } from "../../../src/lib/ids.ts";

@@ -4,7 +4,7 @@ import { writeSync } from "node:fs";
 import { join } from "node:path";
 import { recycle, sharedBuffer } from "../../../src/lib/memory/buffer-pool.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
-import { fill } from "../../../src/worker/storage/block-reader.ts";
+import { fill } from "../../../src/worker/block-files/block-reader.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 import { DiskCalls } from "../../../src/lib/os/disk-calls.ts";
 import { openGuarded, type TierFile, untilFree } from "../../../src/lib/os/guarded-file.ts";

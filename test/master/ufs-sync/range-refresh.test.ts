@@ -10,7 +10,7 @@ import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { TaskExecutor, type TaskOptions } from "../../../src/worker/tasks/executor.ts";
-import type { Attempt } from "../../../src/worker/tasks/task-table.ts";
+import type { Attempt } from "../../../src/worker/mounts/attempt.ts";
 import { eventually } from "../../support/eventually.ts";
 import { shuffled } from "../../support/read-costs/cases.ts";
 import { keyOf, SyntheticBucket } from "../../support/servers/synthetic-bucket.ts";

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import type { InodeId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import { type Heartbeat, WorkerRegistry } from "../../../src/master/workers/registry.ts";
-import { ChangeLog } from "../../../src/worker/heartbeat/change-log.ts";
+import { ChangeLog } from "../../../src/worker/storage/change-log.ts";
 import { Reporter } from "../../../src/worker/heartbeat/reporter.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 

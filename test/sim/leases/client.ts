@@ -1,5 +1,5 @@
 /** A simulated client with the production session, change feed, lease table and leased listings. */
-import { DirectoryLeases } from "../../../src/client/directory-leases/directory-leases.ts";
+import { DirectoryLeases } from "../../../src/client/inodes/directory-leases.ts";
 import { LeaseHolder } from "../../../src/client/directory-leases/holder.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
 import { ChangeFeed } from "../../../src/client/metadata/change-feed.ts";

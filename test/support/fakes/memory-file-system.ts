@@ -29,7 +29,7 @@ import {
 import type { FileKind, FileStatus, Timestamp } from "../../../src/rpc/protocol/namespace.ts";
 import { accessAclName, decodeAcl, modeOfAcl } from "../../../src/rpc/inode-rules/acl.ts";
 import { namespaceOf } from "../../../src/rpc/inode-rules/xattr.ts";
-import type { InodeUpdate } from "../../../src/client/metadata/inode-updates.ts";
+import type { InodeUpdate } from "../../../src/client/inode-updates.ts";
 
 interface Node {
   status: FileStatus;

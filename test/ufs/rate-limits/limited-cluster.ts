@@ -4,8 +4,8 @@ import type { MountId } from "../../../src/lib/ids.ts";
 import { rateLimitsOf } from "../../../src/lib/ufs-rate-limits.ts";
 import { UfsRateLimits } from "../../../src/master/rate-limits/ufs-rate-limits.ts";
 import type { MountTarget } from "../../../src/rpc/protocol/tasks.ts";
-import { Throttles } from "../../../src/worker/tasks/throttles.ts";
-import { UfsMounts, type UfsMountsOptions } from "../../../src/worker/tasks/ufs-mounts.ts";
+import { Throttles } from "../../../src/worker/mounts/throttles.ts";
+import { UfsMounts, type UfsMountsOptions } from "../../../src/worker/mounts/ufs-mounts.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
 export class LimitedCluster {

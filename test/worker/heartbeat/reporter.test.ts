@@ -4,7 +4,7 @@ import type { WorkerId } from "../../../src/lib/ids.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import { WorkerRegistry } from "../../../src/master/workers/registry.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
-import { ChangeLog } from "../../../src/worker/heartbeat/change-log.ts";
+import { ChangeLog } from "../../../src/worker/storage/change-log.ts";
 import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { Reporter } from "../../../src/worker/heartbeat/reporter.ts";
 import { ManualClock } from "../../support/manual-clock.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import * as fc from "fast-check";
 import { hasCode } from "../../../src/lib/errors.ts";
-import { maxPackedBytes } from "../../../src/worker/storage/block-file.ts";
+import { maxPackedBytes } from "../../../src/worker/block-files/block-file.ts";
 import { blockFileOf } from "../tools.ts";
 import { contentOf, World } from "./world.ts";
 

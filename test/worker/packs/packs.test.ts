@@ -5,15 +5,15 @@ import { join } from "node:path";
 import { mock } from "node:test";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { DiskCalls } from "../../../src/lib/os/disk-calls.ts";
-import { watchPacks } from "../../../src/worker/packs/compaction.ts";
+import { watchPacks } from "../../../src/worker/maintenance/compaction.ts";
 import { slotBytes } from "../../../src/blocks/pack-slots.ts";
 import { secureDirtyData } from "../../../src/worker/shutdown.ts";
-import { restoreSaved } from "../../../src/worker/tiers/saved-memory.ts";
+import { restoreSaved } from "../../../src/worker/storage/saved-memory.ts";
 import { eventually } from "../../support/eventually.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 import { blockFileOf, flipByte } from "../tools.ts";
 import { contentOf, range, World } from "./world.ts";
-import { encodeSlot } from "../../../src/worker/packs/slots.ts";
+import { encodeSlot } from "../../../src/worker/block-files/packs/slots.ts";
 
 async function assertHolds(world: World, inodes: readonly number[]): Promise<void> {
   assert.equal(world.blockStore.count, inodes.length);

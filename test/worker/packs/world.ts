@@ -6,9 +6,9 @@ import { systemClock } from "../../../src/lib/clock.ts";
 import { FailureLog } from "../../../src/lib/retry/failure-log.ts";
 import type { TierConfig } from "../../../src/lib/config/config.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { compactPacks } from "../../../src/worker/packs/compaction.ts";
+import { compactPacks } from "../../../src/worker/maintenance/compaction.ts";
 import { indexBytes } from "../../../src/blocks/pack-slots.ts";
-import type { BlockFile } from "../../../src/worker/storage/block-file.ts";
+import type { BlockFile } from "../../../src/worker/block-files/block-file.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import {

@@ -9,7 +9,7 @@ import { BlockConnection } from "../../../src/blocks/nats-connection/connection.
 import { pageBytes, stripeBytes } from "../../../src/blocks/pages.ts";
 import { serveBlocks } from "../../../src/blocks/server.ts";
 import type { BlockClient } from "../../../src/blocks/types.ts";
-import { piecesOf, Transfers } from "../../../src/client/batch/transfers.ts";
+import { piecesOf, Transfers } from "../../../src/client/read/transfers.ts";
 import { LocatedPages } from "../../../src/client/read/located-pages.ts";
 import { Owners } from "../../../src/client/read/owners.ts";
 import { ReplicaChoice } from "../../../src/client/read/replica-choice.ts";

@@ -5,7 +5,7 @@ import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import type { BlockRead } from "../../../src/blocks/types.ts";
 import { pageBytes } from "../../../src/blocks/pages.ts";
-import type { FileReader } from "../../../src/client/read/file-reader.ts";
+import type { FileReader } from "../../../src/client/files/file-reader.ts";
 import { LocatedPages } from "../../../src/client/read/located-pages.ts";
 import { LocalStorage } from "../../../src/client/short-circuit/local-storage.ts";
 import { systemClock } from "../../../src/lib/clock.ts";

@@ -12,7 +12,7 @@ import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { BlockLoader } from "../../../src/worker/ufs-load/block-loader.ts";
 import { WorkerBlockService } from "../../../src/worker/block-service.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
-import type { FileReader } from "../../../src/client/read/file-reader.ts";
+import type { FileReader } from "../../../src/client/files/file-reader.ts";
 import { layoutInStore, readerOf, writeId } from "../../client/reader-of.ts";
 import { blockFileOf, never, openStore, temporaryDirectory, twoTiers, until } from "../tools.ts";
 

@@ -11,7 +11,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { Reporter } from "../../../src/worker/heartbeat/reporter.ts";
-import { openTiers } from "../../../src/worker/tiers/tiers.ts";
+import { openTiers } from "../../../src/worker/storage/tiers.ts";
 import {
   blockSizeBytes,
   collect,
@@ -24,7 +24,7 @@ import {
   until,
   write,
 } from "../tools.ts";
-import { blockOf } from "../../../src/worker/storage/data-files.ts";
+import { blockOf } from "../../../src/worker/block-files/data-files.ts";
 
 const MiB = 1024 * 1024;
 

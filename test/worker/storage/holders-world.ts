@@ -39,7 +39,7 @@ import { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { Reporter } from "../../../src/worker/heartbeat/reporter.ts";
 import { TaskExecutor } from "../../../src/worker/tasks/executor.ts";
-import { openTiers } from "../../../src/worker/tiers/tiers.ts";
+import { openTiers } from "../../../src/worker/storage/tiers.ts";
 import { WorkerTasks } from "../../../src/worker/tasks/task-table.ts";
 import type { MemoryMetastore } from "../../support/fakes/memory-metastore.ts";
 import { Steps } from "../../master/support/writeback-world.ts";

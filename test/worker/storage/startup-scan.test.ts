@@ -7,7 +7,7 @@ import { appendFile, copyFile, readdir, stat, truncate } from "node:fs/promises"
 import { join } from "node:path";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { BlockStore } from "../../../src/worker/storage/block-store.ts";
-import { openTiers } from "../../../src/worker/tiers/tiers.ts";
+import { openTiers } from "../../../src/worker/storage/tiers.ts";
 import {
   firstInodeOfMany,
   makeManyBlockFiles,

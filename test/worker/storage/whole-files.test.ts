@@ -18,7 +18,7 @@ import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { serveControl } from "../../../src/worker/control-server.ts";
 import { BlockLeases } from "../../../src/worker/short-circuit/leases.ts";
-import { fillingIdOf } from "../../../src/worker/storage/block-file.ts";
+import { fillingIdOf } from "../../../src/worker/block-files/block-file.ts";
 import { findCached } from "../../../src/worker/tasks/cache-tasks.ts";
 import { copyBlockFile, type CopyTask } from "../../../src/worker/tasks/replicate-task.ts";
 import { BlockLoader } from "../../../src/worker/ufs-load/block-loader.ts";

@@ -123,7 +123,7 @@ describe("a write with several streams", function () {
     let to: ThreadedWorker[];
 
     beforeEach(() => {
-      const module = "client/threads/client-thread";
+      const module = "client/executor/client-thread";
       const options = { clusterName, name: "test", logger, deadlineMs: 600_000, maxThreads: 2 };
       const main = { own: createBlockClient(pool, options), pool, security: undefined };
       client = new ThreadedBlockClient({ ...options, ...main, module });

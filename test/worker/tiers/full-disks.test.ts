@@ -5,7 +5,7 @@ import { blockFileName } from "../../../src/blocks/types.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
-import { refreshFreeSpace } from "../../../src/worker/tiers/tiers.ts";
+import { refreshFreeSpace } from "../../../src/worker/storage/tiers.ts";
 import type { TierDirectory } from "../../../src/worker/tiers/directory.ts";
 import { blockFileOf, openStore, temporaryDirectory, write } from "../tools.ts";
 

@@ -4,8 +4,8 @@ import { statfsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { Balancer } from "../../../src/worker/eviction/balancer.ts";
-import { refreshFreeSpace } from "../../../src/worker/tiers/tiers.ts";
+import { Balancer } from "../../../src/worker/maintenance/balancer.ts";
+import { refreshFreeSpace } from "../../../src/worker/storage/tiers.ts";
 import { blockFileOf, openStore, temporaryDirectory, write } from "../tools.ts";
 
 describe("a tier's disk without free inodes [needs: root]", function () {

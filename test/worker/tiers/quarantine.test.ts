@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { systemClock } from "../../../src/lib/clock.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { workerDiskProblems } from "../../../src/master/problems/worker-disks.ts";
-import { watchFreeSpace } from "../../../src/worker/tiers/tiers.ts";
+import { watchFreeSpace } from "../../../src/worker/storage/tiers.ts";
 import { openStore, temporaryDirectory, until } from "../tools.ts";
 
 describe("a tier's quarantine", () => {

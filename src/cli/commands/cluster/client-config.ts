@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { chmodSync, existsSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { connect, rootCertificates } from "node:tls";
-import { revokedCertificates } from "../../../client/admin/credentials.ts";
+import { revokedCertificates } from "../../../client/procedures/credentials.ts";
 import { defaultTokenTtlMs } from "../../../client/admin/users.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import type { ListedProcess } from "../../../client/monitoring/process-list.ts";

@@ -9,7 +9,7 @@ import type { ClusterMember } from "../../../rpc/protocol/master/cluster.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../../rpc/leader-discovery/master-connection.ts";
 import { attempt } from "../../attempt.ts";
-import { initializeCluster, initializeOnce } from "../../../client/admin/initialize.ts";
+import { initializeCluster, initializeOnce } from "../../../client/procedures/initialize.ts";
 import { statusOf } from "../../../client/monitoring/cluster-view.ts";
 import {
   type CliContext,

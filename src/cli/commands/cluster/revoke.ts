@@ -7,7 +7,7 @@ import {
   retireOldSecrets,
   revokeCertificate,
   revokedCertificates,
-} from "../../../client/admin/credentials.ts";
+} from "../../../client/procedures/credentials.ts";
 import { readClusterSecrets } from "../../../lib/config/cluster-secret.ts";
 import { toWeirError, WeirError } from "../../../lib/errors.ts";
 import { certificateIdPattern } from "../../../security/revocations.ts";

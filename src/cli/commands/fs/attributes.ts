@@ -2,7 +2,7 @@
 import { Option } from "commander";
 import { fromText } from "../../../client/path-names.ts";
 import { WeirError } from "../../../lib/errors.ts";
-import type { AccessLists } from "../../../client/metadata/acls.ts";
+import type { AccessLists } from "../../../client/by-path/acls.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import type { Acl } from "../../../rpc/inode-rules/acl.ts";
 import {

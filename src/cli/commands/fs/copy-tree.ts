@@ -1,6 +1,6 @@
 /** Copies files within the namespace, several at a time. The data passes through this client. */
 import type { WeirClient } from "../../../client/client.ts";
-import { modeOfCopy, readAcls, writeAcls } from "../../../client/metadata/acls.ts";
+import { modeOfCopy, readAcls, writeAcls } from "../../../client/by-path/acls.ts";
 import { undefinedOn, WeirError } from "../../../lib/errors.ts";
 import { accessAclName, defaultAclName } from "../../../rpc/inode-rules/acl.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";

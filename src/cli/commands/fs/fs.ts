@@ -4,7 +4,7 @@ import { createHash } from "node:crypto";
 import { StringDecoder } from "node:string_decoder";
 import { type Command, Option } from "commander";
 import { locationsOf } from "../../../api/files.ts";
-import { bytesOf } from "../../../client/files/file-streams.ts";
+import { bytesOf } from "../../../client/by-path/file-streams.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import {
   type CliContext,

@@ -17,7 +17,7 @@ import {
 import { hasCode, rethrowAs, WeirError } from "../../../lib/errors.ts";
 import type { FileStatus, WriteType } from "../../../rpc/protocol/namespace.ts";
 import type { WeirClient } from "../../../client/client.ts";
-import { modeOfCopy } from "../../../client/metadata/acls.ts";
+import { modeOfCopy } from "../../../client/by-path/acls.ts";
 import { attempt } from "../../attempt.ts";
 import { joinPath, showPath } from "../../paths.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";

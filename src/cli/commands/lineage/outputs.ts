@@ -5,7 +5,7 @@ import { posix, resolve } from "node:path";
 import { pipeline } from "node:stream/promises";
 import { jobOf, outputFileOf } from "../../../api/lineage.ts";
 import type { WeirClient } from "../../../client/client.ts";
-import { bytesOf } from "../../../client/files/file-streams.ts";
+import { bytesOf } from "../../../client/by-path/file-streams.ts";
 import { fromText } from "../../../client/path-names.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";

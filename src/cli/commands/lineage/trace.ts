@@ -1,7 +1,7 @@
 /** `weir run --trace`: runs a program on the local mount and records the files it uses. */
 import { basename, join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
-import { adopt, isUnchanged, treeAt } from "../../../client/lineage/adoption.ts";
+import { adopt, isUnchanged, treeAt } from "../../../client/procedures/adoption.ts";
 import type { LineageDefinition } from "../../../client/lineage/lineages.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { definitionOf } from "../../../client/lineage/incremental-runs/definition.ts";

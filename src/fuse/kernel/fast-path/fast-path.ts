@@ -9,7 +9,7 @@
  *
  * The answers are accounted for afterwards, but before any later request is served.
  */
-import { SmallFile } from "../../../client/data-sets/small-files.ts";
+import { SmallFile } from "../../../client/files/small-files.ts";
 import type { FileHandle } from "../../../client/file-system.ts";
 import { type InodeId, isDataSetId } from "../../../lib/ids.ts";
 import { firstGivenHandle } from "../../handle-numbers.ts";

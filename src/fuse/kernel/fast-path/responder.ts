@@ -9,7 +9,7 @@
  * 3. An answer has no effect besides its entry in the log, so a request may be answered twice.
  */
 import { constants } from "node:fs";
-import { findPacked, type PacksMemory } from "../../../client/data-sets/open-packs.ts";
+import { findPacked, type PacksMemory } from "../../../client/files/open-packs.ts";
 import { readPieces } from "../../../client/executor/pieces.ts";
 import { unitBytes } from "../../../lib/codec/chunk-checksums.ts";
 import { errnoOf } from "../../../lib/errors.ts";

@@ -3,7 +3,7 @@
  * filled in the background, with the neighbours in the index of each file that the service opens. A full
  * table stays as it is: an epoch reads in random order, so replacing rows would gain nothing.
  */
-import type { SmallFileOpening } from "../../../client/data-sets/small-files.ts";
+import type { SmallFileOpening } from "../../../client/files/small-files.ts";
 import { lru } from "../../../lib/collections/lru.ts";
 import { type InodeId, isDataSetId, rootInodeId } from "../../../lib/ids.ts";
 import { memoryFor } from "../../../lib/memory/limit.ts";

@@ -1,7 +1,7 @@
 /** Routes that stream a request's body into a file. */
 import { posix } from "node:path";
 import type { FastifyRequest } from "fastify";
-import { appendAt } from "../../../client/files/append-at.ts";
+import { appendAt } from "../../../client/by-path/append-at.ts";
 import { splitPath } from "../../../client/path-names.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { bodyOf } from "../../exchange.ts";

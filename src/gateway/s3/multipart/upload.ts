@@ -1,6 +1,6 @@
 /** Finds the upload that a request names, and defines what the gateway stores with it. */
 import { z } from "zod";
-import type { UploadTarget } from "../../../client/files/multipart-uploads.ts";
+import type { UploadTarget } from "../../../client/by-path/multipart-uploads.ts";
 import { fromText } from "../../../client/path-names.ts";
 import { hasCode } from "../../../lib/errors.ts";
 import type { UploadPart } from "../../../rpc/protocol/multipart.ts";

@@ -1,7 +1,7 @@
 /** Reads the object that `x-amz-copy-source` names. */
 import type { ReadRange } from "../../../client/file-system.ts";
-import { bytesOf } from "../../../client/files/file-streams.ts";
-import { modeOfCopy } from "../../../client/metadata/acls.ts";
+import { bytesOf } from "../../../client/by-path/file-streams.ts";
+import { modeOfCopy } from "../../../client/by-path/acls.ts";
 import { toText } from "../../../client/path-names.ts";
 import { hasCode } from "../../../lib/errors.ts";
 import { isExpected, isUnmodified } from "../../http/conditions.ts";

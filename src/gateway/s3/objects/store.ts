@@ -1,6 +1,6 @@
 /** Publishes an object's content and record in one step. */
-import { withDeepestAncestor } from "../../../client/files/deepest-ancestor.ts";
-import type { Content, ReplaceOptions } from "../../../client/files/whole-files.ts";
+import { withDeepestAncestor } from "../../../client/by-path/deepest-ancestor.ts";
+import type { Content, ReplaceOptions } from "../../../client/by-path/whole-files.ts";
 import { undefinedOn } from "../../../lib/errors.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { S3Error } from "../errors.ts";

@@ -1,6 +1,6 @@
 /**
  * RPC handlers that revoke certificates and rotate the cluster secret. Masters do not call workers,
- * so the checks that involve other servers are in client/admin/credentials.ts.
+ * so the checks that involve other servers are in client/procedures/credentials.ts.
  */
 import { WeirError } from "../../../lib/errors.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";

@@ -1,6 +1,6 @@
 /** Attacks on the earlier runs of an admin's job. */
 import { text } from "node:stream/consumers";
-import { bytesOf } from "../../../../src/client/files/file-streams.ts";
+import { bytesOf } from "../../../../src/client/by-path/file-streams.ts";
 import { shellJob } from "../../../support/shell-job.ts";
 import type { Attack, Scene } from "../attack.ts";
 import { attempt } from "./jobs.ts";

@@ -94,7 +94,8 @@ for (const place of ["local", "remote"]) {
     it("return the right bytes if a thread ends during its replies, and leak no pipe", async () => {
       const pipes = async () => {
         const { stdout } = await promisify(execFile)("ls", ["-l", `/proc/${process.pid}/fd`]);
-        return stdout.split("pipe:").length;
+        // Only a splicer has a pipe open for both reading and writing.
+        return stdout.match(/^lrwx.* pipe:/gm)?.length ?? 0;
       };
       await client.threads!.restart();
       const before = await pipes();
@@ -113,7 +114,8 @@ for (const place of ["local", "remote"]) {
         assert.ok(replies >= lastCall);
       }
       await client.threads!.restart();
-      assert.ok((await pipes()) <= before);
+      // The main thread opens its own when it first takes over.
+      assert.ok((await pipes()) <= Math.max(before, 1));
     });
   });
 }

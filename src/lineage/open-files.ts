@@ -45,7 +45,7 @@ const listing = (directory: string) => `
       case $line in
         /proc/*/fd:) info=\${line%:}info ;;
         l?w*"$below"*)
-          fd=\${line%% -> *} flags=0
+          fd=\${line%% -> *} flags=-
           { read -r _ && read -r _ flags; } 2>/dev/null <"$info/\${fd##* }"
           printf '%s %s\\n' "$flags" "\${line#*"$below"}" ;;
       esac
@@ -108,8 +108,11 @@ function parse(answer: string): OpenFiles | undefined {
   const [asked, ...lines] = answer.split("\n").slice(0, -1);
   if (lines.pop() !== "end") return undefined;
   const modes = new Map<string, "write" | "append">();
-  for (const line of lines) {
+  // A child that has inherited a log can exit before its flags are read. Its parent still has them.
+  const isGone = (line: string) => line.startsWith("- ");
+  for (const line of [...lines.filter((each) => !isGone(each)), ...lines.filter(isGone)]) {
     const path = line.slice(line.indexOf(" ") + 1);
+    if (isGone(line) && modes.has(path)) continue;
     const appends = (Number.parseInt(line, 8) & constants.O_APPEND) !== 0;
     modes.set(path, appends && modes.get(path) !== "write" ? "append" : "write");
   }

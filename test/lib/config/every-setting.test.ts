@@ -47,7 +47,18 @@ const nested = (key: string, value: unknown) =>
 
 /** The first of these that a key accepts, other than its default, is its sample. */
 const candidates: unknown[] = [
-  ...[true, false, 7, 23_456, "/sample", "sample", "1:1", "https://example.com", "file:///sample"],
+  ...[
+    true,
+    false,
+    7,
+    23_456,
+    2 ** 31,
+    "/sample",
+    "sample",
+    "1:1",
+    "https://example.com",
+    "file:///sample",
+  ],
   ...["nats://sample:1", ["/sample"], [7], { 7: "sample" }, { 7: [7] }, { kind: "slurm" }],
   ...[{ url: "https://example.com" }, [{ name: "sample" }], [{ claim: "groups", value: "sample" }]],
   ...[[{ id: "GPU-1", device: "/sample" }], [{ medium: "HDD", directories: ["/sample"] }]],

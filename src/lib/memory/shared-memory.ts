@@ -4,6 +4,7 @@
  * Dropping such a buffer would not free it: that takes a full garbage collection in every thread that
  * has seen it, and shared memory triggers none. So the buffers stay, and only their pages go.
  */
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { memoryMaps } from "../os/memory-maps.ts";
 
 const minBytes = 64 * 1024;
@@ -57,13 +58,15 @@ async function empty(unused: readonly SharedArrayBuffer[], idle: SizeClass): Pro
   const calls = unused.length > 0 ? await memoryMaps() : undefined;
   // Without the C library, the garbage collector has to free them.
   if (calls === undefined) return;
-  const { addressOf, madvise, pageBytes } = calls;
+  const { addressOf, madviseNow, pageBytes } = calls;
   for (const memory of unused) {
     const address = Number(addressOf(new Uint8Array(memory)));
     // The first and the last page may also hold other allocations.
     const from = Math.ceil(address / pageBytes) * pageBytes;
     const to = Math.floor((address + memory.byteLength) / pageBytes) * pageBytes;
-    if (to > from) await madvise(from, to - from, dontNeed);
+    // An asynchronous call would queue behind a hung disk, and fails if too many do.
+    if (to > from) madviseNow(from, to - from, dontNeed);
     idle.emptied.push(memory);
+    await nextTurn();
   }
 }

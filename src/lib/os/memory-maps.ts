@@ -18,6 +18,7 @@ async function load() {
   return {
     mmap: library.declareAsync("intptr_t mmap(intptr_t, size_t, int, int, int, long)"),
     madvise: library.declareAsync("int madvise(intptr_t, size_t, int)"),
+    madviseNow: library.declare("int madvise(intptr_t, size_t, int)"),
     munmap: library.declareAsync("int munmap(intptr_t, size_t)"),
     addressOf: (array: ArrayBufferView) => library.addressOf(array),
     pageBytes: library.declare("int getpagesize()")(),

@@ -62,7 +62,8 @@ export function reclaimMemory(collectGarbage?: () => void): void {
       const startMs = performance.now();
       collectGarbage?.();
       tookMs = performance.now() - startMs;
-      await (await trim)?.(0);
+      // The call is refused while too many others wait for a thread of the pool.
+      await (await trim)?.(0).catch(() => undefined);
       policy.reclaimed(anonymousBytes());
     }
     setTimeout(() => void check(), Math.max(checkMs, pauseFactor * tookMs)).unref();

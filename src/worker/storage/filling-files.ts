@@ -37,7 +37,7 @@ export interface Expected extends WholeObject {
 /** The delay of a sidecar, which keeps its encoding below a hundredth of the time. */
 const saveDelay = { minMs: 1000, perPageMs: 0.1 };
 /** How long the rest of a file keeps its space from other filling files after a write. */
-const patienceMs = 30_000;
+const claimMs = 30_000;
 /** Reads start no file while this many are growing. */
 const maxGrowing = 256;
 const maxExpected = 4096;
@@ -145,7 +145,7 @@ export class FillingFiles {
       const tier = found?.tier ?? tierOf();
       if (tier === undefined) return undefined;
       // Claim the space before the first wait, or all files of a load would choose the same tier.
-      const untilMs = this.#clock.monotonicMs() + patienceMs;
+      const untilMs = this.#clock.monotonicMs() + claimMs;
       this.#growing.set(blockFileName(own), { id: own, size, tier, untilMs });
       if (found === undefined) return await this.#create(own, { tier, isSecondCopy });
       found.writers += 1;

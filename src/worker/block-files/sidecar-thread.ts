@@ -13,7 +13,7 @@ export class SidecarThread {
   #failure: WeirError | undefined;
 
   constructor() {
-    this.#worker = startThread("worker/storage/sidecar-reader", { name: "sidecars" });
+    this.#worker = startThread("worker/block-files/sidecar-reader", { name: "sidecars" });
     // Do not keep the process alive for this thread, which a hung disk could block forever.
     this.#worker.unref();
     this.#worker.on("message", (reply: FilesReply) => this.#pending?.resolve(reply));

@@ -133,7 +133,11 @@ describe("POSIX ACLs of a local UFS", () => {
   it("leave only the owner's rights if koffi cannot be loaded [slow]", async () => {
     await put(ufs, "old", "x");
     const script = `
-      process.dlopen = () => { throw new Error("no addons"); };
+      const { dlopen } = process;
+      process.dlopen = (module, path, ...rest) => {
+        if (path.includes("koffi")) throw new Error("no such addon");
+        dlopen(module, path, ...rest);
+      };
       const { LocalFileSystem } = await import("${new URL("../../../src/ufs/local/local.ts", import.meta.url).href}");
       const ufs = await LocalFileSystem.open("", Buffer.from(process.argv[1]));
       await ufs.write("new", [], { size: 0, attributes: { mode: 0o664 } });

@@ -186,6 +186,8 @@ function requireBuild(context: Context, { mount, build }: { mount: MountId; buil
   return found?.id === build ? found : refuse("Stale", "the build has ended");
 }
 
+const maxRows = 2 ** 40;
+
 /** Records the work of one task. After the last one, the data set switches to the new generation. */
 export function addIndexPart(context: Context, command: CommandOf<"addIndexPart">): void {
   const before = requireBuild(context, command);
@@ -203,6 +205,10 @@ export function addIndexPart(context: Context, command: CommandOf<"addIndexPart"
     skipped: before.skipped + command.skipped,
     hasPrivate: before.hasPrivate || command.hasPrivate,
   };
+  // Each row takes an inode id, and an id beyond 2^53 would crash every master.
+  const { rows, files, bytes, upLinks } = build.totals;
+  if (rows > maxRows || ![files, bytes, upLinks, build.skipped].every(Number.isSafeInteger))
+    refuse("InvalidArgument", "the totals of the index are too large");
   context.state.write(indexParts, indexResultKey(command.mount, before.results), command.parts);
   context.state.write(indexBuild, indexBuildKey(command.mount), build);
   if (build.pending.length === 0)

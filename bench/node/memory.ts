@@ -31,9 +31,11 @@ export function memoryUnderLoad({ home, bucket }: Part): Promise<Figure[]> {
     const now = (name: keyof typeof peaks) => Math.max(...processes[name].map(anonymousMib));
     const names = ["mount", "worker"] as const;
     {
-      using _ = setInterval(() => {
+      using sampling = new DisposableStack();
+      const sample = () => {
         for (const name of names) peaks[name] = Math.max(peaks[name], now(name));
-      }, 50);
+      };
+      sampling.use(setInterval(sample, 50));
       for (const each of ["streams", "forget", "streams"] as const)
         await runCase(each, root, sizes);
     }

@@ -69,12 +69,18 @@ export class WorkerBlockService implements BlockService {
     demand?: Demand<S>,
   ): AsyncIterable<Uint8Array | S> {
     this.#requireValid(request);
-    if (request.keep !== undefined) return await this.#keep(request, signal);
+    if (request.keep !== undefined) {
+      await this.#keep(request, signal);
+      return;
+    }
     if (isPlainProbe(request)) {
       await demand?.();
       const bytes = await this.#smallReads.read(request);
       this.#streamedBytes += bytes?.length ?? 0;
-      if (bytes !== undefined) return yield bytes;
+      if (bytes !== undefined) {
+        yield bytes;
+        return;
+      }
     }
     await this.#redirectIfHot(request);
     yield* this.#read(request, signal, { demand });

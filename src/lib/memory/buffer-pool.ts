@@ -58,7 +58,10 @@ export function recycle(chunk: Uint8Array): void {
   if (count > 0) references.set(buffer, count - 1);
   // A call on a hung disk may still access the buffer.
   if (count !== 1 || untilFree(chunk) !== undefined) return;
-  if (buffer instanceof SharedArrayBuffer) return returnSharedMemory(buffer);
+  if (buffer instanceof SharedArrayBuffer) {
+    returnSharedMemory(buffer);
+    return;
+  }
   idle.push(buffer);
   idleBytes += buffer.byteLength;
   while (idleBytes > maxIdleBytes) idleBytes -= idle.shift()!.byteLength;

@@ -15,7 +15,7 @@ const maxPendingBytes = 256 * 1024;
  * A slow stream is passed on after a delay, so that readers and timeouts see progress. The delay
  * doubles with each call, because calls are what the main thread pays for.
  */
-const delaysMs = { first: 25, max: 400 };
+const batchingMs = { first: 25, max: 400 };
 /** Smaller buffers may be part of Node's pool. */
 const minFreedBytes = 16 * 1024;
 
@@ -55,7 +55,7 @@ export class Intake {
   #pendingBytes = 0;
   #missingBytes: number;
   #end: Received["end"];
-  #delayMs = delaysMs.first;
+  #batchMs = batchingMs.first;
   /** Set during a call. */
   #onChange: (() => void) | undefined;
 
@@ -94,8 +94,8 @@ export class Intake {
       const timer = setTimeout(() => {
         isDue = true;
         onChange();
-      }, this.#delayMs);
-      this.#delayMs = Math.min(2 * this.#delayMs, delaysMs.max);
+      }, this.#batchMs);
+      this.#batchMs = Math.min(2 * this.#batchMs, batchingMs.max);
       this.#onChange = onChange;
       onChange();
       if (this.#pendingBytes <= maxPendingBytes) this.#source.resume();

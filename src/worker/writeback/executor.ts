@@ -16,7 +16,7 @@
  * Invariant: an object written outside Weir is never moved, deleted or replaced with other bytes.
  * Actions on Weir's own hidden files have no base version and are unconditional.
  */
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { hasCode } from "../../lib/errors.ts";
 import { isRefusal } from "../../lib/ufs-failures.ts";
 import { refusedNameCodes } from "../../rpc/protocol/conflicts.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";

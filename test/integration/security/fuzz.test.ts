@@ -26,6 +26,7 @@ import { headerOf } from "../../../src/blocks/read/wire-tokens.ts";
 import { maxWritesPerUser } from "../../../src/blocks/flow-control/user-streams.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { crc32 } from "../../../src/lib/codec/crc32.ts";
+import { isVersionMismatch } from "../../../src/lib/codec/version-mismatch.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId, SessionId, WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
@@ -156,7 +157,9 @@ describe(`Fuzzing with seed ${seed}`, () => {
     const isClear =
       error instanceof WeirError &&
       error.code !== "Internal" &&
-      (isRemote(error) || ["DeadlineExceeded", "Cancelled"].includes(error.code));
+      (isRemote(error) ||
+        isVersionMismatch(error) ||
+        ["DeadlineExceeded", "Cancelled"].includes(error.code));
     if (!isClear)
       findings.push(`${String(error)} for ${inspect(input, { depth: 6, maxStringLength: 40 })}`);
     return undefined;

@@ -110,7 +110,9 @@ describe("Bytes that were removed from a file", () => {
           await assert.rejects(ask(0, original.length), denied);
           const together = await Promise.allSettled([ask(0, 4), ask(0, 5)]);
           assert.deepEqual(
-            together.map((each) => (each.status === "fulfilled" ? each.value : each.reason.code)),
+            together.map((each) =>
+              each.status === "fulfilled" ? each.value : (each.reason as { code: string }).code,
+            ),
             ["pin=", "PermissionDenied"],
           );
         }

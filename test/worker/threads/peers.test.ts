@@ -37,7 +37,11 @@ describe("a fetch from another worker, on a data thread", function () {
 
   const read = (inode: number, length = bytes.length) => {
     const workers = { get: () => ({ nats: { url: nats.url, name: "test" } }) };
-    const client = peerClient(pool, { clusterName, logger }, { pool: worker.threads.pool, workers });
+    const client = peerClient(
+      pool,
+      { clusterName, logger },
+      { pool: worker.threads.pool, workers },
+    );
     const control = { signal: never, into: (at: number) => memory.subarray(at, at + length) };
     return client.read(worker.id, readOf(blockFileOf(inode), { length: bytes.length }), control);
   };

@@ -140,7 +140,8 @@ for (const [medium, maxThreads] of [
         assert.equal(worker.threads.movedBytes - before, maxThreads * offsets.length * length);
       await flipByte(stored.path, offsets[3]! + 10);
       for (const [i, result] of (await readAll()).entries()) {
-        if (result.status === "rejected") assert.deepEqual([i, result.reason.code], [3, "Corrupt"]);
+        if (result.status === "rejected")
+          assert.deepEqual([i, (result.reason as { code: string }).code], [3, "Corrupt"]);
         else assert.ok(result.value.equals(bytes.subarray(offsets[i], offsets[i]! + length)));
       }
     });

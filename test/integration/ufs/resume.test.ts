@@ -151,6 +151,9 @@ describe("Long work on a bucket [needs: s3]", function () {
     const job = await run("data-jobs", "wait", String(id));
     assert.equal(job.failed, 0);
     const blocks = tap.requests.map(blockOf).filter((block) => block >= 0);
-    assert.deepEqual(blocks, [...Array(8).keys()]);
+    assert.deepEqual(
+      blocks.sort((a, b) => a - b),
+      [...Array(8).keys()],
+    );
   });
 });

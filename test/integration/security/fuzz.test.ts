@@ -157,9 +157,9 @@ describe(`Fuzzing with seed ${seed}`, () => {
     const isClear =
       error instanceof WeirError &&
       error.code !== "Internal" &&
-      (isRemote(error) ||
-        isVersionMismatch(error) ||
-        ["DeadlineExceeded", "Cancelled"].includes(error.code));
+      (["DeadlineExceeded", "Cancelled"].includes(error.code) ||
+        isRemote(error) ||
+        isVersionMismatch(error));
     if (!isClear)
       findings.push(`${String(error)} for ${inspect(input, { depth: 6, maxStringLength: 40 })}`);
     return undefined;

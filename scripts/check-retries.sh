@@ -1,6 +1,6 @@
 #!/bin/sh
 # Prints hand-written retry loops, backoff and pauses in src/, and fails if there are any
-# (docs/internals/retries.md).
+# (src/lib/retry/retry.ts).
 cd "$(dirname "$0")/.." || exit 1
 
 counted_loop='for \(let (attempts?|tries|retries|polls|restarts|failures) = [0-9]'

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Prints the code outside src/ufs/ that tests which backend a UFS has, and fails if there is any
-# (docs/internals/ufs.md).
+# (src/lib/ufs-capabilities.ts).
 cd "$(dirname "$0")/.." || exit 1
 
 # The columns of the table, so that a new backend is covered too. Other URLs begin with "http" as

@@ -1,6 +1,10 @@
 /**
  * Runs the "mistakes" workload: an operator makes one mistake after the other and repairs it, while
  * workers, mounts, a gateway and clients keep running. checker.ts has the rules.
+ *
+ * A deleted small file stays in its pack until compaction, so a search of the disks would notice
+ * its loss late. Each round of writes therefore includes files that are too large for a pack.
+ * `cli.log` has the operator's commands and their output.
  */
 import { join } from "node:path";
 import { type MistakeKind, mistakeKinds } from "../faults/kinds.ts";

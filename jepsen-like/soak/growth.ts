@@ -1,6 +1,9 @@
 /**
  * Decides whether sampled resources keep growing. It compares the floors of consecutive windows, so
  * that bursts and the sawtooth of garbage collection or compaction do not count.
+ *
+ * A cache that is still filling at the end looks like a leak. An election, as an overloaded machine
+ * can cause one, resets the leader's own state.
  */
 import { quantile } from "../report/shown.ts";
 

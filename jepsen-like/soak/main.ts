@@ -1,4 +1,4 @@
-/** Runs the soak test and writes its report. See docs/internals/testing.md. */
+/** Runs the soak test and writes its report. See docs/internals/reliability.md. */
 import { existsSync, mkdirSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { readCommandLine, refuse } from "../../scripts/command-line.ts";

@@ -1,6 +1,10 @@
 /**
  * Runs the "upgrade" workload: a cluster of the latest release is upgraded to this build
  * (scenario.ts), while clients use its mounts (client.ts). No call may fail.
+ *
+ * Each release leads the other, and sends it a snapshot. The mounts change their release before the
+ * workers, so the mounts of each wait for the workers of the other. The only fault is
+ * `kill-leader`, at fixed steps and during the finalization.
  */
 import assert from "node:assert/strict";
 import { readdir, readFile } from "node:fs/promises";

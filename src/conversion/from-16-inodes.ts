@@ -1,6 +1,6 @@
 /**
  * Converts an inode of format 16, whose separate fields became the named states and the nested records
- * of format 17 (docs/internals/file-states.md).
+ * of format 17 (master/state/core/file-states.ts).
  */
 import type { inode16 } from "./layouts-16.ts";
 import { type Fields, layout, struct, structIfAny, variant } from "./records.ts";

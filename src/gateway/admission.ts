@@ -1,6 +1,9 @@
 /**
  * Shares a gateway between users (lib/fair-queue.ts), and limits the requests that each has open.
  * A request waits for its turn before it starts, and again for each chunk of a large body.
+ *
+ * The limit applies to the sum over a gateway's processes. The counts of the others are up to half
+ * a second old, so a burst can reach the limit in each process.
  */
 import type { IncomingMessage } from "node:http";
 import { WeirError } from "../lib/errors.ts";

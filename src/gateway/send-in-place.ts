@@ -1,6 +1,7 @@
 /**
  * Sends verified data of a local tier to a plain TCP socket with sendfile(2), if it is in memory or
- * in the page cache. See docs/internals/private-apis.md for the socket's descriptor.
+ * in the page cache. Node has no such call, so this uses the socket's private descriptor. Ordinary
+ * writes are the fallback, at about half the speed.
  *
  * Invariant: sendfile is called only while Node has nothing queued for the socket.
  */

@@ -1,6 +1,9 @@
 /**
  * A master's write-ahead log, which durably stores the Raft log and hard state.
  *
+ * A nearly full disk refuses entries, but still accepts votes. A new leader needs an entry before
+ * it serves anything, so while a majority of the masters lacks that space, even reads fail.
+ *
  * Invariants
  * 1. One write is in flight at a time. Appends that arrive meanwhile form the next (group commit).
  * 2. After a failed write, every call rejects. Retrying is unsafe: the kernel may have dropped the

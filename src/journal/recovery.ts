@@ -2,6 +2,9 @@
  * Scans journal segments and classifies an invalid frame as either an unacknowledged torn write or
  * corruption of acknowledged data.
  *
+ * One node cannot detect lost sectors in a frame that has no successor yet, nor a rollback of its
+ * whole directory. Its clients detect the latter (rpc/protocol/cluster-history.ts).
+ *
  * Rules for an invalid or missing frame at offset X
  * 1. A frame header after X, in any segment, proves that X was durable, so X is corrupt.
  * 2. Otherwise X is the last frame. A torn write leaves some preallocated sectors zero. If X has no

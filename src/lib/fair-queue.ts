@@ -7,6 +7,9 @@
  * would meet a full round of other work. So, as in anticipatory disk scheduling, the server pauses
  * after a round, in proportion to the time that the round took, if such a user is active.
  *
+ * The goal is that a user keeps at least a third of their throughput beside one who floods the same
+ * server. `npm run bench -- fairness` measures it.
+ *
  * Invariants
  * 1. The work of one user starts in the order of arrival.
  * 2. Rounds and pauses end after a limited time, whether or not running work ends. Work may

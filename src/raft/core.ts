@@ -9,6 +9,9 @@
  *    and report `persisted`. Then send `sendAfterPersist`, even if `persist` was empty. Apply
  *    `apply` in order and report `applied`.
  * 3. Send a snapshot to each follower in `snapshots` and report the result as `snapshotDone`.
+ *
+ * Start reading with types.ts, election/election.ts and replication/replication.ts.
+ * test/raft/transcripts/ shows them at work.
  */
 import { assert } from "../lib/assert.ts";
 import { applied, installed, takeApply, type Installed } from "./replication/application.ts";

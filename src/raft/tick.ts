@@ -1,4 +1,8 @@
-/** Handles clock ticks, which drive elections, heartbeats and timeouts. */
+/**
+ * Handles clock ticks, which drive elections, heartbeats and timeouts.
+ *
+ * A leader steps down if it loses its quorum, or if its journal write stalls.
+ */
 import { isSoleVoter } from "./membership/configuration.ts";
 import { campaign } from "./election/election.ts";
 import { tickMembership } from "./membership/membership.ts";

@@ -2,6 +2,10 @@
  * Builds a UFS whose calls all pass through one function. The guard, the rate limits, the metrics
  * and the read-only view are made this way, so each states its rule once for a kind of call. A new
  * method of `UnderFileSystem` does not compile until it has a row in `calls`.
+ *
+ * A worker's call passes them in this order: rate limits, metrics, guard, read-only view. Each
+ * layer of a union has its own. They run on the workers, because a UFS may be unreachable from one
+ * machine only.
  */
 import { cannot, cannotRename } from "./paths.ts";
 import type { ListOptions, OperationControl, UnderFileSystem } from "./types.ts";

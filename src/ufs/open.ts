@@ -1,4 +1,16 @@
-/** Opens a UFS by its URI. */
+/**
+ * Opens a UFS by its URI.
+ *
+ * To add a backend:
+ *
+ * 1. Add its scheme to lib/ufs-uri.ts. The compiler then demands a value in every row of
+ *    lib/ufs-capabilities.ts, and its options and constructor here. If its URIs can hold secrets,
+ *    extend lib/redact-uri.ts.
+ * 2. Implement `UnderFileSystem` (types.ts), or only `ObjectStore` (object-store/store.ts).
+ * 3. Run `describeUfsContract` (test/contract/ufs.ts) on it.
+ * 4. If no value of a capability describes it, add a value or a row, and look at each use of that
+ *    capability.
+ */
 import { asOfOption } from "../lib/as-of.ts";
 import { defaultRightsOptions } from "../lib/default-rights.ts";
 import { interval, parseIntervalMs } from "../lib/units.ts";

@@ -1,6 +1,24 @@
 /**
  * Decides which hidden files a sweep deletes, for every backend.
  *
+ * Whoever creates a hidden file deletes it. A sweep finds those that a crash, an election or an
+ * unmount has left:
+ *
+ *   After .weir-tmp-         Purpose                           An old one is deleted
+ *   digits, write-*, probe   a write in progress; a test       always
+ *   renames/*                a rename's checkpoint             always
+ *   old-*                    the base of a retriable upload    unless its file awaits write-back
+ *   former/*                 previous fingerprints             if the object is gone or replaced
+ *   uploads/*                a multipart upload's record       after a day, with the upload
+ *   staging/*.CLUSTER        spilled data                      if no row names it
+ *   unlinked/INODE.CLUSTER   a deleted file that is needed     if the inode is gone
+ *   indexes/*.CLUSTER        a part of a data set's index      if no generation or build has it
+ *   logs/*.CLUSTER           a job's log and saved files       if no attempt names it
+ *   kept-ID.CLUSTER/         the trash and earlier outputs     never; write-back empties it
+ *   exchange-*               users' files during a swap        never; write-back moves them
+ *
+ * CLUSTER changes with each restore, so a copy of a cluster deletes none of the original's files.
+ *
  * Invariants
  * 1. Only names of a form that Weir generates for temporary use are deleted. The names of an
  *    exchange never are, because they hold users' files.

@@ -1,4 +1,37 @@
-/** Fails if an API in docs/internals/private-apis.md disappears. That page names further tests. */
+/**
+ * Fails if a private or unstable API that Weir uses disappears.
+ *
+ * Weir uses one only if no public API does the job, or if that costs over 10 % end to end. A
+ * fallback that weakens a guarantee must be reported as a problem in `weir status`. These are all
+ * uses, below src/, with their tests. Run those before upgrading Node, Python or a package.
+ *
+ * Tested here:
+ * - fuse/kernel/device.ts: `process.binding("pipe_wrap")`, to poll /dev/fuse. Without it mounting
+ *   fails, or with `locks=mount` falls back to libfuse (integration/fuse/fallback.test.ts).
+ * - lib/os/gc-tuning.ts and scripts/launcher.js: V8 flags. V8 warns of an unknown one, and goes on.
+ * - lib/os/onread.ts: the fields behind `onread`. The fallback, `data` events, costs remote reads
+ *   about a third more CPU.
+ * - fuse/libfuse/native.ts: `_handlers`, three `_op_` methods and the layout of a native request
+ *   (also fuse/transports.test.ts). With another layout, `utimens` sets mtime to atime.
+ *
+ * Tested elsewhere. Only the first has a fallback:
+ * - gateway/send-in-place.ts: a socket's `_handle.fd` (gateway/send-range.test.ts).
+ * - ufs/transfers/agents.ts: emitting a socket's `data` events for the HTTP client, which halves a
+ *   download's CPU time (ufs/transfers/bulk-client.test.ts).
+ * - gateway/http-server.ts and pool/active-connections.ts: emitting `listening`, and setting
+ *   `shouldKeepAlive`, which unlike a header survives the change to an error response
+ *   (gateway/pool/active-connections.test.ts).
+ * - lib/proxy/agents.ts, ufs/gcs/credentials.ts and ufs/s3/connections.ts: an agent's `addRequest`,
+ *   gaxios's prototype and the AWS option `clientConfig`, so that every request follows Weir's
+ *   proxy rules (lib/proxy/clients.test.ts, ufs/object-store/clock.test.ts).
+ * - blocks/nats-connection/transport.ts: the library's `Transport`, `setTransportFactory` and
+ *   `NatsConnectionImpl` (blocks/nats-connection/, blocks/flow-control/windows.test.ts).
+ * - ufs/s3/client.ts: replacing `config.region`, or each request to another region would be sent
+ *   twice (ufs/s3/faults.test.ts).
+ * - ufs/s3/credentials.ts: `ignoreCache` and `memoized` (ufs/s3/configurations.test.ts and
+ *   roles.test.ts).
+ * - The Python client's writing.py: the instruction `WITH_EXCEPT_START` (its test_filesystem.py).
+ */
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { randomBytes } from "node:crypto";

@@ -1,7 +1,4 @@
-/**
- * Known bugs of other implementations that the core must not have: see the table in
- * docs/internals/testing.md.
- */
+/** Known bugs of other implementations that the core must not have. */
 import assert from "node:assert/strict";
 import type { Index, Term } from "../../src/raft/types.ts";
 import {

@@ -1,6 +1,9 @@
-/** Checks that each known bug listed in docs/internals/testing.md has a regression test. */
+/**
+ * Checks that no regression test for a known bug of another system gets lost. Each test's title,
+ * and the first line of its Raft transcripts, start with the case's id and state the claim.
+ */
 import assert from "node:assert/strict";
-import { existsSync, readdirSync, readFileSync } from "node:fs";
+import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 
 const root = join(import.meta.dirname, "../..");
@@ -11,14 +14,6 @@ const fileSystem = [7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 21, 22, 23, 24].map
 const lineage = Array.from({ length: 11 }, (_, i) => `L${i + 1}`);
 const cases = [...consensus, ...fileSystem, ...lineage];
 
-/** Rows of the table: case, claim, file, transcripts. */
-function rowsOf(document: string): (readonly [string, string, string, string])[] {
-  const row = /^\| ([ALR]\d+) \| (.+) \| `(.+)` \| (.+) \|$/gm;
-  return [...document.matchAll(row)].map(
-    ([, ...cells]) => cells as [string, string, string, string],
-  );
-}
-
 describe("known bugs of other systems", () => {
   it("each have a test named after them", () => {
     const tests = readdirSync(join(root, "test"), { recursive: true, encoding: "utf8" })
@@ -26,21 +21,5 @@ describe("known bugs of other systems", () => {
       .map((file) => readFileSync(join(root, "test", file), "utf8"));
     const missing = cases.filter((name) => !tests.some((text) => text.includes(`it("${name}: `)));
     assert.deepEqual(missing, []);
-  });
-
-  it("are all in the table of docs/internals/testing.md, which names tests and transcripts that exist", () => {
-    const rows = rowsOf(readFileSync(join(root, "docs/internals/testing.md"), "utf8"));
-    assert.deepEqual(
-      rows.map(([name]) => name),
-      cases,
-    );
-    for (const [name, , file, transcripts] of rows) {
-      const text = readFileSync(join(root, file), "utf8");
-      assert.ok(text.includes(`it("${name}: `), `${file} has no test for case ${name}`);
-      for (const transcript of transcripts === "–" ? [] : transcripts.split(", ")) {
-        const path = join(root, "test/raft/transcripts", `${transcript}.txt`);
-        assert.ok(existsSync(path), `there is no transcript "${transcript}"`);
-      }
-    }
   });
 });

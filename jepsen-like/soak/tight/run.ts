@@ -1,6 +1,6 @@
 /**
  * The soak's tight profile: a cluster that is short of everything. Each cycle runs all phases at
- * once, lets write-back end, and then watches the idle cluster. See docs/internals/testing.md.
+ * once, lets write-back end, and then watches the idle cluster. See docs/internals/reliability.md.
  */
 import { appendFileSync } from "node:fs";
 import { mkdir } from "node:fs/promises";

@@ -2,7 +2,8 @@
  * A file system layer that saves round trips by delaying changes to directories on which this
  * client has an exclusive lease. A new small file is buffered in memory and sent to the masters in
  * one command when it is closed. With the `fuse.deferCommits` setting, close, mkdir, link, unlink
- * and rename return at once and are committed from a queue. See docs/internals/deferred.md.
+ * and rename return at once and are committed from a queue. No other client can read or change such
+ * a directory without a recall.
  *
  * Invariant: a change that cannot be deferred first commits the deferred changes that it depends on
  * (with `fuse.deferCommits`, the whole queue), and then runs as it would without this layer.

@@ -1,6 +1,15 @@
 /**
- * Spreads a gateway's connections over its primary process and supervised children. See
- * docs/internals/gateway.md.
+ * Spreads a gateway's connections over its primary process and supervised children. One event loop
+ * would limit a gateway to one core. Each process runs both APIs with its own clients, sessions,
+ * caches and fair queues. Only the primary listens, registers with the masters and writes the log.
+ *
+ * The primary gives each connection, unread, to the process with the fewest active ones.
+ * `SO_REUSEPORT` spreads a few connections unevenly, and with `node:cluster` even an idle gateway
+ * would be two processes. A running request never moves, so one download uses one core.
+ *
+ * A child's crash breaks its connections, but acknowledged data is already on the workers. If the
+ * primary crashes, its children end at once. After another release is installed, children cannot
+ * start until the gateway restarts.
  *
  * Invariants
  * 1. The primary always serves, so no connection waits for a child to start.

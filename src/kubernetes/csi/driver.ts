@@ -1,4 +1,22 @@
-/** `weir kubernetes csi`: the CSI node plugin. See docs/internals/csi.md. */
+/**
+ * `weir kubernetes csi`: the CSI node plugin. It implements the Identity and Node services, and
+ * registers with kubelet without a sidecar. Instead of a Controller service, operator/provisioner/
+ * creates volumes.
+ *
+ * 1. kubelet calls `NodePublishVolume` with a volume's attributes, its Secret and a target
+ *    directory.
+ * 2. The request shares a running mount if the volume, the pod's namespace, the mount pod's
+ *    template and the credentials all match. Otherwise the driver starts a mount pod. When that
+ *    answers, it binds the mount to the target.
+ * 3. kubelet repeats the call about once a minute, which brings renewed tokens and CAs.
+ * 4. `NodeUnpublishVolume` unmounts the target. For the last one, it deletes the mount pod and
+ *    waits until that has committed its writes. An unclean stop is recorded as a `FailedFlush`
+ *    event.
+ *
+ * There is no staging step, because only `NodePublishVolume` receives renewed Secrets and serves
+ * inline volumes. Credentials are files on the node, so the driver needs no access to Secrets.
+ * Copies in its namespace would be readable from every node.
+ */
 import { writeFileSync } from "node:fs";
 import { parseArgs } from "node:util";
 import type { V1Pod } from "@kubernetes/client-node";

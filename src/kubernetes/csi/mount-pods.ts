@@ -1,4 +1,11 @@
-/** Starts and stops the mount pods of one node. Their template is in the chart's csi/_mount.tpl. */
+/**
+ * Starts and stops the mount pods of one node. Their template is in the chart's csi/_mount.tpl.
+ *
+ * The Node owns them, so they outlive the driver. A sidecar would change every user's pod. A
+ * `preStop` hook waits for the pods that use the mount, because a disruption budget ignores
+ * deletion and blocks autoscalers. An admission policy confines the driver to its node, because
+ * RBAC cannot restrict the content of a pod.
+ */
 import { createHash } from "node:crypto";
 import { join } from "node:path";
 import type { V1Pod } from "@kubernetes/client-node";

@@ -2,6 +2,10 @@
  * Adapts V8's garbage collector, whose defaults suit a browser tab, to servers. Call these functions
  * after parsing the arguments: the build runs `--help` to make a code cache, which is valid only for
  * the flags that are set at that time.
+ *
+ * Without these flags, remote reads, writes and uploads take about a fifth more CPU, and a burst of
+ * requests after two idle minutes takes a third longer. The price is that an idle server keeps
+ * about 30 MiB more heap.
  */
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";

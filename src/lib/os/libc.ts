@@ -1,4 +1,9 @@
-/** Calls the C library for system calls that Node lacks. */
+/**
+ * Calls the C library for system calls that Node lacks.
+ *
+ * In such calls, take `O_DIRECTORY`, `O_NOFOLLOW` and `O_DIRECT` from `fs.constants`. They differ
+ * on arm64, as do `struct stat` and the system call numbers below 424.
+ */
 import { promisify } from "node:util";
 import { toWeirError, WeirError } from "../errors.ts";
 

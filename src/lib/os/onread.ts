@@ -1,6 +1,7 @@
 /**
  * Gives a connected socket Node's `onread` option, which `tls.connect` ignores when it upgrades a
- * socket. Without it, each TLS record of 16 KiB gets a new buffer. See docs/internals/private-apis.md.
+ * socket. Without it, each TLS record of 16 KiB gets a new buffer. This sets private fields of the
+ * socket (test/lib/private-apis.test.ts).
  */
 import type { Socket } from "node:net";
 

@@ -1,6 +1,6 @@
 /**
- * The shared retry policies (docs/internals/retries.md). Choose one by what is awaited. A component
- * defines its own only for a reason that it states in a comment.
+ * The shared retry policies. Choose one by what is awaited. A component defines its own only for a
+ * reason that it states in a comment.
  */
 
 export interface RetryPolicy {

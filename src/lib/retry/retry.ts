@@ -1,5 +1,12 @@
 /**
- * Retries, polling, backoff and their deadlines (docs/internals/retries.md).
+ * Retries, polling, backoff and their deadlines. policies.ts has the pauses.
+ *
+ * - `withRetries` repeats a call after certain errors. Retry an error whose `outcome` is `unknown`
+ *   only if the call is idempotent or deduplicated.
+ * - `pollUntil` waits for a condition.
+ * - `Retry` serves a loop that does more between attempts, a queue or a connection. Hot paths
+ *   create it only after a failure.
+ * - `FailureLog` (failure-log.ts) reports background work that keeps failing.
  *
  * Invariants
  * 1. An attempt that succeeds at once starts no timer and adds no listener.

@@ -11,6 +11,10 @@
  * job itself takes less than the other half, its outputs meet the limit without a checkpoint.
  * Outputs of longer jobs, and ancestors of a deleted checkpoint, are persisted first.
  *
+ * Long jobs, deleted checkpoints, lost workers or a long UFS outage can exceed the limit. Its price
+ * is that jobs wait for a slow UFS. Persisting the oldest or the newest outputs first writes more,
+ * and gives no bound.
+ *
  * Invariants
  * 1. The same jobs always give the same choices.
  * 2. Once the chosen outputs are persisted, every output that can be persisted meets the limit.

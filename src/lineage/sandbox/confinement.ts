@@ -1,6 +1,9 @@
 /**
  * Builds the command line that sandboxes a job: its allowed programs, user and visible files. Pure.
  *
+ * It uses unshare, chroot and setpriv. A container runtime would add a privileged daemon, and many
+ * systems forbid user namespaces.
+ *
  * Invariants
  * 1. A job's environment variables are set only after switching to its user, because they could
  *    control the loader or shell of a privileged process.

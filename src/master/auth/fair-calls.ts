@@ -1,6 +1,10 @@
 /**
  * Decides in which queue a call to a master waits, and for which user (lib/fair-queue.ts).
  *
+ * The rows that a request accesses are known only afterwards. Its user pays for them later, so the
+ * first burst of expensive requests delays everybody. Reads are charged only for their size and
+ * their time.
+ *
  * Invariants
  * 1. The user is the request's caller after authorization. An ordinary user therefore has one share
  *    for all tokens, connections and sessions, and cannot name another user.

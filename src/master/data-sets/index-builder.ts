@@ -1,6 +1,9 @@
 /**
  * Has workers build and check the indexes of data sets, for one leader term. The unfinished work is in
  * the replicated state, so a lost worker or leader costs only the parts that were being made.
+ *
+ * A bad source or a refusal fails a build. Any other failure is retried, and the current generation
+ * stays meanwhile.
  */
 import { hasCode, toWeirError } from "../../lib/errors.ts";
 import type { MountId } from "../../lib/ids.ts";

@@ -1,6 +1,10 @@
 /**
  * Runs on the leader. Recalls directory leases, that is, asks their holders to give them back.
  * Waits for the holders, and revokes the leases that are not returned in time.
+ *
+ * Requests that wait for the same recalls are proposed again in arrival order. A waiting request
+ * holds no lock. If two holders do wait for each other, revocation ends the wait. A holder that
+ * ignores one recall soon has its other leases recalled too.
  */
 import { batchesOf } from "../../lib/collections/batches.ts";
 import type { Command, ResultOf } from "../../rpc/protocol/commands.ts";

@@ -1,4 +1,8 @@
-/** Wires up the leader-only services, which start and stop with each leader term. */
+/**
+ * Wires up the leader-only services, which start and stop with each leader term.
+ *
+ * They find their work in the replicated state, so a failover needs no handover.
+ */
 import { LeaseRecalls } from "../directory-leases/recalls.ts";
 import type { LeftoverSweeper } from "../gc/leftover-sweeper.ts";
 import { ObsoleteObjects } from "../gc/obsolete-objects.ts";

@@ -2,6 +2,10 @@
  * Decides how a checkout gets its outputs. It copies the kept outputs of its run if they can be
  * read, and otherwise runs the job again on that run's inputs. One instance covers the attempts of
  * one `JobRun`.
+ *
+ * A checked-out version describes inputs that may be gone, so it is persisted at once and never
+ * recomputed. Moving the kept inodes back would save the copy, but would break the order of ids
+ * that keeps the graph acyclic, and would expose a tagged run to later writes.
  */
 import { addCount } from "../../lib/collections/counts.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";

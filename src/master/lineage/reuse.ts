@@ -1,6 +1,9 @@
 /**
  * Finds an earlier run whose outputs a new version of a job can copy instead of running.
  *
+ * The hashes of definition and code, and the input digests, must be equal. If the copy fails, the
+ * next attempt runs the job.
+ *
  * Invariants
  * 1. Only runs of the same job are considered, so results never pass between users.
  * 2. The job's owner may reach and read every file that is copied. For a kept file, its former

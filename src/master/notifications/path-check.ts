@@ -1,4 +1,9 @@
-/** Compares one path with the UFS after a notification, as far as Weir has cached that path. */
+/**
+ * Compares one path with the UFS after a notification, as far as Weir has cached that path.
+ *
+ * Weir's own uploads are looked up like any other, because an unchanged ETag does not prove
+ * unchanged rights.
+ */
 import type { InodeId } from "../../lib/ids.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { abortable } from "../runtime/signals.ts";

@@ -1,6 +1,9 @@
 /**
  * Enforces the mounts' rate limits for one leader term. Nothing is replicated: the buckets are empty
  * when the term begins, so a failover adds no tokens.
+ *
+ * A draw waits here, so priorities hold across workers. It includes a reserve, so the number of
+ * draws does not grow with the limit.
  */
 import { joinSignals } from "../../lib/abort.ts";
 import type { Clock } from "../../lib/clock.ts";

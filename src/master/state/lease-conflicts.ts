@@ -2,6 +2,13 @@
  * Works out which directories a request reads or changes (its "claims"), so that conflicting
  * directory leases of other clients can be recalled. It observes the request's metastore writes, so
  * most commands need not know about these leases.
+ *
+ *   An operation of another session, or of the leader, that          makes the holder
+ *   changes something that is covered, or a policy or mount above    release
+ *   moves an ancestor or changes its permissions                     release, if an ordinary user
+ *   reads the directory or a file in it                              downgrade to shared
+ *   moves or removes an ancestor, or starts a tree operation above   downgrade
+ *   flushes the cluster, awaits a tree's write-back, or backs up     downgrade
  */
 import type { InodeId } from "../../lib/ids.ts";
 import type { Schema } from "../../lib/codec/schema.ts";

@@ -2,6 +2,9 @@
  * Drives recursive tree operations by reading directories page by page and proposing steps. Runs
  * for one leader term. Progress is part of the replicated state.
  *
+ * A failed step is retried until its operation is cancelled, and is reported as `stuckWork`. An
+ * operation whose tree is removed or unmounted ends with a failure, unless it is a removal.
+ *
  * Invariants
  * 1. One proposal of at most `namesPerTurn` entries is in flight at a time, and each is followed by
  *    a pause as long as the proposal took, which leaves time for client requests. Data jobs and

@@ -1,4 +1,10 @@
-/** Says what the cached metadata covers and how old it is. Sends no request to a UFS. */
+/**
+ * Says what the cached metadata covers and how old it is. Sends no request to a UFS.
+ *
+ * A directory is *unlisted* until a listing has loaded its first page, then *partial*, and *loaded*
+ * after the last page. Only a loaded directory proves that a name is missing. A new leader takes a
+ * partial one for unlisted, but keeps its entries.
+ */
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Inode, WritebackOp } from "../state/core/model.ts";

@@ -1,4 +1,9 @@
-/** Compares what a UFS shows with the metastore. Does no I/O. */
+/**
+ * Compares what a UFS shows with the metastore. Does no I/O.
+ *
+ * An outside chmod keeps an object's ETag. A sync therefore reads the attributes of each file whose
+ * listed time is not the recorded one.
+ */
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Inode, Link } from "../state/core/model.ts";

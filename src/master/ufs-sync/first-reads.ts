@@ -3,6 +3,8 @@
  * attributes and its first bytes (worker/ufs-load/early-reads.ts). Placement hashes the inode id, so
  * a new name gets its id before the lookup.
  *
+ * That works in S3 and Azure, where a ranged GET shows the same attributes as a HEAD request.
+ *
  * Invariant: each reserved id is handed out once. Those left at the end of a term are never used.
  */
 import { pageBytes, shortEarlyReadBytes, stripeBytes } from "../../blocks/pages.ts";

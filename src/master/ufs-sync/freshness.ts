@@ -2,6 +2,9 @@
  * Remembers when cached metadata was last compared with the UFS. A comparison that finds no change
  * commits nothing, so only the leader knows of it, for one term.
  *
+ * A new leader knows only when a listing last changed something. It compares only what is accessed,
+ * so a failover costs as much as the end of a sync interval.
+ *
  * Invariant: a time may be too early or missing, but never too late. Forgetting costs a request.
  */
 import { lru } from "../../lib/collections/lru.ts";

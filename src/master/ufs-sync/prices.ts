@@ -8,7 +8,9 @@
  * reads a whole directory wastes no more on lookups than the listing costs.
  *
  * The unit of all costs and prices is one lookup: a request for one name or one small directory.
- * The price `Infinity` rules a listing out. docs/internals/sync.md has the same prices as a table.
+ * The price `Infinity` rules a listing out. A name or directory is *due* if it is used after two
+ * thirds of its sync interval. A program that lists a directory always gets its listing, and a
+ * request for a lease never causes one.
  */
 import { assert } from "../../lib/assert.ts";
 import { lru } from "../../lib/collections/lru.ts";

@@ -3,6 +3,13 @@
  * A range is listed once a few of its names are due, independently of all others. The size of the
  * directory and of its tree therefore does not matter, nor whether it was ever listed.
  *
+ * Listing all of a large directory is no alternative, because its pages are serial and together can
+ * outlast the sync interval. It remains the way for names that may be listed out of order, and for
+ * large directories in Azure, which cannot start a listing at a name.
+ *
+ * The worker returns a digest of each page. If the page equalled the metastore, the next task
+ * carries that digest, and an unchanged page then costs the leader neither entries nor inode reads.
+ *
  * Invariants
  * 1. A range is never listed during a listing of its whole directory (see also listings.ts).
  * 2. Only the use of a directory starts a listing. There is no timer.

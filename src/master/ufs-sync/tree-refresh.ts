@@ -3,6 +3,10 @@
  * listed once enough of its directories are due to pay for that (prices.ts). Where there
  * is no such listing, as in a union, its directories are synced concurrently, at a higher price.
  *
+ * A listing does not show the rights in a directory marker, so a marker is read unless its time is
+ * known. Google Cloud Storage changes metadata without a new time, so its markers are read every
+ * time.
+ *
  * Invariants
  * 1. The listing only confirms directories that equal the metastore, as of its start. It proposes
  *    nothing, so it cannot override write-back or a later sync. Other directories are synced singly.

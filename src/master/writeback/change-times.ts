@@ -1,6 +1,9 @@
 /**
  * Chooses the ctime that a worker compares with a local file's. Weir's own changes of the file's names and
  * attributes alter it too. Each is recorded in the base version of its name, in the inode, or in both.
+ *
+ * If an operation ends without reporting its ctime, the next sync makes a new version. The new mode
+ * cannot tell a chmod from a rewrite, because `cp -p` changes both.
  */
 import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
 import type { PointReader } from "../metastore/types.ts";

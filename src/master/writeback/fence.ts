@@ -8,6 +8,9 @@
  *
  * A suspect worker may never report again. The operations in its last report are assumed to have ended
  * once `workerSuspectMs` plus `maxUfsCallMs` have passed.
+ *
+ * A late duplicate of a delete could otherwise destroy a newer object. Fencing cannot stop a
+ * request that the UFS executes after the worker has abandoned it.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { WritebackOpId } from "../../lib/ids.ts";

@@ -2,6 +2,9 @@
  * Recovers a file whose replicas were lost after its upload reached the UFS, but before the result
  * was committed. The bytes cannot be compared any more, so the object is recognized by the record
  * that preceded the upload (see `ufsAttempt`).
+ *
+ * A token in the object's metadata could not serve, because local files have none and other tools
+ * copy it.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { policies } from "../../lib/retry/policies.ts";

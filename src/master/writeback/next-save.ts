@@ -7,6 +7,9 @@
  * its path (state/writeback/handover.ts), or it waits for the uploads in `t`. The rmdir of `ck` then
  * finds the directory in use and leaves it, and the next mkdir or rename of that name joins it.
  *
+ * The bucket can still lack the checkpoint while a directory rename copies it, or if each save has
+ * a new name. A file system or a union gets its deletes in order.
+ *
  * Invariants
  * 1. The object stays only in directories with the rights of those from which it was deleted.
  * 2. It never stays next to files that a directory rename brings. Only a save that has stored nothing passes.

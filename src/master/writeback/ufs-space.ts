@@ -1,6 +1,10 @@
 /**
  * Tracks whether a mount's UFS is out of space. While it is, deleted files are not kept for the usual
  * grace period (gc/early-reclaim.ts), and freed space ends the backoff of the uploads that wait for it.
+ *
+ * An overwrite needs space for both versions, because the old one must stay whole until it is
+ * replaced. The leader loads the whole queue of a full mount, so that deletes pass the failing
+ * uploads (see also early-deletes.ts).
  */
 import { areSameRights } from "../../rpc/inode-rules/rights.ts";
 import type { PointReader } from "../metastore/types.ts";

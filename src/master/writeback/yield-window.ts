@@ -5,6 +5,8 @@
  * A window opens when the mount becomes busy. Operations that are queued in the window do not start
  * while the mount is busy, so a second program also stops the backlog of the first.
  *
+ * An age limit per operation would instead delay every change on a busy mount, without saving work.
+ *
  * Invariants
  * 1. A window closes after `windowMs`, or at `maxOps` or `maxBytes`.
  * 2. The next one opens only after a pause in which write-back has caught up. Yielding gains nothing

@@ -4,6 +4,11 @@
  * machine, and grows with the delays that this node has seen: late messages, as in phi-accrual
  * failure detection, and its own stalls, as in Lifeguard (Dadgar et al. 2018).
  *
+ * On a busy machine a slow leader looks like a dead one, and an election only adds load. So during
+ * the period a follower neither campaigns nor votes, and a leader does not step down. It protects
+ * only a known leader: not one whose process has exited, nor the rounds of an election. No
+ * guarantee depends on it.
+ *
  * Invariants
  * 1. The grace period is at most `maxGraceTicks`.
  * 2. A silence counts as a delay only once it has ended, so it cannot extend its own deadline.

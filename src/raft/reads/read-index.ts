@@ -2,6 +2,9 @@
  * The ReadIndex protocol (section 6.4 of the dissertation). A read records the commit index and
  * completes once a later heartbeat round confirms that this node is still the leader.
  *
+ * A leader lease would save that round, but it depends on clocks and is unsafe after a process
+ * pause.
+ *
  * Invariants
  * 1. Round tokens only increase. A reply confirms its token and all earlier ones.
  * 2. Rounds start only after the leader commits an entry in its term. Until then its commit index

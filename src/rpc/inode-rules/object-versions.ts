@@ -2,6 +2,9 @@
  * Tells the expected version of an object from a later one with the same bytes, and thus the same
  * ETag, such as the `_SUCCESS` of another job. Times of the store are compared only with times of
  * the store, and mtimes only for equality, so no clock of Weir takes part.
+ *
+ * Comparing an object's time with that of the change would need synchronized clocks, and a wait for
+ * the end of a second.
  */
 import { isRecordedSecond } from "../../lib/s3-limits.ts";
 import { type BaseVersion, isStoredAs, type ObjectVersion } from "../protocol/conflicts.ts";

@@ -1,4 +1,10 @@
-/** Chooses the master for the reads that any master can serve. */
+/**
+ * Chooses the master for the reads that any master can serve.
+ *
+ * Each client prefers the masters in a random order of its own. A follower redirects a read that
+ * needs the UFS, a lease grant or recall, or lost data, and every read while it is cut off or lags
+ * behind.
+ */
 import type { Clock } from "../../lib/clock.ts";
 
 const avoidMs = 10_000;

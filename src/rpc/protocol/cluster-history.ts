@@ -15,6 +15,18 @@
  * masters record when each leader term began, much as PostgreSQL records timelines. After a rollback
  * they elect a new leader, so a bookmark either names a term that they never had, or lies beyond the
  * end of its term.
+ *
+ * File versions are counters, which a restore takes back, so no client continues with its caches:
+ *
+ *                Bookmark kept in     After a restore              Another cluster, or a rollback
+ *   worker       memory and tiers     restarts within its process  waits for the right masters
+ *   FUSE mount   its supervisor       restarts; open files fail    fails calls; commits wait
+ *   gateway      memory               drops its clients            fails requests
+ *   SDK          memory               fails calls                  as a FUSE mount
+ *
+ * A client that has not reached the masters yet must not read through an old layout. Block tokens
+ * are therefore signed for one cluster and restore, and name their term
+ * (worker/cluster-binding.ts).
  */
 import { type Infer, list, struct, text, unsigned } from "../../lib/codec/schema.ts";
 

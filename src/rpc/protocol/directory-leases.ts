@@ -2,7 +2,22 @@
  * Wire types and timeouts of directory leases, which let a client serve a directory from its cache.
  * The masters ask for a lease back (a recall) through the change feed, their stream of
  * notifications. A client renews its leases with a read that confirms that it has missed no
- * notification. See docs/internals/leases.md.
+ * notification. The idea comes from Gray and Cheriton, "Leases" (1989), NFSv4 delegations and
+ * CephFS capabilities.
+ *
+ * A lease covers the directory's attributes and entries. It also covers the attributes, extended
+ * attributes and content version of each child that has one link and is not a directory. It does
+ * not cover persistence, access times, block locations or usage, so write-back and compaction
+ * recall nothing. Nor does it extend the sync interval.
+ *
+ * Suppose that a recall is committed at time t. A read that is sent after t confirms the feed only
+ * once the recall has been delivered. A client that is unaware of the recall thus relies on a read
+ * sent before t, and stops within `directoryLeaseMs` of t by its own clock. Every master starts its
+ * timer after t. Leases are therefore safe if no master's monotonic clock runs more than
+ * `maxClockRateRatio` times as fast as a client's. Offsets, message delays and paused processes do
+ * not matter. A virtual machine that is frozen with all its clocks breaks the bound, and can serve
+ * stale data for `directoryLeaseMs` after it resumes. Even then the replicated state stays
+ * consistent, because masters check every command.
  *
  * Rules for the client
  * 1. It trusts a lease for `directoryLeaseMs` after sending the last successful renewal, provided

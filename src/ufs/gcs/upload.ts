@@ -1,6 +1,8 @@
 /**
  * Uploads an object, in one request or in the chunks of a resumable session.
  *
+ * A new attempt starts over, because sessions cannot be listed and their addresses are credentials.
+ *
  * Invariant: the request that creates the object carries the CRC32C of all content, so the service
  * keeps the previous object if the content was damaged on the way.
  */

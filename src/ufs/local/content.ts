@@ -1,4 +1,9 @@
-/** Reads local files with fingerprint checks, and replaces them atomically. */
+/**
+ * Reads local files with fingerprint checks, and replaces them atomically.
+ *
+ * A retried write starts over. Attempts would otherwise share a temporary file, through which a
+ * stale one could still write after its successor has published the file.
+ */
 import { randomBytes } from "node:crypto";
 import { constants } from "node:fs";
 import { type FileHandle, link, lstat, open, rename, unlink } from "node:fs/promises";

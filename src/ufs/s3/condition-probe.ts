@@ -2,6 +2,10 @@
  * Finds out whether a server enforces conditions on the target of PutObject or CopyObject. Many
  * accept the headers and ignore them, so only trying them on a hidden object can tell.
  *
+ * A probe runs when a worker first needs its result. At mount time it would write to buckets that
+ * are only read, and a stored result would outlive the server that was tested. Deletes are not
+ * probed: they must compare the object's time, for which there is no condition.
+ *
  * Invariant: a condition counts as enforced only if a request that meets it has succeeded, and one
  * that violates it has got 412.
  */

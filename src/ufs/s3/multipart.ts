@@ -4,6 +4,9 @@
  * abort uploads whose record has not been renewed for a day. The leader has the others aborted when
  * their mount is removed or made read-only (master/gc/leftover-sweeper.ts).
  *
+ * A lapsed lease or a new leader cancels an attempt, because the worker cannot tell whether the
+ * operation has been reassigned. The retry reads the file again, and sends only the missing parts.
+ *
  * Invariants
  * 1. Only recorded uploads are resumed or aborted, so those of other programs are never touched.
  * 2. An upload is resumed only for the same key, content and properties. Attempts that overlap

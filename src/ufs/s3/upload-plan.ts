@@ -2,6 +2,9 @@
  * Decides how an object is cut into requests. S3 derives the ETag and the checksum from that, so an
  * object that came through the S3 API is sent as its client has sent it. Readers of the bucket, and
  * listings after it is mounted again, then see what the client was told.
+ *
+ * For the same reason, an object that came from one PUT is copied by one request, up to S3's limit
+ * of 5 GiB (bucket.ts).
  */
 import type { UploadDigest } from "../../lib/object-properties.ts";
 import { minPartBytes } from "../../lib/s3-limits.ts";

@@ -10,6 +10,8 @@
  *   layers that were replaced through the union. See hidden-files.ts.
  *
  * HASH is the hash of the entry's name, which keeps markers within the name length limit.
+ *
+ * Unlike rows of the metastore, these files survive mounting the union again.
  */
 import { hasCode, undefinedOn } from "../../lib/errors.ts";
 import { markPrefix, whiteoutPrefix } from "../../lib/reserved-names.ts";

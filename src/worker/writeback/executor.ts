@@ -1,6 +1,7 @@
 /**
  * Executes write-back operations on a UFS. Each changes only the version that the leader expects
- * (the base version), with a conditional request. docs/internals/write-back.md lists the requests.
+ * (the base version), with a conditional request. test/ecosystem/stores/minio-sequences.test.ts
+ * lists the requests.
  *
  * An attempt runs in rounds. In round 0, a common operation on a bucket assumes that its target is
  * the base version, and sends its request at once (act-first.ts). Every other round first stats the

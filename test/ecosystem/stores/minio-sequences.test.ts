@@ -1,4 +1,10 @@
-/** Checks the table "Requests of each operation" in docs/internals/write-back.md. */
+/**
+ * Lists and checks the requests that each write-back operation sends for a small file.
+ *
+ * "stat k" asks whether k is an object or a prefix. "history k" asks whether an unexpected object
+ * is Weir's own copy of the base version. "old" keeps a file's previous object during an upload
+ * that reads from it. MinIO ignores conditions on a copy's target, so a HEAD precedes each COPY.
+ */
 import assert from "node:assert/strict";
 import type { ObjectVersion } from "../../../src/rpc/protocol/conflicts.ts";
 import type { UfsAction } from "../../../src/rpc/protocol/tasks.ts";
@@ -58,7 +64,7 @@ function shown({ method, path, query, copiedFrom }: TappedRequest): string {
   return `${copiedFrom === undefined ? method : "COPY"} ${key}`;
 }
 
-describe("The documented requests of write-back to MinIO", function () {
+describe("The requests of write-back to MinIO", function () {
   this.timeout(60_000);
   const store = useStore(async () => s3Store(await startMinio()));
   let bucket: TestBucket;

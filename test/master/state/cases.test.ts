@@ -1,4 +1,4 @@
-/** Known bugs of other session tables: see the table in docs/internals/testing.md. */
+/** Known bugs of other session tables, which this one must not have. */
 import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { createCommand, Machine, requestOf } from "./machine-fixture.ts";

@@ -3,6 +3,9 @@
  * list called the manifest, and the hashes of all its input files. Also deletes manifests that are
  * no longer used. Lives for one leader term. A manifest that a previous leader left incomplete is
  * replaced by the job's next run.
+ *
+ * Recovery reads the manifest, never the directory. If a recorded version is gone, it uses the file
+ * at the same path, provided that this has the recorded hash.
  */
 import { posix } from "node:path";
 import { sleep } from "../../../lib/clock.ts";

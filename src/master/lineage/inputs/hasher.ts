@@ -2,6 +2,9 @@
  * Has workers hash the files that jobs read. Each version of a file is read once, because its hash
  * is stored in the inode. Lives for one leader term.
  *
+ * Hashing the copy that a job works on would save a read, but the hash is needed before the job
+ * runs.
+ *
  * Invariant: a failure leaves the hash unknown and is not reported to callers. They then compare
  * versions, which at worst runs a job that did not need to run.
  */

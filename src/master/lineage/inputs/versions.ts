@@ -2,6 +2,10 @@
  * Records the version ids of jobs' inputs in versioned buckets, and finds out which of those
  * versions can still be read. Lives for one leader term.
  *
+ * Taking the ids from uploads would cost every file some metadata, and listings do not have them. A
+ * version is the last resort for an input. A worker first reads one byte of it, so an expired
+ * version fails the plan instead of the job.
+ *
  * Invariants
  * 1. A failed lookup does not fail its job. After a few retries, the input stays without an id.
  * 2. A bucket without versioning causes no log entry.

@@ -3,6 +3,9 @@
  * so that it can show their output. The client names its calls with a random id, the "watch".
  *
  * Watches live in the leader's memory. The calls are repeated at a new leader, which restores them.
+ *
+ * An attempt that both starts and ends between two polls around a change of leader is not shown
+ * live.
  */
 import { lru } from "../../../lib/collections/lru.ts";
 import { WeirError } from "../../../lib/errors.ts";

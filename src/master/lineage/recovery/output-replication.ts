@@ -1,6 +1,9 @@
 /**
  * Replicates the outputs of jobs that have just run, while the jobs that read them go ahead. Lives
  * for one leader term. The next leader's background scan finishes the copies that this one began.
+ *
+ * Determinism is only the author's promise. Unpersisted outputs are therefore never evicted, and
+ * get a second replica unless the job is lazy.
  */
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { policies } from "../../../lib/retry/policies.ts";

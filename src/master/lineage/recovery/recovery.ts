@@ -2,6 +2,9 @@
  * Recomputes lost files by rerunning recorded jobs on workers. Lives for one leader term; attempts,
  * failures and assignments are in the replicated state. A "run" covers all attempts of one job.
  *
+ * Reads do not retry a job that has used up its attempts, or they could run it endlessly. An
+ * explicit `recover` or `run` retries every failed job in the plan that the caller may manage.
+ *
  * Invariants
  * 1. Each lineage has at most one run at a time, however many readers request it.
  * 2. A job starts only when all its inputs are available. If a parent fails, its children never

@@ -1,6 +1,9 @@
 /**
  * Storage of extended attributes and ACLs.
  *
+ * Apart from the ACLs and `user` attributes of local mounts, they exist only in the metastore,
+ * because UFS backends differ too much in what they can store.
+ *
  * Invariants
  * 1. An inode records `xattrCount` and `xattrBytes`, limited by `maxXattrs` and `maxXattrBytes`. An
  *    inode without attributes needs no extra read, and deleting an inode is bounded work.

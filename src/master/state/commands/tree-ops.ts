@@ -3,6 +3,10 @@
  * removals (removal.ts) and changes of a mount's defaults (mount-defaults.ts). The leader proposes
  * bounded steps. Progress is replicated, so a new leader can continue.
  *
+ * A single command would stall every master, and a walk by the client would end with the client.
+ * The leader enforces bandwidth limits and matches patterns, which keeps glob syntax out of the
+ * state machine.
+ *
  * Invariants
  * 1. A step applies only if its `after` field equals the position saved for its directory, so
  *    duplicate or stale steps have no effect.

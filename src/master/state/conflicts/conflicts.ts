@@ -4,6 +4,10 @@
  * The external version keeps the name. Weir's version is renamed to `.NAME.conflict-N`, atomically
  * in the namespace and in all queued operations, and the operation is retried. The inode does not
  * change, so open descriptors and other hard links still refer to Weir's version.
+ *
+ * So a queued `rm b` deletes the copy, and a queued `mv b c` moves it. A rename or a delete whose
+ * source has changed is skipped and recorded. A directory conflicts as a whole. The two versions
+ * are never merged, because that would produce content that nobody wrote.
  */
 import { type CopyLabel, copyName } from "../../../lib/copy-names.ts";
 import type { WritebackOpId, InodeId } from "../../../lib/ids.ts";

@@ -2,6 +2,8 @@
  * Limits the rows that one client request may read and write. Every master applies a request on its
  * event loop, so a request that is expensive in a way that no handler foresaw would stall them all.
  *
+ * The store that commands use enforces the budget, so no handler can forget to.
+ *
  * Invariant: the cost depends only on the state and the entry. It counts accesses to logical rows,
  * whether or not they are cached, and no setting changes it, so all masters refuse the same requests.
  */

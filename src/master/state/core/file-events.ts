@@ -2,7 +2,17 @@
  * Every transition of an inode's states (file-states.ts). Commands report an event with `transition`
  * (context/context.ts), and cannot assign a state.
  *
- * docs/internals/file-states.md has the diagrams, and the same transitions as tables.
+ * The main transitions are:
+ *
+ *   content      object --edited--> overlay --a hole--> spliced --emptied--> cached
+ *                any --stored, reverted--> object
+ *   writeback    unqueued --uploadQueued--> queued --stored--> persisted --edited--> unqueued
+ *                queued --uploadFailed--> failed --uploadQueued, edited--> queued
+ *   unfinished   (no) --draftBegun--> new --draftReplaces--> overwrite --draftEnded--> (no)
+ *                (no) --revertWaits--> reverting --revertEnded--> (no)
+ *   location     (there) --removalQueued--> removing --removalDropped--> left
+ *                (there) --inherited--> inherited
+ *                any of those --objectRemoved--> unlinked if a reader needs it, or else (there)
  *
  * A failed assertion here ends every master at the same log entry. Each one therefore states what the
  * callers have checked, and none depends on a client's or a worker's input.

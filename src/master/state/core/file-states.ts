@@ -7,7 +7,18 @@
  *   location     Where is the entry, if not at its path?  (there), removing, left, inherited,
  *                                                         unlinked, detached
  *
- * Only file-events.ts changes them. docs/internals/file-states.md draws the transitions.
+ * They are independent, so they are not one union: a file that is being overwritten can still have
+ * a queued upload, and an unlinked file can still be edited. Only file-events.ts changes them.
+ * These are the states of a stored file during `echo new > f`, and then `rm f` while a program has
+ * it open:
+ *
+ *   After            content                   writeback   unfinished   location
+ *   loading f        object                    persisted
+ *   the open         cached, with old object   unqueued    overwrite
+ *   the last close   the same                  queued
+ *   the upload       object                    persisted
+ *   rm f             object                    persisted                removing
+ *   the delete       object                    persisted                unlinked
  */
 import { fieldSince } from "../../../lib/codec/additions.ts";
 import {

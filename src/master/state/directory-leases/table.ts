@@ -1,6 +1,5 @@
 /**
- * Stores directory leases in the metastore; see docs/internals/leases.md. Every row can be read by
- * key, without a scan.
+ * Stores directory leases in the metastore. Every row can be read by key, without a scan.
  *
  * Invariants
  * 1. An exclusive lease is the only lease on its directory.

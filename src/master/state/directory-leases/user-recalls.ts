@@ -3,6 +3,9 @@
  * does this if the tree has too many such leases for one log entry. It then waits for one timeout,
  * and not for the release of each lease.
  *
+ * Downgrades and the leases of trusted mounts are still recalled in rounds. Recalling all trusted
+ * mounts instead would let any user empty their caches.
+ *
  * Invariants
  * 1. No client trusts a lease that is older than its user's `endedAt`. The row of such a lease stays
  *    until it is released or recalled like any other.

@@ -2,6 +2,9 @@
  * A wide lease on a directory also covers its subdirectories, as if each had a shared lease. A reader
  * of a few files in each of many directories then needs one grant.
  *
+ * It reaches only one level down. A change then checks one more row, and writers elsewhere in the
+ * bucket never meet it. It leaves out mount points, and the subdirectories that writers use.
+ *
  * Invariant: while a session has a wide lease, no other session's request ends the coverage of a
  * subdirectory without recalling that lease.
  */

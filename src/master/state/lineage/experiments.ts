@@ -1,6 +1,10 @@
 /**
  * Groups a job's history into the runs that users see. A version that only copied an earlier result
  * is no experiment of its own, so it is shown as part of the run that computed the result.
+ *
+ * A commit also records the runs that produced its inputs, if they have the same owner. Such a link
+ * names a job and an original, so it outlasts archival. Links are not reference counted: a run
+ * whose upstream run was dropped reports the gap.
  */
 import type { LineageId } from "../../../lib/ids.ts";
 import type { RunInfo, RunLink, VersionHistory } from "../../../rpc/protocol/lineage/history.ts";

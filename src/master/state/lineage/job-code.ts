@@ -1,6 +1,9 @@
 /**
  * Stores the content of jobs' code files, once per owner and hash.
  *
+ * The code travels in the command that records the job, so an interrupted client leaves no orphaned
+ * upload. The price is a size limit below that of a log entry.
+ *
  * Invariants
  * 1. A file's content (`code/` row) and reference count (`coderef/` row) exist exactly while some
  *    lineage lists its hash. The count is the number of such lineages.

@@ -1,4 +1,10 @@
-/** Finds the object stores behind a mount or a file. */
+/**
+ * Finds the object stores behind a mount or a file.
+ *
+ * A version of a file keeps the ETag with which the S3 API first showed it (`firstEtag`). Computing
+ * the bucket's ETag in advance would hash every write, and is impossible with KMS, Azure and Google
+ * Cloud Storage.
+ */
 import { unpinFingerprint } from "../../../lib/pinned-fingerprints.ts";
 import { capabilitiesOf, type PropertyLimits } from "../../../lib/ufs-capabilities.ts";
 import type { PointReader } from "../../metastore/types.ts";

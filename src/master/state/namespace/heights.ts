@@ -3,6 +3,8 @@
  * bytes. Its height is an upper bound on the longest directory path below it, which lets a rename
  * check a whole subtree without walking it.
  *
+ * Storing depths instead would make a rename rewrite every descendant.
+ *
  * Invariants
  * 1. A directory's height is at least each subdirectory's height plus the depth of its name. It
  *    decreases only when the last subdirectory is removed, or through `lowerHeight`.

@@ -3,6 +3,8 @@
  * and the result exceeds the limit, so a tree over quota can still shrink or be rearranged.
  * Unlinking is never rejected, even though removing one hard link can move the file's usage to
  * another link's directory and exceed the quota there.
+ *
+ * Metadata that is loaded from a UFS is counted, but never rejected.
  */
 import { type Quota, type Usage, wholeUsage } from "../../../rpc/protocol/namespace.ts";
 import { type Context, refuse } from "../context/context.ts";

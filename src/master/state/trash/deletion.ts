@@ -1,6 +1,10 @@
 /**
  * Diverts deletions to the trash where a path policy asks for it. Each name is an item of its own,
  * also in a recursive removal, so the trash looks the same whichever interface has deleted a tree.
+ *
+ * Clients group the items (client/trash/entries.ts). The state machine could not: a mount does not
+ * know that an unlink belongs to `rm -r`, and moving files together afterwards would copy them
+ * again.
  */
 import type { TreeOpId } from "../../../lib/ids.ts";
 import { type Actor, uidOf } from "../../../rpc/protocol/namespace.ts";

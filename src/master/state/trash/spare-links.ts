@@ -3,6 +3,9 @@
  * spare hard link in the `kept` directory, which clients do not see. Every way of removing a name
  * preserves the other links, so none of them has to know about the trash.
  *
+ * Retaining the file only when its last name goes would be too late. A conditional write or another
+ * program may have replaced the object by then.
+ *
  * Invariant: a spare link is the last of several links. Once it is the only one, the file is retained.
  */
 import type { InodeId } from "../../../lib/ids.ts";

@@ -3,6 +3,9 @@
  * (mounts/default-rights.ts). A tree operation visits the known entries in bounded steps. Each change
  * recalls leases and reaches clients' caches like a chown, but nothing is sent to the UFS.
  *
+ * Permission checks do not look the defaults up instead, because every cache, lease and reader of
+ * an inode would then have to know about them.
+ *
  * Invariants
  * 1. An inode ends with the rights that it would get if the UFS were mounted again.
  * 2. A directory is changed before its subdirectories, which may inherit from it.

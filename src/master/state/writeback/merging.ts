@@ -6,6 +6,18 @@
  * a mergeable upload. The chmod is stored in that upload. The rename *withdraws* it, and queues one for
  * `f` instead. The bucket gets one PUT, and never sees `.f.tmp`.
  *
+ * In a bucket, `mv a b` becomes the following. A file is *new* while its first upload is mergeable.
+ *
+ *   a                         b                The queue gets
+ *   a created file's draft    stored or new    nothing yet; the draft becomes an overwrite of b
+ *   new                       missing or new   one upload that creates b
+ *   new                       stored           one upload that overwrites b
+ *   not in the UFS            not in the UFS   nothing
+ *   not in the UFS            stored           a delete of b
+ *   stored, or a directory    anything         a rename
+ *
+ * Hard links and exchanges have rules of their own (hard-links.ts, ../namespace/exchange.ts).
+ *
  * Invariants
  * 1. No worker has received a `mergeable` operation. The leader first commits `ufsAttempt`, which
  *    seals it, and then sends the task only if the operation is still queued and unchanged.

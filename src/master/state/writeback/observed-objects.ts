@@ -2,6 +2,9 @@
  * Lets a replacement or deletion apply to the object that its client found in the UFS. One that was
  * written outside Weir while its name had unpersisted changes cannot be loaded, so the command
  * itself names it.
+ *
+ * Waiting for the name's queued delete would be slower, because deletes are delayed for open
+ * readers.
  */
 import { isDeniedBySticky, permission } from "../../../rpc/inode-rules/access.ts";
 import type { Observation } from "../../../rpc/protocol/conflicts.ts";

@@ -7,6 +7,8 @@
  * A place (`formerId`) only decides which operation gets the next slot, and which commit markers wait
  * for it. Operations on overlapping paths still run in id order, so a newer version never passes a
  * rename or a change of rights. It takes them along instead (master/writeback/mount-queue.ts).
+ *
+ * Letting the old upload take the new bytes would work neither for a new inode nor across a chmod.
  */
 import { crc32 } from "../../../lib/codec/crc32.ts";
 import type { MountId, WritebackOpId } from "../../../lib/ids.ts";

@@ -6,6 +6,9 @@
  * and only a difference from those is an outside change. A file's base rights are part of its base
  * version (writeback/base-versions.ts). Those of any other inode are in `Inode.baseRights`.
  *
+ * Guessed rights (`hasGuessedRights`) are those of an object that the credentials can list but not
+ * read. Each sync of its directory asks for the real ones again.
+ *
  * Invariants
  * 1. An inode that comes to expose existing UFS content or children takes their rights first.
  * 2. A change of rights reaches only the inode's own UFS entry, and only while that entry has the

@@ -2,6 +2,9 @@
  * The snapshot transfer protocol. The sender sends a header, and the receiver responds with the
  * chunk to resume from. The sender then sends one frame per chunk and an empty frame. The receiver
  * sends keep-alives while installing, and finally `done` or `wantsRows`.
+ *
+ * Database files are much cheaper to send than rows. A request for rows also makes the leader
+ * verify its own data.
  */
 import {
   appended,

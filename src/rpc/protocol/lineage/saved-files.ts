@@ -2,6 +2,9 @@
  * The files that an attempt saves outside the namespace: its checkpoint directory, and the files
  * that it leaves when it fails. Each set is an index and one object per file, beside the attempt's
  * log in the root mount's UFS.
+ *
+ * Files in the namespace would cost log entries for every save, and would need a hidden owner,
+ * quota and lifetime.
  */
 import { fieldSince } from "../../../lib/codec/additions.ts";
 import {

@@ -1,6 +1,10 @@
 /**
- * The change feed: a client subscribes to one master, and tells it which topics to report on. See
- * docs/internals/metadata.md.
+ * The change feed: a client subscribes to one master, and tells it which topics to report on.
+ *
+ * A client adds a topic after the read that needs it, with that read's log index. The master
+ * replays the later changes from its ring. The same replay continues a feed at another master. If
+ * the ring no longer has them, the client drops its caches. An entry whose topic is refused is
+ * cached only briefly, and such an open file is polled.
  */
 import type { InodeId, Position, SessionId } from "../../../lib/ids.ts";
 import {

@@ -2,6 +2,10 @@
  * Replaces the entries at an output's path that the job did not produce. An entry's *heir* is the
  * new entry of the same kind at its path.
  *
+ * An heir never reads from the object that it inherits, or a forged digest would reveal that
+ * object's content. An adopted file is replaced by its identical copy, which keeps outputs newer
+ * than inputs.
+ *
  * Invariants
  * 1. The UFS object of an entry with an heir is never deleted, because the heir's content may be
  *    lost before it is uploaded. That upload overwrites the object.

@@ -1,6 +1,10 @@
 /**
  * Moves a hidden output to its path in bounded time, replacing the job's previous output.
  *
+ * In a bucket, renaming the old directory costs a copy per object. Deleting it in place would avoid
+ * that, but every upload, rename and listing of the new tree would have to wait. An object that
+ * another program adds just before the rename survives under the hidden name.
+ *
  * Invariants
  * 1. Only unmodified outputs of the same job are replaced, and the entries that the job adopts or
  *    was told to replace (existing-entries.ts). Before a directory is replaced, the leader checks

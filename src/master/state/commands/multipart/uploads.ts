@@ -3,6 +3,9 @@
  * part. Their data is replicated and spilled like other dirty data, but has no path and is not
  * written back until the upload completes. See also parts.ts and join.ts.
  *
+ * Parts are not kept in a hidden directory, because every listing, rmdir and tree operation would
+ * have to know about it. Readers, block tokens and workers know nothing of parts.
+ *
  * Invariants
  * 1. Each part row adds 1 to the `holds` count of the part's inode, which keeps the inode from
  *    being reclaimed. An open upload does the same for its file.

@@ -4,6 +4,10 @@
  * last entry with `prune`. Concurrent uploads and deletions therefore need no coordination.
  * A prefix that is found in an object store without a directory marker is implicit too.
  *
+ * Separate mkdir and rmdir calls would race with other gateways, and leave directories behind after
+ * a crash. Write-back creates no directory marker for an implicit directory, and pruning leaves one
+ * that Weir has not seen.
+ *
  * Invariant: pruning discards no settings. A directory stops being implicit when its owner, mode or
  * an extended attribute is set, and is kept while it has a policy or belongs to a job.
  */

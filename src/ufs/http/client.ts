@@ -2,13 +2,10 @@
  * HTTP client for web server, WebHDFS and Google Cloud Storage mounts. It uses undici, and retries
  * failed requests with the same policy as the S3 client. Large transfers go through `BulkClient`.
  */
-import { type IncomingHttpHeaders, type IncomingMessage, request as plainRequest } from "node:http";
-import { request as secureRequest } from "node:https";
+import type { IncomingHttpHeaders } from "node:http";
 import { Readable } from "node:stream";
-import { finished } from "node:stream/promises";
 import type { Dispatcher } from "undici";
 import { WeirError } from "../../lib/errors.ts";
-import { agentFor } from "../../lib/proxy/agents.ts";
 import { createDispatcher } from "../../lib/proxy/dispatcher.ts";
 import { connectionError, isTransient } from "../errors.ts";
 import { isRetryableStatus } from "../../lib/ufs-failures.ts";
@@ -57,7 +54,6 @@ export class HttpClient {
   readonly #agent: Dispatcher;
   readonly #bulk: BulkClient;
   readonly #credentials: Credentials | undefined;
-  readonly #ca: string[] | undefined;
   readonly #retries = new Retries();
 
   private constructor(
@@ -66,7 +62,6 @@ export class HttpClient {
     ca: string[] | undefined,
     maxSockets: number,
   ) {
-    this.#ca = ca;
     this.#bulk = new BulkClient({ ca, maxSockets, connectTimeoutMs: idleTimeoutMs, idleTimeoutMs });
     this.#agent = agent;
     this.#credentials = credentials;
@@ -142,37 +137,22 @@ export class HttpClient {
   }
 
   /**
-   * Sends a PUT once, on its own connection and without credentials. It uses Node's client, because
-   * undici rejects the `100 Continue` that HDFS datanodes send unasked.
+   * Sends a PUT once, without credentials, and is done with each chunk before it asks for the next.
+   * It never uses undici, which rejects the `100 Continue` that HDFS datanodes send unasked.
    * @throws WeirError if the connection or the source fails
    */
   async upload(
-    { url, headers, signal }: Omit<HttpRequest, "method">,
+    { url, headers = {}, signal }: Omit<HttpRequest, "method">,
     source: AsyncIterable<Uint8Array>,
     operation: string,
   ): Promise<HttpResponse> {
     this.onRequest?.();
-    const send = url.protocol === "https:" ? secureRequest : plainRequest;
-    const request = send(url, { method: "PUT", headers, signal, agent: agentFor(url, this.#ca) });
-    const expire = () =>
-      request.destroy(new WeirError("Unavailable", `${operation}: the server did not respond`));
-    request.on("finish", () => request.setTimeout(idleTimeoutMs, expire));
-    const content = Readable.from(source, { objectMode: false });
+    const request = { method: "PUT", origin: url.origin, path: url.pathname + url.search, headers };
     try {
-      const body = await new Promise<IncomingMessage>((resolve, reject) => {
-        request.on("response", resolve).on("error", reject);
-        content.on("error", reject).pipe(request);
-      });
-      const status = body.statusCode!;
-      // Wait for the source stream to end even after a successful response. It can still fail after
-      // the last expected byte, for example because it has more data than declared.
-      if (status < 300) await finished(content.unpipe().resume());
-      return { status, headers: body.headers, body };
+      const { statusCode: status, ...response } = await this.#bulk.stream(request, source, signal);
+      return { status, ...response };
     } catch (thrown) {
-      request.destroy();
       throw connectionError(thrown, operation, signal);
-    } finally {
-      content.destroy();
     }
   }
 

@@ -17,6 +17,8 @@ import { acquireMover, type Mover } from "./movers.ts";
  */
 export const maxSockets = 1024;
 
+type BulkResponse = ResponseHead & { body: BulkBody };
+
 let lastId = 0;
 
 export class BulkClient {
@@ -34,15 +36,46 @@ export class BulkClient {
    * Sends a request once. The caller must read or destroy the response's body.
    * @throws Error with a system code if the connection fails; `AbortError` if `signal` aborts
    */
-  async send(
-    request: BulkRequest,
-    signal: AbortSignal | undefined,
-  ): Promise<ResponseHead & { body: BulkBody }> {
+  async send(request: BulkRequest, signal: AbortSignal | undefined): Promise<BulkResponse> {
     if (signal?.aborted === true) throw abortError();
     const mover = this.#acquire();
     // A server may answer before it has read the request, and the caller then reuses the memory.
     const sent = request.body?.map(retain);
-    const body = new BulkBody(mover, signal, () => sent?.forEach(recycle));
+    return await this.#start(
+      mover,
+      request,
+      new BulkBody(mover, signal, () => sent?.forEach(recycle)),
+    );
+  }
+
+  /**
+   * Like `send`, for content that does not fit in memory. The source may reuse a chunk once it is asked
+   * for the next one.
+   * @throws the errors of `source` too
+   */
+  async stream(
+    request: Omit<BulkRequest, "body">,
+    source: AsyncIterable<Uint8Array>,
+    signal: AbortSignal | undefined,
+  ): Promise<BulkResponse> {
+    if (signal?.aborted === true) throw abortError();
+    const mover = this.#acquire();
+    const body = new BulkBody(mover, signal);
+    const responding = this.#start(mover, { ...request, isStreamed: true }, body);
+    const feeding = feed(mover, body, source);
+    try {
+      const response = await Promise.race([responding, feeding.then(() => responding)]);
+      // Wait for the source to end even after a successful response. It can still fail after the last
+      // expected byte, for example because it has more data than declared.
+      if (response.statusCode < 300) await feeding;
+      return response;
+    } catch (error) {
+      body.destroy();
+      throw error;
+    }
+  }
+
+  async #start(mover: Mover, request: BulkRequest, body: BulkBody): Promise<BulkResponse> {
     const head = await new Promise<ResponseHead | Failure>((resolve) => {
       // A request that still waits for a connection does not notice its end.
       body.once("error", (error) => resolve(failureOf(error)));
@@ -78,4 +111,16 @@ export class BulkClient {
     mover.notify("openPool", this.#id, this.#settings);
     return mover;
   }
+}
+
+/** Once the request has ended, its response or failure tells why. */
+async function feed(mover: Mover, body: BulkBody, source: AsyncIterable<Uint8Array>) {
+  const send = (piece?: Uint8Array) => mover.call("sendPiece", body.id, piece).catch(() => false);
+  for await (const chunk of source) {
+    // A message would copy all of the buffer behind any other view.
+    const isShared = chunk.buffer instanceof SharedArrayBuffer;
+    const piece = isShared ? retain(chunk) : new Uint8Array(chunk);
+    if (!(await send(piece).finally(() => isShared && recycle(piece)))) return;
+  }
+  await send();
 }

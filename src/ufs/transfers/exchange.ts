@@ -24,6 +24,8 @@ export interface BulkRequest {
   readonly headers: Readonly<Record<string, string>>;
   /** The pieces of the content, of which the large ones are in shared memory. The headers state its length. */
   readonly body?: readonly Uint8Array[] | undefined;
+  /** The content follows through `Exchange.send`. */
+  readonly isStreamed?: true;
 }
 
 export interface ResponseHead {
@@ -41,8 +43,12 @@ export class Exchange {
   readonly #settings: PoolSettings;
   #response: IncomingMessage | undefined;
   #intake: Intake | undefined;
+  /** Whether a streamed request is waiting for its next piece, as opposed to the server. */
+  #isStarved: boolean;
+  #onSent: ((isSent: boolean) => void) | undefined;
 
-  constructor({ origin, body = [], ...rest }: BulkRequest, agent: Agent, settings: PoolSettings) {
+  constructor(bulk: BulkRequest, agent: Agent, settings: PoolSettings) {
+    const { origin, body = [], isStreamed = false, ...rest } = bulk;
     const { protocol, hostname, port } = urlToHttpOptions(new URL(origin));
     const send = protocol === "https:" ? secureRequest : plainRequest;
     const request = send({ hostname, port, agent, ...rest });
@@ -63,8 +69,28 @@ export class Exchange {
         resolve({ statusCode: response.statusCode!, headers });
       });
     });
-    if (body.length === 0) request.end();
+    this.#isStarved = isStreamed;
+    if (isStreamed) request.once("close", () => this.#onSent?.(false));
+    else if (body.length === 0) request.end();
     else Readable.from(slicesOf(body, sliceBytes)).pipe(request);
+  }
+
+  /**
+   * Sends a piece of streamed content, or without one ends the content. Resolves when the piece is no
+   * longer used, to false if the request has been closed.
+   */
+  send(piece: Uint8Array | undefined): Promise<boolean> {
+    return new Promise((resolve) => {
+      if (this.#request.destroyed) return resolve(false);
+      [this.#isStarved, this.#onSent] = [false, resolve];
+      if (piece === undefined) this.#request.end(() => resolve(true));
+      else {
+        this.#request.write(piece, (error) => {
+          this.#isStarved = true;
+          resolve(!error);
+        });
+      }
+    });
   }
 
   /** See `Intake.receive`. */
@@ -86,6 +112,8 @@ export class Exchange {
     const onTimeout = () => {
       // A slow reader has paused the response. Its next call starts the timeout again.
       if (this.#intake?.isAwaited === false) return;
+      // A slow source is not the server's fault. The next write starts the timeout again.
+      if (this.#isStarved && !socket.connecting && this.#intake === undefined) return;
       const message = socket.connecting
         ? `the connection was not established within ${durationText(connectTimeoutMs)}`
         : `the server was silent for ${durationText(idleTimeoutMs)}`;

@@ -41,6 +41,9 @@ export function transferFunctions(streams = new Map<number, Incoming>()) {
       streams.set(id, exchange);
       return exchange.head;
     },
+    /** See `Exchange.send`. */
+    sendPiece: async (id: number, piece?: Uint8Array) =>
+      (await (streams.get(id) as Exchange | undefined)?.send(piece)) === true,
     /** See `Intake.receive`. The last call closes the stream. */
     receive: async (id: number, target: Uint8Array) => {
       const received = await streams.get(id)!.receive(target);

@@ -126,6 +126,12 @@ export class WebHdfs {
     }
   }
 
+  async requireStatus(path: string, operation: string): Promise<FileStatus> {
+    const status = await this.status(path, operation);
+    if (status !== undefined) return status;
+    throw new WeirError("NotFound", `${operation}: there is no such file or directory`);
+  }
+
   /** Returns a page of entries after `after` in signed byte order. */
   async list(path: string, after: string, operation: string, signal?: AbortSignal): Promise<Batch> {
     // Hadoop 3.5 ignores the documented spelling, startAfter.

@@ -50,7 +50,6 @@ import {
   splitPath,
   latin1Of,
 } from "../paths.ts";
-import { ownerOnly, plainModeOf } from "../permissions.ts";
 import type {
   Conditional,
   FileDeleteResult,
@@ -72,6 +71,7 @@ import { type FileStatus, WebHdfs } from "./client.ts";
 import { entriesAfter } from "./listing.ts";
 import { nameOf, partOf } from "./names.ts";
 import { sweepDirectory } from "./sweep.ts";
+import { fingerprintOf, fingerprintIfAny, HdfsAttributes } from "./attributes.ts";
 
 const writePrefix = `${temporaryPrefix}write-`;
 
@@ -111,7 +111,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
   readonly #hdfs: WebHdfs;
   /** The mount's absolute HDFS path without a trailing slash; "" for the HDFS root. */
   readonly #root: string;
-  readonly #users: HostUsers;
+  readonly #attributes: HdfsAttributes;
   readonly #maxHoleBytes: number;
   #ownUser: string | undefined;
 
@@ -125,7 +125,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     this.uri = options.uri;
     this.#root = options.root;
     this.#hdfs = options.hdfs;
-    this.#users = options.users;
+    this.#attributes = new HdfsAttributes(options.hdfs, options.users);
     this.#maxHoleBytes = options.maxHoleBytes;
   }
 
@@ -150,7 +150,10 @@ class WebHdfsFileSystem implements UnderFileSystem {
     };
     const found = await entriesAfter(listBatch, after, limit + 1);
     const page = found.slice(0, limit);
-    const entries = page.map((each) => ({ name: nameOf(each.pathSuffix), ...this.#statOf(each) }));
+    const entries = page.map((each) => ({
+      name: nameOf(each.pathSuffix),
+      ...this.#attributes.statOf(each),
+    }));
     if (found.length <= limit) return { entries, last: true };
     return { entries, last: false, after: latin1Of(page.at(-1)!.pathSuffix) };
   }
@@ -158,7 +161,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
   async stat(path: string): Promise<UfsStat | undefined> {
     const operation = cannot(this, "stat", path);
     const status = await this.#hdfs.status(this.#hdfsPathOf(path, operation), operation);
-    return status && this.#statOf(status);
+    return status && this.#attributes.statOf(status);
   }
 
   async intendedOwnerOf(path: string, fingerprint: string): Promise<number | undefined> {
@@ -221,7 +224,9 @@ class WebHdfsFileSystem implements UnderFileSystem {
     try {
       await this.#hdfs.create(hidden, counted(source, options, operation), size, operation, signal);
       const attributes = { ...options.attributes, mode: options.attributes?.mode ?? 0o644 };
-      const written = await this.#change(hidden, attributes, operation, { isNewFile: true });
+      const written = await this.#attributes.change(hidden, attributes, operation, {
+        isNewFile: true,
+      });
       if (written.length !== size) {
         const reason = `the server stored ${written.length} of ${size} bytes`;
         throw new WeirError("ProtocolError", `${operation}: ${reason}`);
@@ -351,7 +356,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     }
     requirePermit(control, operation);
     await this.#hdfs.makeDirectory(place, operation, { isPrivate: attributes?.mode !== undefined });
-    if (attributes !== undefined) await this.#change(place, attributes, operation);
+    if (attributes !== undefined) await this.#attributes.change(place, attributes, operation);
   }
 
   async symlink(path: string, _target: string, control: OperationControl = {}): Promise<void> {
@@ -374,7 +379,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
       requireExpected(control.expected, fingerprintIfAny(present), operation);
     }
     requirePermit(control, operation);
-    return fingerprintIfAny(await this.#change(place, attributes, operation));
+    return fingerprintIfAny(await this.#attributes.change(place, attributes, operation));
   }
 
   async checkWritable(): Promise<void> {
@@ -387,65 +392,6 @@ class WebHdfsFileSystem implements UnderFileSystem {
   close(): Promise<void> {
     this.#hdfs.close();
     return Promise.resolve();
-  }
-
-  /** Sets the owner, the mtime and then the mode (chown may clear bits). Returns the new status. */
-  async #change(
-    place: string,
-    attributes: UfsAttributes,
-    operation: string,
-    { isNewFile = false } = {},
-  ): Promise<FileStatus> {
-    const status = await this.#requireStatus(place, operation);
-    const { uid, gid, acls, mtime } = attributes;
-    let mode = plainModeOf(attributes);
-    // Weir does not replace HDFS ACLs, such as inherited ones. An empty mask disables them.
-    if (mode !== undefined && acls !== undefined && status.aclBit === true)
-      ({ mode } = ownerOnly(mode));
-    const owner =
-      uid === undefined || uid === this.#users.uidOf(status.owner)
-        ? undefined
-        : this.#users.userOf(uid);
-    const group =
-      gid === undefined || gid === this.#users.gidOf(status.group)
-        ? undefined
-        : this.#users.groupOf(gid);
-    if (owner !== undefined || group !== undefined) {
-      const change = this.#hdfs.change(place, { op: "SETOWNER", owner, group }, operation);
-      // Ignore a refusal. Only the HDFS superuser can change owners, and that must not fail a
-      // write.
-      const isSet = await change.then(() => true, ignoreRefusal);
-      if (isSet !== true && owner !== undefined && isNewFile) {
-        await this.#hdfs
-          .setXattr(place, intendedOwnerName, String(uid), operation)
-          .catch(() => undefined);
-      }
-    }
-    const setMode = (bits: number) =>
-      this.#hdfs.change(
-        place,
-        { op: "SETPERMISSION", permission: (bits & 0o1777).toString(8) },
-        operation,
-      );
-    const oldMode = Number.parseInt(status.permission, 8);
-    // Even the owner needs write permission to set the mtime.
-    const needsWriteBit = mtime !== undefined && (oldMode & 0o200) === 0;
-    if (needsWriteBit) await setMode(oldMode | 0o200);
-    try {
-      if (mtime !== undefined) {
-        const modificationtime = mtime.sec * 1000 + Math.floor(mtime.nsec / 1_000_000);
-        await this.#hdfs.change(place, { op: "SETTIMES", modificationtime }, operation);
-      }
-    } finally {
-      if (mode !== undefined || needsWriteBit) await setMode(mode ?? oldMode);
-    }
-    return this.#requireStatus(place, operation);
-  }
-
-  async #requireStatus(place: string, operation: string): Promise<FileStatus> {
-    const status = await this.#hdfs.status(place, operation);
-    if (status !== undefined) return status;
-    throw new WeirError("NotFound", `${operation}: there is no such file or directory`);
   }
 
   /**
@@ -504,7 +450,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
   async #makePrivate(name: string, operation: string): Promise<boolean> {
     const place = `${this.#root}/${name}`;
     await this.#hdfs.makeDirectory(place, operation, { isPrivate: true });
-    const { owner, permission } = await this.#requireStatus(place, operation);
+    const { owner, permission } = await this.#hdfs.requireStatus(place, operation);
     if ((Number.parseInt(permission, 8) & 0o77) !== 0) return false;
     this.#ownUser ??= await this.#newOwnerIn(place, operation).catch(
       undefinedOn("PermissionDenied"),
@@ -516,7 +462,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
   async #newOwnerIn(directory: string, operation: string): Promise<string> {
     const probe = `${directory}/${writePrefix}${randomUUID()}`;
     await this.#hdfs.makeDirectory(probe, operation);
-    const { owner } = await this.#requireStatus(probe, operation);
+    const { owner } = await this.#hdfs.requireStatus(probe, operation);
     await this.#hdfs.remove(probe, operation);
     return owner;
   }
@@ -548,23 +494,6 @@ class WebHdfsFileSystem implements UnderFileSystem {
     await this.#hdfs.remove(place, operation).catch(undefinedOn("NotEmpty"));
   }
 
-  #statOf(status: FileStatus): UfsStat {
-    const { type, length, permission, owner, group, modificationTime } = status;
-    const mode = Number.parseInt(permission, 8);
-    const sec = Math.floor(modificationTime / 1000);
-    return {
-      kind: type === "FILE" ? "file" : type === "DIRECTORY" ? "directory" : "symlink",
-      size: length,
-      ...(status.aclBit === true ? ownerOnly(mode) : { mode }),
-      uid: this.#users.uidOf(owner),
-      gid: this.#users.gidOf(group),
-      mtime: { sec, nsec: (modificationTime - sec * 1000) * 1_000_000 },
-      fingerprint: fingerprintOf(status),
-      target: type === "SYMLINK" ? "" : undefined,
-      ...(type === "DIRECTORY" && { directoryId: status.fileId?.toString() }),
-    };
-  }
-
   #hdfsPathOf(path: string, operation: string): string {
     return [this.#root, ...internalComponentsOf(path, operation).map(partOf)].join("/");
   }
@@ -575,15 +504,6 @@ class WebHdfsFileSystem implements UnderFileSystem {
     componentsOf(path, operation);
     return this.#hdfsPathOf(path, operation);
   }
-}
-
-function fingerprintOf({ type, fileId, modificationTime, length }: FileStatus): string {
-  if (type === "DIRECTORY") return "directory";
-  return `${fileId ?? ""}.${modificationTime}.${length}`;
-}
-
-function fingerprintIfAny(status: FileStatus | undefined): string | undefined {
-  return status && fingerprintOf(status);
 }
 
 function parentOf(place: string): string {
@@ -607,8 +527,7 @@ async function* counted(
     refuseIfAborted(signal, operation);
     given += chunk.length;
     if (given > size) assertLength(given, size, operation);
-    // The request reads ahead, and the source may reuse shared memory.
-    yield chunk.buffer instanceof SharedArrayBuffer ? Buffer.from(chunk) : chunk;
+    yield chunk;
   }
   assertLength(given, size, operation);
 }

@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { createHash, randomBytes } from "node:crypto";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { once } from "node:events";
 import { readFile } from "node:fs/promises";
-import { createServer } from "node:http";
+import { createServer, type RequestListener } from "node:http";
 import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import { buffer } from "node:stream/consumers";
@@ -16,6 +17,9 @@ import { type LayoutSourceOptions, readWholeFile } from "../../../src/worker/rea
 import { startNatsServer, type TestNatsServer } from "../../support/servers/nats-server.ts";
 import { blockFileOf, flipByte, never, write } from "../tools.ts";
 import { startThreadedWorker, type ThreadedWorker } from "./threaded-worker.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
+import { HttpClient } from "../../../src/ufs/http/client.ts";
+import { WebHdfs } from "../../../src/ufs/webhdfs/client.ts";
 
 const bytes = randomBytes(7 * 1024 * 1024 + 1234);
 
@@ -69,6 +73,75 @@ for (const [medium, maxThreads] of [
       const { source, size, path } = await stored();
       await flipByte(path, 5_000_000);
       await assert.rejects(worker.ufs.write("damaged", source, { size }), /checksum mismatch/);
+    });
+
+    describe("to WebHDFS", () => {
+      /** Returns the number of requests that the main thread has sent to the datanode. */
+      const upload = async (
+        { source, size }: { source: AsyncIterable<Uint8Array>; size: number },
+        datanode: RequestListener,
+      ) => {
+        const server = createServer((request, response) => {
+          if (request.url !== "/data")
+            return void response.writeHead(307, { location: "/data" }).end();
+          // Datanodes send this unasked.
+          response.writeContinue();
+          datanode(request, response);
+        });
+        await once(server.listen(0, "127.0.0.1"), "listening");
+        const origin = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+        const hdfs = new WebHdfs(await HttpClient.create(undefined), origin, {});
+        let ownRequests = 0;
+        const count = () => void ownRequests++;
+        subscribe("http.client.request.created", count);
+        try {
+          await hdfs.create("/file", source, size, "Cannot write");
+          return ownRequests;
+        } finally {
+          unsubscribe("http.client.request.created", count);
+          hdfs.close();
+          server.close().closeAllConnections();
+        }
+      };
+
+      it("sends the bytes off the main thread", async () => {
+        let received: Buffer | undefined;
+        const ownRequests = await upload(await stored(70_001), (request, response) => {
+          void buffer(request).then((body) => {
+            received = body;
+            response.writeHead(201).end();
+          });
+        });
+        assert.ok(received!.equals(bytes.subarray(70_001)));
+        assert.equal(ownRequests, maxThreads > 0 ? 0 : 1);
+      });
+
+      it("fails with the source's error, also after the last byte", async () => {
+        const answered = Promise.withResolvers<void>();
+        async function* source() {
+          yield bytes.subarray(0, 10);
+          await answered.promise;
+          throw new WeirError("Conflict", "Cannot write: it has changed");
+        }
+        const datanode: RequestListener = (request, response) =>
+          request.resume().on("end", () => response.writeHead(201).end(answered.resolve));
+        await assert.rejects(upload({ source: source(), size: 10 }, datanode), {
+          code: "Conflict",
+        });
+      });
+
+      it("reports a refusal that precedes the content", async () => {
+        const refusal = { RemoteException: { exception: "DSQuotaExceededException" } };
+        const datanode: RequestListener = (_, response) =>
+          response.writeHead(403).end(JSON.stringify(refusal));
+        await assert.rejects(upload(await stored(), datanode), { code: "NoSpace" });
+      });
+
+      it("can be retried if its connection or thread ends", async () => {
+        const datanode: RequestListener = (request) =>
+          void (maxThreads > 0 ? worker.threads.pool.restart() : request.destroy());
+        await assert.rejects(upload(await stored(), datanode), { code: "Unavailable" });
+      });
     });
 
     it("signs and sends a part, also if the thread ends meanwhile", async () => {

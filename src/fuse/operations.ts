@@ -7,7 +7,6 @@
  *    `as` selects another caller.
  * 2. A handle number is valid from `open` or `create` to `release`, and is never 0.
  */
-import { constants } from "node:fs";
 import type {
   AttributeChanges,
   FileHandle,
@@ -29,9 +28,10 @@ import { permission } from "../rpc/inode-rules/access.ts";
 import type { Caller, FileStatus, Timestamp } from "../rpc/protocol/namespace.ts";
 import { deviceOf, diskBlockBytes, nodeKindOf, type BlockCapacity } from "./attributes.ts";
 import { BackupSaves } from "./backup-saves.ts";
-import { firstGivenHandle } from "./handle-numbers.ts";
 import type { PathPlace } from "../client/path-names.ts";
 import { timestampAt } from "../rpc/inode-rules/relatime.ts";
+import { flagBits, temporaryFlags, isExecution, sharesPageCache } from "./open-flags.ts";
+import { OpenHandles } from "./open-handles.ts";
 
 type NameChecks = Pick<OpenOptions, "named" | "missedMove">;
 
@@ -43,20 +43,6 @@ interface Reopening {
 
 const permissionMask = 0o7777;
 
-/** open(2) flags of Linux. */
-const flagBits = {
-  accessMode: 0o3,
-  readOnly: 0,
-  writeOnly: 1,
-  readWrite: 2,
-  /** __FMODE_EXEC. Only execve(2) sets it; open(2) cannot. */
-  executes: 0o40,
-  exclusive: 0o200,
-  truncate: 0o1000,
-  append: 0o2000,
-};
-/** The flags of mkstemp(3) and of Git's lock files. No shell redirection uses both. */
-const temporaryFlags = flagBits.exclusive | flagBits.readWrite;
 /** A name's check against the UFS serves this long, as the masters' check at an open does. */
 const checkServesMs = 1000;
 const renameFlags = { noReplace: 1, exchange: 2 };
@@ -72,17 +58,12 @@ const maxSeconds = 10 ** 15 - 1;
 /** The id -1, which tells chown(2) to keep the current value. */
 const unchangedId = 0xffff_ffff;
 
-/** The handle table of a mount, shared by all callers. */
-interface OpenHandles {
-  readonly handles: Map<number, FileHandle>;
-  /** Handles whose file could not be reopened after the mount's process restarted. */
-  readonly lost: Set<number>;
-  /** Releases that are still committing. A killed process does not wait for its own. */
-  readonly closing: Set<Promise<void>>;
+/** The state that all callers of a mount share. */
+interface Shared {
+  readonly open: OpenHandles;
   readonly saves: BackupSaves;
   /** When this mount's latest creates began that found their names free in the UFS, by `PARENT/NAME`. */
   readonly checkedAtMs: Lru<string, number>;
-  next: number;
 }
 
 /** The calls that need no translation and are allowed on a read-only mount. */
@@ -117,9 +98,10 @@ export class PosixOperations {
   readonly #mounted: FileSystem;
   readonly #readOnly: boolean;
   readonly #owner: { readonly uid: number; readonly gid: number };
+  readonly #shared: Shared;
   readonly #open: OpenHandles;
 
-  /** Pass `open` to share another instance's handle table. */
+  /** `shared` is that of another instance of the same mount. */
   constructor(
     fileSystem: FileSystem,
     options: {
@@ -128,28 +110,22 @@ export class PosixOperations {
       caller?: Caller;
       mounted?: FileSystem;
     },
-    open: OpenHandles = {
-      handles: new Map(),
-      lost: new Set(),
-      closing: new Set(),
-      saves: new BackupSaves(),
-      checkedAtMs: lru(256),
-      next: 1,
-    },
+    shared: Shared = { open: new OpenHandles(), saves: new BackupSaves(), checkedAtMs: lru(256) },
   ) {
     this.#fileSystem = fileSystem;
     this.#mounted = options.mounted ?? fileSystem;
     this.#readOnly = options.readOnly;
     const { uid, gid } = options.owner;
     this.#owner = { uid, gid };
-    this.#open = open;
+    this.#shared = shared;
+    this.#open = shared.open;
     this.caller = options.caller;
   }
 
   /** Returns the same mount's operations with another caller's credentials. */
   as(caller: Caller): PosixOperations {
     const options = { readOnly: this.#readOnly, owner: caller, caller, mounted: this.#mounted };
-    return new PosixOperations(this.#fileSystem.as(caller), options, this.#open);
+    return new PosixOperations(this.#fileSystem.as(caller), options, this.#shared);
   }
 
   get files(): DirectCalls {
@@ -186,7 +162,7 @@ export class PosixOperations {
         (write || truncate ? permission.write : 0),
     };
     try {
-      return this.#enter(await this.#fileSystem.open(inode, options));
+      return this.#open.enter(await this.#fileSystem.open(inode, options));
     } catch (error) {
       if (!isExecution(flags) || !hasCode(error, "PermissionDenied")) throw error;
     }
@@ -194,7 +170,7 @@ export class PosixOperations {
     // could keep them. So they check the caller's right to execute, and the mount reads as itself.
     const executing = { ...options, access: permission.execute };
     await (await this.#fileSystem.open(inode, executing)).close();
-    return this.#enter(await this.#mounted.open(inode, executing));
+    return this.#open.enter(await this.#mounted.open(inode, executing));
   }
 
   /**
@@ -203,7 +179,7 @@ export class PosixOperations {
    * EIO.
    */
   async reopen(handle: number, file: Reopening): Promise<boolean> {
-    if (handle < firstGivenHandle) this.#open.next = Math.max(this.#open.next, handle + 1);
+    this.#open.reserve(handle);
     try {
       await this.openAs(handle, file);
       return true;
@@ -281,8 +257,8 @@ export class PosixOperations {
   }
 
   async #created(place: PathPlace, handle: FileHandle): Promise<number> {
-    await this.#open.saves.passOn(this.#fileSystem, place);
-    return this.#enter(handle);
+    await this.#shared.saves.passOn(this.#fileSystem, place);
+    return this.#open.enter(handle);
   }
 
   /** Implements O_CREAT. Another client may have created the name since the kernel's lookup. */
@@ -295,7 +271,7 @@ export class PosixOperations {
     // SQLite creates its journal without O_TRUNC for each transaction, and removes it afterwards. One
     // check serves the transactions of the next second. A skipped check does not extend that time.
     const [key, beganMs] = [`${parent}/${name}`, systemClock.monotonicMs()];
-    const ageMs = beganMs - (this.#open.checkedAtMs.get(key) ?? -Infinity);
+    const ageMs = beganMs - (this.#shared.checkedAtMs.get(key) ?? -Infinity);
     const isChecked = !append && ageMs < checkServesMs;
     const options = {
       mode: mode & permissionMask,
@@ -311,7 +287,7 @@ export class PosixOperations {
     for (let retry: Retry | undefined; ;) {
       try {
         const handle = await this.#fileSystem.create(parent, name, options);
-        if (options.keepsContent) this.#open.checkedAtMs.set(key, beganMs);
+        if (options.keepsContent) this.#shared.checkedAtMs.set(key, beganMs);
         return await this.#created({ parent, name }, handle);
       } catch (error) {
         const mayOpen = (flags & flagBits.exclusive) === 0 && hasCode(error, "AlreadyExists");
@@ -334,17 +310,17 @@ export class PosixOperations {
 
   /** Returns the file's status as seen through a handle. */
   opened(handle: number): FileStatus {
-    return this.#handle(handle).status;
+    return this.#open.get(handle).status;
   }
 
   /** Returns the file's size as seen through a handle. */
   sizeOf(handle: number): number {
-    return this.#handle(handle).size;
+    return this.#open.get(handle).size;
   }
 
   /** Returns whether the inode is open on this mount. */
   isOpen(inode: InodeId): boolean {
-    return this.#openedBy(inode) !== undefined;
+    return this.#open.anyOf(inode) !== undefined;
   }
 
   /** Returns the status of an open, possibly unlinked file. @throws WeirError `NotFound` */
@@ -352,7 +328,7 @@ export class PosixOperations {
     try {
       return await this.#fileSystem.getStatus(inode);
     } catch (error) {
-      const open = this.#openedBy(inode);
+      const open = this.#open.anyOf(inode);
       if (open === undefined || !hasCode(error, "NotFound")) throw error;
       return { ...open.status, nlink: 0 };
     }
@@ -360,17 +336,17 @@ export class PosixOperations {
 
   /** Returns the local block file that holds the whole content, if there is one. */
   localFile(handle: number): Promise<LocalFile | undefined> {
-    return this.#handle(handle).localFile();
+    return this.#open.get(handle).localFile();
   }
 
   /** Fills `target` and returns the byte count, which is short only at the end of the file. */
   read(handle: number, target: Uint8Array, offset: number): Promise<number> {
-    return this.#handle(handle).readInto(target, offset);
+    return this.#open.get(handle).readInto(target, offset);
   }
 
   /** See `FileHandle.plan`. */
   plan(handle: number, range: ReadRange): Planned {
-    return this.#handle(handle).plan?.(range);
+    return this.#open.get(handle).plan?.(range);
   }
 
   /** Appends if `offset` is undefined. */
@@ -381,25 +357,20 @@ export class PosixOperations {
     loan?: Loan,
     mayContinue?: boolean,
   ): Promise<void> {
-    return this.#handle(handle).write(offset, data, loan, mayContinue);
+    return this.#open.get(handle).write(offset, data, loan, mayContinue);
   }
 
   /** Implements close(2). libfuse does not name the calling process, so each close counts as the last. */
   flush(handle: number, isLastClose = () => Promise.resolve(true)): Promise<void> {
-    return this.#handle(handle).flush(isLastClose);
+    return this.#open.get(handle).flush(isLastClose);
   }
 
   sync(handle: number): Promise<void> {
-    return this.#handle(handle).sync();
+    return this.#open.get(handle).sync();
   }
 
-  async release(handle: number): Promise<void> {
-    if (this.#open.lost.delete(handle)) return;
-    const open = this.#handle(handle);
-    this.#open.handles.delete(handle);
-    const closed = open.close();
-    this.#open.closing.add(closed);
-    await closed.finally(() => this.#open.closing.delete(closed));
+  release(handle: number): Promise<void> {
+    return this.#open.release(handle);
   }
 
   async truncate(
@@ -412,7 +383,7 @@ export class PosixOperations {
   }
 
   truncateOpen(handle: number, size: number): Promise<void> {
-    return this.#handle(handle).truncate(size);
+    return this.#open.get(handle).truncate(size);
   }
 
   /**
@@ -420,7 +391,7 @@ export class PosixOperations {
    * whole blocks are holes, so that programs which copy the data get aligned ranges.
    */
   async seek(handle: number, offset: number, whence: "data" | "hole"): Promise<number | undefined> {
-    const open = this.#handle(handle);
+    const open = this.#open.get(handle);
     const startOf = (at: number) => at - (at % diskBlockBytes);
     const found = await open.seek(offset, whence);
     if (found === undefined) return undefined;
@@ -441,7 +412,7 @@ export class PosixOperations {
     if ((mode & ~(keepsSize | emptiesRange)) !== 0) {
       throw new WeirError("NotSupported", `Cannot allocate: mode ${mode} is not supported`);
     }
-    const open = this.#handle(handle);
+    const open = this.#open.get(handle);
     const end = offset + length;
     if ((mode & emptiesRange) !== 0) await open.punch(offset, end);
     if ((mode & keepsSize) === 0) await open.extend(end);
@@ -453,8 +424,8 @@ export class PosixOperations {
     to: { handle: number; offset: number },
     length: number,
   ): Promise<number> {
-    const source = this.#handle(from.handle);
-    const target = this.#handle(to.handle);
+    const source = this.#open.get(from.handle);
+    const target = this.#open.get(to.handle);
     const total = Math.min(length, copyBytes);
     let done = 0;
     while (done < total) {
@@ -528,7 +499,7 @@ export class PosixOperations {
   async link(inode: InodeId, { parent, name }: PathPlace): Promise<FileStatus> {
     this.#refuseReadOnly(`create link "${name}"`);
     const status = await this.#fileSystem.link(inode, parent, name);
-    this.#open.saves.named({ parent, name });
+    this.#shared.saves.named({ parent, name });
     return status;
   }
 
@@ -551,13 +522,13 @@ export class PosixOperations {
         `Cannot rename "${source.name}": flags ${flags} are not supported`,
       );
     }
-    const inherits = await this.#open.saves.passOn(this.#fileSystem, target, source);
+    const inherits = await this.#shared.saves.passOn(this.#fileSystem, target, source);
     await this.#fileSystem.rename(source, target, {
       ...(inherits && { inherits }),
       noReplace: (flags & renameFlags.noReplace) !== 0,
       exchange: (flags & renameFlags.exchange) !== 0,
     });
-    this.#open.saves.named(target, source);
+    this.#shared.saves.named(target, source);
   }
 
   async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
@@ -605,36 +576,8 @@ export class PosixOperations {
    * Closes all remaining handles and returns the errors. A file that was in the middle of being
    * overwritten does not get the partial new content.
    */
-  async releaseAll(): Promise<unknown[]> {
-    const handles = [...this.#open.handles.values()];
-    this.#open.handles.clear();
-    const settled = await Promise.allSettled([
-      ...this.#open.closing,
-      ...handles.map((handle) => handle.abandon()),
-    ]);
-    return settled.flatMap((each) => (each.status === "rejected" ? [each.reason as unknown] : []));
-  }
-
-  #enter(handle: FileHandle): number {
-    const number = this.#open.next;
-    this.#open.next = number === 0x7fff_ffff ? 1 : number + 1;
-    this.#open.handles.set(number, handle);
-    return number;
-  }
-
-  #openedBy(inode: InodeId): FileHandle | undefined {
-    return [...this.#open.handles.values()].find(({ status }) => status.inode === inode);
-  }
-
-  #handle(number: number): FileHandle {
-    const handle = this.#open.handles.get(number);
-    if (handle === undefined) {
-      throw new WeirError(
-        this.#open.lost.has(number) ? "Lost" : "InvalidArgument",
-        `Cannot use file handle ${number}: it is not open`,
-      );
-    }
-    return handle;
+  releaseAll(): Promise<unknown[]> {
+    return this.#open.releaseAll();
   }
 
   #refuseReadOnly(operation: string): void {
@@ -647,13 +590,4 @@ export class PosixOperations {
 function clamped(time: Timestamp | undefined): Timestamp | undefined {
   if (time === undefined || Math.abs(time.sec) <= maxSeconds) return time;
   return { sec: Math.sign(time.sec) * maxSeconds, nsec: 0 };
-}
-
-function isExecution(flags: number): boolean {
-  return (flags & flagBits.executes) !== 0;
-}
-
-/** Writers and O_DIRECT readers may bypass the page cache. */
-function sharesPageCache(flags: number): boolean {
-  return (flags & (flagBits.accessMode | constants.O_DIRECT)) === flagBits.readOnly;
 }

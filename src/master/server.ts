@@ -57,7 +57,7 @@ import { serveJobFiles } from "./handlers/lineage/job-files.ts";
 import { serveJobCode } from "./handlers/lineage/job-code.ts";
 import { serveMultipart } from "./handlers/multipart.ts";
 import { serveLineage } from "./handlers/lineage/lineage.ts";
-import { serveNamespace } from "./handlers/namespace.ts";
+import { serveNamespace } from "./handlers/namespace/lookups.ts";
 import { servePrefetch } from "./handlers/prefetch.ts";
 import { serveResolveFiles } from "./handlers/resolve-files.ts";
 import { servePaths } from "./handlers/paths.ts";

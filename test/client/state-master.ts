@@ -8,7 +8,7 @@ import type { InodeId, WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { Identities } from "../../src/master/auth/identities.ts";
 import type { MasterParts, MasterServer } from "../../src/master/handlers/context.ts";
-import { serveNamespace } from "../../src/master/handlers/namespace.ts";
+import { serveNamespace } from "../../src/master/handlers/namespace/lookups.ts";
 import { serveSessions } from "../../src/master/handlers/sessions.ts";
 import type { AppliedEntry } from "../../src/master/state/machine.ts";
 import { inodeOf, statusOf } from "../../src/master/state/core/queries.ts";

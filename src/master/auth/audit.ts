@@ -12,7 +12,7 @@ import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import { type Actor, type FileStatus, uidOf } from "../../rpc/protocol/namespace.ts";
-import type { CallOutcome } from "../../rpc/tcp/server.ts";
+import type { CallOutcome } from "../../rpc/tcp/calls.ts";
 import { type AuditCategory, type AuditLog, isDenial } from "../../security/audit-log.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { pathOf } from "../state/core/queries.ts";

@@ -19,7 +19,7 @@ import { type Clock, systemClock } from "../../lib/clock.ts";
 import { FairQueue, type Leave, quantum } from "../../lib/fair-queue.ts";
 import type { Request } from "../../rpc/protocol/commands.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { CallScheduler } from "../../rpc/tcp/server.ts";
+import type { CallScheduler } from "../../rpc/tcp/calls.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
 import { rolesOfMethod } from "./roles.ts";
 import { uidOf } from "../../rpc/protocol/namespace.ts";

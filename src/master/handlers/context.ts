@@ -23,7 +23,7 @@ import type { Proposer } from "../runtime/proposer.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import type { Method, StreamMethod } from "../../rpc/tcp/method.ts";
-import type { CallContext } from "../../rpc/tcp/server.ts";
+import type { CallContext } from "../../rpc/tcp/calls.ts";
 import { abortable } from "../runtime/signals.ts";
 import type { Inode } from "../state/core/model.ts";
 import type { TokenKeys } from "../auth/token-keys.ts";

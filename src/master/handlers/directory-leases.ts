@@ -14,7 +14,7 @@ import {
 } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
-import type { CallContext } from "../../rpc/tcp/server.ts";
+import type { CallContext } from "../../rpc/tcp/calls.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
 import { isKnownOwner } from "./access/session-owners.ts";
 import type { Inode } from "../state/core/model.ts";

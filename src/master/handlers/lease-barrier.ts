@@ -5,7 +5,7 @@
  */
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
-import type { CallContext } from "../../rpc/tcp/server.ts";
+import type { CallContext } from "../../rpc/tcp/calls.ts";
 import { abortable } from "../runtime/signals.ts";
 import { maxRecallsPerEntry, readClaims, recallsFor } from "../state/directory-leases/claims.ts";
 import { hasOtherHolders } from "../state/directory-leases/table.ts";

@@ -28,7 +28,7 @@ import {
 } from "./context.ts";
 import { listedLayouts } from "./access/block-tokens.ts";
 import { leaseBarrier } from "./lease-barrier.ts";
-import type { CallContext } from "../../rpc/tcp/server.ts";
+import type { CallContext } from "../../rpc/tcp/calls.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { cacheFlagsOf } from "../reads/layouts.ts";
 

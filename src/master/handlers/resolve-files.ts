@@ -22,7 +22,8 @@ import { isNeverSynced, type MasterParts, type MasterServer, readBarrier } from 
 import { revalidatePath } from "./fresh-paths.ts";
 import { leaseBarrier } from "./lease-barrier.ts";
 import { lookupCoverOf } from "./lookup-covers.ts";
-import { checkLength, checkTrailingSlash, missing, whenLoaded } from "./namespace.ts";
+import { checkLength, checkTrailingSlash, missing } from "./namespace/lookups.ts";
+import { whenLoaded } from "./namespace/loading.ts";
 
 type Lookup = Infer<typeof masterApi.resolveFiles.response>["lookups"][number];
 

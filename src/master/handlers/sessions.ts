@@ -15,7 +15,7 @@ import {
   withCredentials,
 } from "../../rpc/protocol/credentials.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { CallContext } from "../../rpc/tcp/server.ts";
+import type { CallContext } from "../../rpc/tcp/calls.ts";
 import {
   directoriesToLoad,
   directoriesWorthListing,

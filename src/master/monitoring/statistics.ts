@@ -14,7 +14,8 @@ import {
 } from "../../rpc/protocol/traffic.ts";
 import { reportDeadlineMs, TrafficReporter } from "../../rpc/traffic-reporter.ts";
 import type { RpcClient } from "../../rpc/tcp/client.ts";
-import type { CallOutcome, RpcServer } from "../../rpc/tcp/server.ts";
+import type { RpcServer } from "../../rpc/tcp/server.ts";
+import type { CallOutcome } from "../../rpc/tcp/calls.ts";
 import { MountTotals } from "./mount-totals.ts";
 import type { LeaderLink } from "../runtime/leader-link.ts";
 import { hasRole, type Principal } from "../../security/principal.ts";

@@ -6,47 +6,43 @@
  * 1. A worker is recorded as a holder, which must retain unpersisted data, only once its replica is
  *    complete. Until then, `isBeingCopied` keeps the leader from allowing the replica's eviction.
  * 2. Failed copies are retried with backoff.
- * 3. Every copy has a timeout, so a live worker with a hung disk cannot block other copies forever.
- * 4. A pin's data is requested only from a worker that reports space for it.
+ * 3. A pin's data is requested only from a worker that reports space for it.
  */
 import { lru } from "../../lib/collections/lru.ts";
-import { hasCode, knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { spread } from "../../rpc/failure-domains.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
-import { unwrap } from "../../rpc/protocol/command-result.ts";
-import type { Medium, UfsObject } from "../../rpc/protocol/namespace.ts";
-import type { TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { Medium } from "../../rpc/protocol/namespace.ts";
 import {
   acceptsNewReplicas,
   clusterOf,
-  blockFileOf,
   inodeOf,
   workerOf,
   workersOf,
 } from "../state/core/queries.ts";
-import type { Locations } from "../workers/locations.ts";
 import type { CachedObject, CacheLookup } from "../workers/cache-lookup.ts";
 import {
   allOf,
   type CachePlan,
   type Demand,
-  type MissingPiece,
   type Shortfall,
   type StoredObject,
 } from "./cache-plan.ts";
-import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
 import { type Part, wholeReplicas } from "./target-replicas.ts";
-import { diskNeed } from "./disk-replicas.ts";
 import type { BlockFileName } from "../state/extents/block-files.ts";
-import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { Repetition } from "../runtime/repetition.ts";
 import { waitAtMost } from "../../lib/clock.ts";
-import { durationText } from "../../lib/units.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { backoffMs } from "../../lib/retry/retry.ts";
-import { withMountTimeout } from "../rate-limits/mount-timeout.ts";
-import type { RateLimited } from "../rate-limits/ufs-rate-limits.ts";
+import {
+  type SizedBlockFile,
+  type Stripes,
+  type Destination,
+  nameOf,
+  type CopyTaskOptions,
+  CopyTasks,
+} from "./copy-tasks.ts";
 
 const maxConcurrent = 8;
 /** Loads that may wait for rate limits, which should keep them busy until the next pass. */
@@ -54,11 +50,6 @@ const maxThrottled = 256;
 const throttleCheckMs = 1000;
 /** Stop trying to repair a damaged replica after this many failures. */
 const maxRepairFailures = 3;
-/** A copy's timeout is this minimum plus its transfer time at `slowBytesPerMs`. */
-const minTimeoutMs = 120_000;
-const slowBytesPerMs = 1024;
-/** How long a worker is excluded as a target after a copy to it timed out. */
-const exclusionMs = 10 * 60_000;
 /** Maximum number of block files whose copy failures are remembered. */
 const maxFailures = 10_000;
 
@@ -78,18 +69,10 @@ export interface CopyTarget {
   readonly media: readonly Medium[];
 }
 
-export interface CopierOptions extends LeaderContext, RateLimited {
-  readonly locations: Locations;
+export interface CopierOptions extends CopyTaskOptions {
   readonly plan: () => CachePlan;
   readonly lookup: Pick<CacheLookup, "find">;
-  /** Returns the file's UFS object. */
-  readonly objectOf: (inode: InodeId) => Promise<UfsObject | undefined>;
-  readonly run: (task: NewTask, placement: Placement, signal: AbortSignal) => Promise<TaskResult>;
   readonly targets: () => readonly CopyTarget[];
-}
-
-export interface SizedBlockFile extends BlockFileName {
-  readonly size: number;
 }
 
 /** Options for a copy that the caller awaits. */
@@ -100,21 +83,9 @@ export interface ReplicaCopyOptions {
   readonly signal: AbortSignal;
 }
 
-type NewCopyTask = Extract<NewTask, { kind: "copyBlockFile" }>;
-type Stripes = Pick<MissingPiece, "stripes" | "bytes" | "holders" | "wholeOn">;
-
 interface Minimum {
   readonly min: number;
   readonly medium: Medium | undefined;
-}
-
-interface Destination {
-  readonly target: WorkerId;
-  readonly medium: Medium | undefined;
-  readonly bytesPerSecond?: number | undefined;
-  readonly isPinned?: boolean;
-  /** Cancels the copy. */
-  readonly signal?: AbortSignal;
 }
 
 interface Failure {
@@ -137,13 +108,12 @@ interface Failure {
 
 export class BlockFileCopier {
   readonly #options: CopierOptions;
+  readonly #tasks: CopyTasks;
   /** Copies in flight, by block file and worker. */
   readonly #inFlight = new Map<string, Map<WorkerId, Promise<void>>>();
   /** The number of running calls of `load`, by block file. */
   readonly #loading = new Map<string, number>();
   readonly #failures = new Map<string, Failure>();
-  /** Workers whose copy timed out, with the time at which they become eligible again. */
-  readonly #excludedUntil = new Map<WorkerId, number>();
   /** When `joinSoon` last tried each block file, so that a full worker is not asked in a loop. */
   readonly #joinedAtMs = lru<string, number>(maxFailures);
   /** Number of background copies in flight. */
@@ -153,6 +123,7 @@ export class BlockFileCopier {
 
   constructor(options: CopierOptions) {
     this.#options = options;
+    this.#tasks = new CopyTasks(options);
   }
 
   /** Returns whether the block file is being copied to the worker, which must then not evict it. */
@@ -187,20 +158,21 @@ export class BlockFileCopier {
    * reached at present, returns the reason.
    */
   async copy(inode: InodeId, part: Part, { min, medium }: Minimum): Promise<string | undefined> {
-    const { clock, leaderTerm } = this.#options;
+    const { clock, leaderTerm, reader, locations } = this.#options;
     const name = nameOf(inode, part.writeId);
     const failure = this.#failures.get(name);
     if (failure !== undefined && clock.monotonicMs() < failure.untilMs) return failure.reason;
-    if (this.#sourcesOf(inode, part).length === 0) {
+    const { writeId, size } = part;
+    if (wholeReplicas(reader, locations, { inode, writeId, size }).length === 0)
       return "no reachable worker has it";
-    }
     const coming = this.#inFlight.get(name)?.size ?? 0;
     const missing = min - part.holders.length - coming;
     const targets = this.#targetsFor(inode, part, { count: missing, medium });
     for (const target of targets) {
       while (this.#count >= maxConcurrent) await Promise.race(this.#all());
       if (leaderTerm.signal.aborted) return undefined;
-      if (this.#isExcluded(target) || this.isBeingCopied(target, inode, part.writeId)) continue;
+      if (this.#tasks.isExcluded(target) || this.isBeingCopied(target, inode, part.writeId))
+        continue;
       this.#startDirty(inode, part, { target, medium });
     }
     return targets.length < missing ? tooFewWorkers : failure?.reason;
@@ -290,12 +262,12 @@ export class BlockFileCopier {
         if (!(await this.#hasRoomUnderLimit())) return "it waits for a mount's rate limit";
       } else while (this.#count >= maxConcurrent) await Promise.race(this.#all());
       if (leaderTerm.signal.aborted) return undefined;
-      if (this.#isExcluded(target) || this.isBeingCopied(target, inode, writeId)) continue;
+      if (this.#tasks.isExcluded(target) || this.isBeingCopied(target, inode, writeId)) continue;
       const pieces = shortfall.pieces.filter((piece) => piece.targets.includes(target));
       let leftBytes = pieces.reduce((sum, { bytes }) => sum + bytes, 0);
       const work = async () => {
         for (const piece of pieces) {
-          await this.#cache(object, piece, { target, medium, isPinned: true });
+          await this.#tasks.cache(object, piece, { target, medium, isPinned: true });
           leftBytes -= piece.bytes;
         }
       };
@@ -327,7 +299,7 @@ export class BlockFileCopier {
     const { reader, plan } = this.#options;
     const responding = [...this.available()].filter((id) => !cached.unanswered.includes(id));
     const expected = workersOf(reader).filter(
-      ({ id, state, draining }) => state === "live" && !draining && !this.#isExcluded(id),
+      ({ id, state, draining }) => state === "live" && !draining && !this.#tasks.isExcluded(id),
     );
     if (responding.length < Math.min(replicas, expected.length)) return undefined;
     const available = new Set(expected.flatMap(({ id, isSuspect }) => (isSuspect ? [] : id)));
@@ -350,7 +322,7 @@ export class BlockFileCopier {
     const name = nameOf(object.inode, object.writeId);
     this.#loading.set(name, (this.#loading.get(name) ?? 0) + 1);
     try {
-      await this.#cache(object, piece, { target, medium: undefined, ...limits });
+      await this.#tasks.cache(object, piece, { target, medium: undefined, ...limits });
     } finally {
       const left = this.#loading.get(name)! - 1;
       if (left === 0) this.#loading.delete(name);
@@ -360,7 +332,9 @@ export class BlockFileCopier {
 
   /** Returns the workers that can take replicas. */
   available(): Set<WorkerId> {
-    return new Set(this.#options.targets().flatMap(({ id }) => (this.#isExcluded(id) ? [] : id)));
+    return new Set(
+      this.#options.targets().flatMap(({ id }) => (this.#tasks.isExcluded(id) ? [] : id)),
+    );
   }
 
   async #recordHolders({ inode, writeId }: StoredObject, shortfall: Shortfall) {
@@ -384,7 +358,7 @@ export class BlockFileCopier {
     { signal }: Pick<ReplicaCopyOptions, "signal">,
   ): Promise<void> {
     const join = (target: WorkerId) =>
-      this.#cache(object, "join", { target, medium: undefined, signal });
+      this.#tasks.cache(object, "join", { target, medium: undefined, signal });
     // A smaller file can be verified when it is opened.
     const holders = this.#wholeHolders(object, cached, object.size <= maxJoinedBytes);
     await Promise.allSettled(holders.map(join));
@@ -400,7 +374,7 @@ export class BlockFileCopier {
     if (this.#inFlight.has(name) || this.#count >= maxConcurrent / 2) return false;
     for (const target of holders) {
       this.#joinedAtMs.set(name, nowMs);
-      const work = () => this.#cache(object, "join", { target, medium: undefined });
+      const work = () => this.#tasks.cache(object, "join", { target, medium: undefined });
       this.#start(object, target, work, () => 0);
     }
     return true;
@@ -422,7 +396,7 @@ export class BlockFileCopier {
     const [target] = this.#targetsFor(inode, part, { count: 1, medium: undefined });
     if (target === undefined) throw noTargetError({ inode, ...part });
     const to = { target, medium: undefined, signal };
-    await this.#begin({ inode, ...part }, target, () => this.#copy(inode, part, to));
+    await this.#begin({ inode, ...part }, target, () => this.#tasks.copy(inode, part, to));
     return target;
   }
 
@@ -466,7 +440,7 @@ export class BlockFileCopier {
     remaining: readonly WorkerId[],
   ): Promise<void> {
     const to = { target, medium: undefined };
-    const work = () => this.#copy(inode, { ...part, holders: remaining }, to);
+    const work = () => this.#tasks.copy(inode, { ...part, holders: remaining }, to);
     return this.#begin({ inode, ...part }, target, work);
   }
 
@@ -481,14 +455,14 @@ export class BlockFileCopier {
     if (this.isBeingCopied(worker, inode, writeId)) return true;
     const name = nameOf(inode, writeId);
     const failure = this.#failures.get(name);
-    const holders = this.#holdersOf(blockFile);
+    const holders = this.#tasks.holdersOf(blockFile);
     // Giving up discards the damaged replica. A source that cannot be read may be damaged too, so
     // wait until it responds or is declared lost.
     const awaitsSource =
       failure?.isUnavailable === true && wholeReplicas(reader, locations, blockFile).length > 0;
     const isHopeless =
       (failure !== undefined && failure.count >= maxRepairFailures && !awaitsSource) ||
-      this.#isExcluded(worker) ||
+      this.#tasks.isExcluded(worker) ||
       !holders.includes(worker) ||
       holders.length === 1 ||
       !targets().some(({ id }) => id === worker);
@@ -503,22 +477,8 @@ export class BlockFileCopier {
     return true;
   }
 
-  /** Returns the responding workers that have all or part of a block file, complete replicas first. */
-  #holdersOf(blockFile: SizedBlockFile): WorkerId[] {
-    const { reader, locations } = this.#options;
-    const some = locations
-      .workersOf(blockFile)
-      .filter((each) => workerOf(reader, each)?.state === "live");
-    const whole = wholeReplicas(reader, locations, blockFile);
-    return [...new Set([...whole, ...some])].filter((each) => !workerOf(reader, each)!.isSuspect);
-  }
-
   #all(): Promise<void>[] {
     return [...this.#inFlight.values()].flatMap((each) => [...each.values()]);
-  }
-
-  #isExcluded(worker: WorkerId): boolean {
-    return this.#options.clock.monotonicMs() < (this.#excludedUntil.get(worker) ?? 0);
   }
 
   /**
@@ -536,7 +496,9 @@ export class BlockFileCopier {
     const { targets: failed = [] } = this.#failures.get(name) ?? {};
     const taken = [...holders, ...(this.#inFlight.get(name)?.keys() ?? [])];
     const candidates = targets()
-      .filter(({ id }) => !taken.includes(id) && !leaving.includes(id) && !this.#isExcluded(id))
+      .filter(
+        ({ id }) => !taken.includes(id) && !leaving.includes(id) && !this.#tasks.isExcluded(id),
+      )
       .sort((a, b) => b.freeBytes - a.freeBytes || a.id - b.id);
     const handicap = ({ id, media }: CopyTarget) =>
       2 * failed.filter((each) => each === id).length +
@@ -560,7 +522,7 @@ export class BlockFileCopier {
 
   #startDirty(inode: InodeId, part: Part, to: Destination): void {
     const progress = () => this.#blocksOn(to.target, inode, part);
-    this.#start({ inode, ...part }, to.target, () => this.#copy(inode, part, to), progress);
+    this.#start({ inode, ...part }, to.target, () => this.#tasks.copy(inode, part, to), progress);
   }
 
   /** Starts a copy in the background. A failure is recorded, so that retries back off. */
@@ -628,87 +590,9 @@ export class BlockFileCopier {
     this.#inFlight.set(name, others.set(target, ended));
     return running;
   }
-
-  #sourcesOf(inode: InodeId, { writeId, size }: Part): WorkerId[] {
-    const { reader, locations } = this.#options;
-    return wholeReplicas(reader, locations, { inode, writeId, size });
-  }
-
-  async #cache(object: StoredObject, piece: Stripes | "join", to: Destination): Promise<void> {
-    const { inode, writeId, size } = object;
-    const { target, medium, bytesPerSecond, isPinned } = to;
-    const ufs = await this.#options.objectOf(inode);
-    if (ufs?.writeId !== writeId) {
-      throw new WeirError("Stale", `${copying(object, target)}: the UFS content has changed`);
-    }
-    const task = { kind: "copyBlockFile", inode, writeId, size, ufs, medium } as const;
-    if (piece === "join") await this.#run({ ...task, from: [], isJoin: true }, to, size);
-    else {
-      const { stripes, holders, bytes, wholeOn } = piece;
-      const from = holders.filter((id) => id !== target);
-      const isKnown = clusterOf(this.#options.reader)!.version >= 18;
-      const isWhole = (isKnown && wholeOn.includes(target)) || undefined;
-      await this.#run({ ...task, from, stripes, bytesPerSecond, isPinned, isWhole }, to, bytes);
-    }
-  }
-
-  async #copy(inode: InodeId, part: Part, to: Destination): Promise<void> {
-    const { target: worker, medium } = to;
-    const { reader, propose, leaderTerm } = this.#options;
-    const { writeId, size } = part;
-    // Include partial replicas as sources: one may have the blocks that another has lost.
-    const from = this.#holdersOf({ inode, writeId, size }).filter((each) => each !== worker);
-    // A new block file is in the journal before it is in a block report.
-    if (from.length === 0) from.push(...part.holders);
-    // If the target is already recorded as storing this block file, the copy only fills in its
-    // missing blocks. In that case, do not ask it to move the replica to a disk tier.
-    const isRepair = blockFileOf(reader, inode, writeId)?.holders.includes(worker) === true;
-    const toDisk = isRepair ? undefined : diskNeed(reader, inode, [writeId], part.holders);
-    const task = { kind: "copyBlockFile", inode, writeId, size, ufs: undefined } as const;
-    await this.#run({ ...task, from, medium, toDisk }, to, size);
-    const blockFiles = [{ inode, writeId, size }];
-    const [added] = await propose([{ kind: "addHolder", worker, blockFiles }], leaderTerm.signal);
-    unwrap(added!, copying(task, worker));
-  }
-
-  /** Runs a copy task with a size-based timeout. The worker may still finish after the timeout. */
-  async #run(task: NewCopyTask, to: Destination, bytes: number): Promise<void> {
-    const { target: worker, signal: callerSignal } = to;
-    const operation = copying(task, worker);
-    const { run, leaderTerm, clock } = this.#options;
-    const { bytesPerSecond = Infinity } = task;
-    const bytesPerMs = Math.min(slowBytesPerMs, bytesPerSecond / 2000);
-    const timeoutMs = minTimeoutMs + Math.ceil(bytes / bytesPerMs);
-    const placement = {
-      only: worker,
-      urgent: false,
-      ...(callerSignal && { cancel: callerSignal }),
-    };
-    const timeout = { mount: task.ufs?.mountId, timeoutMs };
-    const result = await withMountTimeout(this.#options, timeout, leaderTerm.signal, (limit) =>
-      run(task, placement, limit).catch((thrown: unknown) => {
-        if (!limit.aborted || leaderTerm.signal.aborted) throw thrown;
-        this.#excludedUntil.set(worker, clock.monotonicMs() + exclusionMs);
-        const reason = `it took longer than ${durationText(timeoutMs)}`;
-        throw new WeirError("DeadlineExceeded", `${operation}: ${reason}`);
-      }),
-    );
-    if (result.kind === "copied") return;
-    throw result.kind === "failed"
-      ? new WeirError(knownCode(result.code), `${operation}: ${result.message}`)
-      : new WeirError("Unavailable", `${operation}: unexpected result "${result.kind}"`);
-  }
-}
-
-function copying({ inode, writeId }: BlockFileName, worker: WorkerId): string {
-  return `Cannot copy block file ${nameOf(inode, writeId)} to worker ${worker}`;
 }
 
 export function noTargetError({ inode, writeId }: BlockFileName): WeirError {
   const operation = `Cannot copy block file ${nameOf(inode, writeId)}`;
   return new WeirError("Unavailable", `${operation}: ${tooFewWorkers}`);
-}
-
-function nameOf(inode: InodeId, writeId: WriteId): string {
-  return `${inode}.${writeId}`;
 }

@@ -29,7 +29,7 @@ import {
   workersOf,
   writerLeaseOf,
 } from "../state/core/queries.ts";
-import type { SizedBlockFile } from "./block-file-copier.ts";
+import type { SizedBlockFile } from "./copy-tasks.ts";
 import { heldBlockFilesPage } from "../reads/listings.ts";
 import type { Locations } from "../workers/locations.ts";
 import { TimeSlice } from "../runtime/time-slice.ts";

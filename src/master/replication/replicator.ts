@@ -16,43 +16,26 @@
  *    another worker. It then rests until a round or a change.
  */
 import pMap from "p-map";
-import { linkAbort, withTimeout } from "../../lib/abort.ts";
+import { linkAbort } from "../../lib/abort.ts";
 import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { sleepOn } from "../../lib/clock.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
-import type { PathPolicy } from "../../rpc/protocol/path-policy.ts";
 import type { Changes, StateEvent } from "../state/context/context.ts";
-import type { Inode } from "../state/core/model.ts";
 import { isInodeUnused } from "../state/extents/block-files.ts";
-import { bitOf } from "../state/core/path-policies.ts";
 import {
   inodeOf,
-  isReachable,
   primaryLinkOf,
   acceptsNewReplicas,
-  treeOf,
   workerOf,
   workersOf,
 } from "../state/core/queries.ts";
 import { maxBulkFileBytes } from "../../rpc/protocol/bulk-reads.ts";
-import type { CachedObject } from "../workers/cache-lookup.ts";
-import {
-  allOf,
-  type CachedReplica,
-  type Lack,
-  type StoredObject,
-  storedObjectOf,
-} from "./cache-plan.ts";
+import { allOf, type CachedReplica, type Lack, storedObjectOf } from "./cache-plan.ts";
 import { BlockFileCopier, type CopierOptions, tooFewWorkers } from "./block-file-copier.ts";
 import { changesHomes } from "./pin-changes.ts";
-import { lru } from "../../lib/collections/lru.ts";
-import { policies as retryPolicies } from "../../lib/retry/policies.ts";
-import { backoffMs } from "../../lib/retry/retry.ts";
 import { type ChangeCounter, repeatWhileLeading } from "../runtime/leader-loop.ts";
-import { filesHeldBy, underReplicatedFiles, policiesPage } from "../reads/listings.ts";
 import { runRateLimitedDrains } from "./rate-limited-drains.ts";
-import { TreeWalk } from "../reads/tree-walk.ts";
 import {
   minOf,
   type Part,
@@ -64,49 +47,40 @@ import {
 } from "./target-replicas.ts";
 import { diskNeed } from "./disk-replicas.ts";
 import { runZoneRepair } from "./zone-repair.ts";
-import { pagesOf } from "../../lib/collections/pages.ts";
 import { isPersisted, sourceOf } from "../state/core/file-states.ts";
+import {
+  namesPerPage,
+  pagePauseMs,
+  type Policies,
+  type Files,
+  type ScannedFile,
+  coversReplicas,
+  type ScanOptions,
+  ReplicaScans,
+} from "./replica-scans.ts";
 
 /**
  * After each step, the replicator pauses for as long as the step took, within these bounds.
  */
 const shortestRestMs = 2000;
 const longestRestMs = 60_000;
-/** Throttles scans to 5,000 entries per second. */
-const namesPerPage = 500;
-const pagePauseMs = 100;
 /** How far beyond its homes a small file is looked for, to find stand-ins and previous owners. */
 const strayRanks = 2;
-const loadTimeoutMs = 60_000;
 /** Maximum number of under-replicated files remembered for reporting. */
 const maxShort = 10_000;
 /** More changed files than this cause a round instead. */
 const maxChanged = 100_000;
 const awaitedConcurrency = 8;
 
-export interface ReplicatorOptions extends CopierOptions, ChangeCounter {
+export interface ReplicatorOptions extends CopierOptions, ScanOptions, ChangeCounter {
   /** Asks workers to drop replicas. */
   readonly drop: (replicas: readonly CachedReplica[], signal: AbortSignal) => Promise<number>;
-  /** Loads a directory's entries from the UFS. */
-  readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   readonly wallTime: () => Timestamp;
   /**
    * Whether all reachable workers have sent their block reports. Until they have, the leader
    * undercounts replicas.
    */
   readonly isInformed: () => boolean;
-}
-
-type Policies = ReturnType<typeof replicaPolicyOf>;
-type Files = AsyncGenerator<ScannedFile, void>;
-
-interface ScannedFile {
-  readonly node: Inode;
-  readonly policies: Policies;
-  /** False if the scan is only for dirty data. */
-  readonly isLookedUp?: boolean;
-  /** Set if the file has a UFS object whose replicas are to be checked. */
-  readonly stored?: { readonly object: StoredObject; readonly cached: CachedObject };
 }
 
 /** An under-replicated file. */
@@ -123,7 +97,7 @@ export interface UnderReplicatedFile {
 
 export class Replicator {
   readonly #options: ReplicatorOptions;
-  readonly #loadFailures: FailureLog;
+  readonly #scans: ReplicaScans;
   readonly #copyFailures: FailureLog;
   readonly copier: BlockFileCopier;
   /** Scans that take priority over rounds and changed files. */
@@ -139,7 +113,6 @@ export class Replicator {
   #changed = new Map<InodeId, boolean>();
   /** For each full worker, the least space with which a waiting copy could advance. */
   readonly #neededBytes = new Map<WorkerId, number>();
-  readonly #failedLoads = lru<InodeId, { count: number; untilMs: number }>(maxShort);
   #resting = new AbortController();
   /** The most recently queued copies of `replicateNow`, by source. */
   readonly #awaited = new Map<WorkerId | undefined, Promise<void>[]>();
@@ -149,13 +122,11 @@ export class Replicator {
     this.#copyFailures = new FailureLog("the replication of job outputs", options, {
       hint: "Run weir status to find workers that are down or full",
     });
-    this.#loadFailures = new FailureLog("the load of a pinned directory", options, {
-      hint: "Check that workers may list this UFS directory",
-    });
+    this.#scans = new ReplicaScans(options, (inode) => this.recheck(inode));
     this.copier = new BlockFileCopier(options);
     void runRateLimitedDrains({
       ...options,
-      filesOf: (worker) => this.#heldBy(worker),
+      filesOf: (worker) => this.#scans.heldBy(worker),
       take: (inode) => this.#takeOver(inode),
     });
     void runZoneRepair({ ...options, copier: this.copier });
@@ -185,7 +156,7 @@ export class Replicator {
 
   /** Handles an applied log entry. */
   applied(events: readonly StateEvent[], changes: Pick<Changes, "inodes" | "links">): void {
-    const followsFiles = this.#short.size > 0 || this.#hasPolicies();
+    const followsFiles = this.#short.size > 0 || this.#scans.hasPolicies();
     if (followsFiles) {
       for (const inode of changes.inodes) this.recheck(inode);
       for (const [, child] of changes.links) this.recheck(child, true);
@@ -195,13 +166,13 @@ export class Replicator {
         this.recheck(event.inode);
       this.#isRoundDue ||= changesHomes.has(event.kind);
       if (event.kind === "policyChanged")
-        this.#urgent.push(() => this.#lookedUp(this.#below(event.inode)));
+        this.#urgent.push(() => this.#lookedUp(this.#scans.below(event.inode)));
       else if (
         event.kind === "workerLost" ||
         event.kind === "workerSuspect" ||
         event.kind === "workerDrained"
       ) {
-        this.#urgent.push(() => this.#heldBy(event.worker));
+        this.#urgent.push(() => this.#scans.heldBy(event.worker));
       } else if (event.kind === "holderGone") this.#holdersAtMs = 0;
       else if (event.kind !== "workerRegistered") continue;
       this.#resting.abort();
@@ -245,7 +216,10 @@ export class Replicator {
         },
       );
     try {
-      await pMap(this.#throttled(inodes), tracked, { concurrency: awaitedConcurrency, signal });
+      await pMap(this.#scans.throttled(inodes), tracked, {
+        concurrency: awaitedConcurrency,
+        signal,
+      });
       return true;
     } catch (thrown) {
       signal.throwIfAborted();
@@ -280,7 +254,7 @@ export class Replicator {
     const isRound = this.#startsRound();
     // A round leaves out the files that no policy covers.
     if (isRound) for (const inode of this.#short.keys()) this.recheck(inode);
-    for await (const file of this.#lookedUp(isRound ? this.#all() : this.#among(changed))) {
+    for await (const file of this.#lookedUp(isRound ? this.#scans.all() : this.#among(changed))) {
       await this.#reconcile(file);
       await this.#runUrgent();
     }
@@ -300,11 +274,6 @@ export class Replicator {
     return true;
   }
 
-  #hasPolicies(): boolean {
-    const { pins = 0, transfers = 0 } = treeOf(this.#options.reader) ?? {};
-    return pins + transfers > 0;
-  }
-
   /** Yields the changed files that a policy covers, or that were under-replicated. */
   async *#among(changed: ReadonlyMap<InodeId, boolean>): Files {
     const { reader } = this.#options;
@@ -312,7 +281,7 @@ export class Replicator {
     let mayHaveLeft = false;
     for (const inode of changed.keys())
       if (this.#short.has(inode) && !inodeOf(reader, inode)) this.#short.delete(inode);
-    for await (const file of this.#throttled(changed.keys())) {
+    for await (const file of this.#scans.throttled(changed.keys())) {
       const { node, policies } = file;
       const isCovered = coversReplicas(policies);
       let above = isCovered ? parentOf(node.id) : undefined;
@@ -321,8 +290,8 @@ export class Replicator {
       if (above !== undefined && coversReplicas(replicaPolicyOf(reader, above))) continue;
       if (node.kind !== "directory") {
         if (isCovered || this.#short.has(node.id)) yield file;
-      } else if (changed.get(node.id) !== true) await this.#loadPinned(node);
-      else if (isCovered) yield* this.#below(node.id);
+      } else if (changed.get(node.id) !== true) await this.#scans.loadPinned(node);
+      else if (isCovered) yield* this.#scans.below(node.id);
       else mayHaveLeft ||= node.childCount > 0;
     }
     // A directory may have left a policy, with files that were under-replicated.
@@ -334,7 +303,7 @@ export class Replicator {
     const { clock } = this.#options;
     const beginMs = clock.monotonicMs();
     if (beginMs >= this.#holdersAtMs) {
-      for await (const file of this.#underReplicated()) await this.#reconcile(file);
+      for await (const file of this.#scans.underReplicated()) await this.#reconcile(file);
       const endMs = clock.monotonicMs();
       this.#holdersAtMs = endMs + restAfter(endMs - beginMs);
     }
@@ -376,99 +345,6 @@ export class Replicator {
       if (pieces.length === 0) return { ...file, stored: { object, cached } };
     }
     return { ...file, stored: { object, cached: await lookup.find(allOf(object)) } };
-  }
-
-  /** Yields every file covered by a pin or replication policy. */
-  async *#all(): Files {
-    const { reader } = this.#options;
-    if (!this.#hasPolicies()) return;
-    const pages = pagesOf(
-      (after?: InodeId) => policiesPage(reader, { after, limit: namesPerPage }),
-      ({ policies, more }) => (more ? policies.at(-1)?.inode : undefined),
-    );
-    for await (const { policies } of pages) {
-      for (const { inode, policy } of policies)
-        if (affectsReplicas(policy)) yield* this.#below(inode, hasOwnPolicy);
-    }
-  }
-
-  /** Yields the files at or below `root`, except in the subtrees to skip. */
-  async *#below(root: InodeId, isSkipped: (inode: Inode) => boolean = () => false): Files {
-    const { reader, clock, leaderTerm } = this.#options;
-    const inode = inodeOf(reader, root);
-    if (inode === undefined || inode.nlink === 0) return;
-    if (inode.kind !== "directory") {
-      yield { node: inode, policies: replicaPolicyOf(reader, root) };
-      return;
-    }
-    if (!isReachable(reader, root)) return;
-    await this.#loadPinned(inode);
-    const walk = new TreeWalk(reader, root, isSkipped);
-    let seen = 0;
-    for (let page = await walk.next(namesPerPage); page !== undefined;) {
-      const policies = replicaPolicyOf(reader, page.directory);
-      for (const { node: each } of page.found) {
-        if (each.kind === "directory") await this.#loadPinned(each);
-        else if (each.kind === "file") {
-          const inherits = each.policies === undefined && each.nlink === 1;
-          yield { node: each, policies: inherits ? policies : replicaPolicyOf(reader, each.id) };
-        }
-      }
-      seen += page.seen + 1;
-      if (seen >= namesPerPage) {
-        seen = 0;
-        await sleepOn(clock, pagePauseMs, leaderTerm.signal);
-      }
-      page = leaderTerm.signal.aborted ? undefined : await walk.next(namesPerPage);
-    }
-  }
-
-  /** Yields the dirty files that may be under-replicated and could be copied to more workers. */
-  async *#underReplicated(): Files {
-    const { reader, targets, locations } = this.#options;
-    yield* this.#throttled(new Set(locations.atRisk.inodes()));
-    for (const id of [...locations.atRisk.incompleteWorkers]) yield* this.#heldBy(id);
-    for (const { id } of workersOf(reader)) {
-      if (!acceptsNewReplicas(reader, id)) yield* this.#heldBy(id);
-    }
-    yield* this.#throttled(underReplicatedFiles(reader, targets().length));
-  }
-
-  /** Yields the files that have dirty block files on the worker. */
-  #heldBy(worker: WorkerId): Files {
-    return this.#throttled(filesHeldBy(this.#options.reader, worker));
-  }
-
-  async *#throttled(inodes: AsyncIterable<InodeId> | Iterable<InodeId>): Files {
-    const { reader, clock, leaderTerm } = this.#options;
-    let seen = 0;
-    for await (const inode of inodes) {
-      const node = inodeOf(reader, inode);
-      if (node !== undefined) yield { node, policies: replicaPolicyOf(reader, inode) };
-      if (++seen % namesPerPage === 0) await sleepOn(clock, pagePauseMs, leaderTerm.signal);
-    }
-  }
-
-  /** Loads a pinned directory, because pinned files are cached even before their first access. */
-  async #loadPinned({ id, loaded }: Inode): Promise<void> {
-    const { reader, load, leaderTerm, clock } = this.#options;
-    if (loaded || !replicaPolicyOf(reader, id).has("pin")) return;
-    const { count, untilMs } = this.#failedLoads.get(id) ?? { count: 0, untilMs: 0 };
-    if (clock.monotonicMs() < untilMs) {
-      this.recheck(id);
-      return;
-    }
-    try {
-      await withTimeout(loadTimeoutMs, leaderTerm.signal, (signal) => load(id, signal), clock);
-      this.#loadFailures.succeeded(id);
-      this.#failedLoads.delete(id);
-    } catch (thrown) {
-      leaderTerm.signal.throwIfAborted();
-      this.#loadFailures.failed(thrown, { directory: id }, id);
-      const pauseMs = backoffMs(retryPolicies.background, count);
-      this.#failedLoads.set(id, { count: count + 1, untilMs: clock.monotonicMs() + pauseMs });
-      this.recheck(id);
-    }
   }
 
   /**
@@ -599,16 +475,6 @@ function restAfter(tookMs: number): number {
   return Math.min(Math.max(tookMs, shortestRestMs), longestRestMs);
 }
 
-const copyBits = bitOf("pin") + bitOf("replication") + bitOf("writeReplicas");
-
-function hasOwnPolicy({ policies = 0 }: Inode): boolean {
-  return (policies & copyBits) !== 0;
-}
-
-function coversReplicas(policies: Policies): boolean {
-  return [...policies.values()].some(({ policy }) => affectsReplicas(policy));
-}
-
 /** Describes a file that waits for space. */
 function waitingFile(
   inode: InodeId,
@@ -618,8 +484,4 @@ function waitingFile(
   const policy = policies.has("pin") ? "pin" : "replication";
   const waiting = { policy, setOn: policies.get(policy)!.inode, lacks } as const;
   return { inode, reason: `worker ${lacks[0]!.worker} has no space for it`, waiting };
-}
-
-function affectsReplicas({ pin, replication, writeReplicas }: PathPolicy): boolean {
-  return (pin ?? replication ?? writeReplicas) !== undefined;
 }

@@ -14,7 +14,7 @@ import {
   repairHint,
 } from "../../rpc/protocol/cluster-history.ts";
 import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
-import type { ClusterGuard, Refusal } from "../../rpc/tcp/server.ts";
+import type { ClusterGuard, Refusal } from "../../rpc/tcp/calls.ts";
 import type { Principal } from "../../security/principal.ts";
 import type { Metastore } from "../metastore/types.ts";
 import { historyOf } from "../state/cluster/history.ts";

@@ -20,7 +20,7 @@ import {
 } from "../../rpc/protocol/process-api.ts";
 import { degradedMounts, type Problem } from "../../rpc/protocol/problems.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
-import type { CallContext } from "../../rpc/tcp/server.ts";
+import type { CallContext } from "../../rpc/tcp/calls.ts";
 import { hasRole } from "../../security/principal.ts";
 import { abortable } from "./signals.ts";
 

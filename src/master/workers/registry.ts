@@ -20,7 +20,7 @@ import {
   neverHeardMs,
 } from "../../rpc/protocol/namespace.ts";
 import type { heartbeat, Task, UnhealthyMount } from "../../rpc/protocol/tasks.ts";
-import type { CallContext } from "../../rpc/tcp/server.ts";
+import type { CallContext } from "../../rpc/tcp/calls.ts";
 import type { BlockFileName } from "../state/extents/block-files.ts";
 import type { Locations } from "./locations.ts";
 import { ReportSlots } from "./report-slots.ts";

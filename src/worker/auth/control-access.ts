@@ -1,7 +1,7 @@
 /** Decides which clients may call each method of the worker's control port. */
 import { WeirError } from "../../lib/errors.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
-import type { CallContext, CallOutcome } from "../../rpc/tcp/server.ts";
+import type { CallContext, CallOutcome } from "../../rpc/tcp/calls.ts";
 import type { AuditLog } from "../../security/audit-log.ts";
 import { hasRole, type Principal } from "../../security/principal.ts";
 

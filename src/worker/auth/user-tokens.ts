@@ -3,7 +3,7 @@ import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RpcServerOptions } from "../../rpc/tcp/server.ts";
+import type { RpcServerOptions } from "../../rpc/tcp/calls.ts";
 import type { TokenPrincipal } from "../../security/principal.ts";
 
 const recheckMs = 5000;

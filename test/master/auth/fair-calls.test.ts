@@ -11,7 +11,8 @@ import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { fairCalls } from "../../../src/master/auth/fair-calls.ts";
 import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import { method } from "../../../src/rpc/tcp/method.ts";
-import { type CallContext, RpcServer } from "../../../src/rpc/tcp/server.ts";
+import { RpcServer } from "../../../src/rpc/tcp/server.ts";
+import type { CallContext } from "../../../src/rpc/tcp/calls.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
 const request = struct({

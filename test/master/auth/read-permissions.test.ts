@@ -7,7 +7,7 @@ import type { MasterParts, MasterServer } from "../../../src/master/handlers/con
 import { serveBackup } from "../../../src/master/handlers/backup.ts";
 import { serveCluster } from "../../../src/master/handlers/cluster.ts";
 import { serveLineage } from "../../../src/master/handlers/lineage/lineage.ts";
-import { serveNamespace } from "../../../src/master/handlers/namespace.ts";
+import { serveNamespace } from "../../../src/master/handlers/namespace/lookups.ts";
 import { servePaths } from "../../../src/master/handlers/paths.ts";
 import { permission } from "../../../src/rpc/inode-rules/access.ts";
 import { insecurePrincipal } from "../../../src/security/principal.ts";

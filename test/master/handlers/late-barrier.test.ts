@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { type MasterParts, withLateBarrier } from "../../../src/master/handlers/context.ts";
 import type { RaftNode } from "../../../src/raft/host/node.ts";
-import type { CallContext } from "../../../src/rpc/tcp/server.ts";
+import type { CallContext } from "../../../src/rpc/tcp/calls.ts";
 import { LoopbackCluster } from "../../raft/support/loopback-cluster.ts";
 
 describe("a read that confirms the leader afterwards", () => {

@@ -8,7 +8,7 @@ import {
   readBarrier,
 } from "../../../src/master/handlers/context.ts";
 import type { Index } from "../../../src/raft/types.ts";
-import type { CallContext } from "../../../src/rpc/tcp/server.ts";
+import type { CallContext } from "../../../src/rpc/tcp/calls.ts";
 import { MemoryMetastore } from "../../support/fakes/memory-metastore.ts";
 import { bootstrapCommand, createCommand } from "../state/machine-fixture.ts";
 import { commandEntry } from "../support/log-entries.ts";

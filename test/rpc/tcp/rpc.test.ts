@@ -8,7 +8,8 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { bytes, struct, text, unsigned } from "../../../src/lib/codec/schema.ts";
 import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import { method, streamMethod } from "../../../src/rpc/tcp/method.ts";
-import { type CallContext, RpcServer } from "../../../src/rpc/tcp/server.ts";
+import { RpcServer } from "../../../src/rpc/tcp/server.ts";
+import type { CallContext } from "../../../src/rpc/tcp/calls.ts";
 import {
   decodeFrame,
   encodeFrame,

@@ -8,7 +8,7 @@ import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import type { MasterParts, MasterServer } from "../../../src/master/handlers/context.ts";
 import { serveDirectoryLeases } from "../../../src/master/handlers/directory-leases.ts";
-import { serveNamespace } from "../../../src/master/handlers/namespace.ts";
+import { serveNamespace } from "../../../src/master/handlers/namespace/lookups.ts";
 import { serveSessions } from "../../../src/master/handlers/sessions.ts";
 import { RecallTimers } from "../../../src/master/directory-leases/recall-timers.ts";
 import { LeaseRecalls } from "../../../src/master/directory-leases/recalls.ts";

@@ -17,7 +17,7 @@ import {
   layoutWindowBytes,
   type StagedObject,
 } from "../../../rpc/protocol/namespace.ts";
-import type { CallContext } from "../../../rpc/tcp/server.ts";
+import type { CallContext } from "../../../rpc/tcp/calls.ts";
 import type { BlockToken, Grant } from "../../../security/block-tokens.ts";
 import {
   ordinaryUserOf,

@@ -3,7 +3,7 @@
  * session appears not to exist.
  */
 import type { SessionId } from "../../../lib/ids.ts";
-import type { CallContext } from "../../../rpc/tcp/server.ts";
+import type { CallContext } from "../../../rpc/tcp/calls.ts";
 import { isAccessKey, type Principal } from "../../../security/principal.ts";
 import { type MasterParts, readBarrier } from "../context.ts";
 import { sessionOf } from "../../state/core/queries.ts";

@@ -19,7 +19,7 @@ import type { PointReader } from "../../metastore/types.ts";
 import { accountOf } from "../../state/access/users.ts";
 import type { Account } from "../../state/core/model.ts";
 import { hashOf, type TokenKeys, s3SecretOf } from "../../auth/token-keys.ts";
-import type { CallContext } from "../../../rpc/tcp/server.ts";
+import type { CallContext } from "../../../rpc/tcp/calls.ts";
 import { openWithAny } from "../../../lib/encrypted-text.ts";
 
 interface TokenRecord {

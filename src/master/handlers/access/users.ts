@@ -2,7 +2,8 @@
 import { decode } from "../../../lib/codec/schema.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import type { CallContext, RpcServer } from "../../../rpc/tcp/server.ts";
+import type { RpcServer } from "../../../rpc/tcp/server.ts";
+import type { CallContext } from "../../../rpc/tcp/calls.ts";
 import { isAccessKeyId } from "../../../security/principal.ts";
 import { newAccessKeyId, newTokenId, s3SecretOf } from "../../auth/token-keys.ts";
 import { findS3Key, requireTokenKeys, verifyToken } from "./tokens.ts";

@@ -1,6 +1,6 @@
 /** Limits the reads of ordinary users to the inodes that they can reach. */
 import { WeirError } from "../../../lib/errors.ts";
-import type { CallContext } from "../../../rpc/tcp/server.ts";
+import type { CallContext } from "../../../rpc/tcp/calls.ts";
 import { ordinaryUserOf } from "../../../security/principal.ts";
 import { type MasterParts, readBarrier } from "../context.ts";
 import { hiddenReason, isHidden } from "../../state/access/visibility.ts";

@@ -2,7 +2,8 @@
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { publicApi } from "../../../rpc/protocol/master/logins.ts";
 import type { Login } from "../../../rpc/protocol/users.ts";
-import type { PublicCall, RpcServer } from "../../../rpc/tcp/server.ts";
+import type { RpcServer } from "../../../rpc/tcp/server.ts";
+import type { PublicCall } from "../../../rpc/tcp/calls.ts";
 import type { AuditLog } from "../../../security/audit-log.ts";
 import { type MasterParts, readBarrier } from "../context.ts";
 import { LoginAdmission } from "./admission.ts";

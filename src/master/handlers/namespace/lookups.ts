@@ -1,118 +1,103 @@
-/** RPC handlers for namespace reads. */
-import { sleepOn } from "../../lib/clock.ts";
-import { waitForUfs } from "../../lib/waits.ts";
-import { toWeirError, WeirError } from "../../lib/errors.ts";
-import { type InodeId, rootInodeId, type Position } from "../../lib/ids.ts";
-import { quoted } from "../../lib/truncate-text.ts";
-import { permission } from "../../rpc/inode-rules/access.ts";
-import { isHeld, firstConflictingLock } from "../../rpc/inode-rules/locks.ts";
-import { partsXattr } from "../../rpc/inode-rules/xattr.ts";
-import { viewerOf } from "../lineage/visibility.ts";
-import { masterApi } from "../../rpc/protocol/master-api.ts";
+/** RPC handlers for namespace reads. Those for layouts and for space have files of their own. */
+import { waitForUfs } from "../../../lib/waits.ts";
+import { WeirError } from "../../../lib/errors.ts";
+import type { InodeId, Position } from "../../../lib/ids.ts";
+import { quoted } from "../../../lib/truncate-text.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
+import { isHeld, firstConflictingLock } from "../../../rpc/inode-rules/locks.ts";
+import { partsXattr } from "../../../rpc/inode-rules/xattr.ts";
+import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import {
   type Actor,
   type FileKind,
   layoutWindowBytes,
   maxNameBytes,
   uidOf,
-  type WriteType,
-} from "../../rpc/protocol/namespace.ts";
-import type { CallContext } from "../../rpc/tcp/server.ts";
-import { statusForOpen } from "../state/context/immutable.ts";
-import { locksOf } from "../state/content/locks.ts";
+} from "../../../rpc/protocol/namespace.ts";
+import { statusForOpen } from "../../state/context/immutable.ts";
+import { locksOf } from "../../state/content/locks.ts";
 import {
   primaryLinkOf,
   dataPoliciesOf,
   type Found,
-  inodeCount,
   inodeOf,
   isDataSetRoot,
   isReachable,
   isWithin,
   lookup,
-  may,
   mountInfoOf,
   mountsOf,
   clusterOf,
   mountTargetOf,
   pathOf,
   statusOf,
-  type UnloadedName,
   xattrOf,
-  mountOf,
-  workersOf,
-} from "../state/core/queries.ts";
-import { garbageSize } from "../gc/garbage-size.ts";
-import type { PathToLoad } from "../ufs-sync/paths/load.ts";
-import { recordRootDisks } from "../ufs-sync/disk-workers.ts";
-import { type PathOptions, pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
-import { withDataSet } from "../state/core/data-sets.ts";
-import { hasPendingAttributes } from "../state/writeback/pending-attributes.ts";
-import { tightestQuotas } from "../state/policies/quotas.ts";
-import { treeOpInfoOf } from "../state/tree-ops/info.ts";
-import { surplusReplicas } from "../replication/target-replicas.ts";
-import { isListed, xattrRefusal } from "../state/access/xattr-permissions.ts";
+} from "../../state/core/queries.ts";
+import { recordRootDisks } from "../../ufs-sync/disk-workers.ts";
+import { pathSteps, resolvePath } from "../../state/namespace/path-walk.ts";
+import { withDataSet } from "../../state/core/data-sets.ts";
+import { hasPendingAttributes } from "../../state/writeback/pending-attributes.ts";
+import { treeOpInfoOf } from "../../state/tree-ops/info.ts";
+import { isListed, xattrRefusal } from "../../state/access/xattr-permissions.ts";
 import {
   countWritebackOpsAt,
   listDirectory,
   treeOpsPage,
   yieldBeforeListing,
   xattrNames,
-} from "../reads/listings.ts";
-import { isOutdatedDigest, readableXattrs, withUfsEtag, withXattr } from "../reads/xattrs.ts";
+} from "../../reads/listings.ts";
+import { isOutdatedDigest, readableXattrs, withUfsEtag, withXattr } from "../../reads/xattrs.ts";
 import {
   existingInode,
   revalidate,
-  freshSinceOf,
   isFresh,
   isFreshAtLeader,
   isNeverSynced,
-  layoutsOf,
   type MasterParts,
   type MasterServer,
   noInode,
   readBarrier,
   withReadBarrier,
-} from "./context.ts";
-import { dropReplicas, dropUnlessSilent } from "../replication/cached-replicas.ts";
+} from "../context.ts";
 import {
   requireOpenable,
   requireReachable,
-  requireReadable,
   requireAccess,
   requireSuperuser,
-} from "../auth/read-permissions.ts";
-import { nameOfCleanFile } from "../ufs-sync/write-checks.ts";
-import { nearestValue } from "../state/core/path-policies.ts";
-import { isKnownOwner } from "./access/session-owners.ts";
-import { listedLayouts, visibleLayout, withLayout, withReadTokens } from "./access/block-tokens.ts";
-import { ordinaryUserOf } from "../../security/principal.ts";
-import { isHidden, mayTraverse } from "../state/access/visibility.ts";
-import { acquireForListing, lifetimesOf, listedLease } from "./directory-leases.ts";
-import { revalidatePath, revalidateWithLikelyNext } from "./fresh-paths.ts";
-import { leaseBarrier, treeBarrier, withBarriers } from "./lease-barrier.ts";
-import { lookupCoverOf } from "./lookup-covers.ts";
-import { withProperties } from "./properties.ts";
-import { propertyLimitsOf } from "../state/mounts/buckets.ts";
-import { propertyFault } from "../../lib/object-properties.ts";
-import { asObjects, untilClosed } from "./overwritten-files.ts";
-import { beforeOverwrite, hidesPrevious, previousOf } from "../state/extents/previous-content.ts";
-import { workerTimeoutsOf } from "../workers/failure-detector.ts";
-import { describeCaller } from "../state/access/permissions.ts";
-import { isPersisted } from "../state/core/file-states.ts";
-import type { Inode } from "../state/core/model.ts";
+} from "../../auth/read-permissions.ts";
+import { isKnownOwner } from "../access/session-owners.ts";
+import { listedLayouts, withLayout } from "../access/block-tokens.ts";
+import { ordinaryUserOf } from "../../../security/principal.ts";
+import { isHidden, mayTraverse } from "../../state/access/visibility.ts";
+import { acquireForListing, lifetimesOf, listedLease } from "../directory-leases.ts";
+import { revalidatePath, revalidateWithLikelyNext } from "../fresh-paths.ts";
+import { leaseBarrier, treeBarrier, withBarriers } from "../lease-barrier.ts";
+import { lookupCoverOf } from "../lookup-covers.ts";
+import { withProperties } from "../properties.ts";
+import { propertyLimitsOf } from "../../state/mounts/buckets.ts";
+import { propertyFault } from "../../../lib/object-properties.ts";
+import { asObjects, untilClosed } from "../overwritten-files.ts";
+import { beforeOverwrite, hidesPrevious } from "../../state/extents/previous-content.ts";
+import { workerTimeoutsOf } from "../../workers/failure-detector.ts";
+import { describeCaller } from "../../state/access/permissions.ts";
+import type { Inode } from "../../state/core/model.ts";
+import {
+  isForWriting,
+  revalidateOpened,
+  whenLoaded,
+  isColdAtLeader,
+  loadAttributes,
+} from "./loading.ts";
+import { serveLayouts } from "./layouts.ts";
+import { serveSpace } from "./space.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
-/** Maximum extents per layout page for a user, which bounds the memory of one request. */
-const maxUserExtents = 65_536;
-/** Delay before rechecking a recovered file. Prevents a busy loop if it is lost again at once. */
-const lostAgainMs = 5;
 /** Larger than Linux's PATH_MAX, because programs can build deeper trees with relative paths. */
 const maxPathBytes = 65_536;
 
 export function serveNamespace(server: MasterServer, parts: MasterParts): void {
-  const { metastore, config, clock } = parts;
+  const { metastore, config } = parts;
   const appliedIndex = () => metastore.appliedIndex;
   const atDataSet = ({ root, rest }: { readonly root: Inode; readonly rest: string }) => {
     const status = withDataSet(metastore, statusOf(root));
@@ -379,94 +364,8 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     }
   });
 
-  server.handle(masterApi.layout, async (request, { signal, principal }) => {
-    const { inode, offset, length, consistency, caller, opened, changed, access } = request;
-    const { attemptTimeoutMs } = request;
-    const max =
-      ordinaryUserOf(principal) === undefined
-        ? request.max
-        : Math.max(1, Math.min(request.max ?? maxUserExtents, maxUserExtents));
-    await readBarrier(parts, consistency, { signal });
-    // A worker's block reports may not reach a follower, so leave the retries of a read, and
-    // questions about locations, to the leader.
-    if (opened !== false || request.verified === true) await parts.leader(signal);
-    // Only an open waits for another client's exclusive directory lease to be recalled. Other
-    // layout requests may come from a worker that is serving that very client.
-    const isOpening = access !== undefined || opened === false;
-    if (isOpening) await leaseBarrier(parts, request, inode, { signal });
-    if (isForWriting(access)) await revalidateOpened(parts, inode, signal);
-    await loadAttributes(parts, [inode], signal);
-    const node = access === undefined ? undefined : inodeOf(metastore, inode);
-    if (node !== undefined) requireOpenable(metastore, caller, node, access!);
-    if (length > 0) requireReadable(metastore, caller, inode, opened ?? false);
-    // The permission checks above are skipped for a missing inode. Fail now, or an inode created
-    // while this call waits would be returned unchecked.
-    if (caller !== "superuser") existingInode(metastore, inode);
-    if (changed !== undefined && length > 0) {
-      // Compare with what this caller is shown, or the sync would confirm a guessed fingerprint.
-      const known = await (await layoutsOf(parts, consistency, signal)).layoutOf(inode, 0, 0);
-      const isCurrent = visibleLayout(parts, known, principal).ufs?.fingerprint === changed;
-      if (isCurrent) await syncChangedFile(parts, inode, signal);
-    }
-    const longestMs = config.master.recoveryWaitMs;
-    const untilMs = clock.monotonicMs() + Math.min(attemptTimeoutMs ?? longestMs, longestMs);
-    for (let isRetry = false; ; isRetry = true) {
-      if (isRetry) await sleepOn(clock, lostAgainMs, signal);
-      const layouts = await layoutsOf(parts, consistency, signal);
-      const readAtIndex = appliedIndex();
-      const previous = previousOf(inodeOf(metastore, inode));
-      const isHidden = previous?.isReadable === false && previous.version === request.version;
-      if (isHidden && (request.isForWorker !== true || caller !== "superuser")) {
-        throw new WeirError("Stale", `Cannot read inode ${inode}: it is being overwritten`);
-      }
-      const found = await layouts.layoutOf(inode, offset, length, max, request.version);
-      // If its object is gone, a worker that uploads a file needs every cache that may have the bytes.
-      const anyChance = request.isForWorker === true;
-      const layout =
-        request.verified === true ? await layouts.verified(found, { anyChance }) : found;
-      // Read permission was not checked for an empty range, so return no block access token. Also
-      // hide the UFS fingerprint from callers without read permission: on S3 it is a hash of the
-      // content.
-      if (length === 0) {
-        const mayRead = may(metastore, caller, existingInode(metastore, inode), permission.read);
-        const ufs = mayRead ? visibleLayout(parts, layout, principal).ufs : undefined;
-        return { appliedIndex: readAtIndex, layout: { ...layout, ufs } };
-      }
-      // A sync may have brought other rights along with new content.
-      requireReadable(metastore, caller, inode, opened ?? false);
-      if (!layouts.isLost(layout)) {
-        return {
-          appliedIndex: readAtIndex,
-          layout: withReadTokens(parts, layout, principal, caller),
-        };
-      }
-      // Only the leader decides that data is lost.
-      const leader = await parts.leader(signal);
-      if (layouts !== leader.layouts) continue;
-      if (
-        layout.status.draft !== undefined &&
-        layout.status.version !== inodeOf(metastore, inode)?.version
-      ) {
-        throw new WeirError("Stale", `Cannot read inode ${inode}: it is being overwritten`);
-      }
-      const leftMs = untilMs - clock.monotonicMs();
-      await leader.writeback.untilSearched(inode);
-      const waitsFor =
-        leftMs > 0
-          ? await leader.recovery.untilReadable(inode, {
-              attemptTimeoutMs: leftMs,
-              signal,
-              viewer: viewerOf(principal, caller),
-            })
-          : "it is lost again each time it is recomputed";
-      if (waitsFor === undefined) continue;
-      if (attemptTimeoutMs !== undefined) return { appliedIndex: readAtIndex, layout, waitsFor };
-      // Throw instead of returning the incomplete layout, because a caller that did not set
-      // `attemptTimeoutMs` assumes that any returned layout is readable.
-      const file = quoted(pathOf(metastore, inode) ?? "");
-      throw new WeirError("DeadlineExceeded", `Cannot read ${file} yet: ${waitsFor}`);
-    }
-  });
+  serveLayouts(server, parts);
+  serveSpace(server, parts);
 
   server.handle(masterApi.pathOf, async ({ inode, caller }, { signal }) => {
     await readBarrier(parts, "linearizable", { signal });
@@ -511,15 +410,6 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     };
   });
 
-  server.handle(masterApi.free, async ({ inode, caller }, { signal }) => {
-    await readBarrier(parts, "linearizable", { signal });
-    if (caller !== "superuser") await loadAttributes(parts, [inode], signal);
-    const node = existingInode(metastore, inode);
-    requireAccess(metastore, caller, node, permission.write, `Cannot free inode ${inode}`);
-    const blockFiles = await dropCached(parts, inode, signal);
-    return { blockFiles };
-  });
-
   server.handle(masterApi.pendingWritebackOps, async ({ inode }, { signal }) => {
     await readBarrier(parts, "linearizable", { signal });
     if (inode !== undefined) await treeBarrier(parts, inode, signal);
@@ -557,167 +447,6 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     await readBarrier(parts, "linearizable", { signal });
     return { appliedIndex: appliedIndex(), policies: dataPoliciesOf(metastore) };
   });
-
-  server.handle(masterApi.statFs, async ({ inode, caller, writeType }, { signal }) => {
-    await readBarrier(parts, "linearizable", { signal });
-    if (inode !== undefined) requireReachable(metastore, caller, inode, "any");
-    const { bytes, inodes } = inode === undefined ? noQuotas : tightestQuotas(metastore, inode);
-    const space =
-      bytes === undefined
-        ? await spaceAt(parts, { inode, writeType }, signal)
-        : { capacityBytes: bytes.limit, usedBytes: bytes.used };
-    return {
-      ...space,
-      cache: inode === undefined ? await cacheContents(parts) : undefined,
-      inodes: inodes?.used ?? inodeCount(metastore),
-      freeInodes: inodes && Math.max(0, inodes.limit - inodes.used),
-      freeQuotaBytes: bytes && Math.max(0, bytes.limit - bytes.used),
-    };
-  });
-}
-
-const noQuotas: ReturnType<typeof tightestQuotas> = { bytes: undefined, inodes: undefined };
-
-/**
- * Syncs a file after a reader found that its UFS object had changed or disappeared.
- * @throws WeirError `NotFound` if the object was deleted
- */
-async function syncChangedFile(
-  parts: MasterParts,
-  inode: InodeId,
-  signal: AbortSignal,
-): Promise<void> {
-  const { metastore, logger } = parts;
-  const link = primaryLinkOf(metastore, inode);
-  if (link === undefined) return;
-  const { observer } = await parts.leader(signal);
-  try {
-    await waitForUfs(signal, observer.syncName(link.parent, link.name, signal));
-  } catch (thrown) {
-    if (signal.aborted) throw thrown;
-    const { message } = toWeirError(thrown, "Cannot query the UFS");
-    logger.warn(
-      { inode, error: message },
-      "cannot sync a changed UFS object; serving cached metadata",
-    );
-  }
-  if (primaryLinkOf(metastore, inode) === undefined) {
-    throw new WeirError(
-      "NotFound",
-      `Cannot read ${quoted(link.name)}: it no longer exists in the UFS`,
-    );
-  }
-}
-
-function isForWriting(access = 0): boolean {
-  return (access & permission.write) !== 0;
-}
-
-/**
- * Syncs a file with the UFS before it is opened for writing.
- * @throws WeirError `NotFound` if the sync unlinked it; the caller must look up the path again
- */
-async function revalidateOpened(
-  parts: MasterParts,
-  inode: InodeId,
-  signal: AbortSignal,
-): Promise<void> {
-  if (nameOfCleanFile(parts.metastore, inode) === undefined) return;
-  const { observer } = await parts.leader(signal);
-  if (!(await waitForUfs(signal, observer.writeChecks.checkOpened(inode, signal))))
-    throw noInode(inode);
-}
-
-/** Loads the UFS metadata that `find` depends on, then passes its result to `respond`. */
-export function whenLoaded<T>(
-  parts: MasterParts,
-  find: () => Found,
-  call: CallContext,
-  respond: (found: Found) => T,
-  whole?: PathToLoad & PathOptions,
-): T | Promise<T> {
-  const found = find();
-  if (isLoaded(found)) return respond(found);
-  return waitForUfs(call.signal, known(parts, find, call.signal, whole)).then(respond);
-}
-
-async function known(
-  parts: MasterParts,
-  find: () => Found,
-  signal: AbortSignal,
-  whole?: PathToLoad & PathOptions,
-): Promise<Found> {
-  const willRead = whole?.willRead;
-  let untried = whole;
-  for (let asked: UnloadedName | undefined; ;) {
-    const { observer } = await parts.leader(signal);
-    const found = find();
-    const pending = pendingIn(found);
-    if (pending !== undefined) {
-      await observer.attributes.loadWithReadAhead(pending, signal, willRead);
-      continue;
-    }
-    if (found.found || found.unloaded === undefined) return found;
-    const { directory, name, isAncestor, below } = found.unloaded;
-    if (untried !== undefined && below !== undefined) {
-      await observer.loadPaths([untried], untried, signal);
-      untried = undefined;
-      continue;
-    }
-    if (directory === asked?.directory && name === asked.name) return found;
-    asked = found.unloaded;
-    // A lookup returns final attributes, which no entry may have before its ancestors.
-    await observer.loadAttributes([directory], signal);
-    const sinceMs = freshSinceOf(parts, existingInode(parts.metastore, directory));
-    await observer.loadName(directory, name, signal, { sinceMs, isAncestor, willRead });
-  }
-}
-
-function isLoaded(found: Found): boolean {
-  return pendingIn(found) === undefined && (found.found || found.unloaded === undefined);
-}
-
-function isColdAtLeader(parts: MasterParts, find: () => Found): boolean {
-  return parts.leading() !== undefined && !isLoaded(find());
-}
-
-/** Returns the inode whose attributes must be loaded before the lookup is answered. */
-function pendingIn(found: Found): InodeId | undefined {
-  const inode = found.found ? found.inode : found.pending;
-  return inode?.attributesPending === true ? inode.id : undefined;
-}
-
-/** Loads the inodes' missing attributes from the UFS. Only the leader can load them. */
-async function loadAttributes(
-  parts: MasterParts,
-  inodes: readonly InodeId[],
-  signal: AbortSignal,
-): Promise<void> {
-  if (!inodes.some((inode) => hasPendingAttributes(parts.metastore, inode))) return;
-  await waitForUfs(signal, (await parts.leader(signal)).observer.loadAttributes(inodes, signal));
-}
-
-/** Drops a file's surplus cached replicas and returns how many were dropped. */
-async function dropCached(
-  parts: MasterParts,
-  inode: InodeId,
-  signal: AbortSignal,
-): Promise<number> {
-  const { metastore } = parts;
-  const file = existingInode(metastore, inode);
-  if (file.kind !== "file") return 0;
-  if (!isPersisted(file)) {
-    throw new WeirError(
-      "InvalidArgument",
-      `Cannot free ${quoted(pathOf(metastore, inode) ?? "")}: its content is not in the UFS yet`,
-    );
-  }
-  const leader = await parts.leader(signal);
-  return await dropUnlessSilent(
-    (replicas) => dropReplicas(leader.dispatcher, replicas, signal),
-    parts.registry,
-    await surplusReplicas(leader.caches, file),
-  );
 }
 
 /** Throws `NameTooLong` if the path or one of its components is too long. */
@@ -766,55 +495,4 @@ export function missing(
   };
   const options = code === "NotFound" ? { freshForMs } : {};
   return new WeirError(code, `${operation}: ${reasons[code]}`, options);
-}
-
-async function cacheContents({ metastore, registry }: MasterParts) {
-  const sum = { pinnedBytes: 0, dirtyBytes: 0, cachedBytes: 0 };
-  const live = workersOf(metastore).flatMap(({ id, state }) => (state === "live" ? id : []));
-  for (const id of live) {
-    for (const [place, { pinnedBytes, dirtyBytes }] of registry.heldBytes(id).entries()) {
-      sum.pinnedBytes += pinnedBytes;
-      sum.dirtyBytes += dirtyBytes;
-      sum.cachedBytes += Math.max(0, registry.usedBytes(id)[place]! - pinnedBytes - dirtyBytes);
-    }
-  }
-  if (sum.dirtyBytes === 0) return { ...sum, deletedBytes: 0, hasMoreDeleted: false };
-  // A worker learns that data was deleted only once its grace period is over.
-  const garbage = await garbageSize(metastore);
-  const garbageBytes = live.reduce((total, id) => total + (garbage.bytes.get(id) ?? 0), 0);
-  const deletedBytes = Math.min(garbageBytes, sum.dirtyBytes);
-  const dirtyBytes = sum.dirtyBytes - deletedBytes;
-  return { ...sum, dirtyBytes, deletedBytes, hasMoreDeleted: garbage.isPartial && dirtyBytes > 0 };
-}
-
-/**
- * Returns capacity and usage for statfs. Only data that cannot be evicted counts as used. The
- * capacity is that of the workers' tiers, unless files written at `inode` can overflow to a UFS; it
- * is then based on the free space of that UFS.
- */
-async function spaceAt(
-  parts: MasterParts,
-  {
-    inode,
-    writeType,
-  }: { readonly inode: InodeId | undefined; readonly writeType: WriteType | undefined },
-  signal: AbortSignal,
-): Promise<{ capacityBytes: number; usedBytes: number }> {
-  const { metastore, registry } = parts;
-  const tiers = { capacityBytes: 0, usedBytes: 0 };
-  for (const worker of workersOf(metastore).filter(({ state }) => state === "live")) {
-    for (const { quotaBytes } of worker.tiers) tiers.capacityBytes += quotaBytes;
-    tiers.usedBytes += registry.dirtyBytes(worker.id);
-  }
-  // Report no usage if all files are persisted. Any dirty bytes that workers still report belong to
-  // superseded versions, which are reclaimed when the space is needed.
-  const dirtyBytes = inodeOf(metastore, rootInodeId)?.usage?.unpersistedBytes ?? 0;
-  if (dirtyBytes === 0) tiers.usedBytes = 0;
-  const at = inode === undefined ? undefined : inodeOf(metastore, inode);
-  const mount = at && mountOf(metastore, at.mountId);
-  if (at === undefined || mount === undefined) return tiers;
-  if ((nearestValue(metastore, at.id, "writeType") ?? writeType) === "MUST_CACHE") return tiers;
-  const usedBytes = Math.min(tiers.usedBytes, dirtyBytes);
-  const { ufsFreeSpace } = await parts.leader(signal);
-  return { capacityBytes: Math.max(usedBytes, await ufsFreeSpace.bytesOf(mount)), usedBytes };
 }

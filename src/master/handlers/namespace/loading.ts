@@ -1,0 +1,99 @@
+/** Loads from the UFS the metadata that a namespace read depends on. */
+import { waitForUfs } from "../../../lib/waits.ts";
+import type { InodeId } from "../../../lib/ids.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
+import type { CallContext } from "../../../rpc/tcp/calls.ts";
+import type { Found, UnloadedName } from "../../state/core/queries.ts";
+import type { PathToLoad } from "../../ufs-sync/paths/load.ts";
+import type { PathOptions } from "../../state/namespace/path-walk.ts";
+import { hasPendingAttributes } from "../../state/writeback/pending-attributes.ts";
+import { existingInode, freshSinceOf, type MasterParts, noInode } from "../context.ts";
+import { nameOfCleanFile } from "../../ufs-sync/write-checks.ts";
+
+export function isForWriting(access = 0): boolean {
+  return (access & permission.write) !== 0;
+}
+
+/**
+ * Syncs a file with the UFS before it is opened for writing.
+ * @throws WeirError `NotFound` if the sync unlinked it; the caller must look up the path again
+ */
+export async function revalidateOpened(
+  parts: MasterParts,
+  inode: InodeId,
+  signal: AbortSignal,
+): Promise<void> {
+  if (nameOfCleanFile(parts.metastore, inode) === undefined) return;
+  const { observer } = await parts.leader(signal);
+  if (!(await waitForUfs(signal, observer.writeChecks.checkOpened(inode, signal))))
+    throw noInode(inode);
+}
+
+/** Loads the UFS metadata that `find` depends on, then passes its result to `respond`. */
+export function whenLoaded<T>(
+  parts: MasterParts,
+  find: () => Found,
+  call: CallContext,
+  respond: (found: Found) => T,
+  whole?: PathToLoad & PathOptions,
+): T | Promise<T> {
+  const found = find();
+  if (isLoaded(found)) return respond(found);
+  return waitForUfs(call.signal, known(parts, find, call.signal, whole)).then(respond);
+}
+
+export async function known(
+  parts: MasterParts,
+  find: () => Found,
+  signal: AbortSignal,
+  whole?: PathToLoad & PathOptions,
+): Promise<Found> {
+  const willRead = whole?.willRead;
+  let untried = whole;
+  for (let asked: UnloadedName | undefined; ;) {
+    const { observer } = await parts.leader(signal);
+    const found = find();
+    const pending = pendingIn(found);
+    if (pending !== undefined) {
+      await observer.attributes.loadWithReadAhead(pending, signal, willRead);
+      continue;
+    }
+    if (found.found || found.unloaded === undefined) return found;
+    const { directory, name, isAncestor, below } = found.unloaded;
+    if (untried !== undefined && below !== undefined) {
+      await observer.loadPaths([untried], untried, signal);
+      untried = undefined;
+      continue;
+    }
+    if (directory === asked?.directory && name === asked.name) return found;
+    asked = found.unloaded;
+    // A lookup returns final attributes, which no entry may have before its ancestors.
+    await observer.loadAttributes([directory], signal);
+    const sinceMs = freshSinceOf(parts, existingInode(parts.metastore, directory));
+    await observer.loadName(directory, name, signal, { sinceMs, isAncestor, willRead });
+  }
+}
+
+function isLoaded(found: Found): boolean {
+  return pendingIn(found) === undefined && (found.found || found.unloaded === undefined);
+}
+
+export function isColdAtLeader(parts: MasterParts, find: () => Found): boolean {
+  return parts.leading() !== undefined && !isLoaded(find());
+}
+
+/** Returns the inode whose attributes must be loaded before the lookup is answered. */
+function pendingIn(found: Found): InodeId | undefined {
+  const inode = found.found ? found.inode : found.pending;
+  return inode?.attributesPending === true ? inode.id : undefined;
+}
+
+/** Loads the inodes' missing attributes from the UFS. Only the leader can load them. */
+export async function loadAttributes(
+  parts: MasterParts,
+  inodes: readonly InodeId[],
+  signal: AbortSignal,
+): Promise<void> {
+  if (!inodes.some((inode) => hasPendingAttributes(parts.metastore, inode))) return;
+  await waitForUfs(signal, (await parts.leader(signal)).observer.loadAttributes(inodes, signal));
+}

@@ -1,4 +1,8 @@
-/** The dashboard's entry point: shows the sign-in page or the signed-in shell. */
+/**
+ * The dashboard's entry point: shows the sign-in page or the signed-in shell. It uses only the REST
+ * API. After an edit, run `npm run build` and reload the page. `npm run test:full browser` saves
+ * every screen in both themes and at two widths to `results/screenshots/`.
+ */
 import "./styles/base.css";
 import "./styles/controls.css";
 import "./styles/components.css";

@@ -21,7 +21,7 @@ describe("the same pipeline under DVC and Weir [needs: venv]", function () {
     const directory = await mkdtemp(join(tmpdir(), "weir-dvc-"));
     const overrides = { master: { workerTimeoutMs: 3000 } };
     cluster = await LocalCluster.start({ directory, masters: 1, workers: 1, overrides });
-    shell = new GuideShell("from-dvc.md", cluster, {
+    shell = new GuideShell("pipelines.md", cluster, {
       PATH: `${python}/bin:${process.env["PATH"] ?? ""}`,
       VIRTUAL_ENV: python,
       XDG_STATE_HOME: join(directory, "state"),

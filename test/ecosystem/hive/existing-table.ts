@@ -63,14 +63,13 @@ const before = await dataFiles();
 
 const cluster = await LocalCluster.start({ directory, masters: 1, workers: 1 });
 await startGateway(cluster);
-const shell = new GuideShell("hive.md", cluster, {
+const shell = new GuideShell("hadoop.md", cluster, {
   BUCKET: "lake",
   STORE_URL: tap.endpoint,
   STORE_ACCESS_KEY: store.accessKey,
   STORE_SECRET_KEY: store.secretKey,
 });
-await shell.follow("Mount the warehouse");
-await shell.follow("Configure Spark");
+await shell.follow("Existing Hive tables");
 // Add statements to the guide's, which saves a start of Spark.
 const more = [
   "SELECT sum(amount) FROM sales",
@@ -84,7 +83,7 @@ const wrapper = `"$SPARK_HOME/bin/spark-sql" "$1" "$2" "$3" "$4; ${more.join(";"
 writeFileSync(join(cwd, "wrapper"), wrapper);
 shell.addProgram("spark-sql", "bash -o pipefail wrapper");
 tap.requests.length = 0;
-await shell.follow("Run queries");
+await shell.follow("Querying Hive tables");
 
 const output = await shell.run("cat output");
 assert.match(output, /^total 93$/m);

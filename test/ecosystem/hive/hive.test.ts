@@ -1,4 +1,4 @@
-/** Spark SQL on a real Hive metastore, configured by the commands of docs/guides/hive.md. */
+/** Spark SQL on a real Hive metastore, configured by the commands of docs/guides/hadoop.md. */
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";

@@ -1,4 +1,4 @@
-/** Follows docs/guides/s3-clients.md with the real clients, and then gives each harder work. */
+/** Follows docs/guides/s3-api.md with the real clients, and then gives each harder work. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { useS3Cluster } from "../../integration/gateway/s3/s3-cluster.ts";
@@ -29,7 +29,7 @@ describe("S3 clients", function () {
     const { cluster, gateway, key } = world;
     // Keep the developer's own settings and credentials away from the clients.
     const own = Object.keys(process.env).filter((name) => /^(AWS|RCLONE|XDG)_/.test(name));
-    shell = new GuideShell("s3-clients.md", cluster, {
+    shell = new GuideShell("s3-api.md", cluster, {
       ...Object.fromEntries(own.map((name) => [name, undefined])),
       HOME: cluster.directory,
       PYTHONDONTWRITEBYTECODE: undefined,

@@ -1,6 +1,16 @@
 /**
- * Corrects Ceph where it departs from the AWS S3 API Reference, which Weir follows. Each departure
- * is listed in docs/guides/s3-api.md.
+ * Corrects Ceph 16 where it departs from the AWS S3 API Reference, which Weir follows:
+ *
+ * - It ignores most conditions of writes, deletions and copy sources.
+ * - A copy ignores the tagging directive and returns the ETag without quotes. The source of a part
+ *   is decoded twice.
+ * - A multipart upload ignores tags, has other errors for an unknown id, and returns no ETag on
+ *   completion. It cannot complete with only some parts, so that is not compared.
+ * - It lacks GetObjectAttributes, sends a tag count of 0, and lists no ETag after
+ *   DeleteObjectTagging. It has no `partNumber` and no `x-amz-checksum-*`, so those are not compared.
+ *
+ * Times, owners, regions, upload ids, pagination tokens and the order of DeleteObjects results are
+ * not compared either.
  */
 import type { Outcome, Send } from "./endpoint.ts";
 import type { Input } from "./requests.ts";

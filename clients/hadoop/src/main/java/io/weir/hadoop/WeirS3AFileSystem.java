@@ -35,7 +35,7 @@ import org.slf4j.LoggerFactory;
 
 /**
  * Serves {@code s3a://} paths through Weir if they are mounted, and leaves all others to S3A. Name
- * this class in {@code fs.s3a.impl}; see docs/guides/hive.md.
+ * this class in {@code fs.s3a.impl}; see docs/guides/hadoop.md.
  *
  * <p>It extends S3A instead of wrapping it, because Hadoop's committer factory for {@code s3a://}
  * accepts no other class.

@@ -3,7 +3,8 @@ import { createHash } from "node:crypto";
 import { WeirError } from "../lib/errors.ts";
 import { contentPart } from "./local/stat.ts";
 import { cannot } from "./paths.ts";
-import type { Expected, UfsStat, UnderFileSystem } from "./types.ts";
+import type { Expected, UnderFileSystem } from "./types.ts";
+import type { UfsStat } from "./entries.ts";
 
 /**
  * Checks a precondition. `found` is the fingerprint at the path now, undefined if there is none.

@@ -1,5 +1,6 @@
 import { pagesOf } from "../lib/collections/pages.ts";
-import type { ListOptions, UfsPage, UnderFileSystem } from "./types.ts";
+import type { UnderFileSystem } from "./types.ts";
+import type { ListOptions, UfsPage } from "./entries.ts";
 
 /** Yields the pages of a UFS directory, each with the options that it was listed with. */
 export function entryPages(

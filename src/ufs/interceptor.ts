@@ -8,7 +8,8 @@
  * machine only.
  */
 import { cannot, cannotRename } from "./paths.ts";
-import type { ListOptions, OperationControl, UnderFileSystem } from "./types.ts";
+import type { OperationControl, UnderFileSystem } from "./types.ts";
+import type { ListOptions } from "./entries.ts";
 
 /** A UFS with every optional method. */
 export type CompleteUfs = Required<UnderFileSystem>;

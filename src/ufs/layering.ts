@@ -5,7 +5,8 @@
  */
 import { WeirError } from "../lib/errors.ts";
 import { capabilitiesOf } from "../lib/ufs-capabilities.ts";
-import type { OperationControl, UfsStat, UnderFileSystem } from "./types.ts";
+import type { OperationControl, UnderFileSystem } from "./types.ts";
+import type { UfsStat } from "./entries.ts";
 import { parseUnionFingerprint } from "./union/fingerprints.ts";
 import type { Relocation } from "./union/relocate.ts";
 import { UnionFileSystem } from "./union/union.ts";

@@ -1,7 +1,8 @@
 /** Rules for modes and ACLs that all backends share. */
 import { WeirError } from "../lib/errors.ts";
 import { type Acl, decodeAcl, modeWithoutAcl } from "../rpc/inode-rules/acl.ts";
-import type { PortableProperties, UfsAttributes, UfsStat } from "./types.ts";
+import type { PortableProperties, UfsAttributes } from "./types.ts";
+import type { UfsStat } from "./entries.ts";
 import { limitedTo } from "../rpc/inode-rules/rights.ts";
 
 export type Permissions = Pick<UfsStat, "mode" | "acls">;

@@ -1,7 +1,8 @@
 /** Tests that every object store must pass for keys that XML cannot carry unchanged. */
 import assert from "node:assert/strict";
 import { latin1Of } from "../../src/ufs/paths.ts";
-import type { UfsListEntry, UnderFileSystem } from "../../src/ufs/types.ts";
+import type { UnderFileSystem } from "../../src/ufs/types.ts";
+import type { UfsListEntry } from "../../src/ufs/entries.ts";
 import { controlNames } from "../support/control-names.ts";
 import { chunksOf, put, readWhole } from "./ufs.ts";
 

@@ -8,12 +8,8 @@ import { hasCode, WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, WritebackOpId } from "../../src/lib/ids.ts";
 import { exchangePath, unlinkedPath } from "../../src/lib/reserved-names.ts";
 import { capabilitiesOf } from "../../src/lib/ufs-capabilities.ts";
-import type {
-  FileStart,
-  FileToRemove,
-  UfsListEntry,
-  UnderFileSystem,
-} from "../../src/ufs/types.ts";
+import type { FileStart, FileToRemove, UnderFileSystem } from "../../src/ufs/types.ts";
+import type { UfsListEntry } from "../../src/ufs/entries.ts";
 import { UnionFileSystem } from "../../src/ufs/union/union.ts";
 
 export interface UfsUnderTest {

@@ -15,6 +15,9 @@ import { decode, type Schema } from "../../src/lib/codec/schema.ts";
 import { everything } from "../../src/master/metastore/types.ts";
 import { firstIdOf } from "../../src/master/state/core/keys.ts";
 import * as model from "../../src/master/state/core/model.ts";
+import * as sessionModel from "../../src/master/state/core/records/sessions.ts";
+import * as lineageModel from "../../src/master/state/core/records/lineage.ts";
+import * as writebackModel from "../../src/master/state/core/records/writeback.ts";
 import { clockOf, statusOf } from "../../src/master/state/core/queries.ts";
 import { baseVersion } from "../../src/rpc/protocol/conflicts.ts";
 import { leavesOf } from "../compat/conversion/scenario.ts";
@@ -32,10 +35,10 @@ const historyCount = 40;
 
 const schemas = new Map<string, Schema<unknown>>([
   ["inode", model.inode],
-  ["lineage", model.lineage],
-  ["ufsop", model.writebackOp],
+  ["lineage", lineageModel.lineage],
+  ["ufsop", writebackModel.writebackOp],
   ["mount", model.mount],
-  ["session", model.session],
+  ["session", sessionModel.session],
   ["base", baseVersion],
 ]);
 

@@ -27,7 +27,9 @@ const [build, file, seed, historyCount] = process.argv.slice(2) as [string, stri
 // What is used here has the same signatures in the old builds as in this one.
 const load = (path: string): Promise<unknown> => import(join(build, path));
 const { decode } = (await load("src/lib/codec/schema.ts")) as typeof Codec;
-const model = (await load("src/master/state/core/model.ts")) as typeof Model;
+// The old builds have all record schemas in this file.
+const model = (await load("src/master/state/core/model.ts")) as typeof Model &
+  Record<"lineage" | "writebackOp" | "session", Codec.Schema<object>>;
 const { statusOf } = (await load("src/master/state/core/queries.ts")) as typeof Queries;
 const { baseVersion } = (await load("src/rpc/protocol/conflicts.ts")) as typeof Conflicts;
 const { entryPayload } = (await load("src/rpc/protocol/commands.ts")) as typeof Commands;

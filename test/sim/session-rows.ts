@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import type { Position, SessionId } from "../../src/lib/ids.ts";
 import type { Schema } from "../../src/lib/codec/schema.ts";
 import { sessionKey } from "../../src/master/state/core/keys.ts";
-import { session } from "../../src/master/state/core/model.ts";
+import { session } from "../../src/master/state/core/records/sessions.ts";
 import { admit, cacheResponse } from "../../src/master/state/sessions/session-table.ts";
 import type { StateWriter } from "../../src/master/metastore/types.ts";
 import type { Request } from "../../src/rpc/protocol/commands.ts";

@@ -10,13 +10,8 @@ import type { Infer } from "../../src/lib/codec/schema.ts";
 import type { WorkerInfo } from "../../src/rpc/protocol/namespace.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { RpcServer } from "../../src/rpc/tcp/server.ts";
-import type {
-  BlockFileReport,
-  heartbeat,
-  MountTarget,
-  Task,
-  TaskResult,
-} from "../../src/rpc/protocol/tasks.ts";
+import type { MountTarget, Task, TaskResult } from "../../src/rpc/protocol/tasks.ts";
+import type { BlockFileReport, heartbeat } from "../../src/rpc/protocol/worker/heartbeats.ts";
 
 type Heartbeat = Infer<typeof heartbeat>;
 

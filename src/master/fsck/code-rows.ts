@@ -1,5 +1,5 @@
 /** Checks that jobs' code is stored and that its reference counts are right. Pure. */
-import type { Lineage } from "../state/core/model.ts";
+import type { Lineage } from "../state/core/records/lineage.ts";
 import { codeContent, codeIdsOf, codeReferences } from "../state/lineage/job-code.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
 import type { Found } from "./finding.ts";

@@ -26,6 +26,7 @@ import {
   uploadLeaseKey,
 } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
+import * as sessionModel from "../state/core/records/sessions.ts";
 import { referencedSourceId } from "../state/core/queries.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
 import { UsageRows } from "./usage-rows.ts";
@@ -90,8 +91,8 @@ export class InodeRows {
   #isRecalled = false;
   #needsCompaction = false;
   #needsBlockFileGc = false;
-  #locks: model.Locks | undefined;
-  #readings: model.Readings = [];
+  #locks: sessionModel.Locks | undefined;
+  #readings: sessionModel.Readings = [];
   /**
    * How the file's extents use each block file: how many refer to it (`count`), the highest offset
    * that they use (`reach`), and whether any is still file content (`counts`).
@@ -170,7 +171,7 @@ export class InodeRows {
         this.#links = recordOf(this.#context, model.links, key, value);
         break;
       case "reading/":
-        this.#readings = recordOf(this.#context, model.readings, key, value) ?? [];
+        this.#readings = recordOf(this.#context, sessionModel.readings, key, value) ?? [];
         break;
       case "recall/":
         this.#isRecalled = true;
@@ -182,7 +183,7 @@ export class InodeRows {
         this.#needsBlockFileGc = true;
         break;
       case "lock/":
-        this.#locks = recordOf(this.#context, model.locks, key, value);
+        this.#locks = recordOf(this.#context, sessionModel.locks, key, value);
         break;
       case "clearing/": {
         const clearing = recordOf(this.#context, model.clearing, key, value);

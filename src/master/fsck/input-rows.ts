@@ -4,7 +4,7 @@
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { firstIdOf } from "../state/core/keys.ts";
-import { lineage } from "../state/core/model.ts";
+import { lineage } from "../state/core/records/lineage.ts";
 import { fileInputsOf, inputGarbage, inputPage, retainedAmong } from "../state/lineage/inputs.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
 import { countCodeReferences } from "./code-rows.ts";

@@ -10,7 +10,8 @@ import {
   runTagKey,
   supersededKey,
 } from "../state/core/keys.ts";
-import { lineage, storedId } from "../state/core/model.ts";
+import { storedId } from "../state/core/model.ts";
+import { lineage } from "../state/core/records/lineage.ts";
 import {
   jobVersions,
   manifestEntry,

@@ -5,6 +5,7 @@
 import type { SessionId } from "../../lib/ids.ts";
 import { firstIdOf, inodeAtEnd, sessionCountKey } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
+import * as sessionModel from "../state/core/records/sessions.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 import { userOwnerPrefix } from "../state/commands/sessions.ts";
@@ -55,7 +56,7 @@ export class SessionRows {
         waits = [],
         reservations = [],
         owner,
-      } = recordOf(this.#context, model.session, key, value) ?? {};
+      } = recordOf(this.#context, sessionModel.session, key, value) ?? {};
       for (const writeId of reservations) this.#countReservation(id, writeId, -1);
       for (const { inode } of waits) relation.add(facts.lockWait(id, inode), 1);
       if (owner?.startsWith(userOwnerPrefix) === true) {
@@ -66,8 +67,8 @@ export class SessionRows {
       return;
     }
     if (!this.#exists) this.#orphanCounts.set(table, (this.#orphanCounts.get(table) ?? 0) + 1);
-    if (table === 1) recordOf(this.#context, model.storedResponses, key, value);
-    else if (table === 2) recordOf(this.#context, model.storedResults, key, value);
+    if (table === 1) recordOf(this.#context, sessionModel.storedResponses, key, value);
+    else if (table === 2) recordOf(this.#context, sessionModel.storedResults, key, value);
     else if (table === 3) relation.add(facts.lease(id, inodeAtEnd(key)), 1);
     else if (table === 4) relation.add(facts.hold(inodeAtEnd(key)), 1);
     else if (table === 5) relation.add(facts.locker(id, inodeAtEnd(key)), 1);
@@ -81,7 +82,7 @@ export class SessionRows {
 
   /** Notes a reservation of inode ids. */
   reservationRow(key: string, value: Uint8Array): void {
-    const found = recordOf(this.#context, model.reservation, key, value);
+    const found = recordOf(this.#context, sessionModel.reservation, key, value);
     if (found === undefined) return;
     const last = found.first + found.used.length * 8 - 1;
     this.greatestReservedId = Math.max(this.greatestReservedId, last);

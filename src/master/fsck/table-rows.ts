@@ -3,6 +3,9 @@ import type { DataPolicyId, InodeId, MountId, WorkerId } from "../../lib/ids.ts"
 import type { Schema } from "../../lib/codec/schema.ts";
 import * as keys from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
+import * as treeOpModel from "../state/core/records/tree-ops.ts";
+import * as lineageModel from "../state/core/records/lineage.ts";
+import * as writebackModel from "../state/core/records/writeback.ts";
 import { baseVersion } from "../../rpc/protocol/conflicts.ts";
 import { type CheckContext, facts, recordOf, formatKey } from "./check-context.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
@@ -33,8 +36,8 @@ const metaSchemas: ReadonlyMap<string, Schema<unknown>> = new Map<string, Schema
   [keys.revocationsKey, revocations],
   [keys.joinTokensKey, storedJoinTokens],
   [keys.ttlClockKey, model.stateClock],
-  [keys.treeOpIdsKey, model.treeOpIds],
-  [keys.dataPolicyIdsKey, model.dataPolicyIds],
+  [keys.treeOpIdsKey, treeOpModel.treeOpIds],
+  [keys.dataPolicyIdsKey, treeOpModel.dataPolicyIds],
   ...Object.values(keys.counterKeys).map((key) => [key, model.storedId] as const),
 ]);
 
@@ -135,7 +138,8 @@ export class TableRows {
     if (key === keys.clusterKey && record !== undefined) {
       this.#context.tables.blockSizeBytes = (record as model.Cluster).blockSizeBytes;
     }
-    if (key === keys.treeOpIdsKey) this.#context.tables.treeOps = (record ?? []) as model.TreeOpIds;
+    if (key === keys.treeOpIdsKey)
+      this.#context.tables.treeOps = (record ?? []) as treeOpModel.TreeOpIds;
     if (key === keys.treeKey) this.#context.tables.tree = record as model.Tree | undefined;
   }
 
@@ -173,7 +177,7 @@ export class TableRows {
     const id = keys.firstIdOf(key) as DataPolicyId;
     this.#see("DataPolicy", id);
     this.#policies.push(id);
-    recordOf(this.#context, model.dataPolicy, key, value);
+    recordOf(this.#context, treeOpModel.dataPolicy, key, value);
     if (keys.dataPolicyKey(id) === key) return;
     this.#report(
       "row",
@@ -227,11 +231,11 @@ export class TableRows {
     if (table === 0) {
       const id = keys.lineageOfKey(key);
       this.#see("Lineage", id);
-      const lineage = recordOf(this.#context, model.lineage, key, value);
+      const lineage = recordOf(this.#context, lineageModel.lineage, key, value);
       if (lineage === undefined) return;
       known.add(facts.lineage(id));
     } else if (table === 1) {
-      const op = recordOf(this.#context, model.writebackOp, key, value);
+      const op = recordOf(this.#context, writebackModel.writebackOp, key, value);
       if (op !== undefined) this.#operation(key, op);
     } else if (table === 2) {
       known.add(facts.tombstone(keys.firstIdOf(key) as InodeId, keys.nameOfTombstone(key)));
@@ -243,10 +247,10 @@ export class TableRows {
   /** Checks that a row of base/ or conflict/ can be decoded. */
   ufsName(table: number, key: string, value: Uint8Array): void {
     if (table === 0) recordOf(this.#context, baseVersion, key, value);
-    else recordOf(this.#context, model.conflict, key, value);
+    else recordOf(this.#context, writebackModel.conflict, key, value);
   }
 
-  #operation(key: string, op: model.WritebackOp): void {
+  #operation(key: string, op: writebackModel.WritebackOp): void {
     const { known } = this.#context;
     this.#see("WritebackOp", op.id);
     this.#queued.set(op.mountId, (this.#queued.get(op.mountId) ?? 0) + 1);
@@ -293,7 +297,7 @@ export class TableRows {
   queueAgain(table: number, key: string, value: Uint8Array): void {
     const { known } = this.#context;
     if (table === 0) {
-      const op = recordOf(this.#context, model.writebackOp, key, value);
+      const op = recordOf(this.#context, writebackModel.writebackOp, key, value);
       const subject = `operation ${formatKey(key)}`;
       const indexKey =
         op !== undefined && isMove(op) ? keys.ufsMoveKey(op.mountId, op.id) : undefined;

@@ -4,7 +4,7 @@
  */
 import type { TreeOpId } from "../../lib/ids.ts";
 import { firstIdOf } from "../state/core/keys.ts";
-import * as model from "../state/core/model.ts";
+import * as treeOpModel from "../state/core/records/tree-ops.ts";
 import { type CheckContext, recordOf } from "./check-context.ts";
 
 /** Key prefixes of the tables keyed by tree operation id, in the order in which fsck reads them. */
@@ -13,7 +13,7 @@ export const treeOpTables = ["treeop/", "treedir/"] as const;
 export class TreeOpRows {
   readonly #context: CheckContext;
   #id = 0 as TreeOpId;
-  #operation: model.TreeOp | undefined;
+  #operation: treeOpModel.TreeOp | undefined;
   #directories = 0;
   /**
    * Ids of the tree operations seen so far. The list stays small, because the state retains only a
@@ -37,9 +37,9 @@ export class TreeOpRows {
       this.#id = id;
     }
     if (table === 0) this.#known.push(id);
-    if (table === 0) this.#operation = recordOf(this.#context, model.treeOp, key, value);
+    if (table === 0) this.#operation = recordOf(this.#context, treeOpModel.treeOp, key, value);
     else {
-      recordOf(this.#context, model.treeDirectory, key, value);
+      recordOf(this.#context, treeOpModel.treeDirectory, key, value);
       this.#directories++;
     }
   }

@@ -15,7 +15,7 @@ import {
   tagsOf,
 } from "../state/lineage/runs.ts";
 import { surplusRunsOf } from "../state/lineage/surplus-runs.ts";
-import type { Lineage } from "../state/core/model.ts";
+import type { Lineage } from "../state/core/records/lineage.ts";
 import type { LineageId } from "../../lib/ids.ts";
 
 const pageSize = 32;

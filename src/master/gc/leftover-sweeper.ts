@@ -47,13 +47,8 @@ import {
   garbageRange,
   inodeKey,
 } from "../state/core/keys.ts";
-import {
-  type Inode,
-  inode as inodeSchema,
-  type Mount,
-  staging,
-  type WritebackOp,
-} from "../state/core/model.ts";
+import { type Inode, inode as inodeSchema, type Mount, staging } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 import {
   clusterOf,
   edgeOf,

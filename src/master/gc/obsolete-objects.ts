@@ -2,7 +2,7 @@
  * Remembers the UFS objects that files have recently stopped using, so that heartbeat responses can
  * tell every worker to evict them. Runs for one leader term.
  */
-import type { HeartbeatReply } from "../../rpc/protocol/tasks.ts";
+import type { HeartbeatReply } from "../../rpc/protocol/worker/heartbeats.ts";
 import type { BlockFileName } from "../state/extents/block-files.ts";
 import type { StateEvent } from "../state/context/context.ts";
 

@@ -9,7 +9,8 @@ import { pollUntil } from "../../lib/retry/retry.ts";
 import type { DirtyFiles, FlushProgress } from "../../rpc/protocol/durability.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
-import type { Inode, WritebackOp } from "../state/core/model.ts";
+import type { Inode } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 import {
   blockFileOf,
   inodeOf,

@@ -16,7 +16,8 @@ import { hashOf } from "../auth/token-keys.ts";
 import type { MasterParts } from "./context.ts";
 import { execute } from "../runtime/leader-loop.ts";
 import { accountOf } from "../state/access/users.ts";
-import type { Account, Session } from "../state/core/model.ts";
+import type { Account } from "../state/core/model.ts";
+import type { Session } from "../state/core/records/sessions.ts";
 import { isHeldAfterRevocation, sessionOf } from "../state/core/queries.ts";
 
 export function serveSessionHolds(server: RpcServer, parts: MasterParts): void {

@@ -6,7 +6,7 @@ import { indexOfPosition, type WorkerId } from "../../lib/ids.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
-import { type HeartbeatReply, writebackLeaseMsOf } from "../../rpc/protocol/tasks.ts";
+import { type HeartbeatReply, writebackLeaseMsOf } from "../../rpc/protocol/worker/heartbeats.ts";
 import { secretFingerprint } from "../../security/tls/credentials.ts";
 import { blockFileKey, inodeKey } from "../state/core/keys.ts";
 import {

@@ -7,7 +7,7 @@ import { beforeJobOutput } from "../../lib/job-output.ts";
 import { shellWord } from "../../lib/shell-word.ts";
 import type { JobRuntime } from "../../rpc/protocol/lineage/job-runtime.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
-import type { Lineage } from "../state/core/model.ts";
+import type { Lineage } from "../state/core/records/lineage.ts";
 import { stagedOutputOf } from "../state/lineage/outputs.ts";
 
 /** Error codes that indicate a fault in the job itself, so retries must be limited. */

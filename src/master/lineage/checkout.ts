@@ -11,7 +11,7 @@ import { addCount } from "../../lib/collections/counts.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { LineageId } from "../../lib/ids.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { Lineage } from "../state/core/model.ts";
+import type { Lineage } from "../state/core/records/lineage.ts";
 import { lineageOf } from "../state/core/queries.ts";
 import { droppedManifestReason, inputFilesOf } from "../state/lineage/inputs.ts";
 import { replayOf } from "../state/lineage/runs.ts";

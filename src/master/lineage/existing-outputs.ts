@@ -16,7 +16,8 @@ import {
 } from "../../rpc/protocol/lineage/job-outputs.ts";
 import type { ExistingOutput } from "../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { Inode, Lineage } from "../state/core/model.ts";
+import type { Inode } from "../state/core/model.ts";
+import type { Lineage } from "../state/core/records/lineage.ts";
 import { may } from "../state/core/queries.ts";
 import { callerOf } from "../state/lineage/input-commands.ts";
 import { foreignFileReason } from "../state/lineage/outputs.ts";

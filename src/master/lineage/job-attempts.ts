@@ -22,7 +22,7 @@ import type { Command, CommandOf } from "../../rpc/protocol/commands.ts";
 import { lostInputCodes } from "../../rpc/protocol/lineage/saved-files.ts";
 import type { Job, JobOwner, LineageOutput } from "../../rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
-import type { Lineage } from "../state/core/model.ts";
+import type { Lineage } from "../state/core/records/lineage.ts";
 import { lineageOf, ufsOwnerOf, workerOf } from "../state/core/queries.ts";
 import { currentOwnerOf } from "../state/lineage/input-commands.ts";
 import type { StateReader } from "../metastore/types.ts";

@@ -5,7 +5,7 @@ import type { JobStatus } from "../../rpc/protocol/lineage/status.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { LayoutBuilder } from "../reads/layouts.ts";
 import { lineageOfKey, lineageRange } from "../state/core/keys.ts";
-import type { Lineage } from "../state/core/model.ts";
+import type { Lineage } from "../state/core/records/lineage.ts";
 import { inodeOf, lineageOf, nextId, isDeleted } from "../state/core/queries.ts";
 import { outputTreeOf } from "../state/lineage/outputs.ts";
 import { sampleOf } from "./checkpoints/unpersisted-jobs.ts";

@@ -4,7 +4,7 @@
  */
 import type { InodeId, LineageId } from "../../lib/ids.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { Lineage } from "../state/core/model.ts";
+import type { Lineage } from "../state/core/records/lineage.ts";
 import { filesAmong, inputPageOf } from "../state/lineage/inputs.ts";
 import { isInputAtRisk } from "./checkpoints/unpersisted-jobs.ts";
 

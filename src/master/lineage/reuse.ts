@@ -17,7 +17,7 @@ import { permission } from "../../rpc/inode-rules/access.ts";
 import type { InputFile } from "../../rpc/protocol/lineage/inputs.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { isVisible } from "../state/access/visibility.ts";
-import type { Lineage } from "../state/core/model.ts";
+import type { Lineage } from "../state/core/records/lineage.ts";
 import { inodeOf, isAsRecorded, lineageOf, may } from "../state/core/queries.ts";
 import { callerOf } from "../state/lineage/input-commands.ts";
 import { contentHashOf } from "../state/lineage/input-hashes.ts";

@@ -1,7 +1,8 @@
 /** Checks every entry of a run's outputs for a tag. They may be too many for one command. */
 import type { InodeId, LineageId } from "../../lib/ids.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { Inode, Lineage } from "../state/core/model.ts";
+import type { Inode } from "../state/core/model.ts";
+import type { Lineage } from "../state/core/records/lineage.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import { entriesOf, pathBelow } from "../state/lineage/outputs.ts";
 import { isPresent } from "../state/lineage/runs.ts";

@@ -11,7 +11,7 @@ import { pythonOf } from "../../rpc/protocol/lineage/job-python.ts";
 import { packageChanges, packagesOf } from "../../rpc/protocol/lineage/job-runtime.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
-import type { Lineage } from "../state/core/model.ts";
+import type { Lineage } from "../state/core/records/lineage.ts";
 import { currentOwnerOf } from "../state/lineage/input-commands.ts";
 import type { NewTask, TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { isCapable, type JobHost } from "./job-scheduler.ts";

@@ -9,7 +9,7 @@ import { type Actor, type Caller, type JobOwner, ownsJob } from "../../rpc/proto
 import { hasRole, type Principal } from "../../security/principal.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { inodeOf, lineageOf, mayReach, pathOf, primaryLinkOf } from "../state/core/queries.ts";
-import type { Lineage } from "../state/core/model.ts";
+import type { Lineage } from "../state/core/records/lineage.ts";
 import { producersOf } from "../state/lineage/inputs.ts";
 import { failureOf } from "./attempt-verdict.ts";
 

@@ -12,7 +12,8 @@ import {
   type RetriedOp,
 } from "../../rpc/protocol/problems.ts";
 import type { StateReader } from "../metastore/types.ts";
-import type { Lineage, Mount } from "../state/core/model.ts";
+import type { Mount } from "../state/core/model.ts";
+import type { Lineage } from "../state/core/records/lineage.ts";
 import { whyPolicyCannotRun } from "../state/tree-ops/data-policies.ts";
 import { dataPoliciesOf, lineageOf, pathOf, writebackOpOf } from "../state/core/queries.ts";
 import { pathsOf, type StuckOps, stuckAttempts } from "../writeback/mount-queue.ts";

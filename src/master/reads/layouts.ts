@@ -13,7 +13,8 @@ import {
 import { type ByteRange, endOf, wholeBlocks, withSource } from "../state/extents/extents.ts";
 import { statusForOpen } from "../state/context/immutable.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
-import { type Inode, type WritebackOp, writebackOp } from "../state/core/model.ts";
+import type { Inode } from "../state/core/model.ts";
+import { type WritebackOp, writebackOp } from "../state/core/records/writeback.ts";
 import { nearestValue } from "../state/core/path-policies.ts";
 import {
   clusterOf,

@@ -25,21 +25,16 @@ import { isInodeUnused, type BlockFileName } from "../state/extents/block-files.
 import { soleExtentRows, decodeExtent, extentsFrom } from "../state/extents/extent-rows.ts";
 import { endOf } from "../state/extents/extents.ts";
 import * as keys from "../state/core/keys.ts";
+import { type BlockFile, blockFile, edge, type Inode } from "../state/core/model.ts";
+import { type Session, session } from "../state/core/records/sessions.ts";
 import {
-  type BlockFile,
-  blockFile,
-  edge,
-  type Inode,
-  lineage,
-  type Session,
-  session,
   type TreeOp,
   type TreeDirectory,
   treeDirectory,
   treeOp,
-  type WritebackOp,
-  writebackOp,
-} from "../state/core/model.ts";
+} from "../state/core/records/tree-ops.ts";
+import { lineage } from "../state/core/records/lineage.ts";
+import { type WritebackOp, writebackOp } from "../state/core/records/writeback.ts";
 import {
   clusterOf,
   blockFileOf,

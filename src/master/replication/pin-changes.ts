@@ -7,7 +7,7 @@
  * that misses the start of the list checks its whole cache.
  */
 import type { InodeId } from "../../lib/ids.ts";
-import type { PinChangeList } from "../../rpc/protocol/tasks.ts";
+import type { PinChangeList } from "../../rpc/protocol/worker/heartbeats.ts";
 import { TreeWalk } from "../reads/tree-walk.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { Changes, StateEvent } from "../state/context/context.ts";

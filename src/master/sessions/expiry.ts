@@ -7,7 +7,7 @@ import type { Command } from "../../rpc/protocol/commands.ts";
 import { recalledPage, sessionPages } from "../reads/listings.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { Leadership } from "../runtime/leadership.ts";
-import type { Session } from "../state/core/model.ts";
+import type { Session } from "../state/core/records/sessions.ts";
 import { clusterOf, inodeOf, isHeldAfterRevocation, sessionOf } from "../state/core/queries.ts";
 import { incompatibility } from "../../lib/codec/format-version.ts";
 

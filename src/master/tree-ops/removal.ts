@@ -13,7 +13,7 @@ import { sleepOn } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
-import type { TreeOp } from "../state/core/model.ts";
+import type { TreeOp } from "../state/core/records/tree-ops.ts";
 import { edgeOf, inodeOf, may, treeOpOf } from "../state/core/queries.ts";
 import type { LoadAttributes } from "../ufs-sync/attributes.ts";
 import { directoriesBelow, namePages } from "../reads/listings.ts";

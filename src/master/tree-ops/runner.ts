@@ -27,7 +27,7 @@ import {
   unlistedMoveOf,
 } from "../state/tree-ops/migrations.ts";
 import { isCutShort } from "../state/tree-ops/progress.ts";
-import type { TreeOp } from "../state/core/model.ts";
+import type { TreeOp } from "../state/core/records/tree-ops.ts";
 import { inodeOf, treeOpOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { RateLimiter } from "../runtime/rate-limit.ts";

@@ -7,7 +7,8 @@
  */
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { StateReader } from "../metastore/types.ts";
-import type { Inode, WritebackOp } from "../state/core/model.ts";
+import type { Inode } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 import { edgeOf, inodeOf, pathInUfs } from "../state/core/queries.ts";
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";

@@ -3,7 +3,7 @@
  * because the UFS refuses to copy them (see `remaining` in a queued rename).
  */
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
-import type { WritebackOp } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 import { pathInUfs, remainingPathsOf } from "../state/core/queries.ts";
 
 export interface RemainingName {

@@ -21,7 +21,8 @@ import {
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../metastore/types.ts";
-import type { Link, Mount, WritebackOp } from "../state/core/model.ts";
+import type { Link, Mount } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 import {
   edgeOf,
   inodeOf,

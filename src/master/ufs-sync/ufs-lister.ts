@@ -12,7 +12,8 @@ import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { EarlyProperties, LookupHint, Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
-import type { Mount, WritebackOp } from "../state/core/model.ts";
+import type { Mount } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 import {
   clusterOf,
   edgeOf,
@@ -80,7 +81,7 @@ export type ListedDirectory = NonNullable<
   Extract<TaskResult, { kind: "listedTree" }>["directories"]
 >[number];
 
-/** See `TreeOptions` in ufs/types.ts. */
+/** See `TreeOptions` in ufs/entries.ts. */
 interface TreeRequest {
   readonly directories: readonly { readonly id: InodeId; readonly markerSec: number | undefined }[];
   readonly maxPages: number;

@@ -19,7 +19,8 @@ import {
   type MisplacedPins,
   neverHeardMs,
 } from "../../rpc/protocol/namespace.ts";
-import type { heartbeat, Task, UnhealthyMount } from "../../rpc/protocol/tasks.ts";
+import type { Task } from "../../rpc/protocol/tasks.ts";
+import type { heartbeat, UnhealthyMount } from "../../rpc/protocol/worker/heartbeats.ts";
 import type { CallContext } from "../../rpc/tcp/calls.ts";
 import type { BlockFileName } from "../state/extents/block-files.ts";
 import type { Locations } from "./locations.ts";

@@ -22,13 +22,13 @@ import { oncePerIteration } from "../../lib/event-loop.ts";
 import type { MountId, WorkerId, WritebackOpId } from "../../lib/ids.ts";
 import { scopedWait } from "../../lib/scoped-wait.ts";
 import {
-  batchConcurrency,
   isLookup,
   mountUsedBy,
   opsOf,
   type Task,
   type TaskResult,
 } from "../../rpc/protocol/tasks.ts";
+import { batchConcurrency } from "../../rpc/protocol/worker/ufs-actions.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import { notLeader } from "../../rpc/tcp/wire.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";

@@ -8,14 +8,15 @@ import type { InodeId, LineageId, MountId, WritebackOpId } from "../../lib/ids.t
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { refusedNameCodes, type UfsObstacle } from "../../rpc/protocol/conflicts.ts";
 import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
-import type { TaskResult, UfsAction } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
+import type { Mount } from "../state/core/model.ts";
 import {
-  type Mount,
   type WritebackOp,
   type WritebackOpAction,
   writebackOp,
-} from "../state/core/model.ts";
+} from "../state/core/records/writeback.ts";
 import { baseOf, targetNameOf, targetPathOf } from "../state/writeback/base-versions.ts";
 import { isSuperseded, takesLaterVersion } from "../state/writeback/superseded.ts";
 import { createsPrivateMarker } from "../state/writeback/markers.ts";

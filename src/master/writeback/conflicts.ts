@@ -7,7 +7,8 @@ import type { ConflictInfo, ConflictKind, UfsObstacle } from "../../rpc/protocol
 import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import { linkAt, NameTracker, nameOf } from "../state/conflicts/conflicts.ts";
 import { conflictPrefix, treeOpIdsKey } from "../state/core/keys.ts";
-import { conflict, treeOpIds, type WritebackOp } from "../state/core/model.ts";
+import { treeOpIds } from "../state/core/records/tree-ops.ts";
+import { conflict, type WritebackOp } from "../state/core/records/writeback.ts";
 import { ancestorsOf, mountOf, nextId, pathOf, treeOpOf } from "../state/core/queries.ts";
 import { prefixRange, type StateReader } from "../metastore/types.ts";
 import type { UfsObserver } from "../ufs-sync/observer.ts";

@@ -6,10 +6,10 @@
  * version. Its operation stays queued and later finds nothing, like a retry after a lost response. So
  * nothing is recorded, and nothing is harmed if the rename runs first after all.
  */
-import type { UfsAction } from "../../rpc/protocol/tasks.ts";
+import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { arrivalKey } from "../state/core/keys.ts";
-import type { WritebackOp } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 import { pathInUfs, writebackOpOf } from "../state/core/queries.ts";
 import type { MountQueue } from "./mount-queue.ts";
 import type { PendingWriteback } from "./pending-op.ts";

@@ -3,11 +3,12 @@ import { xattrBytesOf } from "../../rpc/inode-rules/xattr.ts";
 import { isMirroredXattr, maxMirroredBytes } from "../../lib/mirrored-xattrs.ts";
 import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
-import type { UfsAction } from "../../rpc/protocol/tasks.ts";
+import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
 import type { PointReader, StateReader } from "../metastore/types.ts";
 import { xattrNames } from "../reads/listings.ts";
 import { sourceOf } from "../state/core/file-states.ts";
-import type { Inode, WritebackOp } from "../state/core/model.ts";
+import type { Inode } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 import { inodeOf, xattrOf } from "../state/core/queries.ts";
 import { baseOf, sourceNameOf } from "../state/writeback/base-versions.ts";
 import {

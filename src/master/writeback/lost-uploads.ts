@@ -13,7 +13,7 @@ import type { Command } from "../../rpc/protocol/commands.ts";
 import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
-import type { WritebackOp } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 import { inodeOf, mountOf, mountTargetOf, persistOpOf } from "../state/core/queries.ts";
 import { baseOf, targetNameOf } from "../state/writeback/base-versions.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";

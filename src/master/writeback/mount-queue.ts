@@ -20,7 +20,7 @@ import type { WritebackOpId } from "../../lib/ids.ts";
 import { treeOfMarker } from "../../lib/commit-markers.ts";
 import { maxExamples } from "../../rpc/protocol/problems.ts";
 import { nameOf } from "../state/conflicts/conflicts.ts";
-import type { WritebackOp } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 import { remainingPathsOf } from "../state/core/queries.ts";
 import { targetPathOf } from "../state/writeback/base-versions.ts";
 import { minGainIds, placeOf } from "../state/writeback/places.ts";

@@ -21,7 +21,7 @@ import type { Command } from "../../rpc/protocol/commands.ts";
 import { areSameRights, changesRights } from "../../rpc/inode-rules/rights.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { draftOf, uploadOpOf } from "../state/core/file-states.ts";
-import type { WritebackOp } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 import { edgeOf, inodeOf, mountOf } from "../state/core/queries.ts";
 import { linkAtUfsPath } from "../state/mounts/ufs-paths.ts";
 import { baseOf, isVacant, targetNameOf, targetPathOf } from "../state/writeback/base-versions.ts";

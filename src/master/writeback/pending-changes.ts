@@ -3,7 +3,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { PendingChanges } from "../../rpc/pending-changes.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { countWritebackOpsAt } from "../reads/listings.ts";
-import type { WritebackOp } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 import { inodeOf, isQueuedBy, nextId, touchesPath } from "../state/core/queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { pathsOf } from "./mount-queue.ts";

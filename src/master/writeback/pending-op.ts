@@ -14,7 +14,7 @@
  */
 import { assert } from "../../lib/assert.ts";
 import type { ErrorCode } from "../../lib/errors.ts";
-import type { WritebackOp } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 
 /**
  * - `blocked`: behind an earlier operation on its paths, or not yet checked for one.

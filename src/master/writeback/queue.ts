@@ -16,7 +16,11 @@ import type {
   WritebackOpId,
 } from "../../lib/ids.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
-import { type WritebackOp, type WritebackOpAction, writebackOp } from "../state/core/model.ts";
+import {
+  type WritebackOp,
+  type WritebackOpAction,
+  writebackOp,
+} from "../state/core/records/writeback.ts";
 import type { StateEvent } from "../state/context/context.ts";
 import { isDeferrable } from "../state/commands/writeback/defer-marker.ts";
 import { targetNameOf, targetPathOf } from "../state/writeback/base-versions.ts";

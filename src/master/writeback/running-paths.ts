@@ -5,7 +5,7 @@
  * A later operation may be running, because a conflict can change the paths of an earlier one.
  */
 import { assert } from "../../lib/assert.ts";
-import type { WritebackOp } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 
 export class RunningPaths {
   readonly #ops = new Map<string, WritebackOp>();

@@ -9,7 +9,7 @@ import type { Command } from "../../rpc/protocol/commands.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
-import type { WritebackOp } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 import { inodeOf, mountOf, mountTargetOf } from "../state/core/queries.ts";
 import { targetPathOf } from "../state/writeback/base-versions.ts";
 import { fileToUpload, isSuperseded } from "../state/writeback/superseded.ts";

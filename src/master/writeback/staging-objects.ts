@@ -19,7 +19,8 @@ import { withRetries } from "../../lib/retry/retry.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { Extent, FileLayout } from "../../rpc/protocol/namespace.ts";
-import { writebackLeaseMsOf, type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
+import { type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
+import { writebackLeaseMsOf } from "../../rpc/protocol/worker/heartbeats.ts";
 import { wholeBlocks } from "../state/extents/extents.ts";
 import { allStagingRange, blockFileKey, blockFileOfKey } from "../state/core/keys.ts";
 import {

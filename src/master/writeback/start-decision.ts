@@ -5,7 +5,7 @@
  * A started operation may still wait for a live worker with a free slot (task-dispatcher.ts).
  */
 import type { WritebackOpId } from "../../lib/ids.ts";
-import type { WritebackOp } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 import { placeOf } from "../state/writeback/places.ts";
 import type { Lane, Pause, PendingWriteback } from "./pending-op.ts";
 import type { Hold } from "./yield-window.ts";

@@ -8,7 +8,7 @@ import type { ClientProperties } from "../../lib/object-properties.ts";
 import { isExchangePath, isUnlinkedPath, isKeptPath } from "../../lib/reserved-names.ts";
 import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
 import type { FileLayout, Timestamp } from "../../rpc/protocol/namespace.ts";
-import type { UfsAction } from "../../rpc/protocol/tasks.ts";
+import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
 import {
   baseOf,
   sourceNameOf,
@@ -18,7 +18,8 @@ import {
 } from "../state/writeback/base-versions.ts";
 import { conflictOf, nameOf, siblingPath } from "../state/conflicts/conflicts.ts";
 import { currentLinkObjects } from "../state/writeback/hard-links.ts";
-import type { Inode, WritebackOp } from "../state/core/model.ts";
+import type { Inode } from "../state/core/model.ts";
+import type { WritebackOp } from "../state/core/records/writeback.ts";
 import { asExecuted, precedes, rightsLimitOf } from "../state/writeback/overtaking.ts";
 import { takesLaterVersion } from "../state/writeback/superseded.ts";
 import { clusterOf, inodeOf, writebackOpOf, rightsOf } from "../state/core/queries.ts";

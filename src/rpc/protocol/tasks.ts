@@ -1,5 +1,5 @@
 /**
- * Worker tasks, their results, and heartbeats. The leader sends tasks, with its term, in heartbeat
+ * Worker tasks and their results. The leader sends tasks, with its term, in heartbeat
  * responses. Tasks are idempotent because they may run twice, or on two workers.
  */
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
@@ -20,37 +20,30 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
-import { rights, rightsPatch } from "./acls.ts";
+import { rights } from "./acls.ts";
 import { localDisks } from "./disks.ts";
-import { baseVersion, knownDirectory, objectVersion, ufsObstacle } from "./conflicts.ts";
+import { knownDirectory, objectVersion, ufsObstacle } from "./conflicts.ts";
 import { attemptOutput, ufsEntry } from "./leader-commands.ts";
 import {
   caller,
-  diskTrouble,
   fileLayout,
   job,
   jobOwner,
   medium,
-  misplacedPins,
   mountLayer,
   timestamp,
   ufsObject,
   lineageOutput,
 } from "./namespace.ts";
-import { cpuStarvation, retriedOp } from "./problems.ts";
 import { toDisk } from "./durability.ts";
 import { blockFileId, inodeId, lineageId, mountId, workerId, writeId } from "./ids.ts";
 import { logPageFields } from "./lineage/job-logs.ts";
 import { savedPageFields, savingOrder } from "./lineage/saved-files.ts";
 import { jobPython } from "./lineage/job-python.ts";
-import { resourceOffer } from "./lineage/job-resources.ts";
 import { jobRuntime } from "./lineage/job-runtime.ts";
 import { clientProperties } from "../../lib/object-properties.ts";
-import { resources } from "../../lib/ufs-rate-limits.ts";
 import { bucketVersion, pinnedObject } from "./lineage/bucket-versions.ts";
 import {
-  cachedDataSet,
-  dataSetShare,
   indexedFields,
   indexedInput,
   indexPart,
@@ -60,6 +53,7 @@ import {
   indexWork,
   storedEntry,
 } from "./data-sets.ts";
+import { ufsAction, batchOutcome } from "./worker/ufs-actions.ts";
 
 const loadedObject = struct({
   /** The object's file attributes, if the UFS returned them along with its content. */
@@ -96,154 +90,6 @@ export type MountTarget = Infer<typeof mountTarget>;
 
 /** Mount id for a UFS that is not mounted yet. Workers cache no state for it. */
 export const unmountedId = 0 as MountId;
-
-/** A hidden UFS path to which a deleted file's object is moved while clients may still read it. */
-const unlinkedTarget = struct({
-  path: name,
-  /** If false, move the object only if that is as cheap as deleting it. */
-  must: boolean,
-});
-
-/**
- * Returns the length of a worker's write-back lease, given the timeout after which its tasks are
- * reassigned. The lease starts when the worker sends a heartbeat that the leader acknowledges with
- * the confirmation of a quorum. The rest of the timeout covers clock drift, a delayed UFS call, and
- * the 5 s for which a cancelled upload leaves its last request running (`withGrace`).
- */
-export function writebackLeaseMsOf(suspectMs: number): number {
-  return Math.floor(Math.max(suspectMs / 2, suspectMs - 10_000));
-}
-
-/**
- * A change that write-back applies to the UFS. Paths are relative to the mount's root. `base` is
- * the object version that Weir expects at the path. Any other version is an external change and
- * must not be replaced, moved or deleted. Directories and Weir's hidden files have no `base`.
- */
-export const ufsAction = union({
-  /**
-   * Uploads a file directly to its final path, creating parents as needed. If `layout` covers only
-   * part of the file, the worker fetches the rest of the layout from the masters.
-   */
-  persist: {
-    path: name,
-    layout: fileLayout,
-    rights,
-    mtime: timestamp,
-    base: appended(baseVersion),
-    /**
-     * The file's previous UFS object is gone. From cluster version 18 on, `layout` omits its ranges.
-     * Before that, the worker writes zeros for those that it cannot read.
-     */
-    salvage: appended(boolean),
-    /**
-     * UFS objects of the file's other hard links, to read from if `layout.ufs` no longer exists.
-     */
-    replicas: appended(list(struct({ path: name, fingerprint: text }))),
-    properties: appended(clientProperties),
-    /** The path must hold exactly `base.object`. A missing or an identical object is an obstacle. */
-    isConditional: appended(boolean),
-    /** A hidden path at which to keep the replaced object, which recorded jobs still need. */
-    retainAt: appended(name),
-    /** Identifies the bytes of a large upload, so that a retry can use an earlier attempt's work. */
-    contentId: appended(text),
-  },
-  /**
-   * Looks for the object of an upload whose result was lost, and changes nothing. Returns its
-   * fingerprint if it matches `wanted` and cannot be one of the `others`. `uid` owns the file.
-   */
-  findUpload: { path: name, uid: unsigned(), wanted: baseVersion, others: baseVersion },
-  /**
-   * Deletes the old object that was kept during an overwrite in case the upload had to be retried.
-   * Sent once the upload is committed.
-   */
-  forgetReplaced: { path: name, fingerprint: text },
-  /** Removes a file or an empty directory. Succeeds if it is already missing. */
-  delete: {
-    path: name,
-    of: word("file", "emptyDirectory"),
-    base: appended(baseVersion),
-    unlinked: appended(unlinkedTarget),
-    /** Keep the directory if it has a marker, which another program must have written. */
-    keepsMarker: appended(boolean),
-    /** For a directory: one that has replaced it is left alone. */
-    directory: appended(knownDirectory),
-  },
-  /**
-   * Moves an object or tree. Succeeds if already moved. With `unlinked`, an existing target is
-   * moved to that hidden path instead of being overwritten.
-   */
-  rename: {
-    from: name,
-    to: name,
-    of: appended(word("file", "directory")),
-    unlinked: appended(unlinkedTarget),
-    /** The file's fingerprint before the move. */
-    fingerprint: appended(text),
-    base: appended(baseVersion),
-    targetBase: appended(baseVersion),
-    /**
-     * If the UFS rejects the target name, return an `obstacle` so that the leader picks another.
-     */
-    maySubstitute: appended(boolean),
-    /** Stands for the properties of the object at `to`, which the moved object may inherit. */
-    replacedProperties: appended(clientProperties),
-    /** For a directory: one that has replaced it is left alone. */
-    directory: appended(knownDirectory),
-    /** Only these files, relative to `from`, are still to be moved. */
-    remaining: appended(list(name)),
-    /** For a directory: the names of further commit markers, from its path policy. */
-    commitMarkers: appended(list(text)),
-  },
-  mkdir: {
-    path: name,
-    rights,
-    /** False if an object store must not get a directory marker. */
-    hasMarker: appended(boolean),
-    /** Conflicts with a prefix that has keys and no stored rights, unless it shows this owner. */
-    isExclusive: appended(boolean),
-    mtime: appended(timestamp),
-  },
-  symlink: {
-    path: name,
-    target: name,
-    base: appended(baseVersion),
-    attributes: appended(struct({ uid: unsigned(), gid: unsigned(), mtime: timestamp })),
-  },
-  /** Moves or copies an object between union layers, if its fingerprint matches. */
-  migrate: {
-    path: name,
-    from: text,
-    to: text,
-    keep: boolean,
-    fingerprint: appended(text),
-    properties: appended(clientProperties),
-    base: appended(baseVersion),
-  },
-  /** Changes the properties of an object or, without `base`, of a directory's marker. */
-  setProperties: { path: name, properties: clientProperties, base: optional(baseVersion) },
-  setAttributes: {
-    path: name,
-    rights: rightsPatch,
-    mtime: optional(timestamp),
-    /** The rights that the entry must still have. */
-    baseRights: appended(rights),
-    base: appended(baseVersion),
-    /** Also creates or deletes a directory's marker in an object store. */
-    hasMarker: appended(boolean),
-  },
-  /** Batched `delete`, with one operation per file. The task's `op` is that of the first file. */
-  deleteFiles: {
-    files: list(
-      struct({
-        op: unsigned<WritebackOpId>(),
-        path: name,
-        base: optional(baseVersion),
-        unlinked: optional(unlinkedTarget),
-      }),
-    ),
-  },
-});
-export type UfsAction = Infer<typeof ufsAction>;
 
 const lookupHint = word("likelyFile", "unknown", "known", "likelyMarked");
 export type LookupHint = Infer<typeof lookupHint>;
@@ -565,25 +411,6 @@ export function opsOf({
     : [op, ...others.map((each) => each.op)];
 }
 
-/** Operations of one batch that a worker runs at a time. */
-export const batchConcurrency = 8;
-
-/** The result of one operation of a batch: an error, or the fields of `ufsDone`. */
-const batchOutcome = struct({
-  fingerprint: appended(text),
-  stored: appended(objectVersion),
-  skipped: appended(boolean),
-  obstacle: appended(ufsObstacle),
-  /** The rights that the operation left on the entry, if it set any. */
-  rights: appended(rights),
-  /** The uploaded object was not seen to have the client's tags. */
-  lacksTags: appended(boolean),
-  /** The store's time of the directory marker that the operation wrote. */
-  markerSec: appended(unsigned()),
-  error: appended(struct({ code: text, message: text })),
-});
-export type BatchOutcome = Infer<typeof batchOutcome>;
-
 /** An object store whose clock is ahead of a worker's (positive) or behind it. */
 const wrongClock = struct({ layer: optional(text), offsetMs: signed });
 export type WrongClock = Infer<typeof wrongClock>;
@@ -610,7 +437,7 @@ export const taskResult = union({
   },
   listedTree: {
     taskId: unsigned(),
-    /** See `TreeDirectory` in ufs/types.ts. Absent if the tree is too large. */
+    /** See `TreeDirectory` in ufs/entries.ts. Absent if the tree is too large. */
     directories: optional(
       list(
         struct({
@@ -749,213 +576,6 @@ export const taskResult = union({
   }),
 });
 export type TaskResult = Infer<typeof taskResult>;
-
-/**
- * The state of a tracked replica: one that is dirty, or whose data is not known to be in the UFS.
- * Workers do not report other cached data.
- */
-export const blockFileReport = struct({
-  inode: inodeId,
-  writeId,
-  /** Indexes of the complete blocks. */
-  blocks: list(unsigned()),
-  /** The replica is dirty: the worker retains it until the leader releases or drops it. */
-  dirty: optional(boolean),
-  /** Contiguous bytes from offset 0. Set for written block files, not those loaded from a UFS. */
-  length: optional(unsigned()),
-  /** The dirty replica is stuck on a failed or hung disk and must be copied to another worker. */
-  isEndangered: appended(boolean),
-});
-export type BlockFileReport = Infer<typeof blockFileReport>;
-
-/** A mount whose UFS a worker cannot reach, with the duration and the last error. */
-export const unhealthyMount = struct({
-  mount: mountId,
-  forMs: unsigned(),
-  reason: text,
-  /** Set if only this layer of a union mount is affected. */
-  layer: appended(text),
-});
-export type UnhealthyMount = Infer<typeof unhealthyMount>;
-
-/** A position in a leader's list of pin changes. */
-const pinPosition = struct({ term: unsigned(), sequence: unsigned() });
-
-/** The files whose pin or minimum replica count may have changed. */
-const pinChangeList = struct({
-  /** False if the cluster has no pin or replication policy. */
-  any: boolean,
-  inodes: list(inodeId),
-  upTo: pinPosition,
-  /** The list does not reach back to `pinsAfter`, so the worker must check all of its files. */
-  hasGap: boolean,
-});
-export type PinChangeList = Infer<typeof pinChangeList>;
-
-export const heartbeat = struct({
-  worker: workerId,
-  /** Random id, generated each time the worker starts. */
-  incarnation: text,
-  /**
-   * Counts the reports sent to this master since the worker started, from 0. If the master sees a
-   * gap, it asks for a full report.
-   */
-  sequence: unsigned(),
-  /**
-   * Whether this is a full report of all tracked replicas, rather than only the changes. The first
-   * report after the worker starts is full, and may span several heartbeats.
-   */
-  full: boolean,
-  /** The full current state of each block file that changed since the previous report. */
-  changed: list(blockFileReport),
-  /** Block files that are gone or no longer tracked. */
-  removed: list(blockFileId),
-  usedBytes: list(unsigned()),
-  /**
-   * How many more tasks the worker can accept. If `jobSlots` is set, jobs are counted separately.
-   */
-  freeSlots: unsigned(),
-  /** Long-poll time: how long the master may delay a response that has no tasks. */
-  waitMs: unsigned(),
-  /** Set on the last page of a report: the master now knows all tracked replicas. */
-  complete: optional(boolean),
-  /** False if the worker does not run jobs. */
-  jobs: optional(boolean),
-  /** Mounts whose UFS the worker currently cannot reach. */
-  unhealthy: appended(list(unhealthyMount)),
-  /** The highest leader term that the worker has seen. */
-  term: appended(unsigned()),
-  /**
-   * Write-back operations that may still change the UFS: their call is hung, or an earlier leader
-   * started them and they have not finished.
-   */
-  ending: appended(list(unsigned<WritebackOpId>())),
-  misplaced: appended(list(misplacedPins)),
-  /** Absent if there are no known disk problems. */
-  disks: appended(diskTrouble),
-  /** Used bytes that are unpersisted and cannot be evicted. */
-  dirtyBytes: appended(unsigned()),
-  /** The worker has refused a write for lack of space in the last few seconds. */
-  isFull: appended(boolean),
-  /** Tasks that are running or whose results no leader has acknowledged. */
-  taskIds: appended(list(unsigned())),
-  /**
-   * Only a few workers at a time may send a master a full report of several pages. `wanted` asks
-   * for permission and reports no block files. `held` keeps the permission, because more pages
-   * follow.
-   */
-  slot: appended(word("wanted", "held")),
-  /** The `upTo` of the last `obsolete` list that the worker has received. */
-  obsoleteAfter: appended(unsigned()),
-  /** Maximum number of concurrent jobs. */
-  jobSlots: appended(unsigned()),
-  /** The worker can enforce CPU and memory limits on jobs. */
-  limitsJobs: appended(boolean),
-  /**
-   * The path at which the worker can present a job's files as if Weir were mounted there. Empty if
-   * it cannot.
-   */
-  jobMountPoint: appended(text),
-  /** The worker can run a job as the non-root user who owns it, in a sandbox. */
-  isolatesJobs: appended(boolean),
-  /** The base URL of the worker's metrics and health checks. */
-  metricsUrl: appended(text),
-  /** Absent unless the worker is starved of CPU. */
-  starvation: appended(cpuStarvation),
-  retried: appended(list(retriedOp)),
-  dataSetShares: appended(list(dataSetShare)),
-  /** Why the worker cannot reach its NATS server. */
-  natsProblem: appended(text),
-  /** The `upTo` of the last `pins` list that the worker has received. */
-  pinsAfter: appended(pinPosition),
-  /** For each tier, the parts of `usedBytes` that other cached data cannot displace. */
-  held: appended(list(struct({ pinnedBytes: unsigned(), dirtyBytes: unsigned() }))),
-  /** How much more pinned data the worker would load. */
-  pinRoomBytes: appended(unsigned()),
-  /** Bytes written to all tiers since the worker started. */
-  tierWrittenBytes: appended(unsigned()),
-  /** The sum of the quotas of the usable tiers, each limited by the space on its disks. */
-  capacityBytes: appended(unsigned()),
-  /** The error code with which the audit log cannot be written. */
-  auditFailure: appended(text),
-  jobResources: appended(resourceOffer),
-});
-
-/** The fields that name a rate limit. */
-export const limitId = { mount: mountId, layer: optional(text), resource: word(...resources) };
-
-/** The UFS object `to`, of `size` bytes, has replaced the object `from`, and equals it in `ranges`. */
-const carryOver = struct({
-  inode: inodeId,
-  from: writeId,
-  to: writeId,
-  size: unsigned(),
-  ranges: list(struct({ from: unsigned(), to: unsigned() })),
-});
-export type CarryOver = Infer<typeof carryOver>;
-
-export const heartbeatReply = struct({
-  term: unsigned(),
-  /** Whether this master is the leader. Workers accept tasks only from the leader. */
-  leader: boolean,
-  appliedIndex: unsigned(),
-  tasks: list(task),
-  /** The master missed earlier reports and needs a full one. */
-  resync: boolean,
-  /** Tells the worker to register, because it is unknown or was declared lost. */
-  register: boolean,
-  /**
-   * Dirty replicas that the worker may now evict, because as of `appliedIndex` their data is
-   * persisted or other workers retain it. Only the leader sets this, in response to the worker's
-   * periodic reports of its dirty replicas.
-   */
-  released: optional(list(blockFileId)),
-  /** Released replicas that need no more reports, because their data is in the UFS. */
-  untracked: appended(list(blockFileId)),
-  /**
-   * Dirty or released replicas whose writer has vanished after committing `size` bytes. The worker keeps a
-   * longer one if it was synced (master/state/cluster/abandoned-writes.ts).
-   */
-  abandoned: appended(list(struct({ inode: inodeId, writeId, size: unsigned() }))),
-  /** Replicas that the master misses. The worker must report those that it has, even clean ones. */
-  wanted: appended(list(blockFileId)),
-  /** Cached data that was deleted or replaced, up to log index `upTo`. Only the leader sets this. */
-  obsolete: appended(
-    struct({
-      blockFiles: list(blockFileId),
-      upTo: unsigned(),
-      /** The list does not reach back to `obsoleteAfter`, so the worker must check its cache. */
-      hasGap: boolean,
-    }),
-  ),
-  /** RPC addresses of all known masters. The worker reports to each of them. */
-  masters: optional(list(text)),
-  /** This master's entry in `masters`; the worker may know it by another host name. */
-  ownAddress: optional(text),
-  /** How long the worker may run write-back after sending this heartbeat. Set by the leader. */
-  writebackLeaseMs: appended(unsigned()),
-  /** Tasks to cancel. Repeated until their results arrive. */
-  cancelled: appended(list(unsigned())),
-  /**
-   * Whether the worker, which asked with `slot: "wanted"`, may now send its multi-page full report.
-   */
-  slot: appended(boolean),
-  /** Replaces the cluster's id in hidden UFS names. A worker may keep running during a restore. */
-  restoredId: appended(text),
-  /** All data sets that have objects of their own. Only the leader sends them. */
-  dataSets: appended(list(cachedDataSet)),
-  /** The URI schemes of the mounts, so that the worker loads their libraries before the first read. */
-  schemes: appended(list(text)),
-  /** The limits of all mounts, so that a new one also applies to work that is already running. */
-  rateLimits: appended(list(struct({ ...limitId, perSecond: unsigned() }))),
-  /** Only the leader sets this. */
-  pins: appended(pinChangeList),
-  /** Those after `obsoleteAfter`, the oldest first. The worker must take them before `obsolete`. */
-  carryOvers: appended(list(carryOver)),
-  /** It may have risen since the worker has registered. */
-  clusterVersion: fieldSince(18, unsigned()),
-});
-export type HeartbeatReply = Infer<typeof heartbeatReply>;
 
 /** Returns the mount whose UFS a task uses, if that is its main work. */
 export function mountUsedBy(each: Task): MountId | undefined {

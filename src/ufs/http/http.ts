@@ -36,15 +36,14 @@ import { requestConcurrency } from "../resilience/retries.ts";
 import { cannot, internalComponentsOf, joinPath } from "../paths.ts";
 import { checkedRange } from "../ranged-reads.ts";
 import { readOnlyView } from "../read-only.ts";
+import type { ReadOptions, UnderFileSystem } from "../types.ts";
 import {
   type ListOptions,
-  type ReadOptions,
   type UfsListEntry,
   type UfsPage,
   type UfsStat,
-  type UnderFileSystem,
   defaultDirectory,
-} from "../types.ts";
+} from "../entries.ts";
 
 /** Size limit for a listing page or index file, which is held in memory. */
 const maxListingBytes = 64 * 1024 ** 2;

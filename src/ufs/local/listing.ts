@@ -15,7 +15,7 @@ import { bisect } from "../../lib/collections/sorted-ids.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { type Anchor, namesIn } from "./anchor.ts";
 import { refuseIfAborted } from "../errors.ts";
-import type { ListOptions } from "../types.ts";
+import type { ListOptions } from "../entries.ts";
 
 /** Maximum number of names that one directory scan keeps in memory (about 10 MB). */
 const defaultWindowLength = 200_000;

@@ -61,7 +61,6 @@ import type {
   FileToRemove,
   OperationControl,
   LinkOptions,
-  ListOptions,
   LocalDisk,
   Move,
   PortableProperties,
@@ -70,13 +69,16 @@ import type {
   SweepOptions,
   SweepPage,
   UfsAttributes,
-  UfsListEntry,
-  UfsPage,
-  UfsStat,
   UnderFileSystem,
   WriteOptions,
 } from "../types.ts";
-import { defaultDirectory } from "../types.ts";
+import {
+  type ListOptions,
+  type UfsListEntry,
+  type UfsPage,
+  type UfsStat,
+  defaultDirectory,
+} from "../entries.ts";
 import { syncPath } from "../../lib/os/file-io.ts";
 
 /** Number of concurrent stat calls per listing. */

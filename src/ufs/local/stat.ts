@@ -4,7 +4,7 @@ import { readlink } from "node:fs/promises";
 import { readPermissions } from "./acls.ts";
 import { type Anchor, withEntry } from "./anchor.ts";
 import { readUserXattrs } from "./user-xattrs.ts";
-import type { UfsStat, UfsTimestamp } from "../types.ts";
+import type { UfsStat, UfsTimestamp } from "../entries.ts";
 
 /** Returns the status of an entry in an open directory, or undefined if it is missing. */
 export async function entryOf(anchor: Anchor, name: string): Promise<UfsStat | undefined> {

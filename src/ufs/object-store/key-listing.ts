@@ -2,7 +2,8 @@
 import { unpinFingerprint } from "../../lib/pinned-fingerprints.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { latin1Of, textOf } from "../paths.ts";
-import type { KeyPage, KeyOptions, ListedKey, UfsStat, UnderFileSystem } from "../types.ts";
+import type { UnderFileSystem } from "../types.ts";
+import type { KeyPage, KeyOptions, ListedKey, UfsStat } from "../entries.ts";
 import { below, fromMetadata, timestampOf } from "./keys.ts";
 import { nameOf } from "./names.ts";
 import {

@@ -12,7 +12,8 @@ import { notesDirectory, rootMarkerKey } from "../../lib/reserved-names.ts";
 import { encodeTarget, maxKeyBytes, maxTargetBytes } from "../../lib/s3-limits.ts";
 import { latin1Of, percentDecoded, replacedName } from "../paths.ts";
 import { plainModeOf } from "../permissions.ts";
-import type { StoredTime, UfsAttributes, UfsStat, UfsTimestamp } from "../types.ts";
+import type { StoredTime, UfsAttributes } from "../types.ts";
+import type { UfsStat, UfsTimestamp } from "../entries.ts";
 
 export const mtimeName = "weir-mtime";
 

@@ -11,7 +11,7 @@ import { isRecordedSecond } from "../../lib/s3-limits.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { latin1Of, textOf } from "../paths.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
-import { defaultDirectory, type ListOptions, type UfsListEntry, type UfsPage } from "../types.ts";
+import { defaultDirectory, type ListOptions, type UfsListEntry, type UfsPage } from "../entries.ts";
 import { below, compareKeys, linkBytes, possiblyHidden, timestampOf } from "./keys.ts";
 import { nameOf, objectNameOf } from "./names.ts";
 import { fileEntry, type ListedObject, statOf } from "./responses.ts";

@@ -3,7 +3,8 @@ import type { DefaultRights } from "../../lib/default-rights.ts";
 import { storageClassField } from "../../lib/object-properties.ts";
 import { pinFingerprint } from "../../lib/pinned-fingerprints.ts";
 import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
-import type { TimeTest, UfsListEntry, UfsStat, UfsTimestamp } from "../types.ts";
+import type { TimeTest } from "../types.ts";
+import type { UfsListEntry, UfsStat, UfsTimestamp } from "../entries.ts";
 import { fromMetadata, targetOf, timestampOf, toMetadata } from "./keys.ts";
 
 /** The description of an object. Other stores translate theirs to S3's field names. */

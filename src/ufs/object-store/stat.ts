@@ -4,7 +4,8 @@
  */
 import { rightsByDefault } from "../../lib/default-rights.ts";
 import { failureClassOf, ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
-import { defaultDirectory, type StartRequest, type StatHint, type UfsStat } from "../types.ts";
+import type { StartRequest, StatHint } from "../types.ts";
+import { defaultDirectory, type UfsStat } from "../entries.ts";
 import { clientPropertiesIn } from "./client-properties.ts";
 import { below, compareKeys, fromMetadata, markerKey, timestampOf } from "./keys.ts";
 import { asListed } from "./listing.ts";

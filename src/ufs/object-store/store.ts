@@ -9,12 +9,12 @@ import { requirePermit } from "../errors.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import type {
   Conditional,
-  KeyOptions,
   OperationControl,
   ReadOptions,
   Unchanged,
   WriteOptions,
 } from "../types.ts";
+import type { KeyOptions } from "../entries.ts";
 import { fullPage } from "./full-pages.ts";
 import { below } from "./keys.ts";
 import type { StoreOptions } from "./options.ts";

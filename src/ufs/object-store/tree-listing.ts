@@ -5,7 +5,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { rootMarkerKey, temporaryPrefix } from "../../lib/reserved-names.ts";
 import { joinPath, latin1Of } from "../paths.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
-import type { TreeDirectory, TreeOptions, UfsListEntry, WantedDirectory } from "../types.ts";
+import type { TreeDirectory, TreeOptions, UfsListEntry, WantedDirectory } from "../entries.ts";
 import { below } from "./keys.ts";
 import { asListed, entriesOf, isSameMarker, type Parts } from "./listing.ts";
 import { nameOf } from "./names.ts";

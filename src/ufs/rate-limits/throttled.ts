@@ -11,7 +11,8 @@ import type { Priority, Resource } from "../../lib/ufs-rate-limits.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { type CompleteUfs, intercept } from "../interceptor.ts";
 import type { GuardedUfs } from "../resilience/guarded.ts";
-import type { FileStart, OperationControl, Pace, ReadOptions, WriteOptions } from "../types.ts";
+import type { FileStart, OperationControl, ReadOptions, WriteOptions } from "../types.ts";
+import type { Pace } from "../entries.ts";
 import type { Throttle } from "./throttle.ts";
 
 /** A transfer pays for this much before it starts. That covers a stripe, or an upload's only part. */

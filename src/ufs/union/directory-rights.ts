@@ -1,6 +1,6 @@
 /** The rights of a directory that several layers of a union contribute entries to. */
 import { isPublic, limitedTo, withMode } from "../../rpc/inode-rules/rights.ts";
-import type { UfsStat } from "../types.ts";
+import type { UfsStat } from "../entries.ts";
 
 /**
  * Returns the status `upper`, restricted so that it admits nobody who cannot enter `lower`. Write

@@ -1,5 +1,6 @@
 /** The layer of a union, and the fingerprints of its files: `LAYER:FINGERPRINT`. */
-import type { UfsStat, UnderFileSystem } from "../types.ts";
+import type { UnderFileSystem } from "../types.ts";
+import type { UfsStat } from "../entries.ts";
 
 export interface UnionLayer {
   /**

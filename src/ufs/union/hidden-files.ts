@@ -15,7 +15,8 @@ import { undefinedOn } from "../../lib/errors.ts";
 import { areSameBytes } from "../conditions.ts";
 import { changeSecondsOf, secondsOf } from "../local/stat.ts";
 import { joinPath, splitPath } from "../paths.ts";
-import type { Expected, OperationControl, UfsStat } from "../types.ts";
+import type { Expected, OperationControl } from "../types.ts";
+import type { UfsStat } from "../entries.ts";
 import { unionFingerprint, type UnionLayer } from "./fingerprints.ts";
 import {
   dropProvenance,

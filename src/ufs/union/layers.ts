@@ -14,9 +14,9 @@ import type {
   OperationControl,
   PortableProperties,
   TimeTest,
-  UfsStat,
   UnderFileSystem,
 } from "../types.ts";
+import type { UfsStat } from "../entries.ts";
 import {
   dropWhiteout,
   previousFingerprints,

@@ -10,7 +10,7 @@
  */
 import { isEscaped, mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import { escapedSortKey } from "../object-store/names.ts";
-import type { ListOptions, UfsListEntry } from "../types.ts";
+import type { ListOptions, UfsListEntry } from "../entries.ts";
 import { inUnion, type UnionLayer } from "./fingerprints.ts";
 import { withLayerName } from "./layers.ts";
 import { isPublic } from "../../rpc/inode-rules/rights.ts";

@@ -1,7 +1,8 @@
 /** Moves and copies files between the layers of a union, on behalf of migration policies. */
 import { WeirError } from "../../lib/errors.ts";
 import { prefixesOf, quoteUfsPath, splitPath } from "../paths.ts";
-import type { OperationControl, TimeTest, UfsStat } from "../types.ts";
+import type { OperationControl, TimeTest } from "../types.ts";
+import type { UfsStat } from "../entries.ts";
 import { parseUnionFingerprint, unionFingerprint, type UnionLayer } from "./fingerprints.ts";
 import { isRewritten, type UnionLayers } from "./layers.ts";
 import { dropWhiteout, dropProvenance, hasSameSizeAndMtime, isCopyOf } from "./whiteouts.ts";

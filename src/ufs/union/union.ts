@@ -34,7 +34,6 @@ import type {
   FileToRemove,
   FoundProperties,
   LinkOptions,
-  ListOptions,
   LocalDisk,
   Move,
   OperationControl,
@@ -44,11 +43,10 @@ import type {
   StatHint,
   SweepOptions,
   SweepPage,
-  UfsPage,
-  UfsStat,
   UnderFileSystem,
   WriteOptions,
 } from "../types.ts";
+import type { ListOptions, UfsPage, UfsStat } from "../entries.ts";
 import { copyUpTree, movedAtOnce } from "./copy-up.ts";
 import {
   inUnion,

@@ -17,7 +17,8 @@ import { hasCode, undefinedOn } from "../../lib/errors.ts";
 import { markPrefix, whiteoutPrefix } from "../../lib/reserved-names.ts";
 import { contentPart, secondsOf } from "../local/stat.ts";
 import { splitPath, hashOf, joinPath } from "../paths.ts";
-import type { OperationControl, UfsAttributes, UfsStat, UnderFileSystem } from "../types.ts";
+import type { OperationControl, UfsAttributes, UnderFileSystem } from "../types.ts";
+import type { UfsStat } from "../entries.ts";
 import { Readable } from "node:stream";
 import { json } from "node:stream/consumers";
 

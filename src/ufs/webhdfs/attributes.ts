@@ -3,7 +3,8 @@ import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { HostUsers } from "./host-users.ts";
 import { intendedOwnerName } from "../intended-owner.ts";
 import { ownerOnly, plainModeOf } from "../permissions.ts";
-import type { UfsAttributes, UfsStat } from "../types.ts";
+import type { UfsAttributes } from "../types.ts";
+import type { UfsStat } from "../entries.ts";
 import { type FileStatus, WebHdfs } from "./client.ts";
 
 export function fingerprintOf({ type, fileId, modificationTime, length }: FileStatus): string {

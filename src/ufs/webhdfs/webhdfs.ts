@@ -55,18 +55,16 @@ import type {
   FileDeleteResult,
   FileToRemove,
   OperationControl,
-  ListOptions,
   Move,
   ReadOptions,
   Removal,
   SweepOptions,
   SweepPage,
   UfsAttributes,
-  UfsPage,
-  UfsStat,
   UnderFileSystem,
   WriteOptions,
 } from "../types.ts";
+import type { ListOptions, UfsPage, UfsStat } from "../entries.ts";
 import { type FileStatus, WebHdfs } from "./client.ts";
 import { entriesAfter } from "./listing.ts";
 import { nameOf, partOf } from "./names.ts";

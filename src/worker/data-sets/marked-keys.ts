@@ -8,7 +8,7 @@ import { isPublic } from "../../data-sets/rights.ts";
 import { describeKey } from "../../ufs/object-store/key-listing.ts";
 import { linkBytes } from "../../ufs/object-store/keys.ts";
 import { requestConcurrency } from "../../ufs/resilience/retries.ts";
-import type { UfsStat } from "../../ufs/types.ts";
+import type { UfsStat } from "../../ufs/entries.ts";
 import { directoryOf, type Key, type KeySource, type Listing } from "./keys.ts";
 import { statOfListed } from "../ufs-load/stored-objects.ts";
 

@@ -17,7 +17,7 @@ import { type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
 import { below } from "../../ufs/object-store/keys.ts";
 import { listedKeyOf } from "../../ufs/object-store/key-listing.ts";
 import { latin1Of } from "../../ufs/paths.ts";
-import type { ListedKey } from "../../ufs/types.ts";
+import type { ListedKey } from "../../ufs/entries.ts";
 import type { UfsMounts } from "../mounts/ufs-mounts.ts";
 import { asOfOption } from "../../lib/as-of.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";

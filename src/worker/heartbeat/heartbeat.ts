@@ -24,13 +24,8 @@ import { sendResults } from "../../rpc/protocol/older-listings.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { ResourceOffer } from "../../rpc/protocol/lineage/job-resources.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
-import {
-  type HeartbeatReply,
-  isLookup,
-  type Task,
-  type TaskResult,
-  type UnhealthyMount,
-} from "../../rpc/protocol/tasks.ts";
+import { isLookup, type Task, type TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { HeartbeatReply, UnhealthyMount } from "../../rpc/protocol/worker/heartbeats.ts";
 import type { NatsServer } from "../../blocks/nats-connection/access.ts";
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { BlockStore } from "../storage/block-store.ts";

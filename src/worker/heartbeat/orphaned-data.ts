@@ -16,7 +16,7 @@ import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { HeartbeatReply } from "../../rpc/protocol/tasks.ts";
+import type { HeartbeatReply } from "../../rpc/protocol/worker/heartbeats.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import { isDataSetId } from "../../lib/ids.ts";
 

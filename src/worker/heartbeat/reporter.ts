@@ -2,7 +2,7 @@
  * Builds the heartbeat reports that tell one master which tracked block files this worker has: first
  * a full report, then only the changes.
  */
-import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
+import type { BlockFileReport } from "../../rpc/protocol/worker/heartbeats.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 

@@ -17,7 +17,7 @@ import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
-import type { CarryOver } from "../../rpc/protocol/tasks.ts";
+import type { CarryOver } from "../../rpc/protocol/worker/heartbeats.ts";
 import { type BlockFile, fillingIdOf } from "../block-files/block-file.ts";
 import { relink } from "./relink.ts";
 import type { StripedStore } from "./stripes.ts";

@@ -7,7 +7,7 @@
  * 2. An unclaimed block file stays dirty, whatever the masters say, until `discardUnclaimed`.
  */
 import type { BlockFileId } from "../../blocks/types.ts";
-import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
+import type { BlockFileReport } from "../../rpc/protocol/worker/heartbeats.ts";
 import { ChangeLog } from "./change-log.ts";
 import type { BlockFile } from "../block-files/block-file.ts";
 import type { BlockFileIndex } from "../block-files/block-file-index.ts";

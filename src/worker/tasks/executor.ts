@@ -15,7 +15,8 @@ import {
   unmountedId,
 } from "../../rpc/protocol/tasks.ts";
 import { requestConcurrency } from "../../ufs/resilience/retries.ts";
-import type { FoundProperties, StatHint, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
+import type { FoundProperties, StatHint, UnderFileSystem } from "../../ufs/types.ts";
+import type { UfsStat } from "../../ufs/entries.ts";
 import { isEscaped } from "../../lib/escaped-names.ts";
 import { layeringOf } from "../../ufs/layering.ts";
 import { dropBlockFiles, findCached } from "./cache-tasks.ts";

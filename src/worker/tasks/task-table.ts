@@ -15,13 +15,13 @@ import { lru } from "../../lib/collections/lru.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import {
-  type HeartbeatReply,
   mountUsedBy,
   opsOf,
   type RunJobTask,
   type Task,
   type TaskResult,
 } from "../../rpc/protocol/tasks.ts";
+import type { HeartbeatReply } from "../../rpc/protocol/worker/heartbeats.ts";
 import { obsolete } from "../../ufs/errors.ts";
 import { RetryHistory } from "./retry-history.ts";
 import { WritebackLease } from "../writeback/lease.ts";

@@ -19,9 +19,9 @@ import type {
   ReadOptions,
   StartRequest,
   StatHint,
-  UfsStat,
   UnderFileSystem,
 } from "../../ufs/types.ts";
+import type { UfsStat } from "../../ufs/entries.ts";
 import { Fetch } from "./fetch.ts";
 import { readMemory } from "./memory.ts";
 

@@ -9,7 +9,8 @@ import { lru } from "../../lib/collections/lru.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WriteId } from "../../lib/ids.ts";
 import { rowKeyOf, splitSealed, unsealRow } from "../../security/sealed-rows.ts";
-import type { ReadAttributes, UfsStat } from "../../ufs/types.ts";
+import type { ReadAttributes } from "../../ufs/types.ts";
+import type { UfsStat } from "../../ufs/entries.ts";
 import { statOfVersion } from "./stored-objects.ts";
 import type { UfsReadsOptions } from "./ufs-reads.ts";
 

@@ -5,7 +5,8 @@ import { undefinedOn } from "../../lib/errors.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { MountTarget } from "../../rpc/protocol/tasks.ts";
 import { describeKey } from "../../ufs/object-store/key-listing.ts";
-import type { UfsStat, UnderFileSystem } from "../../ufs/types.ts";
+import type { UnderFileSystem } from "../../ufs/types.ts";
+import type { UfsStat } from "../../ufs/entries.ts";
 
 export interface Store {
   readonly ufs: UnderFileSystem;

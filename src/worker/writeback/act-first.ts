@@ -3,7 +3,7 @@ import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
 import { replacedSource } from "../../rpc/protocol/namespace.ts";
-import type { UfsAction } from "../../rpc/protocol/tasks.ts";
+import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 
 /** Returns whether one condition on one key expresses all that the action requires. */

@@ -3,7 +3,7 @@ import { hasGivenTime } from "../../rpc/inode-rules/object-versions.ts";
 import { appliedChanges } from "../../lib/mirrored-xattrs.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { areOfOneFile, contentPart } from "../../ufs/local/stat.ts";
-import { defaultDirectory } from "../../ufs/types.ts";
+import { defaultDirectory } from "../../ufs/entries.ts";
 import { layeringOf } from "../../ufs/layering.ts";
 import type { Seen } from "./base-checks.ts";
 import { afterChange, outsideRights, hasRightsInMetadata } from "./rights-checks.ts";

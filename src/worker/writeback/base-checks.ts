@@ -20,10 +20,10 @@ import type {
   OperationControl,
   StatHint,
   UfsAttributes,
-  UfsStat,
   UnderFileSystem,
   Expected,
 } from "../../ufs/types.ts";
+import type { UfsStat } from "../../ufs/entries.ts";
 import { storableMode } from "../../ufs/object-store/keys.ts";
 import { layeringOf } from "../../ufs/layering.ts";
 import { prefixesOf } from "../../ufs/paths.ts";

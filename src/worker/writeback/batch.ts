@@ -9,7 +9,11 @@
 import pMap from "p-map";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
-import { batchConcurrency, type BatchOutcome, type UfsAction } from "../../rpc/protocol/tasks.ts";
+import {
+  batchConcurrency,
+  type BatchOutcome,
+  type UfsAction,
+} from "../../rpc/protocol/worker/ufs-actions.ts";
 import type { NewFile, UnderFileSystem } from "../../ufs/types.ts";
 import type { Attempt } from "../mounts/attempt.ts";
 import type { FileSources } from "./actions.ts";

@@ -20,7 +20,7 @@
 import { hasCode } from "../../lib/errors.ts";
 import { isRefusal } from "../../lib/ufs-failures.ts";
 import { refusedNameCodes } from "../../rpc/protocol/conflicts.ts";
-import type { UfsAction } from "../../rpc/protocol/tasks.ts";
+import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { layeringOf } from "../../ufs/layering.ts";
 import { mayActFirst } from "./act-first.ts";

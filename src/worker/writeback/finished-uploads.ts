@@ -1,7 +1,7 @@
 /** Avoids repeating a large upload whose result never reached the leader. */
 import { type Lru, lru } from "../../lib/collections/lru.ts";
 import { isStoredAs, type ObjectVersion } from "../../rpc/protocol/conflicts.ts";
-import type { UfsAction } from "../../rpc/protocol/tasks.ts";
+import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
 import type { Expected, UnderFileSystem } from "../../ufs/types.ts";
 import type { BaseChecks } from "./base-checks.ts";
 

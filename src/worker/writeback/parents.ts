@@ -4,7 +4,7 @@
  */
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { isPublic, type Rights } from "../../rpc/inode-rules/rights.ts";
-import type { UfsAction } from "../../rpc/protocol/tasks.ts";
+import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
 import { splitPath } from "../../ufs/paths.ts";
 import type { OperationControl, UnderFileSystem } from "../../ufs/types.ts";
 import { layeringOf } from "../../ufs/layering.ts";

@@ -11,9 +11,10 @@ import {
   isPublic,
 } from "../../rpc/inode-rules/rights.ts";
 import type { KnownDirectory, UfsObstacle } from "../../rpc/protocol/conflicts.ts";
-import type { UfsAction } from "../../rpc/protocol/tasks.ts";
+import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
 import { quoteUfsPath, splitPath } from "../../ufs/paths.ts";
-import type { OperationControl, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
+import type { OperationControl, UnderFileSystem } from "../../ufs/types.ts";
+import type { UfsStat } from "../../ufs/entries.ts";
 import { layeringOf } from "../../ufs/layering.ts";
 import { BaseChecks } from "./base-checks.ts";
 import { createdPathOf } from "./parents.ts";

@@ -13,7 +13,8 @@ import {
   withoutAcls,
 } from "../../rpc/inode-rules/rights.ts";
 import { storedMode, unfinishedDirectoryMode } from "../../ufs/local/attributes.ts";
-import type { UfsStat, UnderFileSystem } from "../../ufs/types.ts";
+import type { UnderFileSystem } from "../../ufs/types.ts";
+import type { UfsStat } from "../../ufs/entries.ts";
 import { modeForOtherGroup } from "../../ufs/permissions.ts";
 
 /** The owner of what root creates on NFS with `root_squash`, and an unknown HDFS user. */

@@ -1,7 +1,7 @@
 /** The requests that write-back sends for common operations. */
 import assert from "node:assert/strict";
 import type { WritebackOpId } from "../../../src/lib/ids.ts";
-import type { UfsAction } from "../../../src/rpc/protocol/tasks.ts";
+import type { UfsAction } from "../../../src/rpc/protocol/worker/ufs-actions.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { chunksOf } from "../../contract/ufs.ts";

@@ -7,7 +7,7 @@
  */
 import assert from "node:assert/strict";
 import type { ObjectVersion } from "../../../src/rpc/protocol/conflicts.ts";
-import type { UfsAction } from "../../../src/rpc/protocol/tasks.ts";
+import type { UfsAction } from "../../../src/rpc/protocol/worker/ufs-actions.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { chunksOf } from "../../contract/ufs.ts";

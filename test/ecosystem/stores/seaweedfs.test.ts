@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { UfsAction } from "../../../src/rpc/protocol/tasks.ts";
+import type { UfsAction } from "../../../src/rpc/protocol/worker/ufs-actions.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { put, readWhole, removeTree } from "../../contract/ufs.ts";

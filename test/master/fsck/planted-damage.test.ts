@@ -17,6 +17,8 @@ import type { Found } from "../../../src/master/fsck/finding.ts";
 import * as keys from "../../../src/master/state/core/keys.ts";
 import { codeReferences } from "../../../src/master/state/lineage/job-code.ts";
 import * as model from "../../../src/master/state/core/model.ts";
+import * as sessionModel from "../../../src/master/state/core/records/sessions.ts";
+import * as treeOpModel from "../../../src/master/state/core/records/tree-ops.ts";
 import { type Acl, accessAclName, encodeAcl } from "../../../src/rpc/inode-rules/acl.ts";
 import type { CheckName } from "../../../src/rpc/protocol/fsck-items.ts";
 import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
@@ -467,7 +469,7 @@ const damages: readonly Damage[] = [
     check: "leases",
     inode: ({ linked }) => linked,
     plant: ({ rows, session }) => {
-      patch(rows, model.session, keys.sessionKey(session), (session) => ({
+      patch(rows, sessionModel.session, keys.sessionKey(session), (session) => ({
         ...session,
         waits: undefined,
       }));
@@ -671,7 +673,7 @@ const damages: readonly Damage[] = [
     check: "operations",
     plant: ({ rows, treeOp }) => {
       const key = keys.treeOpKey(treeOp);
-      patch(rows, model.treeOp, key, (treeOp) => ({ ...treeOp, openDirectories: 3 }));
+      patch(rows, treeOpModel.treeOp, key, (treeOp) => ({ ...treeOp, openDirectories: 3 }));
     },
   },
   {
@@ -683,8 +685,11 @@ const damages: readonly Damage[] = [
     what: "an operation on a tree that is over and has directories left",
     check: "operations",
     plant: ({ rows, treeOp }) => {
-      const done = (treeOp: model.TreeOp): model.TreeOp => ({ ...treeOp, state: "done" });
-      patch(rows, model.treeOp, keys.treeOpKey(treeOp), done);
+      const done = (treeOp: treeOpModel.TreeOp): treeOpModel.TreeOp => ({
+        ...treeOp,
+        state: "done",
+      });
+      patch(rows, treeOpModel.treeOp, keys.treeOpKey(treeOp), done);
     },
   },
   {
@@ -692,19 +697,19 @@ const damages: readonly Damage[] = [
     check: "operations",
     plant: ({ rows, treeOp }) => {
       const key = keys.treeOpKey(treeOp);
-      patch(rows, model.treeOp, key, (treeOp) => ({ ...treeOp, pendingFiles: 1 }));
+      patch(rows, treeOpModel.treeOp, key, (treeOp) => ({ ...treeOp, pendingFiles: 1 }));
     },
   },
   {
     what: "an operation on a tree that the list of them does not have",
     check: "operations",
-    plant: ({ rows }) => rows.set(keys.treeOpIdsKey, encode(model.treeOpIds, [])),
+    plant: ({ rows }) => rows.set(keys.treeOpIdsKey, encode(treeOpModel.treeOpIds, [])),
   },
   {
     what: "a migration policy that is listed and not there",
     check: "operations",
     plant: ({ rows }) => {
-      rows.set(keys.dataPolicyIdsKey, encode(model.dataPolicyIds, [7 as DataPolicyId]));
+      rows.set(keys.dataPolicyIdsKey, encode(treeOpModel.dataPolicyIds, [7 as DataPolicyId]));
     },
   },
   {

@@ -10,7 +10,10 @@ import { Releases } from "../../../src/master/workers/releases.ts";
 import { serveWorkers } from "../../../src/master/handlers/workers.ts";
 import { type Heartbeat, WorkerRegistry } from "../../../src/master/workers/registry.ts";
 import type { RpcServer } from "../../../src/rpc/tcp/server.ts";
-import { type HeartbeatReply, writebackLeaseMsOf } from "../../../src/rpc/protocol/tasks.ts";
+import {
+  type HeartbeatReply,
+  writebackLeaseMsOf,
+} from "../../../src/rpc/protocol/worker/heartbeats.ts";
 import { ObservedMachine } from "../support/leader-fixture.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 

@@ -9,7 +9,8 @@ import {
 } from "../../../src/master/reads/listings.ts";
 import { TreeWalk } from "../../../src/master/reads/tree-walk.ts";
 import { inodeKey } from "../../../src/master/state/core/keys.ts";
-import { inode, type WritebackOp } from "../../../src/master/state/core/model.ts";
+import { inode } from "../../../src/master/state/core/model.ts";
+import type { WritebackOp } from "../../../src/master/state/core/records/writeback.ts";
 import { entryOf, Machine, pageOf } from "../state/machine-fixture.ts";
 import { ObservedMachine } from "../support/leader-fixture.ts";
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { PinChanges } from "../../../src/master/replication/pin-changes.ts";
 import { noPolicy, type PathPolicy } from "../../../src/rpc/protocol/path-policy.ts";
-import type { PinChangeList } from "../../../src/rpc/protocol/tasks.ts";
+import type { PinChangeList } from "../../../src/rpc/protocol/worker/heartbeats.ts";
 import { turn } from "../../support/manual-clock.ts";
 import { requestOf } from "../state/machine-fixture.ts";
 import { ObservedMachine, renameCommand } from "../support/leader-fixture.ts";

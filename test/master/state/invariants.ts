@@ -35,6 +35,9 @@ import {
   xattrRange,
 } from "../../../src/master/state/core/keys.ts";
 import * as model from "../../../src/master/state/core/model.ts";
+import * as sessionModel from "../../../src/master/state/core/records/sessions.ts";
+import * as lineageModel from "../../../src/master/state/core/records/lineage.ts";
+import * as writebackModel from "../../../src/master/state/core/records/writeback.ts";
 import {
   aclOf,
   defaultAclOf,
@@ -89,7 +92,7 @@ export function checkInvariants(state: InspectableState): void {
   checkXattrs(state, inodes);
   checkOwners(state, inodes);
   checkSyncing(state, inodes);
-  const ops = new Map<number, model.WritebackOp>();
+  const ops = new Map<number, writebackModel.WritebackOp>();
   for (const mount of mountsOf(state)) {
     const queued = state.entries(writebackOpRange(mount.id).from);
     assert.equal(queued.length, mount.pendingOps, "pendingOps is wrong");
@@ -104,7 +107,7 @@ export function checkInvariants(state: InspectableState): void {
       assert.equal(root.mode & granted, 0, "others may enter a mount that is not shared");
     }
     for (const [key, value] of queued) {
-      const op = decode(model.writebackOp, value, key);
+      const op = decode(writebackModel.writebackOp, value, key);
       ops.set(op.id, op);
     }
   }
@@ -116,7 +119,7 @@ export function checkInvariants(state: InspectableState): void {
 /** Checks write-back operations and the records that depend on them. */
 function checkWriteback(
   inodes: readonly model.Inode[],
-  ops: ReadonlyMap<number, model.WritebackOp>,
+  ops: ReadonlyMap<number, writebackModel.WritebackOp>,
 ): void {
   for (const inode of inodes) {
     if (inode.location?.kind === "unlinked")
@@ -156,7 +159,10 @@ function checkAsFsckDoes(state: InspectableState): void {
 }
 
 /** Checks that a name is marked pending exactly while write-back is creating or removing it. */
-function checkPendingNames(state: InspectableState, ops: Iterable<model.WritebackOp>): void {
+function checkPendingNames(
+  state: InspectableState,
+  ops: Iterable<writebackModel.WritebackOp>,
+): void {
   const last = new Map<string, number>();
   for (const { id, tombstone, arrival } of ops) {
     if (tombstone !== undefined) last.set(tombstoneKey(tombstone.directory, tombstone.name), id);
@@ -197,7 +203,9 @@ function checkNames(state: InspectableState, inodes: readonly model.Inode[]): vo
   let links = 0;
   const hidden = [
     ...mountsOf(state).flatMap(({ covered, kept }) => [covered, kept]),
-    ...state.entries("lineage/").map(([key, value]) => decode(model.lineage, value, key).hidden),
+    ...state
+      .entries("lineage/")
+      .map(([key, value]) => decode(lineageModel.lineage, value, key).hidden),
   ];
   for (const inode of inodes) {
     const own = linksOf(state, inode.id).length;
@@ -364,7 +372,7 @@ function checkInode(
   }
   if (inode.lease !== undefined) assert.ok(state.get(leaseKey(inode.lease.session, inode.id)));
   const row = state.get(readingKey(inode.id));
-  const readers = row === undefined ? [] : decode(model.readings, row, "readings");
+  const readers = row === undefined ? [] : decode(sessionModel.readings, row, "readings");
   assert.ok(row === undefined || readers.length > 0, "a row of no readings");
   for (const { session, version } of readers) {
     assert.ok(state.get(retainedKey(session, inode.id)), "a version is held, and not the inode");
@@ -466,7 +474,7 @@ function checkLocks(state: InspectableState, inodes: ReadonlySet<InodeId>): void
   const [lockers, waits] = [new Set<string>(), [] as string[]];
   for (const [key, value] of state.entries("lock/")) {
     const inode = inodeAtEnd(key);
-    const { held, waiting, delegation } = decode(model.locks, value, key);
+    const { held, waiting, delegation } = decode(sessionModel.locks, value, key);
     assert.ok(inodes.has(inode) && (held.length > 0 || delegation), "locks of nobody");
     if (delegation !== undefined) {
       const isAlone = held.every(({ session }) => session === delegation.session);
@@ -497,7 +505,7 @@ function checkLocks(state: InspectableState, inodes: ReadonlySet<InodeId>): void
     [...lockers].sort(),
   );
   const known = state.entries("session/").flatMap(([key, value]) => {
-    const session = decode(model.session, value, key);
+    const session = decode(sessionModel.session, value, key);
     assert.notEqual(session.waits?.length, 0);
     return (session.waits ?? []).map((wait) => `${inodeAtEnd(key)} ${wait.owner} ${wait.inode}`);
   });

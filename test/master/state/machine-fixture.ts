@@ -19,8 +19,10 @@ import {
   inodeKey,
   nameOfEdge,
 } from "../../../src/master/state/core/keys.ts";
-import type { Inode, Worker, WritebackOp } from "../../../src/master/state/core/model.ts";
-import { inode, treeDirectory, writebackOp } from "../../../src/master/state/core/model.ts";
+import type { Inode, Worker } from "../../../src/master/state/core/model.ts";
+import { type WritebackOp, writebackOp } from "../../../src/master/state/core/records/writeback.ts";
+import { inode } from "../../../src/master/state/core/model.ts";
+import { treeDirectory } from "../../../src/master/state/core/records/tree-ops.ts";
 import { edgeOf, inodeOf, workerOf } from "../../../src/master/state/core/queries.ts";
 import { resolvePath } from "../../../src/master/state/namespace/path-walk.ts";
 import {

@@ -1,6 +1,9 @@
 /** Builds the inputs of the write-back scheduler's start decision. */
 import type { MountId, WritebackOpId } from "../../../src/lib/ids.ts";
-import type { WritebackOp, WritebackOpAction } from "../../../src/master/state/core/model.ts";
+import type {
+  WritebackOp,
+  WritebackOpAction,
+} from "../../../src/master/state/core/records/writeback.ts";
 import type { StartFacts } from "../../../src/master/writeback/start-decision.ts";
 
 /** A mount on which nothing runs and nothing must wait. */

@@ -4,7 +4,7 @@ import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { rootInodeId, rootMountId } from "../../../src/lib/ids.ts";
 import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
 import { WaitPolicy } from "../../../src/master/ufs-sync/wait-policy.ts";
-import type { WritebackOp } from "../../../src/master/state/core/model.ts";
+import type { WritebackOp } from "../../../src/master/state/core/records/writeback.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { eventually } from "../../support/eventually.ts";
 import { entryOf, pageOf } from "../state/machine-fixture.ts";

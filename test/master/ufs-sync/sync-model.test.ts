@@ -8,7 +8,7 @@ import * as fc from "fast-check";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
 import type { SyncCounts } from "../../../src/master/ufs-sync/flights.ts";
-import type { WritebackOp } from "../../../src/master/state/core/model.ts";
+import type { WritebackOp } from "../../../src/master/state/core/records/writeback.ts";
 import { isSuperseded } from "../../../src/master/state/writeback/superseded.ts";
 import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 import { isPrimaryLink } from "../../../src/master/state/core/queries.ts";

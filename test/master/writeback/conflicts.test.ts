@@ -15,7 +15,7 @@ import { seededRandom } from "../../../src/lib/clock.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
 import { findConflicts } from "../../../src/master/writeback/conflicts.ts";
 import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
-import { conflict } from "../../../src/master/state/core/model.ts";
+import { conflict } from "../../../src/master/state/core/records/writeback.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { UnionFileSystem } from "../../../src/ufs/union/union.ts";

@@ -8,7 +8,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
-import { conflict } from "../../../src/master/state/core/model.ts";
+import { conflict } from "../../../src/master/state/core/records/writeback.ts";
 import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";

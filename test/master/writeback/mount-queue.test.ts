@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { InodeId, WritebackOpId } from "../../../src/lib/ids.ts";
 import { type Decide, MountQueue } from "../../../src/master/writeback/mount-queue.ts";
-import type { WritebackOp } from "../../../src/master/state/core/model.ts";
+import type { WritebackOp } from "../../../src/master/state/core/records/writeback.ts";
 import { decideStart, type StartFacts } from "../../../src/master/writeback/start-decision.ts";
 import { idleMount, mergeable, opOf } from "../support/start-facts.ts";
 

@@ -5,7 +5,7 @@ import type { InodeId, WritebackOpId, WorkerId } from "../../../src/lib/ids.ts";
 import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import { WritebackPacer } from "../../../src/master/writeback/pacer.ts";
 import { WritebackQueue } from "../../../src/master/writeback/queue.ts";
-import type { WritebackOp } from "../../../src/master/state/core/model.ts";
+import type { WritebackOp } from "../../../src/master/state/core/records/writeback.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { eventually } from "../../support/eventually.ts";
 import { commitCommand, extentsOver, pageOf } from "../state/machine-fixture.ts";

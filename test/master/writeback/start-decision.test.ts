@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { InodeId, WritebackOpId } from "../../../src/lib/ids.ts";
-import type { WritebackOp } from "../../../src/master/state/core/model.ts";
+import type { WritebackOp } from "../../../src/master/state/core/records/writeback.ts";
 import { MountQueue } from "../../../src/master/writeback/mount-queue.ts";
 import type { Lane, Pause } from "../../../src/master/writeback/pending-op.ts";
 import {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { WorkerId } from "../../../src/lib/ids.ts";
-import type { WritebackOp } from "../../../src/master/state/core/model.ts";
+import type { WritebackOp } from "../../../src/master/state/core/records/writeback.ts";
 import type { WritebackProgress } from "../../../src/master/writeback/queue.ts";
 import type { Start } from "../../../src/master/writeback/start-decision.ts";
 import { oldestChangeMs } from "../../../src/master/writeback/status/backlog-age.ts";

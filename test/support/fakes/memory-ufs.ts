@@ -26,10 +26,9 @@ import type {
   Move,
   Removal,
   UfsAttributes,
-  UfsListEntry,
-  UfsStat,
   UnderFileSystem,
 } from "../../../src/ufs/types.ts";
+import type { UfsListEntry, UfsStat } from "../../../src/ufs/entries.ts";
 
 interface MemoryNode {
   readonly stat: UfsStat;

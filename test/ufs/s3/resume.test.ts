@@ -3,7 +3,7 @@ import { randomBytes, randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { S3 } from "@aws-sdk/client-s3";
 import { WeirError } from "../../../src/lib/errors.ts";
-import type { UfsAction } from "../../../src/rpc/protocol/tasks.ts";
+import type { UfsAction } from "../../../src/rpc/protocol/worker/ufs-actions.ts";
 import { obsolete } from "../../../src/ufs/errors.ts";
 import { smallestPartBytes } from "../../../src/ufs/object-store/parts.ts";
 import { openUfs } from "../../../src/ufs/open.ts";

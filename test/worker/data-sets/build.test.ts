@@ -12,7 +12,8 @@ import type { MountId } from "../../../src/lib/ids.ts";
 import type { IndexPart, IndexWork } from "../../../src/rpc/protocol/data-sets.ts";
 import type { MountTarget } from "../../../src/rpc/protocol/tasks.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
-import type { ListOptions, UnderFileSystem } from "../../../src/ufs/types.ts";
+import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import type { ListOptions } from "../../../src/ufs/entries.ts";
 import { buildIndex } from "../../../src/worker/data-sets/build.ts";
 
 /** Returns the keys with those of their directories, in order. A directory hides a file. */

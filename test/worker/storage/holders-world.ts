@@ -34,7 +34,7 @@ import type { CommandResult } from "../../../src/rpc/protocol/command-result.ts"
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../../src/rpc/tcp/server.ts";
-import type { HeartbeatReply } from "../../../src/rpc/protocol/tasks.ts";
+import type { HeartbeatReply } from "../../../src/rpc/protocol/worker/heartbeats.ts";
 import { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { Reporter } from "../../../src/worker/heartbeat/reporter.ts";

@@ -7,7 +7,7 @@ import { layoutPageExtents } from "../../../rpc/protocol/namespace.ts";
 import { unwrap } from "../../../rpc/protocol/command-result.ts";
 import type { RpcServer } from "../../../rpc/tcp/server.ts";
 import { shownPath } from "../../lineage/attempt-verdict.ts";
-import type { Lineage } from "../../state/core/model.ts";
+import type { Lineage } from "../../state/core/records/lineage.ts";
 import { inodeOf, lineageOf } from "../../state/core/queries.ts";
 import { inputPageCount, inputPageOf } from "../../state/lineage/inputs.ts";
 import { entriesOf, inodesToStore, pathBelow } from "../../state/lineage/outputs.ts";

@@ -23,7 +23,7 @@ import { recoveryOf, recoveryTimeMs } from "../../../lineage/graph-algorithms/re
 import type { RecoveryBound } from "../../../rpc/protocol/namespace.ts";
 import type { StateEvent } from "../../state/context/context.ts";
 import { lineageOfKey, lineageRange } from "../../state/core/keys.ts";
-import type { WritebackOp } from "../../state/core/model.ts";
+import type { WritebackOp } from "../../state/core/records/writeback.ts";
 import { canBeRecomputed, hasFormer, inodeOf, lineageOf } from "../../state/core/queries.ts";
 import { sourceOf } from "../../state/lineage/runs.ts";
 import { KnownJobs } from "../known-jobs.ts";

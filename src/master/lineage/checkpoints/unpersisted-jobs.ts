@@ -4,7 +4,8 @@
  */
 import type { InodeId, LineageId, MountId } from "../../../lib/ids.ts";
 import type { UnpersistedJob } from "../../../lineage/graph-algorithms/recovery-time.ts";
-import { type Inode, type Lineage, removedInodeId } from "../../state/core/model.ts";
+import { type Inode, removedInodeId } from "../../state/core/model.ts";
+import type { Lineage } from "../../state/core/records/lineage.ts";
 import {
   canBeRecomputed,
   inodeOf,

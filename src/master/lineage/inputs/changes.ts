@@ -2,7 +2,7 @@
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { InputChanges, InputFile } from "../../../rpc/protocol/lineage/inputs.ts";
-import type { Lineage } from "../../state/core/model.ts";
+import type { Lineage } from "../../state/core/records/lineage.ts";
 import { inodeOf, isUncomputed, may } from "../../state/core/queries.ts";
 import { contentHashOf } from "../../state/lineage/input-hashes.ts";
 import { fileInputsOf, inputEntriesOf } from "../../state/lineage/inputs.ts";

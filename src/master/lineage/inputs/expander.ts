@@ -27,7 +27,8 @@ import { type MountTimers, withMountTimeout } from "../../rate-limits/mount-time
 import type { LeaderTerm } from "../../runtime/leadership.ts";
 import { TimeSlice } from "../../runtime/time-slice.ts";
 import { firstIdOf, inputGarbageRange } from "../../state/core/keys.ts";
-import type { Inode, Lineage } from "../../state/core/model.ts";
+import type { Inode } from "../../state/core/model.ts";
+import type { Lineage } from "../../state/core/records/lineage.ts";
 import { inodeOf, lineageOf, may, writebackErrorOf, isDeleted } from "../../state/core/queries.ts";
 import { callerOf, readerOf } from "../../state/lineage/input-commands.ts";
 import { withLatestHash } from "../../state/lineage/input-hashes.ts";

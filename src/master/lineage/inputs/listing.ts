@@ -19,7 +19,8 @@ import { type InputFile, maxInputFiles, splitGlob } from "../../../rpc/protocol/
 import { type LineageInput, uidOf } from "../../../rpc/protocol/namespace.ts";
 import { namePages } from "../../reads/listings.ts";
 import { inodeKey } from "../../state/core/keys.ts";
-import type { Inode, Lineage } from "../../state/core/model.ts";
+import type { Inode } from "../../state/core/model.ts";
+import type { Lineage } from "../../state/core/records/lineage.ts";
 import {
   type Found,
   inodeOf,

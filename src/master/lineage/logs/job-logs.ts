@@ -16,7 +16,7 @@ import type { LineageAttempt } from "../../../rpc/protocol/namespace.ts";
 import { type MountTimers, withMountTimeout } from "../../rate-limits/mount-timeout.ts";
 import type { LeaderContext } from "../../runtime/leader-loop.ts";
 import type { StateEvent } from "../../state/context/context.ts";
-import type { Lineage } from "../../state/core/model.ts";
+import type { Lineage } from "../../state/core/records/lineage.ts";
 import {
   lineageOf,
   mountOf,

@@ -6,7 +6,7 @@
  */
 import { createHash } from "node:crypto";
 import type { LineageId, WriteId } from "../../../lib/ids.ts";
-import type { Lineage } from "../../state/core/model.ts";
+import type { Lineage } from "../../state/core/records/lineage.ts";
 
 export type EventType = "START" | "COMPLETE" | "FAIL" | "ABORT";
 

@@ -7,7 +7,7 @@ import type { InodeId, LineageId, WorkerId } from "../../../lib/ids.ts";
 import type { LossImpact } from "../../../rpc/protocol/lineage/status.ts";
 import type { LineageNode } from "../../../rpc/protocol/namespace.ts";
 import { filesHeldBy } from "../../reads/listings.ts";
-import type { Lineage } from "../../state/core/model.ts";
+import type { Lineage } from "../../state/core/records/lineage.ts";
 import { inodeOf, lineageOf, pathOf } from "../../state/core/queries.ts";
 import { nodeOf } from "../graph.ts";
 import type { Inspection } from "../job-statuses.ts";

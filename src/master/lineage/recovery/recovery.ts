@@ -25,7 +25,7 @@ import { type CommandResult, unwrap } from "../../../rpc/protocol/command-result
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import type { FileLayout } from "../../../rpc/protocol/namespace.ts";
 import type { StateEvent } from "../../state/context/context.ts";
-import type { Lineage } from "../../state/core/model.ts";
+import type { Lineage } from "../../state/core/records/lineage.ts";
 import { inodeOf, lineageOf } from "../../state/core/queries.ts";
 import type { InputFile } from "../../../rpc/protocol/lineage/inputs.ts";
 import { outputFilesOf } from "../../state/lineage/outputs.ts";

@@ -20,7 +20,8 @@ import {
 } from "../core/keys.ts";
 import { endLease } from "../content/leases.ts";
 import { endLocksOf } from "../content/locks.ts";
-import { count, type Session, session } from "../core/model.ts";
+import { count } from "../core/model.ts";
+import { type Session, session } from "../core/records/sessions.ts";
 import { sessionOf } from "../core/queries.ts";
 import { expiryOf } from "../sessions/session-table.ts";
 import { isEntryFull } from "../writeback/queue.ts";

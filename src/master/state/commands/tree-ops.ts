@@ -31,7 +31,8 @@ import {
 } from "../context/context.ts";
 import { treeDirectoryKey } from "../core/keys.ts";
 import { migrateFile } from "../tree-ops/migrations.ts";
-import { type Inode, type TreeOp, treeDirectory } from "../core/model.ts";
+import type { Inode } from "../core/model.ts";
+import { type TreeOp, treeDirectory } from "../core/records/tree-ops.ts";
 import { setAttributes, statusResult } from "./namespace/entries.ts";
 import { followDefaults } from "../tree-ops/mount-defaults.ts";
 import { maxReplicas } from "./policies.ts";

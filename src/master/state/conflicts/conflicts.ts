@@ -18,14 +18,13 @@ import { dropBase, sourceNameOf, targetNameOf, targetPathOf } from "../writeback
 import { type Context, patchInode, refuse, transition } from "../context/context.ts";
 import { conflictKey, conflictPrefix, writebackOpKey } from "../core/keys.ts";
 import { moveLink } from "../namespace/links.ts";
+import type { Link, Inode } from "../core/model.ts";
 import {
   type Conflict,
   conflict,
-  type Link,
   type WritebackOp,
   writebackOp,
-  type Inode,
-} from "../core/model.ts";
+} from "../core/records/writeback.ts";
 import { enterName, leaveName } from "../writeback/pending-names.ts";
 import {
   edgeOf,

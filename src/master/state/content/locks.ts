@@ -44,13 +44,8 @@ import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse, requireAtMost, requireInode } from "../context/context.ts";
 import { lockerKey, lockKey, sessionKey } from "../core/keys.ts";
 import { requireFile } from "./leases.ts";
-import {
-  type Inode,
-  type Locks,
-  locks,
-  presence,
-  session as sessionRecord,
-} from "../core/model.ts";
+import { type Inode, presence } from "../core/model.ts";
+import { type Locks, locks, session as sessionRecord } from "../core/records/sessions.ts";
 import { may, sessionOf, statusOf } from "../core/queries.ts";
 
 /** Maximum held locks per file. It is limited because every lock and unlock scans them all. */

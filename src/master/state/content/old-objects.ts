@@ -9,7 +9,8 @@ import { putOp } from "../writeback/queue-rows.ts";
 import { type Context, createInode, patchInode, transition } from "../context/context.ts";
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import { addEdge, addLink, forgetFileLink, removeLink } from "../namespace/links.ts";
-import type { Inode, InodePatch, Link, WritebackOp } from "../core/model.ts";
+import type { Inode, InodePatch, Link } from "../core/model.ts";
+import type { WritebackOp } from "../core/records/writeback.ts";
 import {
   clusterOf,
   inodeOf,

@@ -1,19 +1,12 @@
 /**
- * Record schemas of the replicated state, one per kind of key (keys.ts).
+ * Record schemas of the replicated state, one per kind of key (keys.ts). Some are in records/.
  *
  * Invariants
  * 1. Records are immutable: a change writes a new one. New fields are appended and optional.
  * 2. Records hold no floats, local times or pointers, so equal logs give identical bytes.
  */
 import { fieldSince } from "../../../lib/codec/additions.ts";
-import type {
-  DataPolicyId,
-  InodeId,
-  LineageId,
-  Position,
-  TreeOpId,
-  WritebackOpId,
-} from "../../../lib/ids.ts";
+import type { InodeId, Position, TreeOpId, WritebackOpId } from "../../../lib/ids.ts";
 import {
   appended,
   boolean,
@@ -27,52 +20,28 @@ import {
   struct,
   text,
   textMap,
-  union,
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
-import { rights, rightsPatch } from "../../../rpc/protocol/acls.ts";
+import { rights } from "../../../rpc/protocol/acls.ts";
 import { localDisks } from "../../../rpc/protocol/disks.ts";
 import {
   editRun,
-  actor,
-  dataPolicyRun,
   fileKind,
-  job,
-  jobOwner,
-  lineageAttempt,
-  lineageInput,
-  lineageOutput,
-  lineageState,
-  lineageVersionFields,
   medium,
-  migration,
   mountLayer,
   natsServer,
   stagedObject,
-  stagedResult,
   timestamp,
-  treeFailure,
-  treeOpState,
-  treeWork,
   usage,
   workerState,
   writeType,
 } from "../../../rpc/protocol/namespace.ts";
-import { commandResult } from "../../../rpc/protocol/command-result.ts";
-import {
-  knownDirectory,
-  conflictKind,
-  conditionalOutcome,
-} from "../../../rpc/protocol/conflicts.ts";
+import { conditionalOutcome } from "../../../rpc/protocol/conflicts.ts";
 import { inodeId, mountId, sessionId, workerId, writeId } from "../../../rpc/protocol/ids.ts";
-import { fileLock } from "../../../rpc/inode-rules/locks.ts";
-import { cacheShares } from "../../../rpc/protocol/leader-commands.ts";
 import { mountTarget } from "../../../rpc/protocol/tasks.ts";
-import { sessionHold, storedToken, user } from "../../../rpc/protocol/users.ts";
+import { storedToken, user } from "../../../rpc/protocol/users.ts";
 import { clientProperties } from "../../../lib/object-properties.ts";
-import { versionHistory } from "../../../rpc/protocol/lineage/history.ts";
-import { jobRuntime } from "../../../rpc/protocol/lineage/job-runtime.ts";
 import { build } from "../../../lib/codec/format-version.ts";
 import { termStart } from "../../../rpc/protocol/cluster-history.ts";
 import { type InodeLineage, inodeLineage } from "./inode-lineage.ts";
@@ -517,73 +486,6 @@ export type BlockFile = Infer<typeof blockFile>;
 export const staging = struct({ path: name, mount: mountTarget });
 export type Staging = Infer<typeof staging>;
 
-/**
- * `reading/<inode>`: which sessions are reading which versions of the file. The row is deleted when
- * the list is empty.
- */
-export const readings = list(struct({ session: sessionId, version: unsigned() }));
-export type Readings = Infer<typeof readings>;
-
-/**
- * `lock/<inode>`: the held locks, and the waiting requests in log order. The row is deleted when
- * both lists are empty and there is no delegation.
- */
-export const locks = struct({
-  held: list(fileLock),
-  waiting: list(
-    struct({
-      position: unsigned<Position>(),
-      lock: fileLock,
-      /**
-       * A holder that has blocked the request since this cluster time. With `isPassed`, later
-       * requests no longer wait behind this one. Absent if no held lock is in the way.
-       */
-      blocker: appended(struct({ owner: text, sinceMs: unsigned(), isPassed: boolean })),
-      /** How often `isPassed` was set. */
-      passCount: appended(unsigned()),
-    }),
-  ),
-  /** The session that grants the file's locks itself. `held` is then outdated, and nobody waits. */
-  delegation: appended(
-    struct({ session: sessionId, position: unsigned<Position>(), isRecalled: boolean }),
-  ),
-});
-export type Locks = Infer<typeof locks>;
-
-/** `session/<id>`: a client session. */
-export const session = struct({
-  clientName: text,
-  timeoutMs: unsigned(),
-  /** Cluster time at which the session expires unless the client renews it. */
-  expiresAtMs: unsigned(),
-  /** Cached responses below this sequence number have been deleted. */
-  prunedBelow: unsigned(),
-  /** The session is closing: its requests are rejected and other sessions may take its leases. */
-  closing: boolean,
-  /** All executed requests have sequence numbers below this. */
-  executedBelow: unsigned(),
-  /** The session's pending waits for locks, if any. */
-  waits: appended(list(struct({ owner: name, inode: inodeId }))),
-  /** The principal that may use the session (handlers/access/session-owners.ts). */
-  owner: appended(text),
-  /** Identifies the ranges of inode ids that the session has reserved for new files, if any. */
-  reservations: appended(list(writeId)),
-  /** Present if the session was opened with a token (handlers/holds.ts). */
-  hold: appended(sessionHold),
-  /** Cluster time since which only the hold key has renewed the session. */
-  heldSinceMs: appended(unsigned()),
-  /** The build of the client, which decides what masters may send to it. */
-  build: appended(build),
-});
-export type Session = Infer<typeof session>;
-
-/**
- * `reserved/<writeId>`: a range of inode ids, starting at `first`, that a session has reserved for
- * new files. `used` is a bitmap of the ids already taken.
- */
-export const reservation = struct({ session: sessionId, first: inodeId, used: bytes });
-export type Reservation = Infer<typeof reservation>;
-
 /** `user/<name>`: a user and that user's access tokens. */
 export const account = struct({
   user,
@@ -597,27 +499,6 @@ export type Account = Infer<typeof account>;
 
 /** `derivedid/<id>`: the subject that has this uid or gid. Like its files, it outlives the user. */
 export const derivedId = struct({ id: unsigned(), subject: text });
-
-/**
- * `answers/<session>/<sequence / 16>`: cached responses for deduplicating retries. A large response
- * has empty `results` here and is stored at `result/<session>/<sequence>` instead.
- */
-const allAnswers = list(
-  struct({ sequence: unsigned(), position: unsigned(), results: list(commandResult) }),
-);
-export const storedResponses: typeof allAnswers = {
-  ...allAnswers,
-  // Estimates the row's memory size from its result counts instead of measuring it, because the
-  // size is recomputed each time a response is added.
-  weigh: (answers) => {
-    let weight = 0;
-    for (const { results } of answers) weight += 100 + 400 * results.length;
-    return weight;
-  },
-};
-
-/** `result/<session>/<sequence>`: a large cached response. */
-export const storedResults = struct({ position: unsigned(), results: list(commandResult) });
 
 /** `mount/<id>`: a UFS mount. */
 export const mount = struct({
@@ -705,355 +586,6 @@ export const worker = struct({
   lostAt: appended(unsigned()),
 });
 export type Worker = Infer<typeof worker>;
-
-/**
- * The change that a queued write-back operation (`ufsop/<mount>/<id>`) makes in the UFS. Paths are
- * relative to the mount root, as of the time when it was queued.
- */
-export const writebackOpAction = union({
-  /** Uploads the file's content at `version`. `primary` is false for an additional hard link. */
-  persist: {
-    path: name,
-    inode: inodeId,
-    version: unsigned(),
-    size: unsigned(),
-    primary: boolean,
-    /**
-     * The UFS object from which the upload reads any bytes that workers have not cached. It must
-     * not be moved or deleted until the upload completes.
-     */
-    reads: appended(name),
-    /** The file's original UFS object is gone, so upload only the ranges written through Weir. */
-    salvage: appended(boolean),
-    /** The file that this one was renamed over, if the upload stands for that rename too. */
-    replaces: appended(inodeId),
-    /** The file's rights at this point in the queue (writeback/overtaking.ts). */
-    rights: appended(rights),
-  },
-  delete: {
-    path: name,
-    of: word("file", "emptyDirectory"),
-    /** The deleted file, if this path was its last hard link. */
-    inode: appended(inodeId),
-    /** Keep the directory if it has a marker, which another program must have written. */
-    keepsMarker: appended(boolean),
-    /** For a directory: what tells it from another one that has taken its path. */
-    directory: appended(knownDirectory),
-    /** For a directory with a marker: its last rights (master/writeback/next-save.ts). */
-    rights: appended(rights),
-  },
-  rename: {
-    from: name,
-    to: name,
-    inode: inodeId,
-    of: appended(word("file", "directory")),
-    /** The file that the rename overwrites, if the target path was its last hard link. */
-    replaces: appended(inodeId),
-    /**
-     * If the UFS rejects the target name, use a generated name instead. Set when an operator
-     * discards the failed rename.
-     */
-    maySubstitute: appended(boolean),
-    /** Stands for the properties of the object at `to`, which the moved object may inherit. */
-    replacedProperties: appended(clientProperties),
-    /**
-     * The directory has been moved, except for these files, which the UFS refuses to copy. Paths
-     * are relative to it. Everything else below `to` is in place, and need not wait for the rename.
-     */
-    remaining: appended(list(name)),
-    /** The file had no object yet, and none to return to, when it was renamed. */
-    awaitsUpload: appended(boolean),
-  },
-  mkdir: {
-    path: name,
-    inode: inodeId,
-    rights,
-    /** False if an object store must not get a directory marker. */
-    hasMarker: appended(boolean),
-    /** Conflicts with a prefix that has keys and no stored rights, unless it shows this owner. */
-    isExclusive: appended(boolean),
-    mtime: appended(timestamp),
-  },
-  symlink: { path: name, inode: inodeId, target: name },
-  /** Moves or copies a file version between union layers for a data policy. */
-  migrate: {
-    path: name,
-    inode: inodeId,
-    version: unsigned(),
-    from: text,
-    to: text,
-    keep: boolean,
-    treeOp: unsigned<TreeOpId>(),
-  },
-  setAttributes: {
-    path: name,
-    inode: inodeId,
-    rights: rightsPatch,
-    mtime: appended(timestamp),
-    /** If set, the operation changes these and no attributes. */
-    properties: appended(clientProperties),
-    /** Also creates or deletes a directory's marker in an object store. */
-    hasMarker: appended(boolean),
-  },
-});
-export type WritebackOpAction = Infer<typeof writebackOpAction>;
-
-/** Links in the doubly linked list of operations queued for one name. */
-const neighbours = struct({
-  before: optional(unsigned<WritebackOpId>()),
-  after: optional(unsigned<WritebackOpId>()),
-});
-
-export const writebackOp = struct({
-  id: unsigned<WritebackOpId>(),
-  mountId,
-  action: writebackOpAction,
-  /** Directories whose UFS entries change. For a rename, the source directory comes first. */
-  directories: list(inodeId),
-  /**
-   * The directory entry that this operation removes from the UFS. Until then, metadata syncs ignore
-   * the name, so that it does not reappear in Weir.
-   */
-  tombstone: optional(struct({ directory: inodeId, name })),
-  /** The operation moves or removes a directory. */
-  moves: boolean,
-  /** Cluster time at which the operation was queued. */
-  queuedMs: appended(unsigned()),
-  /**
-   * The same in Unix milliseconds, only for ages that people see. Cluster time would understate those:
-   * it stops during downtime, and a new leader resumes it from the last entry, which may be hours old.
-   */
-  queuedWallMs: appended(unsigned()),
-  /** Set once retries have stopped. The UFS is unchanged; an operator must retry or discard. */
-  failed: appended(
-    struct({
-      error: text,
-      attempts: unsigned(),
-      sinceMs: unsigned(),
-      /** An `ErrorCode`, possibly from another Weir version. */
-      code: appended(text),
-      /** Later operations wait, because they rely on an object being replaced or restricted. */
-      keepsPlace: appended(boolean),
-    }),
-  ),
-  /** The directory entry that a rename or a new hard link is about to create in the UFS. */
-  arrival: appended(struct({ directory: inodeId, name })),
-  /**
-   * Links to the other queued operations that remove (`tombstoneChain`) or create (`arrivalChain`)
-   * the same name. See writeback/pending-names.ts.
-   */
-  tombstoneChain: appended(neighbours),
-  arrivalChain: appended(neighbours),
-  /** Set on an upload whose object will afterwards be renamed over another file. */
-  precedesReplacement: appended(boolean),
-  /**
-   * For an upload: the queued renames that will move the uploaded object over another file,
-   * destroying that file's only copy in the UFS.
-   */
-  replacements: appended(list(unsigned<WritebackOpId>())),
-  /**
-   * Set on a rename if the source's new content never reached the UFS. The operation then only
-   * deletes the source, so that outdated data does not replace the target.
-   */
-  isOutdated: appended(boolean),
-  /**
-   * The namespace changes only if this operation succeeds (commands/writeback/conditional-writes.ts). With
-   * `isOutdated`, a conflict has moved its directory, and the operation is dropped.
-   */
-  isConditional: appended(boolean),
-  /** Set while later changes may be merged into the operation (writeback/merging.ts). */
-  mergeable: appended(
-    struct({
-      /** How many uploads of the file were withdrawn before this one. */
-      requeues: unsigned(),
-      /** The uploads of the file's further links, in their order. */
-      linkUploads: list(unsigned<WritebackOpId>()),
-    }),
-  ),
-  /** Counts merged attribute changes. A task that was built for an earlier revision must not run. */
-  revision: appended(unsigned()),
-  /** Paths that only order this operation: those of operations that it stands for, or a primary link. */
-  formerPaths: appended(list(name)),
-  /**
-   * Set on a delete whose client had just compared the name with the UFS. Another object there was
-   * written after the request, which is no conflict.
-   */
-  isObserved: appended(boolean),
-  /**
-   * The oldest withdrawn or superseded operation that this one stands for. A wait for that one includes
-   * this one, which also has its place in the queue (writeback/places.ts).
-   */
-  formerId: appended(unsigned<WritebackOpId>()),
-  /** Like `mergeable`, but for attributes only: the upload replaces an object, so it must stay. */
-  takesAttributes: appended(boolean),
-  /** For a directory's attribute update: whether somebody may gain, or lose, access through it. */
-  grants: appended(boolean),
-  revokes: appended(boolean),
-  /** A chmod that leaves an outdated object to its owner (writeback/private-objects.ts). */
-  hides: appended(boolean),
-  /** For a change of a file's rights, the version of the file when it was queued. */
-  forVersion: appended(unsigned()),
-  /** Set if it brings a commit marker into place: the number of path components below its tree. */
-  markerDepth: appended(unsigned()),
-  /** For a commit marker that was queued again unchanged, the id that it had first. */
-  markerPlace: appended(unsigned<WritebackOpId>()),
-});
-export type WritebackOp = Infer<typeof writebackOp>;
-
-/**
- * `conflict/<parent>/<name>`: a write-back conflict to report to the user. `path` is relative to
- * the mount, as of the time of the conflict.
- */
-export const conflict = struct({
-  kind: conflictKind,
-  mountId,
-  parent: inodeId,
-  name,
-  path: name,
-  at: timestamp,
-});
-export type Conflict = Infer<typeof conflict>;
-
-/** `lineage/<id>`: a recorded job, with its inputs, outputs and recent runs. */
-export const lineage = struct({
-  inputs: list(lineageInput),
-  outputs: list(lineageOutput),
-  job,
-  owner: jobOwner,
-  /** The name of the ordinary user whose token recorded the job. See `currentOwnerOf`. */
-  userName: appended(text),
-  state: lineageState,
-  /** The attempt in flight, if `state` is `running`. */
-  running: optional(
-    struct({
-      epoch: writeId,
-      worker: workerId,
-      startedMs: unsigned(),
-      logPath: appended(name),
-      startedWallMs: appended(unsigned()),
-    }),
-  ),
-  /**
-   * Whether the job has run successfully, so that the sizes and hashes of its outputs are known.
-   */
-  committed: boolean,
-  /** The finished attempts, oldest first. With `running`, there are at most eight. */
-  attempts: list(lineageAttempt),
-  failures: unsigned(),
-  /**
-   * Summary of the job's input manifest, the paged list of files that its directory and glob inputs
-   * select (lineage/inputs.ts).
-   */
-  expansion: appended(
-    struct({
-      /** The manifest's id, which is the log position of the command that began it. */
-      manifest: unsigned(),
-      pages: unsigned(),
-      files: unsigned(),
-      /** The jobs that produced the files. */
-      producers: list(unsigned<LineageId>()),
-      isComplete: boolean,
-      /** Set once a file has a version id. */
-      hasVersions: appended(boolean),
-    }),
-  ),
-  ...lineageVersionFields,
-  /** The id of the job's first version. Absent in the first version itself. */
-  origin: appended(unsigned<LineageId>()),
-  /** The directory entry that was declared for each output. */
-  places: appended(links),
-  /**
-   * The directory that holds the outputs that are not published at their paths yet. It has no
-   * parent, so no path leads to it. Absent if there are no such outputs.
-   */
-  hidden: appended(inodeId),
-  /** The outputs that the running attempt has written (staged) in the `hidden` directory so far. */
-  staged: appended(stagedResult),
-  /** Modules from outside the job's code snapshot whose edits cannot be noticed. At most 10. */
-  unrecordedCode: appended(list(text)),
-  history: appended(versionHistory),
-  /** Selects the checkpoint of a resumable job, as of its last attempt. See `keptAttempt`. */
-  resumeKey: appended(text),
-  /** The image and packages with which the outputs were first computed. */
-  runtime: appended(jobRuntime),
-});
-export type Lineage = Infer<typeof lineage>;
-
-/** `treeop/<id>`: a running or recently ended tree operation. See `treeOpInfo` for the fields. */
-export const treeOp = struct({
-  root: inodeId,
-  work: treeWork,
-  caller: actor,
-  startedAt: timestamp,
-  state: treeOpState,
-  /** Number of directories that remain to be processed (`treedir/<id>/…` rows). */
-  openDirectories: unsigned(),
-  /** Number of queued write-back operations that belong to this tree operation. */
-  pendingFiles: unsigned(),
-  done: unsigned(),
-  failed: unsigned(),
-  /** Examples of failures, at most 8. */
-  failures: list(treeFailure),
-  scanned: unsigned(),
-  matched: unsigned(),
-  matchedBytes: unsigned(),
-  /** Examples of matched paths, at most 8. */
-  samples: list(name),
-  /**
-   * For a run of a data policy that copies files: the oldest change time of any file that was
-   * skipped because it was not persisted yet. The next run must look back that far.
-   */
-  skippedSince: appended(timestamp),
-  movedBytes: appended(unsigned()),
-  /** The cache space that a load's finished files use, from which a new leader continues to count. */
-  cached: appended(cacheShares),
-});
-export type TreeOp = Infer<typeof treeOp>;
-
-export const treeOpIds = list(unsigned<TreeOpId>());
-export type TreeOpIds = Infer<typeof treeOpIds>;
-
-/** `datapolicy/<id>`: a rule that moves or copies files between the layers of a union mount. */
-export const dataPolicy = struct({
-  name: text,
-  root: inodeId,
-  migration,
-  everyMs: optional(unsigned()),
-  /** Wall time of the next scheduled run. */
-  nextRunAt: optional(timestamp),
-  running: optional(unsigned<TreeOpId>()),
-  /** For a policy that copies files: all files last modified up to this time have been copied. */
-  copiedUpTo: optional(timestamp),
-  /** The last 20 runs at most, oldest first. */
-  runs: list(dataPolicyRun),
-  /**
-   * For a policy that copies files: inodes with this id or higher appeared after the last run, and
-   * must be copied even if their timestamps are older.
-   */
-  newInodesFrom: appended(inodeId),
-});
-export type DataPolicy = Infer<typeof dataPolicy>;
-
-export const dataPolicyIds = list(unsigned<DataPolicyId>());
-
-/**
- * `treedir/<op>/<directory>`: a recursive operation's progress in one directory. Entries up to and
- * including `after` have been processed.
- */
-export const treeDirectory = struct({
-  after: optional(name),
-  /**
-   * Set once a load, free, persist or replicate job has queued this directory's subdirectories and
-   * moved on to its files.
-   */
-  isFilePhase: appended(boolean),
-  /**
-   * Bytes of partly processed files that are already included in the job's progress. Stored so that
-   * they are not counted again when those files finish.
-   */
-  aheadBytes: appended(unsigned()),
-});
-export type TreeDirectory = Infer<typeof treeDirectory>;
 
 export const count = unsigned();
 export const storedId = unsigned();

@@ -47,41 +47,43 @@ import {
   type BlockFile,
   blockFile,
   count,
-  type DataPolicy,
-  dataPolicy,
-  dataPolicyIds,
   defaultAclBit,
   type Edge,
   edge,
   type Inode,
   inode,
-  type Lineage,
   type Link,
   type Links,
-  lineage,
   links,
   type Mount,
   mount,
   mountIds,
-  type Readings,
-  readings,
-  type Session,
   type StateClock,
-  session,
   stateClock,
   storedId,
-  type TreeOp,
   type Tree,
   tree,
-  treeOp,
-  type WritebackOp,
-  writebackOp,
   type Worker,
   worker,
   xattrValue,
+} from "./model.ts";
+import {
+  type Readings,
+  readings,
+  type Session,
+  session,
   type Reservation,
   reservation,
-} from "./model.ts";
+} from "./records/sessions.ts";
+import {
+  type DataPolicy,
+  dataPolicy,
+  dataPolicyIds,
+  type TreeOp,
+  treeOp,
+} from "./records/tree-ops.ts";
+import { type Lineage, lineage } from "./records/lineage.ts";
+import { type WritebackOp, writebackOp } from "./records/writeback.ts";
 import { isMemoryOnly } from "../../../rpc/protocol/durability.ts";
 import {
   draftOf,

@@ -8,7 +8,8 @@
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import { type Context, transition } from "../context/context.ts";
-import type { Inode, WritebackOp } from "../core/model.ts";
+import type { Inode } from "../core/model.ts";
+import type { WritebackOp } from "../core/records/writeback.ts";
 import { inodeOf } from "../core/queries.ts";
 import type { Actor } from "../../../rpc/protocol/namespace.ts";
 import { draftKey } from "../core/keys.ts";

@@ -10,7 +10,7 @@ import type { LineageId } from "../../../lib/ids.ts";
 import type { RunInfo, RunLink, VersionHistory } from "../../../rpc/protocol/lineage/history.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { jobVersionsKey } from "../core/keys.ts";
-import type { Lineage } from "../core/model.ts";
+import type { Lineage } from "../core/records/lineage.ts";
 import { lineageOf } from "../core/queries.ts";
 import { producersOf } from "./inputs.ts";
 import { jobVersions } from "../core/output-rows.ts";

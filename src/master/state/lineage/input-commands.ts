@@ -22,7 +22,7 @@ import { accountOf } from "../access/users.ts";
 import { retireInode } from "../extents/block-files.ts";
 import { type Context, patchInternal, refuse, requireInode } from "../context/context.ts";
 import { inputGarbageKey, inputPageKey, lineageKey } from "../core/keys.ts";
-import { type Lineage, lineage as lineageSchema } from "../core/model.ts";
+import { type Lineage, lineage as lineageSchema } from "../core/records/lineage.ts";
 import { inodeOf, isDeleted, lineageOf, linksOf, may, mayReach } from "../core/queries.ts";
 import { withHash } from "./input-hashes.ts";
 import {

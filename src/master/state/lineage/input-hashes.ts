@@ -13,7 +13,8 @@ import type { JobOwner, LineageInput } from "../../../rpc/protocol/namespace.ts"
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInternal } from "../context/context.ts";
 import { lineageKey } from "../core/keys.ts";
-import { type Inode, lineage } from "../core/model.ts";
+import type { Inode } from "../core/model.ts";
+import { lineage } from "../core/records/lineage.ts";
 import { inodeOf, isAsRecorded, lineageOf, producerOf } from "../core/queries.ts";
 import { outputHashOf } from "./outputs.ts";
 

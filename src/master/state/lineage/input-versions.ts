@@ -26,7 +26,8 @@ import type { PointReader } from "../../metastore/types.ts";
 import { mayTraverse } from "../access/visibility.ts";
 import { type Context, patchInternal } from "../context/context.ts";
 import { inputPageKey, lineageKey } from "../core/keys.ts";
-import { type Inode, lineage, type Mount } from "../core/model.ts";
+import type { Inode, Mount } from "../core/model.ts";
+import { lineage } from "../core/records/lineage.ts";
 import {
   ancestorsOf,
   inodeOf,

@@ -8,7 +8,7 @@ import type { LineageId } from "../../../lib/ids.ts";
 import { type InputFile, inputFile } from "../../../rpc/protocol/lineage/inputs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { inputPageKey } from "../core/keys.ts";
-import type { Lineage } from "../core/model.ts";
+import type { Lineage } from "../core/records/lineage.ts";
 import { inodeOf, lineageOf } from "../core/queries.ts";
 
 /** `inputpage/<manifest>/<page>`: one page of a job's input manifest. */

@@ -18,7 +18,7 @@ import { ownsJob } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../context/context.ts";
 import { keptAttemptsKey } from "../core/keys.ts";
-import type { Lineage } from "../core/model.ts";
+import type { Lineage } from "../core/records/lineage.ts";
 import { lineageOf } from "../core/queries.ts";
 import { jobPlaceOf, keptAttemptsOf, logPathsOf, requireAttempt } from "./records.ts";
 

@@ -5,7 +5,8 @@ import { forceHint } from "../../../rpc/protocol/lineage/job-outputs.ts";
 import type { JobOwner, LineageOutput, StagedResult } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { jobNameKey, jobVersionsKey, outputEntryKey, outputTreeKey } from "../core/keys.ts";
-import { type Inode, type Lineage, type Link, storedId, removedInodeId } from "../core/model.ts";
+import { type Inode, type Link, storedId, removedInodeId } from "../core/model.ts";
+import type { Lineage } from "../core/records/lineage.ts";
 import {
   edgeOf,
   inodeOf,

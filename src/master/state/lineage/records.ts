@@ -22,7 +22,8 @@ import {
   lineageKey,
   supersededKey,
 } from "../core/keys.ts";
-import { type Lineage, lineage, presence, storedId } from "../core/model.ts";
+import { presence, storedId } from "../core/model.ts";
+import { type Lineage, lineage } from "../core/records/lineage.ts";
 import { lineageOf } from "../core/queries.ts";
 import { type JobVersions, jobVersions } from "../core/output-rows.ts";
 import { lineageByName, originOf, versionsOf } from "./outputs.ts";

@@ -4,7 +4,8 @@ import { noHistory } from "../../../rpc/protocol/lineage/history.ts";
 import type { JobOwner, LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { runTagKey } from "../core/keys.ts";
-import { type Inode, type Lineage, storedId } from "../core/model.ts";
+import { type Inode, storedId } from "../core/model.ts";
+import type { Lineage } from "../core/records/lineage.ts";
 import { inodeOf, isReachable, isRepeatable, lineageOf } from "../core/queries.ts";
 import { reasonToKeep, versionsOf } from "./outputs.ts";
 

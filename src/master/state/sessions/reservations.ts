@@ -15,7 +15,8 @@ import {
 } from "../../../rpc/protocol/reserved-inodes.ts";
 import { type Context, refuse } from "../context/context.ts";
 import { counterKey, reservationKey, sessionKey } from "../core/keys.ts";
-import { reservation, session, storedId } from "../core/model.ts";
+import { storedId } from "../core/model.ts";
+import { reservation, session } from "../core/records/sessions.ts";
 import { isReserved, nextId, reservationOf, sessionOf } from "../core/queries.ts";
 import { noteAbandoned } from "../cluster/abandoned-writes.ts";
 

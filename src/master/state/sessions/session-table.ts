@@ -20,7 +20,7 @@ import {
   resultKey,
   sessionKey,
 } from "../core/keys.ts";
-import { type Session, session, storedResponses, storedResults } from "../core/model.ts";
+import { type Session, session, storedResponses, storedResults } from "../core/records/sessions.ts";
 import { sessionOf } from "../core/queries.ts";
 
 /**

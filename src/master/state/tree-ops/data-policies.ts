@@ -18,7 +18,8 @@ import {
 } from "../context/context.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { dataPolicyIdsKey, dataPolicyKey } from "../core/keys.ts";
-import { type DataPolicy, dataPolicy, dataPolicyIds, type Mount } from "../core/model.ts";
+import type { Mount } from "../core/model.ts";
+import { type DataPolicy, dataPolicy, dataPolicyIds } from "../core/records/tree-ops.ts";
 import { dataPolicyOf, inodeOf, isReachable, mountOf, nextId } from "../core/queries.ts";
 import { beginTreeOp, stopTreeOp } from "./progress.ts";
 

@@ -5,7 +5,7 @@
 import type { TreeOpId } from "../../../lib/ids.ts";
 import { type TreeOpInfo, wholeUsage } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import type { TreeOp } from "../core/model.ts";
+import type { TreeOp } from "../core/records/tree-ops.ts";
 import { clockOf, inodeUsageOf, pathOf } from "../core/queries.ts";
 
 export function treeOpInfoOf(reader: PointReader, id: TreeOpId, treeOp: TreeOp): TreeOpInfo {

@@ -4,7 +4,7 @@ import type { Migration, Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { isLater } from "../../../rpc/inode-rules/relatime.ts";
 import type { Context } from "../context/context.ts";
 import { dataPolicyKey } from "../core/keys.ts";
-import { type DataPolicy, dataPolicy, type TreeOp } from "../core/model.ts";
+import { type DataPolicy, dataPolicy, type TreeOp } from "../core/records/tree-ops.ts";
 import { dataPolicyOf } from "../core/queries.ts";
 import { earliestSeen } from "../namespace/times.ts";
 

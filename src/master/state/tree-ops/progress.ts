@@ -18,7 +18,7 @@ import { isLater } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse, allocateId } from "../context/context.ts";
 import { treeDirectoryKey, treeOpIdsKey, treeOpKey } from "../core/keys.ts";
-import { type TreeOp, treeDirectory, treeOp, treeOpIds } from "../core/model.ts";
+import { type TreeOp, treeDirectory, treeOp, treeOpIds } from "../core/records/tree-ops.ts";
 import { noteRunEnd } from "./policy-runs.ts";
 import { inodeOf, isReachable, mountOf, pathOf, treeOpOf } from "../core/queries.ts";
 

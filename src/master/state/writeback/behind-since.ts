@@ -4,7 +4,8 @@
  */
 import { type Context, patchInternal } from "../context/context.ts";
 import { isPersisted } from "../core/file-states.ts";
-import type { Inode, WritebackOp } from "../core/model.ts";
+import type { Inode } from "../core/model.ts";
+import type { WritebackOp } from "../core/records/writeback.ts";
 import { edgeOf, inodeOf, isDeleted } from "../core/queries.ts";
 import { targetNameOf } from "./base-versions.ts";
 

@@ -8,7 +8,7 @@ import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInternal, refuse, transition } from "../context/context.ts";
 import { uploadOpOf } from "../core/file-states.ts";
-import type { WritebackOp } from "../core/model.ts";
+import type { WritebackOp } from "../core/records/writeback.ts";
 import { edgeOf, inodeOf, writebackOpOf } from "../core/queries.ts";
 import { baseOf, isVacant, putBase, targetNameOf, targetPathOf } from "./base-versions.ts";
 import { isOrdinary } from "./merging.ts";

@@ -16,7 +16,8 @@ import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInternal, transition } from "../context/context.ts";
 import { oldObjectIn, sourceOf } from "../core/file-states.ts";
 import { arrivalKey } from "../core/keys.ts";
-import type { Inode, Link, WritebackOp } from "../core/model.ts";
+import type { Inode, Link } from "../core/model.ts";
+import type { WritebackOp } from "../core/records/writeback.ts";
 import { inodeOf, isPrimaryLink, linksOf, primaryLinkOf } from "../core/queries.ts";
 import {
   hasLaterCtime,

@@ -30,7 +30,8 @@ import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
 import { capabilitiesOf, writeCapabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import { type Context, transition } from "../context/context.ts";
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
-import type { Inode, Link, WritebackOp } from "../core/model.ts";
+import type { Inode, Link } from "../core/model.ts";
+import type { WritebackOp } from "../core/records/writeback.ts";
 import {
   inodeOf,
   linksOf,

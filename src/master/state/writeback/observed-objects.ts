@@ -19,7 +19,8 @@ import {
   transition,
 } from "../context/context.ts";
 import { arrivalKey, tombstoneKey, writebackOpKey } from "../core/keys.ts";
-import { type Link, storedId, writebackOp } from "../core/model.ts";
+import { type Link, storedId } from "../core/model.ts";
+import { writebackOp } from "../core/records/writeback.ts";
 import { edgeOf, inodeOf, may, mountOf, writebackOpOf } from "../core/queries.ts";
 import { addObserved } from "./base-versions.ts";
 import { ufsMayHold } from "./queue-rows.ts";

@@ -15,7 +15,8 @@ import {
 } from "../../../rpc/inode-rules/rights.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchMount, transition } from "../context/context.ts";
-import type { Inode, WritebackOp } from "../core/model.ts";
+import type { Inode } from "../core/model.ts";
+import type { WritebackOp } from "../core/records/writeback.ts";
 import { inodeOf, linksOf, mountOf, nextId, rightsOf } from "../core/queries.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { baseOf, isVacant, sourceNameOf } from "./base-versions.ts";

@@ -9,7 +9,8 @@
 import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
 import type { Context } from "../context/context.ts";
 import { arrivalKey, tombstoneKey, writebackOpKey } from "../core/keys.ts";
-import { storedId, type WritebackOp, writebackOp } from "../core/model.ts";
+import { storedId } from "../core/model.ts";
+import { type WritebackOp, writebackOp } from "../core/records/writeback.ts";
 
 const roles = {
   tombstone: { keyOf: tombstoneKey, chain: "tombstoneChain" },

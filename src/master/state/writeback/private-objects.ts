@@ -21,7 +21,8 @@ import {
 } from "../../../rpc/inode-rules/rights.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchMount, transition } from "../context/context.ts";
-import type { Inode, WritebackOp } from "../core/model.ts";
+import type { Inode } from "../core/model.ts";
+import type { WritebackOp } from "../core/records/writeback.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
 import { baseOf, targetNameOf, targetPathOf } from "./base-versions.ts";
 import { mayBeAliasBase } from "./host-links.ts";

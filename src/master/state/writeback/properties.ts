@@ -24,7 +24,8 @@ import {
   requireInode,
   requireWritable,
 } from "../context/context.ts";
-import type { Inode, WritebackOp } from "../core/model.ts";
+import type { Inode } from "../core/model.ts";
+import type { WritebackOp } from "../core/records/writeback.ts";
 import { inodeOf, nextId, persistOpOf, statusOf, writebackOpOf } from "../core/queries.ts";
 import { bucketHolding, propertyLimitsOf } from "../mounts/buckets.ts";
 import { queueAttributes } from "./queue.ts";

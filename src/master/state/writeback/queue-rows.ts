@@ -2,7 +2,8 @@
 import type { InodeId, MountId } from "../../../lib/ids.ts";
 import { type Context, patchInternal, transition } from "../context/context.ts";
 import { mountKey, ufsMoveKey, writebackOpKey } from "../core/keys.ts";
-import { type Inode, mount as mountRow, type WritebackOp, writebackOp } from "../core/model.ts";
+import { type Inode, mount as mountRow } from "../core/model.ts";
+import { type WritebackOp, writebackOp } from "../core/records/writeback.ts";
 import { fileRemovedBy, inodeOf, isMove, mountOf } from "../core/queries.ts";
 import { releaseName, sourceNameOf, targetNameOf, targetPathOf } from "./base-versions.ts";
 import { leaveNames } from "./pending-names.ts";

@@ -29,14 +29,12 @@ import {
   wallMsOf,
 } from "../context/context.ts";
 import { ufsMoveKey, writebackOpKey } from "../core/keys.ts";
+import { type Inode, type Link, storedId } from "../core/model.ts";
 import {
-  type Inode,
-  type Link,
-  storedId,
   type WritebackOp,
   writebackOp,
   type WritebackOpAction,
-} from "../core/model.ts";
+} from "../core/records/writeback.ts";
 import { mirrorsHost } from "./host-mirror.ts";
 import { isHeldBack } from "./superseded.ts";
 import {

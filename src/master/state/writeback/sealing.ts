@@ -1,7 +1,7 @@
 /** Marks whether later changes may still be merged into a queued operation (see merging.ts). */
 import type { Context } from "../context/context.ts";
 import { writebackOpKey } from "../core/keys.ts";
-import { type WritebackOp, writebackOp } from "../core/model.ts";
+import { type WritebackOp, writebackOp } from "../core/records/writeback.ts";
 
 /** Ends merging into an operation. */
 export function seal(context: Context, op: WritebackOp | undefined): void {

@@ -1,6 +1,7 @@
 /** Decides whether a queued upload is still needed, and which file version it should write. */
 import type { PointReader } from "../../metastore/types.ts";
-import type { Inode, WritebackOp } from "../core/model.ts";
+import type { Inode } from "../core/model.ts";
+import type { WritebackOp } from "../core/records/writeback.ts";
 import { edgeOf, inodeOf, treeOpOf } from "../core/queries.ts";
 import { beforeOverwrite, previousToUpload } from "../extents/previous-content.ts";
 import { oldObjectIn, sourceOf, uploadOpOf } from "../core/file-states.ts";

@@ -43,7 +43,8 @@ import {
   refuse,
   transition,
 } from "../context/context.ts";
-import type { Inode, Link, WritebackOp } from "../core/model.ts";
+import type { Inode, Link } from "../core/model.ts";
+import type { WritebackOp } from "../core/records/writeback.ts";
 import { inodeOf, mountOf, nextId, rightsOf } from "../core/queries.ts";
 import { baseOf, patchBase, sourceNameOf } from "./base-versions.ts";
 import { copiesOf } from "./host-links.ts";

@@ -2,7 +2,7 @@
 import type { MountId } from "../../../lib/ids.ts";
 import type { PointReader, StateReader } from "../../metastore/types.ts";
 import { pendingWritebackOpsPage } from "../../reads/listings.ts";
-import type { WritebackOp } from "../../state/core/model.ts";
+import type { WritebackOp } from "../../state/core/records/writeback.ts";
 import { inodeOf, mountsOf } from "../../state/core/queries.ts";
 
 /** The oldest change is at the head of a queue, or has taken the place of an upload there. */

@@ -18,7 +18,8 @@ import type { Actor } from "../../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import { namePages, pendingWritebackOpsPage } from "../../reads/listings.ts";
 import { mayTraverse } from "../../state/access/visibility.ts";
-import type { Inode, Mount, WritebackOp } from "../../state/core/model.ts";
+import type { Inode, Mount } from "../../state/core/model.ts";
+import type { WritebackOp } from "../../state/core/records/writeback.ts";
 import {
   edgeOf,
   inodeOf,

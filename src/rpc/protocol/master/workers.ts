@@ -14,7 +14,8 @@ import {
 import { blockFileId, inodeId as inode } from "../ids.ts";
 import { method } from "../../tcp/method.ts";
 import { medium, natsServer, stagedObject } from "../namespace.ts";
-import { heartbeat, heartbeatReply, limitId, mountTarget, task, taskResult } from "../tasks.ts";
+import { mountTarget, task, taskResult } from "../tasks.ts";
+import { heartbeat, heartbeatReply, limitId } from "../worker/heartbeats.ts";
 import { dirtyFiles, flushProgress } from "../durability.ts";
 import { callerBuild, nothing } from "./fields.ts";
 import { priorities } from "../../../lib/ufs-rate-limits.ts";

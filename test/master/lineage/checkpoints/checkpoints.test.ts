@@ -9,7 +9,7 @@ import { lineageOf } from "../../../../src/master/state/core/queries.ts";
 import { entriesOf, stagedOutputOf } from "../../../../src/master/state/lineage/outputs.ts";
 import { isStillRead } from "../../../../src/master/writeback/task-builder.ts";
 import { LayoutBuilder } from "../../../../src/master/reads/layouts.ts";
-import type { WritebackOp } from "../../../../src/master/state/core/model.ts";
+import type { WritebackOp } from "../../../../src/master/state/core/records/writeback.ts";
 import type { StateReader } from "../../../../src/master/metastore/types.ts";
 import type { Job } from "../../../../src/rpc/protocol/namespace.ts";
 import {

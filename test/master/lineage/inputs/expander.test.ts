@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { WeirError } from "../../../../src/lib/errors.ts";
 import { inputPageKey, lineageKey } from "../../../../src/master/state/core/keys.ts";
-import { lineage as lineageSchema } from "../../../../src/master/state/core/model.ts";
+import { lineage as lineageSchema } from "../../../../src/master/state/core/records/lineage.ts";
 import { lineageOf } from "../../../../src/master/state/core/queries.ts";
 import { droppedManifestReason } from "../../../../src/master/state/lineage/inputs.ts";
 import { replayOf } from "../../../../src/master/state/lineage/runs.ts";

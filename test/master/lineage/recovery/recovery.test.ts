@@ -11,6 +11,7 @@ import type { JobAssignment } from "../../../../src/master/lineage/job-attempts.
 import { RecoveryService } from "../../../../src/master/lineage/recovery/recovery.ts";
 import { blockFileRange, writeIdOfBlockFile } from "../../../../src/master/state/core/keys.ts";
 import * as model from "../../../../src/master/state/core/model.ts";
+import * as lineageModel from "../../../../src/master/state/core/records/lineage.ts";
 import {
   hasFormer,
   inodeOf,
@@ -215,7 +216,7 @@ class Cluster {
     }).lineage!;
   }
 
-  lineage(id: LineageId): model.Lineage {
+  lineage(id: LineageId): lineageModel.Lineage {
     return lineageOf(this.machine.state, id)!;
   }
 

@@ -5,6 +5,8 @@ import { firstIdOf, nameOfXattr } from "../../../../src/master/state/core/keys.t
 import { locksOf } from "../../../../src/master/state/content/locks.ts";
 import { conflictKey, conflictPrefix } from "../../../../src/master/state/core/keys.ts";
 import * as model from "../../../../src/master/state/core/model.ts";
+import * as treeOpModel from "../../../../src/master/state/core/records/tree-ops.ts";
+import * as writebackModel from "../../../../src/master/state/core/records/writeback.ts";
 import {
   accessAclName,
   aclOfMode,
@@ -299,7 +301,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
   }),
   cancelTreeOp: (present) => ({
     kind: "cancelTreeOp",
-    treeOp: present.id(present.machine.state.read(model.treeOpIds, "meta/treeOps") ?? []),
+    treeOp: present.id(present.machine.state.read(treeOpModel.treeOpIds, "meta/treeOps") ?? []),
   }),
   setXattr: (present) => {
     const acl = present.once(3);
@@ -479,7 +481,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
   retryWriteback: (present) => ({ kind: "retryWriteback", op: present.writebackEntry(true) }),
   discardWriteback: (present) => ({ kind: "discardWriteback", op: present.writebackEntry(true) }),
   dismissConflicts: (present) => {
-    const some = present.some(present.records(conflictPrefix, model.conflict), 2);
+    const some = present.some(present.records(conflictPrefix, writebackModel.conflict), 2);
     const ids = some.map(({ parent, name }) =>
       conflictKey(parent, name).slice(conflictPrefix.length),
     );
@@ -515,7 +517,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
   },
   unmount: (present) => {
     const { parent, name } = present.edge(({ mountPoint }) => mountPoint);
-    const ops = present.records("ufsop/", model.writebackOp).map(({ id }) => id);
+    const ops = present.records("ufsop/", writebackModel.writebackOp).map(({ id }) => id);
     return { kind: "unmount", parent, name, ...(present.once(3) ? {} : { force: ops }) };
   },
   updateMount: (present) => ({
@@ -622,6 +624,6 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
 };
 
 function dataPolicy(present: Present): string {
-  const known = present.records("datapolicy/", model.dataPolicy).map(({ name }) => name);
+  const known = present.records("datapolicy/", treeOpModel.dataPolicy).map(({ name }) => name);
   return known.length === 0 ? "a" : present.one(known);
 }

@@ -14,6 +14,8 @@ import {
 } from "../../../../src/master/state/core/keys.ts";
 import { targetPathOf } from "../../../../src/master/state/writeback/base-versions.ts";
 import * as model from "../../../../src/master/state/core/model.ts";
+import * as treeOpModel from "../../../../src/master/state/core/records/tree-ops.ts";
+import * as writebackModel from "../../../../src/master/state/core/records/writeback.ts";
 import { blockFileOf, inodeOf, treeOpOf } from "../../../../src/master/state/core/queries.ts";
 import type { ClientCommand } from "../../../../src/rpc/protocol/client-commands.ts";
 import { uploadOf } from "../../../../src/master/state/multipart/rows.ts";
@@ -325,14 +327,14 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     mtime: { sec: 1, nsec: 0 },
   }),
   ufsConflict: (present) => {
-    const [first] = present.records("ufsop/", model.writebackOp);
+    const [first] = present.records("ufsop/", writebackModel.writebackOp);
     const op = first?.id ?? present.writebackEntry(false);
     const path = first === undefined ? "a" : targetPathOf(first);
     const reason = present.once(3) ? "baseLost" : "occupied";
     return { kind: "ufsConflict", op, obstacle: { reason, path }, affected: [], scannedUpTo: op };
   },
   deferMarker: (present) => {
-    const ops = present.records("ufsop/", model.writebackOp);
+    const ops = present.records("ufsop/", writebackModel.writebackOp);
     const marker = ops.find(({ markerDepth }) => markerDepth !== undefined);
     const op = marker?.id ?? present.writebackEntry(false);
     return { kind: "deferMarker", op, affected: [], scannedUpTo: op, freeId: op };
@@ -532,7 +534,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
         ? [1 as TreeOpId, present.directory()]
         : [firstIdOf(key) as TreeOpId, inodeAtEnd(key)];
     const value = key === undefined ? undefined : present.machine.state.get(key);
-    const { after, aheadBytes } = value ? decode(model.treeDirectory, value, "treedir") : {};
+    const { after, aheadBytes } = value ? decode(treeOpModel.treeDirectory, value, "treedir") : {};
     const left = namesIn(present, directory).filter((name) => after === undefined || name > after);
     const step = present.once(3) ? left.slice(0, 1) : left;
     const work = treeOpOf(present.machine.state, treeOp)?.work;

@@ -16,6 +16,8 @@ import {
   nameOfEdge,
 } from "../../../../src/master/state/core/keys.ts";
 import * as model from "../../../../src/master/state/core/model.ts";
+import * as lineageModel from "../../../../src/master/state/core/records/lineage.ts";
+import * as writebackModel from "../../../../src/master/state/core/records/writeback.ts";
 import { inodeOf, isReachable } from "../../../../src/master/state/core/queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Machine } from "../machine-fixture.ts";
@@ -212,7 +214,7 @@ export class Present {
 
   /** Picks a queued write-back operation, usually one that matches `isFailed`. */
   writebackEntry(isFailed: boolean): WritebackOpId {
-    const queued = this.records("ufsop/", model.writebackOp);
+    const queued = this.records("ufsop/", writebackModel.writebackOp);
     const [oldest] = queued;
     if (oldest !== undefined && oldest.queuedMs === undefined) return oldest.id;
     const fitting = queued.filter(({ failed }) => (failed !== undefined) === isFailed);
@@ -220,12 +222,12 @@ export class Present {
   }
 
   /** Picks a matching lineage, if there is one. */
-  lineage(fits: (lineage: model.Lineage) => boolean = () => true): {
+  lineage(fits: (lineage: lineageModel.Lineage) => boolean = () => true): {
     readonly id: LineageId;
-    readonly of: model.Lineage | undefined;
+    readonly of: lineageModel.Lineage | undefined;
   } {
     const all = this.#all("lineage/", (key, value) => {
-      return { id: lineageOfKey(key), of: decode(model.lineage, value, key) };
+      return { id: lineageOfKey(key), of: decode(lineageModel.lineage, value, key) };
     });
     const fitting = all.filter(({ of }) => fits(of));
     const some = fitting.length > 0 && !this.once(8) ? fitting : all;

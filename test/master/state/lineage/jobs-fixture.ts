@@ -4,7 +4,8 @@ import { type LineageId, rootInodeId, type WorkerId } from "../../../../src/lib/
 import { OutputCleanup } from "../../../../src/master/gc/job-outputs.ts";
 import { proposePublishing } from "../../../../src/master/lineage/publishing.ts";
 import { edgeRange, nameOfEdge } from "../../../../src/master/state/core/keys.ts";
-import { type Lineage, removedInodeId } from "../../../../src/master/state/core/model.ts";
+import { removedInodeId } from "../../../../src/master/state/core/model.ts";
+import type { Lineage } from "../../../../src/master/state/core/records/lineage.ts";
 import { lineageOf } from "../../../../src/master/state/core/queries.ts";
 import { inodesToStore } from "../../../../src/master/state/lineage/outputs.ts";
 import type { Command, CommandOf } from "../../../../src/rpc/protocol/commands.ts";

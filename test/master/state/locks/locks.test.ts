@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import type { InodeId, Position, SessionId } from "../../../../src/lib/ids.ts";
 import { lockKey, sessionKey } from "../../../../src/master/state/core/keys.ts";
 import { locksOf, maxHeld } from "../../../../src/master/state/content/locks.ts";
-import { session } from "../../../../src/master/state/core/model.ts";
+import { session } from "../../../../src/master/state/core/records/sessions.ts";
 import {
   closeExpiredSessions,
   type ExpiryContext,

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { rootInodeId, type SessionId } from "../../../../src/lib/ids.ts";
-import { storedResponses } from "../../../../src/master/state/core/model.ts";
+import { storedResponses } from "../../../../src/master/state/core/records/sessions.ts";
 import { sessionOf } from "../../../../src/master/state/core/queries.ts";
 import { sequenceWindow } from "../../../../src/master/state/sessions/session-table.ts";
 import { hasCode } from "../../../../src/lib/errors.ts";

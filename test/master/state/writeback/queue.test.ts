@@ -6,7 +6,7 @@ import {
   type TreeOpId,
   type WritebackOpId,
 } from "../../../../src/lib/ids.ts";
-import type { WritebackOp } from "../../../../src/master/state/core/model.ts";
+import type { WritebackOp } from "../../../../src/master/state/core/records/writeback.ts";
 import { directoriesToLoad } from "../../../../src/master/state/preload.ts";
 import { isSuperseded } from "../../../../src/master/state/writeback/superseded.ts";
 import {

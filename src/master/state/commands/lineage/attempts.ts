@@ -16,7 +16,7 @@ import { requireHolders } from "../../extents/block-files.ts";
 import { validationErrorOf } from "../../extents/extents.ts";
 import { requireNoOtherLease } from "../../content/leases.ts";
 import { type Context, refuse, requireValid } from "../../context/context.ts";
-import type { Lineage } from "../../core/model.ts";
+import type { Lineage } from "../../core/records/lineage.ts";
 import { inodeOf, isReachable, isRepeatable, workerOf } from "../../core/queries.ts";
 import { persistFile } from "../../writeback/queue.ts";
 import { discard, removeHidden } from "./hidden-outputs.ts";

@@ -14,13 +14,8 @@ import type { PathPolicy } from "../../../../rpc/protocol/path-policy.ts";
 import { putNewRights, rightsOfNew } from "../../access/xattrs.ts";
 import { type Context, createInode, patchInode } from "../../context/context.ts";
 import { outputTreeKey } from "../../core/keys.ts";
-import {
-  type Inode,
-  type InodePatch,
-  type Lineage,
-  type Link,
-  removedInodeId,
-} from "../../core/model.ts";
+import { type Inode, type InodePatch, type Link, removedInodeId } from "../../core/model.ts";
+import type { Lineage } from "../../core/records/lineage.ts";
 import { inodeOf, nextId } from "../../core/queries.ts";
 import { policyMode } from "../namespace/entries.ts";
 import { addEdge, addLink, forgetFileLink } from "../../namespace/links.ts";

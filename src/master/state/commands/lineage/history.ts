@@ -25,7 +25,8 @@ import {
 } from "../../../../rpc/protocol/lineage/history.ts";
 import { type Context, refuse, requireValid } from "../../context/context.ts";
 import { jobVersionsKey, runTagKey, supersededKey } from "../../core/keys.ts";
-import { type Inode, type Lineage, type Link, presence, storedId } from "../../core/model.ts";
+import { type Inode, type Link, presence, storedId } from "../../core/model.ts";
+import type { Lineage } from "../../core/records/lineage.ts";
 import { inodeOf, lineageOf, producerOf } from "../../core/queries.ts";
 import { hasRoomToRetain } from "../../retention/charges.ts";
 import { releaseRetained } from "../removal/release.ts";

@@ -28,7 +28,8 @@ import {
   requireValid,
 } from "../../context/context.ts";
 import { jobNameKey, lineageKey, supersededKey } from "../../core/keys.ts";
-import type { Inode, Lineage } from "../../core/model.ts";
+import type { Inode } from "../../core/model.ts";
+import type { Lineage } from "../../core/records/lineage.ts";
 import { inodeOf, isInSubtree, linksOf, sessionOf } from "../../core/queries.ts";
 import { releaseCode, retainCode } from "../../lineage/job-code.ts";
 import { create, dropDirectory, requireWritableDirectory } from "../namespace/entries.ts";

@@ -6,7 +6,8 @@ import {
   staysInside,
 } from "../../../../rpc/protocol/lineage/job-outputs.ts";
 import { type Context, refuse } from "../../context/context.ts";
-import type { Lineage, Link } from "../../core/model.ts";
+import type { Link } from "../../core/model.ts";
+import type { Lineage } from "../../core/records/lineage.ts";
 import { ancestorsOf } from "../../core/queries.ts";
 import { resolvePath } from "../../namespace/path-walk.ts";
 

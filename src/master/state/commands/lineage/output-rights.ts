@@ -21,7 +21,8 @@ import { maxOutputBatch } from "../../../../rpc/protocol/lineage/job-outputs.ts"
 import type { PointReader } from "../../../metastore/types.ts";
 import { putXattr } from "../../access/xattrs.ts";
 import { type Context, patchInode, refuse, requireAtMost } from "../../context/context.ts";
-import type { Inode, Lineage } from "../../core/model.ts";
+import type { Inode } from "../../core/model.ts";
+import type { Lineage } from "../../core/records/lineage.ts";
 import { inodeOf, lineageOf, may, pathOf, primaryLinkOf, rightsOf } from "../../core/queries.ts";
 import { defaultsBelow } from "../../core/path-policies.ts";
 import { outputModes } from "./hidden-outputs.ts";

@@ -20,7 +20,8 @@ import {
   requireValid,
 } from "../../context/context.ts";
 import { outputEntryKey } from "../../core/keys.ts";
-import type { Inode, Lineage, Link } from "../../core/model.ts";
+import type { Inode, Link } from "../../core/model.ts";
+import type { Lineage } from "../../core/records/lineage.ts";
 import { blockFileOf, inodeOf, isRepeatable } from "../../core/queries.ts";
 import { depthOfName, maxDepth } from "../../context/depths.ts";
 import { requireEdge, requireFree } from "../../namespace/links.ts";

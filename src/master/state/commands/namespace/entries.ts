@@ -43,7 +43,8 @@ import {
 } from "../../namespace/links.ts";
 import { requireDepthToCreate, requireDepthToMove } from "../../namespace/heights.ts";
 import { leaseKey, writebackOpKey } from "../../core/keys.ts";
-import { type Inode, type Link, presence, writebackOp } from "../../core/model.ts";
+import { type Inode, type Link, presence } from "../../core/model.ts";
+import { writebackOp } from "../../core/records/writeback.ts";
 import {
   modeAfter,
   requireLinkable,

@@ -23,7 +23,8 @@ import {
 import { hasImmutablePaths } from "../../context/immutable.ts";
 import { treeDirectoryKey } from "../../core/keys.ts";
 import { dropFileLink, moveLink, requireEdge } from "../../namespace/links.ts";
-import { type Inode, type Link, type TreeOp, removedInodeId } from "../../core/model.ts";
+import { type Inode, type Link, removedInodeId } from "../../core/model.ts";
+import type { TreeOp } from "../../core/records/tree-ops.ts";
 import { dropDirectory, requireWritableDirectory } from "../namespace/entries.ts";
 import { requireRemovable, requireSearch } from "../../access/permissions.ts";
 import { edgeOf, inodeOf, isInSubtree, may, mountOf, mountsOf } from "../../core/queries.ts";

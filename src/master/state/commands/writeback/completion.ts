@@ -30,7 +30,8 @@ import { markPersisted, markSalvaged, moveSource } from "../../content/content.t
 import { type Context, patchInternal, refuse, transition } from "../../context/context.ts";
 import { hasCtime, mayBeSameObject } from "../../mounts/fingerprints.ts";
 import { arrivalKey } from "../../core/keys.ts";
-import { type Inode, type Link, storedId, type WritebackOp } from "../../core/model.ts";
+import { type Inode, type Link, storedId } from "../../core/model.ts";
+import type { WritebackOp } from "../../core/records/writeback.ts";
 import { continueRevert, keepRenameTargets, restoreFromUfs } from "../../content/old-objects.ts";
 import { inodeOf, linksOf, mountOf, ufsOwnerOf, writebackOpOf } from "../../core/queries.ts";
 import { ufsPathOf, ufsPathOfLink } from "../../mounts/ufs-paths.ts";

@@ -25,7 +25,8 @@ import {
   transition,
 } from "../../context/context.ts";
 import { arrivalKey, conditionalWritesKey, tombstoneKey } from "../../core/keys.ts";
-import type { Inode, Link, WritebackOp, WritebackOpAction } from "../../core/model.ts";
+import type { Inode, Link } from "../../core/model.ts";
+import type { WritebackOp, WritebackOpAction } from "../../core/records/writeback.ts";
 import {
   ancestorsOf,
   edgeOf,

@@ -19,7 +19,7 @@ import { nameOf, siblingPath, usesOfPath, withName } from "../../conflicts/confl
 import { type Context, refuse, transition } from "../../context/context.ts";
 import { oldObjectIn, sourceOf } from "../../core/file-states.ts";
 import { conditionalWritesKey } from "../../core/keys.ts";
-import type { WritebackOp } from "../../core/model.ts";
+import type { WritebackOp } from "../../core/records/writeback.ts";
 import { edgeOf, fileRemovedBy, inodeOf, writebackOpOf } from "../../core/queries.ts";
 import { ufsPathOfLink } from "../../mounts/ufs-paths.ts";
 import { baseOf, isVacant, targetNameOf, targetPathOf } from "../../writeback/base-versions.ts";

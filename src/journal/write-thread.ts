@@ -22,8 +22,8 @@ const stopTimeoutMs = 2000;
 const blocking = { maxBytes: 512, waitMs: 0.5, maxSkips: 1024 };
 
 /**
- * The thread's source code. A separate module would need the slow TypeScript loader in development
- * and would have a different file name after the build.
+ * The thread's source code. It is inline, so that the thread is ready to write as soon as it is
+ * online.
  */
 const program = `
 const { parentPort, workerData } = require("node:worker_threads");

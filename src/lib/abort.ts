@@ -1,6 +1,6 @@
 /**
- * Derives signals from one that may live as long as the process. `AbortSignal.any` is unfit for
- * that: Node 20 records each derived signal in its sources forever, and fails after 2^24 of them.
+ * Derives signals from one that may live as long as the process. A signal from `AbortSignal.any`
+ * takes three times as long to make, and is never collected if a library leaves a listener on it.
  */
 import { setMaxListeners } from "node:events";
 import { afterUnless, systemClock, timeoutError } from "./clock.ts";

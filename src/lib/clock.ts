@@ -43,9 +43,9 @@ export async function sleep(
 }
 
 /**
- * Returns a signal that aborts with `TimeoutError` and does not keep the process alive. Use this
- * instead of `AbortSignal.timeout`, which Node 20 garbage-collects before it fires if only
- * `AbortSignal.any` references it.
+ * Returns a signal that aborts with `TimeoutError` and does not keep the process alive. Unlike
+ * `AbortSignal.timeout`, it follows an injected clock, accepts any delay, and states that delay in
+ * its error.
  */
 export function timeoutSignal(delayMs: number, clock = systemClock): AbortSignal {
   const controller = new AbortController();

@@ -4,8 +4,8 @@ import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { type Build, formatVersion, oldestFormatVersion } from "./codec/format-version.ts";
 
-/** Whether this runs from `dist/`, and not through tsx from the sources. */
-export const isCompiled = !import.meta.url.endsWith(".ts");
+/** Whether this runs from `dist/`. Otherwise Node runs the sources, and strips their types. */
+const isCompiled = !import.meta.url.endsWith(".ts");
 
 /** The directory with package.json. Its depth above this file depends on the build. */
 export const packageRoot = findPackageRoot(dirname(fileURLToPath(import.meta.url)));
@@ -15,12 +15,6 @@ export function programFile(module: string): string {
   return isCompiled
     ? join(packageRoot, "dist/programs", `${module}.js`)
     : join(packageRoot, "src", `${module}.ts`);
-}
-
-/** Returns the `node` arguments that run an entry point. */
-export function nodeArguments(module: string): string[] {
-  const file = programFile(module);
-  return isCompiled ? [file] : ["--import", import.meta.resolve("tsx"), file];
 }
 
 /** The build that this thread loaded, even if another release has been installed since. */

@@ -7,7 +7,7 @@ import { dirname, join } from "node:path";
 import { waitAtMost } from "../../lib/clock.ts";
 import { type ErrorCode, exitCodeOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import { startupEnvironment, startupReportOf } from "../../lib/os/startup-report.ts";
-import { nodeArguments } from "../../lib/package.ts";
+import { programFile } from "../../lib/package.ts";
 
 /**
  * How long to wait for the mount process to become ready. Only a hung process takes this long; a
@@ -46,7 +46,7 @@ export async function mountInBackground(options: {
 }): Promise<MountReady> {
   const { args, log: path, environment, signal } = options;
   const log = openLog(path);
-  const child = spawn(process.execPath, [...nodeArguments("fuse/main"), ...args, "--log", path], {
+  const child = spawn(process.execPath, [programFile("fuse/main"), ...args, "--log", path], {
     // Do not hold on to the caller's working directory or terminal.
     cwd: "/",
     detached: true,

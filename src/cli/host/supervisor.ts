@@ -15,7 +15,7 @@ import { readPidFile, removePidFile } from "../../lib/os/pid-file.ts";
 import { lockHolder, takeLock } from "../../lib/os/pid-lock.ts";
 import { replaceFile } from "../../lib/os/private-files.ts";
 import { isAlive, type ProcessIdentity, signalProcess } from "../../lib/os/process-identity.ts";
-import { nodeArguments } from "../../lib/package.ts";
+import { programFile } from "../../lib/package.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { pollUntil } from "../../lib/retry/retry.ts";
 import { SupervisedChild } from "../start/child.ts";
@@ -93,7 +93,7 @@ function childOf(
   onEvent: (line: string) => void,
 ): SupervisedChild {
   const args = [
-    ...nodeArguments(`${role === "mount" ? "fuse" : role}/main`),
+    programFile(`${role === "mount" ? "fuse" : role}/main`),
     ...["--config", layout.config],
     ...(role === "master" ? ["--name", name] : []),
     ...(role === "mount" && mountOptions ? ["--options", mountOptions] : []),
@@ -168,7 +168,7 @@ export class Daemon implements Runner {
     for (const role of processesOf(record)) rmSync(statePath(layout, role), { force: true });
     const path = logOf(layout, "host");
     const log = openSync(path, "a", 0o600);
-    const args = [...nodeArguments("cli/main"), "host", "run", "--dir", layout.home];
+    const args = [programFile("cli/main"), "host", "run", "--dir", layout.home];
     const child = spawn(process.execPath, args, {
       cwd: "/",
       env: { ...process.env, [tokenVariable]: undefined },

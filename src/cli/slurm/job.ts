@@ -17,7 +17,7 @@ import { waitAtMost } from "../../lib/clock.ts";
 import { readConfig } from "../../lib/config/find-config.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { makePrivateDirectory } from "../../lib/os/private-files.ts";
-import { nodeArguments } from "../../lib/package.ts";
+import { programFile } from "../../lib/package.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { pollUntil } from "../../lib/retry/retry.ts";
 import { durationText } from "../../lib/units.ts";
@@ -171,7 +171,7 @@ function startNodes(count: number, order: NodeOrder, env: NodeJS.ProcessEnv): No
     ...["--overlap", "--whole", "--cpu-bind=none", "--mpi=none", "--job-name=weir"],
     ...[`--nodes=${count}`, `--ntasks=${count}`, "--ntasks-per-node=1"],
     ...["--quiet", "--export=ALL", "--input=all", "--kill-on-bad-exit=0", "--wait=0"],
-    ...[process.execPath, ...nodeArguments("cli/main"), "slurm", "node"],
+    ...[process.execPath, programFile("cli/main"), "slurm", "node"],
   ];
   // Its own process group keeps Ctrl-C from it.
   const srun = spawn("srun", args, { env, stdio: ["pipe", "pipe", "inherit"], detached: true });

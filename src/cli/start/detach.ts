@@ -7,7 +7,7 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { constants } from "node:os";
 import { createInterface } from "node:readline";
-import { nodeArguments } from "../../lib/package.ts";
+import { programFile } from "../../lib/package.ts";
 import type { CliContext } from "../context.ts";
 
 export interface Started {
@@ -34,7 +34,7 @@ export async function startDetached(
   const interruption = context.interruption();
   const child = spawn(
     process.execPath,
-    [...nodeArguments("cli/main"), "start", "--detached-child", ...args],
+    [programFile("cli/main"), "start", "--detached-child", ...args],
     {
       cwd: context.cwd,
       env: { ...context.environment },

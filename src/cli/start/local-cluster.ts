@@ -56,7 +56,7 @@ import {
 import { readSettings, type Settings, withSecurity } from "./settings.ts";
 import { type ShutdownOptions, type ShutdownReport, stopDataPath } from "./shutdown.ts";
 import { StopChannel } from "./stop-channel.ts";
-import { nodeArguments } from "../../lib/package.ts";
+import { programFile } from "../../lib/package.ts";
 import { durationText } from "../../lib/units.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
@@ -279,7 +279,7 @@ async function prepare(from: {
       {
         name,
         program: process.execPath,
-        args: [...nodeArguments(`${part}/main`), "--config", layout.config, ...more],
+        args: [programFile(`${part}/main`), "--config", layout.config, ...more],
         environment: {
           ...absorbedEnvironment(),
           ...metricsPorts.get(name),

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { promisify } from "node:util";
 import type { WeirClient } from "../../client/client.ts";
 import { sleep } from "../../lib/clock.ts";
-import { nodeArguments } from "../../lib/package.ts";
+import { programFile } from "../../lib/package.ts";
 import type { SupervisedChild } from "../start/child.ts";
 import type { LocalCluster } from "../start/local-cluster.ts";
 
@@ -54,7 +54,7 @@ export async function readAndCheck(
   const checksum = ["fs", "checksum", file.path, "--config", cluster.layout.config];
   const [program, args] =
     mount === undefined
-      ? [process.execPath, [...nodeArguments("cli/main"), ...checksum]]
+      ? [process.execPath, [programFile("cli/main"), ...checksum]]
       : ["sha256sum", ["--zero", join(mount, file.path)]];
   const options = { signal, timeout: limitMs, killSignal: "SIGKILL" } as const;
   const startedMs = performance.now();

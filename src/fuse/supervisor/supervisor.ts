@@ -16,7 +16,7 @@ import { exitCodeOf } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { listenForRestarts, type RestartOutcome } from "../../lib/os/mount-control.ts";
 import { isWeirMount, mountTable } from "../../lib/os/mount-table.ts";
-import { nodeArguments } from "../../lib/package.ts";
+import { programFile } from "../../lib/package.ts";
 import { reportReady } from "../../lib/os/process.ts";
 import { sendStartupReport } from "../../lib/os/startup-report.ts";
 import { needsFusermount } from "../kernel/fusermount.ts";
@@ -124,7 +124,7 @@ export class Supervisor {
     const remounted = { ...this.#remounted, ...changed };
     const isRemounted = Object.keys({ ...remounted, ...fixed }).length > 0;
     const remount = isRemounted ? ["--remount", JSON.stringify({ changed: remounted, fixed })] : [];
-    const args = [...nodeArguments("fuse/serve"), ...this.#options.args, ...remount];
+    const args = [programFile("fuse/serve"), ...this.#options.args, ...remount];
     const child = spawn(process.execPath, args, {
       stdio: ["ignore", "inherit", "inherit", "ipc", "pipe", device ?? "ignore"],
       // These threads read local disks, and copy large replies to the kernel.

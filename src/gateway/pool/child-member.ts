@@ -5,7 +5,7 @@ import { createInterface } from "node:readline";
 import { waitAtMost } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { type Logger, processLog } from "../../lib/logger.ts";
-import { nodeArguments } from "../../lib/package.ts";
+import { programFile } from "../../lib/package.ts";
 import type { MetricSamples } from "../../metrics/registry.ts";
 import { type Member, noUsage } from "./member.ts";
 import type { Orders, Port, SharedEntry, ToChild, ToPrimary } from "./messages.ts";
@@ -41,7 +41,7 @@ export class ChildMember implements Member {
 
   /** @throws if the system has no room for another process */
   constructor(primary: Primary) {
-    const child = spawn(process.execPath, [...nodeArguments("gateway/main"), "--child"], {
+    const child = spawn(process.execPath, [programFile("gateway/main"), "--child"], {
       stdio: ["ignore", "pipe", "pipe", "ipc"],
       serialization: "advanced",
     });

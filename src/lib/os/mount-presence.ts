@@ -21,8 +21,8 @@ export interface MountPresence {
 }
 
 /**
- * Socket names are padded to this maximum length, because Node versions disagree on how to pad
- * shorter abstract socket names.
+ * Socket names are padded to this maximum length. Running mounts of other releases have such names
+ * too.
  */
 const nameBytes = 107;
 const maxPresenceBytes = 4096;

@@ -1,8 +1,7 @@
 /** Starts worker threads that run modules of this package. */
-import { createRequire } from "node:module";
 import { Worker, type WorkerOptions } from "node:worker_threads";
 import { WeirError } from "../errors.ts";
-import { isCompiled, programFile, thisBuild } from "../package.ts";
+import { programFile, thisBuild } from "../package.ts";
 
 /** The release that this thread loaded, even if another has been installed since. */
 export const runningRelease = thisBuild.release;
@@ -17,12 +16,7 @@ export function assertRelease(release: string, operation: string): void {
   throw new WeirError("Unavailable", `${operation}: ${reason}`);
 }
 
-/** Runs a module (see `programFile`) in a new thread. It must not use top-level `await`. */
+/** Runs a module (see `programFile`) in a new thread. Bundles rule out top-level `await`. */
 export function startThread(module: string, options: WorkerOptions): Worker {
-  const file = programFile(module);
-  if (isCompiled) return new Worker(file, { ...options, execArgv: [] });
-  // Worker threads do not inherit the TypeScript loader, so load the module through tsx explicitly.
-  const loader = JSON.stringify(createRequire(import.meta.url).resolve("tsx/cjs/api"));
-  const program = `require(${loader}).require(${JSON.stringify(file)}, ${JSON.stringify(file)})`;
-  return new Worker(program, { ...options, execArgv: [], eval: true });
+  return new Worker(programFile(module), { ...options, execArgv: [] });
 }

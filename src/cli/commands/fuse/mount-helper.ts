@@ -19,7 +19,7 @@ import { shellWord } from "../../../lib/shell-word.ts";
 import { printResult } from "../../format/output.ts";
 import { isDeadMount } from "../../../lib/os/dead-mount.ts";
 import { isWeirMount, mountAt, pathInTable } from "../../../lib/os/mount-table.ts";
-import { nodeArguments } from "../../../lib/package.ts";
+import { programFile } from "../../../lib/package.ts";
 
 /**
  * The default configuration file for `mount -t weir`. The path is fixed because mount(8) can run in
@@ -116,7 +116,7 @@ function sourceOf(context: CliContext, spec: string, config: string | undefined)
 
 /** Writes the helper script with absolute paths, so that it does not depend on PATH. */
 function installHelper(path: string): void {
-  const program = [process.execPath, ...nodeArguments("cli/main")].map(shellWord).join(" ");
+  const program = [process.execPath, programFile("cli/main")].map(shellWord).join(" ");
   const draft = `${path}.new`;
   try {
     // Map exit statuses to those of mount(8): 1 for a usage error, 32 for a mount failure.

@@ -1,5 +1,6 @@
 /** `weir fs ln|mknod`: create links and special files. */
 import { randomUUID } from "node:crypto";
+import { Option } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import type { FileKind, FileStatus } from "../../../rpc/protocol/namespace.ts";
@@ -47,7 +48,11 @@ export function registerLinksAndDevices(command: AddCommand, context: CliContext
     "Create a device (c, b), a named pipe (p) or a socket (s)",
     ["mknod /dev/null c 1 3", "mknod --mode 660 /dev/loop3 b 7 3", "mknod /run/pipe p"],
   )
-    .option("-m, --mode <mode>", "Permissions in octal", parseMode, 0o644)
+    .addOption(
+      new Option("-m, --mode <mode>", "Permissions in octal")
+        .argParser(parseMode)
+        .default(0o644, "644"),
+    )
     .action(
       (
         path: string,

@@ -1,7 +1,8 @@
 /**
  * Writes docs/reference/ and part of the chart's schema from the code. With `--check` it writes
  * nothing, and fails if one of those files is stale, a Markdown file has a broken link, or the
- * docs, the sources, the dashboard or a deployment file names an unknown `weir` command or option.
+ * docs, the help, the sources, the dashboard or a deployment file names an unknown `weir` command or
+ * option.
  */
 import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -10,7 +11,7 @@ import { buildProgram } from "../src/cli/program.ts";
 import { chartSchema, chartSchemaPath } from "./docs/chart-schema.ts";
 import { unknownCommands } from "./docs/check-commands.ts";
 import { brokenLinks } from "./docs/check-markdown.ts";
-import { cliReference } from "./docs/cli-reference.ts";
+import { allHelp, cliReference } from "./docs/cli-reference.ts";
 import { configReference } from "./docs/config-reference.ts";
 import { errorReference } from "./docs/error-reference.ts";
 import { metricsReference } from "./docs/metrics-reference.ts";
@@ -41,6 +42,8 @@ if (process.argv.includes("--check")) {
     const found = [...links, ...unknownCommands(program, path, text)];
     problems.push(...found.map((problem) => `${path}: ${problem}`));
   }
+  const help = `\`\`\`\n${allHelp(program)}\`\`\`\n`;
+  problems.push(...unknownCommands(program, "help.md", help).map((found) => `--help: ${found}`));
   for (const problem of problems) process.stdout.write(`${problem}\n`);
   if (problems.length > 0) process.exitCode = 1;
 } else {

@@ -62,7 +62,7 @@ describes another cluster, so it leaves out that file's directories and credenti
 /** @throws Error if a key has no docstring */
 export function configReference(): string {
   const schema = z.toJSONSchema(configSchema, { io: "input" }) as Schema;
-  return [introduction, ...sections(schema, "", "configSchema", "Top level")].join("\n");
+  return [introduction, ...sections(schema, "", "configSchema", "## Top level")].join("\n");
 }
 
 /** Yields `["constant.key.subkey", docstring]`. Nesting is inferred from the indentation. */
@@ -78,31 +78,60 @@ function* readDocstrings(path: string): Generator<[string, string]> {
 }
 
 /** Returns the table of an object's keys, then those of its nested objects. */
-function sections(schema: Schema, prefix: string, declaredIn: string, title: string): string[] {
-  const rows = [`## ${title}\n`, "| Key | Type | Default | Description |", "|---|---|---|---|"];
+function sections(schema: Schema, prefix: string, declaredIn: string, head: string): string[] {
+  const rows: string[] = [];
   const nested: string[] = [];
   for (const [name, value] of Object.entries(schema.properties ?? {})) {
     const key = prefix + name;
     const text = docstrings.get(`${declaredIn}.${name}`) ?? docstrings.get(`common.${name}`);
     if (text === undefined) throw new Error(`Cannot document "${key}": add a docstring to it`);
     if (text.startsWith("@internal")) continue;
-    const fallback = schema.required?.includes(name) ? "required" : defaultText(value);
-    rows.push(
-      `| \`${key}\` | ${quantityOf(name) ?? typeText(value)} | ${fallback} | ${text.replaceAll("|", "\\|")} |`,
-    );
+    const ownHead = `## ${key}\n\n${text}`;
     if (value.properties) {
       const declaration = sectionConstants[key] ?? `${declaredIn}.${name}`;
-      nested.push(...sections(value, `${key}.`, declaration, key));
-    }
-    if (value.items?.properties) {
-      nested.push(...sections(value.items, `${key}[].`, elementConstants[name] ?? name, key));
-    }
-    for (const variant of value.oneOf ?? []) {
-      const kind = variant.properties!["kind"]!.const!;
-      nested.push(...sections(variant, `${key}.`, kind, `${key}: ${kind}`));
+      nested.push(...sections(value, `${key}.`, declaration, ownHead));
+    } else if (value.items?.properties) {
+      const fallback = defaultText(value) && ` Default: ${defaultText(value)}`;
+      const declaration = elementConstants[name] ?? name;
+      nested.push(...sections(value.items, `${key}[].`, declaration, ownHead + fallback));
+    } else if (value.oneOf) {
+      nested.push(...variantSections(value.oneOf, key, ownHead));
+    } else {
+      const type = `*${quantityOf(name) ?? typeText(value)}*`;
+      const required = schema.required?.includes(name) ? ", required" : "";
+      const values = value.const === undefined ? value.enum : undefined;
+      const unnamed = values?.some((each) => !text.includes(`\`${each}\``));
+      const choices = unnamed ? ` One of \`${values!.join("`, `")}\`.` : "";
+      const first = defaultText(value) || type + required;
+      rows.push(`| \`${key}\` | ${first} | ${text.replaceAll("|", "\\|")}${choices} |`);
     }
   }
-  return [...rows, "", ...nested];
+  return [
+    `${head}\n`,
+    "| Key | Default or *type* | Meaning |\n|---|---|---|",
+    ...rows,
+    "",
+    ...nested,
+  ];
+}
+
+/** Returns the keys that all kinds of an object have, then those of each kind. */
+function variantSections(variants: Schema[], key: string, head: string): string[] {
+  const isShared = (name: string) => docstrings.has(`common.${name}`);
+  const part = (schema: Schema, keep: (name: string) => boolean): Schema => ({
+    ...schema,
+    properties: Object.fromEntries(
+      Object.entries(schema.properties!).filter(([name]) => keep(name)),
+    ),
+  });
+  return [
+    ...sections(part(variants[0]!, isShared), `${key}.`, "common", head),
+    ...variants.flatMap((variant) => {
+      const kind = variant.properties!["kind"]!.const!;
+      const own = part(variant, (name) => !isShared(name));
+      return sections(own, `${key}.`, kind, `## ${key}: ${kind}`);
+    }),
+  ];
 }
 
 function quantityOf(key: string): string | undefined {
@@ -111,13 +140,12 @@ function quantityOf(key: string): string | undefined {
 }
 
 function typeText(schema: Schema): string {
-  const values = schema.const === undefined ? schema.enum : [schema.const];
-  if (values) return values.map((value) => `\`${value}\``).join(", ");
+  if (schema.const !== undefined) return `\`${schema.const}\``;
   if (schema.items) return `list of ${typeText(schema.items)}s`;
   return (schema.anyOf?.map(typeText) ?? [schema.type ?? "object"].flat()).join(" or ");
 }
 
 function defaultText(schema: Schema): string {
-  if (schema.default === undefined || schema.properties) return "";
+  if (schema.default === undefined) return "";
   return `\`${JSON.stringify(schema.default).replaceAll(",", ", ")}\``;
 }

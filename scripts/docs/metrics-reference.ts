@@ -8,9 +8,9 @@ export function metricsReference(): string {
   const sections = Object.entries(metricGroups).map(([title, metrics]) => {
     const rows = Object.entries(metrics).map(
       ([name, { type, labelNames, help }]) =>
-        `| ${code(name)} | ${type} | ${labelNames.map(code).join(", ")} | ${help} |`,
+        `| ${code(labelNames.length > 0 ? `${name}{${labelNames.join(",")}}` : name)} | ${type} | ${help} |`,
     );
-    const head = ["| Name | Type | Labels | Meaning |", "|---|---|---|---|"];
+    const head = ["| Name and labels | Type | Meaning |", "|---|---|---|"];
     return [`## ${title}`, "", ...head, ...rows].join("\n");
   });
   return `# Metrics
@@ -25,6 +25,6 @@ ${sections.join("\n\n")}
 
 All processes also export these standard metrics of prom-client:
 
-${runtimeMetrics.map((name) => `- ${code(name)}`).join("\n")}
+${runtimeMetrics.map(code).join(", ")}
 `;
 }

@@ -9,6 +9,8 @@ import { join } from "node:path";
 export interface CodeBlock {
   /** The second-level heading above the block, or "" before the first one. */
   readonly heading: string;
+  /** The third-level heading between that and the block, or "". */
+  readonly subheading: string;
   readonly language: string;
   /** Ends with a newline. */
   readonly code: string;
@@ -18,19 +20,28 @@ export interface CodeBlock {
 export function pageBlocks(page: string): CodeBlock[] {
   const text = readFileSync(join(import.meta.dirname, "../../docs", page), "utf8");
   const blocks: CodeBlock[] = [];
-  let heading = "";
-  for (const match of text.matchAll(/^## (.*)|^( *)```(\w*).*\n([^]*?)^\2```/gm)) {
-    const [, title, indent = "", language = "", code = ""] = match;
-    if (title !== undefined) heading = title;
-    else blocks.push({ heading, language, code: code.replace(new RegExp(`^${indent}`, "gm"), "") });
+  let [heading, subheading] = ["", ""];
+  for (const match of text.matchAll(/^(###?) (.*)|^( *)```(\w*).*\n([^]*?)^\3```/gm)) {
+    const [, level, title = "", indent = "", language = "", indented = ""] = match;
+    const code = indented.replace(new RegExp(`^${indent}`, "gm"), "");
+    if (level === "##") [heading, subheading] = [title, ""];
+    else if (level === "###") subheading = title;
+    else blocks.push({ heading, subheading, language, code });
   }
   return blocks;
 }
 
-/** Returns the blocks of one language under a heading. @throws AssertionError if there is none */
+function isUnder(block: CodeBlock, heading: string): boolean {
+  return block.heading === heading || (heading !== "" && block.subheading === heading);
+}
+
+/**
+ * Returns the blocks of one language under a second- or third-level heading.
+ * @throws AssertionError if there is none
+ */
 export function codeBlocks(page: string, heading: string, language = "yaml"): string[] {
   const blocks = pageBlocks(page).filter(
-    (block) => block.heading === heading && block.language === language,
+    (block) => isUnder(block, heading) && block.language === language,
   );
   assert.ok(blocks.length > 0, `${page} has no ${language} block under "${heading}"`);
   return blocks.map(({ code }) => code);
@@ -48,7 +59,7 @@ export async function followSection(
 ): Promise<string> {
   const output = await run(codeBlocks(page, heading, "sh").join(""));
   for (const block of pageBlocks(page)) {
-    if (block.heading !== heading || block.language !== "text") continue;
+    if (!isUnder(block, heading) || block.language !== "text") continue;
     // `run` may trim the last newline.
     assert.ok(`${output}\n`.includes(block.code), `Expected:\n${block.code}Printed:\n${output}`);
   }

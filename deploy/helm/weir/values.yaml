@@ -133,7 +133,7 @@ cli:
   resources:
     requests: { cpu: 10m, memory: 64Mi }
 
-# See docs/operations/kubernetes-credentials.md.
+# See docs/operations/kubernetes.md#credentials.
 credentials:
   # Creates and renews the Secrets. If false, you supply all of them.
   generate: true
@@ -162,7 +162,7 @@ backup:
   resources:
     requests: { cpu: 10m, memory: 128Mi }
 
-# See docs/guides/kubernetes-datasets.md. Removing an entry suspends the Datasets that need it.
+# See docs/guides/kubernetes-volumes.md#datasets. Removing an entry suspends the Datasets that need it.
 datasets:
   # The other namespaces that may have Datasets. Each has its own five lists, as described below,
   # and inherits nothing.

@@ -58,7 +58,7 @@ export async function newAuthority(
     throw new WeirError(
       "NotFound",
       `Cannot find the CA in the Secret "${caSecret}", but certificates have been issued. ` +
-        "Hint: restore it; see docs/operations/kubernetes-credentials.md",
+        "Hint: restore it; see docs/operations/kubernetes.md#credentials",
     );
   }
   const { certificate, signer } = await createAuthority(clusterName);

@@ -63,7 +63,7 @@ describe("the Helm chart [needs: kubernetes]", function () {
       // Fewer heartbeats, because all pods may share a few cores.
       config: { master: { tickMs: 100 } },
     });
-    await follow(commands("Installing")[1]!);
+    await follow(...commands("Installing"));
   });
 
   it("runs at the restricted level with an arbitrary uid, and no container crashes", async () => {
@@ -132,7 +132,7 @@ describe("the Helm chart [needs: kubernetes]", function () {
     await write("/dirty", "--write-type MUST_CACHE");
     await follow(...commands("Uninstalling"));
     assert.deepEqual(await namespace.pods(release.selector("worker")), []);
-    await follow(commands("Installing")[1]!);
+    await follow(...commands("Installing"));
     assert.equal((await healthy()).id, id);
     await assertIntact();
   });
@@ -143,7 +143,7 @@ describe("the Helm chart [needs: kubernetes]", function () {
   });
 
   it("does not initialize again when all masters have lost their volumes", async () => {
-    await follow(commands("Restoring a backup")[0]!, "weir user add later --ids 2000:2000");
+    await follow(commands("Backups")[1]!, "weir user add later --ids 2000:2000");
     await release.loseMasters();
     // The upgrade creates the Job again.
     await follow("helm upgrade weir deploy/helm/weir -n weir -f values.yaml");
@@ -156,14 +156,14 @@ describe("the Helm chart [needs: kubernetes]", function () {
       "configmap/weir-initialized",
       "-o=jsonpath={.data.*}",
     );
-    await follow(commands("Restoring a backup")[1]!);
+    await follow(...commands("Restoring with Helm"));
     assert.equal((await healthy()).id, id);
     assert.doesNotMatch(await release.weir("user", "ls"), /later/);
     await assertIntact();
   });
 
   it("removes a drained worker", async () => {
-    await follow(...commands("Scaling"));
+    await follow(commands("Scaling")[0]!);
     assert.equal((await release.json<unknown[]>("workers", "ls")).length, 1);
     await assertIntact();
   });

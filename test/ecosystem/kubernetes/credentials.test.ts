@@ -16,8 +16,7 @@ describe("the credentials of a Helm release [needs: kubernetes]", function () {
   const namespace = useNamespace(this, "credentials");
   const running = "app.kubernetes.io/component in (master,worker,cli)";
   const filesOf = async (name: string) => secretText(await namespace.get<V1Secret>("secret", name));
-  const guide = (heading: string) =>
-    codeBlocks("operations/kubernetes-credentials.md", heading, "sh");
+  const guide = (heading: string) => codeBlocks("operations/kubernetes.md", heading, "sh");
   let release: Release;
 
   before(async () => {
@@ -80,7 +79,7 @@ describe("the credentials of a Helm release [needs: kubernetes]", function () {
   it("are backed up, restored and rotated as the guide says, without a restart", () =>
     withTempDir(async (directory) => {
       const old = await filesOf("weir-ca");
-      const [backup, restore] = guide("Backup");
+      const [backup, restore] = guide("Backing up the CA");
       await shell(directory, `${backup!}kubectl delete secret weir-ca`);
       await assert.rejects(ensure("weir"), /Hint: restore it/);
       await shell(directory, restore!);
@@ -106,7 +105,7 @@ describe("the credentials of a Helm release [needs: kubernetes]", function () {
   it("let the workers use a shared NATS server, as the guide says", () =>
     withTempDir(async (directory) => {
       const heading = "A shared NATS server";
-      await shell(directory, guide("Backup")[0]! + guide(heading)[0]!);
+      await shell(directory, guide("Backing up the CA")[0]! + guide(heading)[0]!);
       const container = {
         command: ["nats-server", "-c", "/etc/nats/nats.conf"],
         volumeMounts: [{ name: "nats", mountPath: "/etc/nats" }],
@@ -115,7 +114,7 @@ describe("the credentials of a Helm release [needs: kubernetes]", function () {
       await namespace.startPod("relay", container, { volumes });
       await namespace.kubectl("label", "pod/relay", "app=relay");
       await namespace.kubectl("expose", "pod/relay", "--port=4222");
-      const [values] = codeBlocks("operations/kubernetes-credentials.md", heading);
+      const [values] = codeBlocks("operations/kubernetes.md", heading);
       await release.upgrade(parse(values!.replace("relay.example.com", "relay")) as Values);
       assert.equal(await namespace.shell("weir-worker-0", `echo ${natsServerPid}`), "\n");
       assert.equal(await release.shell("echo hi | weir fs put - /hi >&2; weir fs cat /hi"), "hi\n");

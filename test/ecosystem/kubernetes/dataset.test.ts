@@ -17,7 +17,7 @@ interface RoleRules {
   readonly allowedRoles: object[];
 }
 
-const guide = "guides/kubernetes-datasets.md";
+const guide = "guides/kubernetes-volumes.md";
 
 describe("A Dataset [needs: kubernetes]", function () {
   const system = useNamespace(this, "dataset-system", "privileged");

@@ -19,7 +19,7 @@ import {
   type Values,
 } from "./support/release.ts";
 
-const guide = "operations/operator.md";
+const guide = "operations/kubernetes.md";
 const ownEvents = "--field-selector=involvedObject.kind=WeirCluster";
 
 describe("The operator [needs: kubernetes]", function () {
@@ -70,7 +70,7 @@ describe("The operator [needs: kubernetes]", function () {
   }
 
   function follow(heading: string, index = 0): Promise<string> {
-    const script = codeBlocks(guide, heading, "sh")[index]!;
+    const script = codeBlocks(guide, heading, "sh")[index]!.replaceAll(" -n weir ", " ");
     return run(["sh", "-ec", script.replaceAll("kubectl ", `kubectl -n ${tenant.name} `)]);
   }
 
@@ -113,7 +113,7 @@ describe("The operator [needs: kubernetes]", function () {
       weir workers drain weir-worker-0 >&2
       weir fs put --write-type MUST_CACHE /tmp/dirty /dirty >&2
       sha256sum </tmp/dirty`);
-    await follow("Scaling");
+    await follow("Scaling", 1);
     assert.match(await reaches("ScalingDown"), /None of the remaining workers/);
     assert.equal((await uids("worker")).length, 2);
     await release.weir("workers", "drain", "weir-worker-0", "--cancel");
@@ -158,7 +158,7 @@ describe("The operator [needs: kubernetes]", function () {
 
   it("replaces a master that lost its volume", async () => {
     const before = (await members()).map(({ nodeId }) => nodeId);
-    await follow("Replacing a master");
+    await follow("Replacing a lost volume");
     await until("the replacement", async () => (await events("MasterReplaced")).length > 0);
     await reaches("Ready");
     const after = (await members()).map(
@@ -184,15 +184,15 @@ describe("The operator [needs: kubernetes]", function () {
     await until("the advice", async () =>
       /uninitialized/.test(await reaches("NotServing", "Available")),
     );
-    await follow("Restoring a backup");
-    const pod = codeBlocks(guide, "Restoring a backup")[0]!;
+    await follow("Restoring with the operator");
+    const pod = codeBlocks(guide, "Restoring with the operator")[0]!;
     await tenant.apply(pod.replace("BACKUP", file).replace(/image: .*/, `image: ${image()}`));
     const result = await until("the restore", async () => {
       const { status } = await tenant.get<V1Pod>("pod/restore");
       return status?.containerStatuses?.[0]?.state?.terminated;
     });
     assert.equal(result.exitCode, 0);
-    await follow("Restoring a backup", 1);
+    await follow("Restoring with the operator", 1);
     await reaches("Ready");
     assert.notEqual((await resource()).status!.clusterId, before.clusterId);
     await checkData();

@@ -1,4 +1,4 @@
-/** Follows docs/guides/spark-kubernetes.md with real Spark, a Dataset and an S3 server. */
+/** Follows docs/guides/kubernetes-volumes.md with real Spark, a Dataset and an S3 server. */
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
@@ -9,7 +9,7 @@ import { Minio } from "./support/minio.ts";
 import { useNamespace } from "./support/namespace.ts";
 import { installWeir, smallValues } from "./support/release.ts";
 
-const guide = "guides/spark-kubernetes.md";
+const guide = "guides/kubernetes-volumes.md";
 const template = "deploy/spark/pod-template.yaml";
 const sparkImage = process.env["WEIR_TEST_SPARK_IMAGE"] ?? "apache/spark:4.3.0";
 
@@ -54,7 +54,7 @@ describe("Spark on Kubernetes [needs: kubernetes]", function () {
       await namespace.kubectl("delete", "pods", "--selector=spark-role", "--ignore-not-found");
       await namespace.kubectl("delete", "pod/submit", "dataset/lake", "--ignore-not-found");
     });
-    const manifests = codeBlocks("guides/kubernetes-datasets.md", "Create a Dataset").slice(0, 2);
+    const manifests = codeBlocks(guide, "Create a Dataset").slice(0, 2);
     await namespace.apply(...manifests.map((text) => localize(text).replaceAll("photos", "lake")));
     await namespace.wait("dataset/lake");
     await follow("Prepare the job");

@@ -23,7 +23,7 @@ describe("A StorageClass [needs: kubernetes]", function () {
   let bobsVolume: string;
 
   const guide = (heading: string, language?: string) =>
-    codeBlocks("guides/kubernetes-storage-classes.md", heading, language)[0]!;
+    codeBlocks("guides/kubernetes-volumes.md", heading, language)[0]!;
   const changed = (text: string, changes: Values) => mergeValues(parse(text) as Values, changes);
   const claim = (name: string, spec: Values = {}, text = guide("Claim a volume")) =>
     changed(text, { metadata: { name }, spec: { storageClassName: className, ...spec } });

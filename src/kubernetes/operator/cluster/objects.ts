@@ -85,7 +85,7 @@ export function checkConfigChange(
   const next = fixedPart(to);
   for (const [key, value] of Object.entries(fixedPart(from))) {
     if (value === undefined || value === next[key]) continue;
-    const reason = `the cluster has ${JSON.stringify(value)}; see docs/operations/operator.md`;
+    const reason = `the cluster has ${JSON.stringify(value)}; see docs/operations/kubernetes.md#the-operator`;
     throw new WeirError("ConfigInvalid", `Cannot change ${key}: ${reason}`);
   }
 }

@@ -85,7 +85,9 @@ export function valuesOf(spec: ClusterSpec, defaults: ClusterSpec): ClusterSpec 
   const reserved = ["csi", "operator"].find((key) => key in spec);
   if (reserved !== undefined) throw invalid(`remove "${reserved}", which only Helm can install`);
   if (spec.master?.maintenance === true) {
-    throw invalid("remove master.maintenance; see docs/operations/operator.md to restore a backup");
+    throw invalid(
+      "remove master.maintenance; see docs/operations/kubernetes.md#the-operator to restore a backup",
+    );
   }
   return {
     ...defaults,

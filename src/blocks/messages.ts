@@ -42,32 +42,66 @@ import { blockToken } from "../security/block-tokens.ts";
 const worker = unsigned<WorkerId>();
 const blockFile = struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() });
 
+/** The UFS object to read a block from on a cache miss. */
 const ufsSource = struct({
   mountId: unsigned<MountId>(),
   path: name,
   fingerprint: text,
+  /** Offset of the block in the object. */
   blockOffset: unsigned(),
+  /** The size of the object if it is immutable, which affects its owners (rpc/placement.ts). */
   wholeBytes: appended(unsigned()),
 });
+export type UfsSource = Infer<typeof ufsSource>;
 
-/** See `BlockRange`. Co-located clients ask for the same ranges over the control connection. */
 export const blockRange = struct({
   blockFile,
   blockIndex: unsigned(),
+  /** Length of the whole block, in bytes. */
   blockLength: unsigned(),
+  /** Bytes [offset, offset + length) of the block. */
   offset: unsigned(),
   length: unsigned(),
-  cache: appended(boolean),
+  /** Whether the worker caches the missing pages. */
+  cache: boolean,
+  /**
+   * A `probe` asks only for cached data, as does a `handover`, whose sender will cache it as its
+   * owner. A `forward` is another worker's miss. Only workers may send the last two.
+   */
   purpose: appended(word("probe", "handover", "forward")),
   ufs: appended(ufsSource),
+  /** Workers that may have the range, to ask on a miss before the UFS. */
   holders: appended(list(worker)),
+  /**
+   * Identifies the client or worker that reads, over all its connections. If it is set, the owner of
+   * a hot stripe may refuse the read with `WeirError.redirectTo`.
+   */
   reader: appended(unsigned()),
+  /** The stripe's owner has sent the reader here, so a miss is copied from the owner. */
   isRedirected: appended(boolean),
+  /** Whether to move the block to the worker's fastest tier. */
   promote: appended(boolean),
+  /** Has the worker verify its stored bytes, and deal with damage, before it sends them. */
   verify: appended(boolean),
+  /**
+   * Only fetches the range, and sends nothing: for a read that follows soon, or as an explicit load.
+   * It fails with `NoSpace` if the worker does not keep the range.
+   */
   keep: appended(word("hint", "load")),
+  /** Names the load that the range is part of. A worker refuses what would evict that load's data. */
   loadId: appended(text),
 });
+
+/**
+ * The request for ranges. Over NATS it is answered with their bytes, and over the control connection
+ * of a co-located worker with their places (`workerApi.locatePages`).
+ */
+export const rangeFields = {
+  ranges: list(blockRange),
+  /** Encoded tokens, and each range's index in them. See read/wire-tokens.ts. */
+  tokens: list(bytes),
+  tokenOf: list(unsigned()),
+};
 
 /** Bytes of the request's range number `range`, from `offset` of its block. */
 const part = struct({ range: unsigned(), offset: unsigned(), length: unsigned(), crc: unsigned() });
@@ -85,12 +119,9 @@ export const putFields = {
 
 export const header = union({
   read: {
-    ranges: list(blockRange),
+    ...rangeFields,
     /** Number of bytes that the worker may send before it must wait for a `grant` message. */
     credit: unsigned(),
-    /** Encoded tokens, and each range's index in them. See read/wire-tokens.ts. */
-    tokens: list(bytes),
-    tokenOf: list(unsigned()),
   },
   /**
    * Starts a write. `chain` lists the workers to forward the data to, in order. A worker that does
@@ -147,6 +178,7 @@ export const header = union({
 export type Header = Infer<typeof header>;
 export type ErrorHeader = Extract<Header, { kind: "error" }>;
 export type ReadHeader = Extract<Header, { kind: "read" }>;
+export type RangeRequest = Omit<ReadHeader, "kind" | "credit">;
 export type PutHeader = Omit<Extract<Header, { kind: "put" }>, "kind">;
 export type OpenHeader = Extract<Header, { kind: "open" }>;
 

@@ -4,8 +4,10 @@
  * signal. A dead peer causes `Unavailable`; data received before that stays valid.
  */
 import type { Leave } from "../lib/fair-queue.ts";
-import type { InodeId, MountId, WorkerId, WriteId } from "../lib/ids.ts";
+import type { InodeId, WorkerId, WriteId } from "../lib/ids.ts";
 import type { BlockToken } from "../security/block-tokens.ts";
+import type { Infer } from "../lib/codec/schema.ts";
+import type { blockRange, UfsSource } from "./messages.ts";
 
 export interface BlockFileId {
   readonly inode: InodeId;
@@ -19,54 +21,8 @@ export function blockFileName({ inode, writeId, stripe }: BlockFileId): string {
   return stripe === undefined ? `${inode}.${writeId}` : `${inode}.${writeId}.${stripe}`;
 }
 
-/** The UFS object to read a block from on a cache miss. */
-export interface UfsSource {
-  readonly mountId: MountId;
-  readonly path: string;
-  readonly fingerprint: string;
-  /** Offset of the block in the object. */
-  readonly blockOffset: number;
-  /** The size of the object if it is immutable, which affects its owners (rpc/placement.ts). */
-  readonly wholeBytes?: number | undefined;
-}
-
-export interface BlockRange {
-  readonly blockFile: BlockFileId;
-  readonly blockIndex: number;
-  /** Length of the whole block, in bytes. */
-  readonly blockLength: number;
-  /** Bytes [offset, offset + length) of the block. */
-  readonly offset: number;
-  readonly length: number;
-  readonly ufs?: UfsSource | undefined;
-  /** Whether the worker caches the missing pages. */
-  readonly cache: boolean;
-  /** Whether to move the block to the worker's fastest tier. */
-  readonly promote?: boolean | undefined;
-  /** Workers that may have the range, to ask on a miss before the UFS. */
-  readonly holders?: readonly WorkerId[] | undefined;
-  /**
-   * A `probe` asks only for cached data, as does a `handover`, whose sender will cache it as its
-   * owner. A `forward` is another worker's miss. Only workers may send the last two.
-   */
-  readonly purpose?: "probe" | "handover" | "forward" | undefined;
-  /**
-   * Identifies the client or worker that reads, over all its connections. If it is set, the owner of
-   * a hot stripe may refuse the read with `WeirError.redirectTo`.
-   */
-  readonly reader?: number | undefined;
-  /** The stripe's owner has sent the reader here, so a miss is copied from the owner. */
-  readonly isRedirected?: boolean | undefined;
-  /** Has the worker verify its stored bytes, and deal with damage, before it sends them. */
-  readonly verify?: boolean | undefined;
-  /**
-   * Only fetches the range, and sends nothing: for a read that follows soon, or as an explicit load.
-   * It fails with `NoSpace` if the worker does not keep the range.
-   */
-  readonly keep?: "hint" | "load" | undefined;
-  /** Names the load that the range is part of. A worker refuses what would evict that load's data. */
-  readonly loadId?: string | undefined;
-}
+export type { UfsSource };
+export type BlockRange = Infer<typeof blockRange>;
 
 export interface BlockRead extends BlockRange {
   /** Authorizes the read. Required unless the cluster runs without security. */

@@ -49,8 +49,7 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
   const { operationTimeoutMs } = config.client;
   const traffic = new ClientTraffic();
   const reads = makeReadSources(options, traffic);
-  const { workers, owners, local, layouts, prefetcher, transfers, queue } = reads;
-  const { sharing } = local;
+  const { workers, sharing, local, layouts, prefetcher, transfers, queue } = reads;
   const scans = prefetcher && options.dataSets && new Scans(options.dataSets, queue);
   const [grants, { readType }] = [options.dataSets, config.client];
   const smallFiles = grants && new SmallFiles({ ...reads, grants, scans, readType });
@@ -59,7 +58,7 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
   const cleanup = new WriterCleanup();
   const spares = options.spareLeases ? new SpareLeases({ clock, session, cleanup }) : undefined;
   const budget = new WriteBudget(workers, options.buffers?.writes);
-  const candidates = () => candidatesOf({ workers, owners, local });
+  const candidates = () => candidatesOf(reads);
   const reservations = new Reservations({ session, masters, clock, operationTimeoutMs });
   const smallWrites = new SmallWrites({
     blocks,
@@ -137,16 +136,17 @@ function makeReadSources(options: InodeClientOptions, { readBytes, byMount }: Cl
   const enabled = shortCircuit && (!containerReads || containerTrust !== undefined);
   const access = { enabled, containerTrust, diskTimeoutMs };
   const local = new LocalStorage({ workers, clock, logger, ...access });
+  const { sharing } = local;
   const replicas = new ReplicaChoice({
     clock,
     random: systemRandom,
-    distance: (id) => distanceTo(workers.get(id)?.address, local.sharesNow(id)),
+    distance: (id) => distanceTo(workers.get(id)?.address, sharing.isProven(id)),
     distrusts: (id) => workers.distrusts(id) || workers.isSilent(id),
   });
   const cacheEntries = cacheEntriesOf(config, true);
   const pages = new LocatedPages(clock, { cacheEntries });
-  const owners = new Owners({ workers, sharing: local.sharing, replicas, zone, machine });
-  const choice = { workers, owners, replicas, pages };
+  const owners = new Owners({ workers, sharing, replicas, zone, machine });
+  const choice = { workers, owners, replicas, pages, sharing };
   const layouts = new Layouts({
     masters,
     clock,
@@ -160,7 +160,7 @@ function makeReadSources(options: InodeClientOptions, { readBytes, byMount }: Cl
     onFetched: (layout) => options.leaseHolder?.onLayout(layout),
   });
   const budget = options.buffers?.reads ?? new ReadBudget(readMemoryBytes(config));
-  const transfers = new Transfers({ ...choice, local, blocks, readBytes, byMount });
+  const transfers = new Transfers({ ...choice, blocks, readBytes, byMount });
   const fetching = { ...options, ...choice, transfers, budget };
   const queue = new FetchQueue(fetching);
   budget.cacheBytes = () => queue.cacheBytes;

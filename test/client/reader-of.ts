@@ -13,6 +13,8 @@ import { seededRandom, systemClock } from "../../src/lib/clock.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../../src/lib/ids.ts";
 import { Placement } from "../../src/rpc/placement.ts";
 import type { FileLayout, FileStatus } from "../../src/rpc/protocol/namespace.ts";
+import { FetchQueue } from "../../src/client/prefetch/queue.ts";
+import { Transfers } from "../../src/client/read/transfers.ts";
 
 export const writeId = 100 as WriteId;
 
@@ -40,8 +42,6 @@ export function layoutInStore(file: {
 
 const nothingShared = {
   sharing: { prove: () => Promise.resolve(undefined), isProven: () => false, proven: [] },
-  shares: () => Promise.resolve(false),
-  sharesNow: () => false,
 };
 
 export function readerOf(
@@ -70,11 +70,11 @@ export function readerOf(
   const sources = {
     layouts: { cached: () => layout, fetch: () => Promise.resolve(layout) },
     local: nothingShared,
+    sharing,
     pages: new LocatedPages(systemClock),
     workers,
     owners: new Owners({ workers, sharing, replicas } as unknown as OwnersOptions),
     blocks,
-    queue: { want: () => Promise.resolve(false) },
     budget: new ReadBudget(),
     byMount: new MountCounters(),
     readBytes: { local: 0, remote: 0 },
@@ -84,5 +84,8 @@ export function readerOf(
     recoveryWaitMs: 10_000,
     ...others,
   };
-  return new FileReader(sources as unknown as ReadSources, layout.status);
+  const transfers = new Transfers(sources as never);
+  const queue = new FetchQueue({ ...sources, transfers } as never);
+  queue.want = () => Promise.resolve(false);
+  return new FileReader({ transfers, queue, ...sources } as unknown as ReadSources, layout.status);
 }

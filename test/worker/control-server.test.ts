@@ -22,6 +22,7 @@ import {
   until,
   write,
 } from "./tools.ts";
+import { requestOf } from "../../src/blocks/read/wire-tokens.ts";
 
 const MiB = 1024 * 1024;
 const options = { deadlineMs: 5000 };
@@ -162,10 +163,9 @@ describe("a worker's control server", () => {
     await start(30_000);
     const client = connect();
     const request = { blockFile: blockFileOf(1), blockIndex: 0, offset: 0 };
-    const ranges = [{ ...request, blockLength: MiB, length: MiB }];
+    const ranges = [{ ...request, blockLength: MiB, length: MiB, cache: true }];
     const crcs = async () =>
-      (await client.call(workerApi.locatePages, { ranges, promote: false }, options)).places[0]
-        ?.crcs;
+      (await client.call(workerApi.locatePages, requestOf(ranges), options)).places[0]?.crcs;
     assert.equal(await crcs(), undefined);
     await client.call(workerApi.proveLocal, { nonces: await readNonces(client) }, options);
     const blockFile = blockStore.peek(blockFileOf(1))!;

@@ -18,7 +18,7 @@ import type { ConnectionPool } from "../nats-connection/pool.ts";
 import { pageBytes } from "../pages.ts";
 import { type BlockRead, blockFileName, type ReadControl } from "../types.ts";
 import { sentBytesOf } from "./limits.ts";
-import { headerOf } from "./wire-tokens.ts";
+import { requestOf } from "./wire-tokens.ts";
 
 export interface ReadOptions {
   readonly pool: ConnectionPool;
@@ -170,7 +170,7 @@ export class ReadStream {
     });
     this.#link = { connection, share, stream };
     this.#grantedBytes = this.#takeCredit(this.#totalBytes);
-    stream.request("read", headerOf(requests, this.#grantedBytes));
+    stream.request("read", { kind: "read", credit: this.#grantedBytes, ...requestOf(requests) });
   }
 
   #tellQueued(isQueued: boolean): void {

@@ -5,8 +5,8 @@
 import { LRUCache } from "lru-cache";
 import { decode, encode } from "../../lib/codec/schema.ts";
 import { type BlockToken, blockToken } from "../../security/block-tokens.ts";
-import type { ReadHeader } from "../messages.ts";
 import type { BlockRead } from "../types.ts";
+import type { RangeRequest } from "../messages.ts";
 
 const encoded = new WeakMap<BlockToken, Uint8Array>();
 const decoded = new LRUCache<string, BlockToken>({
@@ -18,18 +18,16 @@ export function encodedToken(token: BlockToken): Uint8Array {
   return encoded.getOrInsertComputed(token, () => encode(blockToken, token));
 }
 
-export function headerOf(ranges: readonly BlockRead[], credit: number): ReadHeader {
+export function requestOf(ranges: readonly BlockRead[]): RangeRequest {
   const distinct = [...new Set(ranges.flatMap(({ token }) => token ?? []))];
   const tokenOf = ranges.map(({ token }) => (token ? distinct.indexOf(token) : distinct.length));
-  return { kind: "read", ranges, credit, tokens: distinct.map(encodedToken), tokenOf };
+  return { ranges, tokens: distinct.map(encodedToken), tokenOf };
 }
 
 /** Returns the ranges with their tokens, which are not verified. @throws WeirError `ProtocolError` */
-export function rangesOf({ ranges, tokens, tokenOf }: ReadHeader): BlockRead[] {
+export function rangesOf({ ranges, tokens, tokenOf }: RangeRequest): BlockRead[] {
   const known = tokens.slice(0, ranges.length).map(decodedToken);
-  return ranges.map((range, index) => {
-    return { ...range, cache: range.cache === true, token: known[tokenOf[index] ?? -1] };
-  });
+  return ranges.map((range, index) => ({ ...range, token: known[tokenOf[index] ?? -1] }));
 }
 
 function decodedToken(bytes: Uint8Array): BlockToken {

@@ -7,7 +7,7 @@ import { quoted } from "../../lib/truncate-text.ts";
 import type { Paths } from "../paths.ts";
 import { streamItem } from "./read-files.ts";
 import { type BatchFile, type Item, resolveAll, type Stream } from "./resolver.ts";
-import { type Piece, piecesToKeep } from "../read/transfers.ts";
+import { type Piece, piecesToKeep } from "../read/block-ranges.ts";
 
 export type Keep = NonNullable<BlockRange["keep"]>;
 

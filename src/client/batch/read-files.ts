@@ -16,7 +16,7 @@ import type { FileHandle } from "../file-system.ts";
 import { openSnapshot } from "../by-path/whole-files.ts";
 import type { Paths } from "../paths.ts";
 import { clamped, type FileRange, type Item, resolveAll, type Stream } from "./resolver.ts";
-import { type Piece, piecesOf } from "../read/transfers.ts";
+import { type Piece, piecesOf } from "../read/block-ranges.ts";
 
 /** The next bytes of an item, which the caller may keep, or its failure, which voids earlier ones. */
 export type Chunk = { readonly path: string } & (

@@ -13,7 +13,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Paths } from "../paths.ts";
 import { readAs } from "../read/layouts.ts";
-import { batchLayoutOf } from "../read/transfers.ts";
+import { batchLayoutOf } from "../read/block-ranges.ts";
 
 /** Bytes [start, end) of a file. As in `Array.slice`, a negative offset counts from the end. */
 export interface FileRange {

@@ -21,8 +21,6 @@ import {
   type FileStatus,
   layoutWindowBytes,
 } from "../../rpc/protocol/namespace.ts";
-import { pieceAt } from "../read/transfers.ts";
-import type { ClientTraffic } from "../traffic.ts";
 import { type Executor, ReadPlan } from "../executor/read-plan.ts";
 import type { LocalFile, OpenOptions, ReadRange } from "../file-system.ts";
 import { type Layouts, samePlaces, segmentAt, segmentEnd } from "../read/layouts.ts";
@@ -35,26 +33,32 @@ import type { ReadBudget } from "../read/read-budget.ts";
 import { chooseRoutes } from "../read/routes.ts";
 import { StreamTable } from "../read/streams.ts";
 import { VersionLayouts } from "../read/version-layouts.ts";
-import {
-  type Cursor,
-  type LocalUse,
-  SegmentReader,
-  type SegmentSources,
-} from "../read/segment-reader.ts";
 import { type PagedFiles, ReturnedBytes } from "../read/returned-bytes.ts";
 import { isSilence, OutageWait } from "../../rpc/leader-discovery/outages.ts";
 import type { RetryLimits } from "../retry-while-busy.ts";
+import { blockOffsetOf, type Cursor, pieceAt } from "../read/block-ranges.ts";
+import { LocalStorage } from "../short-circuit/local-storage.ts";
+import { ScatteredReads } from "../read/scattered-reads.ts";
+import { Transfers, type TransferSources } from "../read/transfers.ts";
+import { Workers } from "../workers.ts";
 
 /** A stale descriptor, then a stale place, then a new place may fail. The worker then serves the bytes. */
 const maxLocalFaults = 3;
 
-type ReadCounters = Pick<ClientTraffic, "readBytes" | "byMount">;
+/**
+ * How a read uses the files of co-located workers. A `trusted` one relies on any recent verification of
+ * a memory tier, and a `verified` one only if it is shorter than a unit.
+ */
+type LocalUse = "trusted" | "verified" | "avoided";
 
 /** Dependencies shared by all readers of a client. */
-export interface ReadSources extends SegmentSources, RetryLimits, ReadCounters {
+export interface ReadSources extends TransferSources, RetryLimits {
+  readonly local: LocalStorage;
+  readonly workers: Workers;
+  readonly transfers: Transfers;
   readonly layouts: Layouts;
   readonly executor: Executor;
-  readonly queue: Pick<FetchQueue, "want">;
+  readonly queue: Pick<FetchQueue, "want" | "take">;
   readonly prefetcher: Prefetcher | undefined;
   /** Called once half of a file has been read, to prefetch the files that follow. */
   readonly onHalfRead?: (layout: FileLayout) => void;
@@ -72,11 +76,14 @@ export interface SharedReads {
 
 export class FileReader {
   readonly #sources: ReadSources;
-  readonly #segments: SegmentReader;
+  readonly #scattered = new ScatteredReads();
   readonly #readAhead: ReadAhead;
   readonly #shared: SharedReads;
   readonly #sharesPageCache: boolean;
   readonly layouts: VersionLayouts;
+  /** Once a known place was stale, so may the others be. */
+  #trustsPlaces = true;
+  readonly #onStale = () => void (this.#trustsPlaces = false);
   #closed = false;
   #hasToldPrefetcher = false;
   #bytesRead = 0;
@@ -98,7 +105,6 @@ export class FileReader {
     this.#shared = shared;
     this.layouts = new VersionLayouts(sources.layouts, status);
     this.#returned = this.#returnedOf(status);
-    this.#segments = new SegmentReader(sources);
     this.#readAhead = new ReadAhead(
       {
         partEnd: (offset, maxBytes) => this.layouts.partEnd(offset, maxBytes),
@@ -184,7 +190,8 @@ export class FileReader {
       return undefined;
     const cursor = { layout: layout!, segment, position: offset };
     const plan = new ReadPlan(this.#sources.executor);
-    if (!this.#segments.addAtHand(plan, cursor, length)) return undefined;
+    const trusted = { length, isTrusting: true, onStale: this.#onStale };
+    if (!this.#sources.pages.addAtHand(plan, blockOffsetOf(cursor), trusted)) return undefined;
     this.#tellPrefetcher(layout!);
     const read = this.#begin(offset, length);
     this.#countForMount(read, cursor, length);
@@ -376,42 +383,49 @@ export class FileReader {
       plan.addHole(length);
       return;
     }
-    const { prefetcher } = this.#sources;
+    const { prefetcher, transfers } = this.#sources;
     const [cursor, before] = [{ layout, segment, position }, plan.length];
     // Parallel reads of a large file must reach the read-ahead in order.
     if (this.#tellPrefetcher(layout) && isSmallSize(layout.status.size))
       await prefetcher?.locateWithSiblings(layout);
     const prefetched = prefetcher?.read(layout, { offset: position, length });
     if (prefetched !== undefined) plan.addReceived(retain(prefetched));
-    else if (await this.#segments.addLocal(plan, cursor, length, local))
+    else if (await this.#addLocal(plan, cursor, length, local))
       this.#readAhead.advance(read, position + plan.length - before);
-    else if (
-      !this.#isScattered(read, cursor, length) ||
-      !(await this.#segments.get(plan, cursor, length))
-    ) {
+    else {
+      const probed = this.#isScattered(read, cursor, length)
+        ? await this.#scattered.read(this.#sources, cursor, length)
+        : undefined;
       const take = (chunk: Uint8Array) => plan.addReceived(retain(chunk));
-      ({ length } = await this.#readAhead.read(read, { offset: position, length }, take));
+      if (probed !== undefined) take(probed);
+      else length = await this.#readAhead.read(read, { offset: position, length }, take);
       // Data that was just located can still be unreadable. The worker then has to serve it.
-      if (plan.length === before && !(await this.#segments.addLocal(plan, cursor, length, local)))
-        await this.#segments.addRemote(plan, cursor, length);
+      if (plan.length === before && !(await this.#addLocal(plan, cursor, length, local)))
+        await transfers.addRemote(plan, cursor, length);
     }
     this.#countForMount(read, cursor, plan.length - before);
+  }
+
+  /** Adds a start of the range to the plan, if its place on this machine is known. */
+  #addLocal(plan: ReadPlan, cursor: Cursor, length: number, use: LocalUse) {
+    const wanted = { length, isTrusting: use === "trusted", onStale: this.#onStale };
+    return use !== "avoided" && this.#sources.pages.addTo(plan, blockOffsetOf(cursor), wanted);
   }
 
   /** Returns whether a read is small, and neither continues nor announces others. */
   #isScattered({ stream, wantedEnd }: Read, cursor: Cursor, length: number): boolean {
     const isAlone = stream.bytes === length && wantedEnd === cursor.position + length;
-    return isAlone && this.#segments.mayGet(cursor, length);
+    return isAlone && this.#scattered.mayProbe(cursor, length);
   }
 
-  async *#fetchPart({ offset, length }: ReadRange, signal: AbortSignal): AsyncIterable<Uint8Array> {
+  #fetchPart({ offset, length }: ReadRange, signal: AbortSignal) {
     const layout = this.layouts.known(offset)!;
     const segment = segmentAt(layout, offset);
-    if (segment?.block === undefined) return;
-    const cursor = { layout, segment, position: offset };
+    if (segment?.block === undefined) return [];
     this.#loadAhead?.onFetch({ offset, length });
-    if (await this.#segments.makeLocal(cursor, length)) return;
-    yield* this.#segments.stream(cursor, length, signal);
+    const onStream = () => void this.#scattered.streamsDue--;
+    const control = { signal, trustsPlaces: this.#trustsPlaces, onStream };
+    return this.#sources.queue.take({ layout, segment, position: offset }, length, control);
   }
 
   /** Fetches the layout at `position`. Switches to the current version if this one has none. */

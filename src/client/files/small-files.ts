@@ -10,37 +10,30 @@
  */
 import { LRUCache } from "lru-cache";
 import { shortEarlyReadBytes } from "../../blocks/pages.ts";
-import { readRange } from "../../blocks/read/whole-range.ts";
 import type { Entry } from "../../data-sets/index-reader.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { copyBytes } from "../../lib/memory/buffer-pool.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
-import { isSilence } from "../../rpc/leader-discovery/outages.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { ReadType } from "../../rpc/protocol/path-policy.ts";
-import { piecesOf, type Transfers } from "../read/transfers.ts";
+import type { Transfers, TransferSources } from "../read/transfers.ts";
 import { readAs } from "../read/layouts.ts";
 import { type FileHandle, minLocalFileBytes, type OpenOptions } from "../file-system.ts";
-import type { ReadSources } from "./file-reader.ts";
-import { chooseRoutes } from "../read/routes.ts";
 import type { Grants } from "../data-sets/grants.ts";
 import { OpenPacks } from "./open-packs.ts";
 import type { Scans } from "../prefetch/data-set-scans.ts";
 import type { Copy, Snapshot } from "../data-sets/snapshot.ts";
+import { type Piece, piecesOf, stripeOf } from "../read/block-ranges.ts";
 
 /** For the files that are being read in pieces. */
 const keptBytes = 32 * 1024 ** 2;
 
-interface Sources
-  extends Pick<
-    ReadSources,
-    "local" | "pages" | "owners" | "replicas" | "blocks" | "readBytes" | "byMount"
-  > {
+interface Sources extends Omit<TransferSources, "blocks"> {
   readonly grants: Pick<Grants, "with" | "grantedMs">;
   readonly scans: Scans | undefined;
-  readonly transfers: Pick<Transfers, "read">;
+  readonly transfers: Transfers;
   readonly readType: ReadType;
 }
 
@@ -122,7 +115,7 @@ export class SmallFiles {
     const { hasPublicCopies, seesPrivate } = snapshot.access;
     const copies = [snapshot.copyOf(entry)];
     if (hasPublicCopies === true && seesPrivate) copies.push(snapshot.plainCopyOf(entry));
-    if (this.sources.local.sharing.hasProven) {
+    if (this.sources.sharing.hasProven) {
       const bytes = Buffer.allocUnsafe(entry.object!.size);
       for (const { blockFile } of copies)
         if (await pages.readObject(blockFile, bytes)) return { bytes, from: "local" };
@@ -136,37 +129,26 @@ export class SmallFiles {
 
   /** Has a co-located worker store the file. If there is none, or it declines, asks the owner. */
   async #fetch(snapshot: Snapshot, copy: Copy): Promise<Content | undefined> {
-    const { pages, owners, replicas, blocks } = this.sources;
+    const { pages, owners, replicas, transfers } = this.sources;
     const { blockFile, size, mountId, path, fingerprint } = copy;
-    const { blockSizeBytes } = snapshot.access;
     const ufs = { mountId, path, fingerprint, blockOffset: 0, wholeBytes: size };
     const range = { blockFile, blockIndex: 0, blockLength: size, offset: 0, length: size, ufs };
-    const stripe = { inode: blockFile.inode, offset: 0, blockSizeBytes, wholeBytes: size };
     const token = snapshot.tokenOf(copy);
-    await owners.ready();
-    const routes = chooseRoutes({ kind: "batch", holders: [], stripe }, this.sources);
-    for (const { worker, transport } of routes) {
-      const shared = transport === "inPlace" ? await owners.shared(worker) : undefined;
-      if (shared === undefined) continue;
-      const tokens = token && [(await blocks.currentToken?.(token)) ?? token];
-      await pages.locateObject(shared, range, tokens);
+    const { blockSizeBytes } = snapshot.access;
+    const layout = { blockSizeBytes, tokens: token && [token], ufs: undefined };
+    const piece: Piece = { layout, range: { holders: [], cache: true, ...range } };
+    const located = await transfers.makeLocal(piece);
+    if (located !== undefined) {
+      // A pack that is still filling would have its index read again for each file.
+      if (located !== "missed") await pages.learnPack(blockFile);
       const bytes = Buffer.allocUnsafe(size);
       if (await pages.readObject(blockFile, bytes)) return { bytes, from: "local" };
-      break;
     }
-    const owner = routes.find(({ transport }) => transport === "network")?.worker;
-    // A slow owner needs the hedging of an ordinary handle, which also follows a redirect.
+    const owner = owners.first(stripeOf(piece)!);
+    // A slow owner needs the hedging of an ordinary handle.
     if (owner === undefined || replicas.avoids(owner)) return undefined;
-    const read = replicas.begin(owner);
-    try {
-      const request = { ...range, cache: true, reader: owners.reader, token };
-      const bytes = await readRange(blocks, owner, request);
-      read.ended("done");
-      return { bytes, from: "remote" };
-    } catch (error) {
-      read.ended(isSilence(error) ? "failed" : "done");
-      return undefined;
-    }
+    await transfers.request(owner, piece, { reader: owners.reader });
+    return piece.content && { bytes: piece.content, from: "remote" };
   }
 
   /** Reads all of a file that would be fetched in one piece anyway, or else its first byte. */
@@ -209,7 +191,7 @@ export class SmallFile implements FileHandle {
     this.#isOwn = isOwn;
     all.handles.add(this);
     // Threads can serve only the files that are in local packs.
-    if (isOwn && all.sources.local.sharing.hasProven) opening.options.onSmallFile?.(this);
+    if (isOwn && all.sources.sharing.hasProven) opening.options.onSmallFile?.(this);
   }
 
   async read(offset: number, length: number): Promise<Uint8Array> {

@@ -12,7 +12,7 @@ import { cachingLookups } from "../directory-leases/lookup-loader.ts";
 import type { InodeMetadata } from "./inode-metadata.ts";
 import type { InodeClientOptions } from "../inode-client-options.ts";
 import type { FetchQueue } from "../prefetch/queue.ts";
-import { batchLayoutOf, maxHintedBytes, piecesToKeep } from "../read/transfers.ts";
+import { batchLayoutOf, maxHintedBytes, piecesToKeep } from "../read/block-ranges.ts";
 
 type Client = InodeMetadata & { readonly queue: FetchQueue };
 

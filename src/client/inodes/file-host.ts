@@ -181,14 +181,15 @@ export function makeWriteTargets(
 export async function candidatesOf({
   workers,
   owners,
-  local,
-}: Pick<ReadSources, "workers" | "owners" | "local">): Promise<Candidate[]> {
+  sharing,
+}: ReadSources): Promise<Candidate[]> {
   const live = (await workers.liveForWrite()).filter(({ draining }) => draining !== true);
   return await Promise.all(
     live.map(async (worker) => {
       const distrusted = workers.isAvoided(worker);
       const mayShare = !distrusted && owners.isNear(worker.id);
-      return { worker, distrusted, shared: mayShare && (await local.shares(worker.id)) };
+      const shared = mayShare && (await sharing.prove(worker.id)) !== undefined;
+      return { worker, distrusted, shared };
     }),
   );
 }

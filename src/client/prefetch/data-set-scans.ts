@@ -6,10 +6,10 @@
 import { lru } from "../../lib/collections/lru.ts";
 import { type InodeId, isDataSetId } from "../../lib/ids.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
-import { piecesToKeep } from "../read/transfers.ts";
 import type { FetchQueue } from "./queue.ts";
 import type { Grants } from "../data-sets/grants.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import { piecesToKeep } from "../read/block-ranges.ts";
 
 /** Parallel readers and directories make an ordered scan skip this many positions. */
 const maxStep = 16;

@@ -100,7 +100,7 @@ export class Prefetcher {
    * needs no evidence that the others will be read. Never rejects.
    */
   async locateWithSiblings(layout: FileLayout): Promise<void> {
-    const { leaseHolder, owners, pages, replicas } = this.#options;
+    const { leaseHolder, owners, replicas } = this.#options;
     const file = smallFileOf(layout);
     const listing = file && leaseHolder?.listings.covered(file.range.blockFile.inode)?.listing;
     if (file === undefined || listing === undefined || this.#queue.has(file)) return;
@@ -110,15 +110,13 @@ export class Prefetcher {
     // Ask once, because the holder may have evicted the files.
     if (holder === undefined || scan?.isLocated !== false) return;
     scan.isLocated = true;
-    const shared = await owners.shared(holder).catch(() => undefined);
-    if (shared === undefined) return;
     const missing = [...listing.entries.values()]
       .flatMap(({ layout: its, inode }) =>
         its && inode !== layout.status.inode ? (smallFileOf(its) ?? []) : [],
       )
       .filter((each) => each.range.holders.includes(holder) && !this.#queue.has(each));
-    const ranges = [file, ...missing].map(({ range }) => ({ ...range, ufs: undefined }));
-    if (missing.length > 0) await pages.locate(shared, ranges);
+    if (missing.length > 0)
+      await Promise.allSettled([file, ...missing].map((each) => this.#queue.locate(holder, each)));
   }
 
   /** Records that half of a file has been read. Reading only headers prefetches no partitions. */

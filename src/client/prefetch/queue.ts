@@ -1,13 +1,13 @@
 /**
- * Fetches everything that a client's predictors want. They only choose: ranges (`want`), or files that
- * the leader resolves and has loaded (`load`). Every range takes the same steps, until one succeeds:
+ * Fetches everything that a client's predictors want. They only choose: ranges (`want`, `take`), or
+ * files that the leader resolves and has loaded (`load`). Every range takes the same steps, until one succeeds:
  *
  * 1. Look for it in the caches that its read would ask. A co-located worker returns its place.
- * 2. Get a neighbour's content from a remote cache, and keep it in `unread`.
+ * 2. Get its content from a remote worker, if memory is set aside for it: by its window, or in `unread`.
  * 3. Have the owner load any other range. It waits there, and a co-located owner returns its place.
  *
  * Invariants
- * 1. Demand goes first. No read waits for this queue, and workers treat its loads as background work.
+ * 1. Demand goes first. What a read waits for takes no turn here, and workers treat loads as background work.
  * 2. Data is loaded on its owner, so a read that overtakes the prefetch shares its fetch.
  * 3. After the workers have declined a batch of files, the leader is not asked for a while.
  */
@@ -21,12 +21,13 @@ import { Retry } from "../../lib/retry/retry.ts";
 import { Slots } from "../../lib/slots.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { Piece, Transfers } from "../read/transfers.ts";
+import type { Transfers } from "../read/transfers.ts";
 import type { LocatedPages } from "../read/located-pages.ts";
 import type { Owners } from "../read/owners.ts";
 import type { ReadBudget } from "../read/read-budget.ts";
 import type { Workers } from "../workers.ts";
 import { UnreadFiles } from "./unread-files.ts";
+import { type Cursor, type Piece, pieceAt } from "../read/block-ranges.ts";
 
 /** Twice as many as a worker loads at once, so that its next batch is always waiting. */
 const batchesAtOnce = 4;
@@ -122,6 +123,33 @@ export class FetchQueue {
     }
   }
 
+  /**
+   * Yields a part of a window that has memory for it, or nothing if the part can now be read in place.
+   * After a stale place, `trustsPlaces` is false, and a known place is asked for again.
+   */
+  async *take(
+    cursor: Cursor,
+    length: number,
+    control: { readonly signal: AbortSignal; readonly trustsPlaces: boolean; onStream(): void },
+  ): AsyncGenerator<Uint8Array> {
+    const { owners, pages, transfers } = this.#options;
+    const piece = pieceAt(cursor, length);
+    if (control.trustsPlaces && pages.has(piece.range, length)) return;
+    if ((await transfers.makeLocal(piece)) !== undefined) return;
+    control.onStream();
+    await owners.ready();
+    yield* transfers.stream(cursor, length, control.signal);
+  }
+
+  /** Asks a worker for the place of a piece, and moves no data. Returns false unless it is co-located. */
+  async locate(worker: WorkerId, piece: Piece): Promise<boolean> {
+    const { owners, transfers } = this.#options;
+    const shared = await owners.shared(worker);
+    // The read's own request is what promotes a file.
+    if (shared && piece.range.promote !== true) await transfers.locate(shared, piece);
+    return shared !== undefined;
+  }
+
   /** Counts the first read of a file, and returns whether it was prefetched. */
   onUsed(inode: InodeId): boolean {
     const file = this.unread.get(inode);
@@ -165,17 +193,11 @@ export class FetchQueue {
   async #fetch(piece: Piece, wish: Wish): Promise<boolean> {
     const { owners, transfers } = this.#options;
     const { purpose } = wish;
-    // The read's own request is what promotes a file.
-    const locate = async (worker: WorkerId) => {
-      const shared = await owners.shared(worker);
-      if (shared && piece.layout.promote !== true) await transfers.locate(shared, piece);
-      return shared !== undefined;
-    };
     await owners.ready();
     for (const { worker } of transfers.routesOf(piece, "prefetch")) {
-      if (!(await locate(worker))) {
+      if (!(await this.locate(worker, piece))) {
         if (purpose === "neighbour")
-          await this.#inTurn(piece, wish, () => this.#take(worker, piece));
+          await this.#inTurn(piece, wish, () => this.#takeSmall(worker, piece));
         // The stream of a near holder's data would bypass the owner's copy.
         else if (
           purpose === "window" &&
@@ -191,7 +213,7 @@ export class FetchQueue {
     await this.#inTurn(piece, wish, async () => {
       kept.owner = await transfers.keep(piece, { keep: "hint" });
     });
-    if (kept.owner !== undefined) await locate(kept.owner);
+    if (kept.owner !== undefined) await this.locate(kept.owner, piece);
     return kept.owner !== undefined;
   }
 
@@ -205,7 +227,7 @@ export class FetchQueue {
   }
 
   /** Gets a whole small file from a worker's cache, if it fits in the budgets. */
-  async #take(worker: WorkerId, piece: Piece): Promise<void> {
+  async #takeSmall(worker: WorkerId, piece: Piece): Promise<void> {
     const content = this.unread.reserve(piece.range, this.budgetBytes);
     if (content === undefined) return;
     await this.#options.transfers.request(worker, piece, { ufs: undefined, cache: false });

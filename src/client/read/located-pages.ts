@@ -17,15 +17,15 @@ import type { Clock } from "../../lib/clock.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
-import { type PagePlace, type PageRange, workerApi } from "../../rpc/protocol/worker-api.ts";
+import { type PagePlace, workerApi } from "../../rpc/protocol/worker-api.ts";
 import { ReadPlan } from "../executor/read-plan.ts";
 import { callTimeoutMs, type ColocatedWorker } from "../short-circuit/colocated-workers.ts";
 import { OpenTierFiles, type TierPath, verifiedMs } from "../short-circuit/open-tier-files.ts";
 import { indexBytes, isPackName, readSlot, slotBytes } from "../../blocks/pack-slots.ts";
-import type { BlockFileId } from "../../blocks/types.ts";
+import type { BlockFileId, BlockRead } from "../../blocks/types.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { PackTable } from "./pack-table.ts";
+import { requestOf } from "../../blocks/read/wire-tokens.ts";
 
 /** Memory for places, which suffices for 500,000 small files or 800 GiB of large ones. */
 const minPlacesBytes = 128 * 1024 * 1024;
@@ -38,7 +38,9 @@ const maxDiskPieceBytes = 1024 * 1024;
 const callOptions = { deadlineMs: callTimeoutMs };
 
 /** A byte of a block. */
-export type BlockOffset = Pick<PageRange, "blockFile" | "blockIndex" | "offset">;
+export type BlockOffset = Pick<BlockRead, "blockFile" | "blockIndex" | "offset">;
+
+export type LocateOutcome = "answered" | "missed" | "silent";
 
 export interface WorkerFile extends TierPath {
   readonly worker: ColocatedWorker;
@@ -90,40 +92,18 @@ export class LocatedPages {
   }
 
   /**
-   * Asks the worker for the places of `ranges`; see `workerApi.locatePages`. Returns false if it does
-   * not respond. Never rejects.
+   * Asks the worker for the places of `ranges`; see `workerApi.locatePages`. The outcome is
+   * `missed` if a range was not cached at first. Never rejects.
    */
-  async locate(
-    worker: ColocatedWorker,
-    ranges: readonly PageRange[],
-    { promote, tokens }: Pick<FileLayout, "promote" | "tokens"> = {},
-  ): Promise<boolean> {
-    let responds = true;
+  async locate(worker: ColocatedWorker, ranges: readonly BlockRead[]): Promise<LocateOutcome> {
+    let isSilent = false;
     const found = await worker.connection
-      .call(workerApi.locatePages, { ranges, promote, tokens }, callOptions)
+      .call(workerApi.locatePages, requestOf(ranges), callOptions)
       .catch(
-        (error: unknown) => void (responds = !hasCode(error, "Unavailable", "DeadlineExceeded")),
+        (error: unknown) => void (isSilent = hasCode(error, "Unavailable", "DeadlineExceeded")),
       );
     this.#note(worker, ranges, found);
-    return responds;
-  }
-
-  /**
-   * Has the worker load all of a small object of a data set, so that `readObject` finds it. After a
-   * hit, that also finds the others in its pack. Never rejects.
-   */
-  async locateObject(
-    worker: ColocatedWorker,
-    range: PageRange,
-    tokens: FileLayout["tokens"],
-  ): Promise<void> {
-    const request = { ranges: [range], promote: undefined, tokens };
-    const found = await worker.connection
-      .call(workerApi.locatePages, request, callOptions)
-      .catch(() => undefined);
-    this.#note(worker, request.ranges, found);
-    // A pack that is still filling would have its index read again for each file.
-    if (found?.hasLoaded !== true) await this.learnPack(range.blockFile);
+    return (isSilent as boolean) ? "silent" : found?.hasLoaded === true ? "missed" : "answered";
   }
 
   /** Adds the pack at an object's known place to `packs`. Never rejects. */
@@ -169,7 +149,7 @@ export class LocatedPages {
 
   #note(
     worker: ColocatedWorker,
-    ranges: readonly PageRange[],
+    ranges: readonly BlockRead[],
     found: Infer<typeof workerApi.locatePages.response> | undefined,
   ): void {
     const files = found?.paths.map((path) => {

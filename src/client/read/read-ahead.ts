@@ -17,7 +17,15 @@ import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { maxProbeBytes } from "../../blocks/types.ts";
 import type { ReadRange } from "../file-system.ts";
 import type { ReadBudget } from "./read-budget.ts";
-import { type ChunkTaker, jitterBytes, Part, Stream, StreamTable, switched } from "./streams.ts";
+import {
+  type Chunks,
+  type ChunkTaker,
+  jitterBytes,
+  Part,
+  Stream,
+  StreamTable,
+  switched,
+} from "./streams.ts";
 import { baseWindowBytes } from "./window-size.ts";
 
 const MiB = 1024 * 1024;
@@ -45,7 +53,7 @@ export interface PartSource {
    */
   partEnd(offset: number, maxBytes: number): number | undefined;
   /** Yields the bytes in order, or nothing if they can now be read on this machine. */
-  fetch(range: ReadRange, signal: AbortSignal): AsyncIterable<Uint8Array>;
+  fetch(range: ReadRange, signal: AbortSignal): Chunks;
   /** Resolves when a worker has the range, with true, or when it is clear that none will. Never rejects. */
   load(range: ReadRange): Promise<boolean>;
 }
@@ -109,11 +117,7 @@ export class ReadAhead {
    * Waits for the part at the start of `range`, and returns how many bytes of the range it covers. If
    * `take` did not get them, they can now be read on this machine.
    */
-  async read(
-    read: Read,
-    range: ReadRange,
-    take: ChunkTaker,
-  ): Promise<{ length: number; isCopied: boolean }> {
+  async read(read: Read, range: ReadRange, take: ChunkTaker): Promise<number> {
     const { offset } = range;
     if (this.#table.partAt(offset) === undefined) this.advance(read, offset, range.length);
     const part = this.#table.partAt(offset);
@@ -122,9 +126,9 @@ export class ReadAhead {
     // Start the read first. That marks the part as awaited, so that making space cannot cancel it.
     const reading = part.read({ offset, length }, take);
     this.advance(read, offset);
-    const isCopied = await reading;
+    await reading;
     if (part.takenBytes >= part.end - part.start) part.stream.drop(part, false);
-    return { length, isCopied };
+    return length;
   }
 
   /**

@@ -19,6 +19,8 @@ const cancelled = new WeirError("Cancelled", "The data that was read ahead is no
 /** Receives a view that is valid until it returns, unless it calls `retain`. */
 export type ChunkTaker = (chunk: Uint8Array) => void;
 
+export type Chunks = AsyncIterable<Uint8Array> | readonly Uint8Array[];
+
 export class Part {
   readonly stream: Stream;
   readonly start: number;
@@ -40,7 +42,7 @@ export class Part {
   }
 
   /** Receives the part, and returns whether it now holds its bytes. Never rejects. */
-  async fill(chunks: AsyncIterable<Uint8Array>): Promise<boolean> {
+  async fill(chunks: Chunks): Promise<boolean> {
     try {
       for await (const chunk of chunks) {
         this.#chunks.push(chunk);
@@ -57,8 +59,8 @@ export class Part {
     return this.#filled === this.end - this.start;
   }
 
-  /** Passes a range of the file to `take`, in order. Returns false if the source yielded no bytes. */
-  async read({ offset, length }: ReadRange, take: ChunkTaker): Promise<boolean> {
+  /** Passes a range of the file to `take`, in order, unless the source yielded no bytes. */
+  async read({ offset, length }: ReadRange, take: ChunkTaker): Promise<void> {
     const from = offset - this.start;
     const to = from + length;
     this.readers++;
@@ -78,7 +80,6 @@ export class Part {
     if (isFilled) this.takenBytes += length;
     if (this.#isReleased) this.release();
     if (!isFilled && this.#outcome instanceof WeirError) throw this.#outcome;
-    return isFilled;
   }
 
   /** Gives up the bytes, as soon as no read is waiting for them. */

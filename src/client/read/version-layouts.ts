@@ -9,7 +9,7 @@ import {
   layoutWindowBytes,
 } from "../../rpc/protocol/namespace.ts";
 import { firstIn, isMoved, type Layouts, objectWindow, segmentAt, segmentEnd } from "./layouts.ts";
-import { blockOffsetOf } from "./segment-reader.ts";
+import { blockOffsetOf } from "./block-ranges.ts";
 
 /**
  * Limit on how much of a file's block locations are fetched in advance, in ranges of

@@ -79,16 +79,6 @@ export class LocalStorage {
     return undefined;
   }
 
-  /** Whether this process reads the worker's storage directly. */
-  async shares(worker: WorkerId): Promise<boolean> {
-    return (await this.sharing.prove(worker)) !== undefined;
-  }
-
-  /** Like `shares`, but returns the cached result without contacting the worker. */
-  sharesNow(worker: WorkerId): boolean {
-    return this.sharing.isProven(worker);
-  }
-
   async close(): Promise<void> {
     this.#holds.clear();
     this.sharing.close();

@@ -2,7 +2,7 @@
  * The RPC methods on a worker's control port. Block data travels over NATS or through tier files;
  * only small co-located writes use this port. Short-circuit I/O therefore works without NATS.
  */
-import { blockRange, putFields } from "../../blocks/messages.ts";
+import { putFields, rangeFields } from "../../blocks/messages.ts";
 import {
   appended,
   boolean,
@@ -20,10 +20,7 @@ import { blockFileId as blockFile } from "./ids.ts";
 import { processApi } from "./process-api.ts";
 import { blockToken } from "../../security/block-tokens.ts";
 
-/** A range within one stripe. Without `ufs`, nothing is loaded. Only that and `holders` apply here. */
-export type PageRange = Infer<typeof blockRange>;
-
-/** Bytes [offset, offset + length) of a block, the cached pages around a `PageRange`, in its stripe. */
+/** Bytes [offset, offset + length) of a block, the cached pages around a range, in its stripe. */
 const pagePlace = struct({
   /** An index in the response's `paths`. */
   file: unsigned(),
@@ -73,15 +70,12 @@ export const workerApi = {
    * Returns where ranges of blocks are in the tier files, in the order asked. Missing pages are
    * loaded first. There is no lease, so data can move at any time, and the client must verify each
    * read. A range has no place if it is not cached and the worker does not admit or cannot load it.
+   * Each range lies within one stripe. One without `ufs` is not loaded, nor is an ordinary user's unless
+   * its token allows the read.
    */
   locatePages: method(
     "locatePages",
-    struct({
-      ranges: list(blockRange),
-      promote: optional(boolean),
-      /** Nothing is loaded for an ordinary user, unless one of these allows the read. */
-      tokens: appended(list(blockToken)),
-    }),
+    struct(rangeFields),
     struct({
       paths: list(text),
       places: list(optional(pagePlace)),

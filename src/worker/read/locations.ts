@@ -7,7 +7,7 @@ import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
-import { type PageRange, workerApi } from "../../rpc/protocol/worker-api.ts";
+import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
 import type { BlockToken, BlockTokens } from "../../security/block-tokens.ts";
 import { maySeeTiers } from "../auth/control-access.ts";
@@ -15,6 +15,7 @@ import type { BlockStore } from "../storage/block-store.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
 import type { BlockRead } from "../../blocks/types.ts";
+import { rangesOf } from "../../blocks/read/wire-tokens.ts";
 
 interface LocationOptions {
   readonly blockStore: BlockStore;
@@ -41,22 +42,23 @@ export function serveLocations(
   };
 
   server.handle(workerApi.locatePages, async (request, call) => {
-    const { ranges, promote } = request;
     const { connection, principal } = call;
-    requireFew(ranges.length);
+    requireFew(request.ranges.length);
+    const ranges = rangesOf(request);
     for (const range of ranges) requireValid(range, blockSizeBytes);
     const directories = shared(connection.id) ?? new Set();
     // Loaded pages are served to everybody, and the worker reads the UFS with its own rights.
-    let valid: BlockToken[] | undefined;
+    const verdicts = new Map<BlockToken, boolean>();
     const mayLoad = (read: BlockRead) => {
       if (read.ufs === undefined || directories.size === 0) return false;
       if (maySeeTiers(principal)) return true;
-      valid ??= (request.tokens ?? []).filter(isValid);
-      return valid.some((token) => allowsRead(token, read, blockSizeBytes));
+      const { token } = read;
+      if (token === undefined || !verdicts.getOrInsertComputed(token, isValid)) return false;
+      return allowsRead(token, read, blockSizeBytes);
     };
-    const load = async (range: PageRange) => {
+    const load = async (range: BlockRead) => {
       // While writers wait for space, the pages would be fetched and then not stored.
-      if (blockStore.isFull || !mayLoad(readOf(range))) return;
+      if (blockStore.isFull || !mayLoad(range)) return;
       const [{ ufs, holders }, { signal }] = [range, call];
       await loader.hold(range, ufs!, {
         reason: "read",
@@ -81,7 +83,7 @@ export function serveLocations(
       // Reading a hung disk would block the client's I/O threads too.
       if (!directories.has(directory) || directory.hangs) return undefined;
       if (range.ufs !== undefined) blockStore.touch(blockFile, index, range.length);
-      if (promote === true) blockStore.promoteSoon(blockFile);
+      if (range.promote === true) blockStore.promoteSoon(blockFile);
       if (!paths.has(path)) paths.set(path, paths.size);
       return { file: paths.get(path)!, ...place };
     });
@@ -104,12 +106,8 @@ export function serveLocations(
   });
 }
 
-function readOf({ blockFile, blockIndex, blockLength, offset, length, ufs, holders }: PageRange) {
-  return { blockFile, blockIndex, blockLength, offset, length, ufs, holders, cache: true };
-}
-
 /** Returns where the run of cached pages is that covers a range, as far as its stripe goes. */
-function placeOf(blockStore: BlockStore, range: PageRange) {
+function placeOf(blockStore: BlockStore, range: BlockRead) {
   const end = range.offset + range.length;
   const found = blockStore.stripes.find(range, range.offset, end);
   if (found === undefined || found.end < end) return undefined;
@@ -146,7 +144,7 @@ function requireFew(count: number): void {
   throw new WeirError("InvalidArgument", `Cannot look up ${count} block files: ${reason}`);
 }
 
-function requireValid(range: PageRange, blockSizeBytes: number): void {
+function requireValid(range: BlockRead, blockSizeBytes: number): void {
   const { blockIndex, blockLength, offset, length, ufs } = range;
   const isInBlock = length > 0 && offset + length <= blockLength && blockLength <= blockSizeBytes;
   const isInPlace = ufs === undefined || ufs.blockOffset === blockIndex * blockSizeBytes;

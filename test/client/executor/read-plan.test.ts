@@ -83,7 +83,7 @@ describe("the plan of a read", () => {
     const directoryOf = () => ({ path: root.path, inMemory, calls: disk });
     const worker = { id: "1", connection: { call }, directoryOf } as unknown as ColocatedWorker;
     const planOf = async (offset: number, bytes: number, isTrusting = false, by?: Executor) => {
-      const range = { ...block, blockLength, offset, length: 1 };
+      const range = { ...block, blockLength, offset, length: 1, cache: true };
       if (!pages.has(range, 1)) await pages.locate(worker, [range]);
       const plan = new ReadPlan(by);
       await pages.addTo(plan, range, { length: bytes, isTrusting });

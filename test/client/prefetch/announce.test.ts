@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
 import { announce } from "../../../src/client/inodes/announce.ts";
-import type { Piece } from "../../../src/client/read/transfers.ts";
 import { FetchQueue } from "../../../src/client/prefetch/queue.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
+import type { Piece } from "../../../src/client/read/block-ranges.ts";
 
 const size = 64 * 1024 * 1024;
 const layout = { status: { size }, blockSizeBytes: size, ufs: { writeId: 1 }, objectHolders: [] };

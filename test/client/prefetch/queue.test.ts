@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
-import type { Piece } from "../../../src/client/read/transfers.ts";
 import { FetchQueue } from "../../../src/client/prefetch/queue.ts";
 import { ReadBudget } from "../../../src/client/read/read-budget.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
+import type { Piece } from "../../../src/client/read/block-ranges.ts";
 
 const MiB = 1024 * 1024;
 

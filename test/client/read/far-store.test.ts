@@ -77,7 +77,7 @@ function worldOf(options: Options = {}) {
       else {
         for (let done = 0; done < length;) {
           const rest = { offset: offset + done, length: length - done };
-          done += (await ahead.read(read, rest, () => undefined)).length;
+          done += await ahead.read(read, rest, () => undefined);
         }
       }
       counts.maxMemory = Math.max(counts.maxMemory, budget.usedBytes);

@@ -55,7 +55,7 @@ describe("a reader that fetches the full layout of a large file", () => {
     const asked: unknown[] = [];
     const hold = async (file: { size: number }, workers: unknown) =>
       void asked.push([workers, file.size]);
-    const local = { sharesNow: () => true, hold };
+    const local = { hold };
     await readerOf(first, {} as never, [holder], { layouts, local }).localFile();
     assert.deepEqual(asked, [[[holder], size]]);
   });

@@ -90,8 +90,8 @@ describe("a client among workers that are addressed by name", () => {
       const near = parts.owners.local(stripe).filter((id) => parts.owners.isNear(id));
       assert.deepEqual(near, [own]);
       const tested: WorkerId[] = [];
-      const local = { shares: async (id: WorkerId) => tested.push(id) > 0 };
-      await candidatesOf({ ...parts, local } as unknown as ReadSources);
+      const sharing = { prove: async (id: WorkerId) => void tested.push(id) };
+      await candidatesOf({ ...parts, sharing } as unknown as ReadSources);
       assert.deepEqual(tested, [own]);
     });
   }

@@ -43,7 +43,7 @@ function fileOf(size: number, budget = new ReadBudget(), table?: StreamTable) {
     const begun = ahead.begin(offset, length);
     for (let done = 0; done < length;) {
       const rest = { offset: offset + done, length: length - done };
-      done += (await ahead.read(begun, rest, (chunk) => void chunks.push(chunk))).length;
+      done += await ahead.read(begun, rest, (chunk) => void chunks.push(chunk));
     }
     return Buffer.concat(chunks);
   };

@@ -78,9 +78,9 @@ describe("a co-located worker's storage", () => {
   });
 
   it("A21: uses the tier's file if the nonce proves that storage is shared", async () => {
-    assert.equal(storage.sharesNow(worker), false);
-    assert.equal(await storage.shares(worker), true);
-    assert.equal(storage.sharesNow(worker), true);
+    assert.equal(storage.sharing.isProven(worker), false);
+    assert.equal((await storage.sharing.prove(worker)) !== undefined, true);
+    assert.equal(storage.sharing.isProven(worker), true);
     const held = (await storage.hold(wanted, [worker]))!;
     await rm(join(directory, "7.9"));
     assert.equal(readFileSync(held.descriptor, "utf8"), content);
@@ -102,18 +102,18 @@ describe("a co-located worker's storage", () => {
       enabled: true,
       diskTimeoutMs: 30_000,
     });
-    assert.equal(await other.shares(worker), false);
+    assert.equal((await other.sharing.prove(worker)) !== undefined, false);
     nonce = own;
-    assert.equal(await other.shares(worker), false);
+    assert.equal((await other.sharing.prove(worker)) !== undefined, false);
     host = "node-2";
-    assert.equal(await other.shares(worker), true);
+    assert.equal((await other.sharing.prove(worker)) !== undefined, true);
     await other.close();
   });
 
   it("A21: is not used if the nonce is wrong or missing, even on the same host", async () => {
     nonce = "another storage, mounted at the same path";
-    assert.equal(await storage.shares(worker), false);
-    assert.equal(storage.sharesNow(worker), false);
+    assert.equal((await storage.sharing.prove(worker)) !== undefined, false);
+    assert.equal(storage.sharing.isProven(worker), false);
     assert.equal(await storage.hold(wanted, [worker]), undefined);
     await rm(join(directory, "nonce"));
     const other = new LocalStorage({
@@ -127,7 +127,7 @@ describe("a co-located worker's storage", () => {
       enabled: true,
       diskTimeoutMs: 30_000,
     });
-    assert.equal(await other.shares(worker), false);
+    assert.equal((await other.sharing.prove(worker)) !== undefined, false);
     await other.close();
     assert.deepEqual(calls, []);
   });

@@ -22,7 +22,6 @@ import {
   streamOfInbox,
   workerSubject,
 } from "../../../src/blocks/messages.ts";
-import { headerOf } from "../../../src/blocks/read/wire-tokens.ts";
 import { maxWritesPerUser } from "../../../src/blocks/flow-control/user-streams.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { crc32 } from "../../../src/lib/codec/crc32.ts";
@@ -54,6 +53,7 @@ import { LocalCluster } from "../../support/local-cluster.ts";
 import { natsPortOf } from "../../support/worker-nats.ts";
 import { firstReadOf } from "../../support/raw-blocks.ts";
 import { configOfUser } from "../../support/users.ts";
+import { requestOf } from "../../../src/blocks/read/wire-tokens.ts";
 
 const seed = Number(process.env["FUZZ_SEED"] ?? 1);
 const runs = Number(process.env["FUZZ_RUNS"] ?? 25);
@@ -433,7 +433,10 @@ describe(`Fuzzing with seed ${seed}`, () => {
         const changesOf = (all: object) =>
           Object.fromEntries(Object.entries(all).filter(([name]) => changed.includes(name)));
         const ranges = Array.from({ length: count }, () => ({ ...read, ...changesOf(range) }));
-        const valid = kind === "read" ? headerOf(ranges, 2 ** 20) : await leased();
+        const valid =
+          kind === "read"
+            ? ({ kind, credit: 2 ** 20, ...requestOf(ranges) } as const)
+            : await leased();
         streams.push({
           stream: openStream(encodeMessage({ ...valid, ...changesOf(values) })),
           later,

@@ -9,11 +9,10 @@ import { BlockConnection } from "../../../src/blocks/nats-connection/connection.
 import { pageBytes, stripeBytes } from "../../../src/blocks/pages.ts";
 import { serveBlocks } from "../../../src/blocks/server.ts";
 import type { BlockClient } from "../../../src/blocks/types.ts";
-import { piecesOf, Transfers } from "../../../src/client/read/transfers.ts";
+import { Transfers } from "../../../src/client/read/transfers.ts";
 import { LocatedPages } from "../../../src/client/read/located-pages.ts";
 import { Owners } from "../../../src/client/read/owners.ts";
 import { ReplicaChoice } from "../../../src/client/read/replica-choice.ts";
-import { SegmentReader, type SegmentSources } from "../../../src/client/read/segment-reader.ts";
 import { systemClock, systemRandom } from "../../../src/lib/clock.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
@@ -30,6 +29,7 @@ import { poolOf } from "../../support/block-connection.ts";
 import { startNatsServer, type TestNatsServer } from "../../support/servers/nats-server.ts";
 import { workerInfoOf } from "../peers-of.ts";
 import { blockFileOf, collect, never, openStore, temporaryDirectory, write } from "../tools.ts";
+import { piecesOf } from "../../../src/client/read/block-ranges.ts";
 
 const blockSizeBytes = 8 * stripeBytes;
 const content = randomBytes(2 * pageBytes);
@@ -125,17 +125,18 @@ describe("hot stripes", function () {
       },
       sharing: { prove: async () => undefined, isProven: () => false, proven: [] },
     });
-    const sources = { owners, replicas, blocks, pages: new LocatedPages(clock) };
+    const counters = { readBytes: { local: 0, remote: 0 }, byMount: new MountCounters() };
+    const sources = { owners, replicas, blocks, pages: new LocatedPages(clock), ...counters };
+    const transfers = new Transfers(sources as never);
     return {
       async read(layout = layoutOf(), position = 0, length = layout.status.size) {
         const cursor = { layout, segment: layout.segments[0]!, position };
-        const chunks = new SegmentReader(sources as SegmentSources).stream(cursor, length, never);
+        const chunks = transfers.stream(cursor, length, never);
         assert.ok((await collect(chunks)).equals(content.subarray(position, position + length)));
       },
       async readBatch(layouts: FileLayout[]) {
         const pieces = layouts.map(pieceOf);
-        const counters = { readBytes: { local: 0, remote: 0 }, byMount: new MountCounters() };
-        await new Transfers({ ...(sources as SegmentSources), ...counters }).read(pieces);
+        await transfers.read(pieces);
         for (const each of pieces)
           assert.ok(content.subarray(0, each.range.length).equals(each.content!));
       },

@@ -9,7 +9,7 @@ import { systemClock } from "../../../src/lib/clock.ts";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { type PageRange, workerApi } from "../../../src/rpc/protocol/worker-api.ts";
+import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
 import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { type BlockToken, BlockTokens } from "../../../src/security/block-tokens.ts";
@@ -33,6 +33,8 @@ import {
   write,
 } from "../tools.ts";
 import { Keyring } from "../../../src/security/keyring.ts";
+import type { BlockRange } from "../../../src/blocks/types.ts";
+import { requestOf } from "../../../src/blocks/read/wire-tokens.ts";
 
 const options = { deadlineMs: 30_000 };
 
@@ -76,7 +78,7 @@ describe("locating pages for a co-located client", () => {
     const shared = () => (isLocal ? new Set(blockStore.tiers[0]!.directories) : undefined);
     const peer = {
       // The other worker has only the first page of each block.
-      read: async function* (_: WorkerId, { blockIndex, offset }: PageRange) {
+      read: async function* (_: WorkerId, { blockIndex, offset }: BlockRange) {
         const start = blockIndex * blockSizeBytes;
         if (hasPeer && offset < pageBytes) yield bytes.subarray(start + offset, start + pageBytes);
         throw new WeirError("NotFound", "Cannot read: no replica");
@@ -104,7 +106,7 @@ describe("locating pages for a co-located client", () => {
     await root.remove();
   });
 
-  const rangeOf = (blockIndex: number, offset: number, length: number): PageRange => {
+  const rangeOf = (blockIndex: number, offset: number, length: number): BlockRange => {
     const blockLength = Math.min(blockSizeBytes, bytes.length - blockIndex * blockSizeBytes);
     const read = readOf(
       blockFileOf(1),
@@ -114,8 +116,8 @@ describe("locating pages for a co-located client", () => {
     return { ...read, ufs: read.ufs };
   };
   /** Returns the path and the located bytes of the block, after checking them and their CRCs. */
-  const locate = async (range: PageRange, given: readonly BlockToken[] = []) => {
-    const request = { ranges: [range], promote: undefined, tokens: given };
+  const locate = async (range: BlockRange, token?: BlockToken) => {
+    const request = requestOf([{ ...range, token }]);
     const { paths, places } = await client.call(workerApi.locatePages, request, options);
     if (places[0] === undefined) return undefined;
     const { file, position, offset, length, crcs } = places[0];
@@ -187,13 +189,13 @@ describe("locating pages for a co-located client", () => {
     const other = { ...range, blockFile: blockFileOf(2) };
     const forged = { ...token, grants: [{ ...grants[0]!, ...other.blockFile }] };
     assert.equal(await locate(range), undefined);
-    assert.equal(await locate(other, [token, forged]), undefined);
-    assert.equal(await locate({ ...range, blockLength: 10 }, [token]), undefined);
+    for (const each of [token, forged]) assert.equal(await locate(other, each), undefined);
+    assert.equal(await locate({ ...range, blockLength: 10 }, token), undefined);
     assert.equal(
-      await locate({ ...range, ufs: { ...range.ufs!, path: "./file" } }, [token]),
+      await locate({ ...range, ufs: { ...range.ufs!, path: "./file" } }, token),
       undefined,
     );
     assert.equal(loader.storeBytes, 0);
-    assert.ok(await locate(range, [token]));
+    assert.ok(await locate(range, token));
   });
 });

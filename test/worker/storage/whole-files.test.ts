@@ -26,6 +26,7 @@ import { eventually } from "../../support/eventually.ts";
 import { peersOf, workerInfoOf } from "../peers-of.ts";
 import { blockFileOf, collect, flipByte, never, openStore, shuffled } from "../tools.ts";
 import { temporaryDirectory } from "../tools.ts";
+import { requestOf } from "../../../src/blocks/read/wire-tokens.ts";
 
 const MiB = 1024 * 1024;
 const blockSizeBytes = 2 * MiB;
@@ -194,8 +195,8 @@ describe("a large read-only file", function () {
     await open();
     await read([6, 7, 8, 9, 11]);
     const range = { blockFile: file, blockIndex: 1, blockLength: blockSizeBytes, length: 1 };
-    const ranges = [1, 3].map((page) => ({ ...range, offset: page * pageBytes }));
-    const request = { ranges, promote: false };
+    const ranges = [1, 3].map((page) => ({ ...range, offset: page * pageBytes, cache: true }));
+    const request = requestOf(ranges);
     const { places } = await connection.call(workerApi.locatePages, request, { deadlineMs: 5000 });
     assert.deepEqual(
       places.map((each) => [each!.position, each!.offset, each!.length].map((n) => n / pageBytes)),

@@ -39,8 +39,8 @@ export async function dataSetChanges(rows: Rows): Promise<Changes> {
     if (!isAsOf(mount)) {
       convert[key] = () => mount17.write(neverSynced(mount));
       // Lookups ignore the sync intervals of mounts unless this row exists.
-      const marker = "meta/syncIntervals";
-      if ((await recordAt(rows, marker)) === undefined) add.set(marker, 1);
+      const flagKey = "meta/syncIntervals";
+      if ((await recordAt(rows, flagKey)) === undefined) add.set(flagKey, 1);
       continue;
     }
     for (const other of mounts) {

@@ -55,7 +55,7 @@ export interface SegmentHeader {
 }
 
 /** The position at which a frame will be written. */
-export interface FramePlace {
+export interface FramePosition {
   /** Journal offset, a multiple of 512. */
   readonly offset: number;
   readonly salt: number;
@@ -147,7 +147,7 @@ export function recordBytes(record: JournalRecord): number {
 /** Encodes `records` as a frame padded to whole sectors, reusing `scratch` if it fits. */
 export function encodeFrame(
   records: readonly JournalRecord[],
-  place: FramePlace,
+  position: FramePosition,
   scratch?: Buffer,
 ): Buffer {
   let length = frameHeaderBytes;
@@ -162,11 +162,11 @@ export function encodeFrame(
   let at = frameHeaderBytes;
   for (const record of records) at = encodeRecord(frame, at, record);
   frame.writeUInt32BE(length, 0);
-  writeUint48(frame, place.offset, 8);
+  writeUint48(frame, position.offset, 8);
   frame.writeUInt32BE(records.length, 14);
-  frame.writeUInt32BE(crc32(frame.subarray(frameHeaderBytes, length), place.salt), 22);
+  frame.writeUInt32BE(crc32(frame.subarray(frameHeaderBytes, length), position.salt), 22);
   frame.writeUInt32BE(blankSectorsOf(frame), 18);
-  frame.writeUInt32BE(headerCrcOf(frame, 0, place.salt), 4);
+  frame.writeUInt32BE(headerCrcOf(frame, 0, position.salt), 4);
   return frame;
 }
 

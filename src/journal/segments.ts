@@ -16,7 +16,7 @@ import type { JournalFiles, SegmentWriter } from "./files.ts";
 import {
   encodeFrame,
   encodeSegmentHeader,
-  type FramePlace,
+  type FramePosition,
   frameBytes,
   type JournalRecord,
   recordBytes,
@@ -135,7 +135,7 @@ export class Segments {
   /** Durably writes one frame to the active segment. The caller must check that it fits. */
   async write(records: readonly JournalRecord[], maxIndex: number): Promise<void> {
     const { segment, writer } = this.#active!;
-    const frame = encodeFrame(records, placeIn(segment), this.#scratch);
+    const frame = encodeFrame(records, positionIn(segment), this.#scratch);
     await writer.write(frame, segment.end);
     segment.end += frame.length;
     segment.maxIndex = Math.max(segment.maxIndex, maxIndex);
@@ -293,7 +293,7 @@ export class Segments {
   }
 }
 
-function placeIn({ header, end }: Segment): FramePlace {
+function positionIn({ header, end }: Segment): FramePosition {
   return { offset: header.startOffset + end, salt: header.salt };
 }
 

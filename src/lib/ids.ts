@@ -39,8 +39,8 @@ export const maxCommandsPerEntry = 1024;
 /**
  * Combines a Raft log index and a command's index within that entry (0 … 1,023) into one number.
  */
-export function positionOf(index: number, place: number): Position {
-  return (index * maxCommandsPerEntry + place) as Position;
+export function positionOf(index: number, rank: number): Position {
+  return (index * maxCommandsPerEntry + rank) as Position;
 }
 
 /** Returns the log index of a position. Session and write ids are positions too. */

@@ -15,7 +15,7 @@ import { quoteJobOutput } from "../lib/job-output.ts";
 import { defaultJobPath } from "../rpc/protocol/lineage/job-validation.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
 import { codePathsOf, withCopiedPaths, workingDirectoryOf } from "./code-tree.ts";
-import { placesOf } from "./find-program.ts";
+import { candidatesOf } from "./find-program.ts";
 import type { JobStart } from "./sandbox/confinement.ts";
 import { hostPath, mountTreeOf, pathBelow, seenPath, treeOf } from "./sandbox/mount-tree.ts";
 import { commandOf, fileVariables } from "./placeholders.ts";
@@ -69,7 +69,7 @@ export function startOf(
 /** Returns the host paths at which the job's program may be. */
 export function programPathsOf(attempt: JobAttempt): string[] {
   const start = startOf(attempt);
-  return placesOf(start.command[0], start).map((path) => hostPath(path, start.mount));
+  return candidatesOf(start.command[0], start).map((path) => hostPath(path, start.mount));
 }
 
 /** Returns the host paths of a job's outputs, code and working directory, and of what it was traced to make. */

@@ -14,7 +14,7 @@ import type { Job } from "../rpc/protocol/namespace.ts";
 import { hostPath, mountTreeOf, pathBelow } from "./sandbox/mount-tree.ts";
 import type { JobAttempt } from "./runner.ts";
 
-type Place = Pick<JobAttempt, "job" | "root" | "directory">;
+type Site = Pick<JobAttempt, "job" | "root" | "directory">;
 
 /** Bytecode caches would be undeclared outputs, and random hashing changes the order of sets. */
 const pythonDefaults = { PYTHONDONTWRITEBYTECODE: "1", PYTHONHASHSEED: "0" };
@@ -28,7 +28,7 @@ function codeOf({ code, mount }: Job): Job["code"] {
 }
 
 /** Returns a function from a path on the machine that recorded the job to the path that the job sees. */
-function copiesOf({ job, directory }: Place): (path: string) => string {
+function copiesOf({ job, directory }: Site): (path: string) => string {
   const { mount, code } = job;
   const portable = code?.origin === undefined ? undefined : portablePaths(job, code);
   return (path) => {
@@ -38,24 +38,24 @@ function copiesOf({ job, directory }: Place): (path: string) => string {
 }
 
 /** Returns the directory in which the job starts, as the job sees it. */
-export function workingDirectoryOf(place: Place): string {
-  const { mount, directory } = place.job;
+export function workingDirectoryOf(site: Site): string {
+  const { mount, directory } = site.job;
   if (mount !== undefined && directory !== undefined) return join(mount.point, directory);
-  const code = codeOf(place.job);
-  if (code === undefined) return join(place.directory, directory ?? "");
-  return copiesOf(place)(join(code.directory, directory ?? ""));
+  const code = codeOf(site.job);
+  if (code === undefined) return join(site.directory, directory ?? "");
+  return copiesOf(site)(join(code.directory, directory ?? ""));
 }
 
 /**
  * Returns the job with the absolute paths of its code replaced by those of the copies.
  * @throws WeirError `NotSupported` if the new path would need quoting in a shell command
  */
-export function withCopiedPaths(place: Place): Job {
-  const { job } = place;
+export function withCopiedPaths(site: Site): Job {
+  const { job } = site;
   if (codeOf(job) === undefined) return job;
-  const copyOf = copiesOf(place);
+  const copyOf = copiesOf(site);
   const named = (path: string) => {
-    if (job.shell !== true || /^[\w/.+@-]*$/.test(place.directory)) return copyOf(path);
+    if (job.shell !== true || /^[\w/.+@-]*$/.test(site.directory)) return copyOf(path);
     throw new WeirError(
       "NotSupported",
       `Cannot run the copy of "${path}" from a shell command: worker.scratchDir has special characters; use a relative path`,
@@ -66,8 +66,8 @@ export function withCopiedPaths(place: Place): Job {
 }
 
 /** Returns the paths at which the job sees its code files. */
-export function codePathsOf(place: Place): string[] {
-  return place.job.code?.files.map(({ path }) => path).map(copiesOf(place)) ?? [];
+export function codePathsOf(site: Site): string[] {
+  return site.job.code?.files.map(({ path }) => path).map(copiesOf(site)) ?? [];
 }
 
 /**
@@ -76,14 +76,14 @@ export function codePathsOf(place: Place): string[] {
  * @throws WeirError `JobFailed` if a file does not match its hash or cannot be placed
  */
 export async function stageCode(
-  place: Place & Pick<JobAttempt, "user">,
+  site: Site & Pick<JobAttempt, "user">,
   files: readonly CodeFile[],
   modifiedAt: Date,
 ): Promise<void> {
-  if (codeOf(place.job) === undefined) return;
-  const { user, directory } = place;
-  const mount = mountTreeOf(place);
-  const copyOf = copiesOf(place);
+  if (codeOf(site.job) === undefined) return;
+  const { user, directory } = site;
+  const mount = mountTreeOf(site);
+  const copyOf = copiesOf(site);
   // Go by hash, because `files` have other paths if the project has moved during this attempt.
   const contents = new Map(files.map(({ hash, data }) => [hash, data]));
   const created = new Set<string>();
@@ -92,8 +92,8 @@ export async function stageCode(
     for (let at = path; at.startsWith(`${directory}/`); at = dirname(at)) created.add(at);
   };
   try {
-    await create(hostPath(workingDirectoryOf(place), mount));
-    for (const file of place.job.code!.files) {
+    await create(hostPath(workingDirectoryOf(site), mount));
+    for (const file of site.job.code!.files) {
       const path = hostPath(copyOf(file.path), mount);
       await create(dirname(path));
       await writeFile(path, contentOf({ ...file, data: contents.get(file.hash) }));
@@ -119,7 +119,7 @@ export async function stageCode(
  * directory to the mount (see `stageCode`) to `point`. Paths are latin1, as in the log.
  */
 export async function mountAliases(
-  { job, directory }: Place,
+  { job, directory }: Site,
   point: string,
 ): Promise<Map<string, string>> {
   const below = Buffer.from(join("code", job.mount!.point, ".")).toString("latin1");

@@ -24,7 +24,7 @@ export interface ProgramSearch {
 }
 
 /** Returns the normalized absolute candidate paths, in search order. */
-export function placesOf(program: string, { directory, searchPath }: ProgramSearch): string[] {
+export function candidatesOf(program: string, { directory, searchPath }: ProgramSearch): string[] {
   if (program.includes("/")) return [resolve(directory, program)];
   return searchPath
     .split(":")
@@ -41,7 +41,7 @@ async function lookUpOnHost(path: string): Promise<FoundFile | undefined> {
 export async function findProgram(program: string, search: ProgramSearch): Promise<FoundProgram> {
   const { view, user, inputs = [] } = search;
   let isPresent = false;
-  for (const path of placesOf(program, search)) {
+  for (const path of candidatesOf(program, search)) {
     const onHost = hostPath(path, search.mount);
     const isInput =
       onHost !== path || inputs.some((input) => pathBelow(input.path, path) !== undefined);

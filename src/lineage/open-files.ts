@@ -29,7 +29,7 @@ export interface OpenFiles {
 /** Returns the newest listing, if there is one, and asks for the next. Never rejects. */
 export type ListOpenFiles = () => Promise<OpenFiles | undefined>;
 
-const placesOf = (directory: string) => ({
+const pathsOf = (directory: string) => ({
   request: join(dirname(directory), "open-files.request"),
   answer: join(dirname(directory), "open-files.answer"),
 });
@@ -56,7 +56,7 @@ const listing = (directory: string) => `
 
 /** Returns the shell commands with which a node answers requests until they are killed. */
 export function answerLoop(directory: string, beatMs: number): string {
-  const { request, answer } = placesOf(directory);
+  const { request, answer } = pathsOf(directory);
   return `answered=
 while sleep ${beatMs / 1000}; do
   read -r asked <${quoted(request)} && [ "$asked" != "$answered" ] || continue
@@ -84,7 +84,7 @@ export async function openFilesOnNode(
   directory: string,
   user: JobUser | undefined,
 ): Promise<ListOpenFiles> {
-  const { request, answer } = placesOf(directory);
+  const { request, answer } = pathsOf(directory);
   await writeFile(request, "");
   await chmod(request, 0o644);
   await (await createFor(user, answer)).close();

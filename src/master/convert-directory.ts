@@ -189,7 +189,7 @@ async function openDatabase({ dataDir, position }: Master): Promise<NamedDatabas
       throw hasCode(error, "Busy") ? busy(dataDir) : error;
     },
   );
-  if (database.place.index === position.index) return { name, database };
+  if (database.statePosition.index === position.index) return { name, database };
   await database.close();
   throw busy(dataDir);
 }
@@ -202,8 +202,8 @@ async function writeConverted(
 ): Promise<NamedDatabase> {
   const { database } = databases.get(source)!;
   const { index, term } = source.position;
-  // `place` is from the opening, so a database that an earlier transfer has created shows no mark.
-  const { format = firstDirectFormat } = database.place;
+  // `statePosition` is from the opening, so a database that an earlier transfer has created shows no mark.
+  const { format = firstDirectFormat } = database.statePosition;
   // The new state gets a new hash, which would vouch for a state that has lost rows.
   await database.assertChecksum();
   const rows = await convertRows(rowsOf(database), format);

@@ -38,10 +38,10 @@ import type { Configuration, Entry, Index, Message, NodeId, Role, Term } from ".
 /** An event delivered to the core. */
 export type Input =
   /**
-   * A clock tick. Set `hold` while the local disk is stalled, to keep this node from starting an
+   * A clock tick. Set `isDiskStalled` while the local disk is stalled, to keep this node from starting an
    * election.
    */
-  | { readonly kind: "tick"; readonly hold?: boolean }
+  | { readonly kind: "tick"; readonly isDiskStalled?: boolean }
   /** This process did not run for a while, and missed this many ticks. */
   | { readonly kind: "stalled"; readonly ticks: number }
   | { readonly kind: "receive"; readonly message: Message }
@@ -253,7 +253,7 @@ export class RaftCore {
     const state = this.#state;
     switch (input.kind) {
       case "tick":
-        tick(state, input.hold ?? false);
+        tick(state, input.isDiskStalled ?? false);
         return;
       case "stalled":
         onStalled(state, input.ticks);

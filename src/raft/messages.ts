@@ -101,8 +101,8 @@ export function haveSameBytes(a: Message, b: Message): boolean {
 function encode(message: Header, flags: number, ...fields: readonly number[]): Buffer {
   const encoded = Buffer.allocUnsafe(headerBytes + fields.length * numberBytes);
   writeHeader(encoded, message, flags);
-  fields.forEach((field, place) => {
-    writeNumber(encoded, field, headerBytes + place * numberBytes);
+  fields.forEach((field, position) => {
+    writeNumber(encoded, field, headerBytes + position * numberBytes);
   });
   return encoded;
 }
@@ -241,12 +241,12 @@ function decodeAppend(reader: Reader): MessageBody {
   const commit = reader.number() as Index;
   const count = reader.unsigned();
   const entries: Entry[] = [];
-  for (let place = 0; place < count; place++) {
+  for (let position = 0; position < count; position++) {
     const term = reader.number() as Term;
     const kind = entryKinds[reader.byte()];
     if (kind === undefined) fail("an entry of an unknown kind");
     const payload = reader.bytes(reader.unsigned());
-    entries.push({ index: (prevIndex + 1 + place) as Index, term, kind, payload });
+    entries.push({ index: (prevIndex + 1 + position) as Index, term, kind, payload });
   }
   return { kind: "append", prevIndex, prevTerm, commit, entries };
 }

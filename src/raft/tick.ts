@@ -11,8 +11,8 @@ import { broadcastHeartbeat } from "./replication/replication.ts";
 import { becomeFollower } from "./election/roles.ts";
 import type { State } from "./state.ts";
 
-/** Advances one tick. `hold` prevents campaigning while the local disk is stalled. */
-export function tick(state: State, hold: boolean): void {
+/** Advances one tick. `isDiskStalled` prevents campaigning while the local disk is stalled. */
+export function tick(state: State, isDiskStalled: boolean): void {
   // The grace period only protects a known leader. It delays neither a running election
   // nor the one that follows the exit of the leader's process.
   if (state.leader !== undefined && state.grace.coversSilence) state.electionElapsed = 0;
@@ -21,7 +21,7 @@ export function tick(state: State, hold: boolean): void {
   if (state.fastFailoverTicks > 0) state.fastFailoverTicks--;
   tickReads(state);
   if (state.role === "leader") tickLeader(state);
-  else tickOthers(state, hold);
+  else tickOthers(state, isDiskStalled);
 }
 
 /**
@@ -47,11 +47,11 @@ export function onStalled(state: State, ticks: number): void {
 }
 
 /** Campaigns once the election timeout has elapsed. */
-function tickOthers(state: State, hold: boolean): void {
+function tickOthers(state: State, isDiskStalled: boolean): void {
   // A sole voter need not wait for the timeout.
   const isAlone = state.role === "follower" && isSoleVoter(state.configuration, state.id);
   if (state.electionElapsed < state.electionTimeout && !isAlone) return;
-  if (hold) becomeFollower(state, state.term, undefined);
+  if (isDiskStalled) becomeFollower(state, state.term, undefined);
   else campaign(state);
 }
 

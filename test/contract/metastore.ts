@@ -289,8 +289,8 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
       metastore.applied(6, 2);
       await metastore.flush();
 
-      const otherPlace = await makePlace();
-      let other = await otherPlace.open();
+      const otherLocation = await makePlace();
+      let other = await otherLocation.open();
       try {
         other.put("inode/0", bytes("own"));
         other.put("own", bytes("own"));
@@ -309,7 +309,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
           assert.equal(other.get("more"), undefined);
           assert.equal(Buffer.from(other.get("inode/0")!).toString(), "v0");
           assert.equal((await other.iterate(everything, 1000)).length, 500);
-          other = await otherPlace.crash(other);
+          other = await otherLocation.crash(other);
         }
         other.put("inode/0", bytes("on"));
         other.applied(6, 2);
@@ -317,7 +317,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
       } finally {
         await snapshot.close();
         await other.close();
-        await otherPlace.dispose();
+        await otherLocation.dispose();
       }
     });
 

@@ -17,7 +17,7 @@ import { clusterStats } from "../../client/monitoring/stats.ts";
 import { settingsOf } from "../../diagnostics/settings.ts";
 import { waitAtMost } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
-import type { ConfigPlace } from "../../lib/config/find-config.ts";
+import type { ConfigSearch } from "../../lib/config/find-config.ts";
 import { rethrowAs } from "../../lib/errors.ts";
 import { ignoring } from "../../lib/os/file-io.ts";
 import { packageVersion } from "../../lib/package.ts";
@@ -38,7 +38,7 @@ type Add = (name: string, content: unknown) => Promise<void>;
 export async function writeBundle(
   path: string,
   { report, config, localState }: Diagnosis,
-  { environment, timeoutMs }: Pick<ConfigPlace, "environment"> & { readonly timeoutMs: number },
+  { environment, timeoutMs }: Pick<ConfigSearch, "environment"> & { readonly timeoutMs: number },
 ): Promise<void> {
   const redactor = new Redactor(config, environment);
   const files = new Map<string, string>();

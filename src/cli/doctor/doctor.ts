@@ -5,7 +5,7 @@ import { isRefusal } from "../../client/monitoring/process-list.ts";
 import { waitAtMost } from "../../lib/clock.ts";
 import { isVersionMismatch } from "../../lib/codec/version-mismatch.ts";
 import type { Config } from "../../lib/config/config.ts";
-import type { ConfigPlace } from "../../lib/config/find-config.ts";
+import type { ConfigSearch } from "../../lib/config/find-config.ts";
 import { layoutOf } from "../../lib/config/local-layout.ts";
 import { isWeirMount, mountTable } from "../../lib/os/mount-table.ts";
 import { checkCluster } from "./cluster-checks.ts";
@@ -21,7 +21,7 @@ export interface Diagnosis {
 }
 
 export async function diagnose(
-  { cwd, environment }: ConfigPlace,
+  { cwd, environment }: ConfigSearch,
   options: { readonly config?: string; readonly timeout: number },
 ): Promise<Diagnosis> {
   const results = new Results();

@@ -3,7 +3,7 @@ import { statSync } from "node:fs";
 import { statfs } from "node:fs/promises";
 import { waitAtMost } from "../../lib/clock.ts";
 import { type Config, misspelledVariables } from "../../lib/config/config.ts";
-import { type ConfigPlace, findConfig, readConfig } from "../../lib/config/find-config.ts";
+import { type ConfigSearch, findConfig, readConfig } from "../../lib/config/find-config.ts";
 import { newProblem } from "../../rpc/protocol/problems.ts";
 import { listFuseMounts } from "../fuse-mounts/list.ts";
 import { bytesText } from "../../lib/bytes-text.ts";
@@ -20,17 +20,17 @@ const diskTimeoutMs = 3000;
  */
 export function checkConfiguration(
   results: Results,
-  place: ConfigPlace,
+  search: ConfigSearch,
   flag: string | undefined,
 ): { path: string | undefined; config: Config | undefined } {
-  for (const name of misspelledVariables(Object.keys(place.environment))) {
+  for (const name of misspelledVariables(Object.keys(search.environment))) {
     const hint = "Correct or unset it; docs/reference/configuration.md lists the keys";
     results.warn("configuration", `$${name} is ignored, because it matches no key`, hint);
   }
   let path: string | undefined;
   try {
-    path = findConfig(place, flag);
-    const config = readConfig(place, path);
+    path = findConfig(search, flag);
+    const config = readConfig(search, path);
     const text = readTextFile(path);
     if (
       (statSync(path).mode & 0o004) !== 0 &&

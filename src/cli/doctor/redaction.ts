@@ -4,7 +4,7 @@
  */
 import { accessIn } from "../../lib/config/access.ts";
 import type { Config } from "../../lib/config/config.ts";
-import type { ConfigPlace } from "../../lib/config/find-config.ts";
+import type { ConfigSearch } from "../../lib/config/find-config.ts";
 import { withoutJobOutput } from "../../lib/job-output.ts";
 import { withoutCredentials } from "../../rpc/protocol/credentials.ts";
 import { certsLayout } from "../../security/tls/credentials.ts";
@@ -72,7 +72,7 @@ export class Redactor {
   /** The strings to redact, longest first, because one secret may contain another. */
   readonly #secrets: readonly string[];
 
-  constructor(config: Config | undefined, environment: ConfigPlace["environment"]) {
+  constructor(config: Config | undefined, environment: ConfigSearch["environment"]) {
     const configured = config === undefined ? [] : [...secretsIn(config), ...secretFilesOf(config)];
     const variables = Object.keys(environment).filter((name) => secretName.test(name));
     this.#secrets = [...configured, ...variables.map((name) => environment[name] ?? "")]

@@ -172,8 +172,8 @@ function masked(entries: Acl, keepsMask: boolean): Acl {
     const permissions = bounded.reduce((sum, each) => sum | each.permissions, 0);
     all = [...entries.filter(({ tag }) => tag !== "mask"), { tag: "mask", permissions }];
   }
-  const place = ({ tag, id }: AclEntry) => aclTags.indexOf(tag) * 2 ** 32 + (id ?? 0);
-  const sorted = [...all].sort((a, b) => place(a) - place(b));
+  const rankOf = ({ tag, id }: AclEntry) => aclTags.indexOf(tag) * 2 ** 32 + (id ?? 0);
+  const sorted = [...all].sort((a, b) => rankOf(a) - rankOf(b));
   const problem = validateAcl(sorted);
   if (problem === undefined) return sorted;
   throw new WeirError("InvalidArgument", `Cannot build the access control list: ${problem}`);

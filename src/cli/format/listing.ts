@@ -11,7 +11,7 @@ type Items<T> = AsyncIterable<T> | Iterable<T>;
 
 const batchSize = 1000;
 /** How long the start of a batch waits for a slow source. */
-const maxHoldMs = 200;
+const maxDelayMs = 200;
 
 export interface TableFormat<T> {
   readonly headings: readonly string[];
@@ -70,21 +70,21 @@ export async function* jsonArray<T>(
 
 /** Writes the parts of a text in batches. If the source fails, the parts before that are written. */
 export async function printParts(output: Output, parts: AsyncIterable<string>): Promise<void> {
-  const held: string[] = [];
-  let heldLength = 0;
+  const pending: string[] = [];
+  let pendingLength = 0;
   let timer: NodeJS.Timeout | undefined;
   let written = Promise.resolve();
   const flush = () => {
     clearTimeout(timer);
-    [timer, heldLength] = [undefined, 0];
-    if (held.length > 0) written = output.send(held.splice(0).join(""));
+    [timer, pendingLength] = [undefined, 0];
+    if (pending.length > 0) written = output.send(pending.splice(0).join(""));
   };
   try {
     for await (const part of parts) {
-      held.push(part);
-      heldLength += part.length;
-      timer ??= setTimeout(flush, maxHoldMs);
-      if (heldLength >= 65_536) flush();
+      pending.push(part);
+      pendingLength += part.length;
+      timer ??= setTimeout(flush, maxDelayMs);
+      if (pendingLength >= 65_536) flush();
       await written;
     }
   } finally {

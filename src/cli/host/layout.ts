@@ -4,7 +4,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { homedir, hostname } from "node:os";
 import { dirname, join, resolve } from "node:path";
 import type { Config } from "../../lib/config/config.ts";
-import { type ConfigPlace, existsTrusted, systemDirectory } from "../../lib/config/find-config.ts";
+import { type ConfigSearch, existsTrusted, systemDirectory } from "../../lib/config/find-config.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { replaceFile } from "../../lib/os/private-files.ts";
 import type { HostRole } from "../../security/joining/join-token.ts";
@@ -32,7 +32,7 @@ export function hostLayoutOf(home: string) {
 }
 
 /** Returns the layout for `--dir`. A user's default names the machine, as homes are often shared. */
-export function chooseLayout({ cwd, environment }: ConfigPlace, dir?: string): HostLayout {
+export function chooseLayout({ cwd, environment }: ConfigSearch, dir?: string): HostLayout {
   const state = () => environment["XDG_STATE_HOME"] || join(homedir(), ".local/state");
   const byDefault = () =>
     process.geteuid?.() === 0 ? systemDirectory : join(state(), "weir/hosts", hostname());

@@ -136,12 +136,12 @@ async function becomeVoter(
   });
   const namesakes = before.filter((each) => each.name === name);
   if (!namesakes.some((each) => each.nodeId === nodeId)) {
-    const place = { name, host, rpcPort, raftPort };
+    const memberAddress = { name, host, rpcPort, raftPort };
     const isNew = namesakes.length === 0;
     onEvent(isNew ? "Adding the master" : "Replacing the master, which has lost its data");
     await (isNew
-      ? connection.call(masterApi.addMember, { ...place, promote: true }, limits)
-      : connection.call(masterApi.replaceMember, place, limits));
+      ? connection.call(masterApi.addMember, { ...memberAddress, promote: true }, limits)
+      : connection.call(masterApi.replaceMember, memberAddress, limits));
   }
   const isVoter = async () => {
     const own = (await members()).filter((each) => each.name === name);

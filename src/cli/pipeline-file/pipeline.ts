@@ -9,7 +9,7 @@ import { validateJob } from "../../rpc/protocol/lineage/job-validation.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
 import { parsePath } from "../paths.ts";
 import { isSameKey, restoreText } from "./as-typed.ts";
-import { type Place, Template, type ValidationError } from "./template.ts";
+import { type KeyPath, Template, type ValidationError } from "./template.ts";
 import { parseDuration, parseSize } from "../format/units.ts";
 
 /** A named job. Its inputs and outputs are namespace paths. */
@@ -139,8 +139,11 @@ export function parsePipeline(
       syntaxErrors.map(({ offset, message }) => ({ line: lines.linePos(offset).line, message })),
     );
   }
-  const offsetOf = (place: Place) => lines.linePos(keyOffset(document.contents, place)).line;
-  const withLine = ({ place, message }: ValidationError) => ({ line: offsetOf(place), message });
+  const offsetOf = (keyPath: KeyPath) => lines.linePos(keyOffset(document.contents, keyPath)).line;
+  const withLine = ({ keyPath, message }: ValidationError) => ({
+    line: offsetOf(keyPath),
+    message,
+  });
   const { jobs, errors } = expand(document.toJS() ?? {}, overrides);
   const producers = new Producers<PipelineJob>();
   errors.push(...validateJobs(jobs), ...addOutputs(jobs, producers));
@@ -155,7 +158,7 @@ export function parsePipeline(
   if (blocked.length === 0) return ordered;
   const names = blocked.map(({ name }) => `"${name}"`).join(", ");
   const message = `the jobs ${names} are blocked by a dependency cycle`;
-  throw refuse([withLine({ place: ["jobs", blocked[0]!.key], message })]);
+  throw refuse([withLine({ keyPath: ["jobs", blocked[0]!.key], message })]);
 }
 
 /** Expands a pipeline file's parameters and `foreach` loops, and validates the result. */
@@ -164,10 +167,10 @@ function expand(
   overrides: Readonly<Record<string, string>>,
 ): { jobs: PipelineJob[]; errors: ValidationError[] } {
   const errors: ValidationError[] = [];
-  const check = <T>(schema: z.ZodType<T>, value: unknown, place: Place) => {
+  const check = <T>(schema: z.ZodType<T>, value: unknown, keyPath: KeyPath) => {
     const { data, error } = schema.safeParse(value, { reportInput: true });
     for (const issue of error?.issues ?? [])
-      errors.push(validationErrorOf({ ...issue, path: [...place, ...issue.path] }));
+      errors.push(validationErrorOf({ ...issue, path: [...keyPath, ...issue.path] }));
     return data;
   };
   const top = check(file, content, []);
@@ -180,7 +183,7 @@ function expand(
       const checked = check(jobSchema, withDefaultOutput(definition), ["jobs", key]);
       if (checked === undefined) return [];
       const found = jobOf({ key, name: prefix + name }, checked, defaults);
-      const uses = { defaults: top.defaults, listed: checked.params, place: ["jobs", key] };
+      const uses = { defaults: top.defaults, listed: checked.params, keyPath: ["jobs", key] };
       return { ...found, job: { ...found.job, params: template.paramsOf(body, uses) } };
     }),
   );
@@ -201,20 +204,20 @@ function validationErrorOf(issue: z.core.$ZodIssue): ValidationError {
   if (issue.code === "unrecognized_keys") {
     const [key = ""] = issue.keys;
     const at = shown === "" ? "" : ` of "${shown}"`;
-    return { place: [...issue.path, key], message: `"${key}" is not a key${at}` };
+    return { keyPath: [...issue.path, key], message: `"${key}" is not a key${at}` };
   }
   const input = issue.input === undefined ? "missing" : JSON.stringify(issue.input);
-  return { place: issue.path, message: `"${shown}" is ${input}: ${issue.message}` };
+  return { keyPath: issue.path, message: `"${shown}" is ${input}: ${issue.message}` };
 }
 
 /**
  * Locates a key path in the YAML text, for error messages. Returns the character offset of the key,
  * or of its nearest ancestor if the key is missing.
  */
-function keyOffset(contents: unknown, place: Place): number {
+function keyOffset(contents: unknown, keyPath: KeyPath): number {
   let at = contents;
   let offset = 0;
-  for (const part of place) {
+  for (const part of keyPath) {
     if (isMap(at)) {
       const pair = at.items.find(({ key }) => isScalar(key) && String(key.value) === String(part));
       if (pair === undefined || !isScalar(pair.key)) break;
@@ -277,7 +280,7 @@ function validateJobs(jobs: readonly PipelineJob[]): ValidationError[] {
     names.add(name);
     return validationError === undefined
       ? []
-      : [{ place: ["jobs", key], message: `"${name}": ${validationError}` }];
+      : [{ keyPath: ["jobs", key], message: `"${name}": ${validationError}` }];
   });
 }
 
@@ -292,7 +295,7 @@ function addOutputs(
       producers.add(job, [output]);
       if (other === undefined) return [];
       const message = `"${job.name}" and "${other.name}" both produce "${output}"`;
-      return [{ place: ["jobs", job.key, "out"], message }];
+      return [{ keyPath: ["jobs", job.key, "out"], message }];
     }),
   );
 }

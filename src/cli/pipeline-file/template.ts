@@ -4,10 +4,10 @@ import { isPlainValue } from "../../client/lineage/history/parameters.ts";
 import { restoreText } from "./as-typed.ts";
 
 /** A path of keys into the YAML document. */
-export type Place = readonly PropertyKey[];
+export type KeyPath = readonly PropertyKey[];
 
 export interface ValidationError {
-  readonly place: Place;
+  readonly keyPath: KeyPath;
   readonly message: string;
 }
 
@@ -58,7 +58,7 @@ export class Template {
     for (const [key, text] of Object.entries(overrides)) {
       const keys = Object.hasOwn(params, key) ? [key] : key.split(".");
       const declared = valueAt(this.#params, keys);
-      const refuse = (message: string) => this.errors.push({ place: ["params"], message });
+      const refuse = (message: string) => this.errors.push({ keyPath: ["params"], message });
       const value = parseOverride(text, declared);
       if (declared === undefined) refuse(`"${key}" is not a parameter: declare it under "params"`);
       else if (isScope(declared) && !Array.isArray(declared)) {
@@ -69,34 +69,34 @@ export class Template {
   }
 
   /** Returns `value` with the references in all of its strings replaced. */
-  fill(value: unknown, place: Place, loop: Scope = {}): unknown {
-    if (typeof value === "string") return this.#fillText(value, place, loop);
+  fill(value: unknown, keyPath: KeyPath, loop: Scope = {}): unknown {
+    if (typeof value === "string") return this.#fillText(value, keyPath, loop);
     // If a list element refers to a list parameter, the parameter's items take that element's
     // place.
     if (Array.isArray(value))
-      return value.flatMap((each, i) => this.fill(each, [...place, i], loop));
+      return value.flatMap((each, i) => this.fill(each, [...keyPath, i], loop));
     if (!isScope(value)) return value;
     return Object.fromEntries(
-      Object.entries(value).map(([key, each]) => [key, this.fill(each, [...place, key], loop)]),
+      Object.entries(value).map(([key, each]) => [key, this.fill(each, [...keyPath, key], loop)]),
     );
   }
 
   /** Returns the job itself, or a job named `NAME@KEY` for each item of its `foreach`. */
   jobs(name: string, definition: unknown): { name: string; definition: unknown }[] {
-    const place = ["jobs", name];
+    const keyPath = ["jobs", name];
     if (!isScope(definition) || !("foreach" in definition)) {
-      return [{ name, definition: this.fill(definition, place) }];
+      return [{ name, definition: this.fill(definition, keyPath) }];
     }
     const { foreach, ...body } = definition;
-    const items = this.fill(foreach, [...place, "foreach"]);
+    const items = this.fill(foreach, [...keyPath, "foreach"]);
     if (!isScope(items) || (Array.isArray(items) && items.some(isScope))) {
       const message = `"${name}.foreach": expected a list of plain values, or a map`;
-      this.errors.push({ place: [...place, "foreach"], message });
+      this.errors.push({ keyPath: [...keyPath, "foreach"], message });
       return [];
     }
     return Object.entries(items).map(([index, item]) => {
       const key = Array.isArray(items) ? String(item) : index;
-      return { name: `${name}@${key}`, definition: this.fill(body, place, { key, item }) };
+      return { name: `${name}@${key}`, definition: this.fill(body, keyPath, { key, item }) };
     });
   }
 
@@ -107,7 +107,11 @@ export class Template {
    */
   paramsOf(
     definition: unknown,
-    { defaults, listed, place }: { defaults: unknown; listed: readonly string[]; place: Place },
+    {
+      defaults,
+      listed,
+      keyPath,
+    }: { defaults: unknown; listed: readonly string[]; keyPath: KeyPath },
   ): Record<string, string> | undefined {
     const entryOf = (name: string) => {
       const value = valueAt(this.#params, name.split("."));
@@ -120,7 +124,7 @@ export class Template {
       );
     for (const name of listed.filter((each) => entryOf(each).length === 0)) {
       const message = `"${name}" is not a parameter: declare it under the file's "params"`;
-      this.errors.push({ place: [...place, "params"], message });
+      this.errors.push({ keyPath: [...keyPath, "params"], message });
     }
     const { env: sharedEnv, ...shared } = isScope(defaults) ? defaults : ({} as Scope);
     const { env, ...own } = definition as Scope;
@@ -132,7 +136,7 @@ export class Template {
     return used.length === 0 ? undefined : Object.fromEntries(used);
   }
 
-  #fillText(text: string, place: Place, loop: Scope): unknown {
+  #fillText(text: string, keyPath: KeyPath, loop: Scope): unknown {
     const scope = { params: this.#params, ...loop };
     let whole: unknown;
     const filled = text.replace(reference, (found, path: string) => {
@@ -141,10 +145,10 @@ export class Template {
       if (path === "params" || !Object.hasOwn(scope, keys[0]!)) return found;
       const value = valueAt(scope, keys);
       if (value === undefined || value === null) {
-        this.errors.push({ place, message: `${found} has no value` });
+        this.errors.push({ keyPath, message: `${found} has no value` });
       } else if (found === text) whole = value;
       else if (!isScope(value)) return typeof value === "string" ? value : JSON.stringify(value);
-      else this.errors.push({ place, message: `${found} is a list or map, expected plain text` });
+      else this.errors.push({ keyPath, message: `${found} is a list or map, expected plain text` });
       return found;
     });
     return whole ?? filled;

@@ -11,7 +11,7 @@ import { printable } from "../../lib/printable.ts";
 import { jsonText } from "../format/output.ts";
 import { toApiMessage } from "../../api/paths.ts";
 
-type Place = Pick<CliContext, "stderr" | "environment">;
+type Terminal = Pick<CliContext, "stderr" | "environment">;
 type Format = { readonly json?: CommonOptions["json"] | false };
 
 export interface Task {
@@ -34,12 +34,12 @@ const pollMs = 1000;
 const logIntervalMs = 5000;
 const eraseLine = "\r\u001b[K";
 /** The terminals whose last line is a progress report. */
-const drawn = new WeakSet<Place["stderr"]>();
+const drawn = new WeakSet<Terminal["stderr"]>();
 /** The streams whose last line is unfinished output of a job. Reports wait until it ends. */
-const midLine = new WeakSet<Place["stderr"]>();
+const midLine = new WeakSet<Terminal["stderr"]>();
 
 /** Writes formatted text, such as a job's output, to standard error, first erasing any progress line. */
-export function printLive(stderr: Place["stderr"], text: string): void {
+export function printLive(stderr: Terminal["stderr"], text: string): void {
   if (text === "") return;
   stderr.write(`${drawn.delete(stderr) ? eraseLine : ""}${text}`);
   if (text.endsWith("\n")) midLine.delete(stderr);
@@ -47,13 +47,13 @@ export function printLive(stderr: Place["stderr"], text: string): void {
 }
 
 /** Writes a message as one line to standard error, first erasing any progress line. */
-export function printNotice(stderr: Place["stderr"], line: string): void {
+export function printNotice(stderr: Terminal["stderr"], line: string): void {
   stderr.write(`${drawn.delete(stderr) ? eraseLine : ""}${printable(line)}\n`);
 }
 
 /** Reports progress while `use` runs. Print the command's result afterwards. */
 export async function withProgress<T>(
-  context: Place,
+  context: Terminal,
   format: Format,
   task: Task,
   use: (progress: Progress) => Promise<T>,
@@ -67,7 +67,7 @@ export async function withProgress<T>(
 }
 
 export class Progress {
-  readonly #stderr: Place["stderr"];
+  readonly #stderr: Terminal["stderr"];
   readonly #style: "terminal" | "lines" | "json";
   readonly #task: Task;
   readonly #clock: Clock;
@@ -80,7 +80,7 @@ export class Progress {
   #yieldedMs = 0;
   #cancelTick: () => void;
 
-  constructor({ stderr, environment }: Place, format: Format, task: Task, clock = systemClock) {
+  constructor({ stderr, environment }: Terminal, format: Format, task: Task, clock = systemClock) {
     const canRedraw = stderr.isTTY === true && environment["TERM"] !== "dumb";
     this.#style = format.json === true ? "json" : canRedraw ? "terminal" : "lines";
     this.#stderr = stderr;

@@ -21,7 +21,7 @@ export interface Started {
   readonly token?: string | undefined;
 }
 
-const marker = "READY ";
+const readyPrefix = "READY ";
 
 /**
  * Runs `weir start ARGS` in the background and waits until it is ready. Ctrl-C during the wait
@@ -47,8 +47,8 @@ export async function startDetached(
   interruption.addEventListener("abort", () => child.kill("SIGTERM"));
   child.stderr.setEncoding("utf8").on("data", (text: string) => context.stderr.write(text));
   for await (const line of createInterface(child.stdout)) {
-    if (!line.startsWith(marker)) context.stdout.write(`${line}\n`);
-    else if (!interruption.aborted) return JSON.parse(line.slice(marker.length)) as Started;
+    if (!line.startsWith(readyPrefix)) context.stdout.write(`${line}\n`);
+    else if (!interruption.aborted) return JSON.parse(line.slice(readyPrefix.length)) as Started;
   }
   await closed;
   const { exitCode, signalCode } = child;
@@ -68,5 +68,5 @@ export function outliveParent(onCrash: (line: string) => void): void {
 
 /** Called in the detached supervisor. Prints the READY line that its parent is waiting for. */
 export function reportStarted(context: CliContext, started: Started): void {
-  context.stdout.write(`${marker}${JSON.stringify({ ...started, pid: process.pid })}\n`);
+  context.stdout.write(`${readyPrefix}${JSON.stringify({ ...started, pid: process.pid })}\n`);
 }

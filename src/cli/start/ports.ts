@@ -119,9 +119,9 @@ export async function requireFree(ports: ClusterPorts): Promise<void> {
     named.push(["the gateway", ports.gateway.port], ["the S3 API", ports.gateway.s3Port]);
   }
   const free = await Promise.all(named.map(([, port]) => isFree(port)));
-  const place = free.indexOf(false);
-  if (place === -1) return;
-  const [service, port] = named[place]!;
+  const position = free.indexOf(false);
+  if (position === -1) return;
+  const [service, port] = named[position]!;
   const owner = listenerOf(port);
   throw new WeirError(
     "Unavailable",

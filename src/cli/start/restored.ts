@@ -90,11 +90,11 @@ export async function assembleMasters(
         );
       });
     for (const { name, host, raftPort, rpcPort } of empty) {
-      const place = { name, host, raftPort, rpcPort };
+      const address = { name, host, raftPort, rpcPort };
       await withRetries(policies.busy, { retryIf, signal, timeoutMs: joinMs }, () =>
         members.some((member) => member.name === name)
-          ? connection.call(masterApi.replaceMember, place, options)
-          : connection.call(masterApi.addMember, { ...place, promote: true }, options),
+          ? connection.call(masterApi.replaceMember, address, options)
+          : connection.call(masterApi.addMember, { ...address, promote: true }, options),
       );
     }
   } finally {

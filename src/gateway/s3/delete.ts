@@ -187,12 +187,12 @@ async function deleteCurrent(
   if (status.mountPoint) {
     throw new S3Error("InvalidRequest", `Cannot delete "${key}": it is a mount point`);
   }
-  const place = { parent: found.parent!, name: posix.basename(path) };
+  const link = { parent: found.parent!, name: posix.basename(path) };
   if (isConditional(object) && !isDirectory) {
-    await client.removals.removeIfUnchanged(place, status);
+    await client.removals.removeIfUnchanged(link, status);
     return true;
   }
-  await client.inodes.prune(place, status, {
+  await client.inodes.prune(link, status, {
     observed,
     whenEmpty: isMarker,
   });

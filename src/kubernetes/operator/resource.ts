@@ -117,12 +117,12 @@ export class Pass<Spec, Status> {
     return { apiVersion, kind, name: metadata.name, uid: metadata.uid, controller: true };
   }
 
-  /** Sets a condition. `reason` is one PascalCase word. Returns whether that or `holds` changed. */
-  condition(type: string, holds: boolean, reason: string, message = ""): boolean {
+  /** Sets a condition. `reason` is one PascalCase word. Returns whether that or `isTrue` changed. */
+  condition(type: string, isTrue: boolean, reason: string, message = ""): boolean {
     const common: Partial<CommonStatus> = this.status;
     const all = common.conditions ?? [];
     const old = all.find((each) => each.type === type);
-    const status = holds ? "True" : "False";
+    const status = isTrue ? "True" : "False";
     const next: Condition = {
       type,
       status,

@@ -33,7 +33,7 @@ export function frameHeader(payload: Uint8Array): Buffer {
  * The unused end of the last send buffer. The next connection that sends takes it over, so idle
  * connections need no buffer of their own.
  */
-let spare: { readonly block: Buffer; readonly from: number } | undefined;
+let unused: { readonly block: Buffer; readonly from: number } | undefined;
 
 /**
  * Batches the frames of one event loop iteration into one vectored write. The buffers that `take`
@@ -87,19 +87,19 @@ export class FrameGatherer {
     const pieces = this.#pieces;
     this.#pieces = [];
     this.#bytes = 0;
-    if (spare === undefined) spare = { block: this.#block, from: this.#to };
+    if (unused === undefined) unused = { block: this.#block, from: this.#to };
     this.#useBlock(noBlock, 0);
     return pieces;
   }
 
   #startBlock(atLeast: number): void {
     this.#closePiece();
-    if (spare !== undefined && spare.from + atLeast <= spare.block.length) {
-      this.#useBlock(spare.block, spare.from);
+    if (unused !== undefined && unused.from + atLeast <= unused.block.length) {
+      this.#useBlock(unused.block, unused.from);
     } else {
       this.#useBlock(Buffer.allocUnsafeSlow(Math.max(blockBytes, atLeast)), 0);
     }
-    spare = undefined;
+    unused = undefined;
   }
 
   #useBlock(block: Buffer, from: number): void {

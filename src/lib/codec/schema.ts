@@ -36,18 +36,18 @@ export type Infer<S> = S extends Schema<infer T> ? T : never;
 
 /** A decoding failure. The full field path is only built as the error propagates. */
 class DecodeFailure {
-  readonly place: string;
+  readonly where: string;
   readonly expected: string;
   readonly got: string;
 
-  constructor(place: string, expected: string, got: string) {
-    this.place = place;
+  constructor(where: string, expected: string, got: string) {
+    this.where = where;
     this.expected = expected;
     this.got = got;
   }
 
   get error(): WeirError {
-    const message = `Cannot decode "${this.place}": got ${this.got}, expected ${this.expected}`;
+    const message = `Cannot decode "${this.where}": got ${this.got}, expected ${this.expected}`;
     return new WeirError("ProtocolError", message, { cause: this });
   }
 }
@@ -71,9 +71,9 @@ function describe(got: unknown): string {
 /** Prefixes the field path of a decoding error with `at`. */
 function withPathPrefix(at: string, error: unknown): unknown {
   if (!(error instanceof WeirError && error.cause instanceof DecodeFailure)) return error;
-  const { place, expected, got } = error.cause;
-  const separator = at === "" || place === "" || place.startsWith("[") ? "" : ".";
-  return new DecodeFailure(`${at}${separator}${place}`, expected, got).error;
+  const { where, expected, got } = error.cause;
+  const separator = at === "" || where === "" || where.startsWith("[") ? "" : ".";
+  return new DecodeFailure(`${at}${separator}${where}`, expected, got).error;
 }
 
 const wordBytes = 8;

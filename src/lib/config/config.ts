@@ -845,8 +845,8 @@ export function parseSetting(
   } catch (cause) {
     // The parser's messages quote the file, which may hold secrets. Use only code and position.
     const { code, linePos } = cause instanceof YAMLError ? cause : { code: "BAD_ALIAS" };
-    const place = linePos ? ` at line ${linePos[0].line}, column ${linePos[0].col}` : "";
-    const reason = code.toLowerCase().replaceAll("_", " ") + place;
+    const where = linePos ? ` at line ${linePos[0].line}, column ${linePos[0].col}` : "";
+    const reason = code.toLowerCase().replaceAll("_", " ") + where;
     throw new WeirError("ConfigInvalid", `Cannot read "${source.path}" as YAML: ${reason}`);
   }
 }

@@ -17,7 +17,7 @@ import { lockHolder } from "../os/pid-lock.ts";
 import { isWeirMount, mountTable } from "../os/mount-table.ts";
 import { readTextFile } from "../user-text.ts";
 
-export interface ConfigPlace {
+export interface ConfigSearch {
   readonly cwd: string;
   readonly environment: Readonly<Record<string, string | undefined>>;
 }
@@ -31,22 +31,22 @@ export const systemDirectory = "/etc/weir";
  * Returns the configuration file's path.
  * @throws WeirError `ConfigInvalid` if there is none, or if it belongs to another user
  */
-export function findConfig(place: ConfigPlace, flag: string | undefined): string {
-  const named = flag ?? place.environment["WEIR_CONFIG"];
-  if (named !== undefined && named !== "") return resolve(place.cwd, named);
-  const home = findHome(place.cwd);
-  const found = (home === undefined ? undefined : configIn(home)) ?? userConfig(place);
+export function findConfig(search: ConfigSearch, flag: string | undefined): string {
+  const named = flag ?? search.environment["WEIR_CONFIG"];
+  if (named !== undefined && named !== "") return resolve(search.cwd, named);
+  const home = findHome(search.cwd);
+  const found = (home === undefined ? undefined : configIn(home)) ?? userConfig(search);
   if (found !== undefined) return found;
   if (existsTrusted(join(systemDirectory, "host.json"))) return join(systemDirectory, "weir.yaml");
   throw new WeirError(
     "ConfigInvalid",
-    `Cannot find a cluster: no weir.yaml or .weir/weir.yaml applies to "${place.cwd}". ` +
+    `Cannot find a cluster: no weir.yaml or .weir/weir.yaml applies to "${search.cwd}". ` +
       "Hint: start one here (weir start), save your administrator's file as " +
       "~/.config/weir/weir.yaml, or name it: $WEIR_CONFIG or --config FILE",
   );
 }
 
-function userConfig({ environment: { XDG_CONFIG_HOME, HOME } }: ConfigPlace): string | undefined {
+function userConfig({ environment: { XDG_CONFIG_HOME, HOME } }: ConfigSearch): string | undefined {
   const base = [XDG_CONFIG_HOME, HOME && join(HOME, ".config")].find((each) => each?.[0] === "/");
   const path = base && join(base, "weir/weir.yaml");
   return path && existsTrusted(path) ? path : undefined;
@@ -120,10 +120,10 @@ function listsMasters(path: string): boolean {
 
 /** Reads a configuration file and applies overrides from the environment, then `flags`. */
 export function readConfig(
-  place: ConfigPlace,
+  search: ConfigSearch,
   path: string,
   flags?: ConfigSources["flags"],
 ): Config {
   const text = readTextFile(path, `Cannot read the configuration "${path}"`);
-  return loadConfig({ file: { path, text }, environment: place.environment, flags });
+  return loadConfig({ file: { path, text }, environment: search.environment, flags });
 }

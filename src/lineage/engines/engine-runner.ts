@@ -26,7 +26,7 @@ import {
   startOf,
 } from "../attempt-steps.ts";
 import { type Confinement, isListed, requirePermittedProgram } from "../sandbox/confinement.ts";
-import { placesOf } from "../find-program.ts";
+import { candidatesOf } from "../find-program.ts";
 import type { JobPython } from "../../rpc/protocol/lineage/job-python.ts";
 import { installedPackages } from "../installed-packages.ts";
 import { maxTimerMs, timedOutExitCode, timeoutNote } from "../job-process.ts";
@@ -114,16 +114,16 @@ export class EngineRunner implements JobRunner {
     const [program] = start.command;
     // The program is looked up on the remote node, where we cannot check the result. So pass only
     // the candidate paths that `worker.jobPrograms` allows.
-    const places = placesOf(program, start).filter(
-      (place) => programs === undefined || isListed(place, programs),
+    const candidates = candidatesOf(program, start).filter(
+      (candidate) => programs === undefined || isListed(candidate, programs),
     );
-    const [path = program] = places;
+    const [path = program] = candidates;
     requirePermittedProgram({ path, realPath: path }, { programs }, environment);
     const shortensTmp = environment["TMPDIR"] === undefined;
     const script = nodeScript({
       ...times,
       start,
-      places,
+      candidates,
       timeoutMs,
       shortensTmp,
       checkpointDirectory: attempt.checkpointDirectory,

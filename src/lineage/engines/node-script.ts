@@ -44,7 +44,7 @@ export interface NodeTimes {
 export interface NodeOrder extends NodeTimes {
   readonly start: JobStart;
   /** Candidate paths of the program. The node runs the first executable one. */
-  readonly places: readonly string[];
+  readonly candidates: readonly string[];
   /** File that captures standard output, if any. */
   readonly stdout: string | undefined;
   /** Replace TMPDIR by a short link on the node, if one can be made. */
@@ -86,7 +86,7 @@ supervise() {
   for tool in ${nodeTools.join(" ")}; do command -v $tool >/dev/null || exit ${refusals.noTools}; done
   # An engine may restart a job after losing its node, while the first run is still writing.
   [ ! -s report ] || exit ${refusals.stale}
-  for program in ${order.places.map(quoted).join(" ")} ''; do
+  for program in ${order.candidates.map(quoted).join(" ")} ''; do
     [ -f "$program" ] && [ -x "$program" ] && break
   done
   [ -n "$program" ] || exit ${refusals.noProgram}

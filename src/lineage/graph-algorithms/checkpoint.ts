@@ -95,10 +95,10 @@ export function cheapestCut(
   if (max < minCuts) return [...nearestPersistable(jobs, lineage, isStored)];
   const cuts: Cut[] = [];
   const remainingMs = remainingTimes(recovery);
-  const places = [...new Set(remainingMs.values())].sort((a, b) => a - b);
-  const stride = Math.ceil(places.length / max);
-  for (let at = 0; at < places.length; at += stride) {
-    const stored = cutAt(recovery, remainingMs, places[at]!);
+  const deadlines = [...new Set(remainingMs.values())].sort((a, b) => a - b);
+  const stride = Math.ceil(deadlines.length / max);
+  for (let at = 0; at < deadlines.length; at += stride) {
+    const stored = cutAt(recovery, remainingMs, deadlines[at]!);
     const isPresent = (id: LineageId) => stored.has(id) || isStored(id);
     const timeMs = recoveryTimeMs(recoveryOf(jobs, lineage, isPresent), slots);
     let bytes = 0;
@@ -159,18 +159,18 @@ function remainingTimes({ jobs }: Recovery): ReadonlyMap<LineageId, number> {
 /**
  * Builds one candidate set of jobs to checkpoint. Walks from the target job towards its ancestors,
  * and on each path picks the first persistable job whose distance from the target, measured in
- * recomputation time, is at least `placeMs`.
+ * recomputation time, is at least `dueInMs`.
  */
 function cutAt(
   { jobs }: Recovery,
   remainingMs: ReadonlyMap<LineageId, number>,
-  placeMs: number,
+  dueInMs: number,
 ): ReadonlyMap<LineageId, UnpersistedJob> {
   const stored = new Map<LineageId, UnpersistedJob>();
   const needed = new Set([jobs[0]?.job.id]);
   for (const { job } of jobs) {
     if (!needed.has(job.id)) continue;
-    if (remainingMs.get(job.id)! >= placeMs && canPersist(job)) stored.set(job.id, job);
+    if (remainingMs.get(job.id)! >= dueInMs && canPersist(job)) stored.set(job.id, job);
     else for (const parent of job.parents) needed.add(parent);
   }
   return stored;

@@ -19,10 +19,10 @@ const privateTypes = new Set(["fuse.weir", "fuse.weir-tree", "proc"]);
 export async function locateHidden(view: JobView): Promise<JobView> {
   const resolved = (view.hidden ?? []).map((path) => realpath(path).catch(() => path));
   const mounts = mountTable();
-  const places = (await Promise.all(resolved)).map((path) => placesOf(path, mounts));
-  const targets = places.flatMap(({ whole }) => whole);
+  const aliases = (await Promise.all(resolved)).map((path) => aliasesOf(path, mounts));
+  const targets = aliases.flatMap(({ whole }) => whole);
   const privateMounts = [
-    ...places.flatMap(({ parts }) => parts),
+    ...aliases.flatMap(({ parts }) => parts),
     ...mounts.filter(({ type }) => privateTypes.has(type)).map(({ mountPoint }) => mountPoint),
   ];
   const hidden = new Set<string>();
@@ -42,21 +42,21 @@ export async function locateHidden(view: JobView): Promise<JobView> {
 }
 
 /** Returns the paths at which bind mounts show all of `path`, including itself, or parts of it. */
-function placesOf(path: string, mounts: readonly Mounted[]): { whole: string[]; parts: string[] } {
+function aliasesOf(path: string, mounts: readonly Mounted[]): { whole: string[]; parts: string[] } {
   const own = mounts
     .filter(({ mountPoint }) => pathBelow(mountPoint, path) !== undefined)
     .toSorted((a, b) => a.mountPoint.length - b.mountPoint.length)
     .at(-1);
-  const places = { whole: [path], parts: [] as string[] };
-  if (own === undefined) return places;
+  const aliases = { whole: [path], parts: [] as string[] };
+  if (own === undefined) return aliases;
   const inFileSystem = join(own.root ?? "/", pathBelow(own.mountPoint, path)!);
   for (const { device, root = "/", mountPoint } of mounts) {
     if (device !== own.device) continue;
     const below = pathBelow(root, inFileSystem);
-    if (below !== undefined) places.whole.push(join(mountPoint, below));
-    else if (pathBelow(inFileSystem, root) !== undefined) places.parts.push(mountPoint);
+    if (below !== undefined) aliases.whole.push(join(mountPoint, below));
+    else if (pathBelow(inFileSystem, root) !== undefined) aliases.parts.push(mountPoint);
   }
-  return places;
+  return aliases;
 }
 
 /**

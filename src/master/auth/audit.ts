@@ -86,8 +86,8 @@ export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome)
   };
   if (method === "resolveFiles" && error === undefined) {
     const { paths, parent } = request as Infer<ResolveFiles["request"]>;
-    for (const [place, own] of (response as Infer<ResolveFiles["response"]>).outcomes.entries()) {
-      const asked = parent === undefined ? paths[place] : { parent, name: paths[place]!.path };
+    for (const [index, own] of (response as Infer<ResolveFiles["response"]>).outcomes.entries()) {
+      const asked = parent === undefined ? paths[index] : { parent, name: paths[index]!.path };
       const [target, result] = own.kind === "failed" ? [asked, own.code] : [own, "ok"];
       record(method, { ...target, forReading: true }, rolesOfMethod(method), result);
     }
@@ -98,8 +98,8 @@ export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome)
     return;
   }
   const { results } = response as { results?: readonly CommandResult[] };
-  for (const [place, command] of request.commands.entries()) {
-    const own = results?.[place];
+  for (const [index, command] of request.commands.entries()) {
+    const own = results?.[index];
     const result = own === undefined ? (error?.code ?? "Cancelled") : own.ok ? "ok" : own.code;
     record(command.kind, command, rolesOfCommand(command), result);
   }

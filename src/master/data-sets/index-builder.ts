@@ -121,16 +121,16 @@ export class IndexBuilder {
           { urgent: false },
           signal,
         );
-        const place = { mount, build: id };
+        const ids = { mount, build: id };
         if (result.kind === "indexed") {
           const { parts, rest, skipped, hasPrivate } = result;
           const done = { work: key, parts, rest, skipped, hasPrivate };
-          await propose([{ kind: "addIndexPart", ...place, ...done }], signal);
+          await propose([{ kind: "addIndexPart", ...ids, ...done }], signal);
           break;
         }
         const error = failureOf(result, "Cannot index a data set");
         if (!isPermanent(error)) throw error;
-        await propose([{ kind: "failIndexBuild", ...place, error: error.message }], signal);
+        await propose([{ kind: "failIndexBuild", ...ids, error: error.message }], signal);
       } catch (thrown) {
         if (signal.aborted) return;
         // A worker that restarts fails its tasks once. That is no news for those who wait for the build.

@@ -118,7 +118,7 @@ interface Head {
   readonly range: number;
   readonly pages: AsyncIterator<readonly KeyValue[]>;
   page: readonly KeyValue[];
-  place: number;
+  index: number;
   /**
    * The id that follows the table prefix in the current row's key, such as an inode id. It is the
    * sort key for merging the rows of several tables.
@@ -134,7 +134,7 @@ async function* read(source: RowSource, pass: CheckPass): AsyncGenerator<number,
   let heads: Head[] = [];
   for (const [range, each] of pass.ranges.entries()) {
     const pages = source.rows(each)[Symbol.asyncIterator]();
-    const head: Head = { range, pages, page: [], place: 0, group: "" };
+    const head: Head = { range, pages, page: [], index: 0, group: "" };
     if (await advance(head)) heads.push(head);
   }
   let count = 0;
@@ -142,10 +142,10 @@ async function* read(source: RowSource, pass: CheckPass): AsyncGenerator<number,
     while (heads.length > 0) {
       let min = heads[0]!;
       for (const head of heads) if (head.group < min.group) min = head;
-      const [key, value] = min.page[min.place]!;
+      const [key, value] = min.page[min.index]!;
       pass.row(min.range, key, value);
-      min.place++;
-      if (min.place < min.page.length) min.group = groupOf(min.page[min.place]![0]);
+      min.index++;
+      if (min.index < min.page.length) min.group = groupOf(min.page[min.index]![0]);
       else if (!(await advance(min))) heads = heads.filter((head) => head !== min);
       if (++count < rowsPerStep) continue;
       yield count;
@@ -164,7 +164,7 @@ async function advance(head: Head): Promise<boolean> {
     if (next.done === true) return false;
     if (next.value.length === 0) continue;
     head.page = next.value;
-    head.place = 0;
+    head.index = 0;
     head.group = groupOf(next.value[0]![0]);
     return true;
   }

@@ -116,9 +116,9 @@ export function serveCluster(server: MasterServer, parts: MasterParts): void {
     }),
   );
 
-  server.handle(masterApi.replaceMember, ({ name, caller, ...place }, { signal }) =>
+  server.handle(masterApi.replaceMember, ({ name, caller, ...address }, { signal }) =>
     asAdmin(caller, signal, async () => {
-      const { nodeId } = await raft.replaceMember(name, place);
+      const { nodeId } = await raft.replaceMember(name, address);
       return { nodeId };
     }),
   );

@@ -168,7 +168,7 @@ export function serveSessions(server: MasterServer, parts: MasterParts): void {
       const hold =
         mayRevoke && applied.results.some(({ ok }) => ok)
           ? sleepOn(parts.clock, feedSilenceMs * maxClockRateRatio, call.signal)
-          : writeback?.holdResponse(applied.position, request.commands.length);
+          : writeback?.delayResponse(applied.position, request.commands.length);
       return hold === undefined ? respond(applied) : hold.then(() => respond(applied));
     });
   });
@@ -268,12 +268,12 @@ async function mutateWhenReady(
     Promise.all(names.map((name) => observer.writeChecks.checkName(name, signal))),
   );
   // A chmod by path must not succeed on a file that has just turned out to be replaced.
-  const place = received.commands.findIndex(
+  const index = received.commands.findIndex(
     (command, i) => hadName[i] === true && !hasName(command),
   );
-  if (place >= 0 && names.some((link) => isFromUfs(parts, link))) {
+  if (index >= 0 && names.some((link) => isFromUfs(parts, link))) {
     const detail = "the file was replaced in the UFS; try again";
-    return await proposer.submit(refused(received, { place, code: "Stale", detail }), signal);
+    return await proposer.submit(refused(received, { index, code: "Stale", detail }), signal);
   }
   if (endsWriteback(received)) await finishDelayedUploads(parts, signal);
   const absent = await waitForUfs(signal, loadForCommands(parts, received.commands, signal));
@@ -299,8 +299,8 @@ function isFromUfs({ metastore }: MasterParts, { parent, name }: Link): boolean 
  * Replaces the rejected command with one that always fails, and makes the request atomic so that
  * nothing else takes effect. Applying it records the error in the session, for retries.
  */
-function refused(request: Request, { place, code, detail }: UfsRefusal): Request {
-  const commands = request.commands.with(place, { kind: "refuseCommand", code, detail });
+function refused(request: Request, { index, code, detail }: UfsRefusal): Request {
+  const commands = request.commands.with(index, { kind: "refuseCommand", code, detail });
   return { ...request, atomic: true, commands };
 }
 
@@ -340,7 +340,7 @@ async function loadForCommands(
   const areLacking = await Promise.all(
     unknown.map(({ directory, name }) => observer.confirmAbsent(directory, name, signal)),
   );
-  const absent = unknown.filter((_, place) => areLacking[place]);
+  const absent = unknown.filter((_, index) => areLacking[index]);
   for (let round = 0; round < loadRounds; round++) {
     const unloaded = directoriesOf(parts, commands, absent);
     if (unloaded.length === 0) break;
@@ -350,9 +350,9 @@ async function loadForCommands(
   return absent;
 }
 
-/** A command that failed its UFS check. `place` is its index in the request. */
+/** A command that failed its UFS check. `index` is its index in the request. */
 interface UfsRefusal {
-  readonly place: number;
+  readonly index: number;
   readonly code: ErrorCode;
   readonly detail: string;
 }
@@ -372,13 +372,13 @@ async function checkAgainstUfs(
   const commands = request.commands.map((each) =>
     withDefaultOwner(parts.metastore, each, defaultOwner),
   );
-  for (const [place, command] of commands.entries()) {
+  for (const [index, command] of commands.entries()) {
     const ufs = caller === "superuser" ? ufsToCheck(parts.metastore, command) : undefined;
     const moved = lengthenedDirectories(parts.metastore, command, caller);
     const { dispatcher, observer, writeback } = await parts.leader(signal);
     if (movesBlockedDirectory(parts.metastore, writeback, command)) {
       const detail = "the UFS denies an earlier change in the directory; see weir status";
-      return refused(request, { place, code: "PermissionDenied", detail });
+      return refused(request, { index, code: "PermissionDenied", detail });
     }
     try {
       await checkDescendantKeys({ reader: parts.metastore, observer }, moved);
@@ -388,12 +388,12 @@ async function checkAgainstUfs(
         ufs,
         signal,
       );
-      if (command.kind === "mount") commands[place] = { ...command, rootRights, disks };
-      if (command.kind === "updateMount") commands[place] = { ...command, disks };
+      if (command.kind === "mount") commands[index] = { ...command, rootRights, disks };
+      if (command.kind === "updateMount") commands[index] = { ...command, disks };
     } catch (thrown) {
       if (signal.aborted || hasCode(thrown, "NotLeader")) throw thrown;
       const { code, message: detail } = toWeirError(thrown, "Cannot check the UFS");
-      return refused(request, { place, code, detail });
+      return refused(request, { index, code, detail });
     }
   }
   return { ...request, commands };

@@ -265,10 +265,10 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
         host,
         address,
         state,
-        tiers: tiers.map((tier, place) => ({
+        tiers: tiers.map((tier, index) => ({
           ...tier,
-          usedBytes: used[place] ?? 0,
-          ...held[place],
+          usedBytes: used[index] ?? 0,
+          ...held[index],
         })),
         silentMs: registry.silentMs(id),
         // Only admins see disk problems, because the messages reveal paths on the worker's host.
@@ -316,10 +316,10 @@ function mastersOf(raft: MasterParts["raft"]): {
   masters: string[];
   ownAddress: string | undefined;
 } {
-  const placed = raft.members().filter(({ rpcPort }) => rpcPort > 0);
-  const addressOf = ({ host, rpcPort }: (typeof placed)[number]) => `${host}:${rpcPort}`;
-  const own = placed.find(({ nodeId }) => nodeId === raft.status.nodeId);
-  return { masters: placed.map(addressOf), ownAddress: own && addressOf(own) };
+  const addressed = raft.members().filter(({ rpcPort }) => rpcPort > 0);
+  const addressOf = ({ host, rpcPort }: (typeof addressed)[number]) => `${host}:${rpcPort}`;
+  const own = addressed.find(({ nodeId }) => nodeId === raft.status.nodeId);
+  return { masters: addressed.map(addressOf), ownAddress: own && addressOf(own) };
 }
 
 function requireCheckable({ length }: readonly BlockFileName[]): void {

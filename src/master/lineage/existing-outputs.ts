@@ -42,7 +42,7 @@ interface Replacement {
 }
 
 /** Returns why the entries must stay, or undefined if the job may replace them. */
-export function reasonToSpare(
+export function reasonToKeep(
   reader: PointReader,
   entries: readonly ForeignEntry[],
   { record, path, existing, hashOf }: Replacement,

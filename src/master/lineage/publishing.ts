@@ -29,13 +29,13 @@ import {
   outputHashOf,
   outputsToPublish,
   outputTreeOf,
-  placeOf,
+  outputLinkOf,
 } from "../state/lineage/outputs.ts";
 import { isMarkedImmutable } from "../state/context/immutable.ts";
 import { hasPendingAttributes } from "../state/writeback/pending-attributes.ts";
 import { ufsMayHold } from "../state/writeback/queue-rows.ts";
 import { shownPath } from "./attempt-verdict.ts";
-import { type ForeignEntry, reasonToSpare } from "./existing-outputs.ts";
+import { type ForeignEntry, reasonToKeep } from "./existing-outputs.ts";
 import { isPersisted } from "../state/core/file-states.ts";
 
 type Publication = CommandOf<"commitAttempt" | "acceptOutputs">;
@@ -74,12 +74,12 @@ export async function proposePublishing(
   for (const { index, output } of outputs ?? []) {
     const { lineage } = command;
     const { path, existing } = record.outputs[index]!;
-    const place = placeOf(reader, record, index);
-    const before = occupantOf(reader, place);
+    const outputLink = outputLinkOf(reader, record, index);
+    const before = occupantOf(reader, outputLink);
     if (before?.kind === "file" && isPersisted(before)) {
-      await sync(place.parent, place.name);
+      await sync(outputLink.parent, outputLink.name);
     }
-    const old = occupantOf(reader, place);
+    const old = occupantOf(reader, outputLink);
     if (old === undefined) continue;
     const isOwn = isOfJob(reader, lineage, record, old);
     if (!isOwn && existing === undefined) continue;
@@ -89,17 +89,17 @@ export async function proposePublishing(
         index: outputTreeOf(reader, old.lineage!.part!.root)!.changedIndex,
       });
     }
-    const [parent, next] = [inodeOf(reader, place.parent)!, inodeOf(reader, output.inode)];
+    const [parent, next] = [inodeOf(reader, outputLink.parent)!, inodeOf(reader, output.inode)];
     const root = { below: "", node: old, parent, next };
     const found = await search(options, root, { isOwn, mayBeForeign: existing !== undefined });
     if (typeof found === "string") return refusal(found);
     const hasContent = found.foreign.some(({ below, node }) => below || node.kind !== "directory");
     if (existing !== undefined && hasContent) {
-      const reason = reasonToSpare(reader, found.foreign, { record, path, existing, hashOf });
+      const reason = reasonToKeep(reader, found.foreign, { record, path, existing, hashOf });
       if (reason !== undefined) return refusal(reason);
       for (const entry of found.foreign) {
         const { id: inode, kind, version, ctime, childCount } = entry.node;
-        const name = entry.below.split("/").at(-1) || place.name;
+        const name = entry.below.split("/").at(-1) || outputLink.name;
         const link = entry.node.link ? undefined : { parent: entry.parent.id, name };
         const heir = entry.next?.kind === kind ? entry.next.id : undefined;
         replaced.push({ inode, version, ctime, childCount, output: index, link, heir });

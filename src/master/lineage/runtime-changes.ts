@@ -57,22 +57,22 @@ export class RuntimeChanges {
     }
     const python = pythonOf(job);
     if (runtime.packages === undefined || python === undefined) return [];
-    const place = python.prefix === undefined ? "the system's Python" : `"${python.prefix}"`;
+    const where = python.prefix === undefined ? "the system's Python" : `"${python.prefix}"`;
     const owner = currentOwnerOf(this.#options.reader, record);
     const found =
       host && (await this.#ask(host.id, { kind: "listPackages", python, owner }, maxAgeMs));
     if (found?.kind !== "packages") {
-      return [`may have other packages now: no worker could list those in ${place}`];
+      return [`may have other packages now: no worker could list those in ${where}`];
     }
     if (found.packages === undefined) {
-      const what = python.prefix === undefined ? place : `the environment ${place}`;
+      const what = python.prefix === undefined ? where : `the environment ${where}`;
       return [`ran with ${what}, which is missing on worker ${host!.id}`];
     }
     const changes = packageChanges(packagesOf(runtime), packagesOf(found));
     if (changes.length === 0) return [];
     const more = changes.length > maxChanges ? `, and ${changes.length - maxChanges} more` : "";
     const shown = changes.slice(0, maxChanges).join(", ") + more;
-    return [`ran before the packages in ${place} changed: ${shown}. ${hint}`];
+    return [`ran before the packages in ${where} changed: ${shown}. ${hint}`];
   }
 
   /**

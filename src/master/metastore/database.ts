@@ -49,7 +49,7 @@ export interface Batch {
   put(key: string, value: Uint8Array, hash: RowHash): void;
   delete(key: string): void;
   /** Durably writes the changes together with the resulting log position and state hash. */
-  write(place: StatePosition): Promise<void>;
+  write(statePosition: StatePosition): Promise<void>;
 }
 
 export interface DatabaseOptions {
@@ -67,7 +67,7 @@ const scratchHash: RowHash = { low: 0, high: 0 };
 export class Database {
   readonly path: string;
   /** The log position and state hash at the time of opening. */
-  readonly place: StoredPosition;
+  readonly statePosition: StoredPosition;
   readonly #level: Ldb;
   readonly #rows: StoredRows;
   readonly #order = new WriteOrder();
@@ -88,8 +88,8 @@ export class Database {
     this.#level = level;
     this.#rows = new StoredRows(path, level);
     this.#hasThreads = clock !== undefined;
-    this.place = this.#rows.place(oldestFormat);
-    this.#written = this.place;
+    this.statePosition = this.#rows.statePosition(oldestFormat);
+    this.#written = this.statePosition;
   }
 
   /**
@@ -180,15 +180,15 @@ export class Database {
         tables.add(tableOf(key));
         batch.del(keyBytes(key));
       },
-      write: async (place) => {
-        putInternal(appliedKey, appliedValue(place));
-        putInternal(hashKey, bytesOf(place.hash));
+      write: async (statePosition) => {
+        putInternal(appliedKey, appliedValue(statePosition));
+        putInternal(hashKey, bytesOf(statePosition.hash));
         this.#enter();
         try {
           await this.#order.write(async () => {
             await batch.write({ sync: true });
             this.#scans.invalidate(tables);
-            this.#written = place;
+            this.#written = statePosition;
           });
           this.#files?.wake();
         } finally {
@@ -214,13 +214,13 @@ export class Database {
   async snapshot(): Promise<Required<MetastoreSnapshot>> {
     this.#enter();
     try {
-      const { checkpoint, place, source } = await this.#checkpoint();
+      const { checkpoint, statePosition, source } = await this.#checkpoint();
       const { onDamage } = this.#rows;
       const reader = this.#hasThreads
         ? new SnapshotThread(source, onDamage)
         : readOnCurrentThread(new SnapshotRows(source, onDamage));
       return {
-        ...place,
+        ...statePosition,
         files: () => checkpoint.chunks((reason) => this.#rows.damaged(reason)),
         chunks: () => reader.chunks(everything),
         rows: (range = everything) => rowsOf(reader.chunks(range)),
@@ -251,19 +251,19 @@ export class Database {
 
   async #checkpoint(): Promise<{
     checkpoint: Checkpoint;
-    place: StatePosition;
+    statePosition: StatePosition;
     source: SnapshotSource;
   }> {
     const { path } = this;
-    let place = this.#written;
+    let statePosition = this.#written;
     const checkpoint = await Checkpoint.take(path, (work) =>
       this.#order.between(() => {
-        place = this.#written;
+        statePosition = this.#written;
         return work();
       }),
     );
-    const source = { path, files: checkpoint.files, hash: place.hash };
-    return { checkpoint, place, source };
+    const source = { path, files: checkpoint.files, hash: statePosition.hash };
+    return { checkpoint, statePosition, source };
   }
 
   #cursor(range: KeyRange, options: CursorOptions): Cursor {

@@ -64,7 +64,7 @@ export class Flusher {
     this.#options = options;
     this.#overlay = overlay;
     this.#database = database;
-    const { index, term, hash } = database.place;
+    const { index, term, hash } = database.statePosition;
     this.#hash = new StateHash(hash);
     this.#index = index;
     this.#term = term;
@@ -219,7 +219,7 @@ export class Flusher {
   }
 
   /** Pauses flushing until `resume`, and waits for the in-flight batch. */
-  async hold(): Promise<void> {
+  async suspend(): Promise<void> {
     this.#isPaused = true;
     await this.#inFlight;
   }
@@ -233,12 +233,15 @@ export class Flusher {
    * Switches to another database. The caller must first pause flushing and discard all unflushed
    * changes.
    */
-  switchDatabase(fresh: Database, place: { index: number; term: number; hash: StateHash }): void {
+  switchDatabase(
+    fresh: Database,
+    statePosition: { index: number; term: number; hash: StateHash },
+  ): void {
     this.#database = fresh;
-    this.#hash = place.hash;
-    this.#index = place.index;
-    this.#term = place.term;
-    this.#digest = place.hash.digest();
+    this.#hash = statePosition.hash;
+    this.#index = statePosition.index;
+    this.#term = statePosition.term;
+    this.#digest = statePosition.hash.digest();
     for (const waiter of this.#waiters.splice(0)) waiter.resolve();
   }
 

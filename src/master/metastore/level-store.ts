@@ -89,7 +89,7 @@ export async function openMetastore(options: MetastoreOptions): Promise<Metastor
   const { cacheBytes = 128 * 1024 * 1024, logger } = options;
   const databaseOptions = databaseOptionsOf({ ...options, cacheBytes });
   const { name, database } = await openCurrent(directory, databaseOptions);
-  logger.info({ index: database.place.index, database: name }, "state opened");
+  logger.info({ index: database.statePosition.index, database: name }, "state opened");
   return new LevelMetastore({ ...options, directory, cacheBytes }, name, database);
 }
 
@@ -131,7 +131,7 @@ class LevelMetastore implements Metastore {
     this.#maxOverlayBytes = options.maxOverlayBytes ?? 64 * 1024 * 1024;
     this.#name = name;
     this.#database = database;
-    this.#overlay = new Overlay(database.place);
+    this.#overlay = new Overlay(database.statePosition);
     this.#rows = new RowTable(options.cacheBytes);
     const onFlushed = (generation: Generation, evictable: readonly string[]) => {
       for (const key of evictable) this.#rows.delete(key);
@@ -416,7 +416,7 @@ class LevelMetastore implements Metastore {
   }
 
   async #install(expected: ExpectedState, contents: Contents): Promise<void> {
-    await this.#flusher.hold();
+    await this.#flusher.suspend();
     const options = databaseOptionsOf(this.#options);
     const next = await openNext(this.#options.directory, this.#name, options, {
       expected,

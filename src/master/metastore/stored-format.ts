@@ -76,7 +76,7 @@ export async function storedPositionOf(
     const level: Ldb = new Level(copy, { ...encodings, createIfMissing: false });
     try {
       await level.open();
-      return new StoredRows(path, level).place(oldestFormat);
+      return new StoredRows(path, level).statePosition(oldestFormat);
     } finally {
       await level.close();
     }

@@ -124,7 +124,7 @@ export class StoredRows {
   }
 
   /** Returns the stored log position and state hash. `oldestFormat` is as for `requireFormatVersion`. */
-  place(oldestFormat?: number): StoredPosition {
+  statePosition(oldestFormat?: number): StoredPosition {
     const applied = this.#level.getSync(bytesOf(appliedKey));
     if (applied === undefined) return emptyPosition;
     const hash = this.#level.getSync(bytesOf(hashKey));

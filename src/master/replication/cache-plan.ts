@@ -317,18 +317,18 @@ export class CachePlan {
     keep: number,
   ): Promise<CachedReplica[]> {
     const needed = new Set<WorkerId>();
-    const spare = new Map<WorkerId, number[]>(cached.workers.map((worker) => [worker, []]));
-    if (keep > 0 && spare.size > keep) {
+    const extra = new Map<WorkerId, number[]>(cached.workers.map((worker) => [worker, []]));
+    if (keep > 0 && extra.size > keep) {
       for await (const stripe of this.stripesOf(object)) {
         const some = cached.bytesIn(stripe).map(([worker]) => worker);
         const kept = some.length > keep ? this.#kept(object, stripe, cached, keep) : some;
         for (const worker of some) {
           if (kept.includes(worker)) needed.add(worker);
-          else spare.get(worker)!.push(stripe.from);
+          else extra.get(worker)!.push(stripe.from);
         }
       }
     } else if (keep > 0) return [];
-    return replicasOf(object, cached, { unwanted: spare, needed });
+    return replicasOf(object, cached, { unwanted: extra, needed });
   }
 
   #kept(object: StoredObject, stripe: ByteRange, cached: CachedObject, keep: number): WorkerId[] {

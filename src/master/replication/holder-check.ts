@@ -166,7 +166,7 @@ export class HolderCheck {
     // worker's replica may have been damaged too without the leader knowing.
     const isWholeAt = (holder: WorkerId) =>
       registry.silentMs(holder) <= silentAfterMs &&
-      locations.holds(holder, { inode, writeId }, usage.size, blockSizeBytes);
+      locations.hasWhole(holder, { inode, writeId }, usage.size, blockSizeBytes);
     if (liveHoldersOf(reader, usage).some((holder) => holder !== worker && isWholeAt(holder))) {
       return false;
     }
@@ -242,7 +242,7 @@ export class HolderCheck {
     const { reader, locations } = this.#options;
     if (!isHolder(reader, { worker, inode, writeId })) return false;
     const { size } = blockFileOf(reader, inode, writeId)!;
-    if (locations.holds(worker, { inode, writeId }, size, clusterOf(reader)!.blockSizeBytes)) {
+    if (locations.hasWhole(worker, { inode, writeId }, size, clusterOf(reader)!.blockSizeBytes)) {
       return false;
     }
     return writerLeaseOf(reader, { inode, writeId }) === undefined;

@@ -162,7 +162,7 @@ export function wholeReplicas(
     return (
       state === "live" &&
       !isSuspect &&
-      locations.holds(worker, options, options.size, blockSizeBytes)
+      locations.hasWhole(worker, options, options.size, blockSizeBytes)
     );
   });
 }

@@ -26,7 +26,7 @@ const beginningPauseMs = 100;
  * How long an RPC waits for an election to finish before it fails with `NotLeader`. Most finish
  * sooner, so the client is redirected straight to the winner instead of polling every master.
  */
-const electionHoldMs = 500;
+const electionWaitMs = 500;
 
 /**
  * One term of leadership. It begins when this master applies the `beginTerm` command that it proposed
@@ -146,7 +146,7 @@ export class Leadership {
     for (;;) {
       if (this.#leaderTerm !== undefined) return this.#leaderTerm.leaderTerm;
       if (this.#status?.role !== "leader") {
-        untilMs ??= this.#clock.monotonicMs() + electionHoldMs;
+        untilMs ??= this.#clock.monotonicMs() + electionWaitMs;
         const leftMs = untilMs - this.#clock.monotonicMs();
         if (!this.#mayBecomeLeader || leftMs <= 0) throw this.error();
         await this.#change(signal, leftMs);

@@ -58,8 +58,8 @@ export class PauseMonitor {
    * because the kernel reports steal time late.
    */
   get longestTurnMs(): number {
-    const turns = this.#windows.slice(0, -2).map(({ turnMs, stolenMs }, place) => {
-      const later = this.#windows[place + 2]!.stolenMs;
+    const turns = this.#windows.slice(0, -2).map(({ turnMs, stolenMs }, index) => {
+      const later = this.#windows[index + 2]!.stolenMs;
       return turnMs - Math.max(0, ...later.map((ms, each) => ms - (stolenMs[each] ?? ms)));
     });
     return Math.round(Math.max(0, ...turns));

@@ -47,7 +47,7 @@ const commandsPerGroup = 128;
  */
 const undecidedMs = 3000;
 /** Retry interval for requests that are postponed during a leadership transfer. */
-const heldMs = 10;
+const delayMs = 10;
 
 export interface Outcome {
   /** Log position of the request's first command. A retry gets the position of the original. */
@@ -107,7 +107,7 @@ export class Proposer {
   /** Pending entries by log index. */
   readonly #undecided = new Map<number, Undecided>();
   /** Requests that wait for a leadership transfer to end. They are then redirected or proposed. */
-  #held: Waiting[] = [];
+  #delayed: Waiting[] = [];
   #lastClusterTimeMs = 0;
   #requestsTaken = 0;
 
@@ -243,7 +243,7 @@ export class Proposer {
 
   /** Fails the pending entries covered by an installed snapshot. Their outcome is unknown. */
   installed(index: number): void {
-    this.#failPending((place) => place <= index);
+    this.#failPending((position) => position <= index);
   }
 
   /**
@@ -251,7 +251,7 @@ export class Proposer {
    * fail after `undecidedMs`, unless their outcome is known by then.
    */
   leadershipLost(): void {
-    for (const waiting of this.#held.splice(0)) waiting.reject(this.#leadership.error());
+    for (const waiting of this.#delayed.splice(0)) waiting.reject(this.#leadership.error());
     // Remember the entry objects, not their log indexes, which a later term may reuse.
     const open = new Set(this.#undecided.values());
     if (open.size > 0)
@@ -273,16 +273,16 @@ export class Proposer {
   }
 
   /** Holds requests during a leadership transfer, until there is a leader to redirect them to. */
-  #hold(group: readonly Waiting[]): void {
-    if (this.#held.length === 0) {
-      this.#clock.after(heldMs, () => {
-        if (this.#held.length === 0) return;
-        this.#arrived.unshift(...this.#held);
-        this.#held = [];
+  #delay(group: readonly Waiting[]): void {
+    if (this.#delayed.length === 0) {
+      this.#clock.after(delayMs, () => {
+        if (this.#delayed.length === 0) return;
+        this.#arrived.unshift(...this.#delayed);
+        this.#delayed = [];
         this.#flush();
       });
     }
-    this.#held.push(...group);
+    this.#delayed.push(...group);
   }
 
   #flush(): void {
@@ -358,7 +358,7 @@ export class Proposer {
       const isLeaving =
         error.code === "NotLeader" || (error.code === "Busy" && this.#options.isHandingOver());
       if (isLeaving && this.#leadership.leaderTerm !== undefined) {
-        this.#hold(group);
+        this.#delay(group);
         return;
       }
       const rejection = error.code === "NotLeader" ? this.#leadership.error() : error;

@@ -104,13 +104,13 @@ export function applyEntry(
   const depths = new Depths(state);
   const outcomes: Outcome[] = [];
   const rows: number[] = [];
-  let place = 0;
+  let rank = 0;
   for (const request of entry.requests) {
     const meter: RequestScope["meter"] = { budget: undefined };
-    const scope = { state, index, clock, notes, usage, depths, place, meter };
+    const scope = { state, index, clock, notes, usage, depths, rank, meter };
     outcomes.push(serve(scope, request));
     rows.push(meter.budget?.spent ?? 0);
-    place += request.commands.length;
+    rank += request.commands.length;
   }
   usage.write();
   return {
@@ -151,7 +151,7 @@ interface RequestScope {
   readonly usage: UsageLedger;
   readonly depths: Depths;
   /** Index of the request's first command within the entry. */
-  readonly place: number;
+  readonly rank: number;
   /** Receives the request's budget, if it is executed with one. */
   readonly meter: { budget: RowBudget | undefined };
 }
@@ -159,7 +159,7 @@ interface RequestScope {
 /** Executes a request, replays its cached response or rejects it. */
 function serve(scope: RequestScope, request: Request): Outcome {
   const { commands } = request;
-  if (scope.place + commands.length > maxCommandsPerEntry) {
+  if (scope.rank + commands.length > maxCommandsPerEntry) {
     const detail = `the entry has more than ${maxCommandsPerEntry} commands`;
     const position = positionOf(scope.index, maxCommandsPerEntry - 1);
     return {
@@ -168,7 +168,7 @@ function serve(scope: RequestScope, request: Request): Outcome {
       replayed: false,
     };
   }
-  const position = positionOf(scope.index, scope.place);
+  const position = positionOf(scope.index, scope.rank);
   const admission = admit(scope.state, request, scope.clock.clusterTimeMs);
   switch (admission.kind) {
     case "refuse":
@@ -327,7 +327,7 @@ function contextOf(scope: RequestScope, request: Request, i: number, budget?: Ro
   return {
     state: budget ?? scope.state,
     index: scope.index,
-    position: positionOf(scope.index, scope.place + i),
+    position: positionOf(scope.index, scope.rank + i),
     session: request.session,
     caller: request.caller,
     isUntrusted: request.isUntrusted,

@@ -5,7 +5,7 @@ import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { isOwner, permission } from "../../rpc/inode-rules/access.ts";
 import type { Actor, DataJob } from "../../rpc/protocol/namespace.ts";
 import type { Inode } from "../state/core/model.ts";
-import { isHeldBack } from "../state/writeback/superseded.ts";
+import { isWithheld } from "../state/writeback/superseded.ts";
 import { inodeOf, isUncomputed, may } from "../state/core/queries.ts";
 import { isUnpersisted } from "../state/core/usage.ts";
 import type { StateReader } from "../metastore/types.ts";
@@ -239,7 +239,7 @@ export class FileActions {
         // exists. This is not an error.
         if (now.version !== version) return 0;
         // A writer has not finished the file's content, so there is nothing to persist yet.
-        if (isHeldBack(now)) return 0;
+        if (isWithheld(now)) return 0;
         throw new WeirError(
           "Unavailable",
           `${operation}: the UFS rejects it, see \`weir writeback ls\``,

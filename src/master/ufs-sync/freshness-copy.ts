@@ -104,8 +104,8 @@ export class FreshnessCopy {
     // The leader read its clock after `requestedAtMs`, and rounded down. Assuming that it did so at
     // once, and adding a millisecond, can only overestimate cluster time (invariant 2).
     this.#copy = { term, freshness, offsetMs: clusterTimeMs + 1 - requestedAtMs };
-    for (const [place, { directory, name }] of queries.entries()) {
-      const { listedAtMs, rightsAtMs, nameAtMs } = times[place]!;
+    for (const [position, { directory, name }] of queries.entries()) {
+      const { listedAtMs, rightsAtMs, nameAtMs } = times[position]!;
       if (listedAtMs !== undefined) freshness.listings.set(directory, listedAtMs);
       if (rightsAtMs !== undefined) freshness.rights.set(directory, rightsAtMs);
       if (nameAtMs !== undefined) freshness.noteName(directory, name!, nameAtMs);

@@ -1,5 +1,5 @@
 /**
- * Holds the results of concurrent lookups briefly and releases them together, so that the proposer
+ * Delays the results of concurrent lookups briefly and releases them together, so that the proposer
  * puts them into one log entry. An entry costs the masters more CPU time than a lookup.
  *
  * Invariants
@@ -25,7 +25,7 @@ const peakHalfLifeMs = 2000;
 
 export class LookupBatcher {
   readonly #clock: Clock;
-  readonly #held: (() => void)[] = [];
+  readonly #delayed: (() => void)[] = [];
   #inFlight = 0;
   /** The decaying maximum of the lookups that are in flight or held, as of `#peakAtMs`. */
   #peak = 0;
@@ -43,7 +43,7 @@ export class LookupBatcher {
   async join<T>(lookup: Promise<T>, needsEntry: (result: T) => boolean = () => true): Promise<T> {
     const startMs = this.#clock.monotonicMs();
     const decayed = this.#peak / 2 ** ((startMs - this.#peakAtMs) / peakHalfLifeMs);
-    this.#peak = Math.max(decayed, ++this.#inFlight + this.#held.length);
+    this.#peak = Math.max(decayed, ++this.#inFlight + this.#delayed.length);
     this.#peakAtMs = startMs;
     let released: Promise<T>;
     try {
@@ -51,10 +51,10 @@ export class LookupBatcher {
       if (!needsEntry(result)) return result;
       const tookMs = Math.min(maxDurationMs, this.#clock.monotonicMs() - startMs);
       this.#typicalMs = 0.9 * (this.#typicalMs ?? tookMs) + 0.1 * tookMs;
-      released = new Promise<T>((resolve) => this.#held.push(() => resolve(result)));
+      released = new Promise<T>((resolve) => this.#delayed.push(() => resolve(result)));
     } finally {
       this.#inFlight--;
-      if (this.#held.length > 0) this.#schedule();
+      if (this.#delayed.length > 0) this.#schedule();
     }
     return released;
   }
@@ -76,13 +76,14 @@ export class LookupBatcher {
     const delayMs = typicalMs * Math.min(maxDelay, Math.max(slowness, this.#peak / crowd) ** 2);
     // If all readers were released together, they would move in step: the UFS would be idle while the
     // masters commit, and the masters while the UFS answers. With two halves, both stay busy.
-    if (this.#inFlight === 0 || this.#held.length >= this.#peak / 2 || delayMs < 1) this.#release();
+    if (this.#inFlight === 0 || this.#delayed.length >= this.#peak / 2 || delayMs < 1)
+      this.#release();
     else this.#cancelTimer ??= this.#clock.after(Math.round(delayMs), () => this.#release());
   }
 
   #release(): void {
     this.#cancelTimer?.();
     this.#cancelTimer = undefined;
-    for (const release of this.#held.splice(0)) release();
+    for (const release of this.#delayed.splice(0)) release();
   }
 }

@@ -606,9 +606,13 @@ export class Reconciler {
   ): Difference | undefined {
     const { changed } = this.#options;
     if (!changed.covers(directory, listedAtIndex)) return undefined;
-    const holds = ({ name }: { name: string }) =>
+    const contains = ({ name }: { name: string }) =>
       changed.isUnchanged(directory, name, listedAtIndex);
-    return { entries: entries.filter(holds), missing: missing.filter(holds), omitsChanged: true };
+    return {
+      entries: entries.filter(contains),
+      missing: missing.filter(contains),
+      omitsChanged: true,
+    };
   }
 
   /** Returns whether the state machine must learn of a complete listing that shows no change. */

@@ -172,7 +172,12 @@ export class Locations {
   }
 
   /** Returns true if the worker has reported bytes [0, size) of a block file. */
-  holds(worker: WorkerId, blockFile: BlockFileName, size: number, blockSizeBytes: number): boolean {
+  hasWhole(
+    worker: WorkerId,
+    blockFile: BlockFileName,
+    size: number,
+    blockSizeBytes: number,
+  ): boolean {
     const replicas = [...this.#replicasOf(blockFile.inode, blockFile.writeId)];
     const slot = replicas.find((each) => each.worker === worker)?.slot;
     const count = Math.ceil(size / blockSizeBytes);

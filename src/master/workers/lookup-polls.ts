@@ -1,5 +1,5 @@
 /**
- * Holds the calls in which workers have returned lookups, so that their responses can carry the next
+ * Parks the calls in which workers have returned lookups, so that their responses can carry the next
  * ones (worker/heartbeat/lookups.ts). A reader that gets a result usually asks again at once.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -9,7 +9,7 @@ import type { Task } from "../../rpc/protocol/tasks.ts";
 import type { Poll } from "./registry.ts";
 
 /** Short, because a worker that has frozen meanwhile still gets lookups through its polls. */
-const holdMs = 200;
+const parkMs = 200;
 const maxPolls = 256;
 
 export interface LookupCall extends Pick<Poll, "worker" | "incarnation" | "connection"> {
@@ -24,15 +24,15 @@ export class LookupPolls {
     this.#clock = clock;
   }
 
-  /** Resolves with the tasks that the poll is answered with, or with none after `holdMs`. */
-  hold(call: LookupCall): Promise<readonly Task[]> {
+  /** Resolves with the tasks that the poll is answered with, or with none after `parkMs`. */
+  park(call: LookupCall): Promise<readonly Task[]> {
     if (this.#open.size >= maxPolls) return Promise.resolve([]);
     return scopedWait(({ resolve: answer, onEnd }) => {
       const { worker, incarnation, connection } = call;
       const poll = { worker, incarnation, connection, freeSlots: 0, taskIds: undefined, answer };
       this.#open.set(poll, call);
       onEnd(() => this.#open.delete(poll));
-      onEnd(this.#clock.after(holdMs, () => answer([])));
+      onEnd(this.#clock.after(parkMs, () => answer([])));
     });
   }
 

@@ -245,7 +245,7 @@ export class TaskDispatcher {
   async pollLookups(call: LookupCall, results: readonly TaskResult[]): Promise<readonly Task[]> {
     this.results(call.worker, results);
     // A worker that fails quickly must not attract lookups.
-    return results.some(({ kind }) => kind === "failed") ? [] : this.#lookupPolls.hold(call);
+    return results.some(({ kind }) => kind === "failed") ? [] : this.#lookupPolls.park(call);
   }
 
   #isOfLaterTerm(taskId: number): boolean {

@@ -189,11 +189,11 @@ export class WritebackAttempts {
     pending.beganMs = this.#options.clock.monotonicMs();
     try {
       const queue = this.#queues.get(op.mountId);
-      const dataPlace = queue?.writeback.placeBehindMarker(op);
+      const dataPlace = queue?.writeback.placeBehindCommitMarker(op);
       const isInTheWay =
         queue !== undefined && (dataPlace !== undefined || givesWay(reader, queue, pending));
       if (isInTheWay && !isSuperseded(reader, op)) {
-        if (dataPlace !== undefined && !queue.writeback.isPlainMarker(op)) {
+        if (dataPlace !== undefined && !queue.writeback.isPlainCommitMarker(op)) {
           await this.#deferMarker(pending, dataPlace);
           return;
         }

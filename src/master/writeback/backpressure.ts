@@ -3,7 +3,7 @@
  * upload of a file that is saved again and again is at the end of the queue, so it would never be
  * loaded while writers keep the queue that long. None of this state is replicated.
  *
- * Invariant: only the response to an applied request is held, and for at most `maxHoldMs`.
+ * Invariant: only the response to an applied request is delayed, and for at most `maxWaitMs`.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
@@ -13,7 +13,7 @@ import { scopedWait } from "../../lib/scoped-wait.ts";
 /** This many operations must end for each one that a client adds, so that the queue shrinks. */
 const endedPerQueued = 2;
 /** Well below the time after which a client repeats its request. */
-export const maxHoldMs = 2000;
+export const maxWaitMs = 2000;
 /** The leader's own commands queue operations too, and no response claims those. */
 const maxUnclaimed = 8192;
 
@@ -21,8 +21,8 @@ export class Backpressure {
   readonly #clock: Clock;
   /** How many operations each recent command has queued. */
   readonly #queued = lru<Position, number>(maxUnclaimed);
-  /** The held responses in order, each with the value of `#ended` that releases it. */
-  readonly #held = new Set<{ readonly due: number; readonly release: () => void }>();
+  /** The delayed responses in order, each with the value of `#ended` that releases it. */
+  readonly #delayed = new Set<{ readonly due: number; readonly release: () => void }>();
   #ended = 0;
   #lastDue = 0;
 
@@ -36,18 +36,18 @@ export class Backpressure {
 
   ended(): void {
     this.#ended++;
-    for (const { due, release } of this.#held) {
+    for (const { due, release } of this.#delayed) {
       if (due > this.#ended) break;
       release();
     }
   }
 
   releaseAll(): void {
-    for (const { release } of this.#held) release();
+    for (const { release } of this.#delayed) release();
   }
 
   /** Returns the wait of the request whose commands begin at `first`, if they queued anything. */
-  hold(first: Position, commandCount: number): Promise<void> | undefined {
+  delay(first: Position, commandCount: number): Promise<void> | undefined {
     let count = 0;
     for (let position = first; position < first + commandCount; position++) {
       count += this.#queued.get(position) ?? 0;
@@ -57,10 +57,10 @@ export class Backpressure {
     // Requests take turns. If they counted the same operations, ten clients would add five for each.
     this.#lastDue = Math.max(this.#lastDue, this.#ended) + endedPerQueued * count;
     return scopedWait(({ resolve, onEnd }) => {
-      const held = { due: this.#lastDue, release: resolve };
-      this.#held.add(held);
-      onEnd(() => this.#held.delete(held));
-      onEnd(this.#clock.after(maxHoldMs, resolve));
+      const delayed = { due: this.#lastDue, release: resolve };
+      this.#delayed.add(delayed);
+      onEnd(() => this.#delayed.delete(delayed));
+      onEnd(this.#clock.after(maxWaitMs, resolve));
     });
   }
 }

@@ -11,7 +11,7 @@
  * 2. A delay ends when a client or another operation waits for the upload.
  */
 import type { Clock } from "../../lib/clock.ts";
-import { treeOfMarker } from "../../lib/commit-markers.ts";
+import { treeOfCommitMarker } from "../../lib/commit-markers.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { StateEvent } from "../state/context/context.ts";
@@ -85,7 +85,7 @@ export class WritebackDelay {
   #queued(op: WritebackOp): void {
     const { action } = op;
     if (op.markerDepth !== undefined) {
-      const tree = treeOfMarker(targetPathOf(op), op.markerDepth);
+      const tree = treeOfCommitMarker(targetPathOf(op), op.markerDepth);
       for (const [inode, delay] of this.#delays) {
         if (delay.op.mountId === op.mountId && touchesPath(delay.op, tree)) this.flush(inode);
       }

@@ -20,7 +20,7 @@ export class DeleteWindow {
   /** Since when ready deletes have been waiting. */
   #openedMs: number | undefined;
 
-  /** The last result of `holds`. */
+  /** The last result of `delays`. */
   get isOpen(): boolean {
     return this.#openedMs !== undefined;
   }
@@ -34,11 +34,11 @@ export class DeleteWindow {
    * Returns whether `count` ready deletes should wait for others. More will follow while some are
    * not due yet, and while a task is running, because its end can unblock directories.
    */
-  holds(nowMs: number, { count, maxWaitMs }: ReadyDeletes, isTaskRunning: boolean): boolean {
+  delays(nowMs: number, { count, maxWaitMs }: ReadyDeletes, isTaskRunning: boolean): boolean {
     const openedMs = this.#openedMs ?? nowMs;
     const mayGrow = count < deletesPerTask && (isTaskRunning || nowMs < this.#lastDueMs);
-    const holds = count > 0 && mayGrow && nowMs - openedMs < maxWaitMs;
-    this.#openedMs = holds ? openedMs : undefined;
-    return holds;
+    const delays = count > 0 && mayGrow && nowMs - openedMs < maxWaitMs;
+    this.#openedMs = delays ? openedMs : undefined;
+    return delays;
   }
 }

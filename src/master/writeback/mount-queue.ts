@@ -17,7 +17,7 @@
  */
 import { getHeapStatistics } from "node:v8";
 import type { WritebackOpId } from "../../lib/ids.ts";
-import { treeOfMarker } from "../../lib/commit-markers.ts";
+import { treeOfCommitMarker } from "../../lib/commit-markers.ts";
 import { maxExamples } from "../../rpc/protocol/problems.ts";
 import { nameOf } from "../state/conflicts/conflicts.ts";
 import type { WritebackOp } from "../state/core/records/writeback.ts";
@@ -36,12 +36,12 @@ import {
 } from "./pending-op.ts";
 import { ReadyLane } from "./ready-lane.ts";
 import { RunningPaths } from "./running-paths.ts";
-import { type Start, type StartLane, isHold, stopsLane } from "./start-decision.ts";
+import { type Start, type StartLane, isDelay, stopsLane } from "./start-decision.ts";
 
 const lookAhead = 256;
 const checksPerCount = 8;
 /** Up to this many operations are kept in memory without checking heap usage. */
-const alwaysHeld = 4096;
+const alwaysLoaded = 4096;
 /**
  * Finding the delayed operations that are due requires scanning them all. To limit that cost, the
  * pause between scans is 1 ms for every this many delayed operations.
@@ -74,7 +74,7 @@ interface Namespace {
   readonly currentPathOf: (op: WritebackOp) => string | undefined;
   /** The same for the name that it writes, whichever file has that now. */
   readonly currentTargetOf: (op: WritebackOp) => string | undefined;
-  readonly isDeferrable: (marker: WritebackOp) => boolean;
+  readonly isDeferrable: (commitMarker: WritebackOp) => boolean;
 }
 
 const unchanged: Namespace = {
@@ -125,14 +125,14 @@ export class MountQueue {
   readonly #places = new Map<WritebackOpId, WritebackOpId>();
   /** The file deletes that have not run ahead of their turn (early-deletes.ts). */
   readonly untriedDeletes = new Set<PendingWriteback>();
-  readonly #markers = new Set<PendingWriteback>();
+  readonly #commitMarkers = new Set<PendingWriteback>();
   readonly #currentPathOf: Namespace["currentPathOf"];
   readonly #namespace: Namespace;
-  readonly #hasSpareMemory: typeof hasSpareHeap;
+  readonly #hasFreeMemory: typeof hasFreeHeap;
   #lastId: WritebackOpId | undefined;
 
-  constructor(namespace = unchanged, hasSpareMemory = hasSpareHeap) {
-    this.#hasSpareMemory = hasSpareMemory;
+  constructor(namespace = unchanged, hasFreeMemory = hasFreeHeap) {
+    this.#hasFreeMemory = hasFreeMemory;
     this.#namespace = namespace;
     this.#currentPathOf = namespace.currentPathOf;
   }
@@ -159,7 +159,7 @@ export class MountQueue {
 
   /** Number of operations that may be loaded from the metastore next. Zero if memory is low. */
   get space(): number {
-    return this.#hasSpareMemory(this.#pending.size) ? lookAhead : 0;
+    return this.#hasFreeMemory(this.#pending.size) ? lookAhead : 0;
   }
 
   /** True if enough runnable operations are loaded, or memory is low. */
@@ -237,14 +237,14 @@ export class MountQueue {
 
   /** Returns an operation that the UFS keeps refusing or throttling. Checks only a sample. */
   firstRefused(): PendingWriteback | undefined {
-    let left = alwaysHeld;
+    let left = alwaysLoaded;
     for (const pending of this.#stuck) {
       if (left-- === 0) break;
       if (isRefusedByStore(pending)) return pending;
     }
     // A throttled attempt lasts 40 s, and few run at a time. In a long queue, many minutes pass
     // before any operation counts as stuck.
-    left = alwaysHeld;
+    left = alwaysLoaded;
     for (const pending of this.#pending.values()) {
       if (left-- === 0) break;
       if (pending.errorCode === "Busy") return pending;
@@ -254,7 +254,7 @@ export class MountQueue {
 
   /** Returns whether the UFS keeps denying an operation below `directory`. Checks only a sample. */
   isDeniedBelow(directory: string): boolean {
-    let left = alwaysHeld;
+    let left = alwaysLoaded;
     for (const { op, refusal } of this.#stuck) {
       if (left-- === 0) break;
       const isBelow = pathsOf(op).some((path) => path.startsWith(`${directory}/`));
@@ -270,7 +270,7 @@ export class MountQueue {
 
   /** Whether any stuck operation can hold up others. */
   get #isBlocked(): boolean {
-    return this.#stuck.size > (this.#markers.size > 0 ? 0 : this.#failed.size);
+    return this.#stuck.size > (this.#commitMarkers.size > 0 ? 0 : this.#failed.size);
   }
 
   get hasStuck(): boolean {
@@ -328,7 +328,7 @@ export class MountQueue {
     if (isFileDelete(op) && op.isConditional !== true) this.untriedDeletes.add(pending);
     this.inheritPlace(op);
     if (op.markerDepth === undefined) return;
-    this.#markers.add(pending);
+    this.#commitMarkers.add(pending);
     if (op.isConditional !== true) return;
     for (const id of [op.id, ...this.#predecessorsOf(op)]) this.#promote(id, firstRank);
   }
@@ -372,8 +372,8 @@ export class MountQueue {
   }
 
   /** Returns an operation for which a commit marker must wait, besides those on its own paths. */
-  predecessorOf(marker: WritebackOp): PendingWriteback | undefined {
-    const [id] = this.#predecessorsOf(marker);
+  predecessorOf(commitMarker: WritebackOp): PendingWriteback | undefined {
+    const [id] = this.#predecessorsOf(commitMarker);
     return id && this.#pending.get(id);
   }
 
@@ -381,9 +381,12 @@ export class MountQueue {
    * Yields the operations that hold up a commit marker. Failed ones come first.
    * `withCycles` includes later markers that may wait for this one.
    */
-  *#predecessorsOf(marker: WritebackOp, { withCycles = false } = {}): Generator<WritebackOpId> {
-    const tree = treeOfMarker(targetPathOf(marker), marker.markerDepth!);
-    const place = placeOf(marker);
+  *#predecessorsOf(
+    commitMarker: WritebackOp,
+    { withCycles = false } = {},
+  ): Generator<WritebackOpId> {
+    const tree = treeOfCommitMarker(targetPathOf(commitMarker), commitMarker.markerDepth!);
+    const place = placeOf(commitMarker);
     // A failed upload lets the rename of its directory pass, which may have moved it into the tree.
     for (const { op } of this.#failed) {
       if (!bringsData(op) || (this.#places.get(op.id) ?? op.id) >= place) continue;
@@ -393,15 +396,16 @@ export class MountQueue {
       if (bringsData(this.#pending.get(id)!.op)) yield id;
     }
     // Markers wait only for those with earlier places, or for those that get their turn regardless.
-    for (const { head } of this.#headsOfHeirs(marker)) {
-      if (withCycles || placeOf(head) < place || this.#advancesWithout(head, marker)) yield head.id;
+    for (const { head } of this.#headsOfHeirs(commitMarker)) {
+      if (withCycles || placeOf(head) < place || this.#advancesWithout(head, commitMarker))
+        yield head.id;
     }
   }
 
-  /** Returns whether `first`, or the next step toward it, can run while `marker` waits. */
-  #advancesWithout(first: WritebackOp, marker: WritebackOp): boolean {
-    const seen = new Set([marker.id]);
-    for (let op = first; op.markerDepth !== undefined && !this.markerGivesWay(op);) {
+  /** Returns whether `first`, or the next step toward it, can run while `commitMarker` waits. */
+  #advancesWithout(first: WritebackOp, commitMarker: WritebackOp): boolean {
+    const seen = new Set([commitMarker.id]);
+    for (let op = first; op.markerDepth !== undefined && !this.commitMarkerGivesWay(op);) {
       if (seen.has(op.id)) return false;
       seen.add(op.id);
       const [id] = this.#predecessorsOf(op, { withCycles: true });
@@ -412,51 +416,57 @@ export class MountQueue {
   }
 
   /** Yields the next step toward each operation in a marker's tree that has inherited an earlier place. */
-  *#headsOfHeirs(marker: WritebackOp): Generator<{ head: WritebackOp; place: WritebackOpId }> {
+  *#headsOfHeirs(
+    commitMarker: WritebackOp,
+  ): Generator<{ head: WritebackOp; place: WritebackOpId }> {
     if (this.#places.size === 0) return;
-    const own = placeOf(marker);
-    const { tree, treeNow } = this.#treesOf(marker);
+    const own = placeOf(commitMarker);
+    const { tree, treeNow } = this.#treesOf(commitMarker);
     for (const [id, place] of this.#places) {
       if (id < own || place >= own) continue;
       const { op } = this.#pending.get(id)!;
       const hasMovedAlong = treeNow !== tree && isIn(treeNow, this.#currentPathOf(op));
-      if (id !== marker.id && bringsData(op) && (hasMovedAlong || isIn(tree, targetPathOf(op))))
+      if (
+        id !== commitMarker.id &&
+        bringsData(op) &&
+        (hasMovedAlong || isIn(tree, targetPathOf(op)))
+      )
         yield { head: this.#pending.get(this.#order.headOf(id, Infinity)!)!.op, place };
     }
   }
 
   /** Returns the path of a marker's tree at its turn, and after all queued renames. */
-  #treesOf(marker: WritebackOp): { tree: string; treeNow: string } {
-    const [path, depth] = [targetPathOf(marker), marker.markerDepth!];
-    const pathNow = this.#namespace.currentTargetOf(marker) ?? path;
-    return { tree: treeOfMarker(path, depth), treeNow: treeOfMarker(pathNow, depth) };
+  #treesOf(commitMarker: WritebackOp): { tree: string; treeNow: string } {
+    const [path, depth] = [targetPathOf(commitMarker), commitMarker.markerDepth!];
+    const pathNow = this.#namespace.currentTargetOf(commitMarker) ?? path;
+    return { tree: treeOfCommitMarker(path, depth), treeNow: treeOfCommitMarker(pathNow, depth) };
   }
 
   /**
    * Returns whether a commit marker must be queued again instead of being stored. A job writes d/f and
    * d/_SUCCESS, renames d, and rewrites f. The new upload follows the rename, which follows the marker.
    */
-  markerGivesWay(op: WritebackOp): boolean {
-    return this.placeBehindMarker(op) !== undefined;
+  commitMarkerGivesWay(op: WritebackOp): boolean {
+    return this.placeBehindCommitMarker(op) !== undefined;
   }
 
   /** If a commit marker gives way, returns the place of the data that waits for it. */
-  placeBehindMarker(op: WritebackOp): WritebackOpId | undefined {
+  placeBehindCommitMarker(op: WritebackOp): WritebackOpId | undefined {
     if (op.markerDepth === undefined || this.#places.size === 0 || !this.#canGiveWay(op))
       return undefined;
     for (const { head, place } of this.#headsOfHeirs(op)) if (head.id === op.id) return place;
     return undefined;
   }
 
-  #canGiveWay(marker: WritebackOp): boolean {
-    return this.isPlainMarker(marker) || this.#namespace.isDeferrable(marker);
+  #canGiveWay(commitMarker: WritebackOp): boolean {
+    return this.isPlainCommitMarker(commitMarker) || this.#namespace.isDeferrable(commitMarker);
   }
 
   /**
    * Returns whether a commit marker gives way by a retry, and needs no `deferMarker`. Later operations
    * rely on a rename, and on the upload of a file that has another name by now.
    */
-  isPlainMarker(op: WritebackOp): boolean {
+  isPlainCommitMarker(op: WritebackOp): boolean {
     const { action, markerDepth, isConditional, failed } = op;
     if (markerDepth === undefined || action.kind !== "persist" || !action.primary) return false;
     if (isConditional === true || failed !== undefined) return false;
@@ -464,8 +474,8 @@ export class MountQueue {
   }
 
   /** Returns whether a commit marker would lose sight of an upload that is queued again elsewhere. */
-  precedesMarker(upload: WritebackOp): boolean {
-    for (const { op } of this.#markers) {
+  precedesCommitMarker(upload: WritebackOp): boolean {
+    for (const { op } of this.#commitMarkers) {
       if (op.id === upload.id || placeOf(op) < placeOf(upload)) continue;
       const { tree, treeNow } = this.#treesOf(op);
       if (!isIn(tree, targetPathOf(upload))) continue;
@@ -505,13 +515,13 @@ export class MountQueue {
     this.#takeFree();
     this.#endPauses(now);
     const started: PendingWriteback[] = [];
-    // A hold covers all mergeable operations from some id on. A round follows every log entry, and must
+    // A delay covers all mergeable operations from some id on. A round follows every log entry, and must
     // not decide again on each of the files that a busy program has just written.
-    let heldFrom = Infinity;
+    let delayedFrom = Infinity;
     for (const pending of this.#lanes[lane]) {
-      if (pending.op.id >= heldFrom && pending.op.mergeable !== undefined) continue;
+      if (pending.op.id >= delayedFrom && pending.op.mergeable !== undefined) continue;
       const start = this.offer(pending, lane, decide);
-      if (start !== "now" && isHold(start)) heldFrom = Math.min(heldFrom, pending.op.id);
+      if (start !== "now" && isDelay(start)) delayedFrom = Math.min(delayedFrom, pending.op.id);
       const isAhead = pending.rank < pending.op.id;
       if (start === "now" ? started.push(pending) === max : stopsLane(start, lane, isAhead)) break;
     }
@@ -698,7 +708,7 @@ export class MountQueue {
     this.#unfile(pending);
     this.#stuck.delete(pending);
     this.#attributeChanges.delete(pending);
-    this.#markers.delete(pending);
+    this.#commitMarkers.delete(pending);
     this.untriedDeletes.delete(pending);
   }
 
@@ -726,8 +736,8 @@ function rotate<T>(set: Set<T>, max: number): T[] {
 }
 
 /** Returns whether there is memory to load more operations, which take about 1.2 kB each. */
-function hasSpareHeap(loadedOps: number): boolean {
-  if (loadedOps < alwaysHeld) return true;
+function hasFreeHeap(loadedOps: number): boolean {
+  if (loadedOps < alwaysLoaded) return true;
   const { used_heap_size: usedBytes, heap_size_limit: limitBytes } = getHeapStatistics();
   return usedBytes < 0.75 * limitBytes;
 }

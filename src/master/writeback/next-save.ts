@@ -37,7 +37,7 @@ import type { UfsSpace } from "./ufs-space.ts";
  */
 export const maxSaveOps = 256;
 /** Each waiting delete is decided again twice a second, so those of a larger directory do not wait. */
-const maxHeld = 1024;
+const maxDelayed = 1024;
 /** For how long a delete waits for a new file of its name to be created, and to be closed. */
 const createWaitMs = 2000;
 const draftWaitMs = 30_000;
@@ -103,7 +103,7 @@ export function awaitsNextSave(
       if (action.path === path) return false;
       continue;
     }
-    if (!path.startsWith(`${action.to}/`) || writeback.countBelow(action.to) > maxHeld)
+    if (!path.startsWith(`${action.to}/`) || writeback.countBelow(action.to) > maxDelayed)
       return false;
     let left = maxSaveOps;
     for (const staged of writeback.below(action.from, next.id)) {

@@ -12,7 +12,7 @@
 import type { InodeId } from "../../lib/ids.ts";
 import { bulkWriteBytes } from "../../rpc/protocol/bulk-writes.ts";
 import type { Inode } from "../state/core/model.ts";
-import { isHeldBack } from "../state/writeback/superseded.ts";
+import { isWithheld } from "../state/writeback/superseded.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import { leasedInodes } from "../reads/listings.ts";
@@ -74,7 +74,7 @@ export function persistOpenFiles(options: LeaderContext): Promise<void> {
       still.set(inode, file);
       if (nowMs < file.dueMs) continue;
       const node = inodeOf(reader, inode);
-      if (node === undefined || !needsWriteback(node) || isHeldBack(node)) continue;
+      if (node === undefined || !needsWriteback(node) || isWithheld(node)) continue;
       // A salvaged conflict copy stays unpersisted while it is open, although the UFS has its bytes.
       if (node.conflictIndex !== undefined && node.version === file.version) continue;
       if (uploadOpOf(node) !== undefined) file.sinceMs = nowMs;

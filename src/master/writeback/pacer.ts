@@ -8,7 +8,7 @@
  * fast burst, a mount's operations wait longer, to leave the CPUs to the program (yield-window.ts).
  *
  * Invariants
- * 1. Unless it yields, an operation's start is delayed by at most `maxHoldMs + mergeWindowMs`. Once
+ * 1. Unless it yields, an operation's start is delayed by at most `maxWaitMs + mergeWindowMs`. Once
  *    it is older than `maxDelayMs`, its Raft commands are delayed only if it shares a batch with
  *    other operations, so delays do not accumulate along a chain of dependent operations.
  * 2. All delays end when the burst pauses, or when a caller waits for write-back.
@@ -16,13 +16,13 @@
 import type { Clock } from "../../lib/clock.ts";
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import { scopedWait } from "../../lib/scoped-wait.ts";
-import { type Hold, maxOps, type QueuedChange, YieldWindow } from "./yield-window.ts";
+import { type Delay, maxOps, type QueuedChange, YieldWindow } from "./yield-window.ts";
 
 /** This many operations in quick succession count as a burst. A pause of `burstGapMs` ends it. */
 const burstOps = 6;
 const burstGapMs = 1000;
 const minQuietMs = 250;
-const maxHoldMs = 2000;
+const maxWaitMs = 2000;
 /** How long a mergeable operation waits for further changes. */
 const mergeWindowMs = 1000;
 const deleteWindowMs = 4000;
@@ -59,10 +59,10 @@ export class WritebackPacer {
   /** Operations up to this id must not be delayed, because a caller is waiting for them. */
   #awaitedId = 0;
   /** Delayed operations in id order, each with the earliest time of its start. */
-  #held: { readonly id: WritebackOpId; readonly dueMs: number }[] = [];
+  #delayed: { readonly id: WritebackOpId; readonly dueMs: number }[] = [];
   #lastDueMs = -Infinity;
   /** When the timer releases operations, unless the burst has gone on by then. */
-  #heldUntilMs = 0;
+  #delayedUntilMs = 0;
   #cancelTimer: (() => void) | undefined;
   readonly #commits = new Set<() => void>();
   readonly #windows = new Map<MountId, YieldWindow>();
@@ -76,14 +76,14 @@ export class WritebackPacer {
   }
 
   /** The operations, of all mounts, that wait for further changes. `onRelease` reports the end. */
-  get hold(): Hold | undefined {
-    return this.#held[0] && { from: this.#held[0].id, untilMs: this.#heldUntilMs };
+  get delay(): Delay | undefined {
+    return this.#delayed[0] && { from: this.#delayed[0].id, untilMs: this.#delayedUntilMs };
   }
 
   /** Returns the operations of a mount that yield to a program now. No event reports the end. */
-  yieldOf(mount: MountId): Hold | undefined {
-    const hold = this.#windows.get(mount)?.holdAt(this.#options.clock.monotonicMs());
-    return hold !== undefined && this.#options.mayDelay() ? hold : undefined;
+  yieldOf(mount: MountId): Delay | undefined {
+    const delay = this.#windows.get(mount)?.delayAt(this.#options.clock.monotonicMs());
+    return delay !== undefined && this.#options.mayDelay() ? delay : undefined;
   }
 
   unmounted(mount: MountId): void {
@@ -103,11 +103,11 @@ export class WritebackPacer {
       : minQuietMs;
     this.#lastMs = nowMs;
     this.#lastId = id;
-    if (!this.isInBurst && !isMergeable && this.#held.length === 0) return;
+    if (!this.isInBurst && !isMergeable && this.#delayed.length === 0) return;
     if (isMergeable) this.#lastDueMs = nowMs + mergeWindowMs;
-    this.#held.push({ id, dueMs: isMergeable ? this.#lastDueMs : nowMs });
-    if (this.#held.length === 1) this.#holdUntil(nowMs + maxHoldMs);
-    else if (this.#held.length >= maxOps) this.#release();
+    this.#delayed.push({ id, dueMs: isMergeable ? this.#lastDueMs : nowMs });
+    if (this.#delayed.length === 1) this.#delayUntil(nowMs + maxWaitMs);
+    else if (this.#delayed.length >= maxOps) this.#release();
   }
 
   /** Returns how long a ready delete may wait for others to join its batch (delete-window.ts). */
@@ -120,11 +120,11 @@ export class WritebackPacer {
   hurry(): readonly WritebackOpId[] {
     const nowMs = this.#options.clock.monotonicMs();
     const yielding = [...this.#windows.values()].flatMap((window) => window.release(nowMs));
-    const held = [...new Set([...yielding, ...this.#held.map(({ id }) => id)])];
+    const delayed = [...new Set([...yielding, ...this.#delayed.map(({ id }) => id)])];
     this.#awaitedId = this.#lastId;
-    if (held.length > 0) this.#release();
+    if (delayed.length > 0) this.#release();
     this.commitNow();
-    return held;
+    return delayed;
   }
 
   /**
@@ -151,23 +151,23 @@ export class WritebackPacer {
     });
   }
 
-  #holdUntil(latestMs: number): void {
+  #delayUntil(latestMs: number): void {
     const { clock, mayDelay } = this.#options;
     const nowMs = clock.monotonicMs();
     const pauseMs = Math.max(this.#lastMs + this.#quietMs, this.#lastDueMs);
-    this.#heldUntilMs = Math.min(pauseMs, latestMs);
-    const waitMs = this.#heldUntilMs - nowMs;
+    this.#delayedUntilMs = Math.min(pauseMs, latestMs);
+    const waitMs = this.#delayedUntilMs - nowMs;
     if (!mayDelay()) this.#release();
     else if (waitMs <= 0) this.#release(nowMs);
-    else this.#cancelTimer = clock.after(waitMs, () => this.#holdUntil(latestMs));
+    else this.#cancelTimer = clock.after(waitMs, () => this.#delayUntil(latestMs));
   }
 
   /** Releases the operations before the first one that is not due at `nowMs`. By default, all. */
   #release(nowMs = Infinity): void {
     this.#cancelTimer?.();
-    const index = this.#held.findIndex(({ dueMs }) => dueMs > nowMs);
-    this.#held = index < 0 ? [] : this.#held.slice(index);
-    if (index >= 0) this.#holdUntil(nowMs + maxHoldMs);
+    const index = this.#delayed.findIndex(({ dueMs }) => dueMs > nowMs);
+    this.#delayed = index < 0 ? [] : this.#delayed.slice(index);
+    if (index >= 0) this.#delayUntil(nowMs + maxWaitMs);
     this.#options.onRelease();
   }
 }

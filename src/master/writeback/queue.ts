@@ -122,7 +122,7 @@ interface MountState extends MountProgress {
   readonly deletes: DeleteWindow | undefined;
   /** When to check next whether later changes have made any failing operations obsolete. */
   stuckCheckMs: number;
-  /** When a response was last held by backpressure, and when that was last logged. */
+  /** When a response was last delayed by backpressure, and when that was last logged. */
   slowedMs: number;
   slowedLoggedMs: number;
 }
@@ -133,7 +133,7 @@ export interface WritebackQueueOptions
   /** Returns the operations still running for earlier leaders, or undefined if not known yet. */
   readonly endingElsewhere: () => ReadonlySet<WritebackOpId> | undefined;
   /** Returns whether a mount may load more operations. Default: by the use of the heap. */
-  readonly hasSpareMemory?: (loadedOps: number) => boolean;
+  readonly hasFreeMemory?: (loadedOps: number) => boolean;
 }
 
 export class WritebackQueue {
@@ -217,27 +217,27 @@ export class WritebackQueue {
   }
 
   /**
-   * Returns a wait if the response to an applied request must be held (backpressure.ts). It never rejects.
+   * Returns a wait if the response to an applied request must be delayed (backpressure.ts). It never rejects.
    * @param first the position of the request's first command
    */
-  holdResponse(first: Position, commandCount: number): Promise<unknown> | undefined {
+  delayResponse(first: Position, commandCount: number): Promise<unknown> | undefined {
     if (this.#backpressure.size === 0) return undefined;
     const now = this.#options.clock.monotonicMs();
-    const holds = [...this.#backpressure].flatMap(([mount, backpressure]) => {
+    const delays = [...this.#backpressure].flatMap(([mount, backpressure]) => {
       const queue = this.#queueOf(mount);
-      const hold = isProgressing(queue, now) ? backpressure.hold(first, commandCount) : undefined;
-      if (hold === undefined) return [];
+      const delay = isProgressing(queue, now) ? backpressure.delay(first, commandCount) : undefined;
+      if (delay === undefined) return [];
       queue.slowedMs = now;
-      if (now - queue.slowedLoggedMs < slowedReportMs) return hold;
+      if (now - queue.slowedLoggedMs < slowedReportMs) return delay;
       queue.slowedLoggedMs = now;
       const { pendingOps } = mountOf(this.#options.reader, mount) ?? {};
       this.#options.logger.warn(
         { mount, pendingOps, hint: backpressureHint },
         "slowing writers, because the write-back queue does not fit in memory",
       );
-      return hold;
+      return delay;
     });
-    return holds.length === 0 ? undefined : Promise.all(holds);
+    return delays.length === 0 ? undefined : Promise.all(delays);
   }
 
   /** Returns whether backpressure has recently slowed a mount's clients. */
@@ -401,7 +401,7 @@ export class WritebackQueue {
       size: op?.action.kind === "persist" ? (inodeOf(reader, op.action.inode)?.size ?? 0) : 0,
       pendingOps: mountOf(reader, mount)?.pendingOps ?? 0,
     });
-    // The client of a conditional write waits for the UFS's answer. The write may be behind a held
+    // The client of a conditional write waits for the UFS's answer. The write may be behind a delayed
     // operation, such as the mkdir of its directory, so all that is queued so far must start.
     if (op?.isConditional === true) {
       pacer?.hurry();
@@ -421,8 +421,9 @@ export class WritebackQueue {
     if (this.#roundPlanned) return;
     const pending = this.#queueOf(mount).writeback.get(id);
     const mayYield = pending === undefined || gainsFromWaiting(pending.op, laneOf(pending));
-    const hold = mayYield ? this.#options.pacer?.yieldOf(mount) : undefined;
-    if (hold === undefined || id < hold.from || this.#nextRoundMs > hold.untilMs) this.#planRound();
+    const delay = mayYield ? this.#options.pacer?.yieldOf(mount) : undefined;
+    if (delay === undefined || id < delay.from || this.#nextRoundMs > delay.untilMs)
+      this.#planRound();
   }
 
   /**
@@ -497,7 +498,7 @@ export class WritebackQueue {
           isDeferrable: ({ id }) =>
             isDeferrable(reader, reader.read(writebackOp, writebackOpKey(mount, id))),
         },
-        this.#options.hasSpareMemory,
+        this.#options.hasFreeMemory,
       );
       const writes = conditionalWritesOf(reader).map(({ op }) => op);
       queue = {
@@ -654,14 +655,14 @@ export class WritebackQueue {
       fenced,
       isUfsUnreachable,
       busyProgram: waitsForSpace(queue) ? undefined : pacer?.yieldOf(mount),
-      moreChanges: pacer?.hold,
+      moreChanges: pacer?.delay,
       blockerOf: (id) => writeback.blockerOf(id),
-      predecessorOf: (marker) => {
-        if (writeback.markerGivesWay(marker)) return undefined;
-        const found = writeback.predecessorOf(marker)?.op;
+      predecessorOf: (commitMarker) => {
+        if (writeback.commitMarkerGivesWay(commitMarker)) return undefined;
+        const found = writeback.predecessorOf(commitMarker)?.op;
         // An upload behind the marker may have inherited a place before it.
-        if (found !== undefined || this.#isLoaded(mount, marker.id + nearIds)) return found;
-        queue.wantedId = Math.max(queue.wantedId, marker.id + nearIds);
+        if (found !== undefined || this.#isLoaded(mount, commitMarker.id + nearIds)) return found;
+        queue.wantedId = Math.max(queue.wantedId, commitMarker.id + nearIds);
         return "notLoaded";
       },
       inFlight: (lane) => writeback.inFlight(lane),
@@ -689,7 +690,10 @@ export class WritebackQueue {
   #runSmall(queue: MountState, batch: readonly PendingWriteback[], lane: BatchLane): void {
     // Alone, the operations fall under the low limit of concurrency for an unreachable UFS.
     // A marker can give way only alone.
-    if (queue.isUfsUnreachable || batch.some(({ op }) => queue.writeback.markerGivesWay(op))) {
+    if (
+      queue.isUfsUnreachable ||
+      batch.some(({ op }) => queue.writeback.commitMarkerGivesWay(op))
+    ) {
       for (const pending of batch) queue.writeback.separate(pending);
       this.#planRound();
       return;
@@ -714,7 +718,7 @@ export class WritebackQueue {
       const maxWaitMs = (oldest && this.#options.pacer?.deleteWindowMs(oldest)) ?? 0;
       // The window's time limit must not run while the deletes could not start anyway.
       if (hasSlot("deletes", facts))
-        deletes?.holds(facts.nowMs, { count, maxWaitMs }, writeback.batches.deletes > 0);
+        deletes?.delays(facts.nowMs, { count, maxWaitMs }, writeback.batches.deletes > 0);
       const started = writeback.startLane("deletes", facts.nowMs, decide, deletesPerTask);
       if (started.length === 0) return;
       const directories = started.filter(({ op }) => !isFileDelete(op));

@@ -8,7 +8,7 @@ import type { WritebackOpId } from "../../lib/ids.ts";
 import type { WritebackOp } from "../state/core/records/writeback.ts";
 import { placeOf } from "../state/writeback/places.ts";
 import type { Lane, Pause, PendingWriteback } from "./pending-op.ts";
-import type { Hold } from "./yield-window.ts";
+import type { Delay } from "./yield-window.ts";
 
 /** Maximum operations in flight per mount, besides batches and expedited ones. */
 export const inFlightPerMount = 64;
@@ -38,7 +38,7 @@ export const recheckMs = { fence: 50, deleteBatch: 100, upload: 500 };
  * - `moreChanges`: further changes may merge into it or join its batch (pacer.ts).
  * - `noSlot`: its lane has reached its limit of concurrency.
  * - `coalescing`: its file keeps changing (coalescing.ts).
- * - `jobInput`: it replaces an object from which unpersisted outputs were made (persist-holds.ts).
+ * - `jobInput`: it replaces an object from which unpersisted outputs were made (persist-delays.ts).
  * - `nextSave`: it deletes a file whose replacement is on its way (next-save.ts).
  */
 export type Wait =
@@ -48,9 +48,9 @@ export type Wait =
 
 type BlockedReason = "earlierOp" | "markerAfterData" | "markerHeld";
 /** The reasons that apply to many operations of a mount at once. */
-type SharedReason = "notLoaded" | "unreportedWorkers" | "deleteBatch" | HoldReason | "noSlot";
-type HoldReason = (typeof holdReasons)[number];
-const holdReasons = ["busyProgram", "moreChanges"] as const;
+type SharedReason = "notLoaded" | "unreportedWorkers" | "deleteBatch" | DelayReason | "noSlot";
+type DelayReason = (typeof delayReasons)[number];
+const delayReasons = ["busyProgram", "moreChanges"] as const;
 
 export type Start = "now" | Wait;
 
@@ -63,12 +63,12 @@ export interface StartFacts {
   /** The operations that workers still run for earlier leaders; undefined if not known yet. */
   readonly fenced: ReadonlySet<WritebackOpId> | undefined;
   readonly isUfsUnreachable: boolean;
-  readonly busyProgram: Hold | undefined;
-  readonly moreChanges: Hold | undefined;
+  readonly busyProgram: Delay | undefined;
+  readonly moreChanges: Delay | undefined;
   /** Returns the newest earlier operation that must end first. */
   readonly blockerOf: (id: WritebackOpId) => WritebackOpId | undefined;
   /** Returns an operation in a commit marker's tree that must end first. */
-  readonly predecessorOf: (marker: WritebackOp) => WritebackOp | "notLoaded" | undefined;
+  readonly predecessorOf: (commitMarker: WritebackOp) => WritebackOp | "notLoaded" | undefined;
   /** Counts a lane's batches or operations in flight. `single` includes all that run alone. */
   readonly inFlight: (lane: Lane) => number;
   readonly isGatheringDeletes: () => boolean;
@@ -107,14 +107,14 @@ export function decideStart(pending: PendingWriteback, lane: StartLane, facts: S
   // These only save requests and CPU time. An expedited operation passes them.
   if (lane === "deletes" && facts.isGatheringDeletes())
     return { reason: "deleteBatch", untilMs: nowMs + recheckMs.deleteBatch };
-  for (const reason of gainsFromWaiting(op, lane) ? holdReasons : []) {
-    const hold = facts[reason];
-    if (hold !== undefined && op.id >= hold.from) return { reason, untilMs: hold.untilMs };
+  for (const reason of gainsFromWaiting(op, lane) ? delayReasons : []) {
+    const delay = facts[reason];
+    if (delay !== undefined && op.id >= delay.from) return { reason, untilMs: delay.untilMs };
   }
   if (!hasSlot(lane, facts)) return { reason: "noSlot", untilMs: Infinity };
 
   // These come last, because they take an upload out of its batch for good, and only a limited
-  // number of files can be held for jobs. An upload that waits anyway should pay neither price.
+  // number of files can wait for jobs. An upload that waits anyway should pay neither price.
   const isCoalescing = facts.isCoalescing(op);
   if ((isCoalescing || facts.replacesJobInput(op)) && !facts.isSuperseded(op))
     return { reason: isCoalescing ? "coalescing" : "jobInput", untilMs: nowMs + recheckMs.upload };
@@ -139,7 +139,7 @@ export function hasSlot(lane: StartLane, facts: StartFacts): boolean {
 }
 
 /** Returns whether an operation waits only in order to save work. */
-export function isHold({ reason }: Wait): boolean {
+export function isDelay({ reason }: Wait): boolean {
   return reason === "busyProgram" || reason === "moreChanges";
 }
 
@@ -149,7 +149,7 @@ export function isHold({ reason }: Wait): boolean {
  */
 export function stopsLane(wait: Wait, lane: Lane, isAhead = false): boolean {
   const { reason } = wait;
-  // A hold covers all ids from some id on, but in the `single` lane only the mergeable operations.
-  if (isHold(wait)) return lane !== "single" && !isAhead;
+  // A delay covers all ids from some id on, but in the `single` lane only the mergeable operations.
+  if (isDelay(wait)) return lane !== "single" && !isAhead;
   return reason === "unreportedWorkers" || reason === "deleteBatch" || reason === "noSlot";
 }

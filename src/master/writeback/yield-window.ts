@@ -38,7 +38,7 @@ export interface QueuedChange {
 }
 
 /** Operations from the id `from` on should not start before the monotonic time `untilMs`. */
-export interface Hold {
+export interface Delay {
   readonly from: WritebackOpId;
   readonly untilMs: number;
 }
@@ -72,7 +72,7 @@ export class YieldWindow {
     if (pendingOps >= maxOps || this.#bytes >= maxBytes) this.#closesMs = nowMs;
   }
 
-  holdAt(nowMs: number): Hold | undefined {
+  delayAt(nowMs: number): Delay | undefined {
     const from = this.#ids[0];
     const untilMs = Math.min(this.#busyUntilMs, this.#closesMs);
     return from !== undefined && nowMs < untilMs ? { from, untilMs } : undefined;

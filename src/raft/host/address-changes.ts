@@ -67,10 +67,10 @@ export class AddressChanges {
     const claims = new Map(transport.advertisedAddresses);
     if (transport.place !== undefined) claims.set(self, transport.place);
     const moves: Move[] = [];
-    for (const [nodeId, place] of claims) {
+    for (const [nodeId, address] of claims) {
       const member = members.byId(nodeId);
-      if (member === undefined || isSame(member, place)) continue;
-      if (await this.#hasMoved(member, place)) moves.push({ nodeId, place });
+      if (member === undefined || isSame(member, address)) continue;
+      if (await this.#hasMoved(member, address)) moves.push({ nodeId, address });
     }
     const possible = this.#possible(moves);
     if (possible.length > 0) await this.#move(possible);
@@ -106,8 +106,8 @@ export class AddressChanges {
     try {
       await changes.move(moves);
       this.#failures.succeeded();
-      for (const [i, { place }] of moves.entries()) {
-        logger.info({ member: names[i], ...place }, "a member has moved");
+      for (const [i, { address }] of moves.entries()) {
+        logger.info({ member: names[i], ...address }, "a member has moved");
       }
     } catch (error) {
       this.#failures.failed(error, { members: names });

@@ -276,7 +276,7 @@ export class Driver {
       // a follower that has written the whole log, which shows that it had free space.
       core.step({ kind: "transfer", to: undefined });
     }
-    core.step({ kind: "tick", hold: isOverdue });
+    core.step({ kind: "tick", isDiskStalled: isOverdue });
   }
 
   #reportMissedTicks(): void {

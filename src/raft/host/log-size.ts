@@ -38,13 +38,13 @@ export class LogSize {
    * samples.
    */
   compactableIndex(limit: number): number {
-    let place = -1;
+    let position = -1;
     for (const { index, bytes } of this.#marks) {
       if (index > limit || this.#bytes - bytes < this.#retainedBytes) break;
-      place++;
+      position++;
     }
-    if (place < 0) return 0;
-    if (place > 0) this.#marks = this.#marks.slice(place);
+    if (position < 0) return 0;
+    if (position > 0) this.#marks = this.#marks.slice(position);
     return this.#marks[0]!.index;
   }
 }

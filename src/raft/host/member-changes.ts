@@ -120,7 +120,7 @@ export class MemberChanges {
     else await this.#change({ kind: "promote", nodeId }, isVoter);
   }
 
-  async replace(name: string, place: MemberAddress): Promise<Member> {
+  async replace(name: string, address: MemberAddress): Promise<Member> {
     this.#requireLead();
     const { nodeId: old } = this.#find(name, "replace");
     if (old === this.#options.self) {
@@ -129,7 +129,7 @@ export class MemberChanges {
         `Cannot replace "${name}": it is the current leader and still has its data`,
       );
     }
-    const member = await this.#admit({ name, ...place, promote: true });
+    const member = await this.#admit({ name, ...address, promote: true });
     // If the master kept its node id, this is a retry or there is nothing to replace, so no new
     // change is proposed. Either way, wait until it is the only member with this name.
     const isOnly = (configuration: Configuration) =>
@@ -271,19 +271,19 @@ async function admit(
   memberIds: readonly NodeId[],
 ): Promise<NodeId> {
   const { name, host, port } = peer;
-  const place = `"${name}" at "${host}:${port}"`;
+  const address = `"${name}" at "${host}:${port}"`;
   const { socket, accepted } = await transport
     .connect(peer, "admission")
     .catch((cause: unknown) => {
       if (!(cause instanceof Refusal)) throw cause;
       const { message } = cause;
-      throw new WeirError("InvalidArgument", `Cannot admit ${place}: ${message}`, { cause });
+      throw new WeirError("InvalidArgument", `Cannot admit ${address}: ${message}`, { cause });
     });
   try {
     if (accepted.stage === "forming") {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot admit ${place}: it is bootstrapping another cluster; stop it, remove its data directory, and start ` +
+        `Cannot admit ${address}: it is bootstrapping another cluster; stop it, remove its data directory, and start ` +
           "it with the masters of this cluster in its configuration",
       );
     }
@@ -293,7 +293,7 @@ async function admit(
     if (wasMember === true && !memberIds.includes(nodeId)) {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot admit ${place}: it has the data of node ${nodeId}, which was removed; stop it, remove its data ` +
+        `Cannot admit ${address}: it has the data of node ${nodeId}, which was removed; stop it, remove its data ` +
           "directory, and start it again",
       );
     }

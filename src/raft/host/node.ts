@@ -236,8 +236,8 @@ export class RaftNode {
    * as a learner and is promoted automatically. Resolves once the old node is removed.
    * @throws WeirError as `addMember`; `NotFound` for an unknown name
    */
-  async replaceMember(name: string, place: MemberAddress): Promise<Member> {
-    return this.#leading().changes.replace(name, place);
+  async replaceMember(name: string, address: MemberAddress): Promise<Member> {
+    return this.#leading().changes.replace(name, address);
   }
 
   /**

@@ -249,9 +249,9 @@ export class Persister {
    * vote, and the election messages.
    */
   #dropBeforeReset(): void {
-    const place = this.#queue.findLastIndex(({ reset }) => reset !== undefined);
-    if (place <= 0) return;
-    const before = this.#queue.splice(0, place);
+    const position = this.#queue.findLastIndex(({ reset }) => reset !== undefined);
+    if (position <= 0) return;
+    const before = this.#queue.splice(0, position);
     const first = this.#queue[0]!;
     first.hardState ??= before.findLast(({ hardState }) => hardState !== undefined)?.hardState;
     const votes = before.flatMap(({ messages }) => messages.filter(isVote));

@@ -42,8 +42,8 @@ export class ConfigurationHistory {
 
   /** Returns whether the node is a voter now, or could be again after a log truncation. */
   mayVote(id: NodeId, commitIndex: number): boolean {
-    for (let place = this.#history.length - 1; place >= 0; place--) {
-      const { index, configuration } = this.#history[place]!;
+    for (let position = this.#history.length - 1; position >= 0; position--) {
+      const { index, configuration } = this.#history[position]!;
       if (isVoter(configuration, id)) return true;
       if (index <= commitIndex) return false;
     }
@@ -78,8 +78,8 @@ export class ConfigurationHistory {
   }
 
   /** Resets to a snapshot's configuration or, if it has none, to the last committed one. */
-  reset(commitIndex: number, placed: IndexedConfiguration | undefined): void {
+  reset(commitIndex: number, known: IndexedConfiguration | undefined): void {
     this.settle(commitIndex);
-    this.#history = [placed ?? this.#history[0]!];
+    this.#history = [known ?? this.#history[0]!];
   }
 }

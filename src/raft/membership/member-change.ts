@@ -11,7 +11,7 @@ export type MemberAddress = Pick<Member, "host" | "raftPort" | "rpcPort">;
 /** A new address for an existing member. */
 export interface Move {
   readonly nodeId: NodeId;
-  readonly place: MemberAddress;
+  readonly address: MemberAddress;
 }
 
 export type MemberChange =
@@ -107,7 +107,7 @@ function planMoves(current: Configuration, moves: readonly Move[]): Plan {
     if (reason !== undefined) return { ok: false, reason };
   }
   return plan(current, {
-    members: current.members?.map((member) => ({ ...member, ...placeIn(moves, member.nodeId) })),
+    members: current.members?.map((member) => ({ ...member, ...addressIn(moves, member.nodeId) })),
   });
 }
 
@@ -117,10 +117,10 @@ function planMoves(current: Configuration, moves: readonly Move[]): Plan {
  */
 export function validateMove(
   { members = [] }: Configuration,
-  { nodeId, place }: Move,
+  { nodeId, address }: Move,
   all: readonly Move[],
 ): string | undefined {
-  const { host, raftPort, rpcPort } = place;
+  const { host, raftPort, rpcPort } = address;
   const member = members.find((each) => each.nodeId === nodeId);
   const operation = `Cannot move "${member?.name ?? nodeId}" to "${host}:${raftPort}"`;
   if (member === undefined) return `${operation}: it is not a member with a known address`;
@@ -129,7 +129,7 @@ export function validateMove(
   }
   for (const other of members) {
     if (other.nodeId === nodeId) continue;
-    const next = placeIn(all, other.nodeId);
+    const next = addressIn(all, other.nodeId);
     const at = next ?? other;
     if (at.host !== host) continue;
     if (at.raftPort === raftPort) {
@@ -141,8 +141,8 @@ export function validateMove(
   return undefined;
 }
 
-function placeIn(moves: readonly Move[], id: NodeId): MemberAddress | undefined {
-  return moves.find(({ nodeId }) => nodeId === id)?.place;
+function addressIn(moves: readonly Move[], id: NodeId): MemberAddress | undefined {
+  return moves.find(({ nodeId }) => nodeId === id)?.address;
 }
 
 function without(

@@ -46,8 +46,8 @@ export class ForwardedReads {
   /** Returns the numbers of the requests to send to this leader now. */
   takeRequests(leader: NodeId): readonly number[] {
     const numbers: number[] = [];
-    for (const [place, each] of this.#requests.entries()) {
-      if (place === maxOutstanding) break;
+    for (const [index, each] of this.#requests.entries()) {
+      if (index === maxOutstanding) break;
       if (each.sentTo === leader) continue;
       each.sentTo = leader;
       each.isClosed = true;
@@ -58,8 +58,8 @@ export class ForwardedReads {
 
   /** Completes a request and returns its read ids. Returns none for an unknown request. */
   takeAnswered(request: number): readonly number[] {
-    const place = this.#requests.findIndex((each) => each.request === request && each.isClosed);
-    return place < 0 ? [] : this.#requests.splice(place, 1)[0]!.ids;
+    const index = this.#requests.findIndex((each) => each.request === request && each.isClosed);
+    return index < 0 ? [] : this.#requests.splice(index, 1)[0]!.ids;
   }
 
   /** Advances one tick and returns the reads that timed out. */

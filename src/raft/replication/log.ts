@@ -49,8 +49,8 @@ export class Log {
   /** Returns the term at `index`, or undefined before `baseIndex` or after the last entry. */
   termAt(index: number): Term | undefined {
     if (index <= this.#baseIndex) return index === this.#baseIndex ? this.#baseTerm : undefined;
-    const place = index - this.#packedTo - 1;
-    return place >= 0 ? this.#recent[place]?.term : this.#packOf(index).termAt(index);
+    const position = index - this.#packedTo - 1;
+    return position >= 0 ? this.#recent[position]?.term : this.#packOf(index).termAt(index);
   }
 
   /** Returns whether a log ending at (index, term) is at least as up to date (section 5.4.1). */

@@ -26,12 +26,12 @@ export class PackedEntries {
     this.#numbers = new Float64Array(memory.buffer, 0, entries.length * fieldCount);
     this.#payloads = memory.subarray(numberBytes);
     let end = 0;
-    for (const [place, { term, kind, payload }] of entries.entries()) {
+    for (const [position, { term, kind, payload }] of entries.entries()) {
       this.#payloads.set(payload, end);
       end += payload.length;
-      this.#numbers[place * fieldCount + field.term] = term;
-      this.#numbers[place * fieldCount + field.kind] = kinds.indexOf(kind);
-      this.#numbers[place * fieldCount + field.end] = end;
+      this.#numbers[position * fieldCount + field.term] = term;
+      this.#numbers[position * fieldCount + field.kind] = kinds.indexOf(kind);
+      this.#numbers[position * fieldCount + field.end] = end;
     }
   }
 
@@ -51,7 +51,7 @@ export class PackedEntries {
     };
   }
 
-  #number(index: number, place: number): number {
-    return this.#numbers[(index - this.firstIndex) * fieldCount + place]!;
+  #number(index: number, position: number): number {
+    return this.#numbers[(index - this.firstIndex) * fieldCount + position]!;
   }
 }

@@ -34,7 +34,7 @@ export class Progress {
   /** Highest commit index sent to the follower. */
   commitSent = 0;
   /** Whether the last commit did not need this follower, so that new entries wait for a flush. */
-  isSpare = false;
+  isStandby = false;
   /** The value of `match` at the last heartbeat round. */
   matchAtHeartbeat = 0;
   /** Ticks until a failed snapshot may be retried. */

@@ -213,7 +213,7 @@ export function flushStream(
 ): void {
   let turn = stream.flush({ lastIndex: log.lastIndex, commitIndex });
   for (const follower of progress.values()) {
-    follower.isSpare = false;
+    follower.isStandby = false;
     if (applying === "all" || turn++ % 2 === 0) follower.commitReleased = commitIndex;
   }
 }
@@ -232,7 +232,7 @@ export function sendAppends(state: State): void {
       continue;
     }
     while (
-      progress.next <= (progress.isSpare ? stream.flushedIndex : state.log.lastIndex) &&
+      progress.next <= (progress.isStandby ? stream.flushedIndex : state.log.lastIndex) &&
       progress.inflight.length < state.maxInflight &&
       progress.inflightBytes < state.maxInflightBytes
     ) {
@@ -292,18 +292,18 @@ export function advanceCommit(state: State): void {
   );
   if (index > state.commitIndex && state.log.termAt(index) === state.term) {
     state.commitTo(index);
-    markSpares(state);
+    markStandbys(state);
   }
 }
 
 /** Keeps the first followers that form a quorum with the leader, and marks the others as spare. */
-function markSpares(state: State): void {
+function markStandbys(state: State): void {
   const { voters } = state.configuration;
   let needed = Math.floor(voters.length / 2);
   for (const progress of state.progress.values()) {
-    progress.isSpare =
+    progress.isStandby =
       needed === 0 || progress.match < state.commitIndex || !voters.includes(progress.id);
-    if (!progress.isSpare) needed--;
+    if (!progress.isStandby) needed--;
   }
 }
 

@@ -65,7 +65,7 @@ export function validateAcl(acl: Acl): string | undefined {
     return `it has ${acl.length} entries, expected at most ${maxAclEntries}`;
   }
   const seen = new Set<string>();
-  let place = 0;
+  let index = 0;
   for (const { tag, id, permissions } of acl) {
     if (!Number.isInteger(permissions) || permissions < 0 || permissions > 7) {
       return `invalid permissions ${permissions}, expected 0 to 7`;
@@ -77,8 +77,8 @@ export function validateAcl(acl: Acl): string | undefined {
       return `invalid id ${id}, expected 0 to ${noId - 1}`;
     }
     const at = aclTags.indexOf(tag);
-    if (at < place) return `an entry "${tag}" follows "${aclTags[place]!}"`;
-    place = at;
+    if (at < index) return `an entry "${tag}" follows "${aclTags[index]!}"`;
+    index = at;
     const key = `${tag}:${id ?? ""}`;
     if (seen.has(key)) return `the entry "${key}" appears twice`;
     seen.add(key);

@@ -386,7 +386,7 @@ class Link {
   /**
    * Requests waiting for authentication to finish. Undefined if no authentication is in progress.
    */
-  #held: { readonly id: number; readonly request: RequestStart }[] | undefined;
+  #delayed: { readonly id: number; readonly request: RequestStart }[] | undefined;
   /** Whether a frame arrived since the last silence check. */
   #wasHeard = false;
   #silentChecks = 0;
@@ -489,7 +489,7 @@ class Link {
     let presented = first;
     const renew = async () => {
       const token = credentials.token()!;
-      if (token === presented || this.#held !== undefined) return;
+      if (token === presented || this.#delayed !== undefined) return;
       presented = token;
       await this.#present(token).catch((error: unknown) => {
         if (!hasCode(error, "Conflict")) return;
@@ -504,13 +504,13 @@ class Link {
 
   /** Presents the token. Other calls wait for the result, and fail if it is refused. */
   #authenticate(token: string): void {
-    this.#held = [];
+    this.#delayed = [];
     this.#present(token).then(
       () => {
-        const held = this.#held ?? [];
-        this.#held = undefined;
+        const delayed = this.#delayed ?? [];
+        this.#delayed = undefined;
         this.#presentBookmark(this.#workerPin?.bookmark);
-        for (const { id, request } of held) {
+        for (const { id, request } of delayed) {
           if (!this.#pending.has(id)) continue;
           try {
             this.#connection.send({ kind: "request", id, ...request });
@@ -545,25 +545,25 @@ class Link {
 
   /** The outcome to report for a call that fails without a response. */
   get outcome(): "notApplied" | "unknown" {
-    return this.#connected && this.#held === undefined ? "unknown" : "notApplied";
+    return this.#connected && this.#delayed === undefined ? "unknown" : "notApplied";
   }
 
   /** Sends a request; `deadlineMs` is 0 for streams, which have none. */
   start(request: RequestStart, pending: Pending): number {
     const id = this.#nextId++;
     const { method, deadlineMs, body } = request;
-    const isHeld = this.#held !== undefined && !pending.isFirst;
+    const isDelayed = this.#delayed !== undefined && !pending.isFirst;
     this.#pending.set(id, pending);
     try {
-      if (this.#held === undefined) this.#presentBookmark(this.#workerPin?.bookmark);
-      if (isHeld) this.#held!.push({ id, request });
+      if (this.#delayed === undefined) this.#presentBookmark(this.#workerPin?.bookmark);
+      if (isDelayed) this.#delayed!.push({ id, request });
       else this.#connection.send({ kind: "request", id, method, deadlineMs, body });
     } catch (error) {
       this.#pending.delete(id);
       throw error;
     }
     if (deadlineMs > 0) {
-      pending.endMs = (isHeld ? performance.now() : this.#connection.sentMs) + deadlineMs;
+      pending.endMs = (isDelayed ? performance.now() : this.#connection.sentMs) + deadlineMs;
       this.#deadlines.watch(pending.endMs);
     }
     this.#prober ??= setInterval(() => this.#probe(), probeEveryMs);
@@ -584,7 +584,7 @@ class Link {
     const pending = this.#pending.get(id);
     if (pending === undefined) return;
     this.#pending.delete(id);
-    if (this.#held === undefined) this.#connection.send({ kind: "cancel", id });
+    if (this.#delayed === undefined) this.#connection.send({ kind: "cancel", id });
     pending.fail(error);
   }
 

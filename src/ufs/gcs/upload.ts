@@ -98,7 +98,7 @@ export async function uploadInChunks(
   let created: Resource | undefined;
   try {
     const parts = { ...call, partBytes: smallestPartBytes, concurrency: 1 };
-    await sendParts(withLastByteHeld(source, call), parts, async (bytes) => {
+    await sendParts(withLastByteDelayed(source, call), parts, async (bytes) => {
       crc = await crc32cOf(bytes, crc);
       created = await sendChunk(api, session, { bytes, offset, crc }, call);
       offset += bytes.length;
@@ -158,19 +158,19 @@ async function sendChunk(
 }
 
 /** The last byte creates the object, so it must wait until the source has ended without an error. */
-async function* withLastByteHeld(
+async function* withLastByteDelayed(
   source: AsyncIterable<Uint8Array>,
   { size, operation }: PartOptions,
 ) {
   let total = 0;
-  let held: Uint8Array | undefined;
+  let delayed: Uint8Array | undefined;
   for await (const chunk of source) {
     total += chunk.length;
     if (total >= size) {
       assertLength(total, size, operation);
-      held ??= Uint8Array.from(chunk.subarray(-1));
+      delayed ??= Uint8Array.from(chunk.subarray(-1));
     }
-    yield held === undefined ? chunk : chunk.subarray(0, -1);
+    yield delayed === undefined ? chunk : chunk.subarray(0, -1);
   }
-  if (held !== undefined) yield held;
+  if (delayed !== undefined) yield delayed;
 }

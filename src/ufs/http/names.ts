@@ -46,8 +46,8 @@ export function directoriesOf(index: Buffer): ReadonlyMap<string, Names> {
     const names = path.replace(/\/$/, "").split("/");
     if (!names.every(isName)) continue;
     let directory = "";
-    for (const [place, name] of names.entries()) {
-      const isDirectory = place < names.length - 1 || path.endsWith("/");
+    for (const [position, name] of names.entries()) {
+      const isDirectory = position < names.length - 1 || path.endsWith("/");
       const known = directories.get(directory)!;
       known.set(name, isDirectory || known.get(name) === true);
       directory = joinPath(directory, name);

@@ -14,7 +14,7 @@ import { Readable } from "node:stream";
 import { isDeepStrictEqual } from "node:util";
 import pMap from "p-map";
 import { batchesOf } from "../../lib/collections/batches.ts";
-import { markerDepthOf, treeOfMarker } from "../../lib/commit-markers.ts";
+import { commitMarkerDepthOf, treeOfCommitMarker } from "../../lib/commit-markers.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { areSameBytes, conflictError, requireExpected } from "../conditions.ts";
 import { requirePermit } from "../errors.ts";
@@ -309,8 +309,10 @@ class DirectoryRename {
   /** If an object is a commit marker at its target, returns the key prefix of its tree at the source. */
   #treeOf(key: string): string | undefined {
     const path = Buffer.from(this.#targetOf(key)).toString("latin1");
-    const depth = key.endsWith("/") ? undefined : markerDepthOf(path, this.#control.commitMarkers);
-    return depth && below(treeOfMarker(key, depth));
+    const depth = key.endsWith("/")
+      ? undefined
+      : commitMarkerDepthOf(path, this.#control.commitMarkers);
+    return depth && below(treeOfCommitMarker(key, depth));
   }
 
   /** Copies inner trees first, and a tree's markers in key order. They stay if any of its files does. */

@@ -44,8 +44,8 @@ export class Allowance {
   readonly #waiters = new Set<Waiter>();
   readonly #drawing = new Set<Priority>();
   #perSecond: number | undefined;
-  #spare = { demand: 0, load: 0, writeback: 0 };
-  /** The most that each priority may keep in `#spare`. */
+  #unused = { demand: 0, load: 0, writeback: 0 };
+  /** The most that each priority may keep in `#unused`. */
   #reserve = 0;
   #owed = 0;
   #cancelTick: (() => void) | undefined;
@@ -66,15 +66,15 @@ export class Allowance {
   limitTo(perSecond: number): void {
     if (perSecond === this.#perSecond) return;
     this.#perSecond = perSecond;
-    this.#spare = { demand: 0, load: 0, writeback: 0 };
+    this.#unused = { demand: 0, load: 0, writeback: 0 };
     this.#reserve = 0;
   }
 
   /** Takes tokens if that needs no wait. */
   tryTake(tokens: number, priority: Priority): boolean {
     if (!this.isLimited) return true;
-    if (this.#spare[priority] < tokens) return false;
-    this.#spare[priority] -= tokens;
+    if (this.#unused[priority] < tokens) return false;
+    this.#unused[priority] -= tokens;
     return true;
   }
 
@@ -87,8 +87,8 @@ export class Allowance {
     const startMs = clock.monotonicMs();
     let unlink: (() => void) | undefined;
     await new Promise<void>((start, reject) => {
-      const waiter = { missing: tokens - this.#spare[first], priority, start, reject };
-      this.#spare[first] = 0;
+      const waiter = { missing: tokens - this.#unused[first], priority, start, reject };
+      this.#unused[first] = 0;
       this.#waiters.add(waiter);
       const abort = () => {
         this.#waiters.delete(waiter);
@@ -114,7 +114,7 @@ export class Allowance {
     const half = Math.floor(tokens / 2);
     const smallest = waiters.toSorted((a, b) => a.missing - b.missing);
     const left = this.#pay(waiters, tokens - half + this.#pay(smallest, half));
-    this.#spare[priority] = Math.min(this.#reserve, this.#spare[priority] + left);
+    this.#unused[priority] = Math.min(this.#reserve, this.#unused[priority] + left);
   }
 
   close(): void {

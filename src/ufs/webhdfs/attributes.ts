@@ -44,12 +44,12 @@ export class HdfsAttributes {
 
   /** Sets the owner, the mtime and then the mode (chown may clear bits). Returns the new status. */
   async change(
-    place: string,
+    where: string,
     attributes: UfsAttributes,
     operation: string,
     { isNewFile = false } = {},
   ): Promise<FileStatus> {
-    const status = await this.#hdfs.requireStatus(place, operation);
+    const status = await this.#hdfs.requireStatus(where, operation);
     const { uid, gid, acls, mtime } = attributes;
     let mode = plainModeOf(attributes);
     // Weir does not replace HDFS ACLs, such as inherited ones. An empty mask disables them.
@@ -64,19 +64,19 @@ export class HdfsAttributes {
         ? undefined
         : this.#users.groupOf(gid);
     if (owner !== undefined || group !== undefined) {
-      const change = this.#hdfs.change(place, { op: "SETOWNER", owner, group }, operation);
+      const change = this.#hdfs.change(where, { op: "SETOWNER", owner, group }, operation);
       // Ignore a refusal. Only the HDFS superuser can change owners, and that must not fail a
       // write.
       const isSet = await change.then(() => true, ignoreRefusal);
       if (isSet !== true && owner !== undefined && isNewFile) {
         await this.#hdfs
-          .setXattr(place, intendedOwnerName, String(uid), operation)
+          .setXattr(where, intendedOwnerName, String(uid), operation)
           .catch(() => undefined);
       }
     }
     const setMode = (bits: number) =>
       this.#hdfs.change(
-        place,
+        where,
         { op: "SETPERMISSION", permission: (bits & 0o1777).toString(8) },
         operation,
       );
@@ -87,11 +87,11 @@ export class HdfsAttributes {
     try {
       if (mtime !== undefined) {
         const modificationtime = mtime.sec * 1000 + Math.floor(mtime.nsec / 1_000_000);
-        await this.#hdfs.change(place, { op: "SETTIMES", modificationtime }, operation);
+        await this.#hdfs.change(where, { op: "SETTIMES", modificationtime }, operation);
       }
     } finally {
       if (mode !== undefined || needsWriteBit) await setMode(mode ?? oldMode);
     }
-    return this.#hdfs.requireStatus(place, operation);
+    return this.#hdfs.requireStatus(where, operation);
   }
 }

@@ -8,16 +8,16 @@ import type { SweepOptions, SweepPage } from "../types.ts";
 import type { WebHdfs } from "./client.ts";
 import { partOf } from "./names.ts";
 
-/** `place` is the HDFS path of the directory `path`. */
+/** `hdfsPath` is the HDFS path of the directory `path`. */
 export async function sweepDirectory(
   hdfs: WebHdfs,
-  { path, place }: { readonly path: string; readonly place: string },
+  { path, hdfsPath }: { readonly path: string; readonly hdfsPath: string },
   options: SweepOptions,
   operation: string,
 ): Promise<SweepPage> {
   const prefix = privateDirectories.includes(path) ? "" : temporaryPrefix;
   const batch = await hdfs
-    .list(place, textOf(options.after ?? prefix), operation, options.signal)
+    .list(hdfsPath, textOf(options.after ?? prefix), operation, options.signal)
     .catch(undefinedOn("NotFound"));
   if (batch === undefined) return { candidates: [] };
   // HDFS sets the atime on creation. The mtime is not enough, because a running write may already
@@ -35,13 +35,13 @@ export async function sweepDirectory(
     replacedNameOf: (name: string) => replacedName(latin1Of(partOf(name))),
     remove: async (name: string) => {
       requirePermit(options, operation);
-      await hdfs.remove(`${place}/${name}`, operation).catch(undefinedOn("NotEmpty"));
+      await hdfs.remove(`${hdfsPath}/${name}`, operation).catch(undefinedOn("NotEmpty"));
     },
   };
   const hasMore = batch.left > 0 && names.at(-1)?.startsWith(prefix) === true;
   // A crash between the two renames of a write leaves the previous version as the only one.
   const onlyVersions = new Set(options.unused?.filter((name) => name.startsWith(replacedPrefix)));
-  const pages = onlyVersions.size > 0 ? hdfs.pages(place, operation, options.signal) : [];
+  const pages = onlyVersions.size > 0 ? hdfs.pages(hdfsPath, operation, options.signal) : [];
   for await (const page of pages) {
     for (const { pathSuffix } of page) onlyVersions.delete(replacedName(latin1Of(pathSuffix)));
     if (onlyVersions.size === 0) break;

@@ -132,15 +132,15 @@ class WebHdfsFileSystem implements UnderFileSystem {
     { after = "", limit, signal, onProgress, pace }: ListOptions,
   ): Promise<UfsPage> {
     const operation = cannot(this, "list", path);
-    const place = this.#hdfsPathOf(path, operation);
+    const hdfsPath = this.#hdfsPathOf(path, operation);
     const missing = () => new WeirError("NotFound", `${operation}: there is no such directory`);
     if (limit === 0) {
-      if ((await this.#hdfs.status(place, operation))?.type !== "DIRECTORY") throw missing();
+      if ((await this.#hdfs.status(hdfsPath, operation))?.type !== "DIRECTORY") throw missing();
       return { entries: [], last: false };
     }
     const listBatch = async (from: string) => {
       if (from !== "") await pace?.();
-      const batch = await this.#hdfs.list(place, from, operation, signal);
+      const batch = await this.#hdfs.list(hdfsPath, from, operation, signal);
       // An empty name means that the path is a file: WebHDFS then lists the file itself.
       if (batch.statuses[0]?.pathSuffix === "") throw missing();
       onProgress?.();
@@ -164,13 +164,13 @@ class WebHdfsFileSystem implements UnderFileSystem {
 
   async intendedOwnerOf(path: string, fingerprint: string): Promise<number | undefined> {
     const operation = cannot(this, "stat", path);
-    const place = this.#hdfsPathOf(path, operation);
+    const hdfsPath = this.#hdfsPathOf(path, operation);
     const value = await this.#hdfs
-      .getXattr(place, intendedOwnerName, operation)
+      .getXattr(hdfsPath, intendedOwnerName, operation)
       .catch(undefinedOn("NotFound"))
       .catch(ignoreRefusal);
     if (value === undefined) return undefined;
-    const now = fingerprintIfAny(await this.#hdfs.status(place, operation));
+    const now = fingerprintIfAny(await this.#hdfs.status(hdfsPath, operation));
     return now === fingerprint ? parseIntendedOwner(value) : undefined;
   }
 
@@ -182,15 +182,23 @@ class WebHdfsFileSystem implements UnderFileSystem {
       refuseIfAborted(signal, operation);
       let received = 0;
       try {
-        const { place, status } = await this.#versionOf(path, fingerprint, operation);
+        const { hdfsPath, status } = await this.#versionOf(path, fingerprint, operation);
         length = Math.min(length, status.length - offset);
         if (length <= 0) return;
         const confirm = async () => {
-          if (fingerprintIfAny(await this.#hdfs.status(place, operation)) !== fingerprintOf(status))
+          if (
+            fingerprintIfAny(await this.#hdfs.status(hdfsPath, operation)) !== fingerprintOf(status)
+          )
             throw new WeirError("Unavailable", `${operation}: the file keeps being replaced`);
         };
         const range = { offset, length, size: status.length, buffered, into };
-        for await (const piece of await this.#hdfs.open(place, range, confirm, operation, signal)) {
+        for await (const piece of await this.#hdfs.open(
+          hdfsPath,
+          range,
+          confirm,
+          operation,
+          signal,
+        )) {
           fingerprint = fingerprintOf(status);
           received += piece.length;
           offset += piece.length;
@@ -213,10 +221,10 @@ class WebHdfsFileSystem implements UnderFileSystem {
   ): Promise<string> {
     const operation = cannot(this, "write", path);
     rejectExchangePath(path, operation);
-    const place = this.#targetOf(path, operation);
+    const hdfsPath = this.#targetOf(path, operation);
     await requireHolesWithinLimit(options, this.#maxHoleBytes, operation);
     await this.#requirePrivateAbove(path, operation);
-    const hidden = `${parentOf(place)}/${writePrefix}${randomUUID()}`;
+    const hidden = `${parentOf(hdfsPath)}/${writePrefix}${randomUUID()}`;
     const { size, keeps, signal } = options;
     requirePermit(options, operation);
     try {
@@ -229,21 +237,21 @@ class WebHdfsFileSystem implements UnderFileSystem {
         const reason = `the server stored ${written.length} of ${size} bytes`;
         throw new WeirError("ProtocolError", `${operation}: ${reason}`);
       }
-      const present = await this.#hdfs.status(place, operation);
+      const present = await this.#hdfs.status(hdfsPath, operation);
       requireExpected(options.expected, fingerprintIfAny(present), operation);
       if (present?.type === "FILE" && options.retainAt !== undefined) {
-        await this.#moveToUnlinkedPath(place, options.retainAt, options, operation);
+        await this.#moveToUnlinkedPath(hdfsPath, options.retainAt, options, operation);
       } else if (present !== undefined && fingerprintOf(present) === keeps) {
         requirePermit(options, operation);
         // A rename keeps the times, and a sweep would take the file for an old one.
         await this.#hdfs
-          .change(place, { op: "SETTIMES", accesstime: Date.now() }, operation)
+          .change(hdfsPath, { op: "SETTIMES", accesstime: Date.now() }, operation)
           .catch(() => undefined);
         requirePermit(options, operation);
-        await this.#hdfs.rename(place, replacedPath(place), operation);
+        await this.#hdfs.rename(hdfsPath, replacedPath(hdfsPath), operation);
       }
       requirePermit(options, operation);
-      await this.#hdfs.rename(hidden, place, operation);
+      await this.#hdfs.rename(hidden, hdfsPath, operation);
       return fingerprintOf(written);
     } catch (thrown) {
       await this.#hdfs.remove(hidden, operation).catch(() => undefined);
@@ -262,34 +270,34 @@ class WebHdfsFileSystem implements UnderFileSystem {
 
   async sweep(path: string, options: SweepOptions): Promise<SweepPage> {
     const operation = cannot(this, "clean up", path);
-    const place = this.#hdfsPathOf(path, operation);
-    return sweepDirectory(this.#hdfs, { path, place }, options, operation);
+    const hdfsPath = this.#hdfsPathOf(path, operation);
+    return sweepDirectory(this.#hdfs, { path, hdfsPath }, options, operation);
   }
 
   async delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult> {
     const operation = cannot(this, "delete", path);
-    const place = isUnlinkedPath(path)
+    const hdfsPath = isUnlinkedPath(path)
       ? this.#hdfsPathOf(path, operation)
       : this.#targetOf(path, operation);
-    const present = await this.#hdfs.status(place, operation);
+    const present = await this.#hdfs.status(hdfsPath, operation);
     const isDirectory = present?.type === "DIRECTORY";
     if (options.of !== "file") {
       if (!isDirectory) return { movedToUnlinkedPath: false };
       requirePermit(options, operation);
-      await this.#removeEmpty(place, options, operation);
+      await this.#removeEmpty(hdfsPath, options, operation);
       return { movedToUnlinkedPath: false };
     }
     const isOther =
       options.fingerprint !== undefined && options.fingerprint !== fingerprintIfAny(present);
     if (present !== undefined && !isDirectory && !isOther) {
       requirePermit(options, operation);
-      await this.#hdfs.remove(replacedPath(place), operation);
+      await this.#hdfs.remove(replacedPath(hdfsPath), operation);
       const { unlinked } = options;
       if (
         unlinked === undefined ||
-        !(await this.#moveToUnlinkedPath(place, unlinked.path, options, operation))
+        !(await this.#moveToUnlinkedPath(hdfsPath, unlinked.path, options, operation))
       )
-        await this.#hdfs.remove(place, operation);
+        await this.#hdfs.remove(hdfsPath, operation);
     }
     const end = await this.#removalResultOf(options.unlinked?.path, operation);
     return present !== undefined && isOther ? { ...end, isChanged: true } : end;
@@ -347,14 +355,16 @@ class WebHdfsFileSystem implements UnderFileSystem {
   ): Promise<void> {
     const operation = cannot(this, "make directory", path);
     rejectExchangePath(path, operation);
-    const place = this.#targetOf(path, operation);
-    const present = await this.#hdfs.status(place, operation);
+    const hdfsPath = this.#targetOf(path, operation);
+    const present = await this.#hdfs.status(hdfsPath, operation);
     if (present !== undefined && present.type !== "DIRECTORY") {
       throw new WeirError("AlreadyExists", `${operation}: the path exists and is not a directory`);
     }
     requirePermit(control, operation);
-    await this.#hdfs.makeDirectory(place, operation, { isPrivate: attributes?.mode !== undefined });
-    if (attributes !== undefined) await this.#attributes.change(place, attributes, operation);
+    await this.#hdfs.makeDirectory(hdfsPath, operation, {
+      isPrivate: attributes?.mode !== undefined,
+    });
+    if (attributes !== undefined) await this.#attributes.change(hdfsPath, attributes, operation);
   }
 
   async symlink(path: string, _target: string, control: OperationControl = {}): Promise<void> {
@@ -371,13 +381,13 @@ class WebHdfsFileSystem implements UnderFileSystem {
     control: Conditional = {},
   ): Promise<string | undefined> {
     const operation = cannot(this, "change attributes of", path);
-    const place = this.#hdfsPathOf(path, operation);
+    const hdfsPath = this.#hdfsPathOf(path, operation);
     if (control.expected !== undefined) {
-      const present = await this.#hdfs.status(place, operation);
+      const present = await this.#hdfs.status(hdfsPath, operation);
       requireExpected(control.expected, fingerprintIfAny(present), operation);
     }
     requirePermit(control, operation);
-    return fingerprintIfAny(await this.#attributes.change(place, attributes, operation));
+    return fingerprintIfAny(await this.#attributes.change(hdfsPath, attributes, operation));
   }
 
   async checkWritable(): Promise<void> {
@@ -400,19 +410,19 @@ class WebHdfsFileSystem implements UnderFileSystem {
     path: string,
     expected: string | undefined,
     operation: string,
-  ): Promise<{ readonly place: string; readonly status: FileStatus }> {
-    const place = this.#hdfsPathOf(path, operation);
-    const status = await this.#hdfs.status(place, operation);
+  ): Promise<{ readonly hdfsPath: string; readonly status: FileStatus }> {
+    const hdfsPath = this.#hdfsPathOf(path, operation);
+    const status = await this.#hdfs.status(hdfsPath, operation);
     if (status?.type === "DIRECTORY")
       throw new WeirError("IsDirectory", `${operation}: it is a directory`);
     if (status !== undefined && (expected === undefined || fingerprintOf(status) === expected)) {
-      return { place, status };
+      return { hdfsPath, status };
     }
     if (expected !== undefined) {
-      const replaced = replacedPath(place);
+      const replaced = replacedPath(hdfsPath);
       const retained = await this.#hdfs.status(replaced, operation);
       if (retained !== undefined && fingerprintOf(retained) === expected)
-        return { place: replaced, status: retained };
+        return { hdfsPath: replaced, status: retained };
     }
     throw status === undefined
       ? new WeirError("NotFound", `${operation}: there is no such file`)
@@ -421,14 +431,14 @@ class WebHdfsFileSystem implements UnderFileSystem {
 
   /** Moves a file to a hidden path. Returns false, and leaves it, if others could read it there. */
   async #moveToUnlinkedPath(
-    place: string,
+    hdfsPath: string,
     retainedPath: string,
     control: OperationControl,
     operation: string,
   ): Promise<boolean> {
     if (!(await this.#makePrivate(unlinkedDirectory, operation))) return false;
     requirePermit(control, operation);
-    await this.#hdfs.rename(place, this.#hdfsPathOf(retainedPath, operation), operation);
+    await this.#hdfs.rename(hdfsPath, this.#hdfsPathOf(retainedPath, operation), operation);
     return true;
   }
 
@@ -446,11 +456,11 @@ class WebHdfsFileSystem implements UnderFileSystem {
    * may write to the root can create it first, to take what is put there.
    */
   async #makePrivate(name: string, operation: string): Promise<boolean> {
-    const place = `${this.#root}/${name}`;
-    await this.#hdfs.makeDirectory(place, operation, { isPrivate: true });
-    const { owner, permission } = await this.#hdfs.requireStatus(place, operation);
+    const hdfsPath = `${this.#root}/${name}`;
+    await this.#hdfs.makeDirectory(hdfsPath, operation, { isPrivate: true });
+    const { owner, permission } = await this.#hdfs.requireStatus(hdfsPath, operation);
     if ((Number.parseInt(permission, 8) & 0o77) !== 0) return false;
-    this.#ownUser ??= await this.#newOwnerIn(place, operation).catch(
+    this.#ownUser ??= await this.#newOwnerIn(hdfsPath, operation).catch(
       undefinedOn("PermissionDenied"),
     );
     return owner === this.#ownUser;
@@ -477,19 +487,23 @@ class WebHdfsFileSystem implements UnderFileSystem {
   }
 
   /** Deletes the directory if it contains only Weir's hidden files. */
-  async #removeEmpty(place: string, control: OperationControl, operation: string): Promise<void> {
+  async #removeEmpty(
+    hdfsPath: string,
+    control: OperationControl,
+    operation: string,
+  ): Promise<void> {
     const hidden: string[] = [];
-    for await (const page of this.#hdfs.pages(place, operation, control.signal)) {
+    for await (const page of this.#hdfs.pages(hdfsPath, operation, control.signal)) {
       if (page.some(({ pathSuffix }) => !pathSuffix.startsWith(temporaryPrefix))) return;
       hidden.push(...page.map(({ pathSuffix }) => pathSuffix));
     }
     for (const name of hidden) {
       requirePermit(control, operation);
-      await this.#hdfs.remove(`${place}/${name}`, operation);
+      await this.#hdfs.remove(`${hdfsPath}/${name}`, operation);
     }
     requirePermit(control, operation);
     // Leave the directory in place if another client has just created an entry in it.
-    await this.#hdfs.remove(place, operation).catch(undefinedOn("NotEmpty"));
+    await this.#hdfs.remove(hdfsPath, operation).catch(undefinedOn("NotEmpty"));
   }
 
   #hdfsPathOf(path: string, operation: string): string {
@@ -504,13 +518,13 @@ class WebHdfsFileSystem implements UnderFileSystem {
   }
 }
 
-function parentOf(place: string): string {
-  return splitPath(place).parent;
+function parentOf(hdfsPath: string): string {
+  return splitPath(hdfsPath).parent;
 }
 
 /** Returns the hidden path of a file's retained previous version. */
-function replacedPath(place: string): string {
-  const { parent, name } = splitPath(place);
+function replacedPath(hdfsPath: string): string {
+  const { parent, name } = splitPath(hdfsPath);
   return `${parent}/${replacedName(latin1Of(name))}`;
 }
 

@@ -2,7 +2,7 @@
 import { parse } from "yaml";
 import type { JobAttempt } from "../../lineage/runner.ts";
 import { maxMetricsBytes } from "../../rpc/protocol/lineage/history.ts";
-import { metricsPlaceOf } from "../../rpc/protocol/lineage/job-validation.ts";
+import { metricsLocationOf } from "../../rpc/protocol/lineage/job-validation.ts";
 import type { RunJobTask } from "../../rpc/protocol/tasks.ts";
 import { textOf } from "../../ufs/paths.ts";
 import { OutputDirectory, openOutput, unusableOutput } from "./output-files.ts";
@@ -19,7 +19,7 @@ export async function readMetrics(
   { job, outputs }: RunJobTask,
   attempt: Pick<JobAttempt, "outputs" | "user">,
 ): Promise<string | undefined> {
-  const place = metricsPlaceOf(job.metrics, outputs);
+  const place = metricsLocationOf(job.metrics, outputs);
   if (place === undefined) return undefined;
   const { path } = attempt.outputs[place.output]!;
   const name = textOf(outputs[place.output]!.path);

@@ -4,7 +4,7 @@
  *
  * Invariant: a file that stays keeps the directories above it, and so their protection.
  */
-import { markerDepthOf, treeOfMarker } from "../../lib/commit-markers.ts";
+import { commitMarkerDepthOf, treeOfCommitMarker } from "../../lib/commit-markers.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { markPrefix, temporaryPrefix } from "../../lib/reserved-names.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
@@ -53,8 +53,8 @@ export async function moveRemaining(
 ): Promise<UfsObstacle | undefined> {
   const denied = new Map<string, WeirError>();
   const treeOf = (path: string) => {
-    const depth = markerDepthOf(`${to}/${path}`, commitMarkers);
-    return depth && treeOfMarker(path, depth);
+    const depth = commitMarkerDepthOf(`${to}/${path}`, commitMarkers);
+    return depth && treeOfCommitMarker(path, depth);
   };
   // Commit markers come last, inner trees first, and stay as long as a file of their tree does.
   const orderOf = (path: string) => -(treeOf(path)?.length ?? Number.MAX_SAFE_INTEGER);

@@ -30,7 +30,7 @@ describe("The output of a job on an engine's node", () => {
       killGraceMs: 2000,
       timeoutMs: 60_000,
     };
-    const script = nodeScript({ ...times, start, places: ["/bin/sh"], stdout: undefined });
+    const script = nodeScript({ ...times, start, candidates: ["/bin/sh"], stdout: undefined });
     mailbox = await Mailbox.make(join(directory, "box"), { script, user: undefined });
   });
   afterEach(() => rm(directory, { recursive: true }));

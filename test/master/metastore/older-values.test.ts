@@ -46,7 +46,7 @@ describe("rows that are overwritten again and again", function () {
   it("are not written twice while a cursor is open", () =>
     withTempDir(async (directory) => {
       const database = await Database.open(directory, { ...common, clock: undefined });
-      const write = (index: number) => database.batch().write({ ...database.place, index });
+      const write = (index: number) => database.batch().write({ ...database.statePosition, index });
       const ended: string[] = [];
       const cursor = database.open(everything, 1);
       await write(1);
@@ -54,7 +54,7 @@ describe("rows that are overwritten again and again", function () {
       // Wait long enough for many writes to complete.
       await withTempDir(async (beside) => {
         const other = await Database.open(beside, { ...common, clock: undefined });
-        for (let i = 0; i < 20; i++) await other.batch().write(other.place);
+        for (let i = 0; i < 20; i++) await other.batch().write(other.statePosition);
         await other.close();
       });
       ended.push("cursor");

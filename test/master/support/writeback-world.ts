@@ -115,7 +115,7 @@ class Leader {
       isCoalescing: () => false,
       replacesJobInput: () => false,
       isNeeded: () => true,
-      hasSpareMemory: (loadedOps) => loadedOps < world.maxLoadedOps,
+      hasFreeMemory: (loadedOps) => loadedOps < world.maxLoadedOps,
       endingElsewhere: () =>
         fencedOps({
           reader: machine.state,

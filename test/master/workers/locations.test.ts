@@ -177,7 +177,7 @@ function compare(locations: Locations, replicas: readonly Copy[]): void {
             ? [0, 1].every((block) => copy.blocks.includes(block))
             : copy.length >= 150);
         const name = { inode: of as InodeId, writeId: write as WriteId };
-        assert.equal(locations.holds(by as WorkerId, name, 150, 100), wanted);
+        assert.equal(locations.hasWhole(by as WorkerId, name, 150, 100), wanted);
       }
     }
   }

@@ -7,16 +7,16 @@ describe("DeleteWindow", () => {
   it("holds deletes only while others will follow", () => {
     const window = new DeleteWindow();
     window.expect(100);
-    assert.equal(window.holds(99, ready(1), false), true);
-    assert.equal(window.holds(100, ready(2), false), false);
-    assert.equal(window.holds(101, ready(1), true), true);
+    assert.equal(window.delays(99, ready(1), false), true);
+    assert.equal(window.delays(100, ready(2), false), false);
+    assert.equal(window.delays(101, ready(1), true), true);
   });
 
   it("holds no full batch, and no other beyond the limit", () => {
     const window = new DeleteWindow();
     window.expect(Infinity);
-    assert.equal(window.holds(0, ready(deletesPerTask), false), false);
-    const held = [0, 3999, 4000, 4001].map((nowMs) => window.holds(nowMs, ready(1), false));
+    assert.equal(window.delays(0, ready(deletesPerTask), false), false);
+    const held = [0, 3999, 4000, 4001].map((nowMs) => window.delays(nowMs, ready(1), false));
     assert.deepEqual(held, [true, true, false, true]);
   });
 });

@@ -29,30 +29,30 @@ describe("WritebackPacer", () => {
   const op = 7 as WritebackOpId;
 
   it("holds nothing outside a burst, or when delays are not allowed", () => {
-    assert.equal(afterOps(5).pacer.hold, undefined);
-    assert.equal(afterOps(20, { gapMs: 1000 }).pacer.hold, undefined);
-    assert.equal(afterOps(20, { mayDelay: false }).pacer.hold, undefined);
+    assert.equal(afterOps(5).pacer.delay, undefined);
+    assert.equal(afterOps(20, { gapMs: 1000 }).pacer.delay, undefined);
+    assert.equal(afterOps(20, { mayDelay: false }).pacer.delay, undefined);
   });
 
   it("holds a burst until it pauses, but for at most 2 s", () => {
     const { clock, pacer } = afterOps(20, { gapMs: 100 });
-    assert.equal(pacer.hold?.from, 6);
+    assert.equal(pacer.delay?.from, 6);
     clock.advance(250);
-    assert.equal(pacer.hold, undefined);
-    assert.equal(afterOps(30, { gapMs: 100 }).pacer.hold?.from, 26);
+    assert.equal(pacer.delay, undefined);
+    assert.equal(afterOps(30, { gapMs: 100 }).pacer.delay?.from, 26);
   });
 
   it("holds a mergeable operation for 1 s, also alone or when a batch is released", () => {
     const { clock, pacer } = afterOps(1, { isMergeable: true });
     clock.advance(999);
-    assert.equal(pacer.hold?.from, 1);
+    assert.equal(pacer.delay?.from, 1);
     clock.advance(1);
-    assert.equal(pacer.hold, undefined);
-    assert.equal(afterOps(30, { gapMs: 100, isMergeable: true }).pacer.hold?.from, 12);
+    assert.equal(pacer.delay, undefined);
+    assert.equal(afterOps(30, { gapMs: 100, isMergeable: true }).pacer.delay?.from, 12);
   });
 
   it("does not mistake the gaps of a slow client for pauses", () => {
-    assert.equal(afterOps(9, { gapMs: 400 }).pacer.hold?.from, 6);
+    assert.equal(afterOps(9, { gapMs: 400 }).pacer.delay?.from, 6);
   });
 
   it("commits with the next client request, unless the operation is old and alone", async () => {

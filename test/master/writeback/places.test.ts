@@ -3,12 +3,12 @@ import assert from "node:assert/strict";
 import { posix } from "node:path";
 import * as fc from "fast-check";
 import { seededRandom } from "../../../src/lib/clock.ts";
-import { markerDepthOf } from "../../../src/lib/commit-markers.ts";
+import { commitMarkerDepthOf } from "../../../src/lib/commit-markers.ts";
 import { type ErrorCode, WeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, positionOf, rootInodeId } from "../../../src/lib/ids.ts";
 import { targetPathOf } from "../../../src/master/state/writeback/base-versions.ts";
 import { placeOf } from "../../../src/master/state/writeback/places.ts";
-import { maxHoldMs } from "../../../src/master/writeback/backpressure.ts";
+import { maxWaitMs } from "../../../src/master/writeback/backpressure.ts";
 import { oldestChangeMs } from "../../../src/master/writeback/status/backlog-age.ts";
 import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import { checkInvariants } from "../state/invariants.ts";
@@ -516,7 +516,7 @@ describe("the order of write-back", () => {
       "t/ab-ba": 1,
     };
     for (const [path, depth] of Object.entries(depths))
-      assert.equal(markerDepthOf(path, ["*.done", "ab*ba"]), depth, path);
+      assert.equal(commitMarkerDepthOf(path, ["*.done", "ab*ba"]), depth, path);
   });
 
   for (const end of ["retryWriteback", "discardWriteback"] as const) {
@@ -924,7 +924,7 @@ describe("a write-back queue that does not fit in memory", () => {
     const { machine, leader } = files.world;
     const first = positionOf(machine.index + 1, 0);
     change();
-    return leader.queue.holdResponse(first, positionOf(machine.index + 1, 0) - first);
+    return leader.queue.delayResponse(first, positionOf(machine.index + 1, 0) - first);
   }
 
   const slowsWriters = () =>
@@ -937,10 +937,10 @@ describe("a write-back queue that does not fit in memory", () => {
     let [idle, added] = [8, 0];
     await world.runUntil(() => {
       for (let left = idle; left > 0; left--) {
-        const hold = request(() => (++added % 8 === 0 ? files.write("d/f") : files.fill(1)));
-        if (hold === undefined) continue;
+        const delay = request(() => (++added % 8 === 0 ? files.write("d/f") : files.fill(1)));
+        if (delay === undefined) continue;
         idle--;
-        void hold.then(() => idle++);
+        void delay.then(() => idle++);
       }
       assert.ok(added < 1500, "the file starves");
       return files.stored("d/f") > before;
@@ -966,11 +966,11 @@ describe("a write-back queue that does not fit in memory", () => {
       request(() => world.write(rootInodeId, "in another mount")),
       undefined,
     );
-    for (const end of [() => world.pass(maxHoldMs), () => world.newLeader()]) {
-      const hold = request(() => files.fill(1));
-      assert.ok(hold !== undefined);
+    for (const end of [() => world.pass(maxWaitMs), () => world.newLeader()]) {
+      const delay = request(() => files.fill(1));
+      assert.ok(delay !== undefined);
       end();
-      await hold;
+      await delay;
     }
   }).timeout(60_000);
 

@@ -164,7 +164,7 @@ describe("raft membership", () => {
       cluster.elect("n1");
       return cluster;
     };
-    const place = (raftPort: number, rpcPort = raftPort + 100) => ({
+    const address = (raftPort: number, rpcPort = raftPort + 100) => ({
       host: "127.0.0.1",
       raftPort,
       rpcPort,
@@ -173,7 +173,7 @@ describe("raft membership", () => {
     it("is updated in one step with no other change", () => {
       const cluster = cluster3();
       const { lastIndex } = cluster.core("n1");
-      change(cluster, { kind: "move", moves: [{ nodeId: "n2", place: place(9) }] });
+      change(cluster, { kind: "move", moves: [{ nodeId: "n2", address: address(9) }] });
       assert.equal(cluster.core("n1").lastIndex, lastIndex + 1);
       agreeOn(cluster, cluster.ids, of(["n1", "n2", "n3"]));
       for (const id of cluster.ids) {
@@ -184,40 +184,40 @@ describe("raft membership", () => {
 
     it("is not updated twice, to a taken address, or during another change", () => {
       const cluster = cluster3();
-      const refused = (nodeId: NodeId, to: ReturnType<typeof place>) => {
-        const moves = [{ nodeId, place: to }];
+      const refused = (nodeId: NodeId, to: ReturnType<typeof address>) => {
+        const moves = [{ nodeId, address: to }];
         const changed = cluster.core("n1").changeMembers({ kind: "move", moves });
         assert.ok(!changed.ok);
         return `${changed.code}: ${changed.reason}`;
       };
       const verb = 'InvalidArgument: Cannot move "name of n2" to "127.0.0.1';
-      assert.equal(refused("n2", place(2)), `${verb}:2": it already has that address`);
-      assert.equal(refused("n2", place(1)), `${verb}:1": "name of n1" has that address`);
+      assert.equal(refused("n2", address(2)), `${verb}:2": it already has that address`);
+      assert.equal(refused("n2", address(1)), `${verb}:1": "name of n1" has that address`);
       assert.equal(
-        refused("n2", place(9, 101)),
+        refused("n2", address(9, 101)),
         `${verb}:9": "name of n1" already serves clients at "127.0.0.1:101"`,
       );
       assert.match(
-        refused("n3", place(9)),
+        refused("n3", address(9)),
         /^InvalidArgument: Cannot move "n3".*not a member with a known address/,
       );
       cluster.isolate("n1");
       const first = cluster.core("n1").changeMembers({
         kind: "move",
-        moves: [{ nodeId: "n2", place: place(9) }],
+        moves: [{ nodeId: "n2", address: address(9) }],
       });
       assert.ok(first.ok);
-      assert.match(refused("n1", place(8)), /^Busy: .*another change is in flight/);
+      assert.match(refused("n1", address(8)), /^Busy: .*another change is in flight/);
     });
 
     it("may take another member's address only if that member moves away too", () => {
       const cluster = cluster3();
-      const move = (first: ReturnType<typeof place>, second: ReturnType<typeof place>) =>
+      const move = (first: ReturnType<typeof address>, second: ReturnType<typeof address>) =>
         cluster.core("n1").changeMembers({
           kind: "move",
           moves: [
-            { nodeId: "n1", place: first },
-            { nodeId: "n2", place: second },
+            { nodeId: "n1", address: first },
+            { nodeId: "n2", address: second },
           ],
         });
       const refused = (...places: Parameters<typeof move>) => {
@@ -227,14 +227,14 @@ describe("raft membership", () => {
       };
       const verb = 'Cannot move "name of n1" to "127.0.0.1';
       assert.equal(
-        refused(place(9), place(9, 3)),
+        refused(address(9), address(9, 3)),
         `${verb}:9": "name of n2" is moving to that address`,
       );
       assert.equal(
-        refused(place(9), place(8, 109)),
+        refused(address(9), address(8, 109)),
         `${verb}:9": "name of n2" already serves clients at "127.0.0.1:109"`,
       );
-      assert.ok(move(place(2), place(1)).ok);
+      assert.ok(move(address(2), address(1)).ok);
       cluster.settle();
       for (const id of cluster.ids) {
         const { members } = cluster.core(id).configuration;
@@ -247,7 +247,7 @@ describe("raft membership", () => {
       cluster.isolate("n1");
       cluster
         .core("n1")
-        .changeMembers({ kind: "move", moves: [{ nodeId: "n2", place: place(9) }] });
+        .changeMembers({ kind: "move", moves: [{ nodeId: "n2", address: address(9) }] });
       cluster.settle();
       assert.equal(cluster.core("n1").configuration.members?.[1]?.raftPort, 9);
       cluster.tick(50);
@@ -711,10 +711,10 @@ describe("raft membership", () => {
     it("install their configuration when they reset the log", () => {
       const core = makeCore({ voters: ["n1"], id: "n4", configuration: of(["n1"], [], ["n4"]) });
       const configuration = of(["n1", "n2", "n4"]);
-      const place = { index: 50 as Index, term: 3 as Term };
+      const address = { index: 50 as Index, term: 3 as Term };
       core.step({
         kind: "installed",
-        ...place,
+        ...address,
         from: undefined,
         configuration,
         configurationIndex: 40 as Index,

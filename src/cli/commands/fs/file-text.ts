@@ -160,11 +160,11 @@ const kindLetters = {
 
 /** Formats a mode like ls(1): `drwxr-xr-x`. */
 export function modeText({ kind, mode }: Pick<FileStatus, "kind" | "mode">): string {
-  const bits = [6, 3, 0].map((shift, place) => {
+  const bits = [6, 3, 0].map((shift, index) => {
     const three = (mode >> shift) & 7;
-    const special = (mode >> (11 - place)) & 1;
+    const special = (mode >> (11 - index)) & 1;
     const execute = (three & 1) === 1;
-    const letter = place === 2 ? "t" : "s";
+    const letter = index === 2 ? "t" : "s";
     const last = special === 1 ? (execute ? letter : letter.toUpperCase()) : execute ? "x" : "-";
     return `${three & 4 ? "r" : "-"}${three & 2 ? "w" : "-"}${last}`;
   });

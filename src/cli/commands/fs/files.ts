@@ -46,17 +46,17 @@ export function registerFiles(command: AddCommand, context: CliContext): void {
         options: CommonOptions & WriteOptions & { recursive?: true; preserve?: true },
       ) =>
         withClient(context, options, async (client, output) => {
-          const places = await resolveMoveTargets(client, [first, ...others], false);
+          const moves = await resolveMoveTargets(client, [first, ...others], false);
           const copyOptions = {
             ...options,
             recursive: options.recursive === true,
             preserve: options.preserve === true,
           };
           const copying = ({ from, to }: Move) => ["copy", from, "to", to] as const;
-          const sources = () => places.map(({ from }) => parsePath(from));
+          const sources = () => moves.map(({ from }) => parsePath(from));
           const task = readingTask("Copying", client, sources);
           const copied = await withProgress(context, options, task, (progress) =>
-            forEachOperand(context, places, copying, ({ from, to }) =>
+            forEachOperand(context, moves, copying, ({ from, to }) =>
               copyTree(client, parsePath(from), parsePath(to), { ...copyOptions, progress }),
             ),
           );

@@ -34,11 +34,11 @@ export function registerLinksAndDevices(command: AddCommand, context: CliContext
         options: CommonOptions & { symbolic?: true; force?: true },
       ) =>
         withClient(context, options, async (client, output) => {
-          const places = await resolveMoveTargets(client, [first, ...others], false);
+          const moves = await resolveMoveTargets(client, [first, ...others], false);
           const linking = ({ from, to }: Move) => ["link", from, "as", to] as const;
-          const created = await forEachOperand(context, places, linking, async (place) => ({
-            path: place.to,
-            status: await link(client, place, options),
+          const created = await forEachOperand(context, moves, linking, async (move) => ({
+            path: move.to,
+            status: await link(client, move, options),
           }));
           showCreated(output, created);
         }),

@@ -20,13 +20,13 @@ import { batchesFrom } from "../../../lib/collections/batches.ts";
 /** Maximum number of inodes per usage request. */
 const batchSize = 500;
 
-interface Place {
+interface Visited {
   readonly path: string;
   readonly inode: InodeId;
   readonly kind: FileStatus["kind"];
 }
 
-type Line = Place & InodeUsage;
+type Line = Visited & InodeUsage;
 
 export function registerUsage(command: AddCommand, context: CliContext): void {
   command("du [path...]", "Show the space used and the number of files under directories", [
@@ -43,7 +43,7 @@ export function registerUsage(command: AddCommand, context: CliContext): void {
     .action(
       (paths: string[], options: CommonOptions & { depth: number; all?: true; bytes?: true }) =>
         withClient(forListing(context), options, async (client, output) => {
-          const tops: Place[] = [];
+          const tops: Visited[] = [];
           for (const path of paths.length === 0 ? ["/"] : paths) {
             await attempt(["measure", path], async () => {
               const at = parsePath(path);
@@ -51,10 +51,10 @@ export function registerUsage(command: AddCommand, context: CliContext): void {
               tops.push({ path: at, inode, kind });
             });
           }
-          const places = async function* () {
-            for (const top of tops) yield* placesFrom(client, top, options);
+          const visited = async function* () {
+            for (const top of tops) yield* entriesFrom(client, top, options);
           };
-          await printTable(output, usagesOf(client, places()), {
+          await printTable(output, usagesOf(client, visited()), {
             headings: ["SIZE", "NOT PERSISTED", "KEPT", "FILES", "DIRECTORIES", "PATH"],
             optional: "KEPT",
             rows: (line) => [rowOf(line, options.bytes ? String : bytesText)],
@@ -72,17 +72,17 @@ export function registerUsage(command: AddCommand, context: CliContext): void {
 }
 
 /** Yields a path and its descendants down to `depth`, in pre-order. */
-async function* placesFrom(
+async function* entriesFrom(
   client: WeirClient,
-  top: Place,
+  top: Visited,
   { depth, all = false }: { readonly depth: number; readonly all?: boolean },
-): AsyncGenerator<Place> {
+): AsyncGenerator<Visited> {
   yield top;
   if (depth <= 0 || top.kind !== "directory") return;
   for await (const { name, status } of childrenOf(client, top.path)) {
-    const place = { path: joinPath(top.path, name), inode: status.inode, kind: status.kind };
-    if (place.kind === "directory") yield* placesFrom(client, place, { depth: depth - 1, all });
-    else if (all) yield place;
+    const child = { path: joinPath(top.path, name), inode: status.inode, kind: status.kind };
+    if (child.kind === "directory") yield* entriesFrom(client, child, { depth: depth - 1, all });
+    else if (all) yield child;
   }
 }
 
@@ -95,8 +95,11 @@ async function* childrenOf(client: WeirClient, path: string) {
 }
 
 /** Fetches usage in batches, omitting inodes that were deleted meanwhile. */
-async function* usagesOf(client: WeirClient, places: AsyncIterable<Place>): AsyncGenerator<Line> {
-  for await (const batch of batchesFrom(places, batchSize)) {
+async function* usagesOf(
+  client: WeirClient,
+  visited: AsyncIterable<Visited>,
+): AsyncGenerator<Line> {
+  for await (const batch of batchesFrom(visited, batchSize)) {
     const usages = await attempt(["measure", showPath(batch[0]!.path)], () =>
       client.policies.usageOf(batch.map(({ inode }) => inode)),
     );

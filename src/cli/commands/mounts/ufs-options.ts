@@ -67,6 +67,6 @@ export function ufsOptions(
 }
 
 function parsePair(text: string): readonly [key: string, value: string] | undefined {
-  const place = text.indexOf("=");
-  return place <= 0 ? undefined : [text.slice(0, place), text.slice(place + 1)];
+  const index = text.indexOf("=");
+  return index <= 0 ? undefined : [text.slice(0, index), text.slice(index + 1)];
 }

@@ -55,7 +55,7 @@ export class DirectoryCursor {
    * Subdirectories that were read but whose turn in key order has not come. This is a stack in
    * which each name is a prefix of the next: ["a", "a-1"] is returned as "a-1/", then "a/".
    */
-  #held: Entry[] | undefined;
+  #delayed: Entry[] | undefined;
   #after: string | undefined;
   #limit = Infinity;
 
@@ -72,7 +72,7 @@ export class DirectoryCursor {
    */
   async next(from: string, count: number): Promise<Entry[]> {
     const bound = from.startsWith(this.base) ? firstName(from.slice(this.base.length)) : "";
-    const held = (this.#held ??= await this.#subdirectoriesAcross(bound));
+    const delayed = (this.#delayed ??= await this.#subdirectoriesAcross(bound));
     this.#seek(bound);
     const limit = Math.min(this.#limit, Math.max(count, limitAfterSkip));
     const page = await this.#read(limit);
@@ -87,14 +87,14 @@ export class DirectoryCursor {
         this.isDone = true;
         break;
       }
-      while (held.length > 0 && `${held.at(-1)!.name}/` < name) ordered.push(held.pop()!);
+      while (delayed.length > 0 && `${delayed.at(-1)!.name}/` < name) ordered.push(delayed.pop()!);
       if (!isText(name)) continue;
       // A prefix that was emptied through a mount has no keys.
       if (status.prefix === "implicit" && status.loaded && status.size === 0) continue;
-      if (status.kind === "directory") held.push(entry);
+      if (status.kind === "directory") delayed.push(entry);
       else if (status.kind === "file") ordered.push(entry);
     }
-    return this.isDone ? ordered.concat(held.reverse()) : ordered;
+    return this.isDone ? ordered.concat(delayed.reverse()) : ordered;
   }
 
   /** Returns undefined if the directory has been removed. */

@@ -71,8 +71,8 @@ async function storeMarker(
   const isPrivate = (copiedMode & 0o044) !== 0o044;
   const isMade = isPrivate && (await makePrivateDirectory(request, copiedMode));
   const exclusive = headers["if-none-match"] === "*" && !isMade;
-  const status = await withDeepestAncestor(client, { path, beneath }, (place) =>
-    client.inodes.putMarker(place, { uid: client.owner.uid, exclusive, properties: metadata }),
+  const status = await withDeepestAncestor(client, { path, beneath }, (link) =>
+    client.inodes.putMarker(link, { uid: client.owner.uid, exclusive, properties: metadata }),
   );
   const mustWait =
     isConditionalWrite(headers) ||
@@ -106,14 +106,14 @@ async function makePrivateDirectory(request: S3Request, copiedMode: number): Pro
   const path = objectPath(request);
   const target = { path, beneath: bucketPath(bucket) };
   const made = await withDeepestAncestor(client, target, async ({ parent, name, below }) => {
-    let place = { parent, name };
+    let link = { parent, name };
     for (const next of below) {
       const above =
-        (await inodes.mkdir(place.parent, place.name, { ...owner, mode: 0o755 }).catch(ifTaken)) ??
-        (await inodes.lookup(place.parent, place.name, { fresh: true }));
-      place = { parent: above.inode, name: next };
+        (await inodes.mkdir(link.parent, link.name, { ...owner, mode: 0o755 }).catch(ifTaken)) ??
+        (await inodes.lookup(link.parent, link.name, { fresh: true }));
+      link = { parent: above.inode, name: next };
     }
-    return inodes.mkdir(place.parent, place.name, { ...owner, mode }).catch(ifTaken);
+    return inodes.mkdir(link.parent, link.name, { ...owner, mode }).catch(ifTaken);
   });
   if (made !== undefined) return true;
   const {

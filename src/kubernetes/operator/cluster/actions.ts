@@ -32,13 +32,18 @@ export async function admitMasters(
     await asAdmin(pass, async ({ client: { masters }, config }) => {
       const listed = config.masters.find((each) => each.name === name);
       if (listed === undefined) return;
-      const place = { name, host: listed.host, raftPort: listed.raftPort, rpcPort: listed.rpcPort };
+      const address = {
+        name,
+        host: listed.host,
+        raftPort: listed.raftPort,
+        rpcPort: listed.rpcPort,
+      };
       if (member === undefined) {
-        await masters.call(masterApi.addMember, { ...place, promote: true }, changeLimits);
+        await masters.call(masterApi.addMember, { ...address, promote: true }, changeLimits);
         await pass.event("Normal", "MasterAdded", `Added ${name} to the cluster`);
         return;
       }
-      const { nodeId } = await masters.call(masterApi.replaceMember, place, changeLimits);
+      const { nodeId } = await masters.call(masterApi.replaceMember, address, changeLimits);
       if (nodeId === member.nodeId) return;
       await pass.event("Warning", "MasterReplaced", `Replaced ${name}, which had lost its data`);
     }).catch((thrown: unknown) => {

@@ -75,10 +75,10 @@ async function cacheContents({ metastore, registry }: MasterParts) {
   const sum = { pinnedBytes: 0, dirtyBytes: 0, cachedBytes: 0 };
   const live = workersOf(metastore).flatMap(({ id, state }) => (state === "live" ? id : []));
   for (const id of live) {
-    for (const [place, { pinnedBytes, dirtyBytes }] of registry.heldBytes(id).entries()) {
+    for (const [index, { pinnedBytes, dirtyBytes }] of registry.heldBytes(id).entries()) {
       sum.pinnedBytes += pinnedBytes;
       sum.dirtyBytes += dirtyBytes;
-      sum.cachedBytes += Math.max(0, registry.usedBytes(id)[place]! - pinnedBytes - dirtyBytes);
+      sum.cachedBytes += Math.max(0, registry.usedBytes(id)[index]! - pinnedBytes - dirtyBytes);
     }
   }
   if (sum.dirtyBytes === 0) return { ...sum, deletedBytes: 0, hasMoreDeleted: false };

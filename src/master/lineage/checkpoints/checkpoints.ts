@@ -30,7 +30,7 @@ import { KnownJobs } from "../known-jobs.ts";
 import { repeatWhileLeading, type LeaderContext } from "../../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../../runtime/leadership.ts";
 import { RateLimiter } from "../../runtime/rate-limit.ts";
-import { PersistHolds } from "../../writeback/persist-holds.ts";
+import { PersistDelays } from "../../writeback/persist-delays.ts";
 import { TimeSlice } from "../../runtime/time-slice.ts";
 import { batchesOf } from "../../../lib/collections/batches.ts";
 import { formerOf } from "../../state/core/file-states.ts";
@@ -82,7 +82,7 @@ export class Checkpoints {
   readonly #rateLimit: RateLimiter;
   readonly #time: TimeSlice;
   readonly #known: KnownJobs;
-  readonly #holds = new PersistHolds();
+  readonly #delays = new PersistDelays();
   /** Scan cursor: the last job visited. */
   #after: LineageId | undefined;
   #isComplete = false;
@@ -112,7 +112,7 @@ export class Checkpoints {
 
   /**
    * Returns whether to delay a write-back because it would overwrite a file version that is still
-   * needed to recompute some job's unpersisted outputs. `PersistHolds` limits how many files wait
+   * needed to recompute some job's unpersisted outputs. `PersistDelays` limits how many files wait
    * and for how long. Past those limits, the old version is overwritten anyway.
    */
   replacesJobInput({ action, queuedMs = 0 }: WritebackOp): boolean {
@@ -129,7 +129,7 @@ export class Checkpoints {
       return false;
     };
     if (isKnown && !isRead()) return false;
-    return this.#holds.hold(file.id, file.persistedVersion, { queuedMs, nowMs: clusterTimeMs() });
+    return this.#delays.delay(file.id, file.persistedVersion, { queuedMs, nowMs: clusterTimeMs() });
   }
 
   /**
@@ -238,7 +238,7 @@ export class Checkpoints {
     const { reader, leaderTerm } = this.#options;
     this.#known.noteChangedInputs();
     await this.#catchUp();
-    this.#holds.forgetStored(reader);
+    this.#delays.forgetStored(reader);
     this.#lostTo.clear();
     for (const id of [...this.#known.inTransit]) {
       await this.#time.rest(leaderTerm.signal);

@@ -13,7 +13,7 @@ import type { NamespaceView } from "./namespace-view.ts";
 const maxShownChanges = 20;
 
 type Change = InputChanges["changes"][number];
-type Place = Pick<InputFile, "input" | "path">;
+type InputPath = Pick<InputFile, "input" | "path">;
 
 /** An input whose path now has another file or version. */
 interface Rewritten {
@@ -37,7 +37,7 @@ export async function inputChangesOf(
   if (record.history?.copies === "checkout")
     return checkoutChangesOf(view, record, { files, producers }, changes);
   let count = changes.length;
-  const report = ({ input, path }: Place, change: Change["change"]) => {
+  const report = ({ input, path }: InputPath, change: Change["change"]) => {
     if (count++ < maxShownChanges)
       changes.push({ input: record.inputs[input]!.path, path, change });
   };
@@ -143,7 +143,7 @@ async function checkoutChangesOf(
   };
 }
 
-function keyOf({ input, path }: Place): string {
+function keyOf({ input, path }: InputPath): string {
   return `${input}:${path}`;
 }
 

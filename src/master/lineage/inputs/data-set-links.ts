@@ -13,14 +13,14 @@ import { type Found, isDataSetRoot } from "../../state/core/queries.ts";
 import type { NamespaceView } from "./namespace-view.ts";
 
 /** `rest` is relative to the data set's root. */
-interface Place {
+interface DataSetEntry {
   readonly root: Inode;
   readonly rest: string;
 }
 
 interface Declared {
   readonly base: string;
-  readonly place: Place | undefined;
+  readonly dataSetEntry: DataSetEntry | undefined;
   /** Takes a path relative to `base`. */
   readonly selects: (path: string) => boolean;
 }
@@ -36,20 +36,20 @@ export class DataSetLinks {
   }
 
   /** Returns undefined unless a path has led into a data set. */
-  placeOf(found: Found): Place | undefined {
+  dataSetEntryOf(found: Found): DataSetEntry | undefined {
     if (!found.found) return found.indexed;
     const root = found.inode;
     return isDataSetRoot(this.#view.reader, root) ? { root, rest: "" } : undefined;
   }
 
   /** Returns the path under which the job sees a place, if one of its inputs includes that. */
-  async declaredPathOf({ root, rest }: Place): Promise<string | undefined> {
+  async declaredPathOf({ root, rest }: DataSetEntry): Promise<string | undefined> {
     // What ".." leads to depends on the links within the data set.
     if (rest.split("/").includes("..")) return undefined;
     this.#declared ??= Promise.all(this.#inputs.map((input) => this.#locate(input)));
-    for (const { base, place, selects } of await this.#declared) {
-      if (place?.root.id !== root.id) continue;
-      const below = posix.relative(`/${place.rest}`, `/${rest}`);
+    for (const { base, dataSetEntry, selects } of await this.#declared) {
+      if (dataSetEntry?.root.id !== root.id) continue;
+      const below = posix.relative(`/${dataSetEntry.rest}`, `/${rest}`);
       if (!`${below}/`.startsWith("../") && selects(below)) return posix.join(base, below);
     }
     return undefined;
@@ -58,6 +58,6 @@ export class DataSetLinks {
   async #locate({ kind, path }: LineageInput): Promise<Declared> {
     const { base, pattern } = kind === "glob" ? splitGlob(path) : { base: path, pattern: "" };
     const selects = pattern === "" ? () => true : compileGlob(pattern, { isOfPaths: true });
-    return { base, place: this.placeOf(await this.#view.resolve(base)), selects };
+    return { base, dataSetEntry: this.dataSetEntryOf(await this.#view.resolve(base)), selects };
   }
 }

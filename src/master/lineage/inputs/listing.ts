@@ -195,15 +195,15 @@ class InputWalk {
 
   async #follow(link: InodeId, path: string, selection: Selection, isMatch: boolean) {
     const found = await this.#view.resolve(path);
-    const place = isMatch ? this.#links.placeOf(found) : undefined;
-    if (place === undefined) {
+    const dataSetEntry = isMatch ? this.#links.dataSetEntryOf(found) : undefined;
+    if (dataSetEntry === undefined) {
       const target = this.#inodeIn(found, path);
       if (target !== undefined) await this.#visit(target, path, selection, isMatch);
       return;
     }
-    const linkedPath = await this.#links.declaredPathOf(place);
+    const linkedPath = await this.#links.declaredPathOf(dataSetEntry);
     if (linkedPath === undefined) {
-      const dataSet = quoted(pathOf(this.#view.reader, place.root.id) ?? "");
+      const dataSet = quoted(pathOf(this.#view.reader, dataSetEntry.root.id) ?? "");
       const reason = `it is a link into the data set ${dataSet}; declare that, or the part with the link's target, as an input too`;
       throw inputError("InvalidArgument", path, reason);
     }

@@ -51,7 +51,7 @@ export function runsOf(files: readonly HeldFile[], damaged: (reason: string) => 
 interface Head {
   readonly pages: Iterator<readonly Entry[], void>;
   page: readonly Entry[];
-  place: number;
+  index: number;
 }
 
 /** Yields the newest entry of each key in a range, in order. Runs are opened lazily. */
@@ -63,14 +63,14 @@ export function* latestIn(runs: readonly Run[], { from, to }: KeyRange): Generat
     let first: Head | undefined;
     let entry: Entry | undefined;
     for (const head of heads) {
-      const its = head.page[head.place]!;
+      const its = head.page[head.index]!;
       if (entry !== undefined && order(its, entry) >= 0) continue;
       first = head;
       entry = its;
     }
     const next = waiting.at(-1);
     if (next !== undefined && (entry === undefined || next.min <= entry.key)) {
-      const head = { pages: waiting.pop()!.pages(from), page: [], place: 0 };
+      const head = { pages: waiting.pop()!.pages(from), page: [], index: 0 };
       if (advance(head)) heads.push(head);
       continue;
     }
@@ -83,7 +83,7 @@ export function* latestIn(runs: readonly Run[], { from, to }: KeyRange): Generat
 
 /** Moves to the next entry. Returns false at the end of the run. */
 function advance(head: Head): boolean {
-  for (head.place++; head.place >= head.page.length; head.place = 0) {
+  for (head.index++; head.index >= head.page.length; head.index = 0) {
     const next = head.pages.next();
     if (next.done === true) return false;
     head.page = next.value;
@@ -110,10 +110,10 @@ function runOf(entries: Entry[]): Run {
     min: entries[0]!.key,
     greatest: entries.at(-1)!.key,
     *pages(from) {
-      for (let place = 0; place < entries.length; place += pageEntries) {
-        const end = Math.min(place + pageEntries, entries.length);
+      for (let index = 0; index < entries.length; index += pageEntries) {
+        const end = Math.min(index + pageEntries, entries.length);
         if (entries[end - 1]!.key < from) continue;
-        yield entries.slice(place, end).filter(({ key }) => key >= from);
+        yield entries.slice(index, end).filter(({ key }) => key >= from);
       }
     },
   };

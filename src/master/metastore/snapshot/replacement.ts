@@ -109,7 +109,7 @@ async function createDatabase(
     const sum =
       contents.kind === "rows"
         ? await fill(database, contents.chunks)
-        : new StateHash(database.place.hash);
+        : new StateHash(database.statePosition.hash);
     const hash = sum.digest();
     if (expected.hash !== undefined && hash !== expected.hash) {
       const detail = `its state hash is ${hash}, expected ${expected.hash}`;

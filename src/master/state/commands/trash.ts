@@ -26,7 +26,7 @@ import { requireStorableName } from "../writeback/ufs-limits.ts";
 import { moveToTrash, pathOfLink } from "../trash/deletion.ts";
 import {
   deleteItem,
-  holds,
+  refersTo,
   inodeOfItem,
   mayUse,
   postponeItem,
@@ -107,7 +107,7 @@ function displace(
 
 function putBack(context: Context, item: TrashRecord, node: Inode, to: Link): void {
   const { state, caller } = context;
-  if (!holds(item, node)) {
+  if (!refersTo(item, node)) {
     // The item was a hard link. The file may have become private since, under its other names.
     if (caller !== "superuser" && !isVisible(state, caller, node))
       refuse("PermissionDenied", "it was a hard link to a file that the caller cannot reach");

@@ -37,7 +37,7 @@ import {
 } from "../core/queries.ts";
 import { queueCreate, queuePersist, queueHardLink } from "../writeback/queue.ts";
 import { dequeueOp, putOp } from "../writeback/queue-rows.ts";
-import { fileToUpload, isSuperseded, isHeldBack } from "../writeback/superseded.ts";
+import { fileToUpload, isSuperseded, isWithheld } from "../writeback/superseded.ts";
 import { mergeOutsideRights } from "../writeback/ufs-rights.ts";
 import { pickRights, type Rights } from "../../../rpc/inode-rules/rights.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
@@ -175,7 +175,7 @@ function salvage(context: Context, op: WritebackOp, command: CommandOf<"ufsConfl
       `the conflict is outdated: write-back operation ${op.id} no longer needs data from the file's previous UFS object`,
     );
   }
-  if (file.content.kind === "object" && !(action.primary && isHeldBack(file))) {
+  if (file.content.kind === "object" && !(action.primary && isWithheld(file))) {
     // The file was not modified through Weir, so nothing is lost by dropping the upload. The next
     // UFS listing picks up the external change.
     dequeueOp(context, op);

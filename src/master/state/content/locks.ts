@@ -84,7 +84,7 @@ export function lock(context: Context, command: CommandOf<"lock">): ResultOf<"lo
   const status = statusOf(node);
   const isBehind =
     command.waits &&
-    waiting.some((each) => holdsBack(each, own)) &&
+    waiting.some((each) => blocksWaiter(each, own)) &&
     !before.some((each) => isSameOwner(each, own));
   if (obstacle === undefined && !isBehind) {
     const after = withLock(own, held);
@@ -115,7 +115,7 @@ export function lock(context: Context, command: CommandOf<"lock">): ResultOf<"lo
 }
 
 /** Returns whether a blocking request for `lock` must let an earlier waiter go first. */
-function holdsBack(earlier: Waiter, lock: FileLock): boolean {
+function blocksWaiter(earlier: Waiter, lock: FileLock): boolean {
   return earlier.blocker?.isPassed !== true && conflictsWithLock(earlier.lock, lock);
 }
 
@@ -370,7 +370,7 @@ function settle(
       const mustWait =
         isSkipped ||
         waiter.blocker !== undefined ||
-        (!held.hasOwner(own) && ahead.some((each) => holdsBack(each, own)));
+        (!held.hasOwner(own) && ahead.some((each) => blocksWaiter(each, own)));
       const had = mustWait ? undefined : held.add(own);
       if (mustWait) ahead.push(waiter);
       if (had === undefined) {
@@ -482,9 +482,9 @@ function noteWaits({ state }: Context, inode: InodeId, before: Locks, after: Loc
     if (known === undefined) continue;
     const over = [...(ended.get(session) ?? [])];
     const waits = (known.waits ?? []).filter((each) => {
-      const place = each.inode === inode ? over.indexOf(each.owner) : -1;
-      if (place >= 0) over.splice(place, 1);
-      return place < 0;
+      const index = each.inode === inode ? over.indexOf(each.owner) : -1;
+      if (index >= 0) over.splice(index, 1);
+      return index < 0;
     });
     for (const owner of begun.get(session) ?? []) waits.push({ owner, inode });
     const left = waits.length === 0 ? undefined : waits;

@@ -205,8 +205,8 @@ export function singleWriteOf(
   const writeId = extents[0]?.writeId;
   let end = 0;
   for (const extent of extents) {
-    const place = extent.blockIndex * file.blockSizeBytes + extent.offset;
-    if (extent.writeId !== writeId || extent.fileOffset !== end || place !== end) return undefined;
+    const index = extent.blockIndex * file.blockSizeBytes + extent.offset;
+    if (extent.writeId !== writeId || extent.fileOffset !== end || index !== end) return undefined;
     end = endOf(extent);
   }
   return end === file.size ? writeId : undefined;

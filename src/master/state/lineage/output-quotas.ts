@@ -17,7 +17,7 @@ import type { Lineage } from "../core/records/lineage.ts";
 import { ancestorsOf, inodeOf, lineageOf, pathOf } from "../core/queries.ts";
 import { quotaOf } from "../core/path-policies.ts";
 import { type OutputCharge, outputCharge, outputUsage } from "../core/output-rows.ts";
-import { occupantOf, outputTreeOf, placeOf } from "./outputs.ts";
+import { occupantOf, outputTreeOf, outputLinkOf } from "./outputs.ts";
 
 /**
  * Counts a staged output's current size against the quotas on its future path. Fails with
@@ -31,7 +31,7 @@ export function chargeOutput(
   if (!context.usage.hasQuotas) return;
   const { state } = context;
   const directories =
-    chargeOf(state, inode)?.directories ?? quotasAt(state, placeOf(state, record, index));
+    chargeOf(state, inode)?.directories ?? quotasAt(state, outputLinkOf(state, record, index));
   if (directories.length === 0) return;
   const tree = outputTreeOf(state, inode);
   const bytes = tree?.unpersistedBytes ?? inodeOf(state, inode)?.size ?? 0;
@@ -78,10 +78,10 @@ function addUsage({ state }: Context, charge: OutputCharge, sign: 1 | -1): void 
   }
 }
 
-/** Returns the directories whose quotas cover an output published at `place`. */
-function quotasAt(reader: PointReader, place: Link): InodeId[] {
-  const old = occupantOf(reader, place);
-  const ancestors = ancestorsOf(reader, old?.kind === "directory" ? old.id : place.parent);
+/** Returns the directories whose quotas cover an output published at `outputLink`. */
+function quotasAt(reader: PointReader, outputLink: Link): InodeId[] {
+  const old = occupantOf(reader, outputLink);
+  const ancestors = ancestorsOf(reader, old?.kind === "directory" ? old.id : outputLink.parent);
   return [...ancestors].filter((directory) => quotaOf(reader, directory) !== undefined);
 }
 

@@ -168,7 +168,7 @@ export function isHiddenOutput(node: Inode | undefined): boolean {
  * Returns the directory entry at which to publish a new version of an output: the existing output's
  * current location or, if it has no path, the location that the job declared.
  */
-export function placeOf(reader: PointReader, record: Lineage, index: number): Link {
+export function outputLinkOf(reader: PointReader, record: Lineage, index: number): Link {
   const { inode } = record.outputs[index]!;
   return isReachable(reader, inode) ? primaryLinkOf(reader, inode)! : record.places![index]!;
 }

@@ -93,7 +93,7 @@ export function validateLayers(spec: UfsSpec): string | undefined {
   if (bad !== undefined) {
     return `"${bad}" is not a valid layer name, expected 1 to 32 characters from a-z, 0-9 and "-"`;
   }
-  const twice = names.find((name, place) => names.indexOf(name) !== place);
+  const twice = names.find((name, index) => names.indexOf(name) !== index);
   if (twice !== undefined) return `it has two layers "${twice}"`;
   for (const layer of layers) {
     const validationError =
@@ -123,9 +123,9 @@ function ufsListOf({ uri, readOnly, options, layers }: UfsSpec): readonly Single
 export function widensAccess(spec: UfsSpec, before: UfsSpec): boolean {
   const known = new Set<string>();
   for (const { uri, readOnly, options } of ufsListOf(before)) {
-    const place = normalizedUfsLocation(uri, options);
-    known.add(`r ${place}`);
-    if (!readOnly) known.add(`w ${place}`);
+    const index = normalizedUfsLocation(uri, options);
+    known.add(`r ${index}`);
+    if (!readOnly) known.add(`w ${index}`);
   }
   return ufsListOf(spec).some(
     ({ uri, readOnly, options }) =>
@@ -150,8 +150,8 @@ export function overlapOf(a: UfsSpec, b: UfsSpec): string | undefined {
 /** Like `overlapOf`, among the layers of one union. */
 export function overlapWithin(spec: UfsSpec): string | undefined {
   const all = ufsListOf(spec);
-  for (const [place, one] of all.entries()) {
-    for (const other of all.slice(place + 1)) {
+  for (const [index, one] of all.entries()) {
+    for (const other of all.slice(index + 1)) {
       const overlap = overlapOfTwo(one, other);
       if (overlap !== undefined) return overlap;
     }
@@ -162,13 +162,13 @@ export function overlapWithin(spec: UfsSpec): string | undefined {
 function overlapOfTwo(one: SingleUfs, other: SingleUfs): string | undefined {
   // No write changes the past.
   if ((one.readOnly && other.readOnly) || isAsOf(one) || isAsOf(other)) return undefined;
-  const place = normalizedUfsLocation(one.uri, one.options);
-  const otherPlace = normalizedUfsLocation(other.uri, other.options);
-  if (place === otherPlace) {
+  const index = normalizedUfsLocation(one.uri, one.options);
+  const otherLocation = normalizedUfsLocation(other.uri, other.options);
+  if (index === otherLocation) {
     return one.uri === other.uri ? `"${one.uri}" is` : `"${one.uri}" is "${other.uri}",`;
   }
-  if (place.startsWith(otherPlace)) return `"${one.uri}" is inside "${other.uri}",`;
-  return otherPlace.startsWith(place) ? `"${one.uri}" contains "${other.uri}",` : undefined;
+  if (index.startsWith(otherLocation)) return `"${one.uri}" is inside "${other.uri}",`;
+  return otherLocation.startsWith(index) ? `"${one.uri}" contains "${other.uri}",` : undefined;
 }
 
 /** Returns an error message if the URI is invalid, or must be mounted read-only. */

@@ -37,10 +37,10 @@ export function exchange(context: Context, first: Entry, second: Entry): void {
   protectMoved(context, second.inode.id, second.directory.id, first.directory.id);
   preserveRights(context, first.inode, second.directory);
   preserveRights(context, second.inode, first.directory);
-  const [holdsFirst, holdsSecond] = [ufsMayHold(first.inode), ufsMayHold(second.inode)];
-  if (holdsFirst && holdsSecond) queueExchange(context, first, second);
-  else if (holdsFirst) queueRename(context, first.inode, { from: first.link, to: second.link });
-  else if (holdsSecond) queueRename(context, second.inode, { from: second.link, to: first.link });
+  const [hasFirst, hasSecond] = [ufsMayHold(first.inode), ufsMayHold(second.inode)];
+  if (hasFirst && hasSecond) queueExchange(context, first, second);
+  else if (hasFirst) queueRename(context, first.inode, { from: first.link, to: second.link });
+  else if (hasSecond) queueRename(context, second.inode, { from: second.link, to: first.link });
   exchangeLinks(context, first, second);
 }
 

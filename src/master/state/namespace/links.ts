@@ -125,7 +125,7 @@ export function requireFree(context: Context, parent: Inode, name: string): void
 
 /** Stores an inode's links. If `nlink` is given, also updates the link count and ctime. */
 function setLinks(context: Context, id: InodeId, given: Links, nlink?: number): void {
-  const all = placeSpareLink(context, id, given);
+  const all = orderSpareLink(context, id, given);
   const now = inodeOf(context.state, id)!;
   const from = primaryLinkOf(context.state, id)?.parent;
   const [first, second] = all;
@@ -159,7 +159,7 @@ function setLinks(context: Context, id: InodeId, given: Links, nlink?: number): 
 }
 
 /** Returns an inode's new links with its spare link last, and updates the fields about that link. */
-function placeSpareLink(context: Context, id: InodeId, all: Links): Links {
+function orderSpareLink(context: Context, id: InodeId, all: Links): Links {
   const spareIn = inodeOf(context.state, id)!.trash?.spare?.parent;
   if (spareIn === undefined) return all;
   const shown = all.filter(({ parent }) => parent !== spareIn);

@@ -106,7 +106,7 @@ export function inodeOfItem(reader: PointReader, record: TrashRecord): Inode | u
 }
 
 /** Returns whether the item stands for the inode's last name, and not for another hard link. */
-export function holds({ id }: TrashRecord, { trash }: Inode): boolean {
+export function refersTo({ id }: TrashRecord, { trash }: Inode): boolean {
   return trash?.retained?.isTrash === true && trash.retained.position === id;
 }
 

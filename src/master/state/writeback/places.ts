@@ -36,7 +36,7 @@ export function placeOf(op: WritebackOp): WritebackOpId {
 }
 
 /** Call after an upload is retried. If it is a commit marker, it must not wait for later uploads now. */
-export function keepMarkerPlace({ state }: Context, op: WritebackOp): void {
+export function keepCommitMarkerPlace({ state }: Context, op: WritebackOp): void {
   const { action } = op;
   if (op.markerDepth === undefined || action.kind !== "persist") return;
   const file = inodeOf(state, action.inode);

@@ -15,7 +15,7 @@
  */
 import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
 import { exchangePath } from "../../../lib/reserved-names.ts";
-import { markerDepthOf } from "../../../lib/commit-markers.ts";
+import { commitMarkerDepthOf } from "../../../lib/commit-markers.ts";
 import { nearestValue } from "../core/path-policies.ts";
 import { noteAhead, passOnPlace, takePlace } from "./places.ts";
 import { releaseName } from "./base-versions.ts";
@@ -36,7 +36,7 @@ import {
   type WritebackOpAction,
 } from "../core/records/writeback.ts";
 import { mirrorsHost } from "./host-mirror.ts";
-import { isHeldBack } from "./superseded.ts";
+import { isWithheld } from "./superseded.ts";
 import {
   isFirstUpload,
   mergeableOn,
@@ -118,7 +118,7 @@ export function queue(context: Context, request: Queued): WritebackOpId {
     revokes: request.revokes,
     forVersion: request.forVersion,
     hides: request.hides,
-    markerDepth: depthIfMarker(context, request),
+    markerDepth: depthIfCommitMarker(context, request),
     markerPlace: request.markerPlace,
   };
   sealBefore(context, op);
@@ -136,7 +136,7 @@ export function queue(context: Context, request: Queued): WritebackOpId {
 }
 
 /** Returns `WritebackOp.markerDepth` for a new operation. */
-function depthIfMarker(context: Context, { action, directories, isConditional }: Queued) {
+function depthIfCommitMarker(context: Context, { action, directories, isConditional }: Queued) {
   const isFileMove = action.kind === "rename" && action.of === "file";
   // A job runs again, and `touch _SUCCESS` finds the old marker. In a bucket, the new mtime makes a new
   // object, which announces the run. A change of rights is not held, because it may revoke access.
@@ -151,7 +151,7 @@ function depthIfMarker(context: Context, { action, directories, isConditional }:
     (context.usage.tree.commitMarkers ?? 0) > 0
       ? nearestValue(context.state, directories.at(-1)!, "commitMarkers")
       : undefined;
-  const depth = markerDepthOf(action.kind === "rename" ? action.to : action.path, patterns);
+  const depth = commitMarkerDepthOf(action.kind === "rename" ? action.to : action.path, patterns);
   return depth ?? (isConditional && 1);
 }
 
@@ -428,7 +428,7 @@ function persistLink(
   primary: boolean,
   earlier?: Withdrawn,
 ): void {
-  if (isHeldBack(node)) return;
+  if (isWithheld(node)) return;
   const path = ufsPathOfLink(context.state, link);
   if (path === undefined) return;
   ensureParents(context, link.parent);

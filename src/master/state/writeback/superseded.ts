@@ -23,7 +23,7 @@ export function takesLaterVersion(reader: PointReader, op: WritebackOp): boolean
   const { action } = op;
   if (action.kind !== "persist") return false;
   const file = inodeOf(reader, action.inode);
-  if (file === undefined || isHeldBack(file)) return false;
+  if (file === undefined || isWithheld(file)) return false;
   const isOpen = file.lease !== undefined && file.nlink > 0 && op.markerDepth === undefined;
   if (action.primary) return isOpen || updatesReplacement(op, file);
   // A name that the file has lost must not show what was written afterwards.
@@ -36,7 +36,7 @@ export function takesLaterVersion(reader: PointReader, op: WritebackOp): boolean
  * Returns whether the file must not be uploaded yet: it is being overwritten, is still empty while
  * being created, or is waiting to be restored from the UFS.
  */
-export function isHeldBack({ unfinished, size }: Inode): boolean {
+export function isWithheld({ unfinished, size }: Inode): boolean {
   return unfinished !== undefined && (unfinished.kind !== "new" || size === 0);
 }
 
@@ -47,7 +47,7 @@ export function isHeldBack({ unfinished, size }: Inode): boolean {
  */
 function updatesReplacement({ precedesReplacement, failed }: WritebackOp, file: Inode): boolean {
   if (precedesReplacement !== true || failed !== undefined) return false;
-  return (sourceOf(file) ?? oldObjectIn(file)) !== undefined && !isHeldBack(file);
+  return (sourceOf(file) ?? oldObjectIn(file)) !== undefined && !isWithheld(file);
 }
 
 /** Returns whether a later upload or removal takes over from a failed chmod, and must not wait. */

@@ -91,7 +91,7 @@ interface Page {
 /** @throws WeirError as a proposal */
 export async function commitTrees(commit: Commit, all: readonly NameTree[]): Promise<void> {
   const haveRights = await Promise.all(all.map((tree) => refreshRights(commit, tree)));
-  const trees = all.filter((_, place) => haveRights[place]);
+  const trees = all.filter((_, index) => haveRights[index]);
   for (;;) {
     const pages = nextPages(commit, trees);
     if (pages.length === 0) return;
@@ -112,7 +112,7 @@ async function commitPages(commit: Commit, pages: readonly Page[]): Promise<bool
     void order.announce(run, facts);
     const commands = pages.map((page) => commandOf(page, commit));
     const results = await order.track(run, facts, commit.propose(commands, leaderTerm.signal));
-    for (const [place, page] of pages.entries()) if (results[place]!.ok) noteApplied(commit, page);
+    for (const [index, page] of pages.entries()) if (results[index]!.ok) noteApplied(commit, page);
     return results.every(({ ok }) => ok);
   } finally {
     order.end(run);

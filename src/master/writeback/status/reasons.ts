@@ -10,7 +10,7 @@ import { draftOf, isPersisted } from "../../state/core/file-states.ts";
 import type { Inode } from "../../state/core/model.ts";
 import type { WritebackOp } from "../../state/core/records/writeback.ts";
 import { persistOpOf, workersOf, writebackOpOf } from "../../state/core/queries.ts";
-import { isHeldBack, isSuperseded } from "../../state/writeback/superseded.ts";
+import { isWithheld, isSuperseded } from "../../state/writeback/superseded.ts";
 import type { WritebackQueue } from "../queue.ts";
 
 export interface WaitSources {
@@ -115,7 +115,7 @@ export function explainOp(
 export function explainUnqueued(reader: PointReader, file: Inode): WritebackWait | undefined {
   if (file.kind !== "file" || isPersisted(file)) return undefined;
   if (file.unfinished?.kind === "reverting") return waitOf("reverting");
-  if (file.unfinished?.kind === "overwrite" && isHeldBack(file))
+  if (file.unfinished?.kind === "overwrite" && isWithheld(file))
     return waitOf("unfinishedOverwrite");
   const op = persistOpOf(reader, file);
   if (op !== undefined && !isSuperseded(reader, op)) return undefined;

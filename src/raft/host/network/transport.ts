@@ -195,7 +195,7 @@ export class Transport {
   setLinks(targets: ReadonlyMap<NodeId, Peer>): void {
     for (const [id, link] of this.#links) {
       const peer = targets.get(id);
-      if (peer !== undefined && isSamePlace(peer, link.peer)) continue;
+      if (peer !== undefined && isSameAddress(peer, link.peer)) continue;
       link.close();
       this.#links.delete(id);
     }
@@ -205,7 +205,7 @@ export class Transport {
     for (const [id, peer] of targets) {
       // Skip a member that has this node's own name and address. It is the old master that this
       // node replaces, and connecting to it would reach this node itself.
-      if (own !== undefined && isSamePlace(peer, own)) continue;
+      if (own !== undefined && isSameAddress(peer, own)) continue;
       if (!this.#links.has(id)) this.#links.set(id, this.#makeLink(id, peer));
     }
   }
@@ -578,18 +578,18 @@ export class Transport {
     logged: Peer,
   ): Promise<{ socket: FramedSocket; accepted: Accepted }> {
     const configured = this.#options.peers.find(({ name }) => name === logged.name);
-    if (configured === undefined || isSamePlace(configured, logged)) {
+    if (configured === undefined || isSameAddress(configured, logged)) {
       this.#moved.delete(nodeId);
       return this.connect(logged, "messages");
     }
-    const places = this.#moved.has(nodeId) ? [configured, logged] : [logged, configured];
+    const candidates = this.#moved.has(nodeId) ? [configured, logged] : [logged, configured];
     let failure: { readonly error: unknown } | undefined;
     let stranger: Awaited<ReturnType<Transport["connect"]>> | undefined;
-    for (const place of places) {
+    for (const candidate of candidates) {
       try {
-        const reached = await this.connect(place, "messages");
+        const reached = await this.connect(candidate, "messages");
         if (reached.accepted.nodeId === nodeId) {
-          if (place === configured) this.#moved.set(nodeId, configured);
+          if (candidate === configured) this.#moved.set(nodeId, configured);
           else this.#moved.delete(nodeId);
           return reached;
         }
@@ -609,6 +609,6 @@ export class Transport {
   }
 }
 
-function isSamePlace(a: Peer, b: Peer): boolean {
+function isSameAddress(a: Peer, b: Peer): boolean {
   return a.name === b.name && a.host === b.host && a.port === b.port;
 }

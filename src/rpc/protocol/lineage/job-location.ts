@@ -70,10 +70,11 @@ export function portablePaths(job: Job, { directory, files }: JobCode): Convert 
   return (path) => (isPinned(path) ? path : posix.relative(directory, path));
 }
 
-/** `place` returns the new form of a path that is relative to the working directory. */
-function withPlaces(job: Job, code: JobCode, place: Convert, movesEnvironment: boolean): Job {
+/** `convertPath` returns the new form of a path that is relative to the working directory. */
+function withPaths(job: Job, code: JobCode, convertPath: Convert, movesEnvironment: boolean): Job {
   const portable = portablePaths(job, code);
-  const convert = (path: string) => (portable(path).startsWith("/") ? path : place(portable(path)));
+  const convert = (path: string) =>
+    portable(path).startsWith("/") ? path : convertPath(portable(path));
   const files = code.files.map((file) => ({ ...file, path: convert(file.path) }));
   const [directory, declared] = [convert(code.directory), code.declared.map(convert)];
   const moved = { ...withNamedCode(job, convert), code: { ...code, directory, declared, files } };
@@ -92,7 +93,7 @@ function withPlaces(job: Job, code: JobCode, place: Convert, movesEnvironment: b
 /** Returns a form of the job that is the same wherever its project is. It cannot be run. */
 export function withoutLocation(job: Job): Job {
   // No argument can contain NUL, so these paths differ from those that were relative before.
-  return job.code === undefined ? job : withPlaces(job, job.code, (path) => `\0${path}`, true);
+  return job.code === undefined ? job : withPaths(job, job.code, (path) => `\0${path}`, true);
 }
 
 /**
@@ -102,8 +103,8 @@ export function withoutLocation(job: Job): Job {
 export function movedJob(job: Job, move: JobMove | undefined): Job {
   const { code } = job;
   if (code === undefined || move === undefined) return job;
-  const place = (path: string) => posix.resolve("/", move.directory, path);
-  const moved = withPlaces(job, code, place, move.movesEnvironment);
+  const convertPath = (path: string) => posix.resolve("/", move.directory, path);
+  const moved = withPaths(job, code, convertPath, move.movesEnvironment);
   if (moved.code!.directory === code.directory || layoutOf(moved) !== layoutOf(job)) return job;
   return { ...moved, code: { ...moved.code!, origin: code.origin ?? code.directory } };
 }

@@ -16,7 +16,7 @@ export const jobPython = struct({
 });
 export type JobPython = Infer<typeof jobPython>;
 
-const maxPlaces = 32;
+const maxPrefixes = 32;
 
 /**
  * Returns the job's environment, or else the interpreter that it names. For a job that only has
@@ -31,13 +31,13 @@ export function pythonOf({ argv, environment, code }: Job): JobPython | undefine
   if (named === undefined && code?.files.some(({ path }) => path.endsWith(".py")) !== true)
     return undefined;
   const { PATH = defaultJobPath, HOME, PYTHONUSERBASE, PYTHONNOUSERSITE } = environment;
-  const places = named?.startsWith("/")
+  const prefixes = named?.startsWith("/")
     ? [named]
     : PATH.split(":").map((directory) => `${directory}/${named ?? "python3"}`);
   const userBase = PYTHONUSERBASE || (HOME && `${HOME}/.local`);
   return {
     prefix: undefined,
-    programs: places.filter((path) => path.startsWith("/")).slice(0, maxPlaces),
+    programs: prefixes.filter((path) => path.startsWith("/")).slice(0, maxPrefixes),
     userBase: !PYTHONNOUSERSITE && userBase?.startsWith("/") ? userBase : undefined,
   };
 }

@@ -33,7 +33,7 @@ interface Definition {
 export function validateDefinition({ job, inputs, outputs }: Definition): string | undefined {
   if (outputs.length === 0) return "a lineage needs at least one output";
   if (job.argv.length === 0) return "the job's command is empty";
-  if (job.metrics !== undefined && metricsPlaceOf(job.metrics, outputs) === undefined) {
+  if (job.metrics !== undefined && metricsLocationOf(job.metrics, outputs) === undefined) {
     return "the metrics file is neither an output file nor in an output directory";
   }
   return (
@@ -93,7 +93,7 @@ export function validateJobPaths(paths: readonly string[]): string | undefined {
 }
 
 /** Returns the output that is or contains the metrics file, and the file's path below it. */
-export function metricsPlaceOf(
+export function metricsLocationOf(
   metrics: string | undefined,
   outputs: readonly { readonly path: string; readonly kind?: "directory" | undefined }[],
 ): { readonly output: number; readonly below: string } | undefined {

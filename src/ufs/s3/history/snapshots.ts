@@ -8,7 +8,7 @@ import type { Head, ListedPage } from "../../object-store/responses.ts";
 import { type KeyRange, pageLimit } from "../../object-store/store.ts";
 import { canPinVersions, type VersionedBucket } from "./check.ts";
 import type { Connection } from "../requests.ts";
-import { listVersions, type Marker, type Version } from "./versions.ts";
+import { listVersions, type VersionCursor, type Version } from "./versions.ts";
 
 /** A request asks for this many versions per wanted key, and each further one for so many times more. */
 const growth = 8;
@@ -39,7 +39,8 @@ export class Snapshots {
     const untilMs = this.#asOfMs ?? control.untilMs ?? Infinity;
     // The last key whose state is known. Its remaining versions are older, and Ceph lists them again.
     let decided = startAfter;
-    let after: Marker | undefined = startAfter === undefined ? undefined : { key: startAfter };
+    let after: VersionCursor | undefined =
+      startAfter === undefined ? undefined : { key: startAfter };
     for (let limit = growth * wanted; ; limit *= growth) {
       const range = { prefix, after, limit: Math.min(limit, pageLimit) };
       const page = await listVersions(this.#connection, range, operation, control.signal);

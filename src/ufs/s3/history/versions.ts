@@ -12,7 +12,7 @@ export interface Version extends ListedObject {
 }
 
 /** A position in a listing: after one version of a key, or after a whole key. */
-export interface Marker {
+export interface VersionCursor {
   readonly key: string;
   readonly versionId?: string | undefined;
 }
@@ -20,7 +20,7 @@ export interface Marker {
 export interface VersionRange {
   readonly prefix: string;
   /** Without a version id, Ceph lists the versions of this key again. */
-  readonly after?: Marker | undefined;
+  readonly after?: VersionCursor | undefined;
   readonly limit: number;
 }
 
@@ -29,7 +29,7 @@ export interface VersionPage {
   readonly versions: readonly Version[];
   readonly isTruncated: boolean;
   /** The server's own position after this page, for a page without entries. */
-  readonly next: Marker;
+  readonly next: VersionCursor;
 }
 
 /** Sends one ListObjectVersions request. @throws WeirError */

@@ -36,14 +36,14 @@ import { Stage } from "./stage.ts";
 export function replay(transcript: string): string {
   const lines: string[] = [];
   const script = new Script();
-  for (const [place, line] of transcript.trimEnd().split("\n").entries()) {
+  for (const [address, line] of transcript.trimEnd().split("\n").entries()) {
     if (line.startsWith(">")) {
       lines.push(line);
       try {
         lines.push(...script.run(line.slice(1).trim()));
       } catch (cause) {
         const reason = cause instanceof Error ? cause.message : String(cause);
-        throw new Error(`Cannot run line ${place + 1}, "${line}": ${reason}`, { cause });
+        throw new Error(`Cannot run line ${address + 1}, "${line}": ${reason}`, { cause });
       }
     } else if (line.startsWith("#") || line === "") {
       lines.push(line);
@@ -227,8 +227,8 @@ function changeOf([kind = "", ...words]: readonly string[]): MemberChange {
 function movesOf([nodeId, port = "", ...more]: readonly string[]): Move[] {
   if (nodeId === undefined) return [];
   const raftPort = wholeNumber(port);
-  const place = { host: "127.0.0.1", raftPort, rpcPort: raftPort };
-  return [{ nodeId, place }, ...movesOf(more)];
+  const address = { host: "127.0.0.1", raftPort, rpcPort: raftPort };
+  return [{ nodeId, address }, ...movesOf(more)];
 }
 
 function memberOf(nodeId: NodeId, promote: boolean): Member {

@@ -44,7 +44,7 @@ import { readingKey, retainedKey } from "../../core/keys.ts";
 import { endLease, grantLease, requireFile, requireNoOtherLease } from "../../content/leases.ts";
 import type { Inode } from "../../core/model.ts";
 import { readings } from "../../core/records/sessions.ts";
-import { isHeldBack } from "../../writeback/superseded.ts";
+import { isWithheld } from "../../writeback/superseded.ts";
 import { leaseResult, statusResult } from "../namespace/entries.ts";
 import { objectToRestore, restoreFromUfs } from "../../content/old-objects.ts";
 import {
@@ -263,7 +263,7 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Stat
     const mtime = context.wallTime;
     const touched = patchInode(context, inode.id, { mtime, ctime: mtime });
     // Send the new mtime to the UFS, unless a later upload of the file will set it anyway.
-    if (!lacksWriteback(inode) && !isHeldBack(inode)) {
+    if (!lacksWriteback(inode) && !isWithheld(inode)) {
       queueAttributes(context, touched, { mtime });
     }
     return statusResult(context, inode.id);

@@ -28,7 +28,7 @@ import {
   isHiddenOutput,
   needsContent,
   outputsToPublish,
-  placeOf,
+  outputLinkOf,
   stagedOutputOf,
   versionsOf,
 } from "../../lineage/outputs.ts";
@@ -241,7 +241,7 @@ export function acceptOutputs(context: Context, command: CommandOf<"acceptOutput
 function requireUnmoved({ state }: Context, lineage: Lineage, index: number): void {
   const { inode, path } = lineage.outputs[index]!;
   if (!isReachable(state, inode)) return;
-  const { parent, name } = placeOf(state, lineage, index);
+  const { parent, name } = outputLinkOf(state, lineage, index);
   const declaredName = path.split("/").findLast((each) => each !== "");
   if (parent === lineage.places![index]!.parent && name === declaredName) return;
   refuse(

@@ -15,13 +15,13 @@ interface Output {
   readonly record: Lineage;
   /** The declared path. */
   readonly path: string;
-  readonly place: Link;
+  readonly outputLink: Link;
 }
 
 /** Fails unless a link at `path` in the output leads to one of the job's declared files. */
 export function requireLinkTarget(
   { state, clusterVersion }: Context,
-  { record, path: output, place }: Output,
+  { record, path: output, outputLink }: Output,
   { path, target }: { readonly path: string; readonly target: string },
 ): void {
   if (staysInside(path, target)) return;
@@ -36,7 +36,7 @@ export function requireLinkTarget(
   // The job has seen its declared paths as plain directories. If /latest is a link to /runs/7, then
   // "../../raw" in /latest/out is /raw to the job, but /runs/raw to a reader.
   const levels = target.split("/").filter((name) => name === "..").length - path.split("/").length;
-  const [reached] = Iterator.from(ancestorsOf(state, place.parent)).drop(levels);
+  const [reached] = Iterator.from(ancestorsOf(state, outputLink.parent)).drop(levels);
   const top = absolutePath(output, "../".repeat(levels + 1));
   const meant = resolvePath(state, top, { caller: "superuser", follow: true });
   if (meant.found && meant.inode.id === reached) return;

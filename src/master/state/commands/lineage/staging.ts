@@ -41,11 +41,11 @@ import {
   needsContent,
   occupantOf,
   outputTreeOf,
-  placeOf,
+  outputLinkOf,
   stagedOutputOf,
 } from "../../lineage/outputs.ts";
 import { putLineage, requireAttempt } from "../../lineage/records.ts";
-import { requirePlace } from "./switch.ts";
+import { requireOutputLink } from "./switch.ts";
 
 type AttemptOutput = CommandOf<"fillOutputs">["files"][number];
 
@@ -57,15 +57,15 @@ export function stageOutputs(context: Context, command: CommandOf<"stageOutputs"
     refuse("InvalidArgument", `output ${index} cannot be staged`);
   }
   requireAtMost(entries.length, maxOutputBatch, "entries");
-  const place = placeOf(context.state, record, index);
-  const parent = requirePlace(context, declared, place);
+  const outputLink = outputLinkOf(context.state, record, index);
+  const parent = requireOutputLink(context, declared, outputLink);
   const hidden = record.hidden ?? createHiddenDirectory(context);
   let output = stagedOutputOf(record, index);
   if (output === undefined) {
     const kind = declared.kind ?? "file";
     const inode = createHidden(context, hidden, { kind, owner: record.owner, parent });
     attach(context, id, inode);
-    const old = occupantOf(context.state, place);
+    const old = occupantOf(context.state, outputLink);
     const isReplaced = old?.kind === kind && isOfJob(context.state, id, record, old);
     inheritRights(context, inode, isReplaced ? old : undefined, { output: index });
     output = { ...declared, inode, size: undefined, hash: undefined, files: undefined };
@@ -73,7 +73,7 @@ export function stageOutputs(context: Context, command: CommandOf<"stageOutputs"
   if (output.kind === "directory") {
     const known = outputTreeOf(context.state, output.inode)!.entries;
     if (from > known) refuse("InvalidArgument", `got entry ${from}, expected entry ${known}`);
-    output = addEntries(context, { id, record, output, place }, entries.slice(known - from));
+    output = addEntries(context, { id, record, output, outputLink }, entries.slice(known - from));
   }
   chargeOutput(context, record, { index, output });
   const others = record.staged?.outputs.filter((each) => each.index !== index) ?? [];
@@ -88,8 +88,8 @@ function addEntries(
     id,
     record,
     output,
-    place,
-  }: { id: LineageId; record: Lineage; output: LineageOutput; place: Link },
+    outputLink,
+  }: { id: LineageId; record: Lineage; output: LineageOutput; outputLink: Link },
   entries: CommandOf<"stageOutputs">["entries"],
 ): LineageOutput {
   const { state } = context;
@@ -100,14 +100,14 @@ function addEntries(
   const total = tree.entries + entries.length;
   requireAtMost(files, maxOutputFiles, `files in "${output.path}"`);
   requireAtMost(total - files, maxOutputFiles, `directories and links in "${output.path}"`);
-  const replaced = occupantOf(state, place);
+  const replaced = occupantOf(state, outputLink);
   const declared = record.outputs.findIndex(({ path }) => path === output.path);
-  const policy = defaultsBelow(state, replaced?.id ?? place.parent).owner;
+  const policy = defaultsBelow(state, replaced?.id ?? outputLink.parent).owner;
   for (const [i, { path, kind, target, mode }] of entries.entries()) {
     if (kind === "symlink") {
       requireLinkTarget(
         context,
-        { record, path: output.path, place },
+        { record, path: output.path, outputLink },
         { path, target: target ?? "" },
       );
     } else if (target !== undefined) {
@@ -116,7 +116,8 @@ function addEntries(
     const names = path.split("/");
     const name = names.pop()!;
     let parent = requireDirectory(context, root);
-    let depth = context.depths.of(place.parent)! + depthOfName(place.name) + depthOfName(name);
+    let depth =
+      context.depths.of(outputLink.parent)! + depthOfName(outputLink.name) + depthOfName(name);
     for (const each of names) {
       parent = requireDirectory(context, requireEdge(context, parent, each).child);
       depth += depthOfName(each);
@@ -124,8 +125,8 @@ function addEntries(
     if (depth > maxDepth) refuse("NameTooLong", `"${output.path}" is nested too deeply`);
     requireFree(context, parent, name);
     // The inode has no path yet, so check its name and its future path separately.
-    for (const each of [name, `${place.name}/${path}`]) {
-      const future = { parent: place.parent, name: each };
+    for (const each of [name, `${outputLink.name}/${path}`]) {
+      const future = { parent: outputLink.parent, name: each };
       requireStorableName(state, { mountId: parent.mountId, kind, target }, future);
     }
     const index = tree.entries + i;

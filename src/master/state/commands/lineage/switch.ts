@@ -48,15 +48,19 @@ import {
   isOfJob,
   occupantOf,
   outputTreeOf,
-  placeOf,
+  outputLinkOf,
 } from "../../lineage/outputs.ts";
 
 /** Returns the directory in which an output is to be published. */
-export function requirePlace(context: Context, { path }: { path: string }, place: Link): Inode {
-  if (context.depths.of(place.parent) === undefined) {
+export function requireOutputLink(
+  context: Context,
+  { path }: { path: string },
+  outputLink: Link,
+): Inode {
+  if (context.depths.of(outputLink.parent) === undefined) {
     refuse("NotFound", `the directory of output "${path}" was removed; record the job again`);
   }
-  return inodeOf(context.state, place.parent)!;
+  return inodeOf(context.state, outputLink.parent)!;
 }
 
 type Checks = Pick<CommandOf<"commitAttempt">, "checked" | "existing">;
@@ -90,8 +94,8 @@ export function switchOutput(
 ): void {
   const { state } = context;
   const { path, inode } = output;
-  const to = placeOf(state, record, index);
-  const parent = requirePlace(context, output, to);
+  const to = outputLinkOf(state, record, index);
+  const parent = requireOutputLink(context, output, to);
   const node = inodeOf(state, inode);
   if (node?.link === undefined || !isHiddenOutput(node)) {
     refuse("NotFound", `the new version of "${path}" was removed`);

@@ -23,7 +23,11 @@ import {
 import { afterSkipped } from "../../conflicts/conflicts.ts";
 import { settleAge } from "../../writeback/behind-since.ts";
 import { asExecuted } from "../../writeback/overtaking.ts";
-import { keepMarkerPlace, passOnDirectoryPlace, passOnPlace } from "../../writeback/places.ts";
+import {
+  keepCommitMarkerPlace,
+  passOnDirectoryPlace,
+  passOnPlace,
+} from "../../writeback/places.ts";
 import { guardsObject, hideOldObject } from "../../writeback/private-objects.ts";
 import { putOp, attributesEnded, dequeueOp } from "../../writeback/queue-rows.ts";
 import { markPersisted, markSalvaged, moveSource } from "../../content/content.ts";
@@ -242,7 +246,7 @@ function requireFailed(
 export function retryWriteback(context: Context, command: CommandOf<"retryWriteback">): void {
   const op = requireFailed(context, command);
   retry(context, op);
-  keepMarkerPlace(context, op);
+  keepCommitMarkerPlace(context, op);
   // A commit marker that the failure has held must wait for the new upload too.
   if (op.action.kind === "persist") passOnPlace(context, op);
 }

@@ -104,21 +104,22 @@ export function deferMarker(context: Context, command: CommandOf<"deferMarker">)
  */
 function divert(
   context: Context,
-  marker: WritebackOp,
+  commitMarker: WritebackOp,
   scan: CommandOf<"deferMarker">,
   hidden: string,
 ): WritebackOpId {
-  let place = placeOf(marker);
-  const { uses } = usesOfPath(context.state, marker, scan, targetPathOf(marker));
+  let place = placeOf(commitMarker);
+  const { uses } = usesOfPath(context.state, commitMarker, scan, targetPathOf(commitMarker));
   for (const { id, path } of uses) {
     const op = writebackOpOf(context.state, id)!;
     let action = withName(op.action, { path, name: hidden });
-    if (id === marker.id && action.kind === "persist") action = { ...action, replaces: undefined };
-    if (id === marker.id && action.kind === "rename")
+    if (id === commitMarker.id && action.kind === "persist")
+      action = { ...action, replaces: undefined };
+    if (id === commitMarker.id && action.kind === "rename")
       action = { ...action, replaces: undefined, replacedProperties: undefined };
-    const isMarker = op.markerDepth !== undefined && targetPathOf(op) === path;
-    if (isMarker && placeOf(op) > place) place = placeOf(op);
-    const markerDepth = isMarker ? undefined : op.markerDepth;
+    const isCommitMarker = op.markerDepth !== undefined && targetPathOf(op) === path;
+    if (isCommitMarker && placeOf(op) > place) place = placeOf(op);
+    const markerDepth = isCommitMarker ? undefined : op.markerDepth;
     const isOutdated = op.isConditional ?? op.isOutdated;
     putOp(context, { ...op, action, markerDepth, isOutdated });
   }

@@ -1,6 +1,9 @@
 /**
  * A part is one immutable file of a data set's index, with the rows of one key range. Its pages are
  * followed by a footer that lists them. A generation is a list of parts. Pure.
+ *
+ * The format is Weir's own. SQLite cannot be built from independent ranges, and has no n-th row.
+ * Parquet must decode a whole column chunk for one lookup.
  */
 import { assert } from "../lib/assert.ts";
 import { decode, encode, type Infer, list, struct, unsigned } from "../lib/codec/schema.ts";

@@ -1,4 +1,9 @@
-/** Arithmetic on the totals of rows, from which the size and digest of any range follow. Pure. */
+/**
+ * Arithmetic on the totals of rows, from which the size and digest of any range follow. Pure.
+ *
+ * The totals include a sum of the rows' hashes, so two generations can compare any tree without
+ * reading it.
+ */
 import { crc32 } from "../lib/codec/crc32.ts";
 import type { Totals } from "../rpc/protocol/data-sets.ts";
 import type { Row } from "./page.ts";

@@ -1,4 +1,9 @@
-/** Decides a serving process's settings, from those of the mount and those of later remounts. */
+/**
+ * Decides a serving process's settings, from those of the mount and those of later remounts.
+ *
+ * The kernel does not tell a FUSE server of a remount. The command sets the kernel's flags, and
+ * then asks the supervisor for a restart with the new settings.
+ */
 import type { Config } from "../lib/config/config.ts";
 import { type Remount, type Settings, settingOf } from "../lib/config/mount-options.ts";
 import { WeirError } from "../lib/errors.ts";

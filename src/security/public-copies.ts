@@ -9,6 +9,9 @@
  *
  * A read asks for the public copy by a mark on its fingerprint. The mark and the id include the time at
  * which the object was written, because a chmod changes only that.
+ *
+ * With the rights beside each cached copy instead, every block message and tier format would have
+ * to carry them, and every local read path to check them.
  */
 import { hash } from "node:crypto";
 import { firstDataSetId, type InodeId, type WriteId } from "../lib/ids.ts";

@@ -7,6 +7,9 @@
  * a close two passes through NATS, and works while NATS is down.
  *
  * The client and each worker checksum a file once. The worker stores the checksums that it has verified.
+ *
+ * A `put` uses no credit, so over about 100 busy clients can overflow the NATS buffer of a stalled
+ * worker. They then fall back to streams.
  */
 import { bufferChecksumOf, checksummed } from "../../lib/codec/chunk-checksums.ts";
 import { endWait, startWait } from "../../lib/waits.ts";

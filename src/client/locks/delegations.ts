@@ -10,6 +10,9 @@
  * also returned at the first conflict between local owners, so that only the masters queue requests. If
  * it was well used and not recalled, the next lock requests another.
  *
+ * Releasing locks in the background would be simpler, but another mount's non-blocking request
+ * could then fail after the unlock had returned.
+ *
  * Invariants
  * 1. A delegation is requested only while no lock command for the file is in flight, and none is sent
  *    until it has ended. The masters grant it only if `LockOwners` agrees with them, which from then

@@ -2,6 +2,9 @@
  * The entries of `MetadataCache` that are valid by a lease. They are grouped by directory, because
  * they end together with its lease and are never evicted singly.
  *
+ * A full cache gives up only idle directories. With LRU, a random scan of a larger data set would
+ * fetch a page for each file.
+ *
  * Invariants
  * 1. A listing is loaded in name order. It has exactly the directory's names up to the name `upTo`,
  *    or all of them if it is complete.

@@ -1,6 +1,9 @@
 /**
  * Decides which of a writer's commits must sync their data, and tracks what is known to be on disk.
  *
+ * The kernel does not pass sync(2) or syncfs(2) to a FUSE mount, so a close must be as durable as
+ * an fsync.
+ *
  * Invariant: data is synced before the commit that refers to it, so a power loss at any moment leaves a
  * committed version whole. `staysDurable` and `mustSpill` have the exceptions.
  */

@@ -6,6 +6,9 @@
  * - any request whose thread is being killed, since that thread cannot exit until it gets a reply;
  * - a request without effects that keeps a program from handling a request to stop.
  *
+ * The kernel sends an interrupt for every signal, even a timer's, so the thread's pending signals
+ * are read from /proc.
+ *
  * Invariant: each request gets exactly one reply. Code may reply only if `settle` returned true.
  */
 import { constants } from "node:fs";

@@ -2,6 +2,10 @@
  * Keeps a mount alive across crashes and restarts of the process that serves it. The supervisor
  * holds /dev/fuse and the mount's saved state, and passes both to each new serving process.
  *
+ * A successor resumes the same session, because a new one would release the locks. It skips ahead
+ * in the sequence numbers, which fences the old process. Requests are not relayed through the
+ * supervisor, since that would copy every byte.
+ *
  * Invariants
  * 1. At most one process reads /dev/fuse. A new one starts serving only after the old one has
  *    exited and the supervisor has received all of its saved state.

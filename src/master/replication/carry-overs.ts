@@ -6,6 +6,9 @@
  *
  * A carry-over states a fact about two immutable objects, so it may be repeated at any time. A worker
  * that was down gets the recent ones. Losing one costs only downloads.
+ *
+ * Not even an append can keep the write id. A replica may have uncommitted bytes beyond its old
+ * end, and after a restore the same id would name different bytes.
  */
 import { pageBytes } from "../../blocks/pages.ts";
 import type { InodeId } from "../../lib/ids.ts";

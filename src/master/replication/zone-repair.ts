@@ -2,6 +2,9 @@
  * Moves dirty replicas that share a zone to a zone that has none, for example after that zone was
  * down or full when they were written. Runs for one leader term.
  *
+ * It finds them by scanning the index of holders. An index of its own would change with every
+ * worker's zone.
+ *
  * Invariants
  * 1. A replica is released only after its replacement is recorded, and while the other holders
  *    respond and have the whole block file. An interrupted move leaves one replica too many.

@@ -8,6 +8,9 @@
  *   its connection to a stalled master, and masters need not be able to reach workers.
  * - After `workerTimeoutMs` it is lost in any case, and other workers take over its stripes.
  *
+ * The evidence of an exit can be wrong, so a worker that is lost early keeps its uploads until it
+ * is suspect too.
+ *
  * Invariant: the silence that is counted never exceeds the real one, which the lease relies on. It
  * leaves out this process's own stalls and, until a worker is suspect, earlier leader terms.
  */

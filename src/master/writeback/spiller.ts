@@ -6,6 +6,8 @@
  * Spilled bytes cross the network three times: to the staging object, back to a worker, and to the
  * UFS again for write-back. Therefore nothing is spilled while workers have space, or if the block
  * file is about to be freed anyway.
+ *
+ * The parts of a multipart upload would save two of those crossings, but they cannot be read.
  */
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";

@@ -4,6 +4,8 @@
  * from NATS. A call that may be waiting for a mount's rate limit, for a UFS to confirm expired
  * metadata, or for a stalled client's directory lease, is treated in the same way.
  *
+ * A longer timeout for everything would also delay the errors that are final.
+ *
  * Invariants
  * 1. Only evidence of an outage extends a wait, each time by one operation timeout. Other failures,
  *    such as a full tier or an unreachable UFS, keep their ordinary timeout.

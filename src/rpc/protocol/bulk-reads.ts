@@ -1,4 +1,4 @@
-/** Limits for reading small files in batches; see docs/internals/data.md. */
+/** Limits for reading small files in batches. */
 
 /** Largest file that is loaded or prefetched in a batch. */
 export const maxBulkFileBytes = 256 * 1024;

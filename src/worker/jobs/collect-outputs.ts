@@ -2,6 +2,9 @@
  * Stores the outputs of a successful job. A block file is named after its inode, so the worker
  * first asks the leader for the inodes of a directory's files, one page at a time.
  *
+ * A rerun hashes a whole directory before it stores anything, so that it never mixes the files of
+ * two results.
+ *
  * Invariant: when a job is rerun, its output is stored under the original inodes only if it is
  * identical to the recorded output. An output that differs gets new inodes, and the leader keeps it
  * separate from the original.

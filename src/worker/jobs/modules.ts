@@ -3,6 +3,9 @@
  * (lineage/import-report.ts). A run and a checkpoint store their hashes, and count only as long as the
  * modules have those hashes.
  *
+ * They cannot be part of the job's definition, because they are known only after the run. A
+ * snapshot of an editable package would miss its data files and extension modules.
+ *
  * Invariant: the paths are the job's word, so a module is read only with the job's own rights.
  * Otherwise a job could have a guess at any file's content confirmed.
  */

@@ -2,6 +2,9 @@
  * Compacts packs, the files that each store many small block files as records. Live records are
  * moved to a new pack, and the old pack is deleted once it is empty. The moves are crash-safe. They
  * also ignore the tier's quota, since otherwise a full tier could never reclaim this space.
+ *
+ * A tier's usage counts only live records, so eviction never waits for compaction. In exchange, a
+ * tier of small files can exceed its quota by a seventh, and by more while compaction is behind.
  */
 import pMap from "p-map";
 import { type Clock, sleepOn } from "../../lib/clock.ts";

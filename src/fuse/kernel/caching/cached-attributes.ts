@@ -6,6 +6,10 @@
  * it replies, the machine may be suspended, or the file may be renamed out of the directory. Each
  * open therefore checks that they are still current, so close-to-open consistency does not depend
  * on the kernel's timeouts.
+ *
+ * The mount sees neither chdir nor an `O_PATH` open, so it cannot check afterwards how a program
+ * has reached a directory. That is why such names need a lease, which is released only after their
+ * timeouts.
  */
 import type { PathPlace } from "../../../client/path-names.ts";
 import type { Clock } from "../../../lib/clock.ts";

@@ -2,6 +2,10 @@
  * Lets the kernel cache the listings of leased directories. That cache has no timeout, so each
  * OPENDIR decides whether to keep it. The kernel discards it after this mount's own changes.
  *
+ * `FUSE_AUTO_INVAL_DATA` would need no notifications, but costs a GETATTR for each read of an
+ * unleased file. The kernel can omit OPENDIR only for the whole mount, and would then cache
+ * unleased listings too.
+ *
  * Invariants
  * 1. One handle of a directory uses the cache at a time. Positions count names, so a handle that
  *    continued in a listing which another one has read would skip or repeat some.

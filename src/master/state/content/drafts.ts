@@ -7,6 +7,10 @@
  * A draft of a new file (`new`) endangers nothing in the UFS, and ends at the first flush with
  * data. An `overwrite` ends only when the client sends `endDraft` or its session ends.
  *
+ * The kernel says that a close was the last one only after it has returned. The commit of each
+ * close therefore marks the draft (`closedVersion`). If the session ends while that mark is set,
+ * the overwrite is completed instead of reverted.
+ *
  * Invariants
  * 1. The row `draft/<session>/<inode>` exists if and only if that session owns the inode's draft.
  * 2. Neither an unfinished overwrite nor an empty draft is ever written to the UFS.

@@ -2,6 +2,8 @@
  * Compaction merges many small extents into a few large ones without changing the file version. A
  * worker copies a byte range into one block file, which then replaces the range's extents.
  *
+ * Only a write to that range cancels it, because comparing file versions would starve busy files.
+ *
  * Invariants
  * 1. The key `compact/<inode>` exists if and only if the inode is marked as needing compaction. A
  *    new leader finds its work through these keys.

@@ -5,6 +5,9 @@
  *                (list, inventory)        │        └──> the same files: the generation stays
  *                                         └──> a permanent error: the generation stays
  *
+ * A damaged generation is built again, and keeps its inode ids if the digests agree. Otherwise it
+ * stays damaged, because a data set changes only by a sync.
+ *
  * Invariants
  * 1. Once a build has ranges, they and its parts cover all keys, and do not overlap.
  * 2. The files of a generation never change, and no other generation has its inode ids.

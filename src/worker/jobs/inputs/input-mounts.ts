@@ -3,6 +3,8 @@
  * Symbolic links to one mount would be simpler, but tar, cp and find would treat them differently from
  * the copies that the same job gets on another worker.
  *
+ * An ordinary mount would need credentials, and would show other files and later versions.
+ *
  * Invariant: after a failed read the attempt fails, even if its program ignores the error.
  */
 import { mkdir, rmdir } from "node:fs/promises";

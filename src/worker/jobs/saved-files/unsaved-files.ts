@@ -2,6 +2,8 @@
  * Watches the files of a checkpoint directory that differ from their saved versions, and decides which
  * of them the job has finished. The others are *busy*.
  *
+ * The directory is polled, because inotify misses the writes of other hosts.
+ *
  * Invariant: time alone never finishes a file, and never lets a save go ahead without it. A job may
  * pause in the middle of a checkpoint for any time, as for a slow disk, a barrier or a debugger.
  */

@@ -1,4 +1,9 @@
-/** Creates a file with its content and attributes in one command. */
+/**
+ * Creates a file with its content and attributes in one command.
+ *
+ * The name is not checked against the UFS first, because failing at close would lose the data.
+ * Conditional write-back catches a collision later.
+ */
 import type { CommandOf, ResultOf } from "../../../../rpc/protocol/commands.ts";
 import { maxNewFileChanges } from "../../../../rpc/protocol/reserved-inodes.ts";
 import { setXattr } from "../namespace/xattrs.ts";

@@ -3,6 +3,8 @@
  * A session creates a file without a name, writes it, and then links (publishes) it. If the session
  * closes the file or ends before that, the file is garbage-collected like any unlinked one.
  *
+ * A temporary name would show up in listings and in the UFS, and would outlive a crash.
+ *
  * Invariant: an `unpublished` inode has no link, and the session that created it has it open.
  */
 import { encodeAcl, accessAclName } from "../../../../rpc/inode-rules/acl.ts";

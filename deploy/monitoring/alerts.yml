@@ -11,7 +11,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No master is the leader, so files cannot be opened or changed"
-          runbook: docs/operations/monitoring.md#weirnoquorum
+          runbook: docs/operations/troubleshooting.md#masters
 
       - alert: WeirMasterDown
         expr: |
@@ -21,7 +21,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Master {{ $labels.member }} does not respond, and a master is down"
-          runbook: docs/operations/monitoring.md#weirmasterdown
+          runbook: docs/operations/troubleshooting.md#masters
 
       - alert: WeirMasterUnresponsive
         expr: |
@@ -31,7 +31,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Master {{ $labels.member }} does not respond, but may still be running"
-          runbook: docs/operations/monitoring.md#weirmasterunresponsive
+          runbook: docs/operations/troubleshooting.md#masters
 
       - alert: WeirMasterLagging
         expr: |
@@ -41,7 +41,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Master {{ $labels.member }} is {{ $value }} log entries behind"
-          runbook: docs/operations/monitoring.md#weirmasterlagging
+          runbook: docs/operations/troubleshooting.md#masters
 
       - alert: WeirFrequentElections
         expr: max by (cluster) (changes(weir_raft_term[15m])) > 5
@@ -49,7 +49,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The masters held {{ $value }} or more elections in 15 minutes"
-          runbook: docs/operations/monitoring.md#weirfrequentelections
+          runbook: docs/operations/troubleshooting.md#masters
 
       - alert: WeirSlowJournal
         expr: histogram_quantile(0.99, rate(weir_journal_sync_duration_seconds_bucket[5m])) > 0.25
@@ -57,7 +57,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Journal syncs on {{ $labels.instance }} take {{ $value | humanizeDuration }}"
-          runbook: docs/operations/monitoring.md#weirslowjournal
+          runbook: docs/operations/troubleshooting.md#masters
 
       - alert: WeirNoWorkers
         expr: max by (cluster) (weir_cluster_workers{state="live"}) == 0
@@ -65,7 +65,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No worker responds, so no file can be read or written"
-          runbook: docs/operations/monitoring.md#weirnoworkers
+          runbook: docs/operations/troubleshooting.md#workers-and-disks
 
       - alert: WeirWorkerSuspect
         expr: max by (cluster) (weir_cluster_workers{state="suspect"}) > 0
@@ -73,7 +73,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Workers that do not respond, but may still be running: {{ $value }}"
-          runbook: docs/operations/monitoring.md#weirworkersuspect
+          runbook: docs/operations/troubleshooting.md#workers-and-disks
 
       - alert: WeirWorkerLost
         expr: max by (cluster) (weir_cluster_workers{state="lost"}) > 0
@@ -81,7 +81,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Lost workers: {{ $value }}"
-          runbook: docs/operations/monitoring.md#weirworkerlost
+          runbook: docs/operations/troubleshooting.md#workers-and-disks
 
       - alert: WeirNatsDown
         expr: max by (cluster) (weir_cluster_problems{kind="natsDown"}) > 0
@@ -89,7 +89,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A worker cannot reach its NATS server, so it serves only local clients"
-          runbook: docs/operations/monitoring.md#weirnatsdown
+          runbook: docs/operations/troubleshooting.md#workers-and-disks
 
       - alert: WeirCpuStarved
         expr: avg_over_time(weir_cpu_starved[5m]) > 0.5
@@ -97,7 +97,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} ({{ $labels.job }}) is starved of CPU"
-          runbook: docs/operations/monitoring.md#weircpustarved
+          runbook: docs/operations/troubleshooting.md#processes-and-credentials
 
       - alert: WeirLostFiles
         expr: max by (cluster) (weir_cluster_problems{kind="lostFiles"}) > 0
@@ -105,7 +105,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Some files are neither on a live worker nor in the UFS"
-          runbook: docs/operations/monitoring.md#weirlostfiles
+          runbook: docs/operations/troubleshooting.md#storage-and-data
 
       - alert: WeirDiskFull
         expr: |
@@ -115,7 +115,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A master or worker has no space for writes"
-          runbook: docs/operations/monitoring.md#weirdiskfull
+          runbook: docs/operations/troubleshooting.md#workers-and-disks
 
       - alert: WeirMasterDiskFillingUp
         expr: |
@@ -125,7 +125,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day"
-          runbook: docs/operations/monitoring.md#weirmasterdiskfillingup
+          runbook: docs/operations/troubleshooting.md#masters
 
       - alert: WeirDiskFailing
         expr: max by (cluster) (weir_cluster_problems{kind="failingDisk"}) > 0
@@ -133,7 +133,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A disk of a master or worker has failed or hangs"
-          runbook: docs/operations/monitoring.md#weirdiskfailing
+          runbook: docs/operations/troubleshooting.md#workers-and-disks
 
       - alert: WeirDamagedBlocks
         expr: increase(weir_worker_damaged_blocks_total[1h]) > 0
@@ -141,7 +141,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} found corrupt blocks in the last hour"
-          runbook: docs/operations/monitoring.md#weirdamagedblocks
+          runbook: docs/operations/troubleshooting.md#workers-and-disks
 
       - alert: WeirUfsAccessDenied
         expr: max by (cluster) (weir_cluster_problems{kind="ufsAccessDenied"}) > 0
@@ -149,7 +149,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A UFS rejects the credentials of its mount"
-          runbook: docs/operations/monitoring.md#weirufsaccessdenied
+          runbook: docs/operations/troubleshooting.md#storage-and-data
 
       - alert: WeirUfsUnreachable
         expr: max by (cluster) (weir_cluster_problems{kind="unreachableUfs"}) > 0
@@ -157,7 +157,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A UFS does not answer"
-          runbook: docs/operations/monitoring.md#weirufsunreachable
+          runbook: docs/operations/troubleshooting.md#storage-and-data
 
       - alert: WeirWritebackStuck
         expr: max by (cluster) (weir_cluster_problems{kind="stuckWriteback"}) > 0
@@ -165,7 +165,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Changes cannot be written to a UFS"
-          runbook: docs/operations/monitoring.md#weirwritebackstuck
+          runbook: docs/operations/troubleshooting.md#storage-and-data
 
       - alert: WeirWritebackBehind
         expr: max by (cluster) (weir_cluster_writeback_oldest_age_seconds) > 1800
@@ -173,7 +173,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A change has waited {{ $value | humanizeDuration }} for write-back"
-          runbook: docs/operations/monitoring.md#weirwritebackbehind
+          runbook: docs/operations/troubleshooting.md#storage-and-data
 
       - alert: WeirUfsRefusesWrites
         expr: max by (cluster) (weir_cluster_problems{kind="ufsRefusesWrites"}) > 0
@@ -181,7 +181,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A UFS is full, or denies all write-back"
-          runbook: docs/operations/monitoring.md#weirufsrefuseswrites
+          runbook: docs/operations/troubleshooting.md#storage-and-data
 
       - alert: WeirWorkStuck
         expr: max by (cluster) (weir_cluster_problems{kind="stuckWork"}) > 0
@@ -189,7 +189,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Lineage jobs, data jobs or replica copies are retried without progress"
-          runbook: docs/operations/monitoring.md#weirworkstuck
+          runbook: docs/operations/troubleshooting.md#storage-and-data
 
       - alert: WeirSpillFailing
         expr: max by (cluster) (weir_cluster_problems{kind="failingSpill"}) > 0
@@ -197,7 +197,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Tiers are filling up, and data cannot be moved to the UFS"
-          runbook: docs/operations/monitoring.md#weirspillfailing
+          runbook: docs/operations/troubleshooting.md#storage-and-data
 
       - alert: WeirCacheFull
         expr: max by (cluster) (weir_cluster_problems{kind="fullCache"}) > 0
@@ -205,7 +205,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Pinned files or minimum replicas do not fit in the cache"
-          runbook: docs/operations/monitoring.md#weircachefull
+          runbook: docs/operations/troubleshooting.md#workers-and-disks
 
       - alert: WeirConflicts
         expr: max by (cluster) (weir_cluster_problems{kind="conflicts"}) > 0
@@ -213,7 +213,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Files were changed both in Weir and directly in the UFS"
-          runbook: docs/operations/monitoring.md#weirconflicts
+          runbook: docs/operations/troubleshooting.md#storage-and-data
 
       - alert: WeirWrongCluster
         expr: max by (cluster) (weir_cluster_problems{kind="wrongCluster"}) > 0
@@ -221,7 +221,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The masters refuse a process that belongs to another cluster or history"
-          runbook: docs/operations/monitoring.md#weirwrongcluster
+          runbook: docs/operations/troubleshooting.md#masters
 
       - alert: WeirUnclaimedData
         expr: max by (cluster) (weir_cluster_problems{kind="unclaimedData"}) > 0
@@ -229,7 +229,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A worker keeps unpersisted data that the masters do not know"
-          runbook: docs/operations/monitoring.md#weirunclaimeddata
+          runbook: docs/operations/troubleshooting.md#workers-and-disks
 
       - alert: WeirCertificateExpiring
         expr: weir_certificate_expiry_timestamp_seconds and weir_certificate_expiring == 1
@@ -239,7 +239,7 @@ groups:
           summary: >-
             The {{ $labels.certificate }} certificate of {{ $labels.instance }}
             expires at {{ $value | humanizeTimestamp }}
-          runbook: docs/operations/monitoring.md#weircertificateexpiring
+          runbook: docs/operations/troubleshooting.md#processes-and-credentials
 
       - alert: WeirAuditFailing
         expr: max by (cluster) (weir_cluster_problems{kind="failingAudit"}) > 0
@@ -247,7 +247,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A master or worker cannot write its audit log"
-          runbook: docs/operations/monitoring.md#weirauditfailing
+          runbook: docs/operations/troubleshooting.md#processes-and-credentials
 
       - alert: WeirInsecure
         expr: max by (cluster) (weir_cluster_problems{kind="insecure"}) > 0
@@ -255,7 +255,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "TLS and authentication are off"
-          runbook: docs/operations/monitoring.md#weirinsecure
+          runbook: docs/operations/troubleshooting.md#processes-and-credentials
 
       - alert: WeirProcessDown
         expr: up{job=~"weir-(master|worker|mount|gateway)"} == 0
@@ -263,7 +263,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }} ({{ $labels.job }})"
-          runbook: docs/operations/monitoring.md#weirprocessdown
+          runbook: docs/operations/troubleshooting.md#processes-and-credentials
 
       - alert: WeirProcessNotReady
         expr: weir_ready == 0
@@ -271,7 +271,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} ({{ $labels.job }}) is not ready"
-          runbook: docs/operations/monitoring.md#weirprocessnotready
+          runbook: docs/operations/troubleshooting.md#processes-and-credentials
 
       - alert: WeirMountErrors
         expr: rate(weir_fuse_errors_total{errno="EIO"}[5m]) > 0
@@ -279,7 +279,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Programs get I/O errors from the mount at {{ $labels.instance }}"
-          runbook: docs/operations/monitoring.md#weirmounterrors
+          runbook: docs/operations/troubleshooting.md#processes-and-credentials
 
       - alert: WeirGatewayErrors
         expr: |
@@ -289,4 +289,4 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} fails {{ $value | humanizePercentage }} of its requests"
-          runbook: docs/operations/monitoring.md#weirgatewayerrors
+          runbook: docs/operations/troubleshooting.md#processes-and-credentials

@@ -1,4 +1,4 @@
-# A template for Spark's executors and driver; see docs/guides/kubernetes-volumes.md#spark-on-a-dataset. It passes the
+# A template for Spark's executors and driver; see docs/guides/kubernetes-volumes.md. It passes the
 # `restricted` pod security level. Because the pods use a Dataset's claim, the operator gives them a
 # preferred affinity for the nodes that cache it.
 apiVersion: v1

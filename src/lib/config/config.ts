@@ -90,7 +90,7 @@ export const configSchema = z
      */
     memoryLimitBytes: measure(size, minMemoryLimitBytes).optional(),
     /**
-     * [Rotation](../operations/processes.md#log-files) of the log files of `weir start`, joined
+     * [Rotation](../operations/monitoring.md#log-files) of the log files of `weir start`, joined
      * hosts and mounts in the background.
      */
     logs: z

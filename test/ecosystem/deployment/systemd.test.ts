@@ -129,7 +129,7 @@ describe("the systemd units [needs: docker] [needs: fuse]", function () {
     assert.match(await sh(create), /--roles master --systemd/);
     assert.equal(await sh("systemd-analyze verify /etc/systemd/system/weir-* 2>&1"), "");
     await sh("echo hello > /mnt/weir/hello");
-    await sh(codeBlocks("operations/deployment.md", "Renewing certificates", "sh")[0]!);
+    await sh(codeBlocks("operations/credentials.md", "Rotating in a joined cluster", "sh")[0]!);
     await docker("restart", "-t", "300", host);
     await until("the mount", () => sh("grep hello /mnt/weir/hello"));
     await sh(create);

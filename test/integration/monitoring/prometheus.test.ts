@@ -26,7 +26,9 @@ import {
 } from "../../support/servers/prometheus.ts";
 
 interface Rules {
-  groups: { rules: { alert: string; expr: string; health?: string }[] }[];
+  groups: {
+    rules: { alert: string; expr: string; annotations: { runbook: string }; health?: string }[];
+  }[];
 }
 
 const shipped = (name: string) => readFileSync(join(monitoringDirectory, name), "utf8");
@@ -48,10 +50,17 @@ describe("deploy/monitoring [needs: prometheus]", () => {
   });
 
   it("has a runbook for each alert", () => {
-    const headings = shipped("../../docs/operations/monitoring.md").match(/(?<=^### )Weir\w+/gm);
+    const page = "docs/operations/troubleshooting.md";
+    const documented = shipped(`../../${page}`)
+      .split(/^#+ /m)
+      .flatMap((section) => {
+        const anchor = section.split("\n")[0]!.toLowerCase().replaceAll(" ", "-");
+        const alerts = section.match(/(?<=`)Weir\w+/g) ?? [];
+        return alerts.map((alert) => `${alert} ${page}#${anchor}`);
+      });
     assert.deepEqual(
-      headings,
-      rules.map(({ alert }) => alert),
+      documented.sort(),
+      rules.map(({ alert, annotations }) => `${alert} ${annotations.runbook}`).sort(),
     );
   });
 

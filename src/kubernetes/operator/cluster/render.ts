@@ -86,7 +86,7 @@ export function valuesOf(spec: ClusterSpec, defaults: ClusterSpec): ClusterSpec 
   if (reserved !== undefined) throw invalid(`remove "${reserved}", which only Helm can install`);
   if (spec.master?.maintenance === true) {
     throw invalid(
-      "remove master.maintenance; see docs/operations/kubernetes.md#the-operator to restore a backup",
+      "remove master.maintenance; see docs/operations/kubernetes.md#restoring-a-backup",
     );
   }
   return {

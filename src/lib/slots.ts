@@ -19,7 +19,7 @@ export class Slots {
     this.#limit = this.#free = limit;
   }
 
-  async run(work: () => Promise<void>, { isBackground = false, weight = 1 } = {}): Promise<void> {
+  async run<T>(work: () => Promise<T>, { isBackground = false, weight = 1 } = {}): Promise<T> {
     const taken = Math.min(weight, this.#limit);
     this.count++;
     const queue = isBackground ? this.#background : this.#waiting;
@@ -28,7 +28,7 @@ export class Slots {
       this.#startWaiting();
     });
     try {
-      await work();
+      return await work();
     } finally {
       this.count--;
       this.#free += taken;

@@ -107,7 +107,7 @@ export class ClusterBinding {
         continue;
       }
       const reason = mismatchText(history, seen, continuity, "the directory");
-      const dirtyCount = blockStore.dirtyCountIn(directory);
+      const dirtyCount = blockStore.tracked.dirtyCountIn(directory);
       if (dirtyCount > 0) {
         throw new WeirError(
           "ConfigInvalid",

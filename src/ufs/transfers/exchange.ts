@@ -80,8 +80,8 @@ export class Exchange {
    * longer used, to false if the request has been closed.
    */
   send(piece: Uint8Array | undefined): Promise<boolean> {
+    if (this.#request.destroyed) return Promise.resolve(false);
     return new Promise((resolve) => {
-      if (this.#request.destroyed) return resolve(false);
       [this.#isStarved, this.#onSent] = [false, resolve];
       if (piece === undefined) this.#request.end(() => resolve(true));
       else {

@@ -29,13 +29,6 @@ import { BlockTable } from "./block-table.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
 
-/** V8 stores a Uint32Array of up to this many elements inline, without a separate ArrayBuffer. */
-const fewChecksums = 16;
-const isLittleEndian = new Uint8Array(Uint32Array.of(1).buffer)[0] === 1;
-
-/** Bytes covered by one CRC. */
-export const crcUnitBytes = unitBytes;
-
 /** The `stripe` in the id of a filling file. No stripe starts at this offset. */
 export const fillingStripe = 1;
 
@@ -334,11 +327,11 @@ export function encodeSidecar(blockFile: BlockFile, { synced }: { synced: boolea
 
 /** Decodes a sidecar. @throws WeirError `Corrupt` or `ProtocolError` if it is invalid */
 export function decodeSidecar(
-  encoded: Buffer,
+  encoded: Uint8Array,
   place: { directory: TierDirectory; tier: Tier },
 ): DecodedSidecar {
   const body = encoded.subarray(0, Math.max(0, encoded.length - 4));
-  if (encoded.length < 4 || crc32(body) !== encoded.readUInt32BE(body.length)) {
+  if (encoded.length < 4 || crc32(body) !== Buffer.from(encoded.subarray(-4)).readUInt32BE()) {
     throw new WeirError("Corrupt", "Cannot read a block file's metadata file: checksum mismatch");
   }
   const { inode, writeId, stripe, blocks, revision, run, ...rest } = decode(
@@ -350,29 +343,18 @@ export function decodeSidecar(
   const blockFile = new BlockFile({ id, ...rest, ...place });
   blockFile.revision = revision;
   for (const { index, length, crcs } of blocks) {
-    if (crcs.length !== 4 * Math.ceil(length / crcUnitBytes)) {
+    if (crcs.length !== 4 * Math.ceil(length / unitBytes)) {
       throw new WeirError(
         "Corrupt",
         "Cannot read a block file's metadata file: checksums are missing",
       );
     }
-    blockFile.blocks.set(index, { length, crcs: checksumsOf(crcs) });
+    // The first copy aligns the bytes. V8 stores the second without an ArrayBuffer if it is short.
+    const checksums = new Uint32Array(new Uint8Array(crcs).buffer).slice();
+    blockFile.blocks.set(index, { length, crcs: checksums });
     blockFile.bytes += length;
   }
   return { blockFile, run };
-}
-
-/**
- * Decodes native-endian checksums. Short arrays are filled element by element, which lets V8 store
- * them without allocating an ArrayBuffer.
- */
-function checksumsOf(encoded: Uint8Array): Uint32Array {
-  const count = encoded.length / 4;
-  if (count > fewChecksums) return new Uint32Array(Uint8Array.from(encoded).buffer);
-  const checksums = new Uint32Array(count);
-  const view = new DataView(encoded.buffer, encoded.byteOffset, encoded.length);
-  for (let i = 0; i < count; i++) checksums[i] = view.getUint32(4 * i, isLittleEndian);
-  return checksums;
 }
 
 /** Whether the block's 64 KiB unit at `unitIndex` matches its checksum. */

@@ -1,29 +1,16 @@
 /** Reads blocks from a data file and verifies the checksum of every 64 KiB unit. */
-import { readSync } from "node:fs";
 import type { Demand, Sent } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { rememberChunkChecksums, partOf } from "../../lib/codec/chunk-checksums.ts";
+import { rememberChunkChecksums, partOf, unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
-import { crcUnitBytes, unitIsIntact } from "./block-file.ts";
+import { unitIsIntact } from "./block-file.ts";
 import { isDiskError, isHang } from "../tiers/disk-errors.ts";
 import type { ReadableFile } from "../../lib/os/guarded-file.ts";
 import { shareEventLoop } from "../../lib/event-loop.ts";
+import { pooledBuffer, recycle } from "../../lib/memory/buffer-pool.ts";
 
 /** Maximum chunk size. */
 const pieceBytes = 512 * 1024;
-/** Pool of reusable buffers, keyed by length. */
-const spares = new Map<number, Buffer[]>();
-/** Maximum number of pooled buffers per length. */
-const maxSpares = 8;
-
-/**
- * An open data file. If it is in a memory tier, it is read synchronously, which is faster than
- * going through the thread pool.
- */
-export interface DataFile {
-  readonly file: ReadableFile;
-  readonly inMemory: boolean;
-}
 
 /**
  * Yields a range of the block at file offset `blockPosition`, verifying its checksums. `demand`
@@ -33,7 +20,7 @@ export interface DataFile {
  * @throws WeirError `Corrupt` at the first corrupt or unreadable 64 KiB unit
  */
 export async function* readBlockFile(
-  { file, inMemory }: DataFile,
+  { file, inMemory }: { readonly file: ReadableFile; readonly inMemory: boolean },
   blockPosition: number,
   block: BlockInfo,
   range: { readonly offset: number; readonly length: number },
@@ -42,27 +29,22 @@ export async function* readBlockFile(
   const end = range.offset + range.length;
   let at = range.offset;
   while (at < end) {
-    const from = Math.floor(at / crcUnitBytes) * crcUnitBytes;
+    const from = Math.floor(at / unitBytes) * unitBytes;
     const max = demand === undefined ? pieceBytes : pieceFor(await demand());
-    const unitEnd = Math.ceil(Math.min(end, from + max) / crcUnitBytes) * crcUnitBytes;
+    const unitEnd = Math.ceil(Math.min(end, from + max) / unitBytes) * unitBytes;
     const to = Math.min(unitEnd, block.length);
+    // A file in memory is read synchronously.
     if (inMemory) await shareEventLoop(to - from);
-    let pooled = demand === undefined ? undefined : takeSpare(max);
+    const pooled = demand && pooledBuffer(max);
     const piece = pooled?.subarray(0, to - from) ?? Buffer.allocUnsafeSlow(to - from);
     try {
-      const position = blockPosition + from;
-      const isFilled = inMemory && fillNow(file, piece, position);
-      const filling = isFilled ? undefined : fill(file, piece, position);
-      const cause = await filling?.catch((error: unknown) => {
-        // Do not return this buffer to the pool: the read that timed out may still write to it.
-        pooled = undefined;
-        throw error;
-      });
+      const cause = await fill(file, piece, blockPosition + from);
       const [damaged = Infinity] = damagedUnits(block, from, piece);
-      const stop = Math.min(end, to, damaged * crcUnitBytes);
+      const stop = Math.min(end, to, damaged * unitBytes);
       // Attach the verified checksums to the chunk, so that they are not recomputed when it is
       // sent.
-      if (damaged === Infinity) rememberChunkChecksums(piece, checksumsIn(block, from, to));
+      const crcs = block.crcs.subarray(from / unitBytes, Math.ceil(to / unitBytes));
+      if (damaged === Infinity) rememberChunkChecksums(piece, crcs);
       if (stop > at) yield partOf(piece, at - from, stop - from);
       at = stop;
       if (at < end && at < to) {
@@ -70,7 +52,7 @@ export async function* readBlockFile(
         throw new WeirError("Corrupt", message, { cause });
       }
     } finally {
-      if (pooled !== undefined) putSpare(pooled);
+      if (pooled !== undefined) recycle(pooled);
     }
   }
 }
@@ -81,31 +63,8 @@ export async function* readBlockFile(
  */
 function pieceFor(demanded: number): number {
   let length = pieceBytes;
-  while (length > demanded && length > crcUnitBytes) length /= 2;
+  while (length > demanded && length > unitBytes) length /= 2;
   return length;
-}
-
-function takeSpare(length: number): Buffer {
-  return spares.get(length)?.pop() ?? Buffer.allocUnsafeSlow(length);
-}
-
-function putSpare(buffer: Buffer): void {
-  const known = spares.get(buffer.length) ?? [];
-  spares.set(buffer.length, known);
-  if (known.length < maxSpares) known.push(buffer);
-}
-
-function checksumsIn(block: BlockInfo, from: number, to: number): Uint32Array {
-  return block.crcs.subarray(from / crcUnitBytes, Math.ceil(to / crcUnitBytes));
-}
-
-/** Tries a synchronous read. On failure, the caller retries with `fill` to get the error. */
-function fillNow(file: ReadableFile, buffer: Buffer, position: number): boolean {
-  try {
-    return readSync(file.fd, buffer, 0, buffer.length, position) === buffer.length;
-  } catch {
-    return false;
-  }
 }
 
 /**
@@ -114,9 +73,9 @@ function fillNow(file: ReadableFile, buffer: Buffer, position: number): boolean 
  */
 function damagedUnits(block: BlockInfo, from: number, piece: Buffer): number[] {
   const damaged: number[] = [];
-  for (let at = 0; at < piece.length; at += crcUnitBytes) {
-    const unitIndex = (from + at) / crcUnitBytes;
-    const unit = piece.subarray(at, at + crcUnitBytes);
+  for (let at = 0; at < piece.length; at += unitBytes) {
+    const unitIndex = (from + at) / unitBytes;
+    const unit = piece.subarray(at, at + unitBytes);
     if (!unitIsIntact(block, unitIndex, unit)) damaged.push(unitIndex);
   }
   return damaged;
@@ -150,25 +109,18 @@ export async function* checkBlock(
  * @throws WeirError `Unavailable` if the disk hangs
  */
 export async function fill(file: ReadableFile, buffer: Buffer, position: number): Promise<unknown> {
-  let cause = await errorOf(readFully(file, buffer, position));
+  let cause = await readFully(file, buffer, position).catch((error: unknown) => error);
   if (cause === undefined) return undefined;
   // Read again in 64 KiB units, so that one bad sector does not make the whole buffer unreadable.
-  for (let at = 0; at < buffer.length; at += crcUnitBytes) {
-    const unit = buffer.subarray(at, at + crcUnitBytes);
-    const error = await errorOf(readFully(file, unit, position + at));
+  for (let at = 0; at < buffer.length; at += unitBytes) {
+    const unit = buffer.subarray(at, at + unitBytes);
+    const error = await readFully(file, unit, position + at).catch((thrown: unknown) => thrown);
     if (error === undefined) continue;
     if (isHang(error)) throw error as Error;
     unit.fill(0);
     cause = error;
   }
   return cause;
-}
-
-function errorOf(done: Promise<void>): Promise<unknown> {
-  return done.then(
-    () => undefined,
-    (error: unknown) => error,
-  );
 }
 
 /** Fills `buffer`. @throws WeirError `Corrupt` on a short file or a disk error */

@@ -16,6 +16,11 @@ export class BlockTable implements Iterable<[number, BlockInfo]> {
     return (this.#first === undefined ? 0 : 1) + (this.#others?.size ?? 0);
   }
 
+  /** The total length of the blocks. */
+  get bytes(): number {
+    return this[Symbol.iterator]().reduce((sum, [, { length }]) => sum + length, 0);
+  }
+
   has(index: number): boolean {
     return this.get(index) !== undefined;
   }

@@ -191,8 +191,7 @@ export async function copyData(
   const { blockSizeBytes, blocks, loaded } = blockFile;
   const damaged: number[] = [];
   const read = salvage ? fill : readFully;
-  const target = await directory.openFile(directory.dataPath(blockFile.key), "w");
-  try {
+  return await directory.withFile(directory.dataPath(blockFile.key), "w", async (target) => {
     // Read at least the length that the block file should have, so that a truncated data file is
     // detected as corrupt.
     const size = Math.max((await source.stat()).size, blockFile.end);
@@ -213,9 +212,7 @@ export async function copyData(
     await target.truncate(size);
     if (sync) await target.datasync();
     return damaged;
-  } finally {
-    await target.close();
-  }
+  });
 }
 
 /** Like `copyData`, for a small block file whose source or target is a shared pack file. */

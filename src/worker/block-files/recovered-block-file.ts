@@ -8,7 +8,6 @@ import { checkBlock } from "./block-reader.ts";
 import { BlockTable } from "./block-table.ts";
 import {
   type BlockFile,
-  crcUnitBytes,
   decodeSidecar,
   type DecodedSidecar,
   fillingStripe,
@@ -19,6 +18,7 @@ import { isDiskError, isHang, isResourceExhaustion } from "../tiers/disk-errors.
 import { type ReadFiles, sidecarsOf } from "./sidecar-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import { ignoring } from "../../lib/os/file-io.ts";
+import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 
 /** A directory of a tier. */
 export interface Home {
@@ -111,7 +111,7 @@ function latestOf(
 
 /** Decodes a block file's metadata files, latest first. @throws WeirError as `decodeSidecar` */
 function describedBy(
-  sidecars: readonly Buffer[],
+  sidecars: readonly Uint8Array[],
   home: Home,
   key: string,
 ): readonly DecodedSidecar[] {
@@ -152,17 +152,16 @@ async function keepIntact(
   size: number,
 ): Promise<void> {
   const { blockFile } = known[0]!;
-  const file = await directory.openFile(directory.dataPath(key), "r");
-  try {
+  await directory.withFile(directory.dataPath(key), "r", async (file) => {
     const before = blockFile.prefixLength;
     let best = new BlockTable();
     for (const { blockFile: each, run } of known) {
       const isDurable = run === undefined && size >= each.end;
       const blocks = isDurable ? each.blocks : await intactBlocks(file, each);
-      if (lengthOf(blocks) > lengthOf(best)) best = blocks;
+      if (blocks.bytes > best.bytes) best = blocks;
     }
     blockFile.blocks = best;
-    blockFile.bytes = lengthOf(best);
+    blockFile.bytes = best.bytes;
     if (blockFile.bytes < before) {
       logger.warn(
         { key, before, now: blockFile.bytes },
@@ -170,9 +169,7 @@ async function keepIntact(
       );
     }
     if (directory.persistent) await tolerateDiskError(directory, file.datasync());
-  } finally {
-    await file.close();
-  }
+  });
   if (blockFile.bytes > 0)
     await tolerateDiskError(directory, writeSidecar(blockFile, { sync: true }));
 }
@@ -187,7 +184,7 @@ async function intactBlocks(
     const block = blocks.get(index);
     if (block === undefined) return intact;
     const units = await intactUnits(file, offset + index * blockSizeBytes, block);
-    const length = Math.min(block.length, units * crcUnitBytes);
+    const length = Math.min(block.length, units * unitBytes);
     if (length > 0) intact.set(index, { length, crcs: block.crcs.slice(0, units) });
     if (length < blockSizeBytes) return intact;
   }
@@ -200,12 +197,6 @@ async function intactUnits(file: TierFile, position: number, block: BlockInfo): 
     if (first !== undefined) return first;
   }
   return block.crcs.length;
-}
-
-function lengthOf(blocks: BlockTable): number {
-  let sum = 0;
-  for (const [, { length }] of blocks) sum += length;
-  return sum;
 }
 
 /**
@@ -247,11 +238,7 @@ export async function intactLength(blockFile: BlockFile): Promise<number> {
     if (isResourceExhaustion(error) || isHang(error)) throw error;
     return 0;
   }
-  try {
-    return lengthOf(await intactBlocks(file, blockFile));
-  } finally {
-    await file.close();
-  }
+  return (await intactBlocks(file, blockFile).finally(() => file.close())).bytes;
 }
 
 /**

@@ -9,10 +9,11 @@ import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { checkBlock, fill } from "./block-reader.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
-import { type BlockFile, crcUnitBytes, unitIsIntact } from "./block-file.ts";
+import { type BlockFile, unitIsIntact } from "./block-file.ts";
 import { writeSidecar } from "./data-files.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
 import { writeAll } from "../../lib/os/file-io.ts";
+import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 
 /** An open file and the path at which it was opened. The block file may have moved since. */
 export interface Opened<F> {
@@ -36,24 +37,16 @@ export interface ReplicaChecksOptions {
 export type RateLimiter = (bytes: number) => Promise<void>;
 
 export class ReplicaChecks {
+  /** Number of corrupt blocks found since startup. */
+  damagedBlocks = 0;
+  /** Blocks repaired from other workers since startup. */
+  repairedBlocks = 0;
   readonly #options: ReplicaChecksOptions;
   /** Running checks that have no rate limit. */
   readonly #inFlight = new Map<BlockFile, Promise<void>>();
-  #damagedBlocks = 0;
-  #repairedBlocks = 0;
 
   constructor(options: ReplicaChecksOptions) {
     this.#options = options;
-  }
-
-  /** Number of corrupt blocks found since startup. */
-  get damagedBlocks(): number {
-    return this.#damagedBlocks;
-  }
-
-  /** Blocks repaired from other workers since startup. */
-  get repairedBlocks(): number {
-    return this.#repairedBlocks;
   }
 
   /**
@@ -62,13 +55,9 @@ export class ReplicaChecks {
    */
   async check(blockFile: BlockFile, rateLimit?: RateLimiter): Promise<void> {
     if (rateLimit !== undefined) return this.#check(blockFile, rateLimit);
-    const known = this.#inFlight.get(blockFile);
-    if (known !== undefined) return known;
-    const checking = this.#check(blockFile, undefined).finally(() => {
-      this.#inFlight.delete(blockFile);
-    });
-    this.#inFlight.set(blockFile, checking);
-    return checking;
+    return this.#inFlight.getOrInsertComputed(blockFile, () =>
+      this.#check(blockFile, undefined).finally(() => this.#inFlight.delete(blockFile)),
+    );
   }
 
   /** Records a corrupt block, unless `block` was truncated, extended or repaired since the read. */
@@ -76,7 +65,7 @@ export class ReplicaChecks {
     if (blockFile.dropped || blockFile.blocks.get(blockIndex) !== block) return;
     if (blockFile.damaged.has(blockIndex)) return;
     const { dirty, path } = blockFile;
-    this.#damagedBlocks += 1;
+    this.damagedBlocks += 1;
     blockFile.directory.noteError(cause, "read");
     blockFile.noteDamaged(blockIndex);
     if (dirty) {
@@ -119,7 +108,7 @@ export class ReplicaChecks {
       const { length, crcs } = blocks.get(blockIndex)!;
       blocks.set(blockIndex, { length, crcs });
       blockFile.forgetDamaged(blockIndex);
-      this.#repairedBlocks += 1;
+      this.repairedBlocks += 1;
       this.#options.logger.info({ path, blockIndex }, "repaired a corrupt block");
       this.#options.changed(blockFile);
     }
@@ -180,12 +169,11 @@ async function repairBlock(
   const { directory, key } = blockFile;
   const block = blockFile.blocks.get(blockIndex)!;
   const position = blockFile.offset + blockIndex * blockFile.blockSizeBytes;
-  const file = await directory.openFile(blockFile.path, "r+");
-  try {
+  await directory.withFile(blockFile.path, "r+", async (file) => {
     for await (const { damaged } of checkBlock(file, position, block)) {
       for (const unitIndex of damaged) {
-        const offset = unitIndex * crcUnitBytes;
-        const unit = Buffer.alloc(Math.min(crcUnitBytes, block.length - offset));
+        const offset = unitIndex * unitBytes;
+        const unit = Buffer.alloc(Math.min(unitBytes, block.length - offset));
         // Prefill the buffer with the local bytes. If the other replica is shorter, it overwrites
         // only the start of the buffer, and the local bytes supply the rest.
         await fill(file, unit, position + offset);
@@ -205,9 +193,7 @@ async function repairBlock(
       }
     }
     if (directory.persistent) await trackErrors(blockFile.record?.pack.sync() ?? file.datasync());
-  } finally {
-    await file.close();
-  }
+  });
 
   /** Counts a failed repair write against the disk's health. */
   function trackErrors(written: Promise<void>): Promise<void> {

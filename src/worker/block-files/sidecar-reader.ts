@@ -1,12 +1,9 @@
-/**
- * Entry point of the thread that reads block files' metadata at startup (see sidecar-thread.ts).
- */
+/** Entry point of the threads that read block files' metadata at startup (storage/startup-scan.ts). */
 import { parentPort } from "node:worker_threads";
 import { type FilesRequest, readFiles } from "./sidecar-files.ts";
 
-const port = parentPort!;
-
-port.on("message", (request: FilesRequest) => {
-  const reply = readFiles(request);
-  port.postMessage(reply, [reply.sidecars.buffer, reply.values.buffer] as ArrayBuffer[]);
+parentPort!.on("message", (request: FilesRequest) => {
+  const found = readFiles(request);
+  const memory = found.find((each) => each !== undefined)?.sidecars[0]!.buffer;
+  parentPort!.postMessage(found, memory ? [memory as ArrayBuffer] : []);
 });

@@ -77,6 +77,7 @@ const fullForMs = 3000;
 
 export class BlockStore {
   readonly blockSizeBytes: number;
+  readonly tiers: readonly Tier[];
   readonly index: BlockFileIndex;
   readonly tracked: TrackedReplicas;
   readonly uses: CacheUses;
@@ -107,6 +108,7 @@ export class BlockStore {
     this.#options = options;
     this.blockSizeBytes = options.blockSizeBytes;
     const { tiers, protectMs, clock, logger } = options;
+    this.tiers = tiers;
     const index = (this.index = new BlockFileIndex(options));
     const drop = (blockFile: BlockFile) => this.drop(blockFile);
     this.tracked = new TrackedReplicas(index, drop);
@@ -125,7 +127,6 @@ export class BlockStore {
       moved: (blockFile) => this.verified.moved(blockFile),
       grown: (blockFile, bytes) => {
         index.charged(blockFile, bytes);
-        this.tracked.dirty.charged(blockFile, bytes);
         this.stripes.charged(blockFile, bytes);
       },
     });
@@ -198,10 +199,6 @@ export class BlockStore {
     return this.#scan?.isWhole !== false;
   }
 
-  get tiers(): readonly Tier[] {
-    return this.#options.tiers;
-  }
-
   get usage(): readonly TierUsage[] {
     return this.tiers.map(({ medium, quotaBytes, usedBytes }) => ({
       medium,
@@ -229,7 +226,7 @@ export class BlockStore {
   }
 
   get dirtyBytes(): number {
-    return this.tracked.dirty.bytes;
+    return this.tiers.reduce((sum, tier) => sum + this.index.heldIn(tier).dirtyBytes, 0);
   }
 
   /**
@@ -516,11 +513,6 @@ export class BlockStore {
     return reportOf(this.peek(id));
   }
 
-  /** Counts the dirty block files in a directory. */
-  dirtyCountIn(directory: TierDirectory): number {
-    return this.tracked.dirty.countIn(directory);
-  }
-
   /** Deletes the evictable block files that match. */
   async dropCache(
     matches: (blockFile: Pick<BlockFile, "id" | "directory">) => boolean,
@@ -550,7 +542,7 @@ export class BlockStore {
     await this.fillings.close();
     await this.#scanned;
     await this.settle();
-    for (const tier of this.#options.tiers) {
+    for (const tier of this.tiers) {
       for (const directory of tier.directories) await directory.close();
     }
   }
@@ -574,7 +566,6 @@ export class BlockStore {
 
   #charge(blockFile: BlockFile, bytes: number): void {
     this.index.charged(blockFile, bytes);
-    this.tracked.dirty.charged(blockFile, bytes);
     this.stripes.charged(blockFile, bytes);
     blockFile.bytes += bytes;
     blockFile.directory.usedBytes += bytes;

@@ -184,10 +184,8 @@ export class CarryOvers {
         const isMissing = stop > at && store.stripes.find(target, at, stop)?.end !== stop;
         if (isMissing && !cached!.blockFile.isSecondCopy) {
           const { blockFile, index, offset } = cached!;
-          const chunks: Uint8Array[] = [];
-          for await (const chunk of store.read(blockFile.id, index, { offset, length: stop - at }))
-            chunks.push(chunk);
-          await store.stripes.put(target, at, chunks);
+          const chunks = store.read(blockFile.id, index, { offset, length: stop - at });
+          await store.stripes.put(target, at, await Array.fromAsync(chunks));
         }
         at = Math.max(stop, at + pageBytes);
       }

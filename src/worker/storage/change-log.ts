@@ -18,23 +18,16 @@ export interface Change {
  * gets a full block report instead of an incremental one.
  */
 const maxRemovals = 100_000;
-const chunkSequences = 1024;
-
-/** The rows whose latest change is among the `chunkSequences` numbers that end at `sequence`. */
-interface Chunk {
-  readonly sequence: number;
-  /** May contain duplicates, and rows that have changed again or were removed. */
-  rows: number[] | Int32Array;
-  liveCount: number;
-}
+/** Outdated entries are discarded after this many changes, plus one for each current entry. */
+const minCompactedChanges = 1024;
 
 export class ChangeLog {
   readonly #idAt: (row: number) => BlockFileId;
   /** Each row's latest change, or 0. */
-  readonly #sequences = new Column(Float64Array);
-  #rowCount = 0;
-  /** Both are in ascending order. */
-  readonly #chunks: Chunk[] = [];
+  readonly #latest = new Column(Float64Array);
+  /** In ascending order, like `#removals`. Includes rows that have changed again or were removed. */
+  #notes = { sequences: [] as number[], rows: [] as number[] };
+  #compactAt = minCompactedChanges;
   /** Each write-back adds a removal, so they are stored as plain numbers. */
   readonly #removals = {
     sequences: [] as number[],
@@ -55,30 +48,20 @@ export class ChangeLog {
   }
 
   note(row: number): void {
-    this.#forget(row);
-    const sequence = ++this.#sequence;
-    let chunk = this.#chunks.at(-1);
-    if (chunk === undefined || chunk.sequence < sequence) {
-      if (chunk !== undefined) this.#compact(this.#chunks.length - 1);
-      const last = Math.ceil(sequence / chunkSequences) * chunkSequences;
-      chunk = { sequence: last, rows: [], liveCount: 0 };
-      this.#chunks.push(chunk);
-    }
-    // Only the last chunk takes new rows, and it is never compacted.
-    (chunk.rows as number[]).push(row);
-    chunk.liveCount += 1;
-    this.#sequences.set(row, sequence);
-    this.#rowCount = Math.max(this.#rowCount, row + 1);
+    const sequence = this.#advance();
+    this.#notes.sequences.push(sequence);
+    this.#notes.rows.push(row);
+    this.#latest.set(row, sequence);
   }
 
   /** Call this when a block file stops being reported, before its row is freed. */
   noteRemoval(row: number): void {
-    this.#forget(row);
+    this.#latest.set(row, 0);
     const { sequences, inodes, writeIds } = this.#removals;
     const { inode, writeId } = this.#idAt(row);
     inodes.push(inode);
     writeIds.push(writeId);
-    if (sequences.push(++this.#sequence) <= maxRemovals) return;
+    if (sequences.push(this.#advance()) <= maxRemovals) return;
     this.#trimmedUpTo = sequences[maxRemovals / 10 - 1]!;
     for (const column of [sequences, inodes, writeIds]) column.splice(0, maxRemovals / 10);
   }
@@ -93,18 +76,12 @@ export class ChangeLog {
     if (removedAfter < this.#trimmedUpTo) return undefined;
     if (sequence === this.#sequence) return [];
     const found: Change[] = [];
-    const chunks = this.#chunks;
-    for (
-      let i = firstAfter(chunks, endOf, sequence);
-      i < chunks.length && found.length < limit;
-      i++
-    ) {
-      for (const row of this.#rowsOf(chunks[i]!, sequence)) {
-        found.push({ sequence: this.#sequences.get(row), blockFile: this.#idAt(row) });
-      }
+    const { sequences: noted, rows } = this.#notes;
+    for (let i = firstAfter(noted, sequence); i < noted.length && found.length < limit; i++) {
+      if (this.#isLatest(i)) found.push({ sequence: noted[i]!, blockFile: this.#idAt(rows[i]!) });
     }
     const { sequences, inodes, writeIds } = this.#removals;
-    const from = firstAfter(sequences, (each) => each, removedAfter);
+    const from = firstAfter(sequences, removedAfter);
     for (let i = from; i < Math.min(sequences.length, from + limit); i++) {
       const blockFile = { inode: inodes[i]!, writeId: writeIds[i]! };
       found.push({ sequence: sequences[i]!, blockFile });
@@ -117,43 +94,22 @@ export class ChangeLog {
     return this.since(0, limit, this.#sequence)!;
   }
 
-  #forget(row: number): void {
-    const sequence = row < this.#rowCount ? this.#sequences.get(row) : 0;
-    if (sequence === 0) return;
-    this.#sequences.set(row, 0);
-    const position = firstAfter(this.#chunks, endOf, sequence - 1);
-    const chunk = this.#chunks[position]!;
-    chunk.liveCount -= 1;
-    const isSparse = 2 * chunk.liveCount <= chunk.rows.length;
-    if (isSparse && position < this.#chunks.length - 1) this.#compact(position);
-  }
-
-  #compact(position: number): void {
-    const chunk = this.#chunks[position]!;
-    if (chunk.liveCount === 0) this.#chunks.splice(position, 1);
-    else chunk.rows = Int32Array.from(this.#rowsOf(chunk, 0));
-  }
-
-  /** Returns the rows whose latest change is in `chunk` and comes after `sequence`. */
-  #rowsOf(chunk: Chunk, sequence: number): ReadonlySet<number> {
-    const rows = new Set<number>();
-    for (const row of chunk.rows) {
-      const latest = this.#sequences.get(row);
-      if (latest > sequence && latest <= chunk.sequence) rows.add(row);
+  /** Returns the sequence number for a new change. */
+  #advance(): number {
+    if (this.#sequence >= this.#compactAt) {
+      const keep = (column: number[]) => column.filter((_, i) => this.#isLatest(i));
+      this.#notes = { sequences: keep(this.#notes.sequences), rows: keep(this.#notes.rows) };
+      this.#compactAt = this.#sequence + this.#notes.rows.length + minCompactedChanges;
     }
-    return rows;
+    return ++this.#sequence;
   }
-}
 
-function endOf({ sequence }: Chunk): number {
-  return sequence;
+  #isLatest(position: number): boolean {
+    return this.#latest.get(this.#notes.rows[position]!) === this.#notes.sequences[position];
+  }
 }
 
 /** Returns the position of the first entry that comes after `sequence`. */
-function firstAfter<T>(
-  sorted: readonly T[],
-  sequenceOf: (entry: T) => number,
-  sequence: number,
-): number {
-  return bisect(sorted.length, (at) => sequenceOf(sorted[at]!) <= sequence);
+function firstAfter(sorted: readonly number[], sequence: number): number {
+  return bisect(sorted.length, (at) => sorted[at]! <= sequence);
 }

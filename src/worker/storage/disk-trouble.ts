@@ -18,7 +18,7 @@ export function diskTroubleOf({ tiers, checks, tracked }: Storage): DiskTrouble 
   const failing = directories.flatMap((directory) => {
     const { path, failure: reason, hangs } = directory;
     if (reason === undefined) return [];
-    const entry = { path, reason, blockFiles: tracked.dirty.countIn(directory) };
+    const entry = { path, reason, blockFiles: tracked.dirtyCountIn(directory) };
     return [hangs ? { ...entry, hangs } : entry];
   });
   const quarantined = directories

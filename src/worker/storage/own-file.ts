@@ -19,21 +19,15 @@ export async function copyToOwnFile(blockStore: BlockStore, blockFile: BlockFile
   }
   const copy = `${path}.copy`;
   const replace = async (): Promise<void> => {
-    const source = await directory.openFile(path, "r");
-    try {
-      const target = await directory.openFile(copy, "w");
-      try {
+    await directory.withFile(path, "r", (source) =>
+      directory.withFile(copy, "w", async (target) => {
         // Copy in chunks, because a single long call could exceed the disk timeout and mark the
         // disk as hung.
         await copyRange({ source, target, from: 0, to: prefixLength, read: readFully }, 0);
         await target.truncate(prefixLength);
         if (directory.persistent) await target.datasync();
-      } finally {
-        await target.close();
-      }
-    } finally {
-      await source.close();
-    }
+      }),
+    );
     await directory.call(() => rename(copy, path));
     blockFile.isOwn = true;
   };

@@ -27,6 +27,7 @@ import { isFullDisk } from "../tiers/disk-errors.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import { copyToOwnFile } from "./own-file.ts";
 import { WriteOut } from "../block-files/write-out.ts";
+import { Turns } from "./turns.ts";
 
 /** A large write goes to a disk only if that has room for this much more. */
 const diskRoomBytes = 8 * 1024 * 1024;
@@ -63,20 +64,16 @@ export interface LentBlockFile
 
 /** Tracks the open writers of a block store. */
 export class BlockFileWriters {
+  /** Bytes that were appended since the start. */
+  writtenBytes = 0;
   readonly #blockStore: BlockStore;
   readonly #sinks = new Map<string, StoreSink>();
   /** Serializes open and sync calls per block file. */
-  readonly #openings = new Map<string, Promise<unknown>>();
-  #writtenBytes = 0;
+  readonly #openings = new Turns();
   #isStopping = false;
 
   constructor(blockStore: BlockStore) {
     this.#blockStore = blockStore;
-  }
-
-  /** Bytes that were appended since the start. */
-  get writtenBytes(): number {
-    return this.#writtenBytes;
   }
 
   /**
@@ -85,7 +82,7 @@ export class BlockFileWriters {
    * resuming a missing file
    */
   open(id: BlockFileId, { resumeAt }: { resumeAt: number }): Promise<BlockFileSink> {
-    return this.#serialized(blockFileName(id), () => this.#open(id, resumeAt));
+    return this.#openings.run(id, () => this.#open(id, resumeAt));
   }
 
   /**
@@ -97,13 +94,13 @@ export class BlockFileWriters {
    */
   put(id: BlockFileId, bytes: Uint8Array, { sync = false, toDisk = false } = {}): Promise<boolean> {
     const isOnDisk = () => sync && this.#blockStore.peek(id)?.directory.persistent === true;
-    return this.#serialized(blockFileName(id), async () => {
+    return this.#openings.run(id, async () => {
       const found = await this.#blockStore.lookUp(id);
       const isRepeated = found !== undefined && hasContent(found, bytes);
       if (isRepeated && found.dirty && found.writers === 0 && !sync) return false;
       const mayPack = !found && !this.#isStopping && this.#blockStore.isPackable(bytes.length);
       if (mayPack && (await this.#blockStore.put(id, bytes, { loaded: false, sync, toDisk }))) {
-        this.#writtenBytes += bytes.length;
+        this.writtenBytes += bytes.length;
         return isOnDisk();
       }
       // Fall back to a normal writer, which can also move the block file to another disk if one is
@@ -133,7 +130,7 @@ export class BlockFileWriters {
     isShared: (directory: TierDirectory) => boolean,
   ): Promise<LentBlockFile | undefined> {
     const key = blockFileName(id);
-    return this.#serialized(key, async () => {
+    return this.#openings.run(id, async () => {
       await this.#sinks.get(key)?.abort();
       if ((await this.#blockStore.lookUp(id)) !== undefined) return undefined;
       const blockFile = await this.#blockStore.create(id, { loaded: false, dirty: true, bytes: 0 });
@@ -157,7 +154,7 @@ export class BlockFileWriters {
     const key = blockFileName(id);
     const missing = (reason: string) =>
       new WeirError("NotFound", `Cannot sync block file "${key}": ${reason}`);
-    return this.#serialized(key, async () => {
+    return this.#openings.run(id, async () => {
       const isSynced = (await this.#sinks.get(key)?.syncUnlessEnded({ toDisk })) === true;
       const blockFile = await this.#blockStore.lookUp(id);
       if (blockFile === undefined) throw missing("this worker has no replica");
@@ -174,24 +171,13 @@ export class BlockFileWriters {
   /** Aborts all writers and refuses new ones, so that no more data is acknowledged. */
   async stop(): Promise<void> {
     this.#isStopping = true;
-    await Promise.allSettled(this.#openings.values());
+    await this.#openings.settle();
     await this.close();
   }
 
   /** Aborts all writers, preserving their flushed data. */
   async close(): Promise<void> {
     await Promise.allSettled([...this.#sinks.values()].map((sink) => sink.stop()));
-  }
-
-  async #serialized<T>(key: string, open: () => Promise<T>): Promise<T> {
-    const before = this.#openings.get(key) ?? Promise.resolve();
-    const opening = before.then(open, open);
-    this.#openings.set(key, opening);
-    try {
-      return await opening;
-    } finally {
-      if (this.#openings.get(key) === opening) this.#openings.delete(key);
-    }
   }
 
   async #open(id: BlockFileId, resumeAt: number): Promise<BlockFileSink> {
@@ -235,12 +221,8 @@ export class BlockFileWriters {
         blockFile,
         file,
         mayMove,
-        onAppend: (bytes) => {
-          this.#writtenBytes += bytes;
-        },
-        onEnd: () => {
-          this.#sinks.delete(key);
-        },
+        onAppend: (bytes) => (this.writtenBytes += bytes),
+        onEnd: () => this.#sinks.delete(key),
       });
       this.#sinks.set(key, sink);
       return sink;
@@ -263,11 +245,20 @@ function hasContent(blockFile: BlockFile, bytes: Uint8Array): boolean {
 
 type SinkState = { readonly length: number; readonly blocks: ReadonlyMap<number, BlockInfo> };
 
+interface SinkOptions {
+  readonly blockStore: BlockStore;
+  readonly blockFile: BlockFile;
+  readonly file: TierFile;
+  /** Whether `preferDisk` may move the file. */
+  readonly mayMove: boolean;
+  readonly onAppend: (bytes: number) => void;
+  readonly onEnd: () => void;
+}
+
 class StoreSink implements BlockFileSink, LentBlockFile {
+  readonly #options: SinkOptions;
   readonly #blockStore: BlockStore;
   readonly #blockFile: BlockFile;
-  readonly #onAppend: (bytes: number) => void;
-  readonly #onEnd: () => void;
   /** The state when this writer opened the block file. */
   readonly #opened: SinkState;
   /** The state visible to readers. */
@@ -276,8 +267,6 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   readonly #growing: GrowingBlocks;
   /** Blocks that a short-circuit client has written, until a flush of them succeeds. */
   readonly #written = new Map<number, BlockInfo>();
-  /** Whether `preferDisk` may move the file. */
-  readonly #mayMove: boolean;
   /** Set by `preferDisk`. */
   #writeOut: WriteOut | undefined;
   #file: TierFile;
@@ -289,21 +278,12 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   /** Operations run one after the other. */
   #queue: Promise<unknown> = Promise.resolve();
 
-  constructor(options: {
-    blockStore: BlockStore;
-    blockFile: BlockFile;
-    file: TierFile;
-    mayMove: boolean;
-    onAppend: (bytes: number) => void;
-    onEnd: () => void;
-  }) {
+  constructor(options: SinkOptions) {
+    this.#options = options;
     this.#blockStore = options.blockStore;
     this.#blockFile = options.blockFile;
     this.#file = options.file;
-    this.#mayMove = options.mayMove;
     this.#length = options.blockFile.prefixLength;
-    this.#onAppend = options.onAppend;
-    this.#onEnd = options.onEnd;
     this.#opened = { length: this.#length, blocks: new Map(options.blockFile.blocks) };
     this.#flushed = this.#opened;
     this.#growing = new GrowingBlocks(options.blockFile.blockSizeBytes);
@@ -319,7 +299,7 @@ class StoreSink implements BlockFileSink, LentBlockFile {
       if (this.#writeOut !== undefined) return;
       const blockFile = this.#blockFile;
       this.#writeOut = new WriteOut(blockFile);
-      if (!this.#mayMove) return;
+      if (!this.#options.mayMove) return;
       // A failed move leaves the block file in memory, and has recorded any fault of the disk.
       const moving = this.#blockStore.placement.continueOnDisk(blockFile, diskRoomBytes);
       if (!(await moving.catch(() => false))) return;
@@ -337,7 +317,7 @@ class StoreSink implements BlockFileSink, LentBlockFile {
       while (!(await this.#tryWrite(chunk))) await this.#move(chunk.length);
       this.#growing.add(this.#length, chunk, this.#blockFile.blocks);
       this.#length += chunk.length;
-      this.#onAppend(chunk.length);
+      this.#options.onAppend(chunk.length);
       this.#writeOut?.advance(this.#file, this.#length);
     });
   }
@@ -396,39 +376,27 @@ class StoreSink implements BlockFileSink, LentBlockFile {
       await this.#flush(options);
       this.#blockStore.shrink(this.#blockFile, this.#lentBytes);
       this.#lentBytes = 0;
-      this.#onAppend(addedBytes);
+      this.#options.onAppend(addedBytes);
     });
   }
 
   close(options: { keep: boolean }): Promise<void> {
-    return this.#serialized(async () => {
-      if (this.#ended) return;
-      try {
-        if (options.keep) {
-          this.#check();
-          // If the sidecar cannot be written, a retry must not find the data and take it for stored.
-          await this.#flush({ sync: false }).finally(() => this.#rollBack(this.#flushed));
-        } else {
-          await this.#rollBack(this.#opened);
-        }
-        // The client closed the file properly and can no longer write to it, so the next writer may
-        // append in place instead of making a copy.
-        this.#blockFile.isOwn = true;
-      } finally {
-        await this.#end();
+    return this.#endAfter(async () => {
+      if (options.keep) {
+        this.#check();
+        // If the sidecar cannot be written, a retry must not find the data and take it for stored.
+        await this.#flush({ sync: false }).finally(() => this.#rollBack(this.#flushed));
+      } else {
+        await this.#rollBack(this.#opened);
       }
+      // The client closed the file properly and can no longer write to it, so the next writer may
+      // append in place instead of making a copy.
+      this.#blockFile.isOwn = true;
     });
   }
 
   abort(): Promise<void> {
-    return this.#serialized(async () => {
-      if (this.#ended) return;
-      try {
-        await this.#rollBack(this.#flushed);
-      } finally {
-        await this.#end();
-      }
-    });
+    return this.#endAfter(() => this.#rollBack(this.#flushed));
   }
 
   /** Like `abort`, but later calls fail with an error that makes the client try another worker. */
@@ -562,10 +530,16 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     this.#lentBytes = 0;
   }
 
+  #endAfter(last: () => Promise<void>): Promise<void> {
+    return this.#serialized(async () => {
+      if (!this.#ended) await last().finally(() => this.#end());
+    });
+  }
+
   async #end(): Promise<void> {
     this.#ended = true;
     this.#blockFile.writers -= 1;
-    this.#onEnd();
+    this.#options.onEnd();
     // Closing would wait for the disk, which a writer that did not ask for a sync should not do.
     const { backgroundSync } = this.#blockFile;
     if (backgroundSync === undefined) await this.#file.close();

@@ -6,6 +6,7 @@
  * on first access. Large directories get dedicated threads for this. Block files on a hung disk
  * stay unknown until it responds.
  */
+import { once } from "node:events";
 import type { Dir } from "node:fs";
 import { opendir } from "node:fs/promises";
 import { join } from "node:path";
@@ -30,9 +31,9 @@ import {
   resolveDuplicate,
   tolerateDiskError,
 } from "../block-files/recovered-block-file.ts";
-import { filesOf, type ReadFiles } from "../block-files/sidecar-files.ts";
-import { SidecarThread } from "../block-files/sidecar-thread.ts";
+import type { ReadFiles, FilesRequest } from "../block-files/sidecar-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
+import { startThread } from "../../lib/os/threads.ts";
 
 const parallel = 16;
 /** Directory entries read per batch. */
@@ -252,25 +253,33 @@ export class BlockFileScan {
       return page;
     };
     const work = async (): Promise<void> => {
-      let thread: SidecarThread | undefined;
+      const thread = startThread("worker/block-files/sidecar-reader", { name: "sidecars" });
+      // Do not keep the process alive for this thread, which a hung disk could block forever.
+      thread.unref();
+      const failed = new AbortController();
+      thread.on("error", (error) => failed.abort(error));
+      const read = (request: FilesRequest) => {
+        thread.postMessage(request);
+        return once(thread, "message", failed) as Promise<[(ReadFiles | undefined)[]]>;
+      };
       try {
-        const reader = (thread = new SidecarThread());
         for (let page = next(); page.length > 0 && !this.#stopped; page = next()) {
           const withTwo = new Set(page.filter((key) => left.get(key) === true));
           const request = { path: directory.blockFilesPath, keys: page, withTwo };
-          const files = filesOf(await directory.call(() => reader.read(request)));
+          const [files] = await directory.call(() => read(request));
           unread.push(...page.slice(files.length));
           await ownLoopIteration();
           this.#takeRead(home, page, files);
         }
-      } catch (err) {
-        if (!isHang(err))
-          this.#options.logger.warn({ err }, "bulk scan failed; scanning block files individually");
       } finally {
-        thread?.close();
+        void thread.terminate();
       }
     };
-    await Promise.all(Array.from({ length: threadsEach }, work));
+    const warn = (err: unknown) => {
+      if (!isHang(err))
+        this.#options.logger.warn({ err }, "bulk scan failed; scanning block files individually");
+    };
+    await Promise.all(Array.from({ length: threadsEach }, () => work().catch(warn)));
   }
 
   #takeRead(

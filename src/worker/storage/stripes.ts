@@ -136,7 +136,7 @@ export class Stripes {
     for (let at = 0; at < (blockLength ?? this.#store.blockSizeBytes); at += stripeBytes) {
       const stripe = this.#store.peek(this.idOf({ blockFile, blockIndex }, at));
       if (stripe === undefined) continue;
-      bytes += storedBytesOf(stripe);
+      bytes += stripe.blocks.bytes;
       blockLength = Math.max(blockLength ?? 0, stripe.blockLength!);
     }
     return { blockIndex, bytes, isWhole: bytes === blockLength };
@@ -146,8 +146,10 @@ export class Stripes {
   add(blockFile: BlockFile): void {
     if (blockFile.id.stripe === undefined) return;
     const name = objectName(blockFile.id);
-    const object = this.#objects.get(name) ?? { stripes: new Set(), bytes: 0 };
-    this.#objects.set(name, object);
+    const object = this.#objects.getOrInsertComputed(name, () => ({
+      stripes: new Set(),
+      bytes: 0,
+    }));
     object.stripes.add(blockFile);
     object.bytes += blockFile.bytes;
   }
@@ -198,7 +200,6 @@ export class Stripes {
 
   /** Reserves `bytes` more in a file, moving it if necessary. */
   async #grow(target: BlockFile, bytes: number): Promise<void> {
-    if (target.dropped) throw wasDropped(target);
     // Count as a writer, so that making space does not evict this file.
     target.writers += 1;
     try {
@@ -211,7 +212,8 @@ export class Stripes {
   async #write(stripe: BlockFile, position: number, chunks: readonly Uint8Array[]): Promise<void> {
     const store = this.#store;
     while (stripe.exclusiveLock !== undefined) await stripe.exclusiveLock;
-    if (stripe.dropped) throw wasDropped(stripe);
+    if (stripe.dropped)
+      throw new WeirError("NotFound", `Cannot cache "${stripe.key}": it was dropped`);
     const { blocks } = stripe;
     await store.placement.exclusively(stripe, async () => {
       const writing = writePages(stripe, position, chunks, { isNew: blocks.size === 0 });
@@ -225,16 +227,6 @@ export class Stripes {
   }
 }
 
-function wasDropped({ key }: BlockFile): WeirError {
-  return new WeirError("NotFound", `Cannot cache "${key}": it was dropped`);
-}
-
 function objectName({ inode, writeId }: BlockFileId): string {
   return blockFileName({ inode, writeId });
-}
-
-export function storedBytesOf({ blocks }: BlockFile): number {
-  let bytes = 0;
-  for (const [, { length }] of blocks) bytes += length;
-  return bytes;
 }

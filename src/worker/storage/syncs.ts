@@ -1,13 +1,8 @@
 /** Makes closed block files durable. */
 import { isFullDisk } from "../tiers/disk-errors.ts";
-import type { Placement } from "./placement.ts";
 import type { BlockFile } from "../block-files/block-file.ts";
 import { syncData, writeSidecar } from "../block-files/data-files.ts";
-
-interface Storage {
-  readonly placement: Placement;
-  isPackable(bytes: number): boolean;
-}
+import type { BlockStore } from "./block-store.ts";
 
 /**
  * Fsyncs a block file that has no writer. A block file in a memory tier is left alone, or moved
@@ -16,7 +11,7 @@ interface Storage {
  * @throws as `syncData`
  */
 export async function syncBlockFile(
-  store: Storage,
+  store: BlockStore,
   blockFile: BlockFile,
   { toDisk = false } = {},
 ): Promise<void> {
@@ -41,16 +36,14 @@ export async function syncBlockFile(
   const isSynced = record === undefined && blockFile.syncedRevision === blockFile.revision;
   if (!directory.persistent || isSynced) return;
   await store.placement.exclusively(blockFile, async () => {
-    if (record === undefined) {
-      const file = await directory.openFile(blockFile.path, "r+");
-      await syncData(blockFile, file).finally(() => file.close());
-    } else await syncData(blockFile, { datasync: () => record.pack.sync() });
+    if (record !== undefined) await syncData(blockFile, { datasync: () => record.pack.sync() });
+    else await directory.withFile(blockFile.path, "r+", (file) => syncData(blockFile, file));
     await writeSidecar(blockFile, { sync: true });
   });
 }
 
 /** Whether this is a small, intact, dirty block file that was never packed or synced. */
-function isWorthPacking(store: Storage, blockFile: BlockFile): boolean {
+function isWorthPacking(store: BlockStore, blockFile: BlockFile): boolean {
   const { record, dirty, loaded, syncedRevision, hasFailedSync, bytes } = blockFile;
   if (record !== undefined || !dirty || loaded || syncedRevision > 0 || hasFailedSync) return false;
   return store.isPackable(bytes) && blockFile.soundLength === bytes;

@@ -12,11 +12,10 @@ import { ChangeLog } from "./change-log.ts";
 import type { BlockFile } from "../block-files/block-file.ts";
 import type { BlockFileIndex } from "../block-files/block-file-index.ts";
 import { writeSidecar } from "../block-files/data-files.ts";
-import { DirtyBlockFiles } from "../block-files/dirty-block-files.ts";
 
 export class TrackedReplicas {
   readonly changes = new ChangeLog((row) => this.#index.idAt(row));
-  readonly dirty = new DirtyBlockFiles();
+  readonly dirty = new Set<BlockFile>();
   /**
    * The dirty block files with data that the masters do not know. One is `reported` like any
    * other, because the backup may know its first part. It becomes `silent` when the masters have no
@@ -46,6 +45,10 @@ export class TrackedReplicas {
     this.dirty.delete(blockFile);
     this.#spare.delete(blockFile);
     this.unclaimed.delete(blockFile);
+  }
+
+  dirtyCountIn(directory: BlockFile["directory"]): number {
+    return this.dirty.values().reduce((sum, each) => sum + Number(each.directory === directory), 0);
   }
 
   markDirty(blockFile: BlockFile): void {

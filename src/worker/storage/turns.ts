@@ -16,4 +16,9 @@ export class Turns {
       if (this.#last.get(key) === running) this.#last.delete(key);
     }
   }
+
+  /** Waits for the changes that are queued now. */
+  async settle(): Promise<void> {
+    await Promise.allSettled(this.#last.values());
+  }
 }

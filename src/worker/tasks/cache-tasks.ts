@@ -7,7 +7,6 @@ import type { CachedData, Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import { markSecondCopy } from "../block-files/second-copies.ts";
 import { type BlockFile, fillingIdOf, fillingStripe } from "../block-files/block-file.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import { storedBytesOf } from "../storage/stripes.ts";
 
 /** Block files looked up per event loop iteration. */
 const perTurn = 500;
@@ -29,7 +28,7 @@ export async function findCached(
     await blockStore.stripes.forEachOf({ inode, writeId }, (stripe) => {
       const offset = stripe.id.stripe!;
       if (offset === fillingStripe || offset < from || offset >= to) return;
-      const bytes = storedBytesOf(stripe);
+      const { bytes } = stripe.blocks;
       if (bytes > 0) stripes.set(offset, { offset, bytes, ...markOf(stripe) });
     });
     // Look at these last, because data moves from the stripes to them.

@@ -48,6 +48,7 @@ import { checkVersions, findVersions } from "../jobs/bucket-versions.ts";
 import { buildIndex, checkPart } from "../data-sets/build.ts";
 import type { Generations } from "../data-sets/generations.ts";
 import type { Shares } from "../data-sets/shares.ts";
+import { Slots } from "../../lib/slots.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly client: BlockClient;
@@ -68,22 +69,18 @@ export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
 export class TaskExecutor {
   /** Bytes that jobs have read since the start. */
   jobInputBytes = 0;
+  jobsRun = 0;
   /** The reads of persisted files by jobs that are not reported yet. */
   readonly byMount = new MountCounters();
   readonly preemption = new Preemption();
   readonly #options: TaskOptions;
   readonly #loads: ObjectLoads;
-  readonly #waitingJobs: (() => void)[] = [];
-  #runningJobs = 0;
-  #jobsRun = 0;
+  readonly #jobSlots: Slots;
 
   constructor(options: TaskOptions) {
     this.#options = options;
+    this.#jobSlots = new Slots(options.jobSlots);
     this.#loads = new ObjectLoads(options);
-  }
-
-  get jobsRun(): number {
-    return this.#jobsRun;
   }
 
   async execute(task: Task, attempt: Attempt): Promise<TaskResult> {
@@ -109,9 +106,9 @@ export class TaskExecutor {
   async #execute(task: Task, attempt: Attempt): Promise<TaskResult> {
     const { taskId } = task;
     const { signal } = attempt;
+    const { mounts, generations, logs, saved } = this.#options;
     switch (task.kind) {
       case "listDirectory": {
-        const { mounts } = this.#options;
         const list = async (ufs: UnderFileSystem) => {
           const ownStat =
             task.withSelf && task.selfHint ? ufs.stat(task.path, task.selfHint) : undefined;
@@ -149,24 +146,21 @@ export class TaskExecutor {
         return withDigest({ kind: "listed", taskId, ...listed, ...this.#clockOf(task) }, task);
       }
       case "listTree": {
-        const { mounts } = this.#options;
         const directories = await mounts.use(task.mount).listTree?.(task.path, { ...task, signal });
         return { kind: "listedTree", taskId, directories };
       }
       case "buildIndex":
-        return buildIndex(task, this.#options.mounts, signal);
+        return buildIndex(task, mounts, signal);
       case "checkPart":
-        return checkPart(task, this.#options.mounts, signal);
-      case "describeRows": {
-        const { generations, mounts } = this.#options;
+        return checkPart(task, mounts, signal);
+      case "describeRows":
         return generations.describe(task, mounts.use(task.mount), signal);
-      }
       case "select":
-        return this.#options.generations.select(task, signal);
+        return generations.select(task, signal);
       case "share":
         return this.#options.shares.run(task, signal);
       case "writebackOp": {
-        const ufs = this.#options.mounts.use(task.mount, "writeback");
+        const ufs = mounts.use(task.mount, "writeback");
         return this.#writeBack(task, ufs, attempt).catch(async (thrown: unknown) => {
           if (hasCode(thrown, "PermissionDenied", "UfsRejected"))
             await requireMountAccess(ufs, thrown, signal);
@@ -174,7 +168,7 @@ export class TaskExecutor {
         });
       }
       case "readProperties": {
-        const ufs = this.#options.mounts.use(task.mount);
+        const ufs = mounts.use(task.mount);
         let found;
         for (const path of task.paths) found ??= await ufs.clientPropertiesOf?.(path, task.of);
         return { kind: "properties", taskId, found };
@@ -186,7 +180,6 @@ export class TaskExecutor {
       case "sweep": {
         const { mount, path, ageMs, after, unused, busy } = task;
         const options = { ageMs, after, unused, busy, ...attempt };
-        const { mounts } = this.#options;
         const sweep = async (ufs: UnderFileSystem) => ufs.sweep?.(path, options);
         const page = await (mount.id === unmountedId
           ? mounts.useOnce(mount, sweep)
@@ -206,21 +199,17 @@ export class TaskExecutor {
       case "hashFiles":
         return hashFiles(task, this.#options, signal);
       case "findVersions":
-        return findVersions(task, this.#options.mounts, signal);
+        return findVersions(task, mounts, signal);
       case "checkVersions":
-        return checkVersions(task, this.#options.mounts, signal);
+        return checkVersions(task, mounts, signal);
       case "readLog":
-        return {
-          kind: "log",
-          taskId,
-          ...(await this.#options.logs.read(task.path, task.offset, signal)),
-        };
+        return { kind: "log", taskId, ...(await logs.read(task.path, task.offset, signal)) };
       case "readSaved": {
-        const page = await this.#options.saved.page(task.path, task.offset, signal);
+        const page = await saved.page(task.path, task.offset, signal);
         return { kind: "saved", taskId, ...page };
       }
       case "dropSaved":
-        await this.#options.saved.drop(task.path, signal);
+        await saved.drop(task.path, signal);
         return { kind: "dropped", taskId };
       case "findCached":
         return findCached(task, this.#options.blockStore);
@@ -286,16 +275,11 @@ export class TaskExecutor {
   }
 
   async #runJob(task: RunJobTask, signal: AbortSignal): Promise<TaskResult> {
-    const { jobs, jobSlots, logs } = this.#options;
+    const { jobs, logs } = this.#options;
     if (!jobs) throw new WeirError("NotSupported", "Jobs are disabled here (worker.jobs)");
-    if (this.#runningJobs >= jobSlots) {
-      await new Promise<void>((resolve) => this.#waitingJobs.push(resolve));
-    } else {
-      this.#runningJobs += 1;
-    }
-    try {
+    return await this.#jobSlots.run(async () => {
       signal.throwIfAborted();
-      this.#jobsRun += 1;
+      this.jobsRun += 1;
       const { readFile, readRange } = this.#options;
       const options: JobOptions = {
         ...this.#options,
@@ -304,11 +288,7 @@ export class TaskExecutor {
       };
       const run = (log?: OutputSink) => runJob(task, { ...options, log }, signal);
       return await (task.logPath === undefined ? run() : logs.record(task.logPath, run));
-    } finally {
-      const next = this.#waitingJobs.shift();
-      if (next === undefined) this.#runningJobs -= 1;
-      else next();
-    }
+    });
   }
 }
 

@@ -1,4 +1,5 @@
 /** The tasks that load files in batches. */
+import { buffer } from "node:stream/consumers";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import pMap from "p-map";
 import { LRUCache } from "lru-cache";
@@ -121,11 +122,8 @@ export async function cacheJoined(
   const blockFile = { inode: status.inode, writeId: ufs.writeId };
   try {
     for (const { from, to } of stripes) {
-      const chunks: Uint8Array[] = [];
       const length = to - from;
-      for await (const chunk of readRange(layout, { offset: from, length }, signal))
-        chunks.push(chunk);
-      const bytes = Buffer.concat(chunks);
+      const bytes = await buffer(readRange(layout, { offset: from, length }, signal));
       const offset = from % blockSizeBytes;
       const blockOffset = from - offset;
       const blockLength = Math.min(blockSizeBytes, status.size - blockOffset);

@@ -181,13 +181,7 @@ export class WorkerTasks {
     this.#answered.clear();
     for (const [taskId, running] of this.#running) {
       if (isJob(running)) this.#jobs.leave(running);
-      else
-        running.abort.abort(
-          new WeirError(
-            "Cancelled",
-            `The task was cancelled: a leader was elected after it was assigned in term ${running.term}`,
-          ),
-        );
+      else running.abort.abort(superseded(running));
       this.#running.delete(taskId);
     }
   }
@@ -271,15 +265,16 @@ export class WorkerTasks {
     });
   }
 
-  #permit({ term, abort }: Running): void {
-    abort.signal.throwIfAborted();
-    if (term !== this.#term)
-      throw new WeirError(
-        "Cancelled",
-        `The task was cancelled: a leader was elected after it was assigned in term ${term}`,
-      );
+  #permit(running: Running): void {
+    running.abort.signal.throwIfAborted();
+    if (running.term !== this.#term) throw superseded(running);
     this.#lease.check();
   }
+}
+
+function superseded({ term }: Running): WeirError {
+  const reason = `a leader was elected after it was assigned in term ${term}`;
+  return new WeirError("Cancelled", `The task was cancelled: ${reason}`);
 }
 
 function isJob(running: Running | JobRun): running is JobRun {

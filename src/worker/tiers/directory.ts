@@ -43,6 +43,8 @@ const minFreeBytes = 64 * 1024 ** 2;
 const minFreeInodes = 3;
 const hanging = "its disk does not answer";
 
+type Flags = "r" | "r+" | "w" | "w+";
+
 export class TierDirectory {
   readonly path: string;
   readonly medium: Medium;
@@ -53,7 +55,7 @@ export class TierDirectory {
    */
   readonly bootId: number;
   readonly quarantine = new Quarantine(this);
-  readonly #blockFilesPath: string;
+  readonly blockFilesPath: string;
   readonly #lock: DirectoryLock | undefined;
   readonly #calls: DiskCalls;
   /** Bytes used or reserved by block files. */
@@ -75,7 +77,7 @@ export class TierDirectory {
     { lock, calls }: { readonly lock: DirectoryLock | undefined; readonly calls: DiskCalls },
   ) {
     this.path = options.path;
-    this.#blockFilesPath = join(options.path, "block-files");
+    this.blockFilesPath = join(options.path, "block-files");
     this.medium = options.medium;
     this.nonce = options.nonce;
     this.bootId = options.bootId;
@@ -155,14 +157,20 @@ export class TierDirectory {
   );
 
   /** Opens a file whose operations all time out and throw like `call`. */
-  async openFile(path: string, flags: "r" | "r+" | "w" | "w+"): Promise<TierFile> {
+  async openFile(path: string, flags: Flags): Promise<TierFile> {
     this.#requireEnabled();
     const file = this.persistent ? openGuarded(this.#calls, path, flags) : open(path, flags, 0o600);
     return this.#counted(await file, flags);
   }
 
+  /** Calls `use` with a file from `openFile`, and closes it. */
+  async withFile<T>(path: string, flags: Flags, use: (file: TierFile) => Promise<T>): Promise<T> {
+    const file = await this.openFile(path, flags);
+    return await use(file).finally(() => file.close());
+  }
+
   /** Like `openFile`, for chunked I/O. Memory tiers bypass the thread pool. */
-  async openForPieces(path: string, flags: "r" | "r+" | "w" | "w+"): Promise<TierFile> {
+  async openForPieces(path: string, flags: Flags): Promise<TierFile> {
     if (this.persistent) return await this.openFile(path, flags);
     this.#requireEnabled();
     return this.#counted(new MemoryFile(path, flags), flags);
@@ -247,17 +255,13 @@ export class TierDirectory {
     return this.medium !== "MEM";
   }
 
-  get blockFilesPath(): string {
-    return join(this.path, "block-files");
-  }
-
   /** The quarantine directory, which holds unusable files for manual recovery. */
   get quarantinePath(): string {
     return join(this.path, "quarantine");
   }
 
   dataPath(key: string): string {
-    return `${this.#blockFilesPath}/${key}`;
+    return `${this.blockFilesPath}/${key}`;
   }
 
   /** Reads a small text file. Returns undefined if it does not exist. */
@@ -288,12 +292,7 @@ export class TierDirectory {
   }
 
   /** Returns the file system's device number, size and available space. */
-  async fileSystem(): Promise<{
-    device: number;
-    totalBytes: number;
-    freeBytes: number;
-    freeInodes: number;
-  }> {
+  async fileSystem() {
     const [{ dev }, { blocks, bavail, bsize, files, ffree }] = await Promise.all([
       stat(this.path),
       statfs(this.path),

@@ -92,7 +92,7 @@ for (const [medium, maxThreads] of [
         const origin = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
         const hdfs = new WebHdfs(await HttpClient.create(undefined), origin, {});
         let ownRequests = 0;
-        const count = () => void ownRequests++;
+        const count = () => ownRequests++;
         subscribe("http.client.request.created", count);
         try {
           await hdfs.create("/file", source, size, "Cannot write");
@@ -117,7 +117,7 @@ for (const [medium, maxThreads] of [
       });
 
       it("fails with the source's error, also after the last byte", async () => {
-        const answered = Promise.withResolvers<void>();
+        const answered = Promise.withResolvers<unknown>();
         async function* source() {
           yield bytes.subarray(0, 10);
           await answered.promise;

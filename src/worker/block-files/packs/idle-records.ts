@@ -1,10 +1,11 @@
 /** Stores the state of clean, unused pack records in typed arrays instead of `BlockFile` objects. */
 import type { BlockFileId } from "../../../blocks/types.ts";
 import { Column } from "../../../lib/collections/column.ts";
-import { BlockFile, crcUnitBytes, maxPackedBytes, type Tier } from "../block-file.ts";
+import { BlockFile, maxPackedBytes, type Tier } from "../block-file.ts";
 import type { Pack } from "./pack.ts";
+import { unitBytes } from "../../../lib/codec/chunk-checksums.ts";
 
-const crcsPerRow = maxPackedBytes / crcUnitBytes;
+const crcsPerRow = maxPackedBytes / unitBytes;
 const flag = { loaded: 1, synced: 2, unverified: 4, read: 8, secondCopy: 16 };
 
 export class IdleRecords {
@@ -56,7 +57,7 @@ export class IdleRecords {
       directory: pack.directory,
       tier,
     });
-    const crcs = new Uint32Array(Math.ceil(length / crcUnitBytes));
+    const crcs = new Uint32Array(Math.ceil(length / unitBytes));
     for (let i = 0; i < crcs.length; i++) crcs[i] = this.#crcs.get(crcsPerRow * row + i);
     blockFile.blocks.set(0, { length, crcs });
     blockFile.bytes = length;

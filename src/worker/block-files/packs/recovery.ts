@@ -22,14 +22,11 @@ export async function readPack(
   { blockSizeBytes, logger }: { readonly blockSizeBytes: number; readonly logger: Logger },
 ): Promise<readonly BlockFile[]> {
   const index = Buffer.alloc(indexBytes);
-  const file = await directory.openFile(directory.dataPath(name), "r");
-  let size: number;
-  try {
-    ({ size } = await file.stat());
-    await readFully(file, index.subarray(0, size), 0);
-  } finally {
-    await file.close();
-  }
+  const size = await directory.withFile(directory.dataPath(name), "r", async (file) => {
+    const stat = await file.stat();
+    await readFully(file, index.subarray(0, stat.size), 0);
+    return stat.size;
+  });
   const pack = new Pack(tier.packsIn(directory), name, size);
   const home = { tier, directory, blockSizeBytes };
   const blockFiles: BlockFile[] = [];

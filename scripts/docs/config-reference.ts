@@ -24,11 +24,15 @@ const elementConstants: Record<string, string> = {
 };
 /** The constants that declare sections in files of their own. */
 const sectionConstants: Record<string, string> = {
+  master: "masterSchema",
+  worker: "workerSchema",
   "worker.nats": "natsSchema",
   "security.oidc": "oidcSchema",
 };
 const docstrings = new Map([
   ...readDocstrings("../../src/lib/config/config.ts"),
+  ...readDocstrings("../../src/lib/config/master-config.ts"),
+  ...readDocstrings("../../src/lib/config/worker-config.ts"),
   ...readDocstrings("../../src/lib/config/engine-config.ts"),
   ...readDocstrings("../../src/lib/config/nats-config.ts"),
   ...readDocstrings("../../src/lib/config/oidc-config.ts"),

@@ -8,12 +8,8 @@ import { join } from "node:path";
 import { AwakeClock } from "../lib/awake-clock.ts";
 import { sleep, systemClock as clock, systemRandom, timeoutSignal } from "../lib/clock.ts";
 import type { ClusterSecret } from "../lib/config/cluster-secret.ts";
-import {
-  type Config,
-  heartbeatTicks,
-  type MasterAddress,
-  masterNamed,
-} from "../lib/config/config.ts";
+import { type Config, type MasterAddress, masterNamed } from "../lib/config/config.ts";
+import { heartbeatTicks } from "../lib/config/master-config.ts";
 import { WeirError } from "../lib/errors.ts";
 import { masterMemoryOf } from "../lib/memory/settings.ts";
 import type { Logger } from "../lib/logger.ts";

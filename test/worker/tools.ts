@@ -8,7 +8,7 @@ import { crc32 } from "node:zlib";
 import type { BlockRead, BlockFileId } from "../../src/blocks/types.ts";
 import { type Clock, sleep, systemClock } from "../../src/lib/clock.ts";
 import { formatVersion } from "../../src/lib/codec/format-version.ts";
-import type { TierConfig } from "../../src/lib/config/config.ts";
+import type { TierConfig } from "../../src/lib/config/worker-config.ts";
 import type { InodeId, MountId, WriteId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { BlockStore } from "../../src/worker/storage/block-store.ts";

@@ -1,7 +1,7 @@
 /** Compares the versions, settings, clocks, disks and certificates that the processes report. */
 import type { ListedProcess } from "../../client/monitoring/process-list.ts";
 import type { ProcessInfo, Setting } from "../../client/monitoring/processes.ts";
-import type { TierConfig } from "../../lib/config/config.ts";
+import type { TierConfig } from "../../lib/config/worker-config.ts";
 import { dayMs } from "../../security/tls/certificates.ts";
 import { bytesText } from "../../lib/bytes-text.ts";
 import { durationText } from "../../lib/units.ts";

@@ -1,12 +1,8 @@
 /** Generates a local cluster's shared weir.yaml and its per-process environment overrides. */
 import { dirname, join } from "node:path";
 import { stringify } from "yaml";
-import {
-  type Config,
-  isConfigVariable,
-  loadConfig,
-  type TierConfig,
-} from "../../lib/config/config.ts";
+import { type Config, isConfigVariable, loadConfig } from "../../lib/config/config.ts";
+import type { TierConfig } from "../../lib/config/worker-config.ts";
 import { fileUri, type Layout } from "../../lib/config/local-layout.ts";
 import { idOf } from "../../lib/default-rights.ts";
 import type { ClusterPorts } from "./ports.ts";

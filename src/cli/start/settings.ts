@@ -14,8 +14,8 @@ import {
   loadConfig,
   misspelledVariables,
   parseConfigFile,
-  type TierConfig,
 } from "../../lib/config/config.ts";
+import type { TierConfig } from "../../lib/config/worker-config.ts";
 import { settingOf } from "../../lib/config/mount-options.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { existsTrusted } from "../../lib/config/find-config.ts";

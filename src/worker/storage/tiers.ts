@@ -4,7 +4,7 @@
  *
  * Invariant: a MEM tier's quota is at most half of the space available to it (used plus free).
  */
-import type { TierConfig } from "../../lib/config/config.ts";
+import type { TierConfig } from "../../lib/config/worker-config.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { DiskLimits } from "../../lib/os/disk-calls.ts";
 import { TierDirectory } from "../tiers/directory.ts";

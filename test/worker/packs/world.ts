@@ -4,7 +4,7 @@ import { readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { FailureLog } from "../../../src/lib/retry/failure-log.ts";
-import type { TierConfig } from "../../../src/lib/config/config.ts";
+import type { TierConfig } from "../../../src/lib/config/worker-config.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { compactPacks } from "../../../src/worker/maintenance/compaction.ts";
 import { indexBytes } from "../../../src/blocks/pack-slots.ts";

@@ -124,7 +124,9 @@ for (const [medium, maxThreads] of [
           throw new WeirError("Conflict", "Cannot write: it has changed");
         }
         const datanode: RequestListener = (request, response) =>
-          request.resume().on("end", () => response.writeHead(201).end(answered.resolve));
+          request
+            .resume()
+            .on("end", () => response.writeHead(201).end(() => answered.resolve(true)));
         await assert.rejects(upload({ source: source(), size: 10 }, datanode), {
           code: "Conflict",
         });

@@ -112,7 +112,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
     ...["inodes", "locks", "commit", "inode-client.ts", "deferred-writes"],
     ...["wiring.ts", "token-renewal.ts", "connection.ts", "paths.ts"],
     ...["by-path", "batch", "trash", "lineage", "admin", "monitoring"],
-    ...["client.ts", "procedures", "sdk.ts"],
+    ...["client.ts", "procedures", "sdk", "sdk.ts"],
   ],
 };
 

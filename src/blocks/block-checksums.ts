@@ -66,12 +66,9 @@ export class GrowingBlocks {
     for (let at = 0; at < chunk.length;) {
       const index = Math.floor((position + at) / blockSizeBytes);
       const part = partOf(chunk, at, (index + 1) * blockSizeBytes - position);
-      let growing = this.#growing.get(index);
-      if (growing === undefined) {
-        growing = new BlockChecksums(known?.get(index));
-        this.#growing.set(index, growing);
-      }
-      growing.add(part);
+      this.#growing
+        .getOrInsertComputed(index, () => new BlockChecksums(known?.get(index)))
+        .add(part);
       at += part.length;
     }
   }

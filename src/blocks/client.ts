@@ -23,15 +23,14 @@ export function createBlockClient(pool: ConnectionPool, options: BlockClientOpti
   const reader = new RangeReader({ pool, clusterName, deadlineMs, closing: closing.signal });
   return {
     read: (worker, request, control) => reader.read(worker, request, control),
-    openBlockFile: (chain, blockFile, { degrade, silenceMs, ...stream }) =>
+    openBlockFile: (chain, blockFile, stream) =>
       openWriter({
         pool,
         clusterName,
         chain,
         blockFile,
         ...stream,
-        degrade: degrade ?? false,
-        deadlineMs: silenceMs ?? deadlineMs,
+        deadlineMs: stream.silenceMs ?? deadlineMs,
       }),
     putWhole: (worker, request) => sendPut(pool, { clusterName, worker }, request),
     close: async () => {

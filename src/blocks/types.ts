@@ -76,6 +76,10 @@ export interface StoredRange {
 /** Sending less than this costs no more than calling another thread. */
 export const minThreadBytes = 256 * 1024;
 
+export function lengthOf(chunks: readonly Uint8Array[]): number {
+  return chunks.reduce((sum, { length }) => sum + length, 0);
+}
+
 export interface WholeBlockFile {
   readonly blockFile: BlockFileId;
   readonly bytes: Uint8Array;
@@ -174,13 +178,11 @@ export interface BlockFileWriter {
   readonly workers: readonly WorkerId[];
   /** Bytes written so far. */
   readonly length: number;
-  /** Appends a chunk. The caller must not reuse the buffer until the promise resolves. */
-  write(chunk: Uint8Array): Promise<void>;
+  /** Appends chunks. The caller must not reuse the buffers until the promise resolves. */
+  write(...chunks: readonly Uint8Array[]): Promise<void>;
   /** Has the workers call `BlockFileSink.preferDisk` before the next chunk. Idempotent. */
   preferDisk?(): void;
-  /** Appends several chunks at once. Implemented only where that is faster than `write`. */
-  writeAll?(chunks: readonly Uint8Array[]): Promise<void>;
-  /** How many calls of `writeAll` may overlap at present. Default: 1. No other call overlaps them. */
+  /** How many calls of `write` may overlap at present. Default: 1. No other call overlaps them. */
   readonly maxWrites?: number;
   /** Sends the earlier chunks on their way, and leaves the next bytes to the write's other streams. */
   skip?(bytes: number): void;
@@ -191,12 +193,22 @@ export interface BlockFileWriter {
   abort(): Promise<void>;
 }
 
-export async function writeChunks(
-  writer: BlockFileWriter,
-  chunks: readonly Uint8Array[],
-): Promise<void> {
-  if (writer.writeAll !== undefined) await writer.writeAll(chunks);
-  else for (const chunk of chunks) await writer.write(chunk);
+export interface WriteOptions {
+  /** Bytes already written by an earlier writer. */
+  readonly resumeAt: number;
+  readonly token?: BlockToken | undefined;
+  /** Aborts only the open, not later writes. */
+  readonly signal: AbortSignal;
+  /** If a downstream worker fails, the write continues, and each `flush` updates `workers`. */
+  readonly degrade?: boolean | undefined;
+  /** Overrides the idle timeout. */
+  readonly silenceMs?: number | undefined;
+  /** Whether enough data will follow to be worth a data thread. */
+  readonly isLarge?: boolean | undefined;
+  /** See write/lanes.ts. */
+  readonly lane?: { readonly key: string; readonly joins: boolean } | undefined;
+  /** Called if the stream fails or is aborted, also between calls. */
+  readonly onFailure?: ((error: Error) => void) | undefined;
 }
 
 export interface ReadControl {
@@ -221,26 +233,13 @@ export interface BlockClient {
    */
   read(worker: WorkerId, request: BlockRead, options: ReadControl): AsyncIterable<Uint8Array>;
   /**
-   * Opens a block file for appending on all workers of `chain`; `signal` aborts only the open. If a
-   * downstream worker fails, the next call fails with `Unavailable`. With `degrade` the write
-   * continues instead, and each `flush` updates `workers`. `silenceMs` overrides the idle timeout.
+   * Opens a block file for appending on all workers of `chain`. If a downstream worker fails, the next
+   * call fails with `Unavailable`, unless `degrade` is set.
    */
   openBlockFile(
     chain: readonly WorkerId[],
     blockFile: BlockFileId,
-    options: {
-      resumeAt: number;
-      token?: BlockToken | undefined;
-      signal: AbortSignal;
-      degrade?: boolean | undefined;
-      silenceMs?: number | undefined;
-      /** Whether enough data will follow to be worth a data thread. */
-      isLarge?: boolean | undefined;
-      /** See write/lanes.ts. */
-      lane?: { readonly key: string; readonly joins: boolean } | undefined;
-      /** Called if the stream fails or is aborted, also between calls. */
-      onFailure?: ((error: Error) => void) | undefined;
-    },
+    options: WriteOptions,
   ): Promise<BlockFileWriter>;
   /**
    * Stores small, complete block files on one worker with a single request. If an implementation

@@ -1,7 +1,7 @@
 /** The caller's identity, for requests and client-side permission checks. */
 import type { SecurityConfig } from "../lib/config/config.ts";
-import { callerOfUser, isMember } from "../rpc/inode-rules/access.ts";
-import { type Actor, type Caller, uidOf } from "../rpc/protocol/namespace.ts";
+import { callerOfUser, isMember, mayAccess } from "../rpc/inode-rules/access.ts";
+import { type Actor, type Caller, type FileStatus, uidOf } from "../rpc/protocol/namespace.ts";
 import { WeirError } from "../lib/errors.ts";
 import { signOnPrefix } from "../security/principal.ts";
 import type { Credentials, TokenUser } from "../security/tls/credentials.ts";
@@ -57,4 +57,10 @@ export function callerToMasters(
   const isSuperuser =
     superusers.includes(caller.uid) || (supergroup !== undefined && isMember(caller, supergroup));
   return isSuperuser ? "superuser" : caller;
+}
+
+/** Returns whether the mode grants `access`. Only the masters can evaluate an ACL, or deny access. */
+export function may(caller: Actor | "unknown", status: FileStatus, access: number): boolean {
+  if (caller === "superuser") return true;
+  return caller !== "unknown" && status.hasAcl !== true && mayAccess(caller, status, access);
 }

@@ -70,8 +70,12 @@ export class Paths {
   }
 
   /** Sends an idempotent request to the leader. */
-  read<Q, S>(method: Method<Q, S>, request: Q, signal?: AbortSignal): Promise<S> {
-    const deadlineMs = this.config.client.operationTimeoutMs;
+  read<Q, S>(
+    method: Method<Q, S>,
+    request: Q,
+    signal?: AbortSignal,
+    deadlineMs = this.config.client.operationTimeoutMs,
+  ): Promise<S> {
     return this.masters.call(method, request, { deadlineMs, signal, idempotent: true });
   }
 
@@ -166,5 +170,14 @@ export class Paths {
     } finally {
       for (const { entries } of open) await entries.return?.(undefined);
     }
+  }
+}
+
+/** A group of operations that need only `Paths`. */
+export abstract class PathOperations {
+  protected readonly paths: Paths;
+
+  constructor(paths: Paths) {
+    this.paths = paths;
   }
 }

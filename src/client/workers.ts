@@ -175,17 +175,10 @@ export class Workers {
 
   /** The control connection to a worker's address. */
   connection(worker: WorkerInfo): RpcClient {
-    let client = this.#connections.get(worker.address);
-    if (client === undefined) {
-      client = RpcClient.at(worker.address, {
-        logger: this.#logger,
-        credentials: this.#masters.credentials,
-        serverRole: "worker",
-        pin: this.#masters.pin,
-      });
-      this.#connections.set(worker.address, client);
-    }
-    return client;
+    const { credentials, pin } = this.#masters;
+    return this.#connections.getOrInsertComputed(worker.address, (address) =>
+      RpcClient.at(address, { logger: this.#logger, credentials, serverRole: "worker", pin }),
+    );
   }
 
   close(): void {

@@ -34,7 +34,7 @@ export async function openStuckDisk(
     { path: directory, inMemory: false, calls: disk },
   ]);
   const sharing = {
-    prove: async (id: WorkerId) => (id === worker ? shared : undefined),
+    writable: async (id: WorkerId) => (id === worker ? shared : undefined),
     renewAfter: () => undefined,
     forget: () => undefined,
   } as unknown as ColocatedWorkers;

@@ -60,6 +60,12 @@ export interface Inbox {
   close(): void;
 }
 
+interface StandingSubscription {
+  readonly subject: string;
+  readonly callback: (message: Msg) => void;
+  live?: Subscription;
+}
+
 const largestChunkBytes = 512 * 1024;
 const maxUnsentBytes = 1024 * 1024;
 /** The timeout doubles, because a starved machine may need longer for a handshake. */
@@ -80,11 +86,7 @@ export class BlockConnection {
   readonly #options: ConnectBlocksOptions;
   readonly #closing = new AbortController();
   readonly #loop: Promise<void>;
-  readonly #subscriptions = new Set<{
-    subject: string;
-    callback: (message: Msg) => void;
-    live?: Subscription | undefined;
-  }>();
+  readonly #subscriptions = new Set<StandingSubscription>();
   readonly #inboxes = new Map<string, InboxHandler>();
   /** Maps each subject prefix used for inboxes to the function that unsubscribes from it. */
   readonly #inboxRoots = new Map<string, () => void>();
@@ -226,9 +228,9 @@ export class BlockConnection {
   }
 
   /** Like `send`, for frequent messages: those of a few event loop iterations share one write. */
-  sendSoon(subject: string, body: Uint8Array, reply?: string): void {
+  sendSoon(subject: string, body: Uint8Array): void {
     if (this.#nats !== undefined) coalesceWrites(this.#nats);
-    this.send(subject, body, reply);
+    this.send(subject, body);
   }
 
   /**
@@ -266,10 +268,7 @@ export class BlockConnection {
 
   /** Subscribes to a subject, across reconnects, until the returned function is called. */
   subscribe(subject: string, callback: (message: Msg) => void): () => void {
-    const subscription: { subject: string; callback: typeof callback; live?: Subscription } = {
-      subject,
-      callback,
-    };
+    const subscription: StandingSubscription = { subject, callback };
     this.#subscriptions.add(subscription);
     if (this.#newest !== undefined) this.#attach(this.#newest, subscription);
     return () => {
@@ -427,14 +426,7 @@ export class BlockConnection {
     if (isExpired || error instanceof errors.AuthorizationError) this.#login = undefined;
   }
 
-  #attach(
-    nats: NatsConnection,
-    subscription: {
-      subject: string;
-      callback: (message: Msg) => void;
-      live?: Subscription | undefined;
-    },
-  ): void {
+  #attach(nats: NatsConnection, subscription: StandingSubscription): void {
     subscription.live = nats.subscribe(subscription.subject, {
       callback: (error, message) => {
         this.heardAt = performance.now();

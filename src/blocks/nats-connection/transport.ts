@@ -22,6 +22,7 @@ import { setOnRead } from "../../lib/os/onread.ts";
 import { coalesce } from "./coalescing.ts";
 import { frameHeader, FrameReader, upgradeRequest } from "./websocket.ts";
 import { WholeMessages } from "./whole-messages.ts";
+import { lengthOf } from "../types.ts";
 
 /** TLS options with a callback for the socket, which the library does not expose. */
 export interface WatchedTls extends TlsOptions {
@@ -92,10 +93,6 @@ async function addressesOf(host: string): Promise<string[]> {
 
 function socketOf(nats: NatsConnection): Socket | undefined {
   return ((nats as NatsConnectionImpl).protocol.transport as BulkTransport).socket;
-}
-
-function lengthOf(pieces: readonly Uint8Array[]): number {
-  return pieces.reduce((sum, each) => sum + each.length, 0);
 }
 
 /** A greeting has a few hundred bytes, and the server is not verified yet. */

@@ -87,25 +87,22 @@ const zeros = new Uint8Array(256 * 1024);
  */
 export async function* readLayout(
   layout: Layout,
-  range: { readonly offset: number; readonly length: number },
+  { offset, length }: { readonly offset: number; readonly length: number },
   sources: LayoutSources,
 ): AsyncIterable<Uint8Array> {
-  const end = Math.min(range.offset + range.length, layout.status.size);
-  let at = range.offset;
+  const end = Math.min(offset + length, layout.status.size);
+  let at = offset;
   for (const segment of layout.segments) {
     const segmentEnd = segment.fileOffset + segment.length;
     if (at >= end) return;
-    if (segmentEnd <= at) continue;
-    if (segment.fileOffset > at) {
-      const holeEnd = Math.min(segment.fileOffset, end);
-      yield* hole(holeEnd - at);
-      at = holeEnd;
-    }
-    const stretchEnd = Math.min(segmentEnd, end);
-    if (stretchEnd <= at) continue;
-    if (segment.block === undefined) yield* hole(stretchEnd - at);
-    else yield* readSegment(layout, segment, { from: at, to: stretchEnd }, sources);
-    at = stretchEnd;
+    if (segmentEnd <= at || segment.block === undefined) continue;
+    const range = {
+      from: Math.min(Math.max(at, segment.fileOffset), end),
+      to: Math.min(segmentEnd, end),
+    };
+    if (range.from > at) yield* hole(range.from - at);
+    if (range.to > range.from) yield* readSegment(layout, segment, range, sources);
+    at = range.to;
   }
   if (at < end) yield* hole(end - at);
 }

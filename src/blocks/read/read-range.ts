@@ -12,6 +12,7 @@ import { whenIdle } from "../nats-connection/coalescing.ts";
 import type { BlockRead, ReadControl } from "../types.ts";
 import { isShort, splitRequests } from "./limits.ts";
 import { type ReadOptions, ReadStream, WantedRange } from "./read-stream.ts";
+import { addToGroup } from "../../lib/collections/groups.ts";
 
 export class RangeReader {
   readonly #options: ReadOptions;
@@ -75,9 +76,7 @@ export class RangeReader {
     }
     // A worker charges a request to one user. A reader must not wait behind loads.
     const key = `${worker} ${request.keep} ${request.token?.owner}`;
-    const others = this.#gathered.get(key);
-    if (others === undefined) this.#gathered.set(key, [range]);
-    else others.push(range);
+    addToGroup(this.#gathered, key, range);
     whenIdle(this.#sendGathered);
   }
 

@@ -2,7 +2,7 @@
 import type { WorkerId } from "../../lib/ids.ts";
 import type { NatsLogin } from "../../security/nats-logins/account.ts";
 import type { NatsServer } from "../nats-connection/access.ts";
-import type { BlockClient, BlockFileId, BlockRead } from "../types.ts";
+import type { BlockFileId, BlockRead, WriteOptions } from "../types.ts";
 import type { WriteFunctions } from "../write/executor.ts";
 import type { RevocationFunctions, ThreadTrust } from "./security.ts";
 
@@ -22,12 +22,10 @@ export interface Transfer {
   readonly isTraced: boolean;
 }
 
-export type OpenOptions = Parameters<BlockClient["openBlockFile"]>[2];
-
 export interface WriteRequest {
   readonly chain: readonly WorkerId[];
   readonly blockFile: BlockFileId;
-  readonly options: Omit<OpenOptions, "signal">;
+  readonly options: Omit<WriteOptions, "signal">;
   /** The main thread needs none. */
   readonly transfer?: Transfer;
 }

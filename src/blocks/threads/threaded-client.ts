@@ -24,12 +24,12 @@ import type {
   BlockFileWriter,
   BlockRead,
   ReadControl,
+  WriteOptions,
 } from "../types.ts";
 import type {
   ClientMainFunctions,
   ClientThreadFunctions,
   ClientThreadSettings,
-  OpenOptions,
   Transfer,
 } from "./client-calls.ts";
 import { forwardRevocations, trustOf } from "./security.ts";
@@ -93,7 +93,7 @@ export class ThreadedBlockClient implements BlockClient {
   openBlockFile(
     chain: readonly WorkerId[],
     blockFile: BlockFileId,
-    options: OpenOptions,
+    options: WriteOptions,
   ): Promise<BlockFileWriter> {
     return this.#writes.open(chain, blockFile, options);
   }

@@ -16,16 +16,12 @@ import {
   type BlockFileId,
   type BlockFileWriter,
   type FlushOptions,
-  minThreadBytes,
-} from "../types.ts";
-import {
-  checksumBatch,
   lengthOf,
-  portable,
-  type WriteFunctions,
-  writeFunctions,
-} from "../write/executor.ts";
-import type { ClientThreadFunctions, OpenOptions, Transfer, WriteRequest } from "./client-calls.ts";
+  minThreadBytes,
+  type WriteOptions,
+} from "../types.ts";
+import { checksumBatch, portable, type WriteFunctions, writeFunctions } from "../write/executor.ts";
+import type { ClientThreadFunctions, Transfer, WriteRequest } from "./client-calls.ts";
 
 /** A write may gain a lane after each of these, unless it took longer than `laneStepMs`. */
 const laneStepBytes = 8 * 1024 * 1024;
@@ -76,7 +72,7 @@ export class ThreadedWrites {
   }
 
   /** See `BlockClient.openBlockFile`. */
-  async open(chain: readonly WorkerId[], blockFile: BlockFileId, options: OpenOptions) {
+  async open(chain: readonly WorkerId[], blockFile: BlockFileId, options: WriteOptions) {
     const writer = new ThreadedWriter(this, blockFile, options);
     await writer.open(chain, options.signal);
     return writer;
@@ -88,7 +84,7 @@ class ThreadedWriter implements BlockFileWriter {
   length: number;
   readonly #writes: ThreadedWrites;
   readonly #blockFile: BlockFileId;
-  readonly #options: Omit<OpenOptions, "signal">;
+  readonly #options: Omit<WriteOptions, "signal">;
   readonly #key = randomUUID();
   /** The stream that opened the block file, and then the lanes. */
   readonly #streams: Stream[] = [];
@@ -100,7 +96,7 @@ class ThreadedWriter implements BlockFileWriter {
   #prefersDisk = false;
   #isClosed = false;
 
-  constructor(writes: ThreadedWrites, blockFile: BlockFileId, options: OpenOptions) {
+  constructor(writes: ThreadedWrites, blockFile: BlockFileId, options: WriteOptions) {
     const { resumeAt, token, degrade, silenceMs, isLarge } = options;
     this.#writes = writes;
     this.#blockFile = blockFile;
@@ -135,12 +131,8 @@ class ThreadedWriter implements BlockFileWriter {
     this.#prefersDisk = true;
   }
 
-  write(chunk: Uint8Array): Promise<void> {
-    return this.writeAll([chunk]);
-  }
-
   /** Leaves the checksums cached with the chunks. */
-  async writeAll(chunks: readonly Uint8Array[]): Promise<void> {
+  async write(...chunks: readonly Uint8Array[]): Promise<void> {
     const batch = { position: this.length, chunks };
     const length = lengthOf(chunks);
     this.length += length;
@@ -230,7 +222,7 @@ class ThreadedWriter implements BlockFileWriter {
     if (this.#streams.length > 2) return;
     this.#watch(this.#streams[0]!);
     // The worker may still hold the end of the last batch, for which the lane would wait.
-    await this.writeAll([]);
+    await this.write();
   }
 
   /** A stream can fail after it has sent a batch. The others would then wait for that batch. */

@@ -12,7 +12,7 @@ import { writevSync } from "node:fs";
 import { chunkChecksumsOf, rememberChunkChecksums } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import { type BlockFileWriter, type FlushOptions, writeChunks } from "../types.ts";
+import type { BlockFileWriter, FlushOptions } from "../types.ts";
 
 /** Consecutive bytes of a block file. They must not change until the call has ended. */
 export interface Batch {
@@ -22,10 +22,6 @@ export interface Batch {
 
 /** The checksums of each chunk of a batch, as from `chunkChecksumsOf`. */
 export type BatchChecksums = readonly Uint32Array[];
-
-export function lengthOf(chunks: readonly Uint8Array[]): number {
-  return chunks.reduce((sum, { length }) => sum + length, 0);
-}
 
 /** Caches the checksums with the batch's chunks, and returns them. Computes those that are missing. */
 export function checksumBatch({ position, chunks }: Batch, known?: BatchChecksums): BatchChecksums {
@@ -97,7 +93,7 @@ export function writeFunctions<Request>(open: OpenStream<Request>) {
       const sent = stream.sent.then(async () => {
         const writer = writerAt(id, batch.position);
         const checksums = checksumBatch(batch);
-        await writeChunks(writer, batch.chunks);
+        await writer.write(...batch.chunks);
         if (hasLanes) writer.skip!(0);
         return checksums;
       });

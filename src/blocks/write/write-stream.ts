@@ -14,28 +14,23 @@ import { ClientStream } from "../client-stream.ts";
 import type { BlockConnection } from "../nats-connection/connection.ts";
 import type { ConnectionPool } from "../nats-connection/pool.ts";
 import { chunkCost, SendWindow } from "../flow-control/credit.ts";
-import type { Header, Message, OpenHeader } from "../messages.ts";
+import type { Header, Message } from "../messages.ts";
 import {
   type BlockFileId,
   blockFileName,
   type BlockFileWriter,
   type FlushOptions,
+  lengthOf,
+  type WriteOptions,
 } from "../types.ts";
-import type { BlockToken } from "../../security/block-tokens.ts";
+import { linkAbort } from "../../lib/abort.ts";
 
-export interface OpenOptions {
+interface OpenOptions extends WriteOptions {
   readonly pool: ConnectionPool;
   readonly clusterName: string;
   readonly chain: readonly WorkerId[];
   readonly blockFile: BlockFileId;
-  readonly resumeAt: number;
-  readonly token?: BlockToken | undefined;
-  readonly isLarge?: boolean | undefined;
-  readonly lane?: OpenHeader["lane"];
-  readonly onFailure?: ((error: Error) => void) | undefined;
-  readonly degrade: boolean;
   readonly deadlineMs: number;
-  readonly signal: AbortSignal;
 }
 
 type WriterOptions = OpenOptions & { readonly connection: BlockConnection };
@@ -56,16 +51,8 @@ export async function openWriter(options: OpenOptions): Promise<BlockFileWriter>
   }
   const connection = await pool.connect(chain[0]!, deadlineMs, signal);
   const writer = new StreamWriter({ ...options, connection });
-  const onAbort = (): void => {
-    writer.stop(signal.reason as Error);
-  };
-  signal.addEventListener("abort", onAbort, { once: true });
-  try {
-    await writer.open();
-    return writer;
-  } finally {
-    signal.removeEventListener("abort", onAbort);
-  }
+  await writer.open().finally(linkAbort(signal, { abort: (reason: Error) => writer.stop(reason) }));
+  return writer;
 }
 
 class StreamWriter implements BlockFileWriter {
@@ -75,7 +62,7 @@ class StreamWriter implements BlockFileWriter {
   readonly #operation: string;
   readonly #waiting = new Map<
     number,
-    { resolve(answer: Acknowledgement): void; reject(error: Error): void }
+    Pick<PromiseWithResolvers<Acknowledgement>, "resolve" | "reject">
   >();
   #workers: readonly WorkerId[];
   #length: number;
@@ -113,9 +100,9 @@ class StreamWriter implements BlockFileWriter {
   }
 
   async open(): Promise<void> {
+    this.#check();
     const { blockFile, resumeAt, token, chain, deadlineMs, isLarge, lane } = this.#options;
-    await this.#call((id) => {
-      if (id !== 0) throw new WeirError("Internal", `${this.#operation}: it is already open`);
+    await this.#call(() => {
       const next = { chain: chain.slice(1), silenceMs: Math.ceil(deadlineMs), lane };
       this.#stream.request("open", { kind: "open", blockFile, resumeAt, token, isLarge, ...next });
     });
@@ -131,14 +118,10 @@ class StreamWriter implements BlockFileWriter {
     this.#notify({ kind: "skip", bytes });
   }
 
-  write(chunk: Uint8Array): Promise<void> {
-    return this.writeAll([chunk]);
-  }
-
   /** Fills messages across chunks: the kernel splits a write from unaligned memory unevenly. */
-  async writeAll(chunks: readonly Uint8Array[]): Promise<void> {
+  async write(...chunks: readonly Uint8Array[]): Promise<void> {
     this.#idleTicks = undefined;
-    const end = chunks.reduce((sum, each) => sum + each.length, this.#length);
+    const end = this.#length + lengthOf(chunks);
     let [index, at] = [0, 0];
     while (this.#length < end) {
       const offset = this.#length;
@@ -252,7 +235,7 @@ class StreamWriter implements BlockFileWriter {
         this.stop(error as Error);
       }
     });
-    if (holders.length < this.#workers.length && !this.#options.degrade) {
+    if (holders.length < this.#workers.length && this.#options.degrade !== true) {
       const missing = this.#workers.filter((worker) => !holders.includes(worker)).join(", ");
       this.stop(
         new WeirError(

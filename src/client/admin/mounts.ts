@@ -12,10 +12,10 @@ import {
   unionFields,
   type UnionOptions,
 } from "./mount-options.ts";
-import type { Paths } from "../paths.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { redactUri } from "../../lib/redact-uri.ts";
+import { PathOperations } from "../paths.ts";
 
 /** Maximum number of write-back operations discarded by one command. */
 const discardBatchSize = 1000;
@@ -26,22 +26,16 @@ export interface TrafficByMount {
   readonly mounts: readonly (MountTraffic & Pick<MountInfo, "path" | "uri">)[];
 }
 
-export class Mounts {
-  readonly #paths: Paths;
-
-  constructor(paths: Paths) {
-    this.#paths = paths;
-  }
-
+export class Mounts extends PathOperations {
   async all(): Promise<readonly MountInfo[]> {
-    return (await this.#paths.read(masterApi.mounts, {})).mounts;
+    return (await this.paths.read(masterApi.mounts, {})).mounts;
   }
 
   /** Returns the reads and UFS fetches of each mount that the caller can reach. */
   async traffic(): Promise<TrafficByMount> {
     const [all, sums] = await Promise.all([
       this.all(),
-      this.#paths.read(masterApi.mountTraffic, {}),
+      this.paths.read(masterApi.mountTraffic, {}),
     ]);
     const byId = new Map(sums.mounts.map((counts) => [counts.mountId, counts]));
     const mounts = all.flatMap(({ id, path, uri }) => {
@@ -53,7 +47,7 @@ export class Mounts {
 
   /** Returns the mount at a path, following symbolic links. @throws WeirError `NotFound` */
   async get(path: string): Promise<MountInfo> {
-    const { mountPoint, mountId } = await this.#paths.stat(path);
+    const { mountPoint, mountId } = await this.paths.stat(path);
     const mount = (await this.all()).find(({ id }) => id === mountId);
     if (mountPoint && mount !== undefined) return mount;
     throw new WeirError("NotFound", `Cannot find a mount at "${path}": it is not a mount point`);
@@ -65,9 +59,9 @@ export class Mounts {
     uri: string,
     options: MountOptions = {},
   ): Promise<{ id: MountId | undefined; status: FileStatus }> {
-    const { parent, name } = await this.#paths.place(path);
-    const fields = mountFields(uri, { owner: this.#paths.owner, ...options });
-    const { mount, status } = await this.#paths.execute(
+    const { parent, name } = await this.paths.place(path);
+    const fields = mountFields(uri, { owner: this.paths.owner, ...options });
+    const { mount, status } = await this.paths.execute(
       { kind: "mount", parent, name, ...fields },
       `Cannot mount "${redactUri(uri)}" at "${path}"`,
     );
@@ -76,9 +70,9 @@ export class Mounts {
 
   /** Mounts several UFSs as layers of one directory. */
   async addUnion(path: string, options: UnionOptions): Promise<void> {
-    const { parent, name } = await this.#paths.place(path);
-    const fields = unionFields({ owner: this.#paths.owner, ...options });
-    await this.#paths.execute(
+    const { parent, name } = await this.paths.place(path);
+    const fields = unionFields({ owner: this.paths.owner, ...options });
+    await this.paths.execute(
       { kind: "mount", parent, name, ...fields },
       `Cannot mount ${options.layers.length} layers at "${path}"`,
     );
@@ -100,12 +94,12 @@ export class Mounts {
       kind: "updateMount",
       mount,
       ...changeFields(changes),
-      owner: this.#paths.owner,
+      owner: this.paths.owner,
     } as const;
-    const { treeOp } = await this.#paths.execute(command, operation);
+    const { treeOp } = await this.paths.execute(command, operation);
     if (treeOp === undefined) return;
     for (const retry = new Retry(policies.poll); ;) {
-      const { treeOps } = await this.#paths.read(masterApi.treeOps, {});
+      const { treeOps } = await this.paths.read(masterApi.treeOps, {});
       const found = treeOps.find(({ id }) => id === treeOp);
       if (found?.state !== "running") return;
       onProgress?.(found.scanned);
@@ -119,10 +113,10 @@ export class Mounts {
    */
   async remove(path: string, options: { readonly force?: boolean } = {}): Promise<number> {
     const operation = `Cannot unmount "${path}"`;
-    const place = await this.#paths.place(path);
+    const place = await this.paths.place(path);
     if (options.force !== true) {
       await this.#requireNoRuns(path, operation);
-      await this.#paths.execute({ kind: "unmount", ...place }, operation);
+      await this.paths.execute({ kind: "unmount", ...place }, operation);
       return 0;
     }
     const mount = await this.#at(path, operation);
@@ -130,9 +124,9 @@ export class Mounts {
     for (let isMounted = true; isMounted;) {
       const after = { mountId: mount, op: 0 as WritebackOpId };
       const request = { after, onlyFailed: false, limit: discardBatchSize };
-      const { writeback } = await this.#paths.read(masterApi.writeback, request);
+      const { writeback } = await this.paths.read(masterApi.writeback, request);
       const force = writeback.filter(({ mountId }) => mountId === mount).map(({ op }) => op);
-      const { count } = await this.#paths.execute({ kind: "unmount", ...place, force }, operation);
+      const { count } = await this.paths.execute({ kind: "unmount", ...place, force }, operation);
       discarded += force.length;
       isMounted = count > 0;
     }
@@ -141,10 +135,10 @@ export class Mounts {
 
   /** An unmount removes a data set's generations, without which its recorded runs cannot be repeated. */
   async #requireNoRuns(path: string, operation: string): Promise<void> {
-    const status = await this.#paths.stat(path, { follow: false }).catch(() => undefined);
+    const status = await this.paths.stat(path, { follow: false }).catch(() => undefined);
     if (status?.isIndexed !== true) return;
     const request = { root: status.inode, withUsers: true };
-    const [run] = (await this.#paths.read(masterApi.generations, request)).runs;
+    const [run] = (await this.paths.read(masterApi.generations, request)).runs;
     if (run === undefined) return;
     const hint =
       "delete the job, or unmount with --force, after which it cannot run again on those files";

@@ -10,8 +10,8 @@ import {
   type PathPolicy,
   type PolicyKey,
 } from "../../rpc/protocol/path-policy.ts";
-import type { Paths } from "../paths.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
+import { PathOperations } from "../paths.ts";
 
 /** An explicitly set policy and its path. */
 export interface SetPolicy {
@@ -37,16 +37,10 @@ export interface SyncIntervalInfo {
 
 const pageLimit = 500;
 
-export class PathPolicies {
-  readonly #paths: Paths;
-
-  constructor(paths: Paths) {
-    this.#paths = paths;
-  }
-
+export class PathPolicies extends PathOperations {
   /** Returns the usage of a file or tree from maintained counters, without walking it. */
   async usage(path: string): Promise<InodeUsage> {
-    const { inode } = await this.#paths.stat(path);
+    const { inode } = await this.paths.stat(path);
     const [found] = await this.usageOf([inode]);
     if (found !== undefined) return found;
     throw new WeirError("NotFound", `Cannot get the usage of "${path}": it was removed`);
@@ -55,7 +49,7 @@ export class PathPolicies {
   /** Like `usage`, for up to 1,000 inodes. Omits deleted ones. */
   async usageOf(inodes: readonly InodeId[]): Promise<readonly InodeUsage[]> {
     const request = { inodes, consistency: "linearizable" } as const;
-    const { usages } = await this.#paths.read(masterApi.usageOf, request);
+    const { usages } = await this.paths.read(masterApi.usageOf, request);
     return usages.map((each) => ({ ...each, usage: wholeUsage(each.usage) }));
   }
 
@@ -63,19 +57,19 @@ export class PathPolicies {
   async get(
     path: string,
   ): Promise<{ own: PathPolicy; effective: EffectivePolicy; replicas?: FileReplicas | undefined }> {
-    const { inode } = await this.#paths.stat(path);
+    const { inode } = await this.paths.stat(path);
     const request = { inode, consistency: "linearizable" } as const;
-    return await this.#paths.read(masterApi.policyOf, request);
+    return await this.paths.read(masterApi.policyOf, request);
   }
 
   /** Counts under-replicated files and lists up to 1,000 of them. Superuser only. */
   async listUnderReplicated(): Promise<Infer<typeof masterApi.underReplicatedPaths.response>> {
-    return await this.#paths.read(masterApi.underReplicatedPaths, { limit: 1000 });
+    return await this.paths.read(masterApi.underReplicatedPaths, { limit: 1000 });
   }
 
   /** Sets only the given keys. @throws WeirError `NotDirectory` for a sync interval on a file */
   async set(path: string, policy: Partial<PathPolicy>): Promise<void> {
-    const { inode, kind } = await this.#paths.stat(path);
+    const { inode, kind } = await this.paths.stat(path);
     if (isDataSetId(inode)) {
       const hint = "set it on the mount point, or mount this directory as a data set of its own";
       const reason = `policies apply to a data set as a whole; ${hint}`;
@@ -87,7 +81,7 @@ export class PathPolicies {
         `Cannot set the sync interval of "${path}": it is a ${kind}, expected a directory`,
       );
     }
-    await this.#paths.execute(
+    await this.paths.execute(
       { kind: "setPathPolicy", inode, policy: { ...noPolicy, ...policy } },
       `Cannot set the policy of "${path}"`,
     );
@@ -95,8 +89,8 @@ export class PathPolicies {
 
   /** Clears the given keys, or all keys if none are given. */
   async clear(path: string, keys: readonly PolicyKey[] = []): Promise<void> {
-    const { inode } = await this.#paths.stat(path);
-    await this.#paths.execute(
+    const { inode } = await this.paths.stat(path);
+    await this.paths.execute(
       { kind: "clearPathPolicy", inode, keys },
       `Cannot clear the policy of "${path}"`,
     );
@@ -106,7 +100,7 @@ export class PathPolicies {
   async *all(start?: InodeId): AsyncGenerator<SetPolicy> {
     const pages = pagesOf(
       (after: InodeId | undefined = start) =>
-        this.#paths.read(masterApi.policies, { after, limit: pageLimit }),
+        this.paths.read(masterApi.policies, { after, limit: pageLimit }),
       ({ policies, more }) => (more ? policies.at(-1)?.inode : undefined),
     );
     for await (const { policies } of pages) yield* policies;
@@ -117,21 +111,21 @@ export class PathPolicies {
    * own clock. TTL expiry pauses after a clock jump, so that files do not expire early.
    */
   async clock(): Promise<TtlClock> {
-    return await this.#paths.read(masterApi.ttlClock, {});
+    return await this.paths.read(masterApi.ttlClock, {});
   }
 
   /** Tells the masters to trust the current wall clock time, so that TTL expiry resumes. */
   async acceptClock(): Promise<void> {
     const command = { kind: "setTtlClock", accept: true } as const;
-    await this.#paths.execute(command, "Cannot confirm the leader's clock for TTL expiry");
+    await this.paths.execute(command, "Cannot confirm the leader's clock for TTL expiry");
   }
 
   async syncInterval(path: string): Promise<SyncIntervalInfo> {
-    const { inode: directory } = await this.#paths.stat(path);
-    const found = await this.#paths.read(masterApi.syncInterval, { directory });
+    const { inode: directory } = await this.paths.stat(path);
+    const found = await this.paths.read(masterApi.syncInterval, { directory });
     const { intervalMs, from: inode, ageMs } = found;
     const setOn =
-      inode === undefined ? undefined : (await this.#paths.read(masterApi.pathOf, { inode })).path;
+      inode === undefined ? undefined : (await this.paths.read(masterApi.pathOf, { inode })).path;
     return { intervalMs, setOn, ageMs };
   }
 }

@@ -14,8 +14,9 @@ import {
   type WorkerInfo,
 } from "../../rpc/protocol/namespace.ts";
 import { inPages } from "../read/layouts.ts";
-import type { Paths } from "../paths.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
+import { PathOperations } from "../paths.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
 
 /**
  * How long to retry persisting a file that still appears to be open. FUSE reports a close only
@@ -36,13 +37,7 @@ export interface FileLocations {
 
 export type Unpersisted = Infer<typeof masterApi.unpersistedOn.response>;
 
-export class Replicas {
-  readonly #paths: Paths;
-
-  constructor(paths: Paths) {
-    this.#paths = paths;
-  }
-
+export class Replicas extends PathOperations {
   /**
    * Queues write-back of a file or tree. With `wait`, also waits until the data is in the UFS.
    * Returns the number of files.
@@ -52,12 +47,11 @@ export class Replicas {
     let files = 0;
     const skipped = new Set<InodeId>();
     const busy = new Map<InodeId, () => Promise<unknown>>();
-    for await (const { path: each, status } of this.#paths.walk(path, { namesOnly: true })) {
+    for await (const { path: each, status } of this.paths.walk(path, { namesOnly: true })) {
       if (status.kind === "file") files++;
       if (!needsWriteback(status)) continue;
       const operation = `Cannot persist "${each}"`;
-      const request = () =>
-        this.#paths.execute({ kind: "persist", inode: status.inode }, operation);
+      const request = () => this.paths.execute({ kind: "persist", inode: status.inode }, operation);
       await request().catch((error: unknown) => {
         // Another user's directory is persisted with the first entry below it.
         const isForeign = status.kind === "directory" && hasCode(error, "PermissionDenied");
@@ -67,20 +61,20 @@ export class Replicas {
       });
     }
     if (options.wait === true) {
-      for await (const { status } of this.#paths.walk(path, { namesOnly: true })) {
+      for await (const { status } of this.paths.walk(path, { namesOnly: true })) {
         if (!needsWriteback(status) || status.attributesPending === true) continue;
         if (busy.has(status.inode) || skipped.has(status.inode)) continue;
-        await this.#paths.inodes.waitPersisted(status.inode);
+        await this.paths.inodes.waitPersisted(status.inode);
       }
     }
     for (const [inode, request] of busy) {
       await retryWhileBusy({ clock: systemClock, operationTimeoutMs: lastCloseWaitMs }, request);
-      if (options.wait === true) await this.#paths.inodes.waitPersisted(inode);
+      if (options.wait === true) await this.paths.inodes.waitPersisted(inode);
     }
     if (options.wait === true) {
-      const { inode } = await this.#paths.stat(path);
+      const { inode } = await this.paths.stat(path);
       await untilChangesPersisted(
-        (lastOp) => this.#paths.read(masterApi.pendingChanges, { inode, lastOp }),
+        (lastOp) => this.paths.read(masterApi.pendingChanges, { inode, lastOp }),
         `Cannot persist "${path}"`,
         { clock: systemClock },
       );
@@ -93,9 +87,9 @@ export class Replicas {
    */
   async free(path: string): Promise<number> {
     let blockFiles = 0;
-    for await (const { status } of this.#paths.walk(path, { namesOnly: true })) {
+    for await (const { status } of this.paths.walk(path, { namesOnly: true })) {
       if (status.kind === "file" && status.persistence === "persisted") {
-        blockFiles += await this.#paths.inodes.freeIfPersisted(status.inode);
+        blockFiles += await this.paths.inodes.freeIfPersisted(status.inode);
       }
     }
     return blockFiles;
@@ -106,9 +100,8 @@ export class Replicas {
    */
   async cacheStates(all: readonly InodeId[]): Promise<Map<InodeId, CacheState>> {
     const found = new Map<InodeId, CacheState>();
-    for (let from = 0; from < all.length; from += inodesPerRequest) {
-      const inodes = all.slice(from, from + inodesPerRequest);
-      const { states } = await this.#paths.read(masterApi.cacheStates, { inodes });
+    for (const inodes of batchesOf(all, inodesPerRequest)) {
+      const { states } = await this.paths.read(masterApi.cacheStates, { inodes });
       for (const state of states) found.set(state.inode, state);
     }
     return found;
@@ -116,15 +109,11 @@ export class Replicas {
 
   /** Asks the workers where the file's data is. A segment is at most one stripe of cached data. */
   async locations(path: string): Promise<FileLocations> {
-    const { inode, size } = await this.#paths.stat(path);
-    const { masters, config } = this.#paths;
+    const { inode, size } = await this.paths.stat(path);
+    const { recoveryWaitMs } = this.paths.config.master;
     const layout = await inPages({ offset: 0, length: size }, async (page) => {
-      const answer = await masters.call(
-        masterApi.layout,
-        { inode, consistency: "linearizable", verified: true, ...page },
-        { deadlineMs: config.master.recoveryWaitMs, idempotent: true },
-      );
-      return answer.layout;
+      const request = { inode, consistency: "linearizable", verified: true, ...page } as const;
+      return (await this.paths.read(masterApi.layout, request, undefined, recoveryWaitMs)).layout;
     });
     const { status, blockSizeBytes, segments, ufs } = layout;
     return { status, blockSizeBytes, segments, ufs, workers: await this.workers() };
@@ -133,12 +122,12 @@ export class Replicas {
   /** Lists the workers. `countsDeleted` fills in `deletedBytes`, which costs the leader a scan. */
   async workers({ countsDeleted = false } = {}): Promise<readonly WorkerInfo[]> {
     const request = { consistency: "linearizable", countsDeleted } as const;
-    return (await this.#paths.read(masterApi.workers, request)).workers;
+    return (await this.paths.read(masterApi.workers, request)).workers;
   }
 
   /** Reports the unpersisted data that a worker holds. */
   async unpersistedOn(worker: WorkerId): Promise<Unpersisted> {
-    return await this.#paths.read(masterApi.unpersistedOn, { worker });
+    return await this.paths.read(masterApi.unpersistedOn, { worker });
   }
 
   /**
@@ -150,7 +139,7 @@ export class Replicas {
     { end = false, bytesPerSecond }: { end?: boolean; bytesPerSecond?: number | undefined } = {},
   ): Promise<void> {
     const operation = `Cannot drain worker ${worker}`;
-    await this.#paths.execute({ kind: "drainWorker", worker, end, bytesPerSecond }, operation);
+    await this.paths.execute({ kind: "drainWorker", worker, end, bytesPerSecond }, operation);
   }
 
   /**
@@ -158,7 +147,7 @@ export class Replicas {
    */
   async forget(worker: WorkerId): Promise<void> {
     const operation = `Cannot forget worker ${worker}`;
-    await this.#paths.execute({ kind: "forgetWorker", worker }, operation);
+    await this.paths.execute({ kind: "forgetWorker", worker }, operation);
   }
 }
 

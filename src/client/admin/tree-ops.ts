@@ -4,23 +4,17 @@ import { compileGlob } from "../../lib/glob.ts";
 import type { TreeOpId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { DataJob, TreeChange, TreeOpInfo } from "../../rpc/protocol/namespace.ts";
-import type { Paths } from "../paths.ts";
 import { isIndexed, rangeAt } from "../by-path/data-sets.ts";
+import { PathOperations } from "../paths.ts";
 
-export class TreeOps {
-  readonly #paths: Paths;
-
-  constructor(paths: Paths) {
-    this.#paths = paths;
-  }
-
+export class TreeOps extends PathOperations {
   /** Starts a recursive change, such as `chown -R`, and returns the new operation's status. */
   async start(path: string, change: TreeChange): Promise<TreeOpInfo> {
     // As in chown(1), an ownership change does not follow a symbolic link. Otherwise a user could
     // take over any directory by linking to it.
     const isOwned = change.uid !== undefined || change.gid !== undefined;
-    const { inode } = await this.#paths.stat(path, { follow: !isOwned });
-    const { treeOp } = await this.#paths.execute(
+    const { inode } = await this.paths.stat(path, { follow: !isOwned });
+    const { treeOp } = await this.paths.execute(
       { kind: "startTreeOp", inode, change },
       `Cannot change "${path}" recursively`,
     );
@@ -34,20 +28,20 @@ export class TreeOps {
    */
   async startDataJob(path: string, job: DataJob): Promise<TreeOpInfo> {
     if (job.pattern !== undefined) compileGlob(job.pattern, { isOfPaths: true });
-    const status = await this.#paths.stat(path);
+    const status = await this.paths.stat(path);
     const {
       root: inode = status.inode,
       range,
       below,
-    } = isIndexed(status) ? await rangeAt(this.#paths, status.inode) : {};
+    } = isIndexed(status) ? await rangeAt(this.paths, status.inode) : {};
     const command = { kind: "startDataJob", inode, job: { ...job, range, below } } as const;
-    const { treeOp } = await this.#paths.execute(command, `Cannot ${job.what} "${path}"`);
+    const { treeOp } = await this.paths.execute(command, `Cannot ${job.what} "${path}"`);
     return await this.get(treeOp);
   }
 
   /** Returns running and recently finished operations, in start order. */
   async all(): Promise<readonly TreeOpInfo[]> {
-    return (await this.#paths.read(masterApi.treeOps, {})).treeOps;
+    return (await this.paths.read(masterApi.treeOps, {})).treeOps;
   }
 
   /** @throws WeirError `NotFound` */
@@ -60,6 +54,6 @@ export class TreeOps {
   /** Stops an operation without undoing its completed work. */
   async cancel(id: TreeOpId): Promise<void> {
     const operation = `Cannot cancel data job ${id}`;
-    await this.#paths.execute({ kind: "cancelTreeOp", treeOp: id }, operation);
+    await this.paths.execute({ kind: "cancelTreeOp", treeOp: id }, operation);
   }
 }

@@ -9,7 +9,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { TreeSync } from "./tree-sync.ts";
 import type { ResolvedFile } from "../file-system.ts";
 import { splitPath } from "../path-names.ts";
-import type { Paths } from "../paths.ts";
+import { PathOperations } from "../paths.ts";
 
 interface RefreshOptions {
   /** How much to load: nothing, the path itself, also its entries, or everything below it. */
@@ -22,13 +22,7 @@ interface RefreshOptions {
 /** The longest existing prefix of a path, which has `depth` components. */
 type Prefix = ResolvedFile & { readonly depth: number };
 
-export class UfsBarriers {
-  readonly #paths: Paths;
-
-  constructor(paths: Paths) {
-    this.#paths = paths;
-  }
-
+export class UfsBarriers extends PathOperations {
   /**
    * Loads the changes that were made directly in the UFS before this call.
    * @throws WeirError `CrossMount` if the path is not on `mount`; the error of the UFS
@@ -42,7 +36,7 @@ export class UfsBarriers {
       const place = placeToward(names, found);
       if (place === undefined) break;
       // In a directory that the caller may search but not list, the sync interval applies.
-      await this.#paths
+      await this.paths
         .read(masterApi.syncName, place, signal)
         .catch(undefinedOn("NotFound", "PermissionDenied"));
       found = await this.#longestPrefix(names);
@@ -54,7 +48,7 @@ export class UfsBarriers {
     }
     const isDirectory = found.depth === names.length && kind === "directory";
     if (!isDirectory || scope === "none" || scope === "name") return;
-    const sync = new TreeSync(this.#paths, { recursive: scope === "tree", signal });
+    const sync = new TreeSync(this.paths, { recursive: scope === "tree", signal });
     await sync.runAt({ inode: found.status.inode, path });
   }
 
@@ -68,7 +62,7 @@ export class UfsBarriers {
     const { parent: inode = found.status.inode, name = "" } = placeToward(names, found) ?? {};
     try {
       await untilChangesPersisted(
-        (lastOp) => this.#paths.read(masterApi.pendingChanges, { inode, name, lastOp }),
+        (lastOp) => this.paths.read(masterApi.pendingChanges, { inode, name, lastOp }),
         `Cannot persist "${path}"`,
         { clock: systemClock, signal },
       );
@@ -84,7 +78,7 @@ export class UfsBarriers {
     let best: Prefix | undefined;
     for (let low = 0, high = names.length; low <= high;) {
       const depth = high >= names.length - 1 ? high : Math.ceil((low + high) / 2);
-      const found = await this.#paths
+      const found = await this.paths
         .resolve(`/${names.slice(0, depth).join("/")}`, { noSymlinks: true })
         .catch(depth === 0 ? undefined : undefinedOn("NotFound", "NotDirectory"));
       if (found === undefined) high = depth - 1;

@@ -2,32 +2,26 @@
 import type { Infer } from "../../lib/codec/schema.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { User, UserInfo } from "../../rpc/protocol/users.ts";
-import type { Paths } from "../paths.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
+import { PathOperations } from "../paths.ts";
 
 export const defaultTokenTtlMs = 30 * 86_400_000;
 export const defaultS3KeyTtlMs = 3650 * 86_400_000;
 
-export class Users {
-  readonly #paths: Paths;
-
-  constructor(paths: Paths) {
-    this.#paths = paths;
-  }
-
+export class Users extends PathOperations {
   /** Returns the identity that the masters see for this client's credential. */
   whoami(): Promise<Infer<typeof masterApi.whoami.response>> {
-    return this.#paths.read(masterApi.whoami, {});
+    return this.paths.read(masterApi.whoami, {});
   }
 
   /** Adds a user. @throws WeirError `AlreadyExists`, `InvalidArgument` */
   async add(user: User): Promise<void> {
-    await this.#paths.execute({ kind: "addUser", user }, `Cannot add user "${user.name}"`);
+    await this.paths.execute({ kind: "addUser", user }, `Cannot add user "${user.name}"`);
   }
 
   /** Removes a user and revokes the user's tokens. Files remain. @throws WeirError `NotFound` */
   async remove(name: string): Promise<void> {
-    await this.#paths.execute({ kind: "removeUser", name }, `Cannot remove user "${name}"`);
+    await this.paths.execute({ kind: "removeUser", name }, `Cannot remove user "${name}"`);
   }
 
   /** Returns all results of `all`. */
@@ -38,7 +32,7 @@ export class Users {
   /** Yields users by name, with the ids of their valid tokens. */
   async *all(): AsyncGenerator<UserInfo> {
     const pages = pagesOf(
-      (after?: string) => this.#paths.read(masterApi.users, { after }),
+      (after?: string) => this.paths.read(masterApi.users, { after }),
       ({ users, more }) => (more ? users.at(-1)?.name : undefined),
     );
     for await (const { users } of pages) yield* users;
@@ -53,7 +47,7 @@ export class Users {
     name: string,
     { ttlMs = defaultTokenTtlMs }: { ttlMs?: number | undefined } = {},
   ): Promise<{ id: string; token: string; expiresAtMs: number }> {
-    return this.#paths.read(masterApi.createToken, { name, ttlMs });
+    return this.paths.read(masterApi.createToken, { name, ttlMs });
   }
 
   /**
@@ -65,11 +59,11 @@ export class Users {
     name: string,
     { ttlMs = defaultS3KeyTtlMs }: { ttlMs?: number | undefined } = {},
   ): Promise<{ accessKeyId: string; secretAccessKey: string; expiresAtMs: number }> {
-    return this.#paths.read(masterApi.createS3Key, { name, ttlMs });
+    return this.paths.read(masterApi.createS3Key, { name, ttlMs });
   }
 
   /** Revokes a token, which also ends its connections. @throws WeirError `NotFound` */
   async revokeToken(id: string): Promise<void> {
-    await this.#paths.execute({ kind: "revokeToken", id }, `Cannot revoke token "${id}"`);
+    await this.paths.execute({ kind: "revokeToken", id }, `Cannot revoke token "${id}"`);
   }
 }

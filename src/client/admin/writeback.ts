@@ -7,10 +7,10 @@ import type {
 } from "../../rpc/protocol/master/storage.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { ConflictInfo } from "../../rpc/protocol/conflicts.ts";
-import type { Paths } from "../paths.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { pollUntil } from "../../lib/retry/retry.ts";
+import { PathOperations } from "../paths.ts";
 
 const pageLimit = 1000;
 const maxListed = 100_000;
@@ -21,17 +21,11 @@ export function withAbsolutePaths({ mount, path, to, ...rest }: WritebackEntry) 
   return { ...rest, path: at(path), to: to === undefined ? undefined : at(to) };
 }
 
-export class Writeback {
-  readonly #paths: Paths;
-
-  constructor(paths: Paths) {
-    this.#paths = paths;
-  }
-
+export class Writeback extends PathOperations {
   /** Counts queued and running operations, for one path or the whole cluster. */
   async count(path?: string): Promise<number> {
-    const inode = path === undefined ? undefined : (await this.#paths.stat(path)).inode;
-    return (await this.#paths.read(masterApi.pendingWritebackOps, { inode })).count;
+    const inode = path === undefined ? undefined : (await this.paths.stat(path)).inode;
+    return (await this.paths.read(masterApi.pendingWritebackOps, { inode })).count;
   }
 
   /** Yields outstanding operations; with `onlyFailed`, only those that failed permanently. */
@@ -68,25 +62,25 @@ export class Writeback {
     path?: string | undefined;
   }): Promise<WritebackListing> {
     const { path, ...query } = request;
-    if (path === undefined) return await this.#paths.read(masterApi.writeback, query);
-    const { inode } = await this.#paths.stat(path);
-    return await this.#paths.read(masterApi.writebackAt, { ...query, inode });
+    if (path === undefined) return await this.paths.read(masterApi.writeback, query);
+    const { inode } = await this.paths.stat(path);
+    return await this.paths.read(masterApi.writebackAt, { ...query, inode });
   }
 
   /** Says in one line what the write-back at or below `path` waits for, if anything. */
   async waitsFor(path: string): Promise<string | undefined> {
-    const { inode } = await this.#paths.stat(path);
-    return (await this.#paths.read(masterApi.writebackWait, { inode })).waitsFor;
+    const { inode } = await this.paths.stat(path);
+    return (await this.paths.read(masterApi.writebackWait, { inode })).waitsFor;
   }
 
   /** Counts all operations, and returns the age of the oldest change. Unlike `count`, hurries none. */
   backlog() {
-    return this.#paths.read(masterApi.writebackBacklog, {});
+    return this.paths.read(masterApi.writebackBacklog, {});
   }
 
   /** Returns one page of conflicts. If there are more, `next` is the cursor to continue. */
   conflictsPage(after: string | undefined) {
-    return this.#paths.read(masterApi.conflicts, { after });
+    return this.paths.read(masterApi.conflicts, { after });
   }
 
   /** Yields the conflicts with changes made directly in a UFS. @throws WeirError `NotPermitted` */
@@ -106,7 +100,7 @@ export class Writeback {
   async dismiss(conflicts: readonly Pick<ConflictInfo, "id">[]): Promise<void> {
     for (let from = 0; from < conflicts.length; from += pageLimit) {
       const ids = conflicts.slice(from, from + pageLimit).map(({ id }) => id);
-      await this.#paths.execute({ kind: "dismissConflicts", ids }, "Cannot dismiss conflicts");
+      await this.paths.execute({ kind: "dismissConflicts", ids }, "Cannot dismiss conflicts");
     }
   }
 
@@ -116,9 +110,9 @@ export class Writeback {
    * @throws WeirError `NotPermitted`; `InvalidArgument` if the file is open or not in the UFS
    */
   async revert(path: string): Promise<boolean> {
-    const { inode } = await this.#paths.stat(path);
-    await this.#paths.execute({ kind: "revert", inode }, `Cannot revert "${path}"`);
-    const isReverted = async () => (await this.#paths.stat(path)).persistence === "persisted";
+    const { inode } = await this.paths.stat(path);
+    await this.paths.execute({ kind: "revert", inode }, `Cannot revert "${path}"`);
+    const isReverted = async () => (await this.paths.stat(path)).persistence === "persisted";
     return pollUntil(policies.poll, { timeoutMs: 5000 }, isReverted);
   }
 
@@ -126,7 +120,7 @@ export class Writeback {
   async retry(ops: readonly WritebackOpId[]): Promise<void> {
     for (const op of ops) {
       const operation = `Cannot retry operation ${op}`;
-      await this.#paths.execute({ kind: "retryWriteback", op }, operation);
+      await this.paths.execute({ kind: "retryWriteback", op }, operation);
     }
   }
 
@@ -138,7 +132,7 @@ export class Writeback {
   async discard(ops: readonly WritebackOpId[]): Promise<void> {
     for (const op of ops) {
       const operation = `Cannot discard operation ${op}`;
-      await this.#paths.execute({ kind: "discardWriteback", op }, operation);
+      await this.paths.execute({ kind: "discardWriteback", op }, operation);
     }
   }
 }

@@ -6,7 +6,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { quoted } from "../../lib/truncate-text.ts";
 import type { Paths } from "../paths.ts";
 import { streamItem } from "./read-files.ts";
-import { type BatchFile, type Item, resolveAll, type Stream } from "./resolver.ts";
+import { type BatchFile, type Item, mapped, resolveAll, type Stream } from "./resolver.ts";
 import { type Piece, piecesToKeep } from "../read/block-ranges.ts";
 
 export type Keep = NonNullable<BlockRange["keep"]>;
@@ -35,9 +35,7 @@ export async function* cacheFiles(
   names: Stream<string>,
   keep: Keep,
 ): AsyncGenerator<CachedFile> {
-  const ranges = (async function* () {
-    for await (const path of names) yield { path };
-  })();
+  const ranges = mapped(names, (path) => ({ path }));
   const windows = windowsOf(resolveAll(paths, ranges, keep), keep);
   const [failed, declined] = [new WeakSet<BatchFile>(), new WeakSet<BatchFile>()];
   const loadId = keep === "load" ? randomUUID() : undefined;

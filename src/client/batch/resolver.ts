@@ -141,9 +141,7 @@ function faultOf({ path, start = 0, end = 0 }: FileRange): WeirError | undefined
 
 /** Yields groups that fit in one call. If the input throws, its earlier items come first. */
 async function* groupsOf(ranges: Stream<FileRange>): AsyncGenerator<FileRange[]> {
-  const input = (async function* () {
-    yield* ranges;
-  })();
+  const input = mapped(ranges, (range) => range);
   let next: Promise<IteratorResult<FileRange>> | undefined;
   try {
     while ((await (next ??= input.next())).done !== true) {
@@ -167,6 +165,10 @@ async function* groupsOf(ranges: Stream<FileRange>): AsyncGenerator<FileRange[]>
     }
   } finally {
     // Do not wait: the producer may be blocked.
-    input.return().catch(() => undefined);
+    input.return(undefined).catch(() => undefined);
   }
+}
+
+export async function* mapped<T, U>(items: Stream<T>, convert: (item: T) => U): AsyncGenerator<U> {
+  for await (const item of items) yield convert(item);
 }

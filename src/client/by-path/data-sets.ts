@@ -10,7 +10,7 @@ import { quoted } from "../../lib/truncate-text.ts";
 import type { Generation, IndexSource } from "../../rpc/protocol/data-sets.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import type { Paths } from "../paths.ts";
+import { PathOperations, type Paths } from "../paths.ts";
 import { FileList } from "./file-list.ts";
 
 /** A generation's number or name. */
@@ -40,13 +40,7 @@ export interface Synced {
 }
 
 /** The methods that take a path throw `InvalidArgument` unless it is in a data set. */
-export class DataSets {
-  readonly #paths: Paths;
-
-  constructor(paths: Paths) {
-    this.#paths = paths;
-  }
-
+export class DataSets extends PathOperations {
   /** Lists the generations, oldest first. `withUsers` adds the recorded runs, which takes a scan. */
   async generations(path: string, { withUsers = false } = {}): Promise<GenerationList> {
     return this.#list(await this.#rootOf(path), { withUsers });
@@ -69,10 +63,10 @@ export class DataSets {
     const operation = `Cannot sync ${quoted(path)}`;
     const before = (await this.#list(root)).generations.at(-1);
     // The root's mode decides who may read all of it, and so must follow the UFS too.
-    await this.#paths.read(masterApi.syncName, { parent: root.inode, name: "" }, options.signal);
+    await this.paths.read(masterApi.syncName, { parent: root.inode, name: "" }, options.signal);
     const listsAll = source === "listing";
     const command = { mount: root.mountId, source: listsAll ? undefined : source, listsAll };
-    await this.#paths.execute({ kind: "syncDataSet", ...command }, operation);
+    await this.paths.execute({ kind: "syncDataSet", ...command }, operation);
     const generation = await this.#wait(root, operation, options);
     const counts = { added: before ? 0 : generation.files, changed: 0, removed: 0 };
     if (before === undefined || before.first === generation.first) return { generation, ...counts };
@@ -103,9 +97,9 @@ export class DataSets {
   ): Promise<void> {
     const { first } = await this.#find(await this.#rootOf(path), path, generation);
     const ufs = { uri: "", readOnly: true, options: {}, generation: first };
-    const place = await this.#paths.place(at);
-    await this.#paths.execute(
-      { kind: "mount", ...place, ...ufs, shared, owner: this.#paths.owner },
+    const place = await this.paths.place(at);
+    await this.paths.execute(
+      { kind: "mount", ...place, ...ufs, shared, owner: this.paths.owner },
       `Cannot mount a generation of ${quoted(path)} at ${quoted(at)}`,
     );
   }
@@ -122,20 +116,20 @@ export class DataSets {
 
   /** Returns the files below a directory of a data set. Default: those of the current generation. */
   async fileList(path: string, generation?: GenerationRef): Promise<FileList> {
-    const { grants, masters } = this.#paths;
+    const { grants, masters } = this.paths;
     const { status, rest = "" } = await this.#split(path);
     const inode =
       generation === undefined ? status.inode : (await this.#find(status, path, generation)).first;
     return grants.with(masters, inode, async (snapshot) => {
       const found = await resolveIn(snapshot.index, `${rest}/`, { follow: true, shown: path });
-      if ("entry" in found) return FileList.of(this.#paths, snapshot, found.entry);
+      if ("entry" in found) return FileList.of(this.paths, snapshot, found.entry);
       throw notInDataSet(path);
     });
   }
 
   async *#differences(before: Generation, after: Generation): AsyncGenerator<Difference> {
     if (before.first === after.first) return;
-    const { grants, masters } = this.#paths;
+    const { grants, masters } = this.paths;
     const snapshots = () =>
       Promise.all([before, after].map(({ first }) => grants.snapshotOf(masters, first)));
     const [left, right] = await snapshots();
@@ -158,7 +152,7 @@ export class DataSets {
       if (ended >= (target ??= requested)) {
         if (error !== undefined) throw new WeirError("InvalidArgument", `${operation}: ${error}`);
         // The change feed would announce the generation too, but only a moment later.
-        await this.#paths.grants.latestOf(this.#paths.masters, root.inode);
+        await this.paths.grants.latestOf(this.paths.masters, root.inode);
         return generations.at(-1)!;
       }
       if (build?.error !== undefined)
@@ -177,7 +171,7 @@ export class DataSets {
       number: found.number,
       name,
     } as const;
-    await this.#paths.execute(command, `Cannot name generation ${found.number} of ${quoted(path)}`);
+    await this.paths.execute(command, `Cannot name generation ${found.number} of ${quoted(path)}`);
     return found;
   }
 
@@ -200,7 +194,7 @@ export class DataSets {
     { inode: root }: FileStatus,
     { withUsers = false, signal }: { withUsers?: boolean } & WaitOptions = {},
   ) {
-    return this.#paths.read(masterApi.generations, { root, withUsers }, signal);
+    return this.paths.read(masterApi.generations, { root, withUsers }, signal);
   }
 
   async #rootOf(path: string): Promise<FileStatus> {
@@ -209,7 +203,7 @@ export class DataSets {
 
   /** Divides a path at the root of its data set. That needs no index, which may be missing or damaged. */
   async #split(path: string) {
-    const { masters, config } = this.#paths;
+    const { masters, config } = this.paths;
     const request = { path, follow: true, consistency: "linearizable" } as const;
     const limits = { deadlineMs: config.client.operationTimeoutMs, idempotent: true };
     const found = await masters.send(masterApi.resolve, request, limits);

@@ -5,17 +5,11 @@ import type { Observation } from "../../rpc/protocol/conflicts.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PathPlace } from "../path-names.ts";
-import type { Paths } from "../paths.ts";
 import { withDeepestAncestor } from "./deepest-ancestor.ts";
 import { createUnnamed } from "./whole-files.ts";
+import { PathOperations } from "../paths.ts";
 
-export class KeyRemovals {
-  readonly #paths: Paths;
-
-  constructor(paths: Paths) {
-    this.#paths = paths;
-  }
-
+export class KeyRemovals extends PathOperations {
   /**
    * Compares up to 1,000 paths of one directory with the UFS; see `masterApi.observeNames`.
    * `beneath` is an existing ancestor. Returns the values for `PruneOptions.observed`, by name.
@@ -25,7 +19,7 @@ export class KeyRemovals {
     siblings: readonly string[],
     { beneath, mode }: { readonly beneath: string; readonly mode: "strict" | "settled" },
   ): Promise<ReadonlyMap<string, Observation>> {
-    const paths = this.#paths;
+    const paths = this.paths;
     const names = siblings.map((path) => posix.basename(path));
     const { observed } = await withDeepestAncestor(
       paths,
@@ -44,10 +38,10 @@ export class KeyRemovals {
    *   the UFS or is being written
    */
   async removeIfUnchanged(place: PathPlace, found: FileStatus): Promise<void> {
-    const receipt = await createUnnamed(this.#paths, { ...place, name: randomUUID() }, {});
+    const receipt = await createUnnamed(this.paths, { ...place, name: randomUUID() }, {});
     try {
       await receipt.flush();
-      await this.#paths.inodes.unlinkConditionally(place, found, receipt.status.inode);
+      await this.paths.inodes.unlinkConditionally(place, found, receipt.status.inode);
     } finally {
       // The file is empty, and ends with the session at the latest.
       await receipt.close().catch(() => undefined);

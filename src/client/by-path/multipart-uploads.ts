@@ -12,9 +12,9 @@ import {
   type UploadPart,
   type UploadSummary,
 } from "../../rpc/protocol/multipart.ts";
-import type { Paths } from "../paths.ts";
 import { withDeepestAncestor } from "./deepest-ancestor.ts";
 import { createUnnamed, writeThrough } from "./whole-files.ts";
+import { PathOperations } from "../paths.ts";
 
 /**
  * The path that a multipart upload will create, and the existing ancestor directory (such as a
@@ -25,21 +25,15 @@ export interface UploadTarget {
   readonly beneath: string;
 }
 
-export class MultipartUploads {
-  readonly #paths: Paths;
-
-  constructor(paths: Paths) {
-    this.#paths = paths;
-  }
-
+export class MultipartUploads extends PathOperations {
   /** Starts an upload and returns its id. `directory` is the inode of `target.beneath`. */
   async start(
     target: UploadTarget,
     fields: Pick<UploadInfo, "directory" | "initiator" | "attributes">,
   ): Promise<number> {
     const key = target.path.slice(target.beneath.length + 1);
-    const { upload } = await withDeepestAncestor(this.#paths, target, ({ parent }) =>
-      this.#paths.execute(
+    const { upload } = await withDeepestAncestor(this.paths, target, ({ parent }) =>
+      this.paths.execute(
         { kind: "startUpload", ...fields, key, targetParent: parent },
         `Cannot start an upload to "${target.path}"`,
       ),
@@ -54,7 +48,7 @@ export class MultipartUploads {
   ): Promise<(UploadInfo & { readonly parts: UploadPart[] }) | undefined> {
     const parts: UploadPart[] = [];
     for (;;) {
-      const page = await this.#paths.read(masterApi.getUpload, {
+      const page = await this.paths.read(masterApi.getUpload, {
         upload: id,
         after: parts.at(-1)?.number ?? after,
         limit: limit - parts.length,
@@ -72,7 +66,7 @@ export class MultipartUploads {
     directory: InodeId,
     from: Pick<UploadSummary, "key" | "id">,
   ): Promise<readonly UploadSummary[]> {
-    return (await this.#paths.read(masterApi.listUploads, { directory, from })).uploads;
+    return (await this.paths.read(masterApi.listUploads, { directory, from })).uploads;
   }
 
   /**
@@ -84,7 +78,7 @@ export class MultipartUploads {
     part: { readonly upload: number; readonly number: number; attributes(): string },
     source: AsyncIterable<Uint8Array>,
   ): Promise<void> {
-    const paths = this.#paths;
+    const paths = this.paths;
     const handle = await withDeepestAncestor(paths, target, (at) =>
       createUnnamed(paths, at, { mode: 0o600, partOf: part.upload }),
     );
@@ -105,13 +99,13 @@ export class MultipartUploads {
   /** Waits until the file of a completed upload is as durable as its write type requires. */
   async untilDurable(inode: InodeId): Promise<void> {
     // A file that has been replaced or deleted since may be gone, or hidden from the caller.
-    const found = await this.#paths
+    const found = await this.paths
       .read(masterApi.getStatus, { inode, consistency: "linearizable" })
       .catch(undefinedOn("NotFound", "PermissionDenied"));
-    if (found !== undefined) await writeThrough(this.#paths, found.status);
+    if (found !== undefined) await writeThrough(this.paths, found.status);
   }
 
   async abort(upload: number): Promise<void> {
-    await this.#paths.execute({ kind: "abortUpload", upload }, "Cannot abort the upload");
+    await this.paths.execute({ kind: "abortUpload", upload }, "Cannot abort the upload");
   }
 }

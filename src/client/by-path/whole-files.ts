@@ -14,6 +14,7 @@ import { type JoinedParts, joinParts } from "./join-parts.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
+import { isWriteThrough } from "../write/until-persisted.ts";
 
 /** Quotas are checked during an upload only after it has grown beyond this size. */
 const uncheckedBytes = 8 * 1024 * 1024;
@@ -223,7 +224,7 @@ export async function writeThrough(
   status: FileStatus,
 ): Promise<FileStatus> {
   const { inode, version, writeType } = status;
-  if (writeType !== "CACHE_THROUGH" && writeType !== "THROUGH") return status;
+  if (writeType === undefined || !isWriteThrough(writeType)) return status;
   try {
     await inodes.waitPersisted(inode, version, 0);
     if (writeType === "THROUGH") await inodes.freeIfPersisted(inode);

@@ -12,7 +12,7 @@ import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
-import type { ColocatedWorker, ColocatedWorkers } from "../short-circuit/colocated-workers.ts";
+import type { ColocatedWorkers } from "../short-circuit/colocated-workers.ts";
 import type { Workers } from "../workers.ts";
 import { type Candidate, chooseChain } from "../write/placement.ts";
 import type { NewFile } from "./operations.ts";
@@ -41,7 +41,7 @@ interface Queued extends WholeBlockFile {
 interface SmallWriteOptions {
   readonly blocks: Pick<BlockClient, "putWhole">;
   readonly reservations: Pick<Reservations, "token">;
-  readonly sharing: Pick<ColocatedWorkers, "prove">;
+  readonly sharing: Pick<ColocatedWorkers, "writable">;
   readonly workers: Pick<Workers, "distrustUnresponsive">;
   readonly config: Pick<Config["client"], "writeReplicas" | "strictWriteReplicas" | "placement">;
   readonly clock: Clock;
@@ -121,11 +121,11 @@ export class SmallWrites {
   }
 
   async #drain(worker: WorkerId, queue: Queued[]): Promise<void> {
-    const { blocks, reservations } = this.#options;
+    const { blocks, reservations, sharing } = this.#options;
     this.#queues.set(worker, queue);
     try {
       while (queue.length > 0) {
-        const shared = queue[0]!.isLocal ? await this.#colocated(worker) : undefined;
+        const shared = queue[0]!.isLocal ? await sharing.writable(worker) : undefined;
         const { blockFile, toDisk } = queue[0]!;
         let files = leadingMessage(queue);
         let isOnDisk = await shared?.put({ files, toDisk }, { deadlineMs: putTimeoutMs });
@@ -141,11 +141,6 @@ export class SmallWrites {
     }
     this.#queues.delete(worker);
     for (const each of queue) each.done("failed");
-  }
-
-  async #colocated(worker: WorkerId): Promise<ColocatedWorker | undefined> {
-    const shared = await this.#options.sharing.prove(worker);
-    return shared?.isInContainer === false ? shared : undefined;
   }
 
   async #onFailure(worker: WorkerId, error: unknown): Promise<void> {

@@ -14,7 +14,7 @@ import type { Capacity, DirectoryEntry, KeptListing, LookupOptions } from "../fi
 import type { InodeClient } from "../inode-client.ts";
 import { noSuchName } from "../metadata/no-such-name.ts";
 import type { PendingChanges } from "./pending-changes.ts";
-import { may } from "./predictions.ts";
+import { may } from "../caller.ts";
 
 export abstract class OverlaidFiles extends DerivedFiles {
   protected readonly client: InodeClient;
@@ -35,7 +35,11 @@ export abstract class OverlaidFiles extends DerivedFiles {
     const directory = overlay.status(parent);
     if (directory === undefined) return super.lookup(parent, name, options);
     const isPlain = name !== "." && name !== ".." && name.length <= maxNameBytes;
-    if (isPlain && directory.kind === "directory" && this.#may(directory, permission.execute)) {
+    if (
+      isPlain &&
+      directory.kind === "directory" &&
+      may(this.client.identity, directory, permission.execute)
+    ) {
       const child = overlay.child({ parent, name });
       if (child === "absent") throw noSuchName(parent, name);
       try {
@@ -105,7 +109,10 @@ export abstract class OverlaidFiles extends DerivedFiles {
         `Cannot read attribute "${name}" of inode ${inode}: it has no such attribute`,
       );
     }
-    if (xattrs !== undefined && this.#may(this.pending.overlay.status(inode)!, permission.read)) {
+    if (
+      xattrs !== undefined &&
+      may(this.client.identity, this.pending.overlay.status(inode)!, permission.read)
+    ) {
       return Uint8Array.from(xattrs.get(name)!);
     }
     await this.pending.settle(inode);
@@ -181,10 +188,5 @@ export abstract class OverlaidFiles extends DerivedFiles {
   #committed(directory: InodeId): InodeId {
     const origin = this.pending.overlay.originOf(directory);
     return origin === undefined ? directory : this.#committed(origin.parent);
-  }
-
-  #may(status: FileStatus, access: number): boolean {
-    const { identity } = this.client;
-    return identity !== "unknown" && may(identity, status, access);
   }
 }

@@ -26,7 +26,6 @@ import type { PendingChanges } from "./pending-changes.ts";
 import {
   asChmod,
   isPlainName,
-  may,
   mayCreate,
   type NewAttributes,
   pathBytesOf,
@@ -35,6 +34,7 @@ import {
   withAttributes,
   withEntries,
 } from "./predictions.ts";
+import { may } from "../caller.ts";
 
 export interface Plan extends Effects {
   readonly operation: Operation;

@@ -7,7 +7,7 @@ import { escapePrefix } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { markNameBytes, markPrefix, temporaryPrefix } from "../../lib/reserved-names.ts";
 import { partOf } from "../../lib/s3-limits.ts";
-import { chmodMode, isMember, isOwner, mayAccess } from "../../rpc/inode-rules/access.ts";
+import { chmodMode, isMember, isOwner } from "../../rpc/inode-rules/access.ts";
 import { setGroupId, setUserId } from "../../rpc/inode-rules/access.ts";
 import {
   accessAclName,
@@ -30,10 +30,6 @@ const greatestId = 2 ** 32 - 2;
  * The limit on directory depth is measured in path bytes. Each name counts as at least this many.
  */
 const minNameBytes = 8;
-
-export function may(caller: Actor, status: FileStatus, access: number): boolean {
-  return caller === "superuser" || (status.hasAcl !== true && mayAccess(caller, status, access));
-}
 
 /** Returns an upper bound on the bytes that a name adds to a path, in Weir or in any UFS. */
 export function pathBytesOf(name: string): number {

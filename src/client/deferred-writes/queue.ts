@@ -103,8 +103,7 @@ export class CommitQueue {
   }
 
   push(change: Change): void {
-    let end!: () => void;
-    const ended = new Promise<void>((resolve) => (end = resolve));
+    const { promise: ended, resolve: end }: PromiseWithResolvers<void> = Promise.withResolvers();
     const queued = { ended, end, queuedMs: this.#options.clock.monotonicMs(), ...change };
     this.#bytes += bytesOf(change);
     if (this.#changes.push(queued) === 1) this.#options.onEmptyChanged();
@@ -155,11 +154,8 @@ export class CommitQueue {
   }
 
   #groupsOf(client: InodeClient): GroupCommit<Queued> {
-    const groups =
-      this.#groups.get(client) ??
-      new GroupCommit<Queued>(this.#options.clock, (group) => this.#commit(group));
-    this.#groups.set(client, groups);
-    return groups;
+    const create = () => new GroupCommit<Queued>(this.#options.clock, (all) => this.#commit(all));
+    return this.#groups.getOrInsertComputed(client, create);
   }
 
   /** `firedMs` is the due time of a timer that has just fired, perhaps slightly early. */

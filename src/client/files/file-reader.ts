@@ -423,7 +423,7 @@ export class FileReader {
     const segment = segmentAt(layout, offset);
     if (segment?.block === undefined) return [];
     this.#loadAhead?.onFetch({ offset, length });
-    const onStream = () => void this.#scattered.streamsDue--;
+    const onStream = () => this.#scattered.streamsDue--;
     const control = { signal, trustsPlaces: this.#trustsPlaces, onStream };
     return this.#sources.queue.take({ layout, segment, position: offset }, length, control);
   }

@@ -28,7 +28,8 @@ import type {
   ReadRange,
 } from "../file-system.ts";
 import type { SharedFile } from "./shared-file.ts";
-import { type FlushOptions, InodeWriter } from "../write/inode-writer.ts";
+import type { FlushOptions } from "../write/commits.ts";
+import { InodeWriter } from "../write/inode-writer.ts";
 import type { WriteTargets } from "../write/targets.ts";
 import { isWriteThrough } from "../write/until-persisted.ts";
 
@@ -260,7 +261,7 @@ export class OpenFile implements FileHandle {
     this.#wrote = true;
     const writer = this.#writer();
     const { durable } = this.#options;
-    if (durable) writer.syncEveryCommit({ spills: durable !== "diskOnly" });
+    if (durable) writer.durability.syncEveryCommit({ spills: durable !== "diskOnly" });
     try {
       const at = this.#options.append === true ? undefined : offset;
       await writer.write(at, data, loan, mayContinue);
@@ -280,7 +281,7 @@ export class OpenFile implements FileHandle {
 
   async extend(size: number): Promise<void> {
     this.#check(this.#options.write, "extended");
-    await this.#writer().extend(size);
+    await this.#writer().sizes.extend(size);
   }
 
   async localFile(): Promise<LocalFile | undefined> {
@@ -296,7 +297,7 @@ export class OpenFile implements FileHandle {
     this.#wrote = true;
     const writer = this.#writer();
     try {
-      await writer.punch(from, to);
+      await writer.sizes.punch(from, to);
     } catch (error) {
       throw this.#failure ?? error;
     }
@@ -340,7 +341,7 @@ export class OpenFile implements FileHandle {
     const { synced } = this.#host.writes;
     // Our status is current only while we hold the write lease. Otherwise ask the masters.
     const isOurs = writer?.busy === true;
-    if (isOurs && writer.isSynced) return;
+    if (isOurs && writer.durability.isSynced) return;
     // Nobody else can have changed a file that has no name yet.
     const isUnnamed = this.#options.unnamed === true;
     const { size, persistence, version } =
@@ -360,7 +361,7 @@ export class OpenFile implements FileHandle {
     const isUnnamed = this.#options.unnamed === true;
     const version = await this.#host.syncDirtyData(inode, { isUnnamed });
     this.#host.writes.synced.set(inode, version);
-    writer?.synced(version);
+    writer?.durability.synced(version);
   }
 
   async #latest(): Promise<FileStatus> {
@@ -490,7 +491,8 @@ export class OpenFile implements FileHandle {
     await this.#untilPersisted();
     const mayWait = !isWriteThrough(this.#writeType) && this.#options.durable !== "diskOnly";
     const isAbandoned = (options.endDraft ?? "complete") !== "complete";
-    if (this.#wrote && mayWait && !isAbandoned && writer.owesSync) await this.#syncCommitted();
+    if (this.#wrote && mayWait && !isAbandoned && writer.durability.owesSync)
+      await this.#syncCommitted();
   }
 
   get #writeType(): WriteType {

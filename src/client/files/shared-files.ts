@@ -30,8 +30,7 @@ export class SharedFiles {
 
   /** Returns the inode's entry, and adds one if there is none. */
   ensure(inode: InodeId): SharedFile {
-    if (!this.#files.has(inode)) this.#files.set(inode, new SharedFile(inode));
-    return this.#files.get(inode)!;
+    return this.#files.getOrInsertComputed(inode, () => new SharedFile(inode));
   }
 
   /** Removes an entry that has no handle and no call in progress. Returns whether it did. */

@@ -9,7 +9,7 @@
 import { stripeBytes } from "../../blocks/pages.ts";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
 import type { LeaseMode } from "../../rpc/protocol/directory-leases.ts";
 import { type Actor, type FileStatus, fileStatus } from "../../rpc/protocol/namespace.ts";
 import { isSmallSize } from "../prefetch/small-file.ts";
@@ -23,6 +23,7 @@ import { PageLoader, pageSize } from "../directory-leases/page-loader.ts";
 import { isSameState, PathLeases } from "../directory-leases/path-leases.ts";
 import type { LeaseTable } from "../directory-leases/table.ts";
 import { TreeLeases } from "../directory-leases/tree-leases.ts";
+import { may } from "../caller.ts";
 
 const listAccess = permission.read | permission.execute;
 /** Maximum number of directory listing pages that one `acquire` call fetches. */
@@ -200,7 +201,9 @@ export class DirectoryLeases {
    */
   openToWrite({ inode, version }: FileStatus): FileStatus | undefined {
     const status = this.#options.cache.leased(inode)?.status;
-    return status?.version === version && this.#may(status, permission.write) ? status : undefined;
+    return status?.version === version && may(this.#caller, status, permission.write)
+      ? status
+      : undefined;
   }
 
   /**
@@ -260,7 +263,7 @@ export class DirectoryLeases {
     const { status } = entry;
     // Leave job outputs to the masters, which may have to run the job to produce the data.
     if (status.kind !== "file" || status.lineageId !== undefined) return undefined;
-    if (!this.#may(status, permission.read)) return undefined;
+    if (!may(this.#caller, status, permission.read)) return undefined;
     const isLarge = status.size > maxLeasedOpenBytes;
     const leased = listed?.listing.directory ?? lookup?.lease;
     if (leased === undefined) return isLarge ? undefined : "missing";
@@ -316,7 +319,7 @@ export class DirectoryLeases {
   #listing(directory: InodeId, access: number): Listing | undefined {
     const listing = this.#options.cache.listing(directory);
     if (listing === undefined) return undefined;
-    return this.#caller === "superuser" || this.#may(listing.self.status, access)
+    return this.#caller === "superuser" || may(this.#caller, listing.self.status, access)
       ? listing
       : undefined;
   }
@@ -328,12 +331,8 @@ export class DirectoryLeases {
   #mayList(directory: InodeId): boolean {
     const status =
       this.#holder.listings.of(directory)?.self.status ?? this.#options.cache.status(directory);
-    return status === undefined ? this.#caller !== "unknown" : this.#may(status, listAccess);
-  }
-
-  #may(status: FileStatus, access: number): boolean {
-    const caller = this.#caller;
-    if (caller === "superuser") return true;
-    return caller !== "unknown" && status.hasAcl !== true && mayAccess(caller, status, access);
+    return status === undefined
+      ? this.#caller !== "unknown"
+      : may(this.#caller, status, listAccess);
   }
 }

@@ -91,19 +91,9 @@ export function makeFileHost(
 
 export function makeWriteTargets(
   options: InodeClientOptions,
-  {
-    inodes,
-    workers,
-    candidates,
-    sharing,
-    files,
-    versions,
-    budget,
-    cleanup,
-    waits,
-    spares,
-  }: WriterDependencies,
+  parts: WriterDependencies,
 ): WriteTargets {
+  const { inodes, workers, candidates, sharing, files, versions, ...shared } = parts;
   const { session, blocks, clock, logger, config, cache, masters } = options;
   const { operationTimeoutMs, writeReplicas, strictWriteReplicas, placement } = config.client;
   const attemptTimeoutMs = Math.max(config.master.recoveryWaitMs, operationTimeoutMs);
@@ -117,11 +107,8 @@ export function makeWriteTargets(
     logger,
     operationTimeoutMs,
     outages,
-    waits,
-    spares,
-    cleanup,
+    ...shared,
     blockFiles: new BlockFileOpener({ blocks, sharing, threads: options.threads, clock, logger }),
-    budget,
     synced: versions.synced,
     defaultWriteReplicas: writeReplicas,
     strictWriteReplicas,
@@ -129,7 +116,7 @@ export function makeWriteTargets(
     chain: async (request) => {
       if (request.attempt > 0) await workers.refresh();
       const found = await candidates();
-      await budget.refresh();
+      await shared.budget.refresh();
       return chooseChain(found, { ...request, placement, turn: turn++ });
     },
     distrustUnresponsive: (chain) => workers.distrustUnresponsive(chain),

@@ -16,7 +16,7 @@
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { type InodeId, isDataSetId, rootInodeId } from "../../lib/ids.ts";
-import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
 import { accessAclName, type EncodedAcls } from "../../rpc/inode-rules/acl.ts";
 import { capabilitiesXattr } from "../../rpc/inode-rules/xattr.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -24,7 +24,7 @@ import type { Method } from "../../rpc/tcp/method.ts";
 import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { TokenUser } from "../../security/tls/credentials.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
-import { callerToMasters, hasChangingGroups } from "../caller.ts";
+import { callerToMasters, hasChangingGroups, may } from "../caller.ts";
 import type { Capacity, DirectoryEntry, KeptListing, LookupOptions } from "../file-system.ts";
 import { DirectoryLeases } from "./directory-leases.ts";
 import { needsNameLease } from "../directory-leases/path-leases.ts";
@@ -220,7 +220,7 @@ export abstract class InodeMetadata {
   #isKnownSearchable(directory: InodeId): boolean {
     if (this.identity === "superuser") return true;
     const status = this.cache.status(directory);
-    return status !== undefined && this.#mayPass(status);
+    return status !== undefined && may(this.identity, status, permission.execute);
   }
 
   /** Returns the status that a program sees. It may come from the cache, and so be slightly old. */
@@ -476,13 +476,8 @@ export abstract class InodeMetadata {
 
   /** Returns whether the client can confirm the caller's search permission by itself. */
   async #maySearch(directory: InodeId): Promise<boolean> {
-    return this.identity !== "unknown" && this.#mayPass(await this.committedStatus(directory));
-  }
-
-  #mayPass(status: FileStatus): boolean {
     if (this.identity === "unknown") return false;
-    // Only the masters can evaluate an ACL, so return false for a directory that has one. The
-    // lookup then goes to the masters.
-    return status.hasAcl !== true && mayAccess(this.identity, status, permission.execute);
+    const status = await this.committedStatus(directory);
+    return may(this.identity, status, permission.execute);
   }
 }

@@ -13,13 +13,14 @@ import { finishCreate, needsEmptying } from "../write/draft.ts";
 import type { CreateOptions, FileHandle, OpenOptions } from "../file-system.ts";
 import { HeldVersions } from "../files/held-versions.ts";
 import type { InodeCommands } from "./inode-commands.ts";
-import { InodeWriter, type TruncateOptions } from "../write/inode-writer.ts";
+import { InodeWriter } from "../write/inode-writer.ts";
 import { type FileHost, OpenFile } from "../files/open-file.ts";
 import type { SharedFile } from "../files/shared-file.ts";
 import type { Session } from "../session/session.ts";
 import type { SharedFiles } from "../files/shared-files.ts";
 import type { InodeClientOptions } from "../inode-client-options.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
+import type { TruncateOptions } from "../write/size-changes.ts";
 
 interface Dependencies {
   readonly inodes: InodeCommands;
@@ -167,7 +168,7 @@ export class OpenFiles {
         }));
         try {
           const holder = isDraft ? options : undefined;
-          await writer.truncate(0, { lease: isDraft, holder, opened: status });
+          await writer.sizes.truncate(0, { lease: isDraft, holder, opened: status });
         } catch (error) {
           if (hasCode(error, "Stale")) this.#inodes.forget(inode);
           // Another handle's close may have left it to this one to complete the draft.
@@ -352,7 +353,7 @@ export class OpenFiles {
       const known = await this.#inodes.committedStatus(inode);
       // Always go through the writer, which serializes size changes and commits.
       const writer = (file.writer ??= new InodeWriter(this.#host.writes, known));
-      await writer.truncate(size, options);
+      await writer.sizes.truncate(size, options);
       return writer.pendingStatus();
     });
   }

@@ -208,9 +208,8 @@ export class Lineages {
       throw new WeirError("InvalidArgument", `Cannot accept lineage ${lineage}: ${reason}`);
     }
     const request = { lineage, epoch: diverged.epoch };
-    const options = { deadlineMs: jobsTimeoutMs, idempotent: true };
     try {
-      await this.#paths.masters.call(masterApi.acceptLineage, request, options);
+      await this.#paths.read(masterApi.acceptLineage, request, undefined, jobsTimeoutMs);
     } catch (error) {
       // After a failover, a retry is rejected if the first attempt had succeeded. Ignore the error
       // if the rerun's outputs are in place.

@@ -33,6 +33,7 @@ import {
 import type { Session } from "../session/session.ts";
 import type { Waits } from "../session/waits.ts";
 import type { LockOwners } from "./lock-owners.ts";
+import { addCount } from "../../lib/collections/counts.ts";
 
 const delegationMs = 1000;
 /** A delegation takes two log entries. It is requested after this many within `delegationMs`. */
@@ -112,12 +113,8 @@ export class LockDelegations {
     if (demand === undefined || nowMs - demand.sinceMs > delegationMs)
       this.#demand.set(inode, { sinceMs: nowMs, count: 1 });
     else if (nowMs >= demand.sinceMs) demand.count++;
-    this.#inFlight.set(inode, (this.#inFlight.get(inode) ?? 0) + 1);
-    return () => {
-      const left = this.#inFlight.get(inode)! - 1;
-      if (left === 0) this.#inFlight.delete(inode);
-      else this.#inFlight.set(inode, left);
-    };
+    addCount(this.#inFlight, inode, 1);
+    return () => addCount(this.#inFlight, inode, -1);
   }
 
   /** Starts to acquire the file's delegation as the user of `caller`, if that is worthwhile. */

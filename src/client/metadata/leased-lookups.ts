@@ -10,6 +10,7 @@ import type { Cover } from "../../rpc/protocol/directory-leases.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PathPlace } from "../path-names.ts";
 import { LeasedInode } from "./leased-inode.ts";
+import { addToSet, deleteFromSet } from "../../lib/collections/groups.ts";
 
 export class LeasedLookup extends LeasedInode {
   readonly parent: InodeId;
@@ -68,10 +69,9 @@ export class LeasedLookups {
     this.#remove(known);
     this.#remove(this.of(status.inode));
     const entry = new LeasedLookup(place, lease, status, position);
-    const siblings = this.#byParent.get(parent) ?? new Map<string, LeasedLookup>();
     this.#byInode.set(status.inode, entry);
-    this.#byParent.set(parent, siblings.set(name, entry));
-    this.#byLease.set(lease, (this.#byLease.get(lease) ?? new Set<LeasedLookup>()).add(entry));
+    this.#byParent.getOrInsertComputed(parent, () => new Map()).set(name, entry);
+    addToSet(this.#byLease, lease, entry);
     return entry;
   }
 
@@ -106,11 +106,10 @@ export class LeasedLookups {
   #remove(entry: LeasedLookup | undefined): void {
     if (entry === undefined) return;
     const { inode, parent, name, lease } = entry;
-    const [siblings, leased] = [this.#byParent.get(parent)!, this.#byLease.get(lease)!];
+    const siblings = this.#byParent.get(parent)!;
     this.#byInode.delete(inode);
     siblings.delete(name);
-    leased.delete(entry);
     if (siblings.size === 0) this.#byParent.delete(parent);
-    if (leased.size === 0) this.#byLease.delete(lease);
+    deleteFromSet(this.#byLease, lease, entry);
   }
 }

@@ -79,31 +79,21 @@ export async function viewCluster(config: Config, deadlineMs = 1000): Promise<Cl
 
 /** A connection to the masters of a configuration; the caller closes it. */
 export function connectMasters(config: Config): MasterConnection {
-  return connectionTo(
-    loadCredentials(config, "admin"),
-    config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
-  );
+  const credentials = loadCredentials(config, "admin");
+  return connectWith(config, credentials).as(defaultCaller(credentials));
 }
 
 /** Like `connectMasters`, with the given credentials and no default caller. */
 export function connectWith(
   config: Config,
   credentials: Credentials | undefined,
+  masters = addressesOf(config),
 ): MasterConnection {
-  const masters = config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort }));
   return new MasterConnection({ masters, credentials, logger: silentLogger, clock: systemClock });
 }
 
-function connectionTo(
-  credentials: Credentials | undefined,
-  masters: readonly { host: string; port: number }[],
-): MasterConnection {
-  return new MasterConnection({
-    masters,
-    credentials,
-    logger: silentLogger,
-    clock: systemClock,
-  }).as(defaultCaller(credentials));
+function addressesOf({ masters }: Config) {
+  return masters.map(({ host, rpcPort }) => ({ host, port: rpcPort }));
 }
 
 /**
@@ -111,7 +101,7 @@ function connectionTo(
  * configuration. The caller closes the connection.
  */
 export async function connectLeader(config: Config, deadlineMs = 1000): Promise<MasterConnection> {
-  const masters = config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort }));
+  const masters = addressesOf(config);
   const credentials = loadCredentials(config, "admin");
   const responses = await Promise.all(
     masters.map((master) => statusOf({ ...master, credentials }, deadlineMs)),
@@ -124,7 +114,7 @@ export async function connectLeader(config: Config, deadlineMs = 1000): Promise<
     const colon = newest.lastIndexOf(":");
     masters.push({ host: newest.slice(0, colon), port: Number(newest.slice(colon + 1)) });
   }
-  return connectionTo(credentials, masters);
+  return connectWith(config, credentials, masters).as(defaultCaller(credentials));
 }
 
 /** Returns one master's status, or undefined if it does not respond. */

@@ -99,10 +99,9 @@ export class Layouts {
 
   /** Returns the cluster's block size in bytes, from the layout of any file. */
   async blockSizeBytes(inode: InodeId): Promise<number> {
-    if (this.#blockSizeBytes === undefined) {
-      await this.#request({ inode, offset: 0, length: 0 });
-    }
-    return this.#blockSizeBytes!;
+    return (
+      this.#blockSizeBytes ?? (await this.#request({ inode, offset: 0, length: 0 })).blockSizeBytes
+    );
   }
 
   /**

@@ -10,6 +10,7 @@ import type { Replicas, ReplicaRead } from "../../blocks/read/hedged-read.ts";
 import type { Clock, Random } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { hostname, networkInterfaces } from "node:os";
+import { addCount } from "../../lib/collections/counts.ts";
 
 /** The hedging delay, as a multiple of the 95th percentile of time to first byte. */
 const hedgeDelayFactor = 2;
@@ -84,7 +85,7 @@ export class ReplicaChoice implements Replicas {
     const { clock } = this.#options;
     let beganMs = clock.monotonicMs();
     this.#hedgeTokens = Math.min(maxHedgeTokens, this.#hedgeTokens + 1 / readsPerHedge);
-    this.#inFlight.set(worker, (this.#inFlight.get(worker) ?? 0) + 1);
+    addCount(this.#inFlight, worker, 1);
     return {
       sent: () => {
         beganMs = clock.monotonicMs();
@@ -93,9 +94,7 @@ export class ReplicaChoice implements Replicas {
         this.#sample(clock.monotonicMs() - beganMs);
       },
       ended: (outcome) => {
-        const others = this.#inFlight.get(worker)! - 1;
-        if (others === 0) this.#inFlight.delete(worker);
-        else this.#inFlight.set(worker, others);
+        addCount(this.#inFlight, worker, -1);
         if (outcome === "done") return;
         // A read that was cancelled for being slow never got its first byte. Record the time waited
         // so far as a lower bound on its latency.

@@ -6,7 +6,7 @@
  * master. Recent notifications are therefore remembered.
  */
 import type { Clock } from "../../lib/clock.ts";
-import { addToSet } from "../../lib/collections/groups.ts";
+import { addToSet, deleteFromSet } from "../../lib/collections/groups.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { LeaseWait } from "../../lib/errors.ts";
 import { type InodeId, indexOfPosition, type Position, type WriteId } from "../../lib/ids.ts";
@@ -65,10 +65,7 @@ export class Waits {
   /** Calls `wake` whenever `wait` may have ended. Returns a function that unsubscribes. */
   watch(wait: Position, wake: () => void): () => void {
     addToSet(this.#watchers, wait, wake);
-    return () => {
-      const left = this.#watchers.get(wait);
-      if (left?.delete(wake) === true && left.size === 0) this.#watchers.delete(wait);
-    };
+    return () => deleteFromSet(this.#watchers, wait, wake);
   }
 
   /**

@@ -1,7 +1,7 @@
 /** Hands the large batches of short-circuit writes to data threads. No work depends on them. */
 import type { ClientThreadFunctions } from "../../blocks/threads/client-calls.ts";
-import { minThreadBytes } from "../../blocks/types.ts";
-import { type Batch, checksumBatch, lengthOf, portable } from "../../blocks/write/executor.ts";
+import { lengthOf, minThreadBytes } from "../../blocks/types.ts";
+import { type Batch, checksumBatch, portable } from "../../blocks/write/executor.ts";
 import { hasChunkChecksums } from "../../lib/codec/chunk-checksums.ts";
 import type { PoolThread } from "../../lib/threads/pool.ts";
 

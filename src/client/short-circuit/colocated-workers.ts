@@ -180,6 +180,12 @@ export class ColocatedWorkers {
     return proof;
   }
 
+  /** Like `prove`, for writes, which a worker in another container takes only over NATS. */
+  async writable(id: WorkerId): Promise<ColocatedWorker | undefined> {
+    const shared = await this.prove(id);
+    return shared?.isInContainer === false ? shared : undefined;
+  }
+
   /** Whether any worker has ever been co-located. */
   get hasProven(): boolean {
     return this.#everProven.size > 0;
@@ -277,11 +283,7 @@ export class ColocatedWorkers {
   }
 
   #callsOf(directory: string): DiskCalls {
-    const known = this.#disks.get(directory);
-    if (known !== undefined) return known;
     const limits = { callMs: this.#options.diskTimeoutMs, maxAtOnce: maxCallsAtOnce };
-    const made = new DiskCalls(directory, limits);
-    this.#disks.set(directory, made);
-    return made;
+    return this.#disks.getOrInsertComputed(directory, () => new DiskCalls(directory, limits));
   }
 }

@@ -15,9 +15,9 @@ import {
   type BlockFileId,
   blockFileName,
   type BlockFileWriter,
-  writeChunks,
+  lengthOf,
 } from "../../blocks/types.ts";
-import { checksumBatch, lengthOf } from "../../blocks/write/executor.ts";
+import { checksumBatch } from "../../blocks/write/executor.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
@@ -104,15 +104,11 @@ export class LocalWriter implements BlockFileWriter {
     this.#next?.preferDisk?.();
   }
 
-  write(chunk: Uint8Array): Promise<void> {
-    return this.writeAll([chunk]);
-  }
-
   /**
    * Appends all chunks with one vectored write. Batches reach the file one after the other, as the
    * kernel's lock would make them, while other threads checksum and send the next ones.
    */
-  async writeAll(chunks: readonly Uint8Array[]): Promise<void> {
+  async write(...chunks: readonly Uint8Array[]): Promise<void> {
     this.#check();
     const { threads } = this.#parts;
     const batch = { position: this.#length, chunks };
@@ -124,7 +120,7 @@ export class LocalWriter implements BlockFileWriter {
       this.#check();
       await this.#file.write(batch, threads);
     };
-    const sent = this.#withNext((next) => writeChunks(next, chunks));
+    const sent = this.#withNext((next) => next.write(...chunks));
     const checksummed = sent.then(() => checksumOn(threads, batch));
     await (this.#added = Promise.all([this.#added, this.#onFile(store), checksummed]).then(() => {
       let at = batch.position;

@@ -9,12 +9,13 @@
  */
 import { constants, fstatSync } from "node:fs";
 import { normalize } from "node:path";
-import { type Batch, lengthOf, storeBatch } from "../../blocks/write/executor.ts";
+import { type Batch, storeBatch } from "../../blocks/write/executor.ts";
 import type { DiskCalls } from "../../lib/os/disk-calls.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { openGuarded, type TierFile, untilFree } from "../../lib/os/guarded-file.ts";
 import { type BatchThreads, isWorthThread, storeOn } from "./batch-threads.ts";
 import type { ColocatedWorker } from "./colocated-workers.ts";
+import { lengthOf } from "../../blocks/types.ts";
 
 export interface Place {
   readonly path: string;

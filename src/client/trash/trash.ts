@@ -7,9 +7,9 @@ import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { maxEmptiedItems, type TrashItem, type TrashItemName } from "../../rpc/protocol/trash.ts";
 import { splitPath } from "../path-names.ts";
-import type { Paths } from "../paths.ts";
 import { entriesOf, entryWithId, lastDeletionOf, type TrashEntry } from "./entries.ts";
 import { type ScannedEntry, scanEntries } from "./scan.ts";
+import { PathOperations } from "../paths.ts";
 
 /** Number of concurrent requests. */
 const concurrency = 32;
@@ -35,13 +35,7 @@ const parentOf = (path: string) => path.slice(0, Math.max(1, path.lastIndexOf("/
 const nameOf = (path: string) => path.slice(path.lastIndexOf("/") + 1);
 const joined = (names: readonly string[]) => `/${names.join("/")}`;
 
-export class Trash {
-  readonly #paths: Paths;
-
-  constructor(paths: Paths) {
-    this.#paths = paths;
-  }
-
+export class Trash extends PathOperations {
   /** Returns the entries at and below `path` that the caller may restore, newest first. */
   async list(path: string): Promise<TrashEntry[]> {
     return entriesOf(await this.#items(await this.#canonical(path)));
@@ -101,7 +95,7 @@ export class Trash {
     const outcome = { done: 0, left: 0 };
     const remove = async (batch: readonly TrashItem[]) => {
       const command = { kind: "emptyTrash", items: batch.map(itemName) } as const;
-      const { count } = await this.#paths.execute(command, `Cannot empty the trash of "${path}"`);
+      const { count } = await this.paths.execute(command, `Cannot empty the trash of "${path}"`);
       outcome.done += count;
       outcome.left -= count;
     };
@@ -126,7 +120,7 @@ export class Trash {
 
   async *#stream(path: string, isExact = false): AsyncGenerator<TrashItem> {
     const pages = pagesOf(
-      (after?: TrashItemName) => this.#paths.read(masterApi.listTrash, { path, isExact, after }),
+      (after?: TrashItemName) => this.paths.read(masterApi.listTrash, { path, isExact, after }),
       (page) => (page.more ? itemName(page.items.at(-1)!) : undefined),
     );
     for await (const page of pages) yield* page.items;
@@ -138,17 +132,17 @@ export class Trash {
     // Search from the root, so that thousands of missing names do not cost a request each.
     let [inode, depth] = [rootInodeId, 0];
     for (; depth < names.length - 1; depth++) {
-      const found = await this.#paths.stat(joined(names.slice(0, depth + 1))).catch(ifMissing);
+      const found = await this.paths.stat(joined(names.slice(0, depth + 1))).catch(ifMissing);
       if (found?.kind !== "directory") break;
       inode = found.inode;
     }
     if (depth === 0) return joined(names);
-    const real = await this.#paths.read(masterApi.pathOf, { inode });
+    const real = await this.paths.read(masterApi.pathOf, { inode });
     return joined([...splitPath(real.path), ...names.slice(depth)]);
   }
 
   #status(path: string) {
-    return this.#paths.stat(path, { follow: false }).catch(ifMissing);
+    return this.paths.stat(path, { follow: false }).catch(ifMissing);
   }
 
   /** Checks all names first, so that a conflict does not leave half a tree. */
@@ -185,7 +179,7 @@ export class Trash {
     const deleted = how.isElsewhere ? [] : await this.#items(path, true);
     const item = deleted.findLast(({ kind }) => kind === "directory");
     if (item !== undefined) return this.#restoreItem(item, parent, path, how);
-    const { inodes, owner } = this.#paths;
+    const { inodes, owner } = this.paths;
     return (await inodes.mkdir(parent, nameOf(path), { mode: 0o700, ...owner })).inode;
   }
 
@@ -196,7 +190,7 @@ export class Trash {
     how: { readonly force: boolean; readonly isElsewhere: boolean },
   ): Promise<InodeId> {
     const command = { item: itemName(item), parent, name: nameOf(path), ...how };
-    return (await this.#paths.inodes.restoreTrash(command)).inode;
+    return (await this.paths.inodes.restoreTrash(command)).inode;
   }
 }
 

@@ -6,19 +6,14 @@
 import { WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { Loan } from "../file-system.ts";
 import type { Commits } from "./commits.ts";
-import type { WriterParts } from "./writer-parts.ts";
+import { WriterOperations, type WriterParts } from "./writer-parts.ts";
 
 /** A background commit starts when a writer has filled this fraction of its buffer allowance. */
 const commitAheadPart = 2 / 3;
 /** Maximum number of written ranges per commit. Applying a larger one would stall the masters. */
 const pendingPiecesLimit = 500;
 
-export class Admission {
-  readonly #targets: WriterParts["targets"];
-  readonly #state: WriterParts["state"];
-  readonly #file: WriterParts["file"];
-  readonly #lease: WriterParts["lease"];
-  readonly #upload: WriterParts["upload"];
+export class Admission extends WriterOperations {
   readonly #commits: Commits;
   #pumping: Promise<void> | undefined;
   #committingAhead: Promise<void> | undefined;
@@ -29,11 +24,7 @@ export class Admission {
   #hasSplitWrite = false;
 
   constructor(parts: WriterParts, commits: Commits) {
-    this.#targets = parts.targets;
-    this.#state = parts.state;
-    this.#file = parts.file;
-    this.#lease = parts.lease;
-    this.#upload = parts.upload;
+    super(parts);
     this.#commits = commits;
   }
 
@@ -71,13 +62,13 @@ export class Admission {
    * Returns whether `bytes` more can be buffered without exceeding the size limit of one commit.
    */
   #fits(bytes: number): boolean {
-    const heldBytes = this.#upload.unpublishedBytes + this.#leasingBytes;
-    return heldBytes + bytes <= this.#targets.budget.commitBytes;
+    const heldBytes = this.upload.unpublishedBytes + this.#leasingBytes;
+    return heldBytes + bytes <= this.targets.budget.commitBytes;
   }
 
   /** Commits buffered data to make space for a write. Splits the write if it exceeds one commit. */
   async #writeInParts(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {
-    const { budget } = this.#targets;
+    const { budget } = this.targets;
     await budget.refresh();
     for (let done = 0; done < data.length;) {
       const part = data.subarray(done, done + budget.commitBytes);
@@ -95,36 +86,36 @@ export class Admission {
   }
 
   async #append(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {
-    while (!this.#state.takesWrites) {
-      this.#state.check();
+    while (!this.state.takesWrites) {
+      this.state.check();
       this.#leasingBytes += data.length;
       try {
-        await this.#state.enqueue(async () => {
-          if (this.#state.name !== "unleased") return;
-          await this.#file.recoverIfDerived();
-          await this.#lease.take({ append: offset === undefined });
+        await this.state.enqueue(async () => {
+          if (this.state.name !== "unleased") return;
+          await this.file.recoverIfDerived();
+          await this.lease.take({ append: offset === undefined });
         });
       } finally {
         this.#leasingBytes -= data.length;
       }
     }
-    this.#file.write(offset, data, loan);
-    this.#lease.used(data.length);
-    if (this.#upload.hasBatch) this.#pump();
-    this.#targets.budget.hold(this.#file);
-    const filled = this.#upload.unpublishedBytes / this.#upload.allowedBytes;
+    this.file.write(offset, data, loan);
+    this.lease.used(data.length);
+    if (this.upload.hasBatch) this.#pump();
+    this.targets.budget.hold(this.file);
+    const filled = this.upload.unpublishedBytes / this.upload.allowedBytes;
     if (filled > commitAheadPart) this.#commitAhead();
     const isCommitting = this.#committingAhead !== undefined;
-    if (this.#file.pending.count > pendingPiecesLimit) await this.#commits.commitPending();
+    if (this.file.pending.count > pendingPiecesLimit) await this.#commits.commitPending();
     else if (filled > 1) await this.#committingAhead;
-    else if (this.#upload.isBehind({ isCommitting })) await this.#pumping;
-    this.#state.check();
+    else if (this.upload.isBehind({ isCommitting })) await this.#pumping;
+    this.state.check();
   }
 
   /** Sends full chunks in the background. */
   #pump(): void {
-    this.#pumping ??= this.#state
-      .transfer(() => this.#upload.send(this.#file.log.end))
+    this.#pumping ??= this.state
+      .transfer(() => this.upload.send(this.file.log.end))
       .finally(() => {
         this.#pumping = undefined;
       });

@@ -8,6 +8,7 @@ import {
   type BlockFileId,
   blockFileName,
   type BlockFileWriter,
+  type WriteOptions,
 } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -24,26 +25,18 @@ import {
   type ColocatedWorkers,
   type WholeContent,
 } from "../short-circuit/colocated-workers.ts";
-import type { BlockToken } from "../../security/block-tokens.ts";
 
 /** Timeout for a single-RPC write, which may include an fsync on a busy disk. */
 const wholeTimeoutMs = 30_000;
 /** How long short-circuit writes to a worker are disabled after a failure. */
 const disabledMs = 30_000;
 
-export interface OpeningOptions {
-  /** Bytes already written by an earlier writer. */
-  readonly resumeAt: number;
-  readonly token?: BlockToken | undefined;
-  /** Aborts only the open, not later writes. */
-  readonly signal: AbortSignal;
+export interface OpeningOptions extends WriteOptions {
   /**
    * The block file's full content, if known. It may be sent with the open request, in which case
    * the writer's `length` includes it. Workers may have stored it even if the open fails.
    */
   readonly whole?: WholeContent | undefined;
-  /** See `BlockClient.openBlockFile`. */
-  readonly isLarge?: boolean | undefined;
 }
 
 export interface BlockFileOpenerParts {
@@ -103,7 +96,7 @@ export class BlockFileOpener {
       if ((await this.#accepting(other)) === undefined) return undefined;
     const [isOnDisk, further] = await Promise.all([
       this.#handOver(shared, blockFile, whole, signal),
-      others.length === 0 ? undefined : this.#writeOthers(others, blockFile, { ...options, whole }),
+      this.#writeOthers(others, blockFile, { ...options, whole }),
     ]);
     const isAllOnDisk = isOnDisk && (further === undefined || isWholeOnDisk(further));
     return new ClosedWriter([worker, ...(further?.workers ?? [])], whole, isAllOnDisk);
@@ -111,8 +104,8 @@ export class BlockFileOpener {
 
   /** Returns the connection to a worker that accepts a block file in one RPC. */
   async #accepting(worker: WorkerId): Promise<ColocatedWorker | undefined> {
-    const shared = await this.#parts.sharing.prove(worker);
-    return shared?.isInContainer === false && !this.#refusing.has(shared) ? shared : undefined;
+    const shared = await this.#parts.sharing.writable(worker);
+    return shared && !this.#refusing.has(shared) ? shared : undefined;
   }
 
   /** Returns whether the worker has synced the block file in a disk tier. */
@@ -151,11 +144,8 @@ export class BlockFileOpener {
       await writer.close({ keep: true });
       return writer;
     } catch (error) {
-      this.#parts.logger.debug(
-        { chain, error: String(error) },
-        "downstream workers are unavailable",
-      );
       await writer.abort().catch(() => undefined);
+      this.#logLoss(chain, error);
       return undefined;
     }
   }
@@ -170,8 +160,8 @@ export class BlockFileOpener {
     options: OpeningOptions,
   ): Promise<BlockFileWriter | undefined> {
     const { sharing, threads, clock } = this.#parts;
-    const shared = worker === undefined ? undefined : await sharing.prove(worker);
-    if (worker === undefined || shared === undefined || shared.isInContainer) return undefined;
+    const shared = worker && (await sharing.writable(worker));
+    if (worker === undefined || shared === undefined) return undefined;
     if (clock.monotonicMs() < shared.writesDisabledUntilMs) return undefined;
     const onFailure = (): void => {
       shared.writesDisabledUntilMs = clock.monotonicMs() + disabledMs;
@@ -190,9 +180,7 @@ export class BlockFileOpener {
       // worker by dropping the connection.
       if (!isClosed) sharing.forget(shared.connection);
     };
-    const streamed = { ...options, whole: undefined };
-    const next =
-      others.length === 0 ? undefined : await this.#openOthers(others, blockFile, streamed);
+    const next = await this.#openOthers(others, blockFile, { ...options, whole: undefined });
     const parts = { worker, shared, blockFile, begun, next, threads, onFailure, onEnd };
     return new LocalWriter(parts, file);
   }
@@ -232,15 +220,15 @@ export class BlockFileOpener {
     blockFile: BlockFileId,
     options: OpeningOptions,
   ): Promise<BlockFileWriter | undefined> {
-    try {
-      return await this.openBlockFile(chain, blockFile, options);
-    } catch (error) {
-      this.#parts.logger.debug(
-        { chain, error: String(error) },
-        "downstream workers are unavailable",
-      );
+    if (chain.length === 0) return undefined;
+    return await this.openBlockFile(chain, blockFile, options).catch((error: unknown) => {
+      this.#logLoss(chain, error);
       return undefined;
-    }
+    });
+  }
+
+  #logLoss(chain: readonly WorkerId[], error: unknown): void {
+    this.#parts.logger.debug({ chain, error: String(error) }, "downstream workers are unavailable");
   }
 }
 

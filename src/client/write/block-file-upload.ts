@@ -4,8 +4,7 @@
  * Invariant: data leaves the log only after it is committed. If a worker dies, the data is resent to
  * another chain under a new write id.
  */
-import type { BlockFileWriter } from "../../blocks/types.ts";
-import { lengthOf } from "../../blocks/write/executor.ts";
+import { type BlockFileWriter, lengthOf } from "../../blocks/types.ts";
 import { assert } from "../../lib/assert.ts";
 import { checksummed } from "../../lib/codec/chunk-checksums.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
@@ -64,15 +63,11 @@ interface UploadParts extends ReplicaParts {
 }
 
 export class BlockFileUpload {
+  readonly #parts: UploadParts;
   readonly #inode: InodeId;
-  readonly #blockFileInode: InodeId;
   readonly #targets: WriteTargets;
   readonly #log: WriteLog;
   readonly #lease: WriteLease;
-  readonly #writeReplicas: () => number;
-  readonly #isStrict: () => boolean;
-  readonly #isMemoryOnly: () => boolean;
-  readonly #prefersDisk: () => boolean;
   readonly #flowControl: WriteFlowControl;
   readonly #replicas: ReplicaCheck;
   #blockFile: OpenBlockFile | undefined;
@@ -94,16 +89,12 @@ export class BlockFileUpload {
   #isFirst = true;
 
   constructor(parts: UploadParts) {
-    const { inode, targets, log, lease, writeReplicas, isStrict, isMemoryOnly } = parts;
+    const { inode, targets, log, lease } = parts;
+    this.#parts = parts;
     this.#inode = inode;
-    this.#blockFileInode = parts.blockFileInode;
     this.#targets = targets;
     this.#log = log;
     this.#lease = lease;
-    this.#writeReplicas = writeReplicas;
-    this.#isStrict = isStrict;
-    this.#isMemoryOnly = isMemoryOnly;
-    this.#prefersDisk = parts.prefersDisk;
     this.#replicas = new ReplicaCheck(parts);
     this.#flowControl = new WriteFlowControl(targets.clock);
   }
@@ -215,7 +206,7 @@ export class BlockFileUpload {
           const whole = isWhole ? this.#wholeOf(first, flush) : undefined;
           const blockFile = (this.#blockFile ??= await this.#open(attempts, whole));
           const { writer, base } = blockFile;
-          if (this.#prefersDisk()) writer.preferDisk?.();
+          if (this.#parts.prefersDisk()) writer.preferDisk?.();
           const onWritten = () => this.#flowControl.taken(lengthOf(chunks));
           if (writer.length < end - base) await blockFile.write(chunks, onWritten);
           this.#sent = end;
@@ -243,7 +234,8 @@ export class BlockFileUpload {
         // A slow first flush can use up most of the timeout, and succeed on too few workers. That
         // data could be committed as it is, and the retry only seeks another replica. It gets a
         // whole timeout, so that it does not fail a close that would otherwise have succeeded.
-        if (isFirst && error instanceof TooFewReplicas && !this.#isStrict()) attempts.leaveTime(1);
+        if (isFirst && error instanceof TooFewReplicas && !this.#parts.isStrict())
+          attempts.leaveTime(1);
         if (isFirst) attempts.leaveTime();
         // If the deadline cut the last attempt short, the previous error is more informative.
         const isCutShort =
@@ -256,7 +248,7 @@ export class BlockFileUpload {
 
   #wholeOf(bytes: Uint8Array, { sync, isLast }: Flush): WholeContent {
     const content = checksummed(bytes);
-    return { content, sync, toDisk: sync && !this.#isMemoryOnly(), isOptional: !isLast };
+    return { content, sync, toDisk: sync && !this.#parts.isMemoryOnly(), isOptional: !isLast };
   }
 
   /** Returns the next batch of unsent chunks that start before log position `to`, and its end. */
@@ -323,10 +315,10 @@ export class BlockFileUpload {
   /** Moves a synced block file out of memory tiers. Returns false if no replica is on disk. */
   async #makeDurable(blockFile: OpenBlockFile): Promise<boolean> {
     const { writer, onDisk } = blockFile;
-    if (this.#isMemoryOnly() || isWholeOnDisk(writer)) return true;
+    if (this.#parts.isMemoryOnly() || isWholeOnDisk(writer)) return true;
     if (writer.workers.some((each) => onDisk.includes(each))) return true;
     const { writeId, token } = this.#lease.held!;
-    const id = { inode: this.#blockFileInode, writeId };
+    const id = { inode: this.#parts.blockFileInode, writeId };
     blockFile.onDisk = await this.#targets.moveToDisk(id, writer.length, writer.workers, token);
     return blockFile.onDisk.length > 0;
   }
@@ -379,9 +371,15 @@ export class BlockFileUpload {
   /** Discards all uncommitted data. */
   fail(): void {
     this.#log.dropBefore(this.#log.end);
-    const blockFile = this.#blockFile;
+    this.#discard();
+  }
+
+  #discard(): OpenBlockFile | undefined {
+    const old = this.#blockFile;
     this.#blockFile = undefined;
-    blockFile?.discard();
+    this.#hasUnsyncedSealed ||= old?.unsynced === true;
+    old?.discard();
+    return old;
   }
 
   /** Disconnects from the workers, which keep the flushed data. */
@@ -392,7 +390,7 @@ export class BlockFileUpload {
   async #open(attempts: Attempts, whole?: WholeContent): Promise<OpenBlockFile> {
     if (this.#isSealed) await this.#lease.renew();
     this.#isSealed = false;
-    const writeReplicas = this.#writeReplicas();
+    const writeReplicas = this.#parts.writeReplicas();
     const attempt = attempts.retry.failures;
     const chain = await this.#targets.chain({ inode: this.#inode, writeReplicas, attempt });
     this.#isWriteIdSpent = whole !== undefined;
@@ -405,7 +403,7 @@ export class BlockFileUpload {
     options: { resumeAt: number; endMs: number; whole?: WholeContent | undefined },
   ): Promise<BlockFileWriter> {
     const { writeId, token } = this.#lease.held!;
-    const blockFile = { inode: this.#blockFileInode, writeId };
+    const blockFile = { inode: this.#parts.blockFileInode, writeId };
     const isLarge = this.#log.end >= largeBytes;
     const opening = { inode: this.#inode, chain, blockFile, token, isLarge, ...options };
     return openWriter(this.#targets, opening);
@@ -416,10 +414,8 @@ export class BlockFileUpload {
     const { logger } = this.#targets;
     const failure = toWeirError(error, `Cannot write inode ${this.#inode}`);
     await attempts.requireAnother(failure);
-    const old = this.#blockFile;
-    this.#blockFile = undefined;
     // Discard the failed block file before the backoff, since other writers may need its space.
-    old?.discard();
+    const old = this.#discard();
     logger.warn(
       { inode: this.#inode, error: failure.message },
       "replication chain failed; retrying with another one",
@@ -429,7 +425,6 @@ export class BlockFileUpload {
     // the id. A rejected block token is the exception: a new write id comes with a new token.
     if (old === undefined && !this.#isWriteIdSpent && failure.code !== "Unauthenticated") return;
     if (old !== undefined) {
-      this.#hasUnsyncedSealed ||= old.unsynced;
       await this.#targets.distrustUnresponsive(old.chain);
       // After a timeout, avoid the chain's first worker even if it passed the health probe, because
       // the probe does not detect a hung disk.
@@ -444,14 +439,9 @@ export class BlockFileUpload {
    * move its committed data to the UFS while it is open.
    */
   async #waitForSpace(wait: SpaceWait, error: WeirError): Promise<void> {
-    const old = this.#blockFile;
-    this.#blockFile = undefined;
+    const old = this.#discard();
     this.#sent = this.#published;
-    if (old !== undefined) {
-      old.discard();
-      this.#hasUnsyncedSealed ||= old.unsynced;
-      this.#isFirst &&= !old.named;
-    }
+    if (old?.named === true) this.#isFirst = false;
     // Reset the lease's idle timer, so that the lease is not released while we wait for space.
     this.#lease.used();
     if (old !== undefined || this.#isWriteIdSpent) await this.#lease.renew();

@@ -22,11 +22,9 @@ import { Draft } from "./draft.ts";
 import { Durability } from "./durability.ts";
 import { type Changed, type Lease, WriteLease } from "./lease.ts";
 import { PendingFile, requirePossibleSize } from "./pending-file.ts";
-import { SizeChanges, type TruncateOptions } from "./size-changes.ts";
+import { SizeChanges } from "./size-changes.ts";
 import type { WriteTargets } from "./targets.ts";
 import { WriterState } from "./writer-state.ts";
-
-export type { FlushOptions, TruncateOptions };
 
 /** Maximum age of uncommitted data, so that files that are never flushed still become visible. */
 const uncommittedLimitMs = 5000;
@@ -42,16 +40,16 @@ interface WriterOptions {
 
 export class InodeWriter {
   readonly draft: Draft;
+  readonly durability: Durability;
+  readonly sizes: SizeChanges;
   readonly #targets: WriteTargets;
   readonly #inode: InodeId;
   readonly #state: WriterState;
   readonly #file: PendingFile;
   readonly #lease: WriteLease;
   readonly #upload: BlockFileUpload;
-  readonly #durability: Durability;
   readonly #commits: Commits;
   readonly #admission: Admission;
-  readonly #sizes: SizeChanges;
   #abortingDraft: Promise<void> | undefined;
   /** Monotonic time at which another client last asked, or may have asked, for the write lease. */
   #recalledMs = Number.NEGATIVE_INFINITY;
@@ -74,7 +72,7 @@ export class InodeWriter {
       onTaken: (taken) => {
         this.#state.enter("leased");
         this.#file.policy = taken;
-        this.#durability.checkBase(taken);
+        this.durability.checkBase(taken);
         this.#file.status = taken;
         this.#file.size = taken.size;
         // Acquiring the lease may reveal a newer version of the file. Switch open handles to it, so
@@ -98,15 +96,15 @@ export class InodeWriter {
       isMemoryOnly: () => isMemoryOnly(this.#file.status),
       prefersDisk: () =>
         prefersDisk(this.#file.status, lease.writtenBytes, {
-          willSync: this.#durability.staysDurable({ release: false }),
+          willSync: this.durability.staysDurable({ release: false }),
         }),
     });
     const shared = { inode, targets, file: this.#file, upload: this.#upload, draft: this.draft };
-    this.#durability = new Durability({ ...shared, isPart: options.blockFileInode !== undefined });
-    const parts = { ...shared, state: this.#state, durability: this.#durability, lease };
+    this.durability = new Durability({ ...shared, isPart: options.blockFileInode !== undefined });
+    const parts = { ...shared, state: this.#state, durability: this.durability, lease };
     this.#commits = new Commits(parts);
     this.#admission = new Admission(parts, this.#commits);
-    this.#sizes = new SizeChanges(parts, this);
+    this.sizes = new SizeChanges(parts, this);
   }
 
   /**
@@ -136,23 +134,6 @@ export class InodeWriter {
     return this.#file.dirty || this.#lease.held !== undefined;
   }
 
-  /** See `Durability`, also for the next three. */
-  get isSynced(): boolean {
-    return this.#durability.isSynced;
-  }
-
-  get owesSync(): boolean {
-    return this.#durability.owesSync;
-  }
-
-  syncEveryCommit(options: { readonly spills: boolean }): void {
-    this.#durability.syncEveryCommit(options);
-  }
-
-  synced(version: number): void {
-    this.#durability.synced(version);
-  }
-
   /**
    * Buffers a write, waiting while the buffer is full. An undefined `offset` appends to the file.
    */
@@ -168,7 +149,7 @@ export class InodeWriter {
     requirePossibleSize(this.#inode, end);
     const limit =
       this.#file.size > maxPortableObjectBytes ? maxObjectBytes : maxPortableObjectBytes;
-    if (end > limit && this.#file.size <= limit) await this.#sizes.extend(end, {});
+    if (end > limit && this.#file.size <= limit) await this.sizes.extend(end, {});
     this.#lease.isMidWrite = mayContinue;
     this.draft.countWrite(data.length);
     await this.#admission.write(offset, data, loan);
@@ -222,21 +203,6 @@ export class InodeWriter {
   async publish(): Promise<void> {
     const release = this.#targets.clock.monotonicMs() - this.#recalledMs < recalledMs;
     if (this.#file.dirty || (release && this.busy)) await this.flush({ release, sync: false });
-  }
-
-  /** Commits earlier writes, then changes the file's size. */
-  truncate(size: number, options?: TruncateOptions): Promise<void> {
-    return this.#sizes.truncate(size, options);
-  }
-
-  /** Commits earlier writes and grows the file to at least `size` bytes. Never shrinks it. */
-  extend(size: number): Promise<void> {
-    return this.#sizes.extend(size);
-  }
-
-  /** Commits earlier writes and punches a hole at [from, to). */
-  punch(from: number, to: number): Promise<void> {
-    return this.#sizes.punch(from, to);
   }
 
   /** Updates the cached committed status after this client changed the file's attributes. */

@@ -15,6 +15,8 @@ import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
 import { isSilent } from "../../rpc/protocol/worker-silence.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import type { RetryLimits } from "../retry-while-busy.ts";
+import { addToGroup } from "../../lib/collections/groups.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
 
 /** Block files per RPC. */
 const pageLength = 1000;
@@ -128,11 +130,9 @@ async function syncAll(
   for (const [writeId, { holders }] of blockFiles) {
     const hasResponsive = [...holders].some(responds);
     for (const holder of holders) {
-      const asked = byHolder.get(holder);
       // One synced replica is enough, so do not wait for a silent holder if there is another.
       if (hasResponsive && !responds(holder)) round.unreachable.add(holder);
-      else if (asked === undefined) byHolder.set(holder, [writeId]);
-      else asked.push(writeId);
+      else addToGroup(byHolder, holder, writeId);
     }
   }
   await Promise.all(
@@ -164,8 +164,7 @@ async function syncAt(
     return;
   }
   try {
-    for (let from = 0; from < writeIds.length; from += pageLength) {
-      const page = writeIds.slice(from, from + pageLength);
+    for (const page of batchesOf(writeIds, pageLength)) {
       const blockFiles = page.map((writeId) => ({ inode, writeId }));
       const ends = page.map((writeId) => dirty.get(writeId)!.end);
       const tokens = [...new Set(page.flatMap((writeId) => dirty.get(writeId)!.token ?? []))];

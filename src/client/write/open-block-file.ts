@@ -4,7 +4,7 @@
  * Invariant: data on workers is discarded only if its commit is certain never to be applied.
  */
 import { NeverReached } from "../../blocks/nats-connection/pool.ts";
-import { type BlockFileId, type BlockFileWriter, writeChunks } from "../../blocks/types.ts";
+import type { BlockFileId, BlockFileWriter } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { recycle, retain } from "../../lib/memory/buffer-pool.ts";
@@ -45,7 +45,8 @@ export class OpenBlockFile {
   /** Starts to write a batch, and waits until the writer can take another. */
   async write(chunks: readonly Uint8Array[], onWritten: () => void): Promise<void> {
     // A failed upload drops its log while threads may still be reading these buffers.
-    const written = writeChunks(this.writer, chunks.map(retain))
+    const written = this.writer
+      .write(...chunks.map(retain))
       .then(onWritten)
       .finally(() => chunks.forEach(recycle));
     written.catch(() => undefined);

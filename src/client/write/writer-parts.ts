@@ -18,3 +18,26 @@ export interface WriterParts {
   readonly upload: BlockFileUpload;
   readonly draft: Draft;
 }
+
+/** A group of a writer's operations. */
+export abstract class WriterOperations {
+  protected readonly inode: InodeId;
+  protected readonly targets: WriteTargets;
+  protected readonly state: WriterState;
+  protected readonly file: PendingFile;
+  protected readonly durability: Durability;
+  protected readonly lease: WriteLease;
+  protected readonly upload: BlockFileUpload;
+  protected readonly draft: Draft;
+
+  constructor(parts: WriterParts) {
+    this.inode = parts.inode;
+    this.targets = parts.targets;
+    this.state = parts.state;
+    this.file = parts.file;
+    this.durability = parts.durability;
+    this.lease = parts.lease;
+    this.upload = parts.upload;
+    this.draft = parts.draft;
+  }
+}

@@ -8,7 +8,7 @@ import { CreditPool } from "../../../src/blocks/flow-control/credit.ts";
 import { ReadWindow } from "../../../src/blocks/flow-control/read-window.ts";
 import { decodeMessage, encodeMessage, workerSubject } from "../../../src/blocks/messages.ts";
 import { serveBlocks } from "../../../src/blocks/server.ts";
-import { type BlockRead, writeChunks } from "../../../src/blocks/types.ts";
+import type { BlockRead } from "../../../src/blocks/types.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import { checksummed } from "../../../src/lib/codec/chunk-checksums.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
@@ -104,7 +104,7 @@ describe("flow control windows", function () {
     const counts = await messagesOf(async () => {
       const writer = await connect().write([w1, w2]);
       await writer.write(body);
-      for (let i = 1; i < 16; i++) await writeChunks(writer, [tail, checksummed(body)]);
+      for (let i = 1; i < 16; i++) await writer.write(tail, checksummed(body));
       await writer.close({ keep: true });
     });
     assert.equal(counts["chunk"], 2 * 2 * 16);
@@ -122,7 +122,7 @@ describe("flow control windows", function () {
       const writer = await connect().write([worker as WorkerId]);
       const chunks = [1, 9000, 0, 600_000, 17, 300_000].map((end) => content.subarray(0, end));
       for (const chunk of chunks) await writer.write(chunk);
-      await writeChunks(writer, chunks);
+      await writer.write(...chunks);
       await writer.close({ keep: true });
       assert.ok(service.blockFiles.get("2.1")!.bytes.equals(Buffer.concat([...chunks, ...chunks])));
     }

@@ -165,7 +165,7 @@ describe("a block client with data threads", function () {
     await withThread();
     const writer = await openLarge(4);
     const ends = [0, 100, 100 + MiB, length];
-    await writer.writeAll!(ends.slice(1).map((end, i) => bytes.subarray(ends[i], end)));
+    await writer.write(...ends.slice(1).map((end, i) => bytes.subarray(ends[i], end)));
     await writer.flush({ sync: true });
     await writer.write(bytes);
     const resume = stall();

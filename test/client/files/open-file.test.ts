@@ -72,7 +72,12 @@ describe("an open file", () => {
     const flush = async (how: unknown) => {
       flushes.push(how);
     };
-    file.writer = { draft, busy: true, isSynced: true, flush } as unknown as InodeWriter;
+    file.writer = {
+      draft,
+      busy: true,
+      durability: { isSynced: true },
+      flush,
+    } as unknown as InodeWriter;
     await handle.sync();
     await handle.close();
     const expected = { release: false, sync: true, endDraft: "complete", mayReopen: true };
@@ -104,9 +109,8 @@ describe("an open file", () => {
     file.writer = {
       draft,
       busy: false,
-      isSynced: true,
+      durability: { isSynced: true, synced: () => undefined },
       flush,
-      synced: () => undefined,
     } as unknown as InodeWriter;
     await handle.sync();
     assert.deepEqual(synced, [3, 4]);

@@ -161,8 +161,8 @@ describe("a short-circuit write", () => {
     const writer = await begin([here, there]);
     const between = (...ends: number[]) =>
       ends.slice(1).map((end, place) => bytes.subarray(ends[place], end));
-    await writer.writeAll!(between(0, 10, 5000));
-    await writer.writeAll!(between(5000, MiB - 16, MiB, 3 * MiB));
+    await writer.write(...between(0, 10, 5000));
+    await writer.write(...between(5000, MiB - 16, MiB, 3 * MiB));
     await writer.flush({ sync: false });
     await writer.close({ keep: true });
     assert.ok((await read(bytes.length)).equals(bytes));
@@ -213,7 +213,7 @@ describe("a short-circuit write", () => {
         const writes: Promise<void>[] = [];
         for (let at = 0; at < bytes.length; at += batchBytes) {
           if (writes.length === writer.maxWrites) await writes.shift();
-          writes.push(writer.writeAll!([bytes.subarray(at, at + batchBytes)]));
+          writes.push(writer.write(bytes.subarray(at, at + batchBytes)));
         }
         await Promise.all(writes);
         await writer.close({ keep: true });

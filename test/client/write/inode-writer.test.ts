@@ -319,7 +319,7 @@ describe("the writer of a file", () => {
     await writer.flush({ release: true, sync: false });
     assert.deepEqual(file.made, [[1, 2]]);
     file.status = { ...file.status, version: 3 };
-    await writer.truncate(5);
+    await writer.sizes.truncate(5);
     const [from, to] = file.made.at(-1)!;
     assert.equal(from, to, "version 3 was made by somebody else");
   });
@@ -407,7 +407,7 @@ describe("the writer of a file", () => {
     file.holders = [1, 2, 3];
     await writer.write(0, Buffer.from("x"));
     await writer.flush({ release: true, sync: false });
-    await writer.truncate(0, { lease: true });
+    await writer.sizes.truncate(0, { lease: true });
     await writer.write(0, Buffer.from("y"));
     await writer.flush({ release: true, sync: false });
     file.policyHolders = undefined;
@@ -559,9 +559,9 @@ describe("the writer of a file", () => {
     };
     const x = Buffer.from("x");
     assert.deepEqual(await commandsOf((of) => of.write(undefined, x)), ["recoverIfLost", "lease"]);
-    assert.deepEqual(await commandsOf((of) => of.truncate(3)), ["recoverIfLost", "truncate"]);
+    assert.deepEqual(await commandsOf((of) => of.sizes.truncate(3)), ["recoverIfLost", "truncate"]);
     const replaced = await commandsOf(async (of) => {
-      await of.truncate(0);
+      await of.sizes.truncate(0);
       await of.write(0, x);
     });
     assert.deepEqual(replaced, ["truncate", "lease"]);
@@ -682,19 +682,19 @@ describe("the writer of a file", () => {
     await writer.write(0, Buffer.from("one"));
     await writer.flush({ release: false, sync: false });
     await writer.flush({ release: false, sync: true });
-    assert(writer.isSynced);
+    assert(writer.durability.isSynced);
     await writer.write(3, Buffer.from("two"));
     // This is the flush that an idle writer performs.
     await writer.flush({ release: true, sync: false });
     await writer.write(6, Buffer.from("three"));
     await writer.flush({ release: false, sync: true });
-    assert(!writer.isSynced);
-    writer.synced(file.status.version);
-    assert(writer.isSynced);
-    await writer.truncate(0);
+    assert(!writer.durability.isSynced);
+    writer.durability.synced(file.status.version);
+    assert(writer.durability.isSynced);
+    await writer.sizes.truncate(0);
     await writer.write(0, Buffer.from("four"));
     await writer.flush({ release: true, sync: true });
-    assert(writer.isSynced);
+    assert(writer.durability.isSynced);
   });
 
   it("remembers that a synced and closed file is on disk", async () => {
@@ -704,13 +704,13 @@ describe("the writer of a file", () => {
       const writer = new InodeWriter(file.targets, file.status);
       await writer.write(3 * at, Buffer.from(text));
       await writer.flush({ release: false, sync: true });
-      assert(writer.isSynced, text);
+      assert(writer.durability.isSynced, text);
       await writer.flush({ release: true, sync: false });
     }
     const writer = new InodeWriter(file.targets, file.status);
     await writer.write(6, Buffer.from("three"));
     await writer.flush({ release: true, sync: false });
-    assert(!new InodeWriter(file.targets, file.status).isSynced);
+    assert(!new InodeWriter(file.targets, file.status).durability.isSynced);
   });
 
   it("syncs data before every commit after the first fsync", async () => {
@@ -726,7 +726,7 @@ describe("the writer of a file", () => {
       await writer.flush({ release: true, sync });
     }
     assert.deepEqual(commitsBeforeMove, [0, 1]);
-    assert(writer.isSynced);
+    assert(writer.durability.isSynced);
   });
 
   describe("with default settings", () => {
@@ -756,23 +756,23 @@ describe("the writer of a file", () => {
       assert.equal(await writeAndFlush(false), "sync commit");
       assert.equal(await writeAndFlush(true), "commit");
       assert.equal(await writeAndFlush(true), "sync commit");
-      assert(writer.isSynced && !writer.owesSync);
+      assert(writer.durability.isSynced && !writer.durability.owesSync);
     });
 
     it("without a disk, leaves a new file to write-back, and spills what replaces it", async () => {
       durableWriter({ hasDisk: false });
       assert.equal(await writeAndFlush(true), "sync commit");
-      assert(writer.owesSync);
-      writer.synced(file.status.version);
+      assert(writer.durability.owesSync);
+      writer.durability.synced(file.status.version);
       assert.equal(await writeAndFlush(true), "sync commit spill commit");
-      assert(!writer.owesSync);
+      assert(!writer.durability.owesSync);
     });
 
     for (const status of [{ writeType: "MUST_CACHE" }, { nlink: 0 }] as const) {
       it(`syncs nothing of a file with ${JSON.stringify(status)}`, async () => {
         durableWriter({ hasDisk: true }, status);
         assert.equal(await writeAndFlush(true), "commit");
-        assert(!writer.owesSync);
+        assert(!writer.durability.owesSync);
       });
     }
   });
@@ -861,11 +861,11 @@ describe("the writer of a file", () => {
 
   it("extends a short file without truncating concurrent appends", async () => {
     file.status = { ...file.status, size: 200, version: 7 };
-    await writer.extend(150);
+    await writer.sizes.extend(150);
     assert.equal(file.status.size, 200);
-    await writer.extend(250);
+    await writer.sizes.extend(250);
     await writer.write(undefined, Buffer.from("x"));
-    await writer.extend(251);
+    await writer.sizes.extend(251);
     await writer.flush({ release: true, sync: false });
     assert.equal(file.status.size, 251);
   });
@@ -935,12 +935,12 @@ describe("the writer of a file", () => {
     file.blocks.down.add(1 as WorkerId);
     file.blocks.down.add(2 as WorkerId);
     await writer.flush({ release: false, sync: true });
-    assert.equal(writer.isSynced, false);
+    assert.equal(writer.durability.isSynced, false);
     file.blocks.down.clear();
     file.holders = [2];
     await writer.write(5, Buffer.from(" second"));
     await writer.flush({ release: true, sync: true });
-    assert.equal(writer.isSynced, false, "the first block file still needs a sync");
+    assert.equal(writer.durability.isSynced, false, "the first block file still needs a sync");
     assert.equal(file.content().toString(), "first second");
   });
 
@@ -1023,7 +1023,7 @@ describe("the writer of a file", () => {
               break;
             }
             case "truncate": {
-              await writer.truncate(each.size);
+              await writer.sizes.truncate(each.size);
               const cut = Buffer.alloc(each.size);
               model.copy(cut);
               model = cut;
@@ -1060,7 +1060,7 @@ describe("the writer of a large file whose workers stall", () => {
     const openBlockFile: WriteTargets["blockFiles"]["openBlockFile"] = async (...how) => {
       const blockFile = await targets.blockFiles.openBlockFile(...how);
       const write = blockFile.write.bind(blockFile);
-      blockFile.write = (bytes) => (isStopped ? new Promise(() => undefined) : write(bytes));
+      blockFile.write = (...batch) => (isStopped ? new Promise(() => undefined) : write(...batch));
       return blockFile;
     };
     const writer = new InodeWriter({ ...targets, clock, blockFiles: { openBlockFile } }, status);

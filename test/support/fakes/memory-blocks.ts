@@ -51,11 +51,12 @@ export class MemoryBlocks implements BlockClient {
       get length() {
         return length;
       },
-      write: async (chunk) => {
-        const copy = Buffer.from(chunk);
-        await alive();
-        chunks.push(copy);
-        length += copy.length;
+      write: async (...batch) => {
+        for (const copy of batch.map((chunk) => Buffer.from(chunk))) {
+          await alive();
+          chunks.push(copy);
+          length += copy.length;
+        }
       },
       flush: async () => {
         await alive();

@@ -132,7 +132,7 @@ describe("a write with several streams", function () {
     afterEach(() => client.close());
 
     const write = (writer: BlockFileWriter, count: number) =>
-      Promise.all(Array.from({ length: count }, () => writer.writeAll!([bytes.subarray()])));
+      Promise.all(Array.from({ length: count }, () => writer.write(bytes.subarray())));
     /** Returns a flushed write that has two streams. */
     const begin = async (isLarge = true) => {
       const threads = [

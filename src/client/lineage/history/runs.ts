@@ -243,8 +243,7 @@ export class Runs {
     const record = await this.#lineages.get(run.id);
     // Outputs that were deleted directly in the UFS must not count as being in place.
     const paths = record.outputs.map(({ path }) => path);
-    const call = { deadlineMs: jobsTimeoutMs, idempotent: true, signal };
-    await this.#paths.masters.call(masterApi.syncInputs, { paths }, call);
+    await this.#paths.read(masterApi.syncInputs, { paths }, signal, jobsTimeoutMs);
     await this.#requireOutputsOrRerun(run, record);
     if (force === true) return;
     const whole = run.versions.find(({ outputs }) => outputs === "kept" || outputs === "current");
@@ -307,12 +306,8 @@ export class Runs {
   /** Describes the inputs that differ from those that a checked-out run read. */
   async #changedInputs(run: RunInfo, { signal }: CheckoutOptions): Promise<string[]> {
     const request = { lineage: (await this.#newest(run.id)).id, maxAgeMs: 0 };
-    const found = await this.#paths.masters
-      .call(masterApi.inputChanges, request, {
-        deadlineMs: jobsTimeoutMs,
-        idempotent: true,
-        signal,
-      })
+    const found = await this.#paths
+      .read(masterApi.inputChanges, request, signal, jobsTimeoutMs)
       // The checkout has succeeded, and `weir repro --dry-run` explains unusable inputs.
       .catch((error: unknown) => (hasCode(error, "Cancelled") ? Promise.reject(error) : undefined));
     const inputs = new Set(found?.changes.map(({ input }) => toText(input)));

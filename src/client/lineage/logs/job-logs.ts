@@ -9,7 +9,7 @@ import type { JobPlace } from "../../../rpc/protocol/lineage/saved-files.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import { toText } from "../../path-names.ts";
-import type { Paths } from "../../paths.ts";
+import { PathOperations } from "../../paths.ts";
 
 /** One or more lines of one stream. A long or unfinished line continues in a later entry. */
 export interface LogEntry {
@@ -61,13 +61,7 @@ export const maxOpenAttempts = 64;
 export const logPollMs = 200;
 const concurrency = 8;
 
-export class JobLogs {
-  readonly #paths: Paths;
-
-  constructor(paths: Paths) {
-    this.#paths = paths;
-  }
-
+export class JobLogs extends PathOperations {
   /**
    * Returns about 128 KiB of an attempt's log at most. `isFinished` marks its last page.
    * @throws WeirError `NotFound`, also for another user's job; `Unavailable` without a live worker
@@ -76,7 +70,7 @@ export class JobLogs {
     from: LogPosition,
     { watch, signal }: { readonly watch?: string; readonly signal?: AbortSignal | undefined } = {},
   ): Promise<EntryPage<LogPosition> & { readonly isFinished: boolean }> {
-    const { chunks, more, hasEnded, name, path } = await this.#paths.read(
+    const { chunks, more, hasEnded, name, path } = await this.paths.read(
       masterApi.jobLog,
       { place: undefined, ...from, watch },
       signal,
@@ -130,7 +124,7 @@ export class JobLogs {
     signal?: AbortSignal,
   ): Promise<EntryPage<WatchCursor>> {
     const request = { watch, after: cursor.position, limit: maxOpenAttempts - cursor.open.length };
-    const listed = await this.#paths.read(masterApi.watchedAttempts, request, signal);
+    const listed = await this.paths.read(masterApi.watchedAttempts, request, signal);
     const added = listed.attempts.filter(
       ({ epoch }) => !cursor.open.some((each) => each.epoch === epoch),
     );
@@ -169,7 +163,7 @@ export class JobLogs {
   }
 
   async #info(lineage: LineageId, signal: AbortSignal | undefined): Promise<LineageInfo> {
-    return (await this.#paths.read(masterApi.lineageOf, { lineage }, signal)).lineage;
+    return (await this.paths.read(masterApi.lineageOf, { lineage }, signal)).lineage;
   }
 }
 

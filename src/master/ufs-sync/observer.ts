@@ -265,7 +265,8 @@ export class UfsObserver {
       mountId,
       refreshes: `directory ${directory}`,
       hasProgress,
-      mayBeStale: request.mayBeStale ?? (name !== undefined && this.cached.isOwn(directory, name)),
+      mayBeStale: request.mayBeStale,
+      survivesOutage: name !== undefined && this.cached.isOwn(directory, name),
       isRemote: () => this.#lister.isRemote(mountId),
     };
     const startMs = clock.monotonicMs();

@@ -162,7 +162,7 @@ export class Properties {
       const work = {
         mountId,
         refreshes: `properties of inode ${inode.id}`,
-        mayBeStale: !isPersisted(inode),
+        survivesOutage: !isPersisted(inode),
         isRemote: () => lister.isRemote(mountId),
       };
       return (await waits.refresh(work, refresh, signal)) ?? expired;

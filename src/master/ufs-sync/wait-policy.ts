@@ -6,6 +6,8 @@
  * 2. A caller that can go on with cached metadata waits at most `syncWaitMs`, and gets no error.
  *    It waits longer while the mount's rate limit delays lookups, because that UFS is not failing.
  * 3. After a failure or a timeout, further such callers skip the same work for a while.
+ * 4. A reader that `survivesOutage` gets expired metadata only after a request has failed. The worker
+ *    fails one that has no response for `workerTimeoutMs`, so a UFS that is merely slow delays the reader.
  */
 import { linkAbort } from "../../lib/abort.ts";
 import { lru } from "../../lib/collections/lru.ts";
@@ -44,6 +46,7 @@ const askedWithinMs = 5000;
  */
 const longTaskMs = 2 * workerTimeoutMs;
 
+const servingCached = "UFS sync failed; serving cached metadata";
 export const stoppedWaiting = "Stopped waiting for metadata from the UFS";
 
 interface WaitPolicyOptions extends Pick<LeaderContext, "clock" | "logger">, RateLimited {
@@ -55,7 +58,9 @@ interface WaitPolicyOptions extends Pick<LeaderContext, "clock" | "logger">, Rat
 interface Refresh extends OptionalWork {
   readonly refreshes: string;
   /** The cached metadata will do for this reader. */
-  readonly mayBeStale?: boolean;
+  readonly mayBeStale?: boolean | undefined;
+  /** It will do only if the UFS fails. */
+  readonly survivesOutage?: boolean;
   /** Returns whether the UFS is behind a network, where an outage may end by itself. */
   readonly isRemote: () => boolean;
 }
@@ -80,6 +85,8 @@ export class WaitPolicy {
    * this, a path lookup would wait in full for each of its directories.
    */
   readonly #silentMounts = new Set<MountId>();
+  /** The time until which each failed refresh is not repeated for a reader that `survivesOutage`. */
+  readonly #downUntilMs = lru<string, number>(maxPaused);
   /** The start of the outage and the latest failure of each unreachable UFS. */
   readonly #outages = new Map<MountId, { readonly firstMs: number; readonly lastMs: number }>();
   /** The running tasks, oldest first. */
@@ -128,7 +135,9 @@ export class WaitPolicy {
     const { clock, logger, servesStale } = this.#options;
     if (servesStale === true || refresh.mayBeStale === true)
       return this.attempt(refresh, work, signal);
-    const { mountId, refreshes, isRemote } = refresh;
+    const { mountId, refreshes, isRemote, survivesOutage = false } = refresh;
+    if (survivesOutage && clock.monotonicMs() < (this.#downUntilMs.get(refreshes) ?? 0))
+      return undefined;
     let isDelayed = false;
     const cancel = clock.after(delayedAfterMs, () => {
       isDelayed = true;
@@ -139,8 +148,14 @@ export class WaitPolicy {
         try {
           const result = await abortable(work(), signal, stoppedWaiting);
           this.#silentMounts.delete(mountId);
+          this.#downUntilMs.delete(refreshes);
           return result;
         } catch (thrown) {
+          // A UFS that throttles is only slow, and another leader can ask it again.
+          if (survivesOutage && !signal.aborted && !hasCode(thrown, "Busy", "NotLeader")) {
+            this.#noteFailure(refresh, thrown);
+            return undefined;
+          }
           if (signal.aborted || !hasCode(thrown, "Unavailable", "DeadlineExceeded", "Busy"))
             throw thrown;
           if (thrown.code === "Unavailable" && !isRemote()) throw thrown;
@@ -159,6 +174,15 @@ export class WaitPolicy {
         this.#delayEndedMs = clock.monotonicMs();
       }
     }
+  }
+
+  #noteFailure({ mountId, refreshes }: Refresh, thrown: unknown): void {
+    const { clock, logger } = this.#options;
+    // A refusal may concern a single name, so it says nothing about the next reader's.
+    const isDown = hasCode(thrown, "Unavailable", "DeadlineExceeded");
+    if (isDown) this.#downUntilMs.set(refreshes, clock.monotonicMs() + refreshBackoffMs);
+    const { message: error } = toWeirError(thrown, "Cannot read the UFS");
+    logger[isDown ? "warn" : "debug"]({ mountId, refreshes, error }, servingCached);
   }
 
   /**
@@ -194,7 +218,7 @@ export class WaitPolicy {
         if (isRefresh || !signal.aborted) pause();
         const { code, message: error } = toWeirError(thrown, "Cannot read the UFS");
         const level = isRefresh && code !== "NotLeader" ? "warn" : "debug";
-        logger[level]({ mountId, refreshes, error }, "UFS sync failed; serving cached metadata");
+        logger[level]({ mountId, refreshes, error }, servingCached);
         return undefined;
       } finally {
         isEnded = true;

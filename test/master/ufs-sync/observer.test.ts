@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { hasCode, WeirError } from "../../../src/lib/errors.ts";
+import { type ErrorCode, hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { rootInodeId, rootMountId } from "../../../src/lib/ids.ts";
 import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
 import { WaitPolicy } from "../../../src/master/ufs-sync/wait-policy.ts";
@@ -22,8 +22,12 @@ describe("UfsObserver", () => {
   beforeEach(() => {
     fixture = new LeaderFixture(ObservedMachine.start({ rootLoaded: false }));
     move = undefined;
+    observer = newObserver();
+  });
+
+  function newObserver(overrides: { servesStale?: boolean } = {}) {
     const { machine, dispatcher, propose, leaderTerm } = fixture;
-    observer = new UfsObserver({
+    return new UfsObserver({
       reader: machine.state,
       appliedIndex: () => machine.index,
       dispatcher,
@@ -34,8 +38,9 @@ describe("UfsObserver", () => {
       clusterTimeMs: () => Math.floor(fixture.clock.monotonicMs()),
       ...syncDefaults,
       ahead: { directories: 20, names: 1000 },
+      ...overrides,
     });
-  });
+  }
 
   afterEach(() => fixture.end());
 
@@ -476,6 +481,53 @@ describe("UfsObserver", () => {
     assert(!waits.delaysReaders);
     const refused = () => Promise.reject(new WeirError("PermissionDenied", "no"));
     await assert.rejects(waits.refresh(refresh, refused, never), { code: "PermissionDenied" });
+  });
+
+  describe("by default, for a name that the UFS does not hold yet", () => {
+    const answers: ((code?: ErrorCode) => void)[] = [];
+    const lookUp = () => observer.revalidate(rootInodeId, { name: "new", maxAgeMs: 0 }, never);
+    const answer = async (code?: ErrorCode) => {
+      await eventually("the store to be asked", () => answers.length > 0);
+      answers.pop()!(code);
+    };
+
+    beforeEach(async () => {
+      observer = newObserver({ servesStale: false });
+      fixture.worker("lister", async ({ taskId }) => {
+        const code = await new Promise<ErrorCode | undefined>((resolve) => answers.push(resolve));
+        const self = entryOf("", {
+          kind: "directory",
+          mode: fixture.machine.exists("/new") ? 0o700 : 0o755,
+        });
+        return code === undefined
+          ? { kind: "listed", taskId, entries: [], last: true, self }
+          : { kind: "failed", taskId, code, message: "the store is away" };
+      });
+      await Promise.all([observer.load(rootInodeId, never), answer()]);
+      fixture.machine.create("/new");
+      fixture.clock.advance(10);
+    });
+
+    it("waits for a slow or throttling UFS, which shows the directory's new rights", async () => {
+      let isAnswered = false;
+      const look = lookUp().then(() => (isAnswered = true));
+      await answer("Busy");
+      await eventually("a retry", () => (fixture.clock.advance(1000), answers.length > 0));
+      fixture.clock.advance(9000);
+      await nextTurn();
+      assert(!isAnswered);
+      await Promise.all([look, answer()]);
+      assert.equal(fixture.machine.inode(rootInodeId).mode & 0o777, 0o700);
+    });
+
+    it("goes on while the UFS is down, and waits again when it is back", async () => {
+      await Promise.all([lookUp(), answer("DeadlineExceeded")]);
+      await lookUp();
+      assert.equal(answers.length, 0);
+      fixture.clock.advance(2000);
+      await Promise.all([lookUp(), answer()]);
+      assert.equal(fixture.machine.inode(rootInodeId).mode & 0o777, 0o700);
+    });
   });
 
   it("with serveStaleMetadata, serves cached entries if the UFS is slow or fails", async () => {

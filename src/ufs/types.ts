@@ -112,26 +112,48 @@ export type StoredTime = Pick<UfsStat, "mtime" | "isCopiedTime">;
 /** `isExpectedVersion` for one base version. */
 export type TimeTest = (object: ObjectTimes) => boolean;
 
+/** Protects a local file that was rewritten with its old size and mtime. */
+export interface CtimeCondition {
+  /**
+   * The file must also have the expected fingerprint's ctime, or one that Weir has caused since, unless
+   * another hard link keeps its bytes. A write in place makes no such exceptions.
+   */
+  readonly isExact?: boolean | undefined;
+  /** Weir may have changed the ctime through another name. If no record can tell, that is assumed. */
+  readonly hasUnknownLinks?: boolean | undefined;
+}
+
+/** Why a local file has a later ctime than the known one (local/link-records.ts). */
+export interface CtimeVerdict {
+  /**
+   * - `weir`: only Weir's own changes, all recorded.
+   * - `outside`: an earlier operation has found a change that was not Weir's.
+   * - `unrecorded`: an outside change, or one that Weir has made while the file had a single link.
+   * - `unknown`: records could not be written.
+   */
+  readonly cause: "weir" | "outside" | "unrecorded" | "unknown";
+  /** This name may be removed, because another keeps the bytes. */
+  readonly hasOtherName: boolean;
+}
+
 /**
  * What to delete: a single entry that is not a directory, or a directory provided that it is empty.
  */
 export type Removal =
-  | {
+  | (CtimeCondition & {
       readonly of: "file";
       /**
        * Delete the file only if it has this fingerprint, so that a version written outside Weir is
        * not lost.
        */
       readonly fingerprint?: string | undefined;
-      /** A local file must also have the fingerprint's ctime, unless another hard link keeps its bytes. */
-      readonly isExact?: boolean | undefined;
       /**
        * In an object store or a union, also require an mtime or a time of writing that passes this
        * test, because writing the same bytes again can give the same fingerprint.
        */
       readonly isExpectedTime?: TimeTest | undefined;
       readonly unlinked?: RetainOptions | undefined;
-    }
+    })
   | { readonly of: "emptyDirectory" };
 
 /** One file in a batch delete. */
@@ -231,7 +253,7 @@ export interface ReadOptions {
 
 export type ReadAttributes = Rights & Pick<UfsStat, "mtime" | "hasDefaultRights">;
 
-export interface WriteOptions extends Conditional {
+export interface WriteOptions extends CtimeCondition, Conditional {
   /** Exact length of the source, in bytes. */
   readonly size: number;
   /**
@@ -255,8 +277,6 @@ export interface WriteOptions extends Conditional {
    * UFS then keeps the inode for an append, or if it has other hard links. Such a write is not atomic.
    */
   readonly isEdit?: boolean | undefined;
-  /** As in `Removal`, for the file `expected`. A write in place makes no exception for hard links. */
-  readonly isExact?: boolean | undefined;
   /** The bytes that the new file shares with the version `keeps`. A UFS may copy them by itself. */
   readonly unchanged?: Unchanged | undefined;
   /** Gets the status of the replaced file if the UFS reads that anyway. Throws to refuse the write. */
@@ -442,6 +462,14 @@ export interface UnderFileSystem {
    * the version `base`. That write may have been interrupted.
    */
   isEditOf?(path: string, versions: { base: string; now: string }): Promise<boolean | undefined>;
+  /**
+   * Explains why a local file's ctime is later than that of the fingerprint `known`. With `marks`, records
+   * a change that was not Weir's, so that later operations find it behind their own.
+   */
+  examineCtime?(
+    path: string,
+    options: { known: string; marks: boolean },
+  ): Promise<CtimeVerdict | undefined>;
   /** Returns an object's or marker's properties without Weir's own; undefined if it is missing. */
   clientPropertiesOf?(path: string, of: Move["of"]): Promise<FoundProperties | undefined>;
   /**

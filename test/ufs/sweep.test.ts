@@ -23,7 +23,7 @@ import {
   unlinkedDirectory,
   uploadsDirectory,
 } from "../../src/lib/reserved-names.ts";
-import { temporaryName } from "../../src/ufs/local/content.ts";
+import { temporaryName } from "../../src/ufs/local/anchor.ts";
 import { openUfs } from "../../src/ufs/open.ts";
 import { sweepPageLength } from "../../src/ufs/sweep.ts";
 import type { UnderFileSystem } from "../../src/ufs/types.ts";

@@ -17,7 +17,7 @@ import { bucketObjectOf } from "../state/mounts/object-stores.ts";
 import { baseRightsOf, showsOtherRights } from "../state/writeback/ufs-rights.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import { hasNewStoreTime, hasUnrecordedTime } from "../state/writeback/base-versions.ts";
-import { hasDiverged } from "../state/writeback/hard-links.ts";
+import { hasDiverged, isUntrackedCopy } from "../state/writeback/hard-links.ts";
 import { showsChangeOf } from "../state/writeback/host-links.ts";
 import { outsideXattrs } from "../state/writeback/host-xattrs.ts";
 import { sourceOf, uploadOpOf } from "../state/core/file-states.ts";
@@ -50,6 +50,7 @@ export function compareEntry(
       : "gone";
   }
   if (isRefreshable(inode) && hasDiverged(reader, inode, link.parent, entry)) return "inexact";
+  if (isRefreshable(inode) && isUntrackedCopy(reader, inode, link.parent, entry)) return "changed";
   const isChanged =
     isRefreshable(inode) &&
     sourceOf(inode)?.fingerprint !== entry.fingerprint &&

@@ -23,13 +23,15 @@ import { objectFingerprintOf } from "../state/writeback/host-links.ts";
 export function baseForTask(reader: PointReader, link: Link): BaseVersion {
   const base = baseOf(reader, link);
   const { object, inode, copyOf } = base;
-  // No sync records the ctime of a further hard link.
+  // The base version of a further hard link says itself whether its ctime is tracked.
   if (object === undefined || inode === undefined || copyOf !== undefined) return base;
   if (!isLocalFingerprint(object.fingerprint) || clusterOf(reader)!.version < 18) return base;
   const file = inodeOf(reader, inode);
   const own = file && objectFingerprintOf(file);
   const isNewer =
-    own !== undefined && (hasUnknownCtime(own) || hasLaterCtime(own, object.fingerprint));
+    !hasUnknownCtime(object.fingerprint) &&
+    own !== undefined &&
+    (hasUnknownCtime(own) || hasLaterCtime(own, object.fingerprint));
   return { ...(isNewer ? withCtimeOf(own, base) : base), hasLatestCtime: true };
 }
 

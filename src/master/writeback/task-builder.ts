@@ -337,15 +337,18 @@ export function laterVersion(
 /**
  * Returns the command, if any, to commit before an upload starts. It records the upload's size and
  * mtime, so that a retry recognizes an object left by this attempt as Weir's own and not a
- * conflict. Any other operation needs the command only to end merging, or because it is a commit marker
- * that must not be deferred from now on.
+ * conflict. Any other operation needs the command only to end merging, because it is a commit marker
+ * that must not be deferred from now on, or because it is an update that changes a local file's ctime.
  */
 export function attemptOf(
   { id: op, mergeable, revision, markerDepth }: WritebackOp,
   { action }: WritebackWork,
 ): Command[] {
-  if (action.kind !== "persist")
-    return (mergeable ?? markerDepth) ? [{ kind: "ufsAttempt", op, revision }] : [];
+  if (action.kind !== "persist") {
+    const base = action.kind === "setAttributes" ? action.base : undefined;
+    const changesCtime = base?.hasLatestCtime === true && base.updateOp !== op;
+    return (mergeable ?? markerDepth) || changesCtime ? [{ kind: "ufsAttempt", op, revision }] : [];
+  }
   if (action.isConditional === true) return [];
   const { size, version } = action.layout.status;
   const upload = { size, mtime: action.mtime, op, version, uid: action.rights.uid };

@@ -76,12 +76,17 @@ export const baseVersion = struct({
   /** Only in a task for a further hard link in a local UFS: the object of the primary link. */
   linkTo: fieldSince(18, struct({ path: name, fingerprint: text })),
   /**
-   * Weir may change the ctime of this local file without recording it here, above all by removing a hard
-   * link that it has not loaded as the same inode.
+   * This local file had hard links that Weir has not loaded as the same inode. Changes through those alter
+   * its ctime, and only a record in the UFS tells of them (ufs/local/link-records.ts).
    */
-  hasLooseCtime: fieldSince(18, boolean),
-  /** Only in a task: the fingerprint of `object` has the last ctime that Weir has seen or caused. */
+  hasUnknownLinks: fieldSince(18, boolean),
+  /**
+   * The fingerprint of `object` has the last ctime that Weir has seen or caused. This is stored only for
+   * a further hard link. For any other name, the leader sets it in the task.
+   */
   hasLatestCtime: fieldSince(18, boolean),
+  /** The attribute update of this local file that a worker was given, if its result is still unknown. */
+  updateOp: fieldSince(18, unsigned()),
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 

@@ -5,10 +5,12 @@
  * Node has no openat(2). On Linux, `/proc/self/fd/N` names an open directory (proc(5)). Other
  * systems check each component with lstat, which leaves a race.
  */
+import { randomBytes } from "node:crypto";
 import * as fs from "node:fs";
 import { lstat, open, opendir } from "node:fs/promises";
 import { promisify } from "node:util";
 import { WeirError } from "../../lib/errors.ts";
+import { temporaryPrefix } from "../../lib/reserved-names.ts";
 
 /** open(2) flag for a descriptor that needs no read permission. Node does not export it. */
 const O_PATH = 0o10000000;
@@ -26,6 +28,11 @@ export interface Anchor {
   /** Set where `hasDescriptorPaths`. */
   readonly fd?: number;
   close(): Promise<void>;
+}
+
+/** Returns a temporary file name. Listings hide such files, and sweeps delete old ones. */
+export function temporaryName(): string {
+  return `${temporaryPrefix}${randomBytes(8).toString("hex")}`;
 }
 
 /** Joins the absolute `root` and the relative `path`, both latin1, into a host path. */

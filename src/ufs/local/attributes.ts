@@ -69,16 +69,17 @@ export function applyToEntry(
   return withEntry(host, (entry) => applyToOpenEntry(entry, attributes, check));
 }
 
-/** Like `applyToEntry`, for a file that is open. */
+/** Like `applyToEntry`, for a file that is open. `current` is its status, if that was just read. */
 export async function applyToOpenEntry(
   { path, stat: statNow }: OpenEntry,
   attributes: UfsAttributes,
   check?: (stat: BigIntStats) => void,
+  current?: BigIntStats,
 ): Promise<BigIntStats> {
   // Using the /proc/self/fd path is safe even for a symbolic link: it resolves to the link itself,
   // so the link's target is never changed.
   const [setOwner, setTimes] = hasDescriptorPaths ? [chown, utimes] : [lchown, lutimes];
-  const stat = await statNow();
+  const stat = current ?? (await statNow());
   check?.(stat);
   const { uid = Number(stat.uid), gid = Number(stat.gid), mode, acls, mtime } = attributes;
   const bits = stat.isDirectory() ? directoryBits : fileBits;

@@ -14,8 +14,8 @@ import { requirePermit } from "../errors.ts";
 import { splitPath } from "../paths.ts";
 import type { CreateOptions, NewFile } from "../types.ts";
 import { mayHaveDefaultAcl } from "./acls.ts";
-import type { Anchor } from "./anchor.ts";
-import { isHole, temporaryName } from "./content.ts";
+import { type Anchor, temporaryName } from "./anchor.ts";
+import { isHole } from "./content.ts";
 import type { LocalChanges } from "./removal.ts";
 
 /** Number of files written per request to a helper thread. */

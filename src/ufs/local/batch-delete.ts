@@ -6,12 +6,11 @@ import {
   type LocalChanges,
   lstatIfAny,
   type PutAway,
-  systemCode,
   unlinkOrRetain,
-  tryIfPermitted,
   ignoreMissingPath,
   createUnlinkedDirectory,
 } from "./removal.ts";
+import { systemCode, tryIfPermitted } from "./hidden-writes.ts";
 import { replacedName, splitPath } from "../paths.ts";
 import type { FileDeleteResult, FileToRemove, OperationControl } from "../types.ts";
 import { syncPath } from "../../lib/os/file-io.ts";
@@ -74,7 +73,7 @@ async function removeAll(
         group.length < minFilesPerStep ? [] : await changes.threads.run("areAbsent", previous);
       for (const [i, file] of group.entries()) {
         const context = { validate, unlinkedDir, control, isDirect: absent[i] === true };
-        const error = await removeOne(anchor, file, context, moved);
+        const error = await removeOne(changes, anchor, file, context, moved);
         if (error !== undefined) errors.set(file, error);
       }
       if (unlinkedDir !== undefined) await syncPath(unlinkedDir.self);
@@ -107,11 +106,13 @@ async function removeAll(
  * it moves to the hidden directory is added to `moved`.
  */
 async function removeOne(
+  changes: LocalChanges,
   anchor: Anchor,
-  { path, fingerprint, isExact, unlinked }: FileToRemove,
+  removal: FileToRemove,
   { validate, unlinkedDir, control, isDirect }: RemovalContext,
   moved: Set<string>,
 ): Promise<WeirError | "changed" | undefined> {
+  const { path, fingerprint, unlinked } = removal;
   const { name } = splitPath(path);
   const retained = unlinked && unlinkedDir?.child(splitPath(unlinked.path).name);
   let isKept = false;
@@ -121,8 +122,8 @@ async function removeOne(
   let operation = `Cannot delete "${path}"`;
   try {
     operation = validate(path);
-    const file = { anchor, name, fingerprint, isExact, keep, isDirect };
-    const isRemoved = await unlinkOrRetain(file, control, operation);
+    const file = { ...removal, anchor, keep, isDirect };
+    const isRemoved = await unlinkOrRetain(changes, file, control, operation);
     if (isRemoved && isKept) moved.add(path);
     return isRemoved || fingerprint === undefined ? undefined : "changed";
   } catch (thrown) {

@@ -4,29 +4,29 @@
  * A retried write starts over. Attempts would otherwise share a temporary file, through which a
  * stale one could still write after its successor has published the file.
  */
-import { randomBytes } from "node:crypto";
 import { constants } from "node:fs";
 import { type FileHandle, link, lstat, open, rename, unlink } from "node:fs/promises";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { ignoring, writeAll, syncPath } from "../../lib/os/file-io.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { pooledBuffer, recycle, retain } from "../../lib/memory/buffer-pool.ts";
-import { temporaryPrefix } from "../../lib/reserved-names.ts";
-import type { Anchor } from "./anchor.ts";
+import { type Anchor, temporaryName } from "./anchor.ts";
 import { conflictError, requireExpected } from "../conditions.ts";
 import { requirePermit, refuseIfAborted } from "../errors.ts";
 import { applyToHandle } from "./attributes.ts";
+import type { LinkRecords } from "./link-records.ts";
 import { keepReplaced } from "./replaced.ts";
 import {
   areOfOneFile,
   differInChangeTime,
+  findEntry,
   fingerprintOf,
-  mayLoseRewrite,
+  type Place,
   statMatchesFingerprint,
 } from "./stat.ts";
 import type { HiddenKey } from "../object-store/encrypting-store.ts";
 import { applyProperties, readProperties } from "./xattrs.ts";
-import { assertLength } from "../paths.ts";
+import { assertLength, splitPath } from "../paths.ts";
 import { checksumOnThread, isForThread } from "../transfers/movers.ts";
 import type { ByteRange, Conditional, Expected, ReadOptions, WriteOptions } from "../types.ts";
 
@@ -93,19 +93,22 @@ export async function* readOpened(
   }
 }
 
-/** Returns a temporary file name. Listings hide such files, and sweeps delete old ones. */
-export function temporaryName(): string {
-  return `${temporaryPrefix}${randomBytes(8).toString("hex")}`;
+interface ReplaceOptions extends WriteOptions {
+  readonly inPlace?: boolean;
+  readonly hiddenKey: HiddenKey | undefined;
+  readonly links: LinkRecords;
 }
 
 /** Writes and syncs a temporary file, then renames it into place. Returns its fingerprint. */
 export async function replaceFile(
-  anchor: Anchor,
-  name: string,
+  place: Place,
   source: AsyncIterable<Uint8Array>,
-  options: WriteOptions & { readonly inPlace?: boolean; readonly hiddenKey: HiddenKey | undefined },
+  options: ReplaceOptions,
   operation: string,
 ): Promise<string> {
+  const { anchor } = place;
+  const { name } = splitPath(place.path);
+  const { expected, links } = options;
   // With `inPlace`, write directly under the final name. This is used for hidden files that hold
   // data spilled from a full cache, so that cleanup after a crash can find them by name.
   const hidden = anchor.child(options.inPlace === true ? name : temporaryName());
@@ -121,13 +124,16 @@ export async function replaceFile(
     await handle.sync();
     const written = await handle.stat({ bigint: true });
     requirePermit(options, operation);
+    const found = expected ? await findEntry(place) : undefined;
+    // If the only other link is the one that this write has retained, that has changed the ctime.
+    const old = options.retainAt !== undefined && found?.stat.nlink === 2n ? undefined : found;
     // The check in `publish` cannot do this, because keeping the file changes its ctime.
-    if (options.isExact === true && options.expected) {
-      const old = await ignoring(lstat(anchor.child(name), { bigint: true }), "ENOENT");
-      if (old && mayLoseRewrite(options.expected, old)) throw conflictError(operation);
-    }
-    await keepReplaced(anchor, name, options.keeps);
-    await publish(hidden, { anchor, name }, options, operation);
+    if (old && (await links.mayLoseRewrite(old, expected!, options)))
+      throw conflictError(operation);
+    await links.changing([old], async () => {
+      await keepReplaced(anchor, name, options.keeps);
+      await publish(hidden, { anchor, name }, options, operation);
+    });
     placed = true;
     // Moving the file into place changed its ctime, so stat it again. If another program has
     // already modified it, return the earlier fingerprint, so that the change is detected.

@@ -5,11 +5,11 @@
 import { chmod, lstat, mkdir, open, readdir, stat, unlink } from "node:fs/promises";
 import { ignoring, syncPath } from "../../lib/os/file-io.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
-import type { Anchor } from "./anchor.ts";
+import { type Anchor, temporaryName } from "./anchor.ts";
 import type { LocalDisks } from "./disks.ts";
 import { BatchThreads } from "./batch-threads.ts";
-import { temporaryName } from "./content.ts";
 import { requirePermit } from "../errors.ts";
+import { LinkRecords } from "./link-records.ts";
 import type { LocalChanges } from "./removal.ts";
 import { OwnedDirectories } from "./owned-directories.ts";
 import { internalComponentsOf, splitPath } from "../paths.ts";
@@ -19,6 +19,7 @@ import { isWithin } from "./boundary.ts";
 
 export class LocalDirectories {
   readonly disks: LocalDisks;
+  readonly links = new LinkRecords(this);
   readonly #owned = new OwnedDirectories();
   readonly #threads = new BatchThreads();
   /** Paths below the root that must be neither shown nor changed. */
@@ -159,6 +160,7 @@ export class LocalDirectories {
       changing: (path, use) => this.changing(path, operation, use),
       operation,
       threads: this.#threads,
+      links: this.links,
     };
   }
 }

@@ -2,8 +2,8 @@
 import { link, lstat, unlink } from "node:fs/promises";
 import { ignoring, syncPath } from "../../lib/os/file-io.ts";
 import type { Conditional } from "../types.ts";
-import type { Anchor } from "./anchor.ts";
-import { publish, temporaryName } from "./content.ts";
+import { type Anchor, temporaryName } from "./anchor.ts";
+import { publish } from "./content.ts";
 import { noLinkCodes } from "./replaced.ts";
 import { fingerprintOf, statMatchesFingerprint } from "./stat.ts";
 

@@ -22,9 +22,9 @@ import { refuseIfAborted, requirePermit } from "../errors.ts";
 import { replacedName } from "../paths.ts";
 import type { ByteRange, ReadOptions, UfsAttributes, WriteOptions } from "../types.ts";
 import { readPermissions } from "./acls.ts";
-import { type Anchor, descriptorPath } from "./anchor.ts";
+import { type Anchor, descriptorPath, temporaryName } from "./anchor.ts";
 import { applyToOpenEntry } from "./attributes.ts";
-import { openRegular, requireExpectedEntry, temporaryName, writeSparse } from "./content.ts";
+import { openRegular, requireExpectedEntry, writeSparse } from "./content.ts";
 import { chunksOf, EditRecord, headerBytes } from "./edit-record.ts";
 import {
   contentPart,

@@ -11,14 +11,15 @@
  * Ownership is set only if the process has permission. Times are set with the precision of a
  * double, about a quarter of a microsecond.
  */
+import type { BigIntStats } from "node:fs";
 import { opendir, rename, symlink, unlink, writeFile } from "node:fs/promises";
 import { hasCode, toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath, temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { HiddenKey } from "../object-store/encrypting-store.ts";
-import { type Anchor, hasDescriptorPaths } from "./anchor.ts";
+import { type Anchor, hasDescriptorPaths, withEntry, temporaryName } from "./anchor.ts";
 import { conflictError, requireExpected } from "../conditions.ts";
 import { requirePermit, refuseIfAborted } from "../errors.ts";
-import { applyToEntry, unfinishedDirectoryMode } from "./attributes.ts";
+import { applyToEntry, applyToOpenEntry, unfinishedDirectoryMode } from "./attributes.ts";
 import { type HostBoundary, resolveRoot } from "./boundary.ts";
 import {
   requireExpectedEntry,
@@ -27,7 +28,6 @@ import {
   readOpened,
   replaceFile,
   requireSameFile,
-  temporaryName,
 } from "./content.ts";
 import { LocalDirectories } from "./directories.ts";
 import { absentDisk, LocalDisks } from "./disks.ts";
@@ -39,8 +39,16 @@ import { removeFiles } from "./batch-delete.ts";
 import { readIntendedOwner, exportProperties } from "./xattrs.ts";
 import { LocalListing } from "./listing.ts";
 import { sweepDirectory } from "./sweep.ts";
-import { areOfOneFile, entryOf, fingerprintOf, sizeOf } from "./stat.ts";
-import { dropReplaced, moveReplaced, openVersion } from "./replaced.ts";
+import {
+  areOfOneFile,
+  entryOf,
+  findEntry,
+  fingerprintOf,
+  type Found,
+  hasLinks,
+  sizeOf,
+} from "./stat.ts";
+import { dropReplaced, moveReplaced, openVersion, replacedPlace } from "./replaced.ts";
 import { isNearlyFull, isPresent, retainRenameTarget, removeEmpty, removeFile } from "./removal.ts";
 import {
   cannot,
@@ -56,6 +64,7 @@ import {
 import type {
   Conditional,
   CreateOptions,
+  CtimeVerdict,
   NewFile,
   FileDeleteResult,
   FileToRemove,
@@ -228,6 +237,19 @@ export class LocalFileSystem implements UnderFileSystem {
       .then((isEdit) => isEdit === true);
   }
 
+  examineCtime(
+    path: string,
+    options: { known: string; marks: boolean },
+  ): Promise<CtimeVerdict | undefined> {
+    const examine = async (_: Buffer, anchor: Anchor) => {
+      const file = await findEntry({ anchor, path });
+      return file && this.#directories.links.examine(file, options);
+    };
+    return this.#directories
+      .at(path, cannot(this, "stat", path), examine)
+      .catch(undefinedOn("NotFound", "NotDirectory"));
+  }
+
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const operation = cannot(this, "read", path);
     const openAt = (at: Buffer) => openRegular(at, operation);
@@ -273,16 +295,23 @@ export class LocalFileSystem implements UnderFileSystem {
     const { parent, name } = this.#target(path, operation);
     await this.#directories.makeParents(parent, operation, options);
     return this.#directories.changing(parent, operation, async (anchor) => {
+      const { links } = this.#directories;
       if (options.retainAt !== undefined) {
-        await requireExpectedEntry(anchor, name, options.expected, operation);
-        await retainRenameTarget(this.#directories.changes(operation), anchor.child(name), {
-          path: options.retainAt,
-          must: true,
-        });
+        const old = await findEntry({ anchor, path });
+        requireExpected(options.expected, old && fingerprintOf(old.stat), operation);
+        const unlinked = { path: options.retainAt, must: true };
+        await links.changing([old], () =>
+          retainRenameTarget(this.#directories.changes(operation), anchor.child(name), unlinked),
+        );
       }
-      const placing = { ...options, hiddenKey: this.#hiddenKey, inPlace: isStagingPath(path) };
+      const placing = {
+        ...options,
+        links,
+        hiddenKey: this.#hiddenKey,
+        inPlace: isStagingPath(path),
+      };
       const replace = (bytes: AsyncIterable<Uint8Array>) =>
-        replaceFile(anchor, name, bytes, placing, operation);
+        replaceFile({ anchor, path }, bytes, placing, operation);
       const { isEdit = false, expected, retainAt, keeps: fingerprint = "", signal } = options;
       // A retained file is a hard link, which must keep the old bytes.
       if (!isEdit || !expected || retainAt !== undefined || !hasDescriptorPaths)
@@ -304,9 +333,13 @@ export class LocalFileSystem implements UnderFileSystem {
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {
     const operation = cannot(this, "delete the previous version of", path);
     const { parent, name } = this.#target(path, operation);
-    await this.#directories.changing(parent, operation, (anchor) =>
-      dropReplaced(anchor, name, fingerprint),
-    );
+    await this.#directories.changing(parent, operation, async (anchor) => {
+      const previous = await findEntry(replacedPlace({ anchor, path }));
+      if (previous === undefined) return;
+      await this.#directories.links.changing([previous], () =>
+        dropReplaced(anchor, name, fingerprint),
+      );
+    });
   }
 
   sweep(path: string, options: SweepOptions): Promise<SweepPage> {
@@ -365,28 +398,38 @@ export class LocalFileSystem implements UnderFileSystem {
     const move = () =>
       this.#directories.changing(source.parent, operation, (sourceAnchor) =>
         this.#directories.changing(target.parent, operation, async (targetAnchor) => {
-          const check = async () => {
+          const check = async (found?: Found) => {
             // Directories need no check: rename(2) lets them replace only an empty directory.
             if (options.of === "directory") return;
             const requireSource =
               options.isSourceGrowing === true ? requireSameFile : requireExpectedEntry;
             await requireSource(sourceAnchor, source.name, options.source, operation);
-            await requireExpectedEntry(targetAnchor, target.name, options.expected, operation);
+            if (found) requireExpected(options.expected, fingerprintOf(found.stat), operation);
+            else await requireExpectedEntry(targetAnchor, target.name, options.expected, operation);
           };
-          requirePermit(options, operation);
-          if (unlinked !== undefined) {
-            await check();
-            await retainRenameTarget(changes, targetAnchor.child(target.name), unlinked);
-          }
-          // Weir may keep the file's previous version under a hidden name. Move the previous
-          // version first: a retry that finds the file already renamed would skip this step.
-          await moveReplaced([sourceAnchor, source.name], [targetAnchor, target.name]);
-          await check();
-          requirePermit(options, operation);
           const [old, next] = [sourceAnchor.child(source.name), targetAnchor.child(target.name)];
-          // On a file system that ignores case, two spellings of one name would pass for two links.
-          const mayBeLinked = present.hostFile !== undefined && !isSameSpelling(from, to);
-          await (mayBeLinked && (await areLinked(old, next)) ? unlink(old) : rename(old, next));
+          const place = { anchor: sourceAnchor, path: from };
+          const [linked, previous, replaced] = await Promise.all([
+            present.hostFile === undefined ? undefined : findEntry(place),
+            findEntry(replacedPlace(place)),
+            options.expected ? findEntry({ anchor: targetAnchor, path: to }) : undefined,
+          ]);
+          await changes.links.changing([linked, previous, replaced], async () => {
+            requirePermit(options, operation);
+            if (unlinked !== undefined) {
+              await check(replaced);
+              await retainRenameTarget(changes, next, unlinked);
+            }
+            // Weir may keep the file's previous version under a hidden name. Move the previous
+            // version first: a retry that finds the file already renamed would skip this step.
+            if (previous !== undefined)
+              await moveReplaced([sourceAnchor, source.name], [targetAnchor, target.name]);
+            await check();
+            requirePermit(options, operation);
+            // On a file system that ignores case, two spellings of one name would pass for two links.
+            const mayBeLinked = linked !== undefined && !isSameSpelling(from, to);
+            await (mayBeLinked && (await areLinked(old, next)) ? unlink(old) : rename(old, next));
+          });
           await syncPath(targetAnchor.self);
           if (source.parent !== target.parent) await syncPath(sourceAnchor.self);
         }),
@@ -432,7 +475,10 @@ export class LocalFileSystem implements UnderFileSystem {
         await applyToEntry(hidden, control.attributes ?? {}, (stat) => {
           if (!stat.isSymbolicLink()) throw replacedError(operation);
         });
-        await publish(hidden, { anchor, name }, control, operation);
+        const old = present?.hostFile === undefined ? undefined : await findEntry({ anchor, path });
+        await this.#directories.links.changing([old], () =>
+          publish(hidden, { anchor, name }, control, operation),
+        );
       } catch (thrown) {
         await unlink(hidden).catch(() => undefined);
         throw thrown;
@@ -449,12 +495,21 @@ export class LocalFileSystem implements UnderFileSystem {
     const operation = cannot(this, "make hard link", path);
     rejectExchangePath(path, operation);
     const { parent, name } = this.#target(path, operation);
-    if ((await this.stat(from)) === undefined) return undefined;
+    const source = await this.stat(from);
+    if (source === undefined) return undefined;
     await this.#directories.makeParents(parent, operation, options);
-    return this.#directories.at(from, operation, (host) =>
-      this.#directories.changing(parent, operation, (anchor) =>
-        linkFile(host, { anchor, name }, options, operation),
-      ),
+    return this.#directories.at(from, operation, (host, sourceAnchor) =>
+      this.#directories.changing(parent, operation, async (anchor) => {
+        const files = await Promise.all([
+          source.hostFile === undefined
+            ? undefined
+            : findEntry({ anchor: sourceAnchor, path: from }),
+          options.expected ? findEntry({ anchor, path }) : undefined,
+        ]);
+        return this.#directories.links.changing(files, () =>
+          linkFile(host, { anchor, name }, options, operation),
+        );
+      }),
     );
   }
 
@@ -464,16 +519,22 @@ export class LocalFileSystem implements UnderFileSystem {
     control: Conditional = {},
   ): Promise<string | undefined> {
     const operation = cannot(this, "change attributes of", path);
-    return this.#directories.at(path, operation, async (host) => {
-      const changed = await applyToEntry(host, attributes, (stat) => {
-        const { expected, sameFileAs } = control;
-        requireExpected(expected, fingerprintOf(stat), operation);
-        if (sameFileAs !== undefined && !areOfOneFile(sameFileAs, fingerprintOf(stat)))
-          throw conflictError(operation);
-        requirePermit(control, operation);
-      });
-      return fingerprintOf(changed);
-    });
+    const check = (stat: BigIntStats) => {
+      const { expected, sameFileAs } = control;
+      requireExpected(expected, fingerprintOf(stat), operation);
+      if (sameFileAs !== undefined && !areOfOneFile(sameFileAs, fingerprintOf(stat)))
+        throw conflictError(operation);
+      requirePermit(control, operation);
+    };
+    return this.#directories.at(path, operation, (host, anchor) =>
+      withEntry(host, async (entry) => {
+        const stat = await entry.stat();
+        const changed = await this.#directories.links.changing([{ anchor, path, stat }], () =>
+          applyToOpenEntry(entry, attributes, check, hasLinks(stat) ? undefined : stat),
+        );
+        return fingerprintOf(changed);
+      }),
+    );
   }
 
   checkWritable(): Promise<void> {

@@ -8,30 +8,18 @@
  */
 import type { BigIntStats } from "node:fs";
 import { link, lstat, mkdir, rename, rmdir, statfs, unlink } from "node:fs/promises";
-import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
+import { undefinedOn } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { type Anchor, namesIn } from "./anchor.ts";
 import type { BatchThreads } from "./batch-threads.ts";
 import { requirePermit } from "../errors.ts";
-import { dropReplaced } from "./replaced.ts";
-import { mayLoseRewrite, statMatchesFingerprint } from "./stat.ts";
-import { splitPath } from "../paths.ts";
-import type { FileDeleteResult, OperationControl, Removal } from "../types.ts";
+import { tryIfPermitted } from "./hidden-writes.ts";
+import type { LinkRecords } from "./link-records.ts";
+import { dropReplaced, replacedPlace } from "./replaced.ts";
+import { findEntry, hasLinks, type Place, statMatchesFingerprint } from "./stat.ts";
+import { joinPath, splitPath } from "../paths.ts";
+import type { CtimeCondition, FileDeleteResult, OperationControl, Removal } from "../types.ts";
 import { ignoring, syncPath } from "../../lib/os/file-io.ts";
-
-/**
- * Errors of rename(2) and link(2) which mean that a deleted file cannot be kept in the hidden
- * directory for clients that have it open.
- */
-const cannotRetainCodes = new Set([
-  "EACCES",
-  "EPERM",
-  "EROFS",
-  "EXDEV",
-  "EMLINK",
-  "ENOTSUP",
-  "EOPNOTSUPP",
-]);
 
 /** The directory operations that the delete functions need. */
 export interface LocalChanges {
@@ -39,6 +27,7 @@ export interface LocalChanges {
   changing<T>(path: string, use: (anchor: Anchor) => Promise<T>): Promise<T>;
   readonly operation: string;
   readonly threads: BatchThreads;
+  readonly links: LinkRecords;
 }
 
 type Unlinked = NonNullable<FileRemoval["unlinked"]>;
@@ -50,14 +39,15 @@ export async function removeFile(
   path: string,
   options: FileRemoval,
 ): Promise<FileDeleteResult> {
-  const { parent, name } = splitPath(path);
-  const { unlinked, fingerprint, isExact } = options;
+  const { parent } = splitPath(path);
+  const { unlinked, fingerprint } = options;
   const keep = unlinked && ((put: PutAway) => moveToUnlinkedPath(changes, unlinked, put));
   let changed: Pick<FileDeleteResult, "isChanged"> = {};
   await ignoreMissingPath(async () => {
     await changes.changing(parent, async (anchor) => {
-      const file = { anchor, name, fingerprint, isExact, keep };
-      if (await unlinkOrRetain(file, options, changes.operation)) await syncPath(anchor.self);
+      const file = { ...options, anchor, path, keep };
+      if (await unlinkOrRetain(changes, file, options, changes.operation))
+        await syncPath(anchor.self);
       else if (fingerprint !== undefined) changed = { isChanged: true };
     });
   });
@@ -70,11 +60,8 @@ export async function removeFile(
 /** Moves a file to a host path. */
 export type PutAway = (target: Buffer) => Promise<void>;
 
-interface Named {
-  readonly anchor: Anchor;
-  readonly name: string;
-  readonly fingerprint: string | undefined;
-  readonly isExact: boolean | undefined;
+interface Named extends Place, CtimeCondition {
+  readonly fingerprint?: string | undefined;
   /** Moves the file to the directory of unlinked files. Returns false if that is impossible. */
   readonly keep: ((put: PutAway) => Promise<boolean>) | undefined;
   /**
@@ -89,31 +76,36 @@ interface Named {
  * Returns false without deleting it if it is a directory or has an unexpected fingerprint.
  */
 export async function unlinkOrRetain(
-  { anchor, name, fingerprint, isExact, keep, isDirect = false }: Named,
+  { links }: LocalChanges,
+  file: Named,
   control: OperationControl,
   operation: string,
 ): Promise<boolean> {
+  const { anchor, path, fingerprint, keep, isDirect = false } = file;
+  const { name } = splitPath(path);
   const host = anchor.child(name);
   const stat = await lstat(host, { bigint: true });
-  // The other link may be the hidden one, whose removal below changes the ctime.
-  const comparesCtime = isExact === true && stat.nlink === 1n;
   const isExpected = (now: BigIntStats) =>
-    fingerprint === undefined ||
-    (statMatchesFingerprint(fingerprint, now) &&
-      !(comparesCtime && mayLoseRewrite(fingerprint, now)));
+    fingerprint === undefined || statMatchesFingerprint(fingerprint, now);
   if (stat.isDirectory() || !isExpected(stat)) return false;
   let isStatFresh = isDirect;
-  const isUnchanged = async () =>
-    isStatFresh || fingerprint === undefined || isExpected(await lstat(host, { bigint: true }));
   let isRemoved = false;
   requirePermit(control, operation);
-  if (!isDirect) await dropReplaced(anchor, name, undefined);
-  // Check again right before the unlink, because the file may have changed.
+  const previous = isDirect ? undefined : await findEntry(replacedPlace(file));
   const take = async (step: () => Promise<void>) => {
-    isRemoved = await isUnchanged();
-    isStatFresh = false;
-    requirePermit(control, operation);
-    if (isRemoved) await step();
+    // Check again right before the unlink, because the file may have changed.
+    const isKnown = isStatFresh || fingerprint === undefined;
+    const now = { anchor, path, stat: isKnown ? stat : await lstat(host, { bigint: true }) };
+    [isStatFresh, isRemoved] = [false, false];
+    if (!isExpected(now.stat)) return;
+    if (fingerprint !== undefined && (await links.mayLoseRewrite(now, fingerprint, file))) return;
+    await links.changing([now, previous], async () => {
+      // The wait for another worker's change of the file can take seconds.
+      isRemoved = !hasLinks(now.stat) || isExpected(await lstat(host, { bigint: true }));
+      requirePermit(control, operation);
+      if (isRemoved && previous !== undefined) await dropReplaced(anchor, name, undefined);
+      if (isRemoved) await step();
+    });
   };
   const put = (target: Buffer) => take(() => rename(host, target));
   const isMoved = keep !== undefined && stat.isFile() && (await keep(put));
@@ -176,31 +168,6 @@ export async function createUnlinkedDirectory(changes: LocalChanges, path: strin
   await changes.changing(path, () => Promise.resolve());
 }
 
-/**
- * Runs a step of keeping a deleted file, and returns false if the file cannot be kept. On a full disk,
- * the hidden name may need a block that only this delete can free. So only a file that is known to
- * have readers (`must`) waits for space.
- */
-export async function tryIfPermitted(
-  change: () => Promise<void>,
-  { must = false } = {},
-): Promise<boolean> {
-  try {
-    await change();
-    return true;
-  } catch (thrown) {
-    if (cannotRetainCodes.has(systemCode(thrown) ?? "")) return false;
-    if (hasCode(thrown, "PermissionDenied")) return false;
-    if (!must && ["ENOSPC", "EDQUOT"].includes(systemCode(thrown) ?? "")) return false;
-    throw thrown;
-  }
-}
-
-export function systemCode(thrown: unknown): string | undefined {
-  if (thrown instanceof WeirError) return systemCode(thrown.cause);
-  return (thrown as NodeJS.ErrnoException | undefined)?.code;
-}
-
 /** Deletes the directory if it contains only Weir's hidden files. */
 export async function removeEmpty(
   changes: LocalChanges,
@@ -217,7 +184,7 @@ export async function removeEmpty(
       }
       for (const each of hidden) {
         requirePermit(control, changes.operation);
-        await ignoring(unlink(anchor.child(each)), "ENOENT");
+        await ignoring(changes.links.unlink({ anchor, path: joinPath(path, each) }), "ENOENT");
       }
       return true;
     });

@@ -15,8 +15,8 @@
 import { type FileHandle, link, lstat, rename, unlink } from "node:fs/promises";
 import type { Anchor } from "./anchor.ts";
 import { EditRecord } from "./edit-record.ts";
-import { fingerprintOf, statMatchesFingerprint } from "./stat.ts";
-import { replacedName } from "../paths.ts";
+import { fingerprintOf, type Place, statMatchesFingerprint } from "./stat.ts";
+import { joinPath, replacedName, splitPath } from "../paths.ts";
 import { ignoring } from "../../lib/os/file-io.ts";
 
 /** Errors of link(2) which mean that the file cannot be hard-linked. */
@@ -29,6 +29,12 @@ export const noLinkCodes = [
   "ENOSYS",
   "EXDEV",
 ];
+
+/** Returns the place of a file's previous version. */
+export function replacedPlace({ anchor, path }: Place): Place {
+  const { parent, name } = splitPath(path);
+  return { anchor, path: joinPath(parent, replacedName(name)) };
+}
 
 /**
  * Hard-links the file to a hidden name before it is overwritten, if it has fingerprint `expected`.

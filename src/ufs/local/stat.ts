@@ -1,10 +1,37 @@
 /** Converts lstat(2) results to UFS statuses and fingerprints. */
 import type { BigIntStats } from "node:fs";
-import { readlink } from "node:fs/promises";
+import { lstat, readlink } from "node:fs/promises";
+import { ignoring } from "../../lib/os/file-io.ts";
+import { splitPath } from "../paths.ts";
+import type { CtimeCondition, CtimeVerdict } from "../types.ts";
 import { readPermissions } from "./acls.ts";
 import { type Anchor, withEntry } from "./anchor.ts";
 import { readUserXattrs } from "./user-xattrs.ts";
 import type { UfsStat, UfsTimestamp } from "../entries.ts";
+
+/** An entry of an open directory. `path` is its path in the UFS. */
+export interface Place {
+  readonly anchor: Anchor;
+  readonly path: string;
+}
+
+export interface Found extends Place {
+  readonly stat: BigIntStats;
+}
+
+export function hostOf({ anchor, path }: Place): Buffer {
+  return anchor.child(splitPath(path).name);
+}
+
+/** Returns the entry with the result of lstat(2), or undefined if it is missing. */
+export async function findEntry({ anchor, path }: Place): Promise<Found | undefined> {
+  const stat = await ignoring(lstat(hostOf({ anchor, path }), { bigint: true }), "ENOENT");
+  return stat && { anchor, path, stat };
+}
+
+export function hasLinks(stat: BigIntStats): boolean {
+  return stat.isFile() && stat.nlink > 1n;
+}
 
 /** Returns the status of an entry in an open directory, or undefined if it is missing. */
 export async function entryOf(anchor: Anchor, name: string): Promise<UfsStat | undefined> {
@@ -43,7 +70,7 @@ function toStat(stat: BigIntStats, target: string | undefined): UfsStat {
     target,
     ...(stat.isDirectory() ? { directoryId: `${stat.ino}-${stat.birthtimeNs}` } : {}),
     ...(holes > 0 ? { holes } : {}),
-    ...(stat.isFile() && stat.nlink > 1n
+    ...(hasLinks(stat)
       ? { hostFile: `${stat.dev}-${stat.ino}`, linkCount: Number(stat.nlink) }
       : {}),
   };
@@ -116,13 +143,25 @@ export function differInChangeTime(known: string, now: string): boolean {
  * shows it from its cache after another worker's chmod, and a power loss can bring it back.
  */
 export function isTouchedSince(known: string, now: string): boolean {
-  const ctimeOf = (fingerprint: string) => BigInt(withChangeTime.exec(fingerprint)?.[2] ?? 0);
   return differInChangeTime(known, now) && ctimeOf(now) > ctimeOf(known);
 }
 
-/** Returns whether removing a name of the file could destroy bytes that the version `known` lacks. */
-export function mayLoseRewrite(known: string, stat: BigIntStats): boolean {
-  return stat.nlink === 1n && isTouchedSince(known, fingerprintOf(stat));
+/** Returns the ctime in a local file's fingerprint, in nanoseconds. */
+export function ctimeOf(fingerprint: string): bigint {
+  return BigInt(withChangeTime.exec(fingerprint)?.[2] ?? 0);
+}
+
+/** Returns whether removing a name of a touched file could destroy bytes that Weir has not seen. */
+export function mayLoseRewrite(
+  { cause, hasOtherName }: CtimeVerdict,
+  { hasUnknownLinks }: CtimeCondition,
+): boolean {
+  return cause !== "weir" && !hasOtherName && !(cause === "unknown" && hasUnknownLinks === true);
+}
+
+/** The verdict of a UFS that keeps no records, such as a read-only one. */
+export function withoutRecords({ hostFile }: UfsStat): CtimeVerdict {
+  return { cause: "unknown", hasOtherName: hostFile !== undefined };
 }
 
 /**

@@ -17,7 +17,7 @@ import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isLogPath, isStagingPath, isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { patchRights } from "../../rpc/inode-rules/rights.ts";
 import { deleteEach } from "../batch-delete.ts";
-import { isTouchedSince } from "../local/stat.ts";
+import { isTouchedSince, mayLoseRewrite, withoutRecords } from "../local/stat.ts";
 import {
   cannot,
   cannotRename,
@@ -479,10 +479,7 @@ export class UnionFileSystem implements UnderFileSystem {
     if (fingerprint !== undefined) {
       await layers.repairProvenance(path, found.layer, found.stat, control);
       const isKnown = await layers.isKnownAs(path, fingerprint, found.layer, found.stat);
-      const isTouched =
-        options.isExact === true &&
-        found.stat.hostFile === undefined &&
-        isTouchedSince(fingerprint, unionFingerprint(found.layer, found.stat.fingerprint));
+      const isTouched = await mayHideRewrite(found, path, options);
       if (!isKnown || isTouched || (await isRewritten(found, path, options.isExpectedTime)))
         return { movedToUnlinkedPath: false, isChanged: true };
     }
@@ -723,6 +720,16 @@ export class UnionFileSystem implements UnderFileSystem {
     checkPath(path, operation);
     requireBelowRoot(path, operation);
   }
+}
+
+/** Returns whether a file in a local layer fails the removal's `CtimeCondition`. */
+async function mayHideRewrite({ layer, stat }: VisibleEntry, path: string, removal: FileRemoval) {
+  const { fingerprint = "", isExact } = removal;
+  const now = unionFingerprint(layer, stat.fingerprint);
+  if (isExact !== true || !isTouchedSince(fingerprint, now)) return false;
+  const [known, marks] = [parseUnionFingerprint(fingerprint).own, stat.hostFile !== undefined];
+  const verdict = await layer.ufs.examineCtime?.(path, { known, marks });
+  return mayLoseRewrite(verdict ?? withoutRecords(stat), removal);
 }
 
 async function* followedBy(

@@ -2,7 +2,12 @@
 import { hasGivenTime } from "../../rpc/inode-rules/object-versions.ts";
 import { appliedChanges } from "../../lib/mirrored-xattrs.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
-import { areOfOneFile, contentPart } from "../../ufs/local/stat.ts";
+import {
+  areOfOneFile,
+  changeSecondsOf,
+  contentPart,
+  withChangeTimeOf,
+} from "../../ufs/local/stat.ts";
 import { defaultDirectory } from "../../ufs/entries.ts";
 import { layeringOf } from "../../ufs/layering.ts";
 import type { Seen } from "./base-checks.ts";
@@ -19,7 +24,8 @@ import {
   storeTime,
   versionOf,
 } from "./actions.ts";
-import { isRewritten, keepingTouch, withExpectedTimes } from "./found-versions.ts";
+import { keepingTouch, withOwnChanges } from "./change-times.ts";
+import { isRewritten, withExpectedTimes } from "./found-versions.ts";
 
 /** Changes the properties of an object or marker, unless another program has replaced it. */
 export async function setProperties(
@@ -103,13 +109,10 @@ export async function setAttributes(
     onWritten,
   };
   const hasMarker = (!capabilitiesOf(ufs).hasDirectories && seen.hasMarker) || undefined;
-  const changedTo = await ufs.setAttributes(path, { ...patch, mtime, hasMarker }, options);
-  // If the entry had these attributes already, an earlier attempt may have changed its ctime.
-  const isDone =
-    (isRetried || action.mtime === undefined) &&
-    areSameRights(seen, afterChange(seen, patch)) &&
-    appliedChanges(patch.xattrs, seen.xattrs).length === (patch.xattrs?.length ?? 0);
-  const known = isDone ? undefined : base?.object?.fingerprint;
+  const { known, isVoid } = await ctimeBefore(context, action, seen, isRetried);
+  const changedTo = isVoid
+    ? seen.fingerprint
+    : await ufs.setAttributes(path, { ...patch, mtime, hasMarker }, options);
   const fingerprint = keepingTouch({ known, seen }, changedTo);
   // A mount without attributes changes nothing, and returns no fingerprint.
   const isIgnored = changedTo === undefined && layeringOf(ufs).mayIgnoreAttributes;
@@ -129,6 +132,33 @@ export async function setAttributes(
     stored && changedTo,
   );
   return { fingerprint, stored, rights, ...marker };
+}
+
+/**
+ * Returns the `known` of `keepingTouch` for an update of a local file. One that `isVoid` repeats the base
+ * version's attributes. It must not run, because nothing would tell its ctime from an outside writer's.
+ */
+async function ctimeBefore(
+  { ufs }: ActionContext,
+  { base, baseRights, rights: patch, mtime }: ActionOf<"setAttributes">,
+  seen: Seen,
+  hasMtime: boolean,
+): Promise<{ readonly known?: string | undefined; readonly isVoid?: boolean }> {
+  const known = base?.object?.fingerprint;
+  if (known === undefined || changeSecondsOf(known) === undefined) return {};
+  const isDone =
+    (hasMtime || mtime === undefined) &&
+    areSameRights(seen, afterChange(seen, patch)) &&
+    appliedChanges(patch.xattrs, seen.xattrs).length === (patch.xattrs?.length ?? 0);
+  if (!isDone) return { known: await withOwnChanges(ufs, { known, seen }) };
+  const isBase = contentPart(known) === contentPart(seen.fingerprint);
+  if (isBase && patch.xattrs === undefined && baseRights && areSameRights(baseRights, seen))
+    return { known, isVoid: true };
+  if (!isBase && !(hasMtime && areOfOneFile(known, seen.fingerprint))) return {};
+  // An earlier attempt has changed the ctime, and perhaps the mtime.
+  const retimed = withChangeTimeOf(known, seen.fingerprint);
+  const earlier = { mayLackRecord: seen.hostFile === undefined || base!.uploads.length > 0 };
+  return { known: await withOwnChanges(ufs, { known: retimed, seen }, earlier) };
 }
 
 /**

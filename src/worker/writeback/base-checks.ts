@@ -37,8 +37,9 @@ import { pickRights, type Rights, withoutAcls } from "../../rpc/inode-rules/righ
 import { appliedChanges } from "../../lib/mirrored-xattrs.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
-import { haveSameInode, isSameFile } from "../../ufs/file-ids.ts";
-import { changeSecondsOf, differInChangeTime, isTouchedSince } from "../../ufs/local/stat.ts";
+import { isSameFile } from "../../ufs/file-ids.ts";
+import { changeSecondsOf, differInChangeTime } from "../../ufs/local/stat.ts";
+import { isAliasOf, mayHideRewrite } from "./change-times.ts";
 import type { ReadObject } from "../read/layout-source.ts";
 import { entryPages } from "../../ufs/entry-pages.ts";
 
@@ -48,33 +49,6 @@ export interface Seen extends UfsStat {
 }
 
 const pageLength = 1000;
-
-/**
- * Returns whether the file is still the further hard link that `base` describes. Write-back changes it
- * through the primary link, so it may have any content. Moving or removing this name destroys none.
- */
-export function isAliasOf(seen: UfsStat, base: BaseVersion | undefined): boolean {
-  if (base === undefined || seen.hostFile === undefined) return false;
-  if (haveSameInode(base.linked, seen.fingerprint)) return true;
-  return base.copyOf !== undefined && haveSameInode(base.object?.fingerprint, seen.fingerprint);
-}
-
-/**
- * Returns whether a local file may have been rewritten with the size and mtime of `base`, and replacing
- * it would destroy those bytes. Only the ctime shows that, and an outside chmod looks the same.
- */
-export function mayHideRewrite(
-  seen: UfsStat,
-  base: BaseVersion | undefined,
-  { isInPlace = false } = {},
-): boolean {
-  if (base?.hasLatestCtime !== true) return false;
-  if (!isTouchedSince(base.object!.fingerprint, seen.fingerprint)) return false;
-  if (base.observed?.some((each) => each.fingerprint === seen.fingerprint) === true) return false;
-  if (seen.hostFile === undefined) return base.hasLooseCtime !== true;
-  // The other hard link may be the hidden one that an earlier attempt has made.
-  return isInPlace && base.uploads.length === 0;
-}
 
 export class BaseChecks {
   readonly #ufs: UnderFileSystem;
@@ -328,7 +302,7 @@ export class BaseChecks {
     if (base === undefined) return undefined;
     const seen = await this.statTargetWithMetadata(path, base, size);
     if (seen === undefined) return null;
-    const isTouched = size === undefined && mayHideRewrite(seen, base);
+    const isTouched = size === undefined && (await mayHideRewrite(this.#ufs, seen, base));
     const isOurs = !isTouched && (await this.isOurs(seen, base));
     return (isOurs || (await isIdentical(seen))) && seen.fingerprint;
   }

@@ -5,8 +5,9 @@ import { contentPart } from "../../ufs/local/stat.ts";
 import type { FileDeleteResult, FileToRemove } from "../../ufs/types.ts";
 import { isReplaced } from "./replaced-directories.ts";
 import { type ActionContext, type ActionOf, type Outcome, skipped } from "./actions.ts";
-import { mayHideRewrite, type Seen } from "./base-checks.ts";
-import { assertConditional, keepingTouch, timeTestOf } from "./found-versions.ts";
+import type { Seen } from "./base-checks.ts";
+import { ctimeConditionOf, keepingTouch, mayHideRewrite, withOwnChanges } from "./change-times.ts";
+import { assertConditional, timeTestOf } from "./found-versions.ts";
 
 export async function deleteEntry(
   context: ActionContext,
@@ -43,21 +44,25 @@ export async function deleteEntry(
 
 /** Reports the ctime that a file has after the removal of a further hard link, which was `seen` before. */
 async function afterUnlink(
-  { checks }: ActionContext,
+  { ufs, checks }: ActionContext,
   { linkTo, linked }: BaseVersion,
   seen: Seen | undefined,
 ): Promise<Outcome> {
-  const after = (await checks.stat(linkTo!.path))?.fingerprint;
+  const primary = await checks.stat(linkTo!.path);
+  const [known, after] = [linkTo!.fingerprint, primary?.fingerprint];
   // An attempt whose result was lost may have made or removed the link.
-  if (seen === undefined || linked !== undefined) return { fingerprint: after };
-  const known = linkTo!.fingerprint;
+  if (seen === undefined || linked !== undefined) {
+    if (primary === undefined) return {};
+    const earlier = { mayLackRecord: linked !== undefined };
+    const own = await withOwnChanges(ufs, { known, seen: primary }, earlier);
+    return { fingerprint: keepingTouch({ known: own, seen: primary }, after) };
+  }
   const isAlias = contentPart(seen.fingerprint) === contentPart(known);
   return { fingerprint: isAlias ? keepingTouch({ known, seen }, after) : known };
 }
 
 function conditionsOf(base: BaseVersion | undefined, fingerprint: string | undefined) {
-  const isExact = base?.hasLatestCtime === true && base.hasLooseCtime !== true;
-  return { fingerprint, isExpectedTime: timeTestOf(base), ...(isExact && { isExact }) };
+  return { fingerprint, isExpectedTime: timeTestOf(base), ...ctimeConditionOf(base) };
 }
 
 export async function deleteFiles(
@@ -102,6 +107,7 @@ async function conditionToDelete(
     return known ?? { movedToUnlinkedPath: false };
   const seen = await checks.statSourceWithMetadata(path, base);
   if (seen === undefined) return known ?? { movedToUnlinkedPath: false };
-  if (!mayHideRewrite(seen, base) && (await checks.isOurs(seen, base))) return seen.fingerprint;
+  const isTouched = await mayHideRewrite(ufs, seen, base);
+  if (!isTouched && (await checks.isOurs(seen, base))) return seen.fingerprint;
   return known ?? { movedToUnlinkedPath: false, isChanged: true };
 }

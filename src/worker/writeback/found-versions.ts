@@ -2,37 +2,12 @@
 import { assert } from "../../lib/assert.ts";
 import { isExpectedVersion } from "../../rpc/inode-rules/object-versions.ts";
 import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
-import {
-  changeSecondsOf,
-  contentPart,
-  isTouchedSince,
-  withChangeTimeOf,
-} from "../../ufs/local/stat.ts";
 import type { TimeTest } from "../../ufs/types.ts";
 import type { Seen } from "./base-checks.ts";
 
 /** A UFS call without a condition would replace or delete an object that was written outside Weir. */
 export function assertConditional(base: BaseVersion | undefined, condition: unknown): void {
   assert(base === undefined || condition !== undefined, "write-back ignores the base version");
-}
-
-/**
- * Returns the fingerprint to record after Weir has changed a name or the attributes of a file.
- *
- * Another program rewrites a local file and restores its mtime, so only the ctime shows that. Weir then
- * renames the file, which changes the ctime again. If Weir recorded that one, it would take its cached
- * blocks for the file's content forever.
- */
-export function keepingTouch(
-  { known, seen }: { readonly known: string | undefined; readonly seen: Seen },
-  after: string | undefined,
-): string | undefined {
-  if (known === undefined || after === undefined) return after;
-  const isUnknown =
-    changeSecondsOf(known) === 0 && contentPart(known) === contentPart(seen.fingerprint);
-  return isUnknown || isTouchedSince(known, seen.fingerprint)
-    ? withChangeTimeOf(known, after)
-    : after;
 }
 
 /** Returns whether the object's times show that it was written after the base version. */

@@ -3,7 +3,8 @@ import { haveSameInode } from "../../ufs/file-ids.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { areOfOneFile, changeSecondsOf, contentPart } from "../../ufs/local/stat.ts";
 import { layeringOf } from "../../ufs/layering.ts";
-import { isAliasOf, type Seen } from "./base-checks.ts";
+import type { Seen } from "./base-checks.ts";
+import { isAliasOf, keepingTouch, mayHideRewrite, withOwnChanges } from "./change-times.ts";
 import { portableOf } from "../../ufs/object-store/client-properties.ts";
 import { hasWorkersOwner, outsideRights } from "./rights-checks.ts";
 import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
@@ -19,13 +20,7 @@ import {
   storeTime,
   versionOf,
 } from "./actions.ts";
-import {
-  assertConditional,
-  isRewritten,
-  keepingTouch,
-  timeTestOf,
-  withExpectedTimes,
-} from "./found-versions.ts";
+import { assertConditional, isRewritten, timeTestOf, withExpectedTimes } from "./found-versions.ts";
 
 /**
  * Moves the source if it is Weir's. Otherwise the target decides: if it has Weir's object, an earlier
@@ -59,6 +54,8 @@ export async function renameFile(
     // The rename stands for the removal of a primary link, and must not bring back the next link, which
     // another program has removed.
     if (expected === null && isNextLink(source, action)) {
+      // That removal has changed the ctime, and may hide a rewrite. The file then stays for the next sync.
+      if (await mayHideRewrite(ufs, source, base)) return { stored: base?.object };
       const end = await ufs.delete(from, { of: "file", fingerprint, ...attempt });
       return end.isChanged === true ? skipped : { stored: versionOf(source) };
     }
@@ -69,6 +66,7 @@ export async function renameFile(
     const conditions = { expected, source: fingerprint, isSourceTime: timeTestOf(base) };
     const { written, onWritten } = storeTime();
     assertConditional(targetBase, conditions.expected);
+    const keepingTouches = await touchesOf(context, action, source);
     const done = await ufs.rename(from, to, {
       ...options,
       ...conditions,
@@ -80,16 +78,7 @@ export async function renameFile(
     // The appended bytes remain an outside change, which the next sync loads.
     if (!isSourceOurs) return { ...done, stored: base?.object };
     const moved = await afterRename(context, action, { ...source, ...written });
-    const known = base?.object?.fingerprint;
-    const touched = (from: string | undefined, after: string | undefined) =>
-      keepingTouch({ known: from, seen: source }, after);
-    const { stored } = moved;
-    return {
-      ...done,
-      ...moved,
-      stored: stored && { ...stored, fingerprint: touched(known, stored.fingerprint)! },
-      fingerprint: touched(action.fingerprint ?? known, moved.fingerprint),
-    };
+    return { ...done, ...keepingTouches(moved) };
   }
   const target = await checks.statWithMetadata(to);
   if (target === undefined) return skipped;
@@ -104,7 +93,32 @@ export async function renameFile(
             unlinked !== undefined && (await ufs.stat(unlinked.path)) !== undefined,
         };
   if (!isTargetOurs) return { ...done, stored: base?.object };
-  return { ...done, ...(await afterRename(context, action, withExpectedTimes(target, base))) };
+  const moved = await afterRename(context, action, withExpectedTimes(target, base));
+  const earlier = { mayLackRecord: target.hostFile === undefined };
+  return { ...done, ...(await touchesOf(context, action, target, earlier))(moved) };
+}
+
+/** Returns a function that applies `keepingTouch` to both fingerprints in the outcome of a rename. */
+async function touchesOf(
+  { ufs }: ActionContext,
+  { base, fingerprint }: ActionOf<"rename">,
+  seen: Seen,
+  earlier?: { readonly mayLackRecord: boolean },
+): Promise<(moved: Outcome) => Outcome> {
+  const known = base?.object?.fingerprint;
+  const ofName = await withOwnChanges(ufs, { known, seen }, earlier);
+  const ofCache =
+    (fingerprint ?? known) === known
+      ? ofName
+      : await withOwnChanges(ufs, { known: fingerprint, seen }, earlier);
+  return ({ stored, ...moved }) => ({
+    ...moved,
+    stored: stored && {
+      ...stored,
+      fingerprint: keepingTouch({ known: ofName, seen }, stored.fingerprint)!,
+    },
+    fingerprint: keepingTouch({ known: ofCache, seen }, moved.fingerprint),
+  });
 }
 
 /**

@@ -8,7 +8,8 @@ import { contentPart, withChangeTimeOf } from "../../ufs/local/stat.ts";
 import type { ByteRange, Expected } from "../../ufs/types.ts";
 import type { UfsStat } from "../../ufs/entries.ts";
 import type { ReadObject } from "../read/layout-source.ts";
-import { mayHideRewrite, type Seen } from "./base-checks.ts";
+import type { Seen } from "./base-checks.ts";
+import { ctimeConditionOf, keepingTouch, mayHideRewrite, withOwnChanges } from "./change-times.ts";
 import { outsideRights, hasRightsInMetadata } from "./rights-checks.ts";
 import { pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
 import { conflictError, requireMetadata } from "../../ufs/conditions.ts";
@@ -22,7 +23,7 @@ import {
   storeTime,
   versionOf,
 } from "./actions.ts";
-import { assertConditional, keepingTouch } from "./found-versions.ts";
+import { assertConditional } from "./found-versions.ts";
 
 /** Uploads a file, and reports what became of the replaced object and of the client's tags. */
 export async function persist(
@@ -142,9 +143,18 @@ async function linkToPrimary(
     stored: versionOf({ ...primary, fingerprint }),
     rights: pickRights(primary),
   });
-  if (seen?.hostFile !== undefined && seen.hostFile === primary.hostFile)
-    return outcomeOf(primary.fingerprint);
-  const isOurs = seen !== undefined && (await checks.isWholeVersion(seen, base));
+  const isLinked = seen?.hostFile !== undefined && seen.hostFile === primary.hostFile;
+  // An earlier attempt may also have changed the ctime with a link that it has removed again.
+  const earlier = isLinked || base.linked !== undefined ? { mayLackRecord: true } : undefined;
+  const before = {
+    known: await withOwnChanges(ufs, { known, seen: primary }, earlier),
+    seen: primary,
+  };
+  if (isLinked) return outcomeOf(keepingTouch(before, primary.fingerprint)!);
+  const isOurs =
+    seen !== undefined &&
+    (await checks.isWholeVersion(seen, base)) &&
+    !(await mayHideRewrite(ufs, seen, base));
   // Another program has changed or removed this link. The file has its other names, and the next sync
   // takes this one from it.
   const wasLink = base.copyOf !== undefined && base.inode === layout.status.inode;
@@ -153,8 +163,6 @@ async function linkToPrimary(
   const conditions = { expected: seen?.fingerprint ?? null, source: known };
   const fingerprint = await ufs.link?.(path, from, { ...conditions, ...attempt });
   if (fingerprint === undefined) return undefined;
-  // An earlier attempt may have changed the ctime with a link that it has removed again.
-  const before = { known: base.linked === undefined ? known : undefined, seen: primary };
   return outcomeOf(keepingTouch(before, fingerprint)!);
 }
 
@@ -222,7 +230,7 @@ async function upload(
     const changed = otherRightsOf(old);
     if (changed !== undefined) return otherRights(path, changed);
     readObject = await checks.readerIfTouched(layout.ufs, { path, found: expected });
-    const isTouched = old && mayHideRewrite(old, base, { isInPlace: isEdit(action) });
+    const isTouched = old && (await mayHideRewrite(ufs, old, base, { isInPlace: isEdit(action) }));
     if (isTouched && !keepsAllOf(old, layout) && !(await isIdentical(old))) return occupied(path);
     let copied: readonly ByteRange[] = [];
     // An upload can take hours. If somebody runs chmod on the old file in the UFS meanwhile, the new
@@ -252,7 +260,7 @@ async function upload(
       retainAt: await pathToRetainAt(context, action),
       keeps,
       isEdit: isEdit(action),
-      isExact: base?.hasLatestCtime,
+      ...ctimeConditionOf(base),
       // A new file does not inherit the extended attributes of a deleted one.
       ...(base?.isDeleted && capabilitiesOf(ufs).isHostDirectory && { properties: {} }),
       unchanged: {

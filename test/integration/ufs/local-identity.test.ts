@@ -51,6 +51,8 @@ describe("A file of a local UFS", function () {
   const stored = (name: string) => fs.readFile(host(name), "utf8");
   const shown = async (name: string) => (await buffer(client.readFile(at(name)))).toString();
   const inodeOf = async (name: string) => (await fs.stat(host(name))).ino;
+  const visible = (names: string[]) =>
+    names.filter((name) => !name.startsWith(".weir-tmp-")).sort();
   const settle = () => eventually("write-back", async () => (await client.writeback.count()) === 0);
   const sync = () => client.sync(top, { recursive: true });
   async function write(name: string, text: string, flags: "a" | "w") {
@@ -206,7 +208,8 @@ describe("A file of a local UFS", function () {
     await client.remove(at("a"));
     await settle();
     await sync();
-    assert.deepEqual(await fs.readdir(store), ["d"]);
+    // The outside removals have changed its ctime, as a rewrite would, so the delete spares it.
+    assert.deepEqual(await fs.readdir(store).then(visible), ["a", "d"]);
   });
 
   describe("and its extended attributes", () => {

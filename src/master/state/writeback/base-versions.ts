@@ -29,7 +29,13 @@ import { conflict, type WritebackOp, writebackOp } from "../core/records/writeba
 import { edgeOf, fileRemovedBy, writebackOpOf, inodeOf } from "../core/queries.ts";
 import type { Rights } from "../../../rpc/inode-rules/rights.ts";
 import { sourceOf } from "../core/file-states.ts";
-import { isLocalFingerprint, isSameHostFile } from "../mounts/fingerprints.ts";
+import {
+  hasLaterCtime,
+  isLocalFingerprint,
+  isSameHostFile,
+  mayBeSameObject,
+  withUnknownCtime,
+} from "../mounts/fingerprints.ts";
 import { mirrorsHost } from "./host-mirror.ts";
 import { seal } from "./sealing.ts";
 
@@ -104,8 +110,8 @@ export function adoptBase(
 ): void {
   const { kind, target } = entry;
   if (kind === "directory") return;
-  const hasLooseCtime = entry.hostFile !== undefined || undefined;
-  const file = { object: pickVersion(entry), ...of, hasLooseCtime };
+  const hasUnknownLinks = entry.hostFile !== undefined || undefined;
+  const file = { object: pickVersion(entry), ...of, hasUnknownLinks };
   putBase(context, link, kind === "symlink" ? { target } : file);
 }
 
@@ -181,7 +187,13 @@ export function ufsAttempt(
     const started = { ...writebackOpOf(context.state, id)!, markerDepth: undefined };
     context.state.write(writebackOp, writebackOpKey(op.mountId, id), started);
   }
-  if (op.action.kind !== "persist" || op.revision !== revision) return;
+  if (op.revision !== revision) return;
+  if (op.action.kind === "setAttributes" && context.clusterVersion >= 18) {
+    const base = baseOf(context.state, sourceNameOf(op));
+    if (isLocalFingerprint(base.object?.fingerprint ?? ""))
+      putBase(context, sourceNameOf(op), { ...base, updateOp: id });
+  }
+  if (op.action.kind !== "persist") return;
   if (size === undefined || mtime === undefined) return;
   const link = targetNameOf(op);
   const base = baseOf(context.state, link);
@@ -228,9 +240,19 @@ export function advanceBase(
     base.observed?.some((each) => each.fingerprint === stored?.fingerprint);
   const isSameFile =
     stored && base.object && isSameHostFile(base.object.fingerprint, stored.fingerprint);
-  const hasLooseCtime = isSameFile ? base.hasLooseCtime : undefined;
+  const hasUnknownLinks = isSameFile ? base.hasUnknownLinks : undefined;
+  const hasLatestCtime =
+    (stored && copyOf !== undefined && tracksCopy(context, op, base, stored)) || undefined;
+  // An update reports the ctime of the cached blocks if the file has another, which the base may know.
+  const isBehind =
+    stored &&
+    action.kind === "setAttributes" &&
+    hasLaterCtime(base.object?.fingerprint ?? "", stored.fingerprint) &&
+    mayBeSameObject(base.object!.fingerprint, stored.fingerprint, { hasNewTime: false });
+  const object = isBehind === true ? base.object : stored;
   if (isForeign === true) put({ object: stored });
-  else if (stored !== undefined) put({ object: stored, copyOf, inode, rights, hasLooseCtime });
+  else if (stored !== undefined)
+    put({ object, copyOf, inode, rights, hasUnknownLinks, hasLatestCtime });
   else if (action.kind === "symlink") put({ target: action.target });
   else if (action.kind === "rename" && base !== absent) put(base);
   else if (action.kind === "migrate" && fingerprint !== undefined && base.object !== undefined) {
@@ -238,8 +260,24 @@ export function advanceBase(
   } else if (action.kind === "setAttributes" && isReplaced && base.object) {
     // The file was removed, so its update was dropped. An earlier attempt may have changed the object
     // and lost its response. The delete that follows must accept it with either times.
-    if (context.clusterVersion >= 18 && isLocalFingerprint(base.object.fingerprint))
-      putBase(context, target, { ...base, hasLooseCtime: true });
-    if (action.mtime) addObserved(context, target, { ...base.object, mtime: action.mtime });
+    const { mtime } = action;
+    const { size } = base.object;
+    if (base.updateOp === op.id) {
+      const loose = { ...base.object, fingerprint: withUnknownCtime(base.object.fingerprint) };
+      const retimed = mtime ? [{ size, mtime, uid: action.rights.uid ?? base.rights?.uid }] : [];
+      putBase(context, target, { ...base, object: loose, uploads: [...base.uploads, ...retimed] });
+    } else if (mtime) addObserved(context, target, { ...base.object, mtime });
   }
+}
+
+/** Returns whether an operation on a further hard link has reported the latest ctime of a local copy. */
+function tracksCopy(
+  context: Context,
+  { id, action }: WritebackOp,
+  base: BaseVersion,
+  { fingerprint }: ObjectVersion,
+): boolean {
+  if (context.clusterVersion < 18 || !isLocalFingerprint(fingerprint)) return false;
+  if (action.kind === "persist") return !isSameHostFile(base.linked ?? "", fingerprint);
+  return base.hasLatestCtime === true && (action.kind === "rename" || base.updateOp === id);
 }

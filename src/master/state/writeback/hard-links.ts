@@ -12,16 +12,29 @@
  * 4. A link that is changed from outside becomes a separate file. The others keep their content.
  */
 import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
-import type { ObjectVersion } from "../../../rpc/protocol/conflicts.ts";
+import type { BaseVersion, ObjectVersion } from "../../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { baseOf } from "./base-versions.ts";
 import { type Context, patchMount, refuse } from "../context/context.ts";
-import { mayBeSameObject } from "../mounts/fingerprints.ts";
+import {
+  hasLaterCtime,
+  isLocalFingerprint,
+  layerOf,
+  mayBeSameObject,
+} from "../mounts/fingerprints.ts";
 import { arrivalKey, writebackOpKey } from "../core/keys.ts";
 import { type Inode, type Link, storedId } from "../core/model.ts";
 import { type WritebackOp, writebackOp } from "../core/records/writeback.ts";
-import { edgeOf, inodeOf, linksOf, mountOf } from "../core/queries.ts";
+import {
+  clusterOf,
+  edgeOf,
+  inodeOf,
+  isPrimaryLink,
+  linksOf,
+  mountOf,
+  writebackOpOf,
+} from "../core/queries.ts";
 import { isSharedObject } from "./host-links.ts";
 import { storedRightsOf } from "./ufs-rights.ts";
 
@@ -56,6 +69,11 @@ export function hasDiverged(
   const { object, rights } = baseOf(reader, { parent, name: entry.name });
   if (object === undefined) return true;
   if (isSharedObject(reader, file, { parent, name: entry.name }, entry)) return false;
+  const copy = localCopyAt(reader, file, parent, entry);
+  if (copy !== undefined && isComparable(copy, entry)) {
+    const isSame = mayBeSameObject(object.fingerprint, entry.fingerprint, { hasNewTime: false });
+    return !isSame || hasLaterCtime(entry.fingerprint, object.fingerprint);
+  }
   // Ignore a different mtime while the mount has queued write-back, because Weir's own attribute
   // update may have changed it.
   const hasNewTime = mountOf(reader, file.mountId)?.pendingOps !== 0;
@@ -68,6 +86,35 @@ export function hasDiverged(
   const isListedTime = ({ sec, nsec }: Inode["mtime"]) =>
     Math.abs((sec - entry.mtime.sec) * 1e9 + nsec - entry.mtime.nsec) < 1e6;
   return entry.size !== object.size || ![object.mtime, file.mtime].some(isListedTime);
+}
+
+/**
+ * Returns whether a sync must record the entry of a local copy that has not diverged, so that later ones can
+ * compare its ctime. Format 17 did not keep that, and a union's rename of a directory copies its files.
+ */
+export function isUntrackedCopy(
+  reader: PointReader,
+  file: Inode,
+  parent: Link["parent"],
+  entry: UfsEntry,
+): boolean {
+  const copy = localCopyAt(reader, file, parent, entry);
+  return copy !== undefined && !isComparable(copy, entry) && clusterOf(reader)!.version >= 18;
+}
+
+/** Returns the base version of a further hard link that is a local file of its own, unless Weir is changing it. */
+function localCopyAt(reader: PointReader, file: Inode, parent: Link["parent"], entry: UfsEntry) {
+  const link = { parent, name: entry.name };
+  if (file.kind !== "file" || file.nlink < 2 || !isLocalFingerprint(entry.fingerprint)) return;
+  if (isPrimaryLink(reader, file, link) || isSharedObject(reader, file, link, entry)) return;
+  const base = baseOf(reader, link);
+  const update = base.updateOp && writebackOpOf(reader, base.updateOp as WritebackOpId);
+  const isChanging = update && update.failed === undefined;
+  return base.object === undefined || base.copyOf === undefined || isChanging ? undefined : base;
+}
+
+function isComparable({ hasLatestCtime, object }: BaseVersion, entry: UfsEntry): boolean {
+  return hasLatestCtime === true && layerOf(object!.fingerprint) === layerOf(entry.fingerprint);
 }
 
 /** Returns whether the operation writes the UFS object of a non-primary hard link. */

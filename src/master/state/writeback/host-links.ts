@@ -113,7 +113,8 @@ export function noteLinkCount(context: Context, id: InodeId, { linkCount }: UfsE
   if (linkCount !== file.nlink || copiesOf(state, file).length > 0) return;
   const link = primaryLinkOf(state, id)!;
   const base = baseOf(state, link);
-  if (base.hasLooseCtime === true) putBase(context, link, { ...base, hasLooseCtime: undefined });
+  if (base.hasUnknownLinks === true)
+    putBase(context, link, { ...base, hasUnknownLinks: undefined });
 }
 
 /** Returns the file to whose object an operation adds an alias, or from which it removes one. */

@@ -34,7 +34,12 @@ import {
 } from "../../context/context.ts";
 import { currentDefaults, noteDefaultRights } from "../../mounts/default-rights.ts";
 import { mayBeSameObject, isSameHostFile, layerOf } from "../../mounts/fingerprints.ts";
-import { currentLinkObjects, hasDiverged, failedLinkWrite } from "../../writeback/hard-links.ts";
+import {
+  currentLinkObjects,
+  hasDiverged,
+  failedLinkWrite,
+  isUntrackedCopy,
+} from "../../writeback/hard-links.ts";
 import {
   copiesOf,
   isBeingLinked,
@@ -204,6 +209,10 @@ function mergeEntry(
   } else {
     if (isRefreshable(inode) && recordsTime(context, inode, link, entry))
       patchBase(context, link, { object: pickVersion(entry) });
+    if (isRefreshable(inode) && isUntrackedCopy(state, inode, directory.id, entry)) {
+      const tracked = { object: pickVersion(entry), hasLatestCtime: true };
+      putBase(context, link, { ...baseOf(state, link), ...tracked });
+    }
     if (showsOtherRights(state, inode, link, entry)) {
       mergeOutsideRights(context, inode, {
         link,

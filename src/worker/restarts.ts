@@ -14,8 +14,7 @@ export async function runWorker(
   logger: Logger,
   options: Omit<WorkerOptions, "onRestored"> = {},
 ): Promise<RunningWorker> {
-  let fail: (error: WeirError) => void = () => undefined;
-  const failure = new Promise<WeirError>((resolve) => (fail = resolve));
+  const { promise: failure, resolve: fail } = Promise.withResolvers<WeirError>();
   let isStopping = false;
   let restarting: Promise<void> | undefined;
   /** False between the stop of one start and the next start. */

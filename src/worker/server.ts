@@ -121,7 +121,7 @@ const ufsTaskSlots = 32;
 const natsWaitMs = 2000;
 const startDeadlineMs = 10_000;
 const pinsDeadlineMs = 30_000;
-const writeStateDeadlineMs = 10_000;
+const checkLimits = { deadlineMs: 10_000, idempotent: true };
 const minHolderTimeoutMs = 10_000;
 /** How long a miss waits for a silent worker that may have the data, before it reads the UFS. */
 const probeTimeoutMs = 3000;
@@ -183,14 +183,8 @@ export async function startWorker(
   const binding = new ClusterBinding({
     blockStore,
     latest: () => masters.pin.bookmark,
-    fetchHistory: () => {
-      const limits = {
-        deadlineMs: writeStateDeadlineMs,
-        idempotent: true,
-        signal: stopping.signal,
-      };
-      return masters.call(masterApi.clusterHistory, {}, limits);
-    },
+    fetchHistory: () =>
+      masters.call(masterApi.clusterHistory, {}, { ...checkLimits, signal: stopping.signal }),
     findUnclaimed: async (blockFiles) =>
       (await askLeader(masterApi.findUnclaimed, { blockFiles })).unclaimed,
     hasTokens: !config.security.insecure,
@@ -289,18 +283,10 @@ export async function startWorker(
       admit: (token) => binding.admitToken(token),
       blockSizeBytes: own.blockSizeBytes,
       clock: systemClock,
-      tierPaths: own.tiers.flatMap(({ directories }) =>
-        directories.map((path) => resolvePath(path)),
-      ),
-      areReserved: async (blockFiles) => {
-        const limits = { deadlineMs: writeStateDeadlineMs, idempotent: true };
-        return (await masters.call(masterApi.areReserved, { blockFiles }, limits)).areReserved;
-      },
-      writeState: (blockFile) =>
-        masters.call(masterApi.writeState, blockFile, {
-          deadlineMs: writeStateDeadlineMs,
-          idempotent: true,
-        }),
+      tierPaths: directories.map((path) => resolvePath(path)),
+      areReserved: async (blockFiles) =>
+        (await masters.call(masterApi.areReserved, { blockFiles }, checkLimits)).areReserved,
+      writeState: (blockFile) => masters.call(masterApi.writeState, blockFile, checkLimits),
     });
   const leases = new BlockLeases({ blockStore, clock: systemClock });
 
@@ -403,10 +389,7 @@ export async function startWorker(
     },
     logger,
   });
-  let fail: (error: WeirError) => void = () => undefined;
-  const failure = new Promise<WeirError>((resolve) => {
-    fail = resolve;
-  });
+  const { promise: failure, resolve: fail } = Promise.withResolvers<WeirError>();
   const heartbeat = new WorkerHeartbeat({
     secretFingerprints: () =>
       keyring?.accepted.map(secretFingerprint) ?? [secretFingerprint(undefined)],
@@ -422,24 +405,27 @@ export async function startWorker(
       cachePerZone: own.cachePerZone,
       address: `${own.host}:${rpc.port}`,
       nats: nats.advertised,
+      blockSizeBytes: own.blockSizeBytes,
     },
     heartbeatMs: own.heartbeatMs,
     execute: (task, attempt) => executor.execute(task, attempt),
     slots: ufsTaskSlots,
-    jobSlots: own.jobs ? own.jobSlots : 0,
-    limitsJobs,
-    isolatesJobs: isolationProblem === undefined,
-    jobResources: runner.offer,
-    jobMountPoint: offersMountPoint ? jobMountPoint : undefined,
-    metricsUrl: monitor?.url,
-    unhealthy: () => mounts.unhealthy(),
+    status: () => ({
+      jobs: own.jobs,
+      jobSlots: own.jobs ? own.jobSlots : 0,
+      limitsJobs,
+      isolatesJobs: isolationProblem === undefined,
+      jobResources: runner.offer,
+      jobMountPoint: (offersMountPoint ? jobMountPoint : undefined) ?? "",
+      metricsUrl: monitor?.url,
+      unhealthy: mounts.unhealthy(),
+      natsProblem: connection.problem,
+      auditFailure: audit.failure,
+    }),
     onSchemes: preloadLibraries,
     throttles,
-    natsProblem: () => connection.problem,
-    audit,
     pins,
     shares,
-    blockSizeBytes: own.blockSizeBytes,
     logger,
     onFatal: fail,
   });

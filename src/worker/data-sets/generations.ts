@@ -1,4 +1,5 @@
 /** Reads the indexes and the objects of data sets on a worker, through the cluster's cache. */
+import { buffer } from "node:stream/consumers";
 import pMap from "p-map";
 import { stripeBytes } from "../../blocks/pages.ts";
 import type { BlockRead } from "../../blocks/types.ts";
@@ -95,16 +96,10 @@ export class Generations {
     const { first, revision, sealedAtMs } = generation;
     const spans = parts ? new Spans(parts) : known.get(revision)!;
     this.#parts.set(revision, spans);
-    const read = async (part: IndexPart, from: number, length: number) => {
+    const read = (part: IndexPart, from: number, length: number) => {
       const blockFile = blockFileOfObject(part.id, undefined);
-      const chunks: Buffer[] = [];
-      for await (const each of this.read(
-        { ...part, mountId: rootMountId, blockFile },
-        { from, to: from + length },
-        signal,
-      ))
-        chunks.push(Buffer.from(each));
-      return Buffer.concat(chunks);
+      const object = { ...part, mountId: rootMountId, blockFile };
+      return buffer(this.read(object, { from, to: from + length }, signal));
     };
     const index = new IndexReader(spans, read, this.#pages, { readsAhead: true });
     const objectOf = ({ key: path, object, mtimeSec: writtenSec }: Entry, reader?: Caller) => {

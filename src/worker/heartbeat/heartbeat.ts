@@ -22,11 +22,9 @@ import { Retry } from "../../lib/retry/retry.ts";
 import type { RpcClient } from "../../rpc/tcp/client.ts";
 import { sendResults } from "../../rpc/protocol/older-listings.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { ResourceOffer } from "../../rpc/protocol/lineage/job-resources.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { isLookup, type Task, type TaskResult } from "../../rpc/protocol/tasks.ts";
-import type { HeartbeatReply, UnhealthyMount } from "../../rpc/protocol/worker/heartbeats.ts";
-import type { NatsServer } from "../../blocks/nats-connection/access.ts";
+import type { HeartbeatReply } from "../../rpc/protocol/worker/heartbeats.ts";
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { Pins } from "../maintenance/pins.ts";
@@ -38,45 +36,27 @@ import { WorkerTasks } from "../tasks/task-table.ts";
 import type { Throttles } from "../mounts/throttles.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import type { Shares } from "../data-sets/shares.ts";
+import type { Method } from "../../rpc/tcp/method.ts";
+
+type RequestOf<M> = M extends Method<infer Request, infer _> ? Request : never;
+type Heartbeat = RequestOf<typeof masterApi.heartbeat>;
 
 export interface HeartbeatOptions {
   readonly masters: MasterConnection;
   readonly blockStore: BlockStore;
-  readonly identity: {
-    readonly uuid: string;
-    readonly host: string;
-    readonly address: string;
-    readonly nats?: NatsServer | undefined;
-    readonly zone?: string | undefined;
-    readonly runsAs?: { readonly uid: number; readonly gid: number } | undefined;
-    readonly cachePerZone?: boolean | undefined;
-  };
+  readonly identity: Omit<RequestOf<typeof masterApi.registerWorker>, "tiers">;
   readonly secretFingerprints?: () => readonly string[];
   readonly heartbeatMs: number;
   readonly execute: (task: Task, attempt: Attempt) => Promise<TaskResult>;
   /** Maximum number of concurrent tasks, excluding jobs and lookups. */
   readonly slots: number;
-  /** Maximum number of concurrent jobs; 0 disables jobs. */
-  readonly jobSlots: number;
-  /** Whether the worker can enforce CPU and memory limits on jobs. */
-  readonly limitsJobs: boolean;
-  /** Whether the worker can run ordinary users' jobs. */
-  readonly isolatesJobs?: boolean;
-  readonly jobResources?: ResourceOffer | undefined;
-  readonly metricsUrl?: string | undefined;
-  /** The mount point under which this worker can show jobs their input and output files, if any. */
-  readonly jobMountPoint?: string | undefined;
-  /** Returns the mounts whose UFS is unreachable. */
-  readonly unhealthy: () => readonly UnhealthyMount[];
+  /** Returns the fields that describe the rest of the worker: its jobs, mounts and services. */
+  readonly status: () => Partial<Heartbeat> & Pick<Heartbeat, "jobs">;
   /** Receives the URI schemes of the mounts, with every response of the leader. */
   readonly onSchemes?: (schemes: readonly string[]) => void;
   readonly throttles?: Pick<Throttles, "apply" | "isLimited">;
   readonly pins: Pick<Pins, "misplaced" | "after" | "take">;
   readonly shares?: Pick<Shares, "reports" | "take">;
-  /** Returns why the worker cannot reach its NATS server. */
-  readonly natsProblem?: () => string | undefined;
-  readonly audit?: { readonly failure: string | undefined };
-  readonly blockSizeBytes: number;
   readonly logger: Logger;
   /** Called if the masters reject the worker or change its id. The worker must stop. */
   readonly onFatal: (error: WeirError) => void;
@@ -118,11 +98,9 @@ export class WorkerHeartbeat {
 
   constructor(options: HeartbeatOptions) {
     this.#options = options;
-    const { execute } = options;
-    const onResult = () => this.#wakeResults?.();
     this.#tasks = new WorkerTasks({
-      execute,
-      onResult,
+      execute: options.execute,
+      onResult: () => this.#wakeResults?.(),
       clock: systemClock,
       isLimited: (mount) => options.throttles?.isLimited(mount) === true,
     });
@@ -187,7 +165,6 @@ export class WorkerHeartbeat {
             incarnation: this.#incarnation,
             secretFingerprints,
             tiers: blockStore.usage.map(({ medium, quotaBytes }) => ({ medium, quotaBytes })),
-            blockSizeBytes: this.#options.blockSizeBytes,
           },
           { deadlineMs: 10_000, signal, idempotent: true },
         );
@@ -335,15 +312,7 @@ export class WorkerHeartbeat {
             freeSlots: Math.max(0, this.#options.slots - this.#tasks.usedSlots),
             waitMs,
             complete: report.complete,
-            jobs: this.#options.jobSlots > 0,
-            jobSlots: this.#options.jobSlots,
-            limitsJobs: this.#options.limitsJobs,
-            isolatesJobs: this.#options.isolatesJobs,
-            jobResources: this.#options.jobResources,
-            jobMountPoint: this.#options.jobMountPoint ?? "",
-            metricsUrl: this.#options.metricsUrl,
             obsoleteAfter: this.#orphans.obsoleteAfter,
-            unhealthy: this.#options.unhealthy(),
             misplaced: this.#options.pins.misplaced,
             pinsAfter: this.#options.pins.after,
             held: blockStore.tiers.map((tier) => blockStore.index.heldIn(tier)),
@@ -360,9 +329,8 @@ export class WorkerHeartbeat {
             taskIds: this.#tasks.ids,
             retried: this.#tasks.retries.report(),
             dataSetShares: this.#options.shares?.reports,
-            natsProblem: this.#options.natsProblem?.(),
-            auditFailure: this.#options.audit?.failure,
             starvation: cpuStarvation(),
+            ...this.#options.status(),
           },
           { deadlineMs: waitMs + responseTimeoutMs, signal },
         );

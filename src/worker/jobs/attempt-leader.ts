@@ -1,13 +1,6 @@
 /** The calls that a running attempt makes to the leader (rpc/protocol/lineage/job-files.ts). */
-import type { InodeId } from "../../lib/ids.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
-import type { CodeFile } from "../../rpc/protocol/lineage/job-code.ts";
-import type {
-  InputLayout,
-  OutputPage,
-  SourceFile,
-  StoredFile,
-} from "../../rpc/protocol/lineage/job-files.ts";
+import type { OutputPage, StoredFile } from "../../rpc/protocol/lineage/job-files.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RunJobTask } from "../../rpc/protocol/tasks.ts";
 
@@ -17,28 +10,20 @@ import type { RunJobTask } from "../../rpc/protocol/tasks.ts";
  */
 const deadlineMs = 60_000;
 
-export interface AttemptLeader {
-  /** Locates the inputs that are single files (page 0), or those of the directories and globs. */
-  inputPage(page: number): Promise<{ files: readonly InputLayout[]; last: boolean }>;
-  /**
-   * Fetches the job's code files. Their content is left out of the task message to keep it small.
-   */
-  codeFiles(): Promise<readonly CodeFile[]>;
-  /** Yields the entries of an output that the attempt copies from an earlier run. */
-  sourceFiles(output: number): AsyncIterable<SourceFile>;
-  beginOutputs(page: OutputPage): Promise<readonly (InodeId | undefined)[]>;
-  finishOutputs(files: readonly StoredFile[], durationMs: number): Promise<void>;
-}
+export type AttemptLeader = ReturnType<typeof attemptLeader>;
 
 export function attemptLeader(
   masters: Pick<MasterConnection, "call">,
   { lineage, epoch, job }: RunJobTask,
   signal: AbortSignal,
-): AttemptLeader {
+) {
   const limits = { deadlineMs, idempotent: true, signal };
   return {
-    inputPage: (page) => masters.call(masterApi.jobInputs, { lineage, epoch, page }, limits),
-    async *sourceFiles(output) {
+    /** Locates the inputs that are single files (page 0), or those of the directories and globs. */
+    inputPage: (page: number) =>
+      masters.call(masterApi.jobInputs, { lineage, epoch, page }, limits),
+    /** Yields the entries of an output that the attempt copies from an earlier run. */
+    async *sourceFiles(output: number) {
       for (let from = 0; ;) {
         const request = { lineage, epoch, output, from };
         const { files, last } = await masters.call(masterApi.sourceFiles, request, limits);
@@ -47,15 +32,16 @@ export function attemptLeader(
         from += files.length;
       }
     },
+    /** Fetches the job's code files. Their content is left out of the task message to keep it small. */
     async codeFiles() {
       if (job.code === undefined || job.code.files.length === 0) return [];
       return (await masters.call(masterApi.jobCode, { lineage, epoch }, limits)).files;
     },
-    async beginOutputs(page) {
+    async beginOutputs(page: OutputPage) {
       const request = { lineage, epoch, ...page };
       return (await masters.call(masterApi.beginOutputs, request, limits)).inodes;
     },
-    async finishOutputs(files, durationMs) {
+    async finishOutputs(files: readonly StoredFile[], durationMs: number) {
       await masters.call(masterApi.finishOutputs, { lineage, epoch, files, durationMs }, limits);
     },
   };

@@ -3,7 +3,7 @@ import { createOutputHash } from "../../lib/codec/output-hash.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import { inLanes } from "./lanes.ts";
-import type { FileSources } from "./inputs/input-reader.ts";
+import { type FileSources, readAll } from "./inputs/input-reader.ts";
 
 /** A file that cannot be read, for example because it has changed, gets no hash. */
 export async function hashFiles(
@@ -14,13 +14,9 @@ export async function hashFiles(
   const hashes = files.map((): string | undefined => undefined);
   await inLanes(files.entries(), async ([index, layout]) => {
     const hash = createOutputHash();
-    let size = 0;
     try {
-      for await (const chunk of readFile(layout, signal)) {
-        hash.update(chunk);
-        size += chunk.length;
-      }
-      if (size === layout.status.size) hashes[index] = hash.digest("hex");
+      for await (const chunk of readAll(layout, { readFile, signal })) hash.update(chunk);
+      hashes[index] = hash.digest("hex");
     } catch (err) {
       signal.throwIfAborted();
       logger.info({ inode: layout.status.inode, err }, "an input file could not be hashed");

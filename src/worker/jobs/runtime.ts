@@ -50,8 +50,8 @@ export async function listPackages(
   const user = userFor(owner, options);
   const key = JSON.stringify([user, python]);
   const list = async () => options.runner.packagesIn?.(python, user);
-  const listing = listingsInFlight.get(key) ?? list().finally(() => listingsInFlight.delete(key));
-  listingsInFlight.set(key, listing);
-  const packages = await listing;
+  const packages = await listingsInFlight.getOrInsertComputed(key, () =>
+    list().finally(() => listingsInFlight.delete(key)),
+  );
   return { kind: "packages", taskId, packages };
 }

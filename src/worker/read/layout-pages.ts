@@ -5,6 +5,7 @@
  * 1. All pages belong to the same file version.
  * 2. At most `maxAhead` pages are in memory besides the current one.
  */
+import { Readable } from "node:stream";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
@@ -46,28 +47,21 @@ export async function* layoutPages(
   }
   const ending = new AbortController();
   const going = AbortSignal.any([signal, ending.signal]);
-  const pageAfter = async (before: FileLayout | undefined) => {
-    if (before?.end === undefined) return undefined;
-    const length = first.status.size - before.end;
-    return laterPage(first, { offset: before.end, length }, ask, going);
-  };
-  let last: Promise<FileLayout | undefined> = Promise.resolve(first);
-  const ahead: (typeof last)[] = [];
-  const askAhead = () => {
-    last = last.then(pageAfter);
-    // Avoid an unhandled rejection until the promise is awaited below.
-    last.catch(() => undefined);
-    ahead.push(last);
-  };
-  try {
-    for (let pages = 0; pages < maxAhead; pages++) askAhead();
+  async function* pages() {
     yield first;
-    for (let next = ahead.shift(); next !== undefined; next = ahead.shift()) {
-      const page = await next;
-      if (page === undefined) return;
-      askAhead();
+    for (let { end: offset } = first; offset !== undefined;) {
+      const page = await laterPage(
+        first,
+        { offset, length: first.status.size - offset },
+        ask,
+        going,
+      );
+      offset = page.end;
       yield page;
     }
+  }
+  try {
+    yield* Readable.from(pages(), { highWaterMark: maxAhead });
   } finally {
     ending.abort(new WeirError("Cancelled", "The rest of the layout is no longer needed"));
   }

@@ -10,7 +10,6 @@ import type { WorkerId, WriteId } from "../../lib/ids.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
 import { type AskForLayout, laterPage, layoutPages } from "./layout-pages.ts";
-import type { Others } from "../ufs-load/miss.ts";
 import { ObjectPieces, type Outcome, pieceBytes } from "./object-pieces.ts";
 import { type OwnRead, PieceMemory } from "./piece-memory.ts";
 import { shareEventLoop } from "../../lib/event-loop.ts";
@@ -55,61 +54,39 @@ export async function* readWholeFile(
 ): AsyncIterable<Uint8Array> {
   using memory = isLent ? new PieceMemory() : undefined;
   const sources = memory ? { ...options, memory } : options;
-  yield* coalesce(
-    readObject === undefined
-      ? readPages(layout, sources, signal, lost, omitted)
-      : readUncached(layout, sources, signal, readObject),
-  );
+  async function* pieces() {
+    let offset = 0;
+    for await (const page of layoutPages(layout, options.ask, signal)) {
+      if ((lost ?? readObject) !== undefined) {
+        yield* readBySegment(page, { lost, readObject }, sources, signal);
+        continue;
+      }
+      const end = page.end ?? page.status.size;
+      for (const { from, to } of [...(page === layout ? omitted : []), { from: end, to: end }]) {
+        if (from > offset)
+          yield* readRangeOf(page, { offset, length: from - offset }, sources, signal);
+        offset = to;
+      }
+    }
+  }
+  yield* coalesce(pieces());
 }
 
 export type ReadObject = (range: { offset: number; length: number }) => AsyncIterable<Uint8Array>;
 
-async function* readUncached(
-  layout: FileLayout,
-  options: LayoutSourceOptions,
-  signal: AbortSignal,
-  readObject: ReadObject,
-): AsyncIterable<Uint8Array> {
-  for await (const page of layoutPages(layout, options.ask, signal)) {
-    for (const segment of page.segments) {
-      const range = { offset: segment.fileOffset, length: segment.length };
-      // Unmodified bytes never change their offset.
-      if (segment.block?.writeId === layout.ufs!.writeId) yield* readObject(range);
-      else yield* readRangeOf({ ...page, segments: [segment] }, range, options, signal);
-    }
-  }
-}
-
-async function* readPages(
-  layout: FileLayout,
-  options: LayoutSourceOptions,
-  signal: AbortSignal,
-  lost: WriteId | undefined,
-  omitted: readonly ByteRange[],
-): AsyncIterable<Uint8Array> {
-  let offset = 0;
-  for await (const page of layoutPages(layout, options.ask, signal)) {
-    const end = page.end ?? page.status.size;
-    if (lost !== undefined) {
-      yield* salvagePage(page, lost, options, signal);
-      continue;
-    }
-    for (const { from, to } of [...(page === layout ? omitted : []), { from: end, to: end }]) {
-      if (from > offset)
-        yield* readRangeOf(page, { offset, length: from - offset }, options, signal);
-      offset = to;
-    }
-  }
-}
-
-async function* salvagePage(
+async function* readBySegment(
   page: FileLayout,
-  lost: WriteId,
+  { lost, readObject }: { lost: WriteId | undefined; readObject: ReadObject | undefined },
   options: LayoutSourceOptions,
   signal: AbortSignal,
 ): AsyncIterable<Uint8Array> {
   for (const segment of page.segments) {
     const range = { offset: segment.fileOffset, length: segment.length };
+    // Unmodified bytes never change their offset.
+    if (readObject !== undefined && segment.block?.writeId === page.ufs!.writeId) {
+      yield* readObject(range);
+      continue;
+    }
     let leftBytes = segment.length;
     try {
       const layout = { ...page, segments: [segment] };
@@ -118,7 +95,8 @@ async function* salvagePage(
         yield piece;
       }
     } catch (error) {
-      if (segment.block?.writeId !== lost || !hasCode(error, "Unavailable", "Corrupt")) throw error;
+      const isLost = lost !== undefined && segment.block?.writeId === lost;
+      if (!isLost || !hasCode(error, "Unavailable", "Corrupt")) throw error;
       yield* hole(leftBytes);
     }
   }
@@ -253,28 +231,4 @@ async function readHere(
   } catch (error) {
     return { bytes: Buffer.concat(parts), error };
   }
-}
-
-/** Returns a function that reads ranges of a block from other workers' replicas. */
-export function readReplicas(
-  {
-    blockFile,
-    blockIndex,
-    blockLength: length,
-  }: Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength">,
-  locations: readonly WorkerId[],
-  client: Pick<BlockClient, "read">,
-): Others {
-  const { inode, writeId } = blockFile;
-  const block = { writeId, blockIndex, offset: 0, length };
-  const layout: Layout = {
-    status: { inode, size: length },
-    blockSizeBytes: length,
-    segments: [{ fileOffset: 0, length, block, locations }],
-  };
-  return (range, signal, { into } = {}) => {
-    const read: BlockClient["read"] = (worker, request, control) =>
-      client.read(worker, request, { ...control, into });
-    return readLayout(layout, range, { client: { read }, signal, cache: false });
-  };
 }

@@ -13,10 +13,10 @@ import { type CachedRead, loadCachedRead } from "../../lib/os/cached-read.ts";
 import type { ReadableFile } from "../../lib/os/guarded-file.ts";
 import { type BlockFile, unitIsIntact } from "../block-files/block-file.ts";
 import type { BlockStore } from "../storage/block-store.ts";
+import { pooledBuffer, recycle } from "../../lib/memory/buffer-pool.ts";
 
 const openMs = 1000;
 const maxOpenFiles = 256;
-const maxSpareBuffers = 16;
 
 interface OpenFile {
   readonly file: Promise<ReadableFile>;
@@ -27,7 +27,6 @@ interface OpenFile {
 export class SmallReads {
   readonly #store: BlockStore;
   readonly #files = new Map<string, OpenFile>();
-  readonly #spares: Buffer[] = [];
   #readCached: CachedRead | undefined;
 
   constructor(store: BlockStore) {
@@ -47,7 +46,7 @@ export class SmallReads {
       Math.min(Math.ceil((offset + length) / unitBytes) * unitBytes, block.length) - from;
     const position = blockFile.offset + index * blockFile.blockSizeBytes + from;
     const open = this.#open(blockFile);
-    const buffer = this.#spares.pop() ?? Buffer.allocUnsafeSlow(2 * unitBytes);
+    const buffer = pooledBuffer(2 * unitBytes);
     try {
       const file = await open.file;
       const { persistent, hangs } = blockFile.directory;
@@ -59,12 +58,11 @@ export class SmallReads {
         const unit = buffer.subarray(at, Math.min(at + unitBytes, size));
         if (!unitIsIntact(block, (from + at) / unitBytes, unit)) return undefined;
       }
-      // After a failure, a hung disk could still write to the buffer.
-      if (this.#spares.length < maxSpareBuffers) this.#spares.push(buffer);
       return Buffer.from(buffer.subarray(offset - from, offset - from + length));
     } catch {
       return undefined;
     } finally {
+      recycle(buffer);
       release(open);
     }
   }

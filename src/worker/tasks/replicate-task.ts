@@ -12,11 +12,11 @@ import { recycle, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import { syncedToDiskBytes } from "../../rpc/protocol/durability.ts";
 import type { Task } from "../../rpc/protocol/tasks.ts";
-import { readReplicas } from "../read/layout-source.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockFile } from "../block-files/block-file.ts";
 import type { BlockFileWriters } from "../storage/sink.ts";
+import type { Others, Receiver } from "../ufs-load/miss.ts";
 
 export type CopyTask = Extract<Task, { kind: "copyBlockFile" }>;
 
@@ -89,12 +89,9 @@ async function appendRest(
     recycle(buffer);
     return (buffer = sharedBuffer(batchBytes));
   };
-  const read: BlockClient["read"] = (worker, request, control) =>
-    options.client.read(worker, request, { ...control, ...{ into } });
-  const client = rest.length < minThreadBytes ? options.client : { ...options.client, read };
+  const control = { signal, into: rest.length < minThreadBytes ? undefined : into };
   try {
-    for await (const chunk of readOthers(task, rest, { ...options, client }, signal))
-      await sink.append(chunk);
+    for await (const chunk of readOthers(task, rest, options, control)) await sink.append(chunk);
   } finally {
     recycle(buffer);
   }
@@ -116,15 +113,16 @@ async function verifyAndRepair(
     if (!hasCode(error, "NotFound")) throw error;
   });
   if (blockFile.dropped || blockFile.damaged.size === 0) return;
-  await blockStore.repair(blockFile, (range) => readOthers(task, range, options, signal));
+  await blockStore.repair(blockFile, (range) => readOthers(task, range, options, { signal }));
 }
 
 async function cache(
   task: CopyTask,
   ufs: NonNullable<CopyTask["ufs"]>,
-  { blockStore, loader, client }: CopyOptions,
+  options: CopyOptions,
   signal: AbortSignal,
 ): Promise<void> {
+  const { blockStore, loader } = options;
   const { inode, writeId, size, bytesPerSecond, isJoin = false } = task;
   const blockFile = { inode, writeId };
   const { blockSizeBytes } = blockStore;
@@ -147,7 +145,11 @@ async function cache(
     }
     signal.throwIfAborted();
     const source = { ...ufs, blockOffset: range.blockIndex * blockSizeBytes };
-    const others = task.from.length > 0 ? readReplicas(range, task.from, client) : undefined;
+    const fromHolders: Others = (part, ended, { into } = {}) => {
+      const inFile = { offset: source.blockOffset + part.offset, length: part.length };
+      return readOthers(task, inFile, options, { signal: ended, into });
+    };
+    const others = task.from.length > 0 ? fromHolders : undefined;
     await loader.hold(range, source, { reason: "load", others, signal });
   };
   const load = () => pMap(wanted, loadStripe, { concurrency: stripesAtOnce });
@@ -163,15 +165,18 @@ function readOthers(
   { inode, writeId, size, from }: CopyTask,
   range: { readonly offset: number; readonly length: number },
   { client, blockStore }: CopyOptions,
-  signal: AbortSignal,
+  { signal, into }: Pick<Receiver, "into"> & { readonly signal: AbortSignal },
 ): AsyncIterable<Uint8Array> {
   const { blockSizeBytes } = blockStore;
   const segments: Layout["segments"][number][] = [];
-  for (let at = 0; at < size; at += blockSizeBytes) {
+  const end = Math.min(size, range.offset + range.length);
+  for (let at = range.offset - (range.offset % blockSizeBytes); at < end; at += blockSizeBytes) {
     const length = Math.min(blockSizeBytes, size - at);
     const block = { writeId, blockIndex: at / blockSizeBytes, offset: 0, length };
     segments.push({ fileOffset: at, length, block, locations: from });
   }
   const layout: Layout = { status: { inode, size }, blockSizeBytes, segments };
-  return readLayout(layout, range, { client, signal, cache: false });
+  const read: BlockClient["read"] = (worker, request, control) =>
+    client.read(worker, request, { ...control, into });
+  return readLayout(layout, range, { client: { read }, signal, cache: false });
 }

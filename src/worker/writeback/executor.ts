@@ -26,7 +26,7 @@ import { layeringOf } from "../../ufs/layering.ts";
 import { mayActFirst } from "./act-first.ts";
 import { BaseChecks } from "./base-checks.ts";
 import type { Rights } from "../../rpc/inode-rules/rights.ts";
-import { restoreParents } from "./parents.ts";
+import { restoreParents, createdPathOf } from "./parents.ts";
 import {
   type ActionContext,
   type Attempt,
@@ -99,11 +99,9 @@ export class WritebackExecutor {
    * directory is needed, returns that entry's path.
    */
   async #blockedPath(action: UfsAction, thrown: unknown): Promise<string | undefined> {
-    const { kind } = action;
-    if (kind !== "persist" && kind !== "rename" && kind !== "mkdir" && kind !== "symlink") return;
+    const path = createdPathOf(action);
     const isTaken = hasCode(thrown, "AlreadyExists", "NotEmpty");
-    if (!isTaken && !hasCode(thrown, "NotDirectory")) return;
-    const path = kind === "rename" ? action.to : action.path;
+    if (path === undefined || (!isTaken && !hasCode(thrown, "NotDirectory"))) return;
     return (await this.#context.checks.blockedParent(path)) ?? (isTaken ? path : undefined);
   }
 

@@ -1,11 +1,8 @@
 /** Avoids repeating a large upload whose result never reached the leader. */
 import { type Lru, lru } from "../../lib/collections/lru.ts";
 import { isStoredAs, type ObjectVersion } from "../../rpc/protocol/conflicts.ts";
-import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
 import type { Expected, UnderFileSystem } from "../../ufs/types.ts";
-import type { BaseChecks } from "./base-checks.ts";
-
-type Persist = Extract<UfsAction, { kind: "persist" }>;
+import type { ActionContext, ActionOf } from "./actions.ts";
 
 type Uploaded = Pick<ObjectVersion, "fingerprint" | "writtenSec">;
 
@@ -18,8 +15,8 @@ const finished = new WeakMap<UnderFileSystem, Lru<string, Uploaded>>();
  * large upload and the UFS still has its result. `found` is the fingerprint of the current file.
  */
 export async function uploadOnce(
-  { ufs, checks }: { readonly ufs: UnderFileSystem; readonly checks: BaseChecks },
-  action: Persist,
+  { ufs, checks }: Pick<ActionContext, "ufs" | "checks">,
+  action: ActionOf<"persist">,
   found: Expected,
   write: () => Promise<Uploaded>,
 ): Promise<Uploaded> {

@@ -17,6 +17,7 @@ describe("a worker's heartbeat loop", () => {
     const leader = { address: "m:1", call: () => Promise.reject(new Error("no answer")) };
     const heartbeat = new WorkerHeartbeat({
       heartbeatMs: 1000,
+      status: () => ({ jobs: false }),
       masters: { each: [], members: [], leader, call: () => Promise.resolve(registration) },
       blockStore: scanning,
       identity: { uuid: "u", host: "h", address: "h:1" },

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { pooledBuffer, recycle, sharedBuffer } from "../../../src/lib/memory/buffer-pool.ts";
+import { memoryMaps } from "../../../src/lib/os/memory-maps.ts";
 import { eventually } from "../../support/eventually.ts";
 
 describe("message buffers", () => {
@@ -23,6 +24,19 @@ describe("message buffers", () => {
     recycle(used);
     await eventually("the pages to be zero", () => used[500_000] === 0);
     await eventually("the buffer's reuse", () => sharedBuffer(used.length).buffer === used.buffer);
+  }).timeout(60_000);
+
+  it("give their pages back while the C library refuses asynchronous calls", async () => {
+    const used = sharedBuffer(2 * 1024 * 1024).fill(1);
+    const calls = (await memoryMaps())!;
+    const { madvise } = calls;
+    calls.madvise = () => Promise.reject(new Error("Too many asynchronous calls are running"));
+    try {
+      recycle(used);
+      await eventually("the pages to be zero", () => used[500_000] === 0);
+    } finally {
+      calls.madvise = madvise;
+    }
   }).timeout(60_000);
 
   it("never take over other memory", () => {

@@ -11,11 +11,11 @@ describe("the build of an index", () => {
   const results = () => machine.state.entries("indexresult/").length;
 
   /** Records the next task. Returns the bytes of the rows that it has written. */
-  function addPart(isLast = false, writtenSum?: number): number {
+  function addPart(isLast = false, writtenSum?: number, claimed = {}): number {
     const { id: mount } = dataSet();
     const build = buildOf(machine.state, { id: mount })!;
     const key = `k${String(build.results).padStart(4, "0")}`;
-    const totals = { rows: 1, files: 1, bytes: 5, upLinks: 0, digest: 1 };
+    const totals = { rows: 1, files: 1, bytes: 5, upLinks: 0, digest: 1, ...claimed };
     const file = { path: key, fingerprint: "f", size: 9, id: "0".repeat(22), footerOffset: 5 };
     const before = new Map(machine.state.all());
     machine.done({
@@ -75,6 +75,16 @@ describe("the build of an index", () => {
       assert.equal(buildOf(machine.state, dataSet())?.omitsPrivate, writtenSum ? undefined : true);
     });
   }
+
+  it("refuses a part whose totals would overflow, and goes on", () => {
+    addPart(false, undefined, { upLinks: 1 });
+    for (const total of ["rows", "files", "bytes", "upLinks"]) {
+      const claimed = { [total]: Number.MAX_SAFE_INTEGER };
+      assert.throws(() => addPart(true, undefined, claimed), /totals of the index are too large/);
+    }
+    addPart(true);
+    assert.equal(dataSet().index.generations[0]!.files, 2);
+  });
 
   it("drops its results if it starts again with another source", () => {
     addPart();

@@ -15,6 +15,8 @@ const key = "weir.memory";
 export const minMemoryLimitBytes = 256 * MiB;
 /** A busy data thread's heap, garbage and NATS buffers. */
 export const dataThreadBytes = 24 * MiB;
+/** A mount's threads that read /dev/fuse. Eight of them copy more than a network carries. */
+const fuseReaders = { max: 8, bytes: 32 * MiB };
 
 /** Fifteenths of `usableBytes`. */
 const shares = {
@@ -34,6 +36,8 @@ export const memoryParts = Object.keys(shares) as MemoryPart[];
 export interface MemoryPlan {
   readonly limitBytes: number;
   readonly parts: Readonly<Record<MemoryPart, number>>;
+  /** In a mount, how many threads may read /dev/fuse. Their memory is not in `parts`. */
+  readonly fuseReaders?: number;
 }
 
 /** Returns the memory of the machine, or of the container if that has less. */
@@ -57,6 +61,15 @@ export function usualPlan(limitBytes: number): MemoryPlan {
   return { limitBytes, parts: parts as MemoryPlan["parts"] };
 }
 
+/** Like `usualPlan`, but up to half of the memory for threads goes to the readers of /dev/fuse. */
+export function mountPlan(limitBytes: number): Required<MemoryPlan> {
+  const { parts } = usualPlan(limitBytes);
+  const affordable = Math.floor(parts.threads / 2 / fuseReaders.bytes);
+  const count = Math.min(fuseReaders.max, Math.max(1, affordable));
+  const threads = parts.threads - count * fuseReaders.bytes;
+  return { limitBytes, parts: { ...parts, threads }, fuseReaders: count };
+}
+
 /** Call it before anything asks for its part; see settings.ts. */
 export function setMemoryPlan(plan: MemoryPlan): void {
   setEnvironmentData(key, plan);
@@ -74,6 +87,10 @@ function currentPlan(): MemoryPlan {
 
 export function memoryLimitBytes(): number {
   return currentPlan().limitBytes;
+}
+
+export function maxFuseReaders(): number {
+  return currentPlan().fuseReaders ?? mountPlan(memoryLimitBytes()).fuseReaders;
 }
 
 /** Returns the bytes that all users of a part may hold together, in all threads. */

@@ -15,6 +15,7 @@ import {
   memoryParts,
   type MemoryPlan,
   minMemoryLimitBytes,
+  mountPlan,
   setMemoryPlan,
   usableBytes,
   usualPlan,
@@ -42,21 +43,22 @@ export function planMemory(
   role: MemoryRole,
   defaultBytes = defaultMemoryLimitBytes(),
 ): MemoryPlan {
-  const usual = usualPlan(config.memoryLimitBytes ?? defaultBytes);
+  const planOf = role === "mount" ? mountPlan : usualPlan;
+  const usual = planOf(config.memoryLimitBytes ?? defaultBytes);
   const { limitBytes } = usual;
   const parts = { ...usual.parts };
   const overrides = overridesOf(config, role);
   const excessOf = (part: MemoryPart) => Math.max(0, (overrides[part]?.[1] ?? 0) - parts[part]);
   const others = memoryParts.filter((part) => excessOf(part) === 0);
   // A master moves no file data, so its caches can have all parts.
-  const minimal = usualPlan(minMemoryLimitBytes).parts;
+  const minimal = planOf(minMemoryLimitBytes).parts;
   const spareOf = (part: MemoryPart) => parts[part] - (role === "master" ? 0 : minimal[part]);
   const excessBytes = memoryParts.reduce((sum, part) => sum + excessOf(part), 0);
   const spareBytes = others.reduce((sum, part) => sum + spareOf(part), 0);
   if (excessBytes === 0) return usual;
   if (config.memoryLimitBytes === undefined) {
     const moreBytes = Math.max(0, excessBytes - (role === "master" ? spareBytes : 0));
-    return { limitBytes: limitBytes + Math.ceil(moreBytes), parts };
+    return { ...usual, limitBytes: limitBytes + Math.ceil(moreBytes), parts };
   }
   if (excessBytes > spareBytes) {
     const keys = memoryParts.filter(excessOf).map((part) => overrides[part]![0]);
@@ -68,7 +70,7 @@ export function planMemory(
     );
   }
   for (const part of others) parts[part] -= Math.ceil((spareOf(part) * excessBytes) / spareBytes);
-  return { limitBytes, parts };
+  return { ...usual, parts };
 }
 
 function overridesOf(config: Config, role: MemoryRole): Partial<Record<MemoryPart, Override>> {

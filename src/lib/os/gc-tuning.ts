@@ -43,14 +43,15 @@ export function postponeWasmOptimization(): void {
   setFlagsFromString("--wasm-tiering-budget=2000000000");
 }
 
-let collector: (() => void) | undefined;
+let collector: ((options?: object) => void) | undefined;
 
-/** Runs a full collection. Unlike V8's memory reducer, it keeps compiled code. */
-export function collectGarbage(): void {
+/** Runs a full collection. `shrinks` also returns the young generation and the heap's free pages. */
+export function collectGarbage({ shrinks = false } = {}): void {
   if (collector === undefined) {
     setFlagsFromString("--expose-gc");
-    collector = runInNewContext("globalThis.gc") as (() => void) | undefined;
+    collector = runInNewContext("globalThis.gc") as typeof collector;
     setFlagsFromString("--no-expose-gc");
   }
-  collector?.();
+  if (shrinks) collector?.({ type: "major", execution: "sync", flavor: "last-resort" });
+  else collector?.();
 }

@@ -18,6 +18,9 @@ import { Retry } from "../retry/retry.ts";
  */
 const resourceLimits = { maxYoungGenerationSizeMb: 6, maxOldGenerationSizeMb: 256 };
 
+/** Only its end returns all of a thread's memory, so all but the oldest end soon after a load. */
+const sweepMs = 4000;
+
 export interface ThreadPoolOptions {
   /** The threads' entry point, which calls `serveThread`. scripts/build.sh must list it. */
   readonly module: string;
@@ -29,7 +32,7 @@ export interface ThreadPoolOptions {
   /** The functions that the threads can call. */
   readonly functions: object;
   readonly logger: Logger;
-  /** A thread ends after one to two times this long without work. Default: 5 min. */
+  /** The oldest thread ends after this long without work. Default: 5 min. */
   readonly idleMs?: number | undefined;
 }
 
@@ -42,7 +45,8 @@ interface PoolFunctions {
 export class PoolThread<Remote extends Functions<Remote>> extends Channel<Remote> {
   /** The number of callers that have acquired this thread and not released it. */
   users = 0;
-  wasUsed = true;
+  /** The sweeps that have found it unused since its last use. */
+  idleSweeps = 0;
   /** Equally used threads take turns. */
   lastTurn = 0;
   readonly ended: Promise<void>;
@@ -57,7 +61,7 @@ export class PoolThread<Remote extends Functions<Remote>> extends Channel<Remote
   }
 
   acquire(): this {
-    this.wasUsed = true;
+    this.idleSweeps = 0;
     if (this.users++ === 0) this.#worker.ref();
     return this;
   }
@@ -136,10 +140,11 @@ export class ThreadPool<Remote extends Functions<Remote>> {
   }
 
   #grow(): void {
-    const { maxThreads, idleMs = 300_000 } = this.#options;
-    if (this.threads.size >= maxThreads || this.#starting !== undefined) return;
+    if (this.threads.size >= this.#options.maxThreads || this.#starting !== undefined) return;
     if (this.#isClosed || performance.now() < this.#nextStartMs) return;
-    this.#sweeper ??= setInterval(() => this.#endIdle(), idleMs).unref();
+    const { idleMs = 300_000 } = this.#options;
+    const everyMs = Math.min(idleMs, sweepMs);
+    this.#sweeper ??= setInterval(() => this.#endIdle(idleMs / everyMs), everyMs).unref();
     this.#starting = this.#start()
       .catch((error: unknown) => this.#onFailure(error))
       .finally(() => (this.#starting = undefined));
@@ -183,11 +188,17 @@ export class ThreadPool<Remote extends Functions<Remote>> {
     this.#nextStartMs = performance.now() + this.#starts.nextPauseMs();
   }
 
-  #endIdle(): void {
+  #endIdle(maxSweepsOfOldest: number): void {
+    const [oldest] = this.#ready;
     for (const thread of this.#ready) {
-      if (!thread.wasUsed && this.#ready.delete(thread)) void thread.terminate();
-      thread.wasUsed = thread.users > 0;
+      if (thread.users > 0 || thread.idleSweeps++ < (thread === oldest ? maxSweepsOfOldest : 1))
+        continue;
+      this.#ready.delete(thread);
+      void thread.terminate();
     }
+    if (this.threads.size > 0) return;
+    clearInterval(this.#sweeper);
+    this.#sweeper = undefined;
   }
 }
 

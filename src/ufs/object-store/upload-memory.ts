@@ -11,12 +11,22 @@ import { memoryFor } from "../../lib/memory/limit.ts";
 import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
 import { scopedWait } from "../../lib/scoped-wait.ts";
 
-let processMemory: UploadMemory | undefined;
+let processMemory: ReturnType<typeof writeMemoryOf> | undefined;
 
-/** Creates a bucket's budget. An eighth of a worker's memory for writes is left for received data. */
+/** Divides a worker's memory for writes. Uploads and received batches each leave some to the other. */
+export function writeMemoryOf(bytes: number) {
+  const all = new UploadMemory(bytes);
+  const uploads = new UploadMemory(Math.floor((bytes * 7) / 8), all);
+  return { uploads, batches: new UploadMemory(bytes / 2, all) };
+}
+
+export function writeMemory() {
+  return (processMemory ??= writeMemoryOf(memoryFor("writes")));
+}
+
+/** Creates a bucket's budget. */
 export function bucketMemory(): UploadMemory {
-  processMemory ??= new UploadMemory(Math.floor((memoryFor("writes") * 7) / 8));
-  return processMemory.ofBucket();
+  return writeMemory().uploads.ofBucket();
 }
 
 export class UploadMemory {

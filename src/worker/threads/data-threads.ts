@@ -8,11 +8,12 @@ import { type Destination, lengthOf, type Part } from "../../blocks/read/send-pa
 import type { LargeWrite, ServerThreads } from "../../blocks/server.ts";
 import { forwardRevocations, trustOf } from "../../blocks/threads/security.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { memoryFor } from "../../lib/memory/limit.ts";
+import { recycle, sharedBuffer } from "../../lib/memory/buffer-pool.ts";
+import { writeMemory } from "../../ufs/object-store/upload-memory.ts";
 import { type PoolThread, ThreadPool } from "../../lib/threads/pool.ts";
 import { moveTransfersTo } from "../../ufs/transfers/movers.ts";
 import type { MainFunctions, ThreadFunctions, ThreadSettings } from "./functions.ts";
-import { sharedBufferBytes, SharedBuffers } from "./shared-buffers.ts";
+import { sharedBufferBytes } from "./shared-buffers.ts";
 import { ThreadedWrite } from "./threaded-write.ts";
 
 /**
@@ -44,7 +45,6 @@ export class DataThreads implements ServerThreads {
   readonly #workers: PoolOptions["workers"];
   readonly #writes = new Map<number, ThreadedWrite>();
   readonly #writeCounts = new WeakMap<PoolThread<ThreadFunctions>, number>();
-  readonly #writeBuffers: SharedBuffers;
   #lastId = 0;
 
   constructor({ maxThreads, own, peers, logger }: DataThreadsOptions) {
@@ -72,7 +72,6 @@ export class DataThreads implements ServerThreads {
       abort: (id) => void this.#writes.get(id)?.abort(),
     };
     this.#workers = peers.workers;
-    this.#writeBuffers = new SharedBuffers(Math.ceil(memoryFor("writes") / 2 / sharedBufferBytes));
     const module = "worker/threads/data-thread";
     this.maxThreads = maxThreads;
     this.pool = new ThreadPool({ module, maxThreads, settings, functions, logger });
@@ -104,24 +103,23 @@ export class DataThreads implements ServerThreads {
   }
 
   async write(write: LargeWrite): Promise<boolean> {
-    if (this.#writeBuffers.isExhausted) return false;
-    return await this.#writeBuffers.lend(async (buffer) => {
-      const thread = await this.pool.acquireForLong();
-      if (thread === undefined) return false;
-      try {
-        const max = write.header.lane?.joins === true ? writesPerThread / 2 : writesPerThread;
-        if (this.#countWrite(thread, 1) > max) return false;
-        const isReady = await thread.call("connect").then(
-          () => true,
-          () => false,
-        );
-        if (isReady) await this.#writeOn(thread, write, buffer);
-        return isReady;
-      } finally {
-        this.#countWrite(thread, -1);
-        thread.release();
-      }
-    });
+    const { batches } = writeMemory();
+    if (!batches.tryTake(sharedBufferBytes)) return false;
+    using cleanup = new DisposableStack();
+    cleanup.defer(() => batches.giveBack(sharedBufferBytes));
+    const thread = await this.pool.acquireForLong();
+    if (thread === undefined) return false;
+    cleanup.defer(() => thread.release());
+    cleanup.defer(() => this.#countWrite(thread, -1));
+    const max = write.header.lane?.joins === true ? writesPerThread / 2 : writesPerThread;
+    if (this.#countWrite(thread, 1) > max) return false;
+    const isReady = await thread.call("connect").then(
+      () => true,
+      () => false,
+    );
+    if (!isReady) return false;
+    await this.#writeOn(thread, write, cleanup.adopt(sharedBuffer(sharedBufferBytes), recycle));
+    return true;
   }
 
   close(): Promise<void> {

@@ -12,10 +12,6 @@ export class SharedBuffers {
     this.#free = count;
   }
 
-  get isExhausted(): boolean {
-    return this.#free === 0;
-  }
-
   /** Calls `use` with an uninitialized buffer, which no thread may access once `use` has ended. */
   async lend<T>(use: (buffer: Buffer) => Promise<T>): Promise<T> {
     if (this.#free > 0) this.#free--;

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import { remountOf, settingsOfOptions } from "../../../src/lib/config/mount-options.ts";
-import { memoryFor, setMemoryLimit, usableBytes } from "../../../src/lib/memory/limit.ts";
+import { maxFuseReaders, memoryFor, setMemoryLimit, usableBytes } from "../../../src/lib/memory/limit.ts";
 import { ReclaimPolicy } from "../../../src/lib/memory/reclaim.ts";
 import {
   applyMemoryLimit,
@@ -9,6 +9,8 @@ import {
   masterMemoryOf,
   planMemory,
 } from "../../../src/lib/memory/settings.ts";
+import { defaultDataThreads } from "../../../src/lib/os/cpu-limit.ts";
+import { writeMemoryOf } from "../../../src/ufs/object-store/upload-memory.ts";
 
 const MiB = 1024 ** 2;
 const mounted = (options: string) => loadConfig({ flags: settingsOfOptions(options) });
@@ -37,8 +39,26 @@ describe("the memory limit", () => {
 
   it("makes room for an override in the other parts", () => {
     const { parts } = planMemory(mounted("memory=512MiB,read_ahead=256MiB"), "mount");
-    const total = 256 * MiB + parts.writes + parts.caches + parts.threads;
+    const total = 256 * MiB + parts.writes + parts.caches + parts.threads + 32 * MiB;
     assert.ok(total <= usableBytes(512 * MiB) && total > usableBytes(510 * MiB));
+  });
+
+  it("covers both of a mount's pools of threads with one part", () => {
+    for (const limitMiB of [256, 512, 2048, 16_384]) {
+      applyMemoryLimit(mounted(`memory=${limitMiB}MiB`), "mount");
+      const bytes = defaultDataThreads(1024) * 24 * MiB + maxFuseReaders() * 32 * MiB;
+      assert.ok(bytes <= (usableBytes(limitMiB * MiB) * 4) / 15, `${limitMiB} MiB`);
+    }
+  });
+
+  it("covers a worker's uploads and received batches with one part", () => {
+    for (const order of [["uploads", "batches"], ["batches", "uploads"]] as const) {
+      const memory = writeMemoryOf(64);
+      const taken = order.map(
+        (user) => Array.from({ length: 64 }).filter(() => memory[user].tryTake(1)).length,
+      );
+      assert.deepEqual(taken, order[0] === "uploads" ? [56, 8] : [32, 32]);
+    }
   });
 
   it("grows for an override unless it is set", () => {
@@ -71,5 +91,6 @@ describe("the memory limit", () => {
       [dueCount(60, 80, 0), dueCount(60, 300, 1), dueCount(60, 300, 0), dueCount(60, 500, 1)],
       [0, 0, 1, 1],
     );
+    assert.equal(dueCount(60, 500, 0), 1);
   });
 });

@@ -18,7 +18,7 @@
  */
 import type { Logger } from "../../../lib/logger.ts";
 import { recycle, sharedBuffer } from "../../../lib/memory/buffer-pool.ts";
-import { memoryFor } from "../../../lib/memory/limit.ts";
+import { maxFuseReaders } from "../../../lib/memory/limit.ts";
 import { Epoll } from "../../../lib/os/epoll.ts";
 import type { CLibrary } from "../../../lib/os/libc.ts";
 import { policies } from "../../../lib/retry/policies.ts";
@@ -35,9 +35,6 @@ import { arrivalsIn, commonCell, Inbox, type InboxMemory, newCommonCells } from 
 /** A request for the service costs a point. One of the fast path gains one, as do these bytes of a WRITE. */
 const bytesPerPoint = 32 * 1024;
 const balance = { takeOver: 256, max: 512 };
-/** Eight readers copy more than a network carries. Each needs about this much memory. */
-const maxReaders = 8;
-const readerBytes = 32 * 1024 * 1024;
 
 export interface ReaderTask {
   readonly device: number;
@@ -95,8 +92,7 @@ export class Readers implements DeviceListener {
   constructor(options: ReadersOptions) {
     const { library, logger, fastPath } = options;
     this.#options = options;
-    const affordable = Math.max(1, Math.floor(memoryFor("threads") / readerBytes));
-    this.#maxThreads = library ? Math.min(options.maxThreads, maxReaders, affordable) : 0;
+    this.#maxThreads = library ? Math.min(options.maxThreads, maxFuseReaders()) : 0;
     this.#epoll = library && new Epoll(library);
     this.pool = new ThreadPool({
       module: "fuse/kernel/intake/reader-thread",

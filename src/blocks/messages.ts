@@ -90,6 +90,8 @@ export const blockRange = struct({
   keep: appended(word("hint", "load")),
   /** Names the load that the range is part of. A worker refuses what would evict that load's data. */
   loadId: appended(text),
+  /** Makes a load an offer by a worker that has this much room (worker/ufs-load/overflow.ts). */
+  offeredRoomBytes: appended(unsigned()),
 });
 
 /**

@@ -8,7 +8,8 @@
  * 2. A worker that is down stays a member for `master.workerTimeoutMs`, so a restart moves nothing.
  * 3. FUSE passthrough needs an object in one file. The workers of one host therefore keep, for all
  *    stripes of an immutable object, the order that they have for its first. Hosts get the same
- *    stripes as otherwise, and invariant 1 holds between them.
+ *    stripes as otherwise, and invariant 1 holds between them. A worker that fills up that way
+ *    passes data on to the others (worker/ufs-load/overflow.ts).
  */
 import { stripeBytes } from "../blocks/pages.ts";
 import { crc32 } from "../lib/codec/crc32.ts";

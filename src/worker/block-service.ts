@@ -15,7 +15,6 @@ import {
 } from "../blocks/types.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { HotStripes } from "./read/hot-stripes.ts";
-import { ListLoads } from "./read/list-loads.ts";
 import { SmallReads } from "./read/small-reads.ts";
 import type { BlockLoader } from "./ufs-load/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
@@ -35,7 +34,6 @@ export type FindStaged = (
 export class WorkerBlockService implements BlockService {
   readonly #blockStore: BlockStore;
   readonly #smallReads: SmallReads;
-  readonly #listLoads: ListLoads;
   readonly #loader: BlockLoader;
   readonly #writers: BlockFileWriters;
   readonly #findStaged: FindStaged | undefined;
@@ -53,7 +51,6 @@ export class WorkerBlockService implements BlockService {
     this.#findStaged = findStaged;
     this.#blockStore = blockStore;
     this.#smallReads = new SmallReads(blockStore);
-    this.#listLoads = new ListLoads(blockStore);
     this.#loader = loader;
     this.#writers = writers;
   }
@@ -87,17 +84,14 @@ export class WorkerBlockService implements BlockService {
   }
 
   async #keep(range: BlockRead, signal: AbortSignal): Promise<void> {
-    const { blockFile, ufs, holders, offset, length, keep, loadId } = range;
+    const { blockFile, ufs, offset, length, keep } = range;
     const { stripes, uses } = this.#blockStore;
     const operation = `Cannot load "${blockFileName(blockFile)}"`;
     if (ufs === undefined) throw new WeirError("InvalidArgument", `${operation}: it has no source`);
-    if (keep === "load" && loadId !== undefined && !this.#listLoads.claim(loadId, range))
-      throw new WeirError("NoSpace", `${operation}: it would evict other files of its list`);
-    // Otherwise the next files of the list could evict what is already cached of this one.
-    const cached = stripes.find(range, offset, offset + length)?.blockFile;
-    if (cached !== undefined) uses[keep === "load" ? "reloaded" : "hinted"](cached);
-    if (keep === "load") await this.#loader.hold(range, ufs, { reason: "load", holders, signal });
-    else await this.#loader.hint(range, ufs, signal);
+    // Otherwise the next hints could evict what is already cached of this range.
+    const cached = keep === "hint" ? stripes.find(range, offset, offset + length) : undefined;
+    if (cached !== undefined) uses.hinted(cached.blockFile);
+    await this.#loader[keep!](range, ufs, signal);
   }
 
   /** Reads for this worker's own uploads and jobs. A miss goes to the stripe's owner. */

@@ -110,16 +110,18 @@ export class Transfers {
     const { range } = piece;
     const isDirty = range.ufs === undefined;
     if (!isDirty) await owners.ready();
+    let mayLoad = true;
     for (const { worker, loads } of this.routesOf(piece, "inPlace")) {
       // Dirty data has few holders, so each is worth a test, whatever the name of its machine.
       const shared = await (isDirty ? sharing.prove(worker) : owners.shared(worker));
       if (shared === undefined) continue;
-      const outcome = await this.#locate(shared, [piece], loads);
+      const outcome = await this.#locate(shared, [piece], loads && mayLoad);
       // Otherwise every part would wait for a stalled holder before it tries the others.
       if (outcome === "silent" && isDirty) sharing.forget(shared.connection);
       if (pages.has(range, range.length)) return outcome;
-      // Only one worker is asked to load. If it declines, the caller streams the range.
-      if (loads) break;
+      // Only one worker is asked to load. It may have passed immutable data to a neighbor.
+      if (loads && range.ufs?.wholeBytes === undefined) break;
+      mayLoad &&= !loads;
     }
     return undefined;
   }

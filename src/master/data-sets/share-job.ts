@@ -142,6 +142,7 @@ async function trySlice(
   const cached = new Map(treeOpOf(reader, id)?.cached?.map(({ worker, bytes }) => [worker, bytes]));
   const task = {
     kind: "share",
+    job: id,
     range,
     above,
     pattern: job.pattern,

@@ -376,6 +376,8 @@ export const task = union({
     /** The cache space that the share may use. */
     roomBytes: unsigned(),
     bytesPerSecond: optional(unsigned()),
+    /** The id of the data job, which is the same for all its slices. */
+    job: fieldSince(18, unsigned()),
   },
   /** Tests whether versions can still be read. */
   checkVersions: { taskId: unsigned(), objects: list(pinnedObject) },

@@ -94,7 +94,7 @@ export class BlockGuard implements BlockService {
       const token = await this.#verify(request.token);
       // A user who claimed to be an owner could have sole copies evicted first.
       const mayClaim = token.owner === "" || (request.purpose ?? "probe") === "probe";
-      const mayKeep = request.keep !== "load" || token.mayLoad === true;
+      const mayKeep = request.keep !== "load" || token.owner === "" || token.mayLoad === true;
       if (!mayClaim || !mayKeep || !allowsRead(token, request, blockSizeBytes)) throw notCovered();
       yield* service.read(request, signal, demand);
     } catch (error) {

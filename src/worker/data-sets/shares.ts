@@ -50,7 +50,7 @@ const listDeadlineMs = 10_000;
 
 export interface SharesOptions {
   readonly blockStore: BlockStore;
-  readonly loader: Pick<BlockLoader, "hold">;
+  readonly loader: Pick<BlockLoader, "hold" | "overflow">;
   readonly generations: Generations;
   readonly list: Pick<WorkerList, "known" | "placement" | "refresh">;
   readonly worker: () => WorkerId | undefined;
@@ -162,7 +162,7 @@ export class Shares {
 
   /** Loads the share of the pinned generations, and repeats that after an outage. Never rejects. */
   async #keep({ id, pins, hasPublicCopies }: CachedDataSet, pinned: Pinned): Promise<void> {
-    const { generations, blockStore, onPinned } = this.#options;
+    const { generations, blockStore, loader, onPinned } = this.#options;
     const { signal } = pinned.ending;
     const eachPin = async <T>(use: (open: OpenGeneration, work: Work) => Promise<T>) => {
       const results: T[] = [];
@@ -185,13 +185,16 @@ export class Shares {
     const dropOthers = async () => {
       const needed = new IdSet();
       await eachPin(async (open, work) => {
-        for await (const { object } of this.#ownStripes(open, work, {
-          matched: 0,
-          matchedBytes: 0,
-        })) {
+        const owns = this.#ownership(work);
+        const note = async (object: StoredObject) => {
           const cached = [object, object.plain].find((each) => each && isCached(blockStore, each));
-          if (cached !== undefined) needed.add(cached.blockFile.writeId);
-        }
+          if (cached === undefined) return;
+          const stripes = [...stripesOf(cached, blockStore.blockSizeBytes)];
+          const isNeeded = stripes.some(owns) || !(await loader.overflow.giveBack(stripes, signal));
+          if (isNeeded) needed.add(cached.blockFile.writeId);
+        };
+        for await (const objects of this.#selected(open, work, { matched: 0, matchedBytes: 0 }))
+          await pMap(objects, note, { concurrency: loadsAtOnce });
       });
       const tag = tagOfDataSet(id);
       await blockStore.dropCache(
@@ -249,18 +252,22 @@ export class Shares {
     }
   }
 
-  /** Yields the stripes of the selected files of which this worker is one of the first owners. */
-  async *#ownStripes(open: OpenGeneration, work: Work, totals: Matched) {
+  /** Returns a test whether this worker is one of the first owners of a stripe. */
+  #ownership(work: Work) {
     const { list, worker, blockStore } = this.#options;
     const [{ placement }, own, { blockSizeBytes }] = [list, worker()!, blockStore];
     const zone = list.known.get(own)?.cacheZone;
-    const owns = ({ blockFile: { inode }, ufs, offset }: Stripe) => {
+    return ({ blockFile: { inode }, ufs, offset }: Stripe) => {
       const { blockOffset, wholeBytes } = ufs;
       const at = { inode, offset: blockOffset + offset, blockSizeBytes, wholeBytes };
       const first = work.replicas === 1 ? placement.owner(at, zone) : undefined;
       if (first !== undefined && placement.isLive(first)) return first === own;
       return placement.rankLive(at, zone).slice(0, work.replicas).includes(own);
     };
+  }
+
+  async *#ownStripes(open: OpenGeneration, work: Work, totals: Matched) {
+    const [owns, { blockSizeBytes }] = [this.#ownership(work), this.#options.blockStore];
     for await (const objects of this.#selected(open, work, totals)) {
       for (const object of objects) {
         const { size } = object;
@@ -299,20 +306,20 @@ export class Shares {
     const failed = new WeakSet<StoredObject>();
     const heldBytes = new WeakMap<StoredObject, number>();
     let askedBytes = 0;
+    const [{ overflow }, loadId] = [loader, `${open.first} ${work.job}`];
+    overflow.loads.limit(loadId, () => work.roomBytes - done.ownBytes);
+    /** With more replicas, a neighbor could be given a stripe that it counts as its own. */
+    const overflows = async (stripe: Stripe) => {
+      const isTaken = work.replicas === 1 && (await overflow.offer({ ...stripe, loadId }, signal));
+      if (isTaken) done.movedBytes += stripe.length;
+      return isTaken;
+    };
     const load = async (each: OwnStripe): Promise<void> => {
       const { object, stripe, isWhole } = each;
       const { offset, length, ufs } = stripe;
       const cached = blockStore.stripes.find(stripe, offset, offset + length);
       const isThere = cached?.end === offset + length;
       try {
-        // A load that exceeds the cache would evict its own first files, and report success.
-        const takesRoom = !blockStore.space.pinned.has(stripe.blockFile.inode);
-        if (takesRoom && !isThere && done.ownBytes + length > work.roomBytes)
-          throw new WeirError(
-            "NoSpace",
-            "the job exceeds what its worker can cache beside pinned and dirty data",
-          );
-        if (takesRoom) done.ownBytes += length;
         if (!isThere && work.bytesPerSecond !== undefined) {
           askedBytes += length;
           await sleep(
@@ -320,11 +327,23 @@ export class Shares {
             signal,
           );
         }
+        if (!isThere && (await overflows(stripe))) return;
+        // A load that exceeds the cache would evict its own first files, and report success.
+        const takesRoom = !blockStore.space.pinned.has(stripe.blockFile.inode);
+        const roomBytes = takesRoom ? overflow.loads.roomFor(loadId) : Infinity;
+        if (!isThere && length > roomBytes)
+          throw new WeirError(
+            "NoSpace",
+            "the job exceeds what its worker can cache beside pinned and dirty data",
+          );
+        if (takesRoom) done.ownBytes += length;
         if (isThere) blockStore.uses.reloaded(cached.blockFile);
         const whole = { id: object.blockFile, size: object.size, isLoad: true };
         const hold = () => loader.hold(stripe, ufs, { reason: "load", signal });
+        // Otherwise the part that fits could evict earlier files of the load from its one tier.
+        const restFits = object.size - ufs.blockOffset - offset <= roomBytes;
         if (!isThere || cached.blockFile.isSecondCopy)
-          await (isWhole ? blockStore.fillings.during(whole, hold) : hold());
+          await (isWhole && restFits ? blockStore.fillings.during(whole, hold) : hold());
         if (!isThere) done.movedBytes += length;
         if (!isWhole || length === whole.size) return;
         heldBytes.set(object, (heldBytes.get(object) ?? 0) + length);
@@ -338,6 +357,8 @@ export class Shares {
           if (!blockStore.space.pinned.has(stripe.blockFile.inode)) done.ownBytes -= length;
           return load({ object: plain, stripe: same!, isWhole });
         }
+        if (hasCode(thrown, "NoSpace") && (await overflows(stripe))) return;
+        askedBytes -= length;
         if (failed.has(object)) return;
         failed.add(object);
         onFailed?.(object);

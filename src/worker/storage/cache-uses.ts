@@ -71,6 +71,20 @@ export class CacheUses {
     return Math.max(0, Math.floor(this.#options.space.pinRoomBytes - this.#expectedBytes));
   }
 
+  /** How much more data fits without any eviction. */
+  get freeBytes(): number {
+    const { tiers, space } = this.#options;
+    const roomIn = (tier: Tier) => (tier.isInService ? space.roomIn(tier) : 0);
+    return tiers.reduce((sum, tier) => sum + roomIn(tier), -this.#expectedBytes);
+  }
+
+  /** Whether the next data to be evicted was not used within `protectMs`. */
+  get hasUnused(): boolean {
+    const { space, index, protectMs } = this.#options;
+    const coldest = space.coldestFor(0);
+    return coldest !== undefined && index.usageOf(coldest).usedMs + protectMs < this.#nowMs();
+  }
+
   /**
    * Decides whether to cache a miss, and if so makes room for it. In a stripe, the missing bytes
    * start at `page`. A refused prefetch does not count as a use, because the read follows.

@@ -62,6 +62,12 @@ export class Capacity {
     return this.#evictions;
   }
 
+  /** What the tiers in service hold at their high watermarks. */
+  get capacityBytes(): number {
+    const tiers = this.#options.tiers.filter(({ isInService }) => isInService);
+    return tiers.reduce((sum, tier) => sum + this.watermarksOf(tier).highBytes, 0);
+  }
+
   get pinnedBytes(): number {
     const { tiers, index } = this.#options;
     return tiers.reduce((sum, tier) => sum + index.heldIn(tier).pinnedBytes, 0);

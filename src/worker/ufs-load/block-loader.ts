@@ -11,7 +11,13 @@
  */
 import { setMaxListeners } from "node:events";
 import { stripeBytes } from "../../blocks/pages.ts";
-import { type BlockRead, type Demand, type Sent, type UfsSource } from "../../blocks/types.ts";
+import {
+  blockFileName,
+  type BlockRead,
+  type Demand,
+  type Sent,
+  type UfsSource,
+} from "../../blocks/types.ts";
 import { waitAtMost } from "../../lib/clock.ts";
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { MountId } from "../../lib/ids.ts";
@@ -35,6 +41,7 @@ import {
 } from "./miss.ts";
 import type { ObjectRights } from "./object-rights.ts";
 import { Origins, type OriginsOptions } from "./origins.ts";
+import { Overflow } from "./overflow.ts";
 import type { Source, UfsReads } from "./ufs-reads.ts";
 
 export interface BlockLoaderOptions extends OriginsOptions {
@@ -46,6 +53,7 @@ const storeWaitMs = 3000;
 
 export class BlockLoader {
   readonly rights: ObjectRights;
+  readonly overflow: Overflow;
   readonly #options: BlockLoaderOptions;
   readonly #origins: Origins;
   readonly #fetcher: Fetcher;
@@ -57,6 +65,7 @@ export class BlockLoader {
     this.#options = options;
     this.#origins = new Origins(options);
     this.rights = this.#origins.rights;
+    this.overflow = new Overflow(options.blockStore, options.peers);
     this.#fetcher = new Fetcher({
       ...options,
       origins: this.#origins,
@@ -104,7 +113,7 @@ export class BlockLoader {
     const { blockStore, peers } = this.#options;
     const { ufs, holders, purpose, isRedirected } = request;
     const { mayForward } = options;
-    const miss: Miss = {
+    let miss: Miss = {
       reason: "read",
       signal,
       isStreamed: true,
@@ -129,9 +138,12 @@ export class BlockLoader {
       } catch (error) {
         [failure, failedAt] = [error as Error, at];
       }
-      if (ufs !== undefined && this.#needsPeers(request, at, stop)) await peers!.refresh();
+      const needsPeers = ufs !== undefined && this.#needsPeers(request, at, stop);
+      if (needsPeers) await peers!.refresh();
       if (isCaching && at >= triedUpTo && failedAt !== at) {
-        this.#fetcher.start(request, { from: at, to: stop }, ufs, miss);
+        const neighbor = needsPeers ? await this.#offer(request, at, stop, signal) : undefined;
+        if (neighbor === undefined) this.#fetcher.start(request, { from: at, to: stop }, ufs, miss);
+        else miss = { ...miss, holders: [neighbor] };
         triedUpTo = stop;
       }
       const cached = failedAt === at ? undefined : blockStore.stripes.find(request, at, end);
@@ -203,6 +215,7 @@ export class BlockLoader {
       await lookUp(this.#options.blockStore, block, from);
       const { blockStore, peers } = this.#options;
       if (this.#needsPeers(block, from, to)) await peers!.refresh();
+      if (reason !== "load" && (await this.#offer(block, from, to, signal))) throw noSpace(block);
       if (reason !== "read")
         this.#fetcher.table.release(stripeKey(this.#options.blockStore, block, from));
       const known = blockStore.stripes.find(block, from, from + 1)?.blockFile;
@@ -222,6 +235,35 @@ export class BlockLoader {
   }
 
   /**
+   * Implements `keep: "load"` for a range within one stripe, here or on a neighbor.
+   * @throws WeirError as `hold`
+   */
+  async load(range: BlockRead, ufs: UfsSource, signal: AbortSignal): Promise<void> {
+    const { stripes, uses } = this.#options.blockStore;
+    const { offset, length, holders, loadId } = range;
+    const find = () => stripes.find(range, offset, offset + length);
+    const isOffer = range.offeredRoomBytes !== undefined;
+    if (isOffer) {
+      // A fetch that was forwarded to the owner waits for the answer to this offer.
+      const isForwarded = (this.#fetcher.fetchAt(range, offset)?.hops ?? 0) > 0;
+      if (isForwarded || !this.overflow.accepts(range)) throw noSpace(range);
+    } else if (find()?.end !== offset + length) {
+      await this.#options.peers?.refresh();
+      if (await this.overflow.offer(range, signal)) return;
+    }
+    if (loadId !== undefined && !this.overflow.loads.claim(loadId, range)) {
+      if (await this.overflow.offer(range, signal)) return;
+      const operation = `Cannot load "${blockFileName(range.blockFile)}"`;
+      throw new WeirError("NoSpace", `${operation}: it would evict other files of its list`);
+    }
+    // Otherwise the next files of the list could evict what is already cached of this one.
+    const cached = find()?.blockFile;
+    if (cached !== undefined) uses.reloaded(cached);
+    const source = { ...ufs, isPreload: !isOffer || loadId !== undefined };
+    await this.hold(range, source, { reason: "load", holders, signal });
+  }
+
+  /**
    * Fetches a range within one stripe for a read that follows soon: into free space of the tiers,
    * else into memory, and else in place of cached data if admission allows that.
    * @throws WeirError as `hold`
@@ -234,6 +276,7 @@ export class BlockLoader {
     if (this.#origins.hinted.has(key) || this.#fetcher.fetchAt(range, offset) !== undefined) return;
     if (blockStore.stripes.find(range, offset, end)?.end === end) return;
     this.#excuse(signal, ufs);
+    if (cache && (await this.#offer(range, offset, end, signal))) return;
     // The read will not count as a miss, so this does.
     const source = { ...ufs, isPreload: false };
     const miss: Miss = { reason: "prefetch", isBackground: true, holders, signal };
@@ -282,6 +325,16 @@ export class BlockLoader {
   /** Keeps a miss from timing out under a rate limit. Another worker would only fetch it again. */
   #excuse(request: AbortSignal, source: UfsSource | undefined): void {
     if (source !== undefined && this.#isLimited(source.mountId)) noteRateLimit(request);
+  }
+
+  /** Offers the neighbors what follows the cached start of a range, unless a fetch has begun it. */
+  async #offer(block: Block, from: number, to: number, signal: AbortSignal) {
+    const offset = this.#options.blockStore.stripes.find(block, from, to)?.end ?? from;
+    if (offset === to || this.#fetcher.fetchAt(block, offset) !== undefined) return undefined;
+    // An offer has a worker's rights, so it takes over no other field of a user's request.
+    const { blockFile, blockIndex, blockLength, ufs } = block;
+    const range = { blockFile, blockIndex, blockLength, ufs, offset, length: to - offset };
+    return await this.overflow.offer({ ...range, cache: true }, signal);
   }
 
   /** Returns whether it matters who owns a range, as it does not for a hit of a sole copy. */

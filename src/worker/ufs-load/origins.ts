@@ -36,7 +36,7 @@ import { type Source, UfsReads, type UfsReadsOptions } from "./ufs-reads.ts";
 export interface OriginsOptions extends UfsReadsOptions {
   readonly blockStore: BlockStore;
   /** Without peers, this worker owns every stripe. */
-  readonly peers?: Pick<Peers, "refresh" | "owns" | "isLikelyRelay" | "read">;
+  readonly peers?: Peers;
   readonly logger: Logger;
 }
 

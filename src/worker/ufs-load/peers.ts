@@ -9,6 +9,7 @@
  * 2. No failure of a peer fails a read, and a peer that is down delays few.
  */
 import { stripeBytes } from "../../blocks/pages.ts";
+import { readRange } from "../../blocks/read/whole-range.ts";
 import type { BlockClient, BlockRead, ReadControl, UfsSource } from "../../blocks/types.ts";
 import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import { hasCode, redirectOf } from "../../lib/errors.ts";
@@ -86,11 +87,35 @@ export class Peers {
     await this.#waiting;
   }
 
+  ownerOf(at: BlockByte): WorkerId | undefined {
+    const own = this.#own;
+    return own && this.#options.list.placement.owner(this.#stripeOf(at), own.cacheZone);
+  }
+
   /** Returns whether this worker owns the stripe, which it assumes until it has a list. */
   owns(at: BlockByte): boolean {
+    return [undefined, this.#options.worker()].includes(this.ownerOf(at));
+  }
+
+  /** Returns the other workers of this host that can take its overflow (overflow.ts). */
+  neighbors(): WorkerId[] {
     const own = this.#own;
-    const owner = own && this.#options.list.placement.owner(this.#stripeOf(at), own.cacheZone);
-    return owner === undefined || owner === own?.id;
+    const near = [...this.#options.list.known.values()].filter(
+      (each) => each.host === own?.host && each.cacheZone === own.cacheZone && !each.draining,
+    );
+    return this.#usable(near.map(({ id }) => id).sort((a, b) => a - b));
+  }
+
+  /** Returns whether a neighbor has accepted and cached a range. */
+  async offer(neighbor: WorkerId, range: BlockRead, signal: AbortSignal): Promise<boolean> {
+    try {
+      await readRange(this.#options.client, neighbor, { ...range, keep: "load" }, { signal });
+      return true;
+    } catch (error) {
+      signal.throwIfAborted();
+      this.#avoidIfDown(neighbor, error);
+      return false;
+    }
   }
 
   /** Returns the relays of a stripe, best first. There are none unless this worker serves it. */

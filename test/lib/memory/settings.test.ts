@@ -1,7 +1,12 @@
 import assert from "node:assert/strict";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import { remountOf, settingsOfOptions } from "../../../src/lib/config/mount-options.ts";
-import { maxFuseReaders, memoryFor, setMemoryLimit, usableBytes } from "../../../src/lib/memory/limit.ts";
+import {
+  maxFuseReaders,
+  memoryFor,
+  setMemoryLimit,
+  usableBytes,
+} from "../../../src/lib/memory/limit.ts";
 import { ReclaimPolicy } from "../../../src/lib/memory/reclaim.ts";
 import {
   applyMemoryLimit,
@@ -52,7 +57,10 @@ describe("the memory limit", () => {
   });
 
   it("covers a worker's uploads and received batches with one part", () => {
-    for (const order of [["uploads", "batches"], ["batches", "uploads"]] as const) {
+    for (const order of [
+      ["uploads", "batches"],
+      ["batches", "uploads"],
+    ] as const) {
       const memory = writeMemoryOf(64);
       const taken = order.map(
         (user) => Array.from({ length: 64 }).filter(() => memory[user].tryTake(1)).length,

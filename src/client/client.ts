@@ -271,16 +271,16 @@ export class WeirClient {
   ): Promise<FileStatus> {
     const { mode = 0o755, umask } = options;
     if (options.parents !== true) {
-      const { parent, name } = await this.#paths.place(path);
+      const { parent, name } = await this.#paths.parentAndNameOf(path);
       return this.inodes.mkdir(parent, name, { mode, umask, ...this.#paths.owner });
     }
     const names = splitPath(path);
     let status = await this.stat("/");
-    for (const [place, name] of names.entries()) {
-      const own = place < names.length - 1 ? { mode: 0o755 } : { mode, umask };
+    for (const [depth, name] of names.entries()) {
+      const own = depth < names.length - 1 ? { mode: 0o755 } : { mode, umask };
       status = await this.#ensureDirectory(status, name, own);
       if (status.kind === "symlink") {
-        status = await this.#paths.stat(`/${names.slice(0, place + 1).join("/")}`);
+        status = await this.#paths.stat(`/${names.slice(0, depth + 1).join("/")}`);
       }
     }
     if (status.kind === "directory") return status;
@@ -302,7 +302,7 @@ export class WeirClient {
 
   /** Removes a file, link or empty directory, or a whole tree with `recursive`. */
   async remove(path: string, options: { recursive?: boolean } = {}): Promise<void> {
-    const { parent, name } = await this.#paths.place(path);
+    const { parent, name } = await this.#paths.parentAndNameOf(path);
     const status = await this.inodes.lookup(parent, name);
     requireDirectoryAt(path, status);
     if (status.kind !== "directory") await this.inodes.unlink(parent, name);
@@ -312,7 +312,10 @@ export class WeirClient {
 
   /** Like rename(2): replaces the target unless `noReplace`, or swaps the two with `exchange`. */
   async rename(from: string, to: string, options: RenameOptions = {}): Promise<void> {
-    const [source, target] = await Promise.all([this.#paths.place(from), this.#paths.place(to)]);
+    const [source, target] = await Promise.all([
+      this.#paths.parentAndNameOf(from),
+      this.#paths.parentAndNameOf(to),
+    ]);
     if (from.endsWith("/") || to.endsWith("/")) {
       const moved = await this.inodes.lookup(source.parent, source.name);
       for (const path of [from, to]) requireDirectoryAt(path, moved);
@@ -325,13 +328,13 @@ export class WeirClient {
     path: string,
     options: { kind: FileKind; mode?: number | undefined; rdev?: number | undefined },
   ): Promise<FileStatus> {
-    const { parent, name } = await this.#paths.place(path);
+    const { parent, name } = await this.#paths.parentAndNameOf(path);
     const { kind, mode = 0o644, rdev } = options;
     return this.inodes.makeNode(parent, name, { kind, mode, rdev, ...this.#paths.owner });
   }
 
   async symlink(target: string, path: string): Promise<FileStatus> {
-    const { parent, name } = await this.#paths.place(path);
+    const { parent, name } = await this.#paths.parentAndNameOf(path);
     const link = { kind: "symlink", mode: 0o777, target } as const;
     return this.inodes.makeNode(parent, name, { ...link, ...this.#paths.owner });
   }
@@ -339,7 +342,7 @@ export class WeirClient {
   async link(existing: string, path: string): Promise<FileStatus> {
     const [{ inode }, { parent, name }] = await Promise.all([
       this.stat(existing),
-      this.#paths.place(path),
+      this.#paths.parentAndNameOf(path),
     ]);
     return this.inodes.link(inode, parent, name);
   }
@@ -449,7 +452,7 @@ export class WeirClient {
     if (path.endsWith("/")) {
       throw new WeirError("IsDirectory", `Cannot write "${path}": the path ends in "/"`);
     }
-    const { parent, name } = await this.#paths.place(path);
+    const { parent, name } = await this.#paths.parentAndNameOf(path);
     const createOptions = {
       mode,
       umask: options.umask,
@@ -466,7 +469,7 @@ export class WeirClient {
       .catch(async (error: unknown) => {
         if (exclusive || !hasCode(error, "AlreadyExists")) throw error;
         // The name may be a symbolic link: write to its target.
-        const target = await this.#paths.placeOfTarget(path);
+        const target = await this.#paths.parentAndNameOfTarget(path);
         if (target.parent === parent && target.name === name) throw error;
         return this.inodes.create(target.parent, target.name, createOptions);
       });

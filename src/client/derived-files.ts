@@ -23,7 +23,7 @@ import { type InodeId, isDataSetId } from "../lib/ids.ts";
 import type { ClientProperties } from "../lib/object-properties.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
 import type { Actor, FileStatus } from "../rpc/protocol/namespace.ts";
-import type { PathPlace } from "./path-names.ts";
+import type { ParentAndName } from "./path-names.ts";
 import type { InodeUpdate } from "./inode-updates.ts";
 
 export abstract class DerivedFiles implements FileSystem {
@@ -104,9 +104,13 @@ export abstract class DerivedFiles implements FileSystem {
     await this.below.rmdir(this.inward(parent), name);
   }
 
-  async rename(source: PathPlace, target: PathPlace, options?: RenameOptions): Promise<void> {
-    const place = ({ parent, name }: PathPlace) => ({ parent: this.inward(parent), name });
-    await this.below.rename(place(source), place(target), options);
+  async rename(
+    source: ParentAndName,
+    target: ParentAndName,
+    options?: RenameOptions,
+  ): Promise<void> {
+    const inwardOf = ({ parent, name }: ParentAndName) => ({ parent: this.inward(parent), name });
+    await this.below.rename(inwardOf(source), inwardOf(target), options);
   }
 
   async syncDirectory(directory: InodeId): Promise<void> {

@@ -16,7 +16,7 @@ import type {
 } from "../rpc/protocol/namespace.ts";
 import type { InodeUpdate } from "./inode-updates.ts";
 import type { ReadPlan } from "./executor/read-plan.ts";
-import type { PathPlace } from "./path-names.ts";
+import type { ParentAndName } from "./path-names.ts";
 import type { ClientProperties, PropertyFault } from "../lib/object-properties.ts";
 
 /** Owner, group and permission bits (0 to 0o7777) of a new inode. */
@@ -346,7 +346,7 @@ export interface FileSystem {
   unlink(parent: InodeId, name: string): Promise<void>;
   rmdir(parent: InodeId, name: string): Promise<void>;
   /** Like rename(2): replaces an existing target, or swaps the two with `exchange`. */
-  rename(source: PathPlace, target: PathPlace, options?: RenameOptions): Promise<void>;
+  rename(source: ParentAndName, target: ParentAndName, options?: RenameOptions): Promise<void>;
   /**
    * Like fsync(2) on a directory: waits until this client's earlier changes are committed.
    * @throws WeirError of a deferred change that failed and has not been reported yet

@@ -3,13 +3,13 @@ import { WeirError } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
 
 /** A name in a directory. */
-export interface PathPlace {
+export interface ParentAndName {
   readonly parent: InodeId;
   readonly name: string;
 }
 
 /** A relative path: `name` in the directory `parent`, followed by the names in `below`. */
-export interface RelativePath extends PathPlace {
+export interface RelativePath extends ParentAndName {
   readonly below?: readonly string[];
 }
 

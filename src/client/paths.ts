@@ -10,7 +10,7 @@ import { processCaller } from "./caller.ts";
 import type { Connection } from "./connection.ts";
 import type { ListOptions, ReadRange, ResolvedFile } from "./file-system.ts";
 import type { InodeClient } from "./inode-client.ts";
-import { type PathPlace, splitPath } from "./path-names.ts";
+import { type ParentAndName, splitPath } from "./path-names.ts";
 import type { Session } from "./session/session.ts";
 import type { ClientProperties } from "../lib/object-properties.ts";
 import { atPath } from "../lib/error-paths.ts";
@@ -101,7 +101,7 @@ export class Paths {
    * Resolves a path to its parent directory's inode and its last component.
    * @throws WeirError `InvalidArgument` for "/"
    */
-  async place(path: string): Promise<PathPlace> {
+  async parentAndNameOf(path: string): Promise<ParentAndName> {
     const names = splitPath(path);
     const name = names.pop();
     if (name === undefined) {
@@ -117,7 +117,7 @@ export class Paths {
   }
 
   /** Like `place`, but follows symbolic links, even dangling ones. @throws WeirError as `stat` */
-  async placeOfTarget(path: string): Promise<PathPlace> {
+  async parentAndNameOfTarget(path: string): Promise<ParentAndName> {
     for (let at = path, links = 0; links <= maxLinks; links++) {
       const cut = at.lastIndexOf("/");
       const [above, name] = [at.slice(0, cut + 1), at.slice(cut + 1)];

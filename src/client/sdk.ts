@@ -123,12 +123,12 @@ export async function connect(options: ConnectOptions = {}): Promise<Weir> {
   const { configFile, name, user, token } = options;
   const settings =
     token === undefined ? options.settings : { ...options.settings, "security.token": token };
-  const place = { cwd: process.cwd(), environment: process.env };
+  const search = { cwd: process.cwd(), environment: process.env };
   const namesMasters = (settings?.["masters"] ?? process.env["WEIR_MASTERS"]) !== undefined;
   const config =
     namesMasters && !(configFile ?? process.env["WEIR_CONFIG"])
       ? loadConfig({ environment: process.env, flags: settings })
-      : readConfig(place, findConfig(place, configFile), settings);
+      : readConfig(search, findConfig(search, configFile), settings);
   // The limit belongs to the process, so a client without one leaves that of another in force.
   if (config.memoryLimitBytes !== undefined) applyMemoryLimit(config, "client");
   const client = await WeirClient.connect({

@@ -8,7 +8,7 @@
  * The masters cannot tell such a save from two unrelated calls, but a mount can.
  */
 import type { FileSystem } from "../client/file-system.ts";
-import type { PathPlace } from "../client/path-names.ts";
+import type { ParentAndName } from "../client/path-names.ts";
 import { systemClock } from "../lib/clock.ts";
 import { lru } from "../lib/collections/lru.ts";
 import { contentTypeOf } from "../lib/content-types.ts";
@@ -25,7 +25,7 @@ export class BackupSaves {
   readonly #backups = lru<string, { readonly name: string; readonly atMs: number }>(64);
 
   /** Call it when a rename from `source`, or a hard link, has given a file the name `target`. */
-  named({ parent, name }: PathPlace, source?: PathPlace): void {
+  named({ parent, name }: ParentAndName, source?: ParentAndName): void {
     const original = { parent, name: name.replace(backupSuffix, "") };
     if (original.name === name || keyOf(source ?? original) !== keyOf(original)) return;
     this.#backups.set(keyOf(original), { name, atMs: systemClock.monotonicMs() });
@@ -39,7 +39,7 @@ export class BackupSaves {
    */
   async passOn(
     files: FileSystem,
-    target: PathPlace,
+    target: ParentAndName,
     source = target,
   ): Promise<ClientProperties | undefined> {
     const backup = this.#backups.size === 0 ? undefined : this.#backups.get(keyOf(target));
@@ -70,6 +70,6 @@ function areDefaults({ headers = {}, tags }: ClientProperties, name: string): bo
   return type === contentTypeOf(name) && Object.keys({ ...others, ...tags }).length === 0;
 }
 
-function keyOf({ parent, name }: PathPlace): string {
+function keyOf({ parent, name }: ParentAndName): string {
   return `${parent}/${name}`;
 }

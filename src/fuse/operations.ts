@@ -28,7 +28,7 @@ import { permission } from "../rpc/inode-rules/access.ts";
 import type { Caller, FileStatus, Timestamp } from "../rpc/protocol/namespace.ts";
 import { deviceOf, diskBlockBytes, nodeKindOf, type BlockCapacity } from "./attributes.ts";
 import { BackupSaves } from "./backup-saves.ts";
-import type { PathPlace } from "../client/path-names.ts";
+import type { ParentAndName } from "../client/path-names.ts";
 import { timestampAt } from "../rpc/inode-rules/relatime.ts";
 import { flagBits, temporaryFlags, isExecution, sharesPageCache } from "./open-flags.ts";
 import { OpenHandles } from "./open-handles.ts";
@@ -243,7 +243,7 @@ export class PosixOperations {
   }
 
   /** Creates a file exclusively and opens it for reading and writing. */
-  async create({ parent, name }: PathPlace, mode: number): Promise<number> {
+  async create({ parent, name }: ParentAndName, mode: number): Promise<number> {
     this.#refuseReadOnly(`create "${name}"`);
     const handle = await this.#fileSystem.create(parent, name, {
       mode: mode & permissionMask,
@@ -256,14 +256,14 @@ export class PosixOperations {
     return this.#created({ parent, name }, handle);
   }
 
-  async #created(place: PathPlace, handle: FileHandle): Promise<number> {
-    await this.#shared.saves.passOn(this.#fileSystem, place);
+  async #created(location: ParentAndName, handle: FileHandle): Promise<number> {
+    await this.#shared.saves.passOn(this.#fileSystem, location);
     return this.#open.enter(handle);
   }
 
   /** Implements O_CREAT. Another client may have created the name since the kernel's lookup. */
   async createOrOpen(
-    { parent, name }: PathPlace,
+    { parent, name }: ParentAndName,
     { mode, umask, flags }: { mode: number; umask: number; flags: number },
   ): Promise<number> {
     this.#refuseReadOnly(`create "${name}"`);
@@ -438,7 +438,7 @@ export class PosixOperations {
     return done;
   }
 
-  async mkdir({ parent, name }: PathPlace, mode: number, umask?: number): Promise<FileStatus> {
+  async mkdir({ parent, name }: ParentAndName, mode: number, umask?: number): Promise<FileStatus> {
     this.#refuseReadOnly(`create directory "${name}"`);
     const ownership = { mode: mode & permissionMask, umask, ...this.#owner };
     return this.#fileSystem.mkdir(parent, name, ownership);
@@ -446,7 +446,7 @@ export class PosixOperations {
 
   /** Implements mknod(2). `device` is in the kernel's encoding and applies only to devices. */
   async makeNode(
-    { parent, name }: PathPlace,
+    { parent, name }: ParentAndName,
     { mode, umask, device }: { mode: number; umask?: number | undefined; device: number },
   ): Promise<FileStatus> {
     this.#refuseReadOnly(`create "${name}"`);
@@ -479,7 +479,7 @@ export class PosixOperations {
     await this.#fileSystem.update(inode, { kind: "removeXattr", name });
   }
 
-  async symlink({ parent, name }: PathPlace, target: string): Promise<FileStatus> {
+  async symlink({ parent, name }: ParentAndName, target: string): Promise<FileStatus> {
     this.#refuseReadOnly(`create link "${name}"`);
     const link = { kind: "symlink", mode: 0o777, target } as const;
     return this.#fileSystem.makeNode(parent, name, { ...link, ...this.#owner });
@@ -496,25 +496,25 @@ export class PosixOperations {
     );
   }
 
-  async link(inode: InodeId, { parent, name }: PathPlace): Promise<FileStatus> {
+  async link(inode: InodeId, { parent, name }: ParentAndName): Promise<FileStatus> {
     this.#refuseReadOnly(`create link "${name}"`);
     const status = await this.#fileSystem.link(inode, parent, name);
     this.#shared.saves.named({ parent, name });
     return status;
   }
 
-  async unlink({ parent, name }: PathPlace): Promise<void> {
+  async unlink({ parent, name }: ParentAndName): Promise<void> {
     this.#refuseReadOnly(`remove "${name}"`);
     await this.#fileSystem.unlink(parent, name);
   }
 
-  async rmdir({ parent, name }: PathPlace): Promise<void> {
+  async rmdir({ parent, name }: ParentAndName): Promise<void> {
     this.#refuseReadOnly(`remove directory "${name}"`);
     await this.#fileSystem.rmdir(parent, name);
   }
 
   /** Implements renameat2(2). `flags` may contain RENAME_NOREPLACE or RENAME_EXCHANGE. */
-  async rename(source: PathPlace, target: PathPlace, flags = 0): Promise<void> {
+  async rename(source: ParentAndName, target: ParentAndName, flags = 0): Promise<void> {
     this.#refuseReadOnly(`rename "${source.name}"`);
     if ((flags & ~(renameFlags.noReplace | renameFlags.exchange)) !== 0) {
       throw new WeirError(

@@ -44,8 +44,8 @@ export class SessionFile {
   constructor(mountPoint: string, directory = defaultDirectory()) {
     this.#directory = directory;
     // Hashing gives a short, unique file name for any path.
-    const place = createHash("sha256").update(mountPoint).digest("hex");
-    this.#file = join(directory, `${place.slice(0, 32)}.session`);
+    const digest = createHash("sha256").update(mountPoint).digest("hex");
+    this.#file = join(directory, `${digest.slice(0, 32)}.session`);
   }
 
   /** Returns the session of a previous mount that died without cleaning up. */

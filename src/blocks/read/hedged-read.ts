@@ -49,11 +49,11 @@ export interface ReplicaRead {
 export type End = "done" | "failed" | "late";
 
 export interface HedgedReadOptions {
-  readonly read: (place: ReadSource, control: ReadControl) => AsyncIterable<Uint8Array>;
+  readonly read: (source: ReadSource, control: ReadControl) => AsyncIterable<Uint8Array>;
   readonly signal: AbortSignal;
   readonly replicas: Replicas | undefined;
   /** Called for each failed source. Throwing aborts the read. */
-  readonly onFailure: (place: ReadSource, error: unknown) => void;
+  readonly onFailure: (source: ReadSource, error: unknown) => void;
 }
 
 type First = { readonly chunk: IteratorResult<Uint8Array> } | { readonly error: unknown };
@@ -84,7 +84,7 @@ class HedgeTimer {
 
 /** A read in flight from one source. */
 class Reading {
-  readonly place: ReadSource;
+  readonly source: ReadSource;
   /** Resolves with the first chunk or with the read's error. Never rejects. */
   readonly first: Promise<{ readonly reading: Reading; readonly result: First }>;
   readonly #chunks: AsyncIterator<Uint8Array>;
@@ -93,14 +93,14 @@ class Reading {
   readonly #tracker: ReplicaRead | undefined;
 
   constructor(
-    place: ReadSource,
+    source: ReadSource,
     { read, signal, replicas }: HedgedReadOptions,
     { isUrgent, onQueued }: Omit<ReadControl, "signal">,
   ) {
-    this.place = place;
+    this.source = source;
     this.#outer = signal;
     signal.addEventListener("abort", this.#onAbort, { once: true });
-    this.#tracker = replicas?.begin(place.worker);
+    this.#tracker = replicas?.begin(source.worker);
     const control: ReadControl = {
       signal: this.#abort.signal,
       isUrgent,
@@ -109,7 +109,7 @@ class Reading {
         onQueued?.(isQueued);
       },
     };
-    this.#chunks = read(place, control)[Symbol.asyncIterator]();
+    this.#chunks = read(source, control)[Symbol.asyncIterator]();
     this.first = this.#chunks.next().then(
       (chunk) => {
         this.#tracker?.answered();
@@ -141,17 +141,17 @@ class Reading {
 }
 
 /**
- * Yields chunks from the first worker to respond, until its read ends or fails. `places` lists the
+ * Yields chunks from the first worker to respond, until its read ends or fails. `sources` lists the
  * candidate workers and must not be empty; those that were used are removed from it.
  */
 export async function* hedgedRead(
-  places: ReadSource[],
+  sources: ReadSource[],
   options: HedgedReadOptions,
 ): AsyncGenerator<Uint8Array, void, undefined> {
   const { replicas, onFailure } = options;
-  const mayHedge = replicas !== undefined && places.length > 1 && places[1]!.ufs === undefined;
+  const mayHedge = replicas !== undefined && sources.length > 1 && sources[1]!.ufs === undefined;
   const timer = mayHedge ? new HedgeTimer(replicas) : undefined;
-  const preferred = new Reading(places.shift()!, options, { onQueued: timer?.onQueued });
+  const preferred = new Reading(sources.shift()!, options, { onQueued: timer?.onQueued });
   let asked = [preferred];
   let reading: Reading | undefined;
   let outcome: End = "done";
@@ -164,7 +164,7 @@ export async function* hedgedRead(
       if (answer === undefined) {
         late = undefined;
         if (replicas?.tryHedge() === true)
-          asked.push(new Reading(places.shift()!, options, { isUrgent: true }));
+          asked.push(new Reading(sources.shift()!, options, { isUrgent: true }));
         continue;
       }
       const { result } = answer;
@@ -175,7 +175,7 @@ export async function* hedgedRead(
       } else if (asked.length === 0) {
         throw result.error;
       } else {
-        onFailure(reading.place, result.error);
+        onFailure(reading.source, result.error);
         await reading.end(endBy(result.error));
         reading = undefined;
       }
@@ -185,14 +185,14 @@ export async function* hedgedRead(
       // Record the losing worker as slow only if it was asked first. The hedged request started
       // later, so its losing says nothing about its worker's speed.
       slower.cancel(slower === preferred ? "late" : "done");
-      places.push(slower.place);
+      sources.push(slower.source);
     }
     asked = [];
     for (let next = first; next.done !== true; next = await reading!.next()) yield next.value;
   } catch (error) {
     if (reading === undefined) throw error;
     outcome = endBy(error);
-    onFailure(reading.place, error);
+    onFailure(reading.source, error);
   } finally {
     timer?.stop();
     for (const each of asked) each.cancel("done");

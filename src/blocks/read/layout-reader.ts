@@ -176,48 +176,48 @@ async function* readSegment(
     sources.routes ?? segment.locations.map((worker) => ({ worker, loads: false, holders: [] }));
   const owner = source && routes.find(({ loads }) => loads);
   const holders = owner?.holders ?? [];
-  const places = routes.map((route): ReadSource => {
+  const origins = routes.map((route): ReadSource => {
     const reader = route === owner ? sources.reader : undefined;
     return { worker: route.worker, ufs: route.loads ? source : undefined, reader };
   });
   /** Set once the UFS object is known to have changed. Only cached data can help then. */
   let stale: WeirError | undefined;
-  const read = (place: ReadSource, control: ReadControl): AsyncIterable<Uint8Array> => {
+  const read = (origin: ReadSource, control: ReadControl): AsyncIterable<Uint8Array> => {
     const request = {
       blockFile,
       blockIndex: block.blockIndex,
       blockLength: block.length,
       offset: offsetInBlock(),
       length: range.to - at,
-      ufs: stale ? undefined : place.ufs,
+      ufs: stale ? undefined : origin.ufs,
       cache: sources.cache ?? true,
-      reader: place.reader,
-      isRedirected: place.isRedirected,
-      ...(place.ufs !== undefined && holders.length > 0 && { holders }),
-      ...(place.ufs === undefined && source !== undefined && { purpose: "probe" as const }),
+      reader: origin.reader,
+      isRedirected: origin.isRedirected,
+      ...(origin.ufs !== undefined && holders.length > 0 && { holders }),
+      ...(origin.ufs === undefined && source !== undefined && { purpose: "probe" as const }),
       ...(sources.promote === true ? { promote: true } : {}),
     };
     const token = layout.tokens?.find((each) => allowsRead(each, request, layout.blockSizeBytes));
-    return sources.client.read(place.worker, token ? { ...request, token } : request, control);
+    return sources.client.read(origin.worker, token ? { ...request, token } : request, control);
   };
   let failures: WeirError[] = [];
-  for (let left = places; left.length > 0;) {
+  for (let left = origins; left.length > 0;) {
     const before = at;
     const damaged: ReadSource[] = [];
     failures = [];
-    const onFailure = (place: ReadSource, error: unknown): void => {
+    const onFailure = (origin: ReadSource, error: unknown): void => {
       if (!(error instanceof WeirError) || sources.signal.aborted) throw error;
-      if (error.redirectTo !== undefined && place.reader !== undefined) {
-        left.unshift(...redirected(place, error.redirectTo, sources));
+      if (error.redirectTo !== undefined && origin.reader !== undefined) {
+        left.unshift(...redirected(origin, error.redirectTo, sources));
         return;
       }
       // The owner is asked next, and its answer counts.
-      if (place.isRedirected === true) return;
+      if (origin.isRedirected === true) return;
       if (hasCode(error, "Stale")) stale ??= error;
       if (stale && !left.some(({ ufs }) => ufs === undefined)) throw stale;
       // A probe was only a guess, so its failure says nothing about the data.
-      if (place.ufs !== undefined || owner === undefined) failures.push(error);
-      if (hasCode(error, "Corrupt")) damaged.push(place);
+      if (origin.ufs !== undefined || owner === undefined) failures.push(error);
+      if (hasCode(error, "Corrupt")) damaged.push(origin);
     };
     const { signal, replicas } = sources;
     while (left.length > 0) {

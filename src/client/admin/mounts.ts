@@ -59,7 +59,7 @@ export class Mounts extends PathOperations {
     uri: string,
     options: MountOptions = {},
   ): Promise<{ id: MountId | undefined; status: FileStatus }> {
-    const { parent, name } = await this.paths.place(path);
+    const { parent, name } = await this.paths.parentAndNameOf(path);
     const fields = mountFields(uri, { owner: this.paths.owner, ...options });
     const { mount, status } = await this.paths.execute(
       { kind: "mount", parent, name, ...fields },
@@ -70,7 +70,7 @@ export class Mounts extends PathOperations {
 
   /** Mounts several UFSs as layers of one directory. */
   async addUnion(path: string, options: UnionOptions): Promise<void> {
-    const { parent, name } = await this.paths.place(path);
+    const { parent, name } = await this.paths.parentAndNameOf(path);
     const fields = unionFields({ owner: this.paths.owner, ...options });
     await this.paths.execute(
       { kind: "mount", parent, name, ...fields },
@@ -113,10 +113,10 @@ export class Mounts extends PathOperations {
    */
   async remove(path: string, options: { readonly force?: boolean } = {}): Promise<number> {
     const operation = `Cannot unmount "${path}"`;
-    const place = await this.paths.place(path);
+    const location = await this.paths.parentAndNameOf(path);
     if (options.force !== true) {
       await this.#requireNoRuns(path, operation);
-      await this.paths.execute({ kind: "unmount", ...place }, operation);
+      await this.paths.execute({ kind: "unmount", ...location }, operation);
       return 0;
     }
     const mount = await this.#at(path, operation);
@@ -126,7 +126,10 @@ export class Mounts extends PathOperations {
       const request = { after, onlyFailed: false, limit: discardBatchSize };
       const { writeback } = await this.paths.read(masterApi.writeback, request);
       const force = writeback.filter(({ mountId }) => mountId === mount).map(({ op }) => op);
-      const { count } = await this.paths.execute({ kind: "unmount", ...place, force }, operation);
+      const { count } = await this.paths.execute(
+        { kind: "unmount", ...location, force },
+        operation,
+      );
       discarded += force.length;
       isMounted = count > 0;
     }

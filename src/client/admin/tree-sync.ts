@@ -60,15 +60,15 @@ export interface TreeSyncOptions {
   readonly signal?: AbortSignal | undefined;
 }
 
-interface Place {
+interface Directory {
   readonly inode: InodeId;
   readonly path: string;
 }
 
 /** A directory whose subdirectories are being visited. */
 interface Frame {
-  readonly place: Place;
-  readonly waiting: Place[];
+  readonly directory: Directory;
+  readonly waiting: Directory[];
   after?: string | undefined;
   isListed: boolean;
   filling?: Promise<void> | undefined;
@@ -107,32 +107,32 @@ export class TreeSync {
   async run(names: readonly string[]): Promise<TreeSyncProgress> {
     const isSourced = this.#options.source !== undefined;
     if (isSourced) await this.#syncDataSet(join("/", ...names));
-    const place = isSourced ? undefined : await this.#find(names);
-    if (place !== undefined) {
-      await this.#walk(place);
+    const directory = isSourced ? undefined : await this.#find(names);
+    if (directory !== undefined) {
+      await this.#walk(directory);
       const [only] = this.#failures;
       if (only !== undefined && this.#options.recursive !== true) {
-        throw new WeirError("Unavailable", `Cannot sync "${place.path}": ${only.message}`);
+        throw new WeirError("Unavailable", `Cannot sync "${directory.path}": ${only.message}`);
       }
     }
     return this.#progress();
   }
 
   /** Syncs a directory that is already resolved, and throws the first failure. */
-  async runAt(place: Place): Promise<void> {
-    await this.#walk(place);
+  async runAt(directory: Directory): Promise<void> {
+    await this.#walk(directory);
     if (this.#firstError !== undefined) throw this.#firstError;
   }
 
-  async #walk(place: Place): Promise<void> {
-    await this.#syncOne(place);
+  async #walk(directory: Directory): Promise<void> {
+    await this.#syncOne(directory);
     if (this.#options.recursive !== true) return;
     await Promise.all(Array.from({ length: concurrency }, () => this.#lane()));
   }
 
   /** Resolves a path, syncing components as needed. Returns undefined for a non-directory. */
-  async #find(names: readonly string[]): Promise<Place | undefined> {
-    let at: Place = { inode: rootInodeId, path: "/" };
+  async #find(names: readonly string[]): Promise<Directory | undefined> {
+    let at: Directory = { inode: rootInodeId, path: "/" };
     for (const [i, name] of names.entries()) {
       const isLast = i === names.length - 1;
       if (isLast && this.#options.known !== "enough") await this.#syncName(at, name);
@@ -167,7 +167,7 @@ export class TreeSync {
     this.#count({ ...counts, names: generation.rows });
   }
 
-  async #syncName(parent: Place, name: string): Promise<void> {
+  async #syncName(parent: Directory, name: string): Promise<void> {
     const counts = await this.#call(masterApi.syncName, { parent: parent.inode, name });
     this.#count(counts);
   }
@@ -191,7 +191,7 @@ export class TreeSync {
   }
 
   /** Returns the next directory, or undefined when the walk is complete. */
-  async #next(): Promise<Place | undefined> {
+  async #next(): Promise<Directory | undefined> {
     for (;;) {
       this.#options.signal?.throwIfAborted();
       const top = this.#frames.at(-1);
@@ -214,7 +214,7 @@ export class TreeSync {
   }
 
   async #fill(frame: Frame): Promise<void> {
-    const { inode, path } = frame.place;
+    const { inode, path } = frame.directory;
     try {
       const request = { directory: inode, after: frame.after, limit: pageLength };
       const page = await this.#call(masterApi.subdirectories, request);
@@ -229,8 +229,8 @@ export class TreeSync {
     }
   }
 
-  async #syncOne(place: Place): Promise<void> {
-    const { inode, path } = place;
+  async #syncOne(directory: Directory): Promise<void> {
+    const { inode, path } = directory;
     try {
       let since = this.#since;
       for (;;) {
@@ -251,7 +251,7 @@ export class TreeSync {
         this.#reportProgress();
       }
       this.#counts.directories++;
-      this.#frames.push({ place, waiting: [], isListed: false });
+      this.#frames.push({ directory, waiting: [], isListed: false });
     } catch (thrown) {
       this.#partial.delete(inode);
       this.#fail(path, thrown);

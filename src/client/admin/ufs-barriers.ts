@@ -33,11 +33,11 @@ export class UfsBarriers extends PathOperations {
     // Each lookup can reveal a directory in which the next name has to be looked up.
     for (let depth = scope === "none" ? Infinity : -1; found.depth > depth;) {
       depth = found.depth;
-      const place = placeToward(names, found);
-      if (place === undefined) break;
+      const location = entryToward(names, found);
+      if (location === undefined) break;
       // In a directory that the caller may search but not list, the sync interval applies.
       await this.paths
-        .read(masterApi.syncName, place, signal)
+        .read(masterApi.syncName, location, signal)
         .catch(undefinedOn("NotFound", "PermissionDenied"));
       found = await this.#longestPrefix(names);
     }
@@ -59,7 +59,7 @@ export class UfsBarriers extends PathOperations {
   async settle(path: string, signal: AbortSignal): Promise<boolean> {
     const names = splitPath(path);
     const found = await this.#longestPrefix(names);
-    const { parent: inode = found.status.inode, name = "" } = placeToward(names, found) ?? {};
+    const { parent: inode = found.status.inode, name = "" } = entryToward(names, found) ?? {};
     try {
       await untilChangesPersisted(
         (lastOp) => this.paths.read(masterApi.pendingChanges, { inode, name, lastOp }),
@@ -92,7 +92,7 @@ export class UfsBarriers extends PathOperations {
 }
 
 /** Returns the first missing name of a path, or else its last name, unless that is a mount point. */
-function placeToward(names: readonly string[], { status, parent, depth }: Prefix) {
+function entryToward(names: readonly string[], { status, parent, depth }: Prefix) {
   const name = names[depth];
   if (name !== undefined && status.kind === "directory") return { parent: status.inode, name };
   if (status.mountPoint || parent === undefined) return undefined;

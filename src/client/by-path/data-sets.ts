@@ -97,9 +97,9 @@ export class DataSets extends PathOperations {
   ): Promise<void> {
     const { first } = await this.#find(await this.#rootOf(path), path, generation);
     const ufs = { uri: "", readOnly: true, options: {}, generation: first };
-    const place = await this.paths.place(at);
+    const location = await this.paths.parentAndNameOf(at);
     await this.paths.execute(
-      { kind: "mount", ...place, ...ufs, shared, owner: this.paths.owner },
+      { kind: "mount", ...location, ...ufs, shared, owner: this.paths.owner },
       `Cannot mount a generation of ${quoted(path)} at ${quoted(at)}`,
     );
   }

@@ -16,7 +16,7 @@ import type { Paths } from "../paths.ts";
 export async function withDeepestAncestor<T>(
   paths: Pick<Paths, "resolve">,
   { path, beneath }: { readonly path: string; readonly beneath: string },
-  work: (place: Required<RelativePath>) => Promise<T>,
+  work: (location: Required<RelativePath>) => Promise<T>,
 ): Promise<T> {
   const names = splitPath(path);
   const minDepth = splitPath(beneath).length;

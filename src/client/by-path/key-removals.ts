@@ -4,7 +4,7 @@ import { posix } from "node:path";
 import type { Observation } from "../../rpc/protocol/conflicts.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import type { PathPlace } from "../path-names.ts";
+import type { ParentAndName } from "../path-names.ts";
 import { withDeepestAncestor } from "./deepest-ancestor.ts";
 import { createUnnamed } from "./whole-files.ts";
 import { PathOperations } from "../paths.ts";
@@ -24,9 +24,9 @@ export class KeyRemovals extends PathOperations {
     const { observed } = await withDeepestAncestor(
       paths,
       { path: siblings[0]!, beneath },
-      (place) => {
-        const below = [place.name, ...place.below].slice(0, -1);
-        return paths.read(masterApi.observeNames, { parent: place.parent, below, names, mode });
+      (location) => {
+        const below = [location.name, ...location.below].slice(0, -1);
+        return paths.read(masterApi.observeNames, { parent: location.parent, below, names, mode });
       },
     );
     return new Map(observed.map(({ name, observation }) => [name, observation]));
@@ -37,11 +37,11 @@ export class KeyRemovals extends PathOperations {
    * @throws WeirError `VersionConflict` if it has changed in Weir; `Conflict` if it has changed in
    *   the UFS or is being written
    */
-  async removeIfUnchanged(place: PathPlace, found: FileStatus): Promise<void> {
-    const receipt = await createUnnamed(this.paths, { ...place, name: randomUUID() }, {});
+  async removeIfUnchanged(location: ParentAndName, found: FileStatus): Promise<void> {
+    const receipt = await createUnnamed(this.paths, { ...location, name: randomUUID() }, {});
     try {
       await receipt.flush();
-      await this.paths.inodes.unlinkConditionally(place, found, receipt.status.inode);
+      await this.paths.inodes.unlinkConditionally(location, found, receipt.status.inode);
     } finally {
       // The file is empty, and ends with the session at the latest.
       await receipt.close().catch(() => undefined);

@@ -5,7 +5,7 @@
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { InodeClient } from "../inode-client.ts";
-import type { PathPlace } from "../path-names.ts";
+import type { ParentAndName } from "../path-names.ts";
 
 /** Number of concurrent unlinks. */
 const removedAtOnce = 64;
@@ -14,7 +14,7 @@ const removedAtOnce = 64;
 export async function removeTree(
   inodes: InodeClient,
   directory: InodeId,
-  { parent, name }: PathPlace,
+  { parent, name }: ParentAndName,
 ): Promise<void> {
   try {
     await inodes.deleteTree(parent, name);
@@ -28,8 +28,8 @@ export async function removeTree(
 async function empty(inodes: InodeClient, directory: InodeId): Promise<void> {
   let running: Promise<void>[] = [];
   for await (const { name, status } of inodes.list(directory)) {
-    const place = { parent: directory, name };
-    if (status.kind === "directory") await removeTree(inodes, status.inode, place);
+    const location = { parent: directory, name };
+    if (status.kind === "directory") await removeTree(inodes, status.inode, location);
     else running.push(inodes.unlink(directory, name));
     // Avoid an unhandled rejection; `Promise.all` reports the error later.
     running.at(-1)?.catch(() => undefined);

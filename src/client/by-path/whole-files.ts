@@ -67,12 +67,12 @@ export async function replaceFile(
     throw new WeirError("VersionConflict", `Cannot write "${path}": the precondition failed`);
   };
   const joined = "upload" in source ? source : undefined;
-  const handle = await target.at((place) =>
-    createUnnamed(paths, place, { ...options, joins: joined?.upload }),
+  const handle = await target.at((location) =>
+    createUnnamed(paths, location, { ...options, joins: joined?.upload }),
   );
   const isConditional = precondition !== undefined && handle.status.writeType !== "MUST_CACHE";
   const observe = () =>
-    target.at((place) => observeName(paths, place, isConditional ? "settled" : "lenient"));
+    target.at((location) => observeName(paths, location, isConditional ? "settled" : "lenient"));
   try {
     // Fail before the upload if possible, but not because of outdated metadata.
     await check().catch(() => observe().then(check));
@@ -86,8 +86,8 @@ export async function replaceFile(
       const observed = await observe();
       const expected = await check();
       try {
-        const published = await target.at((place) =>
-          paths.inodes.publish(file.inode, place, {
+        const published = await target.at((location) =>
+          paths.inodes.publish(file.inode, location, {
             expected,
             properties,
             observed,
@@ -142,7 +142,7 @@ async function writeChunks(
 }
 
 /**
- * Creates an unnamed temporary file, like O_TMPFILE, for content that will be published at `place`.
+ * Creates an unnamed temporary file, like O_TMPFILE, for content that will be published at `location`.
  */
 export function createUnnamed(
   { inodes, owner }: Paths,
@@ -179,7 +179,7 @@ async function observeName(
 
 /** The path at which a file is being created or replaced. */
 interface Target {
-  at<T>(work: (place: RelativePath) => Promise<T>): Promise<T>;
+  at<T>(work: (location: RelativePath) => Promise<T>): Promise<T>;
   current(): Promise<FileStatus | undefined>;
 }
 
@@ -192,10 +192,10 @@ async function targetOf(paths: Paths, path: string, beneath: string | undefined)
       current: () => statusOf(paths.resolve(path, { noSymlinks: true, asObject: true })),
     };
   }
-  const place = await paths.placeOfTarget(path);
-  const request = { ...place, consistency: "linearizable" } as const;
+  const location = await paths.parentAndNameOfTarget(path);
+  const request = { ...location, consistency: "linearizable" } as const;
   return {
-    at: (work) => work(place),
+    at: (work) => work(location),
     current: async () => {
       const found = await statusOf(paths.read(masterApi.lookup, request));
       return found?.draft === undefined

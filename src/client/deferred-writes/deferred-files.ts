@@ -27,7 +27,7 @@ import type {
 } from "../file-system.ts";
 import type { InodeClient } from "../inode-client.ts";
 import type { InodeUpdate } from "../inode-updates.ts";
-import type { PathPlace } from "../path-names.ts";
+import type { ParentAndName } from "../path-names.ts";
 import { BufferedFile } from "./buffered-file.ts";
 import { DeferredHandle } from "./handle.ts";
 import { OverlaidFiles } from "./overlaid-files.ts";
@@ -177,8 +177,8 @@ export class DeferredFiles extends OverlaidFiles {
   }
 
   override async rename(
-    source: PathPlace,
-    target: PathPlace,
+    source: ParentAndName,
+    target: ParentAndName,
     options: RenameOptions = {},
   ): Promise<void> {
     const planner = options.inherits === undefined ? this.#queuePlanner : undefined;
@@ -264,16 +264,16 @@ export class DeferredFiles extends OverlaidFiles {
    * lease cannot be released in between.
    */
   async #createDeferred<T>(
-    place: PathPlace,
+    location: ParentAndName,
     attributes: NewAttributes & Pick<CreateOptions, "keepsContent">,
     accept: (reserved: ReservedInode, effects: Effects) => T,
   ): Promise<T | undefined> {
     const { commits } = this.client;
-    if (this.#planner === undefined || !(await this.#planner.prepareName(place, attributes)))
+    if (this.#planner === undefined || !(await this.#planner.prepareName(location, attributes)))
       return undefined;
     const reserved = await commits.reserve().catch(undefinedOn("QuotaExceeded", "SessionExpired"));
     if (reserved === undefined) return undefined;
-    const effects = this.#planner?.create(place, reserved.inode, attributes);
+    const effects = this.#planner?.create(location, reserved.inode, attributes);
     if (effects !== undefined) return accept(reserved, effects);
     commits.discard(reserved);
     return undefined;
@@ -327,13 +327,16 @@ export class DeferredFiles extends OverlaidFiles {
    * it, as zarr does. If each rename committed the other threads' open files, most files would be
    * written twice as slowly, as drafts.
    */
-  #directAt<T>(places: readonly PathPlace[], change: () => Promise<T>, guard?: () => void) {
+  #directAt<T>(locations: readonly ParentAndName[], change: () => Promise<T>, guard?: () => void) {
     const { pending } = this;
-    const parents = places.map(({ parent }) => parent);
+    const parents = locations.map(({ parent }) => parent);
     if (pending.queue.isOrdered) return this.#direct(parents, change, guard);
     return pending.excluding(parents, async () => {
       // A parent can be a new file too. The masters must know it to answer `NotDirectory`.
-      const named = places.flatMap((place) => [place.parent, pending.overlay.child(place)]);
+      const named = locations.flatMap((location) => [
+        location.parent,
+        pending.overlay.child(location),
+      ]);
       await pending.barrier([...pending.files.keys()].filter((file) => named.includes(file)));
       guard?.();
       const result = await change();

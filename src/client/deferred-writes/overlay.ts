@@ -6,20 +6,20 @@
  */
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import type { PathPlace } from "../path-names.ts";
+import type { ParentAndName } from "../path-names.ts";
 
 export interface Effects {
   /** The new status of every inode that the change touches, including directories. */
   readonly statuses: readonly FileStatus[];
-  readonly names: readonly (PathPlace & { readonly child: InodeId | "absent" })[];
+  readonly names: readonly (ParentAndName & { readonly child: InodeId | "absent" })[];
   /** The inode that the change creates. */
-  readonly created?: PathPlace & { readonly inode: InodeId };
+  readonly created?: ParentAndName & { readonly inode: InodeId };
 }
 
 export class Overlay {
   readonly #statuses = new CountedMap<InodeId, FileStatus>();
   readonly #names = new CountedMap<string, InodeId | "absent">();
-  readonly #created = new Map<InodeId, PathPlace>();
+  readonly #created = new Map<InodeId, ParentAndName>();
 
   status(inode: InodeId): FileStatus | undefined {
     return this.#statuses.get(inode);
@@ -29,25 +29,25 @@ export class Overlay {
     return this.status(inode) !== undefined;
   }
 
-  child(place: PathPlace): InodeId | "absent" | undefined {
-    if (!this.has(place.parent)) return undefined;
-    const child = this.#names.get(keyOf(place));
-    return child ?? (this.#created.has(place.parent) ? "absent" : undefined);
+  child(location: ParentAndName): InodeId | "absent" | undefined {
+    if (!this.has(location.parent)) return undefined;
+    const child = this.#names.get(keyOf(location));
+    return child ?? (this.#created.has(location.parent) ? "absent" : undefined);
   }
 
   /** Returns the parent and name of a new inode, or undefined once its creation is committed. */
-  originOf(inode: InodeId): PathPlace | undefined {
+  originOf(inode: InodeId): ParentAndName | undefined {
     return this.#created.get(inode);
   }
 
   /** Returns the entries of a directory's new inodes. */
-  createdIn(directory: InodeId): PathPlace[] {
+  createdIn(directory: InodeId): ParentAndName[] {
     return [...this.#created.values()].filter(({ parent }) => parent === directory);
   }
 
   add({ statuses, names, created }: Effects): void {
     for (const status of statuses) this.#statuses.add(status.inode, status);
-    for (const place of names) this.#names.add(keyOf(place), place.child);
+    for (const location of names) this.#names.add(keyOf(location), location.child);
     if (created !== undefined) this.#created.set(created.inode, created);
   }
 
@@ -59,12 +59,12 @@ export class Overlay {
 
   remove({ statuses, names, created }: Effects): void {
     for (const { inode } of statuses) this.#statuses.remove(inode);
-    for (const place of names) this.#names.remove(keyOf(place));
+    for (const location of names) this.#names.remove(keyOf(location));
     if (created !== undefined) this.#created.delete(created.inode);
   }
 }
 
-function keyOf({ parent, name }: PathPlace): string {
+function keyOf({ parent, name }: ParentAndName): string {
   return `${parent}/${name}`;
 }
 

@@ -20,7 +20,7 @@ import type { InodeClient } from "../inode-client.ts";
 import type { DirectoryLeases } from "../inodes/directory-leases.ts";
 import { pageSize } from "../directory-leases/page-loader.ts";
 import type { InodeUpdate } from "../inode-updates.ts";
-import type { PathPlace } from "../path-names.ts";
+import type { ParentAndName } from "../path-names.ts";
 import type { Effects } from "./overlay.ts";
 import type { PendingChanges } from "./pending-changes.ts";
 import {
@@ -87,78 +87,80 @@ export class Planner {
    * the name. Only with `keepsContent` (see `CreateOptions`) is the leased listing not enough.
    */
   async prepareName(
-    place: PathPlace,
+    location: ParentAndName,
     { keepsContent }: Pick<CreateOptions, "keepsContent"> = {},
   ): Promise<boolean> {
-    const { parent, name } = place;
+    const { parent, name } = location;
     await this.prepare(parent);
-    if (!this.#mayName(place) || this.child(place) === undefined) return false;
+    if (!this.#mayName(location) || this.child(location) === undefined) return false;
     const isKnown =
-      this.#pending.overlay.child(place) !== undefined || this.child(place) !== "absent";
+      this.#pending.overlay.child(location) !== undefined || this.child(location) !== "absent";
     if (isKnown || keepsContent !== true || !this.#leases.table.needsUfsCheck(parent)) return true;
     // On an error, do not defer. The masters then repeat the check and report any error.
     return this.#client.commits.isNameFree(parent, name).catch(() => false);
   }
 
-  child(place: PathPlace): InodeId | "absent" | undefined {
-    return this.#pending.overlay.child(place) ?? this.#leases.child(place.parent, place.name);
+  child(location: ParentAndName): InodeId | "absent" | undefined {
+    return (
+      this.#pending.overlay.child(location) ?? this.#leases.child(location.parent, location.name)
+    );
   }
 
   /**
    * Predicts the effects of creating an inode, or returns undefined if that cannot be deferred.
    * `statuses` in the result holds the new inode, then its parent.
    */
-  create(place: PathPlace, inode: InodeId, attributes: NewAttributes): Effects | undefined {
-    const parent = this.#directory(place.parent);
-    if (parent === undefined || !this.#mayName(place)) return undefined;
-    if (this.child(place) !== "absent" || !mayCreate(this.caller, attributes)) return undefined;
+  create(location: ParentAndName, inode: InodeId, attributes: NewAttributes): Effects | undefined {
+    const parent = this.#directory(location.parent);
+    if (parent === undefined || !this.#mayName(location)) return undefined;
+    if (this.child(location) !== "absent" || !mayCreate(this.caller, attributes)) return undefined;
     const now = this.#pending.now(parent);
     const status = statusOfNew(parent, inode, attributes, now);
     return {
       statuses: [status, withEntries(parent, 1, status.kind, now)],
-      names: [{ child: inode, ...place }],
-      created: { inode, ...place },
+      names: [{ child: inode, ...location }],
+      created: { inode, ...location },
     };
   }
 
   /** Plans a second name for a file whose creation is still queued. */
-  link(inode: InodeId, place: PathPlace): Plan | undefined {
+  link(inode: InodeId, location: ParentAndName): Plan | undefined {
     const origin = this.#pending.overlay.originOf(inode);
-    const [file, parent] = [this.#status(inode), this.#directory(place.parent)];
-    if (origin === undefined || !this.#shareDisk(origin.parent, place.parent)) return undefined;
+    const [file, parent] = [this.#status(inode), this.#directory(location.parent)];
+    if (origin === undefined || !this.#shareDisk(origin.parent, location.parent)) return undefined;
     if (file === undefined || parent?.mountId !== file.mountId || this.#isInUse(inode))
       return undefined;
     if (!isSingleFile(file) || !isOwner(this.caller, file)) return undefined;
-    if (this.child(place) !== "absent" || !this.#mayName(place)) return undefined;
+    if (this.child(location) !== "absent" || !this.#mayName(location)) return undefined;
     const now = this.#pending.now(parent, file);
     return {
-      operation: { kind: "link", inode, ...place, seenAt: now },
+      operation: { kind: "link", inode, ...location, seenAt: now },
       statuses: [{ ...file, nlink: 2, ctime: now }, withEntries(parent, 1, "file", now)],
-      names: [{ child: inode, ...place }],
+      names: [{ child: inode, ...location }],
     };
   }
 
-  remove(kind: "unlink" | "rmdir", place: PathPlace): Plan | undefined {
-    const child = this.#removable(place);
+  remove(kind: "unlink" | "rmdir", location: ParentAndName): Plan | undefined {
+    const child = this.#removable(location);
     if (child === undefined || (child.kind === "directory") !== (kind === "rmdir"))
       return undefined;
     const isEmpty = child.size === 0 && child.loaded && !child.mountPoint;
     if (kind === "rmdir" && (!isEmpty || this.#terms(child.inode) === undefined)) return undefined;
-    const parent = this.#status(place.parent);
+    const parent = this.#status(location.parent);
     if (parent === undefined) return undefined;
     const now = this.#pending.now(parent, child);
     const nlink = kind === "rmdir" ? 0 : child.nlink - 1;
     return {
       operation:
         kind === "rmdir"
-          ? { kind, ...place, seenAt: now }
-          : { kind, ...place, held: false, expected: versionOf(child), seenAt: now },
+          ? { kind, ...location, seenAt: now }
+          : { kind, ...location, held: false, expected: versionOf(child), seenAt: now },
       statuses: [{ ...child, nlink, ctime: now }, withEntries(parent, -1, child.kind, now)],
-      names: [{ child: "absent", ...place }],
+      names: [{ child: "absent", ...location }],
     };
   }
 
-  rename(source: PathPlace, target: PathPlace, options: RenameOptions): Plan | undefined {
+  rename(source: ParentAndName, target: ParentAndName, options: RenameOptions): Plan | undefined {
     const [from, to] = [this.#directory(source.parent), this.#directory(target.parent)];
     const [moved, replaced] = [this.#removable(source), this.#removable(target)];
     if (from === undefined || to?.mountId !== from.mountId || options.exchange === true)
@@ -285,12 +287,12 @@ export class Planner {
     return a === b || [a, b].every((each) => this.#terms(each)?.spansDisks === false);
   }
 
-  #mayName({ parent, name }: PathPlace): boolean {
+  #mayName({ parent, name }: ParentAndName): boolean {
     return isPlainName(name, this.#terms(parent)?.roomBytes ?? 0);
   }
 
-  #removable(place: PathPlace): FileStatus | undefined {
-    const [parent, inode] = [this.#directory(place.parent), this.child(place)];
+  #removable(location: ParentAndName): FileStatus | undefined {
+    const [parent, inode] = [this.#directory(location.parent), this.child(location)];
     if (parent === undefined || inode === undefined || inode === "absent") return undefined;
     const isNew = this.#pending.overlay.originOf(inode) !== undefined;
     if (!isNew && this.#terms(parent.inode)?.mayHaveImmutables !== false) return undefined;

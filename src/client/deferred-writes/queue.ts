@@ -237,9 +237,9 @@ export class CommitQueue {
   }
 
   #end(change: Queued, outcome: FileStatus | WeirError | undefined): void {
-    const place = this.#changes.indexOf(change);
-    assert(place >= 0, "a deferred change ends twice");
-    this.#changes.splice(place, 1);
+    const index = this.#changes.indexOf(change);
+    assert(index >= 0, "a deferred change ends twice");
+    this.#changes.splice(index, 1);
     this.#bytes -= bytesOf(change);
     change.onEnded?.(outcome);
     this.#options.overlay.remove(change.effects);

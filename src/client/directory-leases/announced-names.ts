@@ -11,7 +11,7 @@ import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { type Actor, uidOf } from "../../rpc/protocol/namespace.ts";
 import type { MetadataCache } from "../metadata/cache.ts";
-import type { PathPlace } from "../path-names.ts";
+import type { ParentAndName } from "../path-names.ts";
 
 /** A call ends with its slowest path, whose UFS may hang. On a busy cluster, a few seconds are normal. */
 export const maxSharedWaitMs = 5000;
@@ -50,9 +50,9 @@ export class AnnouncedNames {
   }
 
   /** Waits for the call that will cache a name, or returns undefined if there is none. Never rejects. */
-  join(caller: Actor, place: PathPlace): Promise<void> | undefined {
+  join(caller: Actor, location: ParentAndName): Promise<void> | undefined {
     for (const call of this.#calls) {
-      if (uidOf(call.caller) !== uidOf(caller) || !this.#brings(call, place)) continue;
+      if (uidOf(call.caller) !== uidOf(caller) || !this.#brings(call, location)) continue;
       call.cancelTimer ??= this.#clock.after(maxSharedWaitMs, () => this.#giveUp(caller));
       return new Promise((wake) => call.waiters.push(wake));
     }
@@ -60,7 +60,7 @@ export class AnnouncedNames {
   }
 
   /** A response has the name of each file and of its directory, but none further up. */
-  #brings(call: Call, { parent, name }: PathPlace): boolean {
+  #brings(call: Call, { parent, name }: ParentAndName): boolean {
     const isAt = (names: readonly string[], index: number) =>
       names.at(index) === name && this.#cachedAt(call.parent, names.slice(0, index)) === parent;
     if (call.paths.some((names) => isAt(names, -1))) return true;

@@ -225,18 +225,18 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
     if (session !== this.#options.session.current) return;
     if (this.#inDoubt !== undefined && acknowledgedBelow > this.#inDoubt) this.#inDoubt = undefined;
     const granted = leases.filter((grant) => this.table.onGrant(grant, requestedAtMs));
-    for (const [place, command] of commands.entries()) {
-      const result = results[place]!;
-      this.ownChanges.onResult(command, result, position + place);
+    for (const [rank, command] of commands.entries()) {
+      const result = results[rank]!;
+      this.ownChanges.onResult(command, result, position + rank);
       if (!result.ok) continue;
       if (command.kind === "touchAtimes") {
-        this.#touch(command, position + place, result.count === command.reads.length);
+        this.#touch(command, position + rank, result.count === command.reads.length);
       }
       if (command.kind !== "create" || !command.exclusive || this.#inDoubt !== undefined) continue;
       const grant = granted.find(({ directory }) => directory === result.status?.inode);
       if (grant === undefined || indexOfPosition(grant.id) !== index) continue;
-      if (!this.ownChanges.hasChangedAfter(grant.directory, position + place)) {
-        this.listings.begin(result.status!, position + place).isComplete = true;
+      if (!this.ownChanges.hasChangedAfter(grant.directory, position + rank)) {
+        this.listings.begin(result.status!, position + rank).isComplete = true;
       }
     }
   }

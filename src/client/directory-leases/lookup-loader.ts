@@ -9,7 +9,7 @@ import { type Cover, maxRenewedNames } from "../../rpc/protocol/directory-leases
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { positionOfRead } from "../metadata/listings.ts";
-import type { PathPlace } from "../path-names.ts";
+import type { ParentAndName } from "../path-names.ts";
 import type { LeaseHolder } from "./holder.ts";
 import type { ChangeLog } from "./own-changes.ts";
 
@@ -19,14 +19,14 @@ type Response = Infer<typeof masterApi.lookup.response>;
 /** Calls `send` once and returns its response. `requestedAtMs` is the current monotonic time. */
 export function lookUpLeased(
   holder: LeaseHolder,
-  place: PathPlace,
+  location: ParentAndName,
   requestedAtMs: number,
   send: (withCover?: Request["withCover"]) => Promise<Response>,
 ): Promise<Response> {
   if (!holder.mayCacheLookups) return send();
   return cachingLookups(holder, requestedAtMs, async (keepResult) => {
-    const response = await send({ expired: expiredBelow(holder, place, requestedAtMs) });
-    keepResult(place, response);
+    const response = await send({ expired: expiredBelow(holder, location, requestedAtMs) });
+    keepResult(location, response);
     return response;
   });
 }
@@ -35,14 +35,14 @@ export function lookUpLeased(
 export async function cachingLookups<T>(
   holder: LeaseHolder,
   requestedAtMs: number,
-  call: (keepResult: (place: PathPlace, result: Response) => void) => Promise<T>,
+  call: (keepResult: (location: ParentAndName, result: Response) => void) => Promise<T>,
 ): Promise<T> {
   const { ownChanges } = holder;
   const log: ChangeLog = [];
   ownChanges.logs.add(log);
   try {
-    return await call((place, result) => {
-      keep(holder, place, result, requestedAtMs);
+    return await call((location, result) => {
+      keep(holder, location, result, requestedAtMs);
       ownChanges.replayOnLookups(log, positionOfRead(result.appliedIndex));
     });
   } finally {
@@ -51,7 +51,7 @@ export async function cachingLookups<T>(
 }
 
 /** Returns the expired names in a sparsely used directory, which its own lookup may renew. */
-function expiredBelow({ listings }: LeaseHolder, { parent, name }: PathPlace, nowMs: number) {
+function expiredBelow({ listings }: LeaseHolder, { parent, name }: ParentAndName, nowMs: number) {
   const directory = listings.lookups.at(parent, name);
   const children = directory && listings.lookups.in(directory.inode);
   if (children === undefined || children.size > maxRenewedNames) return [];
@@ -63,7 +63,7 @@ function expiredBelow({ listings }: LeaseHolder, { parent, name }: PathPlace, no
 
 function keep(
   holder: LeaseHolder,
-  place: PathPlace,
+  location: ParentAndName,
   { status, appliedIndex, cover }: Response,
   requestedAtMs: number,
 ): void {
@@ -72,15 +72,15 @@ function keep(
   const { lookups } = listings;
   const { own, parentStatus, parentLink, renewed } = cover;
   const position = positionOfRead(appliedIndex);
-  const put = (at: PathPlace, its: FileStatus, by: Cover | undefined) => {
+  const put = (at: ParentAndName, its: FileStatus, by: Cover | undefined) => {
     if (by !== undefined && holder.admits(by.lease, appliedIndex))
       lookups.put(at, by.lease, its, position).renew(by, requestedAtMs);
   };
-  const isListed = listings.covered(status.inode)?.listing.directory === place.parent;
-  if (!isListed || table.freshMs(place.parent) === 0) put(place, status, own);
+  const isListed = listings.covered(status.inode)?.listing.directory === location.parent;
+  if (!isListed || table.freshMs(location.parent) === 0) put(location, status, own);
   // Loading a directory recalls nothing, so this is how the client learns that it can be listed.
   if (parentLink !== undefined) put(parentLink, parentStatus, parentLink.cover);
-  listings.update(place.parent, parentStatus, position);
-  if (!parentStatus.loaded) demand.forgetMisses(place.parent);
+  listings.update(location.parent, parentStatus, position);
+  if (!parentStatus.loaded) demand.forgetMisses(location.parent);
   for (const each of renewed) lookups.at(status.inode, each.name)?.renew(each.cover, requestedAtMs);
 }

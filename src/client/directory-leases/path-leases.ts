@@ -69,7 +69,7 @@ export class PathLeases {
     const lookup = cache.lookedUp(status.inode);
     if (lookup !== undefined && isSameState(lookup.status, status))
       return table.promiseUnlisted(lookup.lease, wantedMs, table.lookupMs(lookup));
-    const found = wantedMs > 0 ? cache.placedStatus(status.inode) : undefined;
+    const found = wantedMs > 0 ? cache.statusWithParent(status.inode) : undefined;
     if (found === undefined || !table.has(found.parent) || !isSameState(found.status, status))
       return 0;
     if (table.isHeldSince(found.parent, found.index))

@@ -23,7 +23,7 @@ import {
 } from "../../rpc/protocol/namespace.ts";
 import { type Executor, ReadPlan } from "../executor/read-plan.ts";
 import type { LocalFile, OpenOptions, ReadRange } from "../file-system.ts";
-import { type Layouts, samePlaces, segmentAt, segmentEnd } from "../read/layouts.ts";
+import { type Layouts, sameLocations, segmentAt, segmentEnd } from "../read/layouts.ts";
 import { LoadAhead, type LoadSource, regionBytes } from "../read/load-ahead.ts";
 import type { Prefetcher } from "../prefetch/prefetcher.ts";
 import type { FetchQueue } from "../prefetch/queue.ts";
@@ -82,8 +82,8 @@ export class FileReader {
   readonly #sharesPageCache: boolean;
   readonly layouts: VersionLayouts;
   /** Once a known place was stale, so may the others be. */
-  #trustsPlaces = true;
-  readonly #onStale = () => void (this.#trustsPlaces = false);
+  #trustsLocations = true;
+  readonly #onStale = () => void (this.#trustsLocations = false);
   #closed = false;
   #hasToldPrefetcher = false;
   #bytesRead = 0;
@@ -424,7 +424,7 @@ export class FileReader {
     if (segment?.block === undefined) return [];
     this.#loadAhead?.onFetch({ offset, length });
     const onStream = () => this.#scattered.streamsDue--;
-    const control = { signal, trustsPlaces: this.#trustsPlaces, onStream };
+    const control = { signal, trustsLocations: this.#trustsLocations, onStream };
     return this.#sources.queue.take({ layout, segment, position: offset }, length, control);
   }
 
@@ -464,7 +464,7 @@ export class FileReader {
       returned.ranges.length > 0 &&
       !isAppended &&
       before &&
-      !samePlaces(before, after, offset, end);
+      !sameLocations(before, after, offset, end);
     if (wouldMix) {
       if (this.#comparison?.version !== after.status.version)
         this.#comparison = {

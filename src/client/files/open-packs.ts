@@ -38,10 +38,10 @@ const slotBuffer = Buffer.alloc(slotBytes);
 
 /** Returns where an object is, with the checksums of its 64 KiB units. Never waits for a disk. */
 export function findPacked({ pairs, descriptors }: PacksMemory, { inode, writeId }: BlockFileId) {
-  const place = findSlot(pairs, writeId);
-  const cell = place === undefined ? 0 : Atomics.load(descriptors, Math.floor(place / slotCount));
+  const index = findSlot(pairs, writeId);
+  const cell = index === undefined ? 0 : Atomics.load(descriptors, Math.floor(index / slotCount));
   const file = { descriptor: Math.abs(cell), inMemory: cell > 0 };
-  if (cell === 0 || !readNow(file, slotBuffer, (place! % slotCount) * slotBytes)) return undefined;
+  if (cell === 0 || !readNow(file, slotBuffer, (index! % slotCount) * slotBytes)) return undefined;
   const slot = readSlot(slotBuffer, 0);
   if (typeof slot !== "object" || slot.id.inode !== inode || slot.id.writeId !== writeId)
     return undefined;

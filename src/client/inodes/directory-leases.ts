@@ -298,8 +298,8 @@ export class DirectoryLeases {
     const needed = isCheap ? 1 : Math.max(misses, unsorted / sortedPerMiss);
     if (!loading.has(directory) && !demand.miss(directory, needed)) return;
     const { names, entries } = listing;
-    const place = bisect(names.length, (at) => names[at]! < name);
-    const start = place - (place % pageSize);
+    const index = bisect(names.length, (at) => names[at]! < name);
+    const start = index - (index % pageSize);
     const page = names.slice(start, start + pageSize).map((each) => entries.get(each)!);
     // Do not load the attributes of small files from the UFS now. Prefetching will get them in the
     // same UFS request as the content, and their layouts too.

@@ -13,7 +13,7 @@ import { InodeMetadata, type LocalState } from "./inode-metadata.ts";
 import { cannotUpdate, type InodeUpdate } from "../inode-updates.ts";
 import type { ResponseFreshness } from "../metadata/cache.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
-import type { RelativePath, PathPlace } from "../path-names.ts";
+import type { RelativePath, ParentAndName } from "../path-names.ts";
 import type { Executed, Session } from "../session/session.ts";
 import type { InodeClientOptions } from "../inode-client-options.ts";
 import { untilRemoved } from "./until-removed.ts";
@@ -147,8 +147,12 @@ export abstract class InodeCommands extends InodeMetadata {
    * @throws WeirError `VersionConflict` if the file currently at that name does not match
    *   `expected`
    */
-  async publish(inode: InodeId, place: RelativePath, options: PublishOptions): Promise<Published> {
-    const { parent, name, below } = place;
+  async publish(
+    inode: InodeId,
+    location: RelativePath,
+    options: PublishOptions,
+  ): Promise<Published> {
+    const { parent, name, below } = location;
     const operation = `Cannot write "${below?.at(-1) ?? name}"`;
     const { status, replaced, ...at } = await this.#execute(
       { kind: "publish", inode, parent, name, below, ...options },
@@ -156,7 +160,7 @@ export abstract class InodeCommands extends InodeMetadata {
     );
     const isNew = replaced === undefined;
     if (status.nlink === 0)
-      return { status: await this.#untilApplied(inode, place, operation), isNew };
+      return { status: await this.#untilApplied(inode, location, operation), isNew };
     if (!isNew) this.cache.invalidateStatus(replaced, at.index);
     if (below?.[0] !== undefined) {
       this.#invalidateName(parent, name, at.index);
@@ -167,11 +171,11 @@ export abstract class InodeCommands extends InodeMetadata {
   }
 
   /**
-   * Gives the directory at `place` an S3 directory marker, creating it and any missing parents.
+   * Gives the directory at `location` an S3 directory marker, creating it and any missing parents.
    * @throws WeirError `VersionConflict` if `exclusive` is set and the marker exists; `NotDirectory`
    */
-  async putMarker(place: Required<RelativePath>, options: MarkerOptions): Promise<FileStatus> {
-    const { parent, name, below } = place;
+  async putMarker(location: Required<RelativePath>, options: MarkerOptions): Promise<FileStatus> {
+    const { parent, name, below } = location;
     const { status, ...at } = await this.#session.execute(
       { kind: "putMarker", parent, name, below, ...options },
       `Cannot write "${below.at(-1) ?? name}/"`,
@@ -183,18 +187,18 @@ export abstract class InodeCommands extends InodeMetadata {
 
   /** See the command `unlinkConditionally`. `receipt` is its unnamed file. */
   async unlinkConditionally(
-    place: PathPlace,
+    location: ParentAndName,
     { inode, version }: FileStatus,
     receipt: InodeId,
   ): Promise<void> {
-    const { parent, name } = place;
+    const { parent, name } = location;
     const operation = `Cannot remove "${name}"`;
     const expected = { inode, version };
     await this.#execute(
       { kind: "unlinkConditionally", inode: receipt, parent, name, expected },
       operation,
     );
-    await this.#untilApplied(receipt, place, operation);
+    await this.#untilApplied(receipt, location, operation);
   }
 
   /** Executes a command that may have to wait for another client's write lease. */
@@ -202,11 +206,15 @@ export abstract class InodeCommands extends InodeMetadata {
     return retryWhileBusy(this.limits, () => this.#session.execute(command, operation));
   }
 
-  async #untilApplied(inode: InodeId, place: PathPlace, operation: string): Promise<FileStatus> {
+  async #untilApplied(
+    inode: InodeId,
+    location: ParentAndName,
+    operation: string,
+  ): Promise<FileStatus> {
     const poll = () => this.read(masterApi.awaitConditional, { inode });
     const { status, appliedIndex } = await untilApplied(poll, this.limits, operation);
     this.cache.invalidateStatus(inode, appliedIndex);
-    this.#invalidateName(place.parent, place.name, appliedIndex);
+    this.#invalidateName(location.parent, location.name, appliedIndex);
     return status;
   }
 
@@ -269,12 +277,16 @@ export abstract class InodeCommands extends InodeMetadata {
   }
 
   /**
-   * Removes the file or empty directory at `place`, whose status is `found`. Also removes implicit
+   * Removes the file or empty directory at `location`, whose status is `found`. Also removes implicit
    * parent directories (S3 key prefixes) that become empty. The cache learns of those
    * removals only through the masters' change notifications.
    */
-  async prune(place: PathPlace, found: FileStatus, options: PruneOptions = {}): Promise<void> {
-    const { parent, name } = place;
+  async prune(
+    location: ParentAndName,
+    found: FileStatus,
+    options: PruneOptions = {},
+  ): Promise<void> {
+    const { parent, name } = location;
     const { inode, version, kind } = found;
     const file = this.files.get(inode);
     // The masters retain an open file, which must not apply to a file that has replaced it.
@@ -319,7 +331,11 @@ export abstract class InodeCommands extends InodeMetadata {
     }
   }
 
-  async rename(source: PathPlace, target: PathPlace, options: RenameOptions = {}): Promise<void> {
+  async rename(
+    source: ParentAndName,
+    target: ParentAndName,
+    options: RenameOptions = {},
+  ): Promise<void> {
     await this.#publishBeforeRename(source);
     let retry: Retry | undefined;
     for (let mayRetry = true; ;) {
@@ -343,7 +359,7 @@ export abstract class InodeCommands extends InodeMetadata {
    * Commits pending writes of the file being renamed. The rename may replace a file in the UFS, and
    * must not replace it with incomplete content.
    */
-  async #publishBeforeRename({ parent, name }: PathPlace): Promise<void> {
+  async #publishBeforeRename({ parent, name }: ParentAndName): Promise<void> {
     if (this.files.size === 0) return;
     const source = await this.lookup(parent, name).catch(() => undefined);
     if (source === undefined) return;
@@ -351,8 +367,8 @@ export abstract class InodeCommands extends InodeMetadata {
   }
 
   /** Recomputes the masters' depth estimate for each tree. Returns whether any was too high. */
-  async #wereTooHigh(places: readonly PathPlace[]): Promise<boolean> {
-    const lowered = places.map(async ({ parent, name }) => {
+  async #wereTooHigh(locations: readonly ParentAndName[]): Promise<boolean> {
+    const lowered = locations.map(async ({ parent, name }) => {
       const { inode } = await this.lookup(parent, name);
       return this.#lowerHeights(await this.fetchStatus(inode));
     });
@@ -387,7 +403,11 @@ export abstract class InodeCommands extends InodeMetadata {
     }
   }
 
-  async #renameOnce(source: PathPlace, target: PathPlace, options: RenameOptions): Promise<void> {
+  async #renameOnce(
+    source: ParentAndName,
+    target: ParentAndName,
+    options: RenameOptions,
+  ): Promise<void> {
     const { index, status, replaced } = await this.#session.execute(
       {
         kind: "rename",

@@ -29,7 +29,7 @@ import type { Capacity, DirectoryEntry, KeptListing, LookupOptions } from "../fi
 import { DirectoryLeases } from "./directory-leases.ts";
 import { needsNameLease } from "../directory-leases/path-leases.ts";
 import { lookUpLeased } from "../directory-leases/lookup-loader.ts";
-import type { PathPlace } from "../path-names.ts";
+import type { ParentAndName } from "../path-names.ts";
 import type { Mark, MetadataCache } from "../metadata/cache.ts";
 import { noSuchName } from "../metadata/no-such-name.ts";
 import type { InodeClientOptions } from "../inode-client-options.ts";
@@ -164,26 +164,26 @@ export abstract class InodeMetadata {
     return status?.nlink === 0 ? undefined : status;
   }
 
-  async #ask(place: PathPlace, { requestedAtMs }: Mark, isMiss: boolean) {
+  async #ask(location: ParentAndName, { requestedAtMs }: Mark, isMiss: boolean) {
     const { leaseHolder } = this.options;
     // Such a name is probably unknown or due for a sync, so a follower would only redirect the call.
-    const directory = this.cache.status(place.parent);
+    const directory = this.cache.status(location.parent);
     const from = directory?.loaded === false ? "leader" : undefined;
     const send = (withCover?: { expired: readonly string[] }) =>
-      this.read(masterApi.lookup, { ...place, consistency: "linearizable", withCover }, from);
+      this.read(masterApi.lookup, { ...location, consistency: "linearizable", withCover }, from);
     if (leaseHolder === undefined || this.identity === "unknown") return send();
     // This lookup only refreshes a listed entry. An open fetches the layouts of its whole page.
-    const listed = this.leases!.child(place.parent, place.name);
+    const listed = this.leases!.child(location.parent, location.name);
     if (typeof listed === "number" && this.cache.leased(listed) !== undefined) return send();
     if (typeof listed === "number") this.leases!.onListedMiss(listed);
     const { paths } = this.leases!;
     if (isMiss && directory !== undefined) paths.onMiss(directory);
-    const response = await lookUpLeased(leaseHolder, place, requestedAtMs, send);
+    const response = await lookUpLeased(leaseHolder, location, requestedAtMs, send);
     const { cover, status, appliedIndex } = response;
     if (cover !== undefined || status.kind !== "file" || directory === undefined) return response;
     // Repeating a lookup that has overtaken its lease saves the request of the open, and later ones.
     const isEarly = await paths.isGrantedAfter(directory, appliedIndex);
-    return isEarly ? lookUpLeased(leaseHolder, place, requestedAtMs, send) : response;
+    return isEarly ? lookUpLeased(leaseHolder, location, requestedAtMs, send) : response;
   }
 
   /** Returns whether a cached name has a lease, or needs none. */

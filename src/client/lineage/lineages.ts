@@ -21,7 +21,7 @@ import type { Paths } from "../paths.ts";
 import { declareInput, selectorOf } from "./inputs.ts";
 import { describeExisting, type FileReader, firstForeignFile } from "./existing-outputs.ts";
 import type { Watch } from "./logs/watch.ts";
-import { parseOutput, placeOutput, requireRecordable } from "./outputs.ts";
+import { parseOutput, locateOutput, requireRecordable } from "./outputs.ts";
 import { placeholdersOf } from "./trace-placeholders.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
@@ -117,12 +117,12 @@ export class Lineages {
     const asOwner = this.#asOwnerOf(replaces && (await this.get(replaces)));
     const existing =
       lineage.existing ?? (lineage.madeAt ? [] : await asOwner.existingOutputs(lineage));
-    const place = async (path: string, i: number) => ({
+    const locate = async (path: string, i: number) => ({
       ...parseOutput(path),
       existing: existing[i],
-      ...(await placeOutput(asOwner.#paths, lineage.madeAt?.[i] ?? path)),
+      ...(await locateOutput(asOwner.#paths, lineage.madeAt?.[i] ?? path)),
     });
-    const outputs = await pMap(lineage.outputs, place, { concurrency });
+    const outputs = await pMap(lineage.outputs, locate, { concurrency });
     const operation =
       tagsReplaced === undefined ? "Cannot record the lineage" : `Cannot tag run ${checkout!}`;
     const recorded = await this.#paths.execute(

@@ -2,7 +2,7 @@
 import { posix } from "node:path";
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import { validateDefinition } from "../../rpc/protocol/lineage/job-validation.ts";
-import { type PathPlace, splitPath } from "../path-names.ts";
+import { type ParentAndName, splitPath } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
 import type { JobDefinition } from "./incremental-runs/definition.ts";
 
@@ -43,11 +43,11 @@ export function requireRecordable({ job, inputs, outputs }: JobDefinition): void
  * Resolves an output's directory entry, and creates its missing parents.
  * @throws WeirError `InvalidArgument` if they would be inside another job's output
  */
-export async function placeOutput(paths: Paths, path: string): Promise<PathPlace> {
-  const place = await paths.place(path).catch(undefinedOn("NotFound"));
-  if (place !== undefined) return place;
+export async function locateOutput(paths: Paths, path: string): Promise<ParentAndName> {
+  const location = await paths.parentAndNameOf(path).catch(undefinedOn("NotFound"));
+  if (location !== undefined) return location;
   const directory = posix.dirname(path);
-  const { parent, name } = await placeOutput(paths, directory);
+  const { parent, name } = await locateOutput(paths, directory);
   if ((await paths.inodes.getStatus(parent)).lineageId !== undefined) {
     const reason = "it is inside a directory that a job produces";
     throw new WeirError("InvalidArgument", `Cannot create "${directory}": ${reason}`);
@@ -55,5 +55,5 @@ export async function placeOutput(paths: Paths, path: string): Promise<PathPlace
   await paths.inodes
     .mkdir(parent, name, { mode: 0o755, ...paths.owner })
     .catch(undefinedOn("AlreadyExists"));
-  return paths.place(path);
+  return paths.parentAndNameOf(path);
 }

@@ -81,7 +81,7 @@ export class MetadataCache implements ChangeListener {
   readonly #renamed: LastChanges<InodeId>;
   readonly #relisted: LastChanges<InodeId>;
   /** The directory in which each inode was last found, and the log index of that read. */
-  readonly #places: Lru<InodeId, { readonly parent: InodeId; readonly index: number }>;
+  readonly #parents: Lru<InodeId, { readonly parent: InodeId; readonly index: number }>;
   readonly #watches: Pick<Watches, "forOpen" | "forCache">;
   /** The highest log index that this client has heard of. */
   #latestIndex = 0;
@@ -91,7 +91,7 @@ export class MetadataCache implements ChangeListener {
     this.#clock = clock;
     this.#validity = new Validity(clock);
     this.#watches = watches ?? { forOpen: () => undefined, forCache: () => allTopics };
-    this.#places = lru(capacity);
+    this.#parents = lru(capacity);
     this.#statuses = lru(capacity);
     this.#names = lru(capacity);
     this.#changed = new LastChanges(capacity);
@@ -141,7 +141,7 @@ export class MetadataCache implements ChangeListener {
   onGap(index: number): void {
     this.#statuses.clear();
     this.#names.clear();
-    this.#places.clear();
+    this.#parents.clear();
     const at = this.#countChange(index);
     for (const changes of [this.#changed, this.#renamed, this.#relisted]) changes.noteAll(at);
   }
@@ -209,11 +209,11 @@ export class MetadataCache implements ChangeListener {
    * Returns the status of a file outside all listings, the log index of that read, the directory of
    * its only name, and the time until the entry expires.
    */
-  placedStatus(
+  statusWithParent(
     inode: InodeId,
   ): { status: FileStatus; index: number; parent: InodeId; leftMs: number } | undefined {
     const entry = this.#singleStatus(inode);
-    const parent = entry && this.#onlyPlaceOf(entry.value)?.parent;
+    const parent = entry && this.#onlyLinkOf(entry.value)?.parent;
     if (entry === undefined || parent === undefined) return undefined;
     return {
       status: entry.value,
@@ -231,9 +231,9 @@ export class MetadataCache implements ChangeListener {
     return entry === undefined ? 0 : this.#validity.leftMs(entry);
   }
 
-  #onlyPlaceOf({ inode, kind, nlink }: FileStatus) {
-    const place = kind !== "directory" && nlink === 1 ? this.#places.peek(inode) : undefined;
-    return place !== undefined && this.#renamed.get(inode).index <= place.index ? place : undefined;
+  #onlyLinkOf({ inode, kind, nlink }: FileStatus) {
+    const link = kind !== "directory" && nlink === 1 ? this.#parents.peek(inode) : undefined;
+    return link !== undefined && this.#renamed.get(inode).index <= link.index ? link : undefined;
   }
 
   /** Returns the log index at which a cached name was read, or 0 if it is not cached. */
@@ -278,17 +278,17 @@ export class MetadataCache implements ChangeListener {
       this.forgetStatus(inode);
       return;
     }
-    const place = this.#onlyPlaceOf(value);
-    if (place !== undefined) {
-      const watch = this.#watches.forCache(directoryTopic(place.parent), index);
+    const link = this.#onlyLinkOf(value);
+    if (link !== undefined) {
+      const watch = this.#watches.forCache(directoryTopic(link.parent), index);
       // Otherwise the file may have left the directory before the watch began.
-      if (watch.since <= place.index) {
+      if (watch.since <= link.index) {
         this.#statuses.set(inode, {
           value,
           index,
           requestedAtMs,
           watch,
-          linkedAtIndex: place.index,
+          linkedAtIndex: link.index,
         });
         return;
       }
@@ -305,7 +305,7 @@ export class MetadataCache implements ChangeListener {
     const { index, requestedAtMs, freshForMs } = at;
     const watch = this.#watches.forCache(directoryTopic(parent), index);
     this.#names.set(nameKey(parent, name), { value, index, requestedAtMs, freshForMs, watch });
-    this.#places.set(value, { parent, index });
+    this.#parents.set(value, { parent, index });
   }
 
   /** Caches the result of a lookup. */
@@ -359,9 +359,9 @@ export class MetadataCache implements ChangeListener {
     { commands, results, requestedAtMs }: Parameters<PostOpAttributesListener>[1],
   ): void {
     const at = { index, requestedAtMs };
-    for (const place of named) {
-      const command = commands[place];
-      const result = results[place];
+    for (const link of named) {
+      const command = commands[link];
+      const result = results[link];
       if (command === undefined || !("parent" in command) || !("name" in command)) continue;
       if (result?.ok === true && result.status !== undefined) {
         this.putName(command.parent, command.name, result.status.inode, at);

@@ -105,12 +105,12 @@ export class ChangeFeed {
     const { watches, listener, clock, logger } = this.#options;
     const { signal } = this.#stop;
     const retry = new Retry(policies.reconnect, { clock, signal });
-    for (let place = 0; !signal.aborted;) {
+    for (let position = 0; !signal.aborted;) {
       const { masters } = this.#options;
-      place %= masters.length;
-      const master = masters[place]!;
+      position %= masters.length;
+      const master = masters[position]!;
       const subscription = (this.#current = new Subscription(master, this.#options));
-      const returning = place > 0 && this.#untilFirstRecovers(subscription.over);
+      const returning = position > 0 && this.#untilFirstRecovers(subscription.over);
       await subscription.run().catch((error: unknown) => {
         logger.debug({ master: master.address, error: String(error) }, "change feed lost");
       });
@@ -119,7 +119,7 @@ export class ChangeFeed {
       if (subscription.confirmedIndex !== undefined)
         listener.onLive(false, subscription.confirmedIndex);
       const returns = await returning;
-      place = returns ? 0 : place + 1;
+      position = returns ? 0 : position + 1;
       if (!returns) await retry.pause();
     }
   }

@@ -8,7 +8,7 @@
 import type { InodeId } from "../../lib/ids.ts";
 import type { Cover } from "../../rpc/protocol/directory-leases.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import type { PathPlace } from "../path-names.ts";
+import type { ParentAndName } from "../path-names.ts";
 import { LeasedInode } from "./leased-inode.ts";
 import { addToSet, deleteFromSet } from "../../lib/collections/groups.ts";
 
@@ -23,7 +23,12 @@ export class LeasedLookup extends LeasedInode {
   /** Whether a program has used the entry since the last sweep of unused ones. */
   isUsed = true;
 
-  constructor({ parent, name }: PathPlace, lease: InodeId, status: FileStatus, position: number) {
+  constructor(
+    { parent, name }: ParentAndName,
+    lease: InodeId,
+    status: FileStatus,
+    position: number,
+  ) {
     super(status, position);
     this.parent = parent;
     this.name = name;
@@ -59,8 +64,8 @@ export class LeasedLookups {
   }
 
   /** Adds or updates an entry. A new one is expired until it is renewed. */
-  put(place: PathPlace, lease: InodeId, status: FileStatus, position: number): LeasedLookup {
-    const { parent, name } = place;
+  put(location: ParentAndName, lease: InodeId, status: FileStatus, position: number): LeasedLookup {
+    const { parent, name } = location;
     const known = this.at(parent, name);
     if (known?.inode === status.inode && known.lease === lease) {
       known.update(status, position);
@@ -68,7 +73,7 @@ export class LeasedLookups {
     }
     this.#remove(known);
     this.#remove(this.of(status.inode));
-    const entry = new LeasedLookup(place, lease, status, position);
+    const entry = new LeasedLookup(location, lease, status, position);
     this.#byInode.set(status.inode, entry);
     this.#byParent.getOrInsertComputed(parent, () => new Map()).set(name, entry);
     addToSet(this.#byLease, lease, entry);

@@ -12,7 +12,7 @@ import { type Credentials, loadCredentials } from "../../security/tls/credential
 import { listHosts } from "../admin/hosts.ts";
 import { type ClusterView, connectWith, statusOf } from "./cluster-view.ts";
 
-type MasterPlace = Pick<Config["masters"][number], "name" | "host" | "rpcPort">;
+type MasterAddress = Pick<Config["masters"][number], "name" | "host" | "rpcPort">;
 
 const deadlineMs = 2000;
 /** Long enough for masters that were started at the same time to elect a leader. */
@@ -30,7 +30,7 @@ export interface MasterOrigin {
 
 /** Returns the answers of the masters that respond, whichever history each of them has. */
 export async function askOrigins(
-  masters: readonly MasterPlace[],
+  masters: readonly MasterAddress[],
   credentials: Credentials | undefined,
 ): Promise<MasterOrigin[]> {
   const answers = masters.map(async ({ name, host, rpcPort: port }) => {
@@ -117,10 +117,13 @@ export async function checkOutdatedMasters(
  * Returns the hosts that have joined as masters, but that the configuration lacks: after a restore,
  * it lists only the new members. The cluster does not record their ports, so this assumes its own.
  */
-async function formerMasters(connection: MasterConnection, config: Config): Promise<MasterPlace[]> {
+async function formerMasters(
+  connection: MasterConnection,
+  config: Config,
+): Promise<MasterAddress[]> {
   const { rpcPort } = config.masters[0]!;
   const reply = await listHosts(connection).catch(() => undefined);
-  const isListed = ({ name, host }: MasterPlace) =>
+  const isListed = ({ name, host }: MasterAddress) =>
     config.masters.some(
       (each) => each.name === name || (each.host === host && each.rpcPort === rpcPort),
     );

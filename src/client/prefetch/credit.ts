@@ -7,7 +7,7 @@ import { creditRatio, minCreditRatio, nearNames } from "../../rpc/protocol/bulk-
 interface Read {
   readonly directory: symbol;
   /** The file's index in the listing, if there is one. */
-  place?: number;
+  rank?: number;
 }
 
 export class Credit {
@@ -39,9 +39,9 @@ export class Credit {
     this.#latest = { directory };
   }
 
-  /** Notes that the latest read was at `place` among `files`. An earlier call had `countedFiles`. */
-  onListed(read: { place: number; files: number; countedFiles: number }): void {
-    this.#latest!.place = read.place;
+  /** Notes that the latest read was at `rank` among `files`. An earlier call had `countedFiles`. */
+  onListed(read: { rank: number; files: number; countedFiles: number }): void {
+    this.#latest!.rank = read.rank;
     if (read.countedFiles === 0) this.#listed.directories++;
     this.#listed.files += read.files - read.countedFiles;
   }
@@ -57,7 +57,7 @@ export class Credit {
   /** Reads in order are dense from the start, so their density does not tell how far they will go. */
   get #mayBeInOrder(): boolean {
     if (this.#latest?.directory !== this.#previous?.directory) return false;
-    const [from, to] = [this.#previous?.place, this.#latest?.place];
+    const [from, to] = [this.#previous?.rank, this.#latest?.rank];
     return from === undefined || to === undefined || Math.abs(to - from) < nearNames;
   }
 }

@@ -71,7 +71,7 @@ export class DirectoryScan {
   /** Whether `#credit` has stopped taking this directory as evidence for its siblings. */
   #isLeftOut = false;
   /** The places in `#names` of the latest reads. */
-  #places: number[] = [];
+  #ranks: number[] = [];
   #isInUse = false;
   /** The groups of files already chosen for prefetching, keyed by each group's first name. */
   readonly #parts = new Map<string, Part>();
@@ -105,7 +105,7 @@ export class DirectoryScan {
       this.#charged.clear();
       this.#read.clear();
       this.#parts.clear();
-      this.#places = [];
+      this.#ranks = [];
       this.#isInUse = false;
       this.isLocated = false;
     }
@@ -169,19 +169,19 @@ export class DirectoryScan {
       this.#sortedMs = nowMs;
       this.#forgetRemoved();
     }
-    const place = this.#placeOf(name);
-    if (place === undefined) return [];
+    const rank = this.#rankOf(name);
+    if (rank === undefined) return [];
     const files = Math.max(this.#names.length, listing.self.status.size);
-    this.#count(place, files);
+    this.#count(rank, files);
     if (!this.#isInUse) {
-      const places = [...this.#places.filter((each) => each !== place), place].slice(-leadingReads);
+      const ranks = [...this.#ranks.filter((each) => each !== rank), rank].slice(-leadingReads);
       const isInOrder =
-        places.length === leadingReads && Math.max(...places) - Math.min(...places) < nearNames;
-      this.#places = places;
+        ranks.length === leadingReads && Math.max(...ranks) - Math.min(...ranks) < nearNames;
+      this.#ranks = ranks;
       this.#isInUse = this.#read.size >= Math.max(leadingReads, files / filesPerRead);
       if (!this.#isInUse && !isInOrder) return [];
     }
-    return startsAt(place).flatMap((from) => {
+    return startsAt(rank).flatMap((from) => {
       const first = this.#names[from];
       if (first === undefined) return [];
       const known = this.#parts.get(first);
@@ -198,9 +198,9 @@ export class DirectoryScan {
     });
   }
 
-  #count(place: number, files: number): void {
+  #count(rank: number, files: number): void {
     const [credit, reads] = [this.#credit!, this.#read.size];
-    credit.onListed({ place, files, countedFiles: this.#isLeftOut ? files : this.#countedFiles });
+    credit.onListed({ rank, files, countedFiles: this.#isLeftOut ? files : this.#countedFiles });
     this.#countedFiles = files;
     if (this.#isLeftOut || minCreditRatio * reads < files - reads) return;
     // The lowest ratio pays for the rest here. These reads would make a sample of siblings look dense.
@@ -209,27 +209,27 @@ export class DirectoryScan {
   }
 
   #partsNear(name: string): Part[] {
-    const place = this.#placeOf(name);
-    if (place === undefined) return [];
-    return startsAt(place).flatMap((from) => this.#parts.get(this.#names[from] ?? "") ?? []);
+    const rank = this.#rankOf(name);
+    if (rank === undefined) return [];
+    return startsAt(rank).flatMap((from) => this.#parts.get(this.#names[from] ?? "") ?? []);
   }
 
-  #placeOf(name: string): number | undefined {
-    const place = bisect(this.#names.length, (at) => this.#names[at]! < name);
-    return this.#names[place] === name ? place : undefined;
+  #rankOf(name: string): number | undefined {
+    const rank = bisect(this.#names.length, (at) => this.#names[at]! < name);
+    return this.#names[rank] === name ? rank : undefined;
   }
 
   #forgetRemoved(): void {
     if (this.#read.size > 2 * this.#names.length) this.#read.clear();
     for (const first of this.#parts.keys()) {
-      if ((this.#placeOf(first) ?? 1) % maxBulkLoadFiles !== 0) this.#parts.delete(first);
+      if ((this.#rankOf(first) ?? 1) % maxBulkLoadFiles !== 0) this.#parts.delete(first);
     }
   }
 }
 
-/** Returns where the part of `place` and the next part start. */
-function startsAt(place: number): number[] {
-  const start = place - (place % maxBulkLoadFiles);
+/** Returns where the part of `rank` and the next part start. */
+function startsAt(rank: number): number[] {
+  const start = rank - (rank % maxBulkLoadFiles);
   return [start, start + maxBulkLoadFiles];
 }
 

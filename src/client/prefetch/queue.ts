@@ -125,16 +125,16 @@ export class FetchQueue {
 
   /**
    * Yields a part of a window that has memory for it, or nothing if the part can now be read in place.
-   * After a stale place, `trustsPlaces` is false, and a known place is asked for again.
+   * After a stale place, `trustsLocations` is false, and a known place is asked for again.
    */
   async *take(
     cursor: Cursor,
     length: number,
-    control: { readonly signal: AbortSignal; readonly trustsPlaces: boolean; onStream(): void },
+    control: { readonly signal: AbortSignal; readonly trustsLocations: boolean; onStream(): void },
   ): AsyncGenerator<Uint8Array> {
     const { owners, pages, transfers } = this.#options;
     const piece = pieceAt(cursor, length);
-    if (control.trustsPlaces && pages.has(piece.range, length)) return;
+    if (control.trustsLocations && pages.has(piece.range, length)) return;
     if ((await transfers.makeLocal(piece)) !== undefined) return;
     control.onStream();
     await owners.ready();

@@ -346,8 +346,8 @@ export function firstIn(
   whence: "data" | "hole",
 ): number | undefined {
   let at = from;
-  for (let place = segmentIndexAt(segments, from); place < segments.length; place++) {
-    const { fileOffset, length, block } = segments[place]!;
+  for (let index = segmentIndexAt(segments, from); index < segments.length; index++) {
+    const { fileOffset, length, block } = segments[index]!;
     if (fileOffset >= to) break;
     // Gaps between segments are holes.
     if (whence === "hole" && (block === undefined || fileOffset > at)) return at;
@@ -365,26 +365,26 @@ export function segmentEnd({ segments, status }: FileLayout, offset: number): nu
 }
 
 /** Returns whether two layouts map [offset, end) to the same blocks. */
-export function samePlaces(
+export function sameLocations(
   before: FileLayout,
   after: FileLayout,
   offset: number,
   end: number,
 ): boolean {
-  return placesOf(before, offset, end) === placesOf(after, offset, end);
+  return locationsOf(before, offset, end) === locationsOf(after, offset, end);
 }
 
-function placesOf(layout: FileLayout, offset: number, end: number): string {
-  const places: string[] = [];
+function locationsOf(layout: FileLayout, offset: number, end: number): string {
+  const keys: string[] = [];
   let previous = "";
   for (const { fileOffset, length, block } of layout.segments) {
     if (fileOffset >= end || fileOffset + length <= offset || block === undefined) continue;
     const from = Math.max(fileOffset, offset);
     // Use the difference between block offset and file offset. It stays the same when a segment is
     // split, so layouts that differ only in their splits compare equal.
-    const place = `${block.writeId}.${block.blockIndex}@${block.offset - fileOffset}`;
-    if (place !== previous) places.push(`${from}:${place}`);
-    previous = place;
+    const index = `${block.writeId}.${block.blockIndex}@${block.offset - fileOffset}`;
+    if (index !== previous) keys.push(`${from}:${index}`);
+    previous = index;
   }
-  return places.join(" ");
+  return keys.join(" ");
 }

@@ -31,7 +31,7 @@ import { requestOf } from "../../blocks/read/wire-tokens.ts";
 const minPlacesBytes = 128 * 1024 * 1024;
 /** Leaves room for the places of all files whose names a larger metadata cache can hold. */
 const bytesPerCacheEntry = 1280;
-const placeBytes = 240;
+const locationBytes = 240;
 const sweepMs = 2000;
 /** Bounds the buffer that a piece needs if it is not in the page cache. */
 const maxDiskPieceBytes = 1024 * 1024;
@@ -46,7 +46,7 @@ export interface WorkerFile extends TierPath {
   readonly worker: ColocatedWorker;
 }
 
-interface Place extends Omit<PagePlace, "file"> {
+interface PageLocation extends Omit<PagePlace, "file"> {
   readonly file: WorkerFile;
   /** The end of the readable bytes. Any that follow may be uncommitted, and could still change. */
   readonly end: number;
@@ -66,7 +66,7 @@ export class LocatedPages {
   readonly packs = new PackTable<WorkerFile>();
   readonly #clock: Clock;
   /** The known places in each stripe. */
-  readonly #places: LRUCache<string, Place[]>;
+  readonly #locations: LRUCache<string, PageLocation[]>;
   readonly #files = new OpenTierFiles();
   /** Direct reads are reported to their worker periodically, which needs them for eviction. */
   readonly #unreported = new Map<ColocatedWorker, BlockOffset[]>();
@@ -75,10 +75,10 @@ export class LocatedPages {
 
   constructor(clock: Clock, { cacheEntries } = { cacheEntries: 0 }) {
     this.#clock = clock;
-    this.#places = new LRUCache({
+    this.#locations = new LRUCache({
       maxSize: Math.max(minPlacesBytes, bytesPerCacheEntry * cacheEntries),
       sizeCalculation: (places) =>
-        places.reduce((sum, { crcs }) => sum + placeBytes + 8 * crcs.length, 1),
+        places.reduce((sum, { crcs }) => sum + locationBytes + 8 * crcs.length, 1),
     });
   }
 
@@ -87,7 +87,7 @@ export class LocatedPages {
     const { blockFile, blockIndex } = at;
     let { offset } = at;
     while (offset < at.offset + length)
-      offset = this.#placeAt({ blockFile, blockIndex, offset })?.end ?? NaN;
+      offset = this.#locationAt({ blockFile, blockIndex, offset })?.end ?? NaN;
     return !Number.isNaN(offset);
   }
 
@@ -108,20 +108,20 @@ export class LocatedPages {
 
   /** Adds the pack at an object's known place to `packs`. Never rejects. */
   async learnPack(blockFile: BlockFileId): Promise<void> {
-    const place = this.#placeAt({ blockFile, blockIndex: 0, offset: 0 });
-    if (place === undefined || !isPackName(basename(place.file.path))) return;
-    const index = await this.#readIndex(place.file, 0, indexBytes);
-    if (index !== undefined) this.packs.add(place.file, index);
+    const location = this.#locationAt({ blockFile, blockIndex: 0, offset: 0 });
+    if (location === undefined || !isPackName(basename(location.file.path))) return;
+    const index = await this.#readIndex(location.file, 0, indexBytes);
+    if (index !== undefined) this.packs.add(location.file, index);
   }
 
   /** Fills `target` with all of a small object of a data set, if that needs no call to a worker. */
   async readObject(blockFile: BlockFileId, target: Uint8Array): Promise<boolean> {
     const at = { blockFile, blockIndex: 0, offset: 0 };
-    const place = this.#placeAt(at) ?? (await this.#placeInPack(blockFile));
-    return place !== undefined && (await this.#readAt(place, at, target)) === target.length;
+    const location = this.#locationAt(at) ?? (await this.#locateInPack(blockFile));
+    return location !== undefined && (await this.#readAt(location, at, target)) === target.length;
   }
 
-  async #placeInPack({ inode, writeId }: BlockFileId): Promise<Place | undefined> {
+  async #locateInPack({ inode, writeId }: BlockFileId): Promise<PageLocation | undefined> {
     const known = this.packs.find(writeId);
     const bytes = known && (await this.#readIndex(known.pack, known.slot * slotBytes, slotBytes));
     const slot = bytes && readSlot(bytes, 0);
@@ -157,20 +157,20 @@ export class LocatedPages {
       return directory && { key: `${worker.id}${path}`, path, worker, directory };
     });
     for (const [index, range] of ranges.entries()) {
-      const place = found?.places[index];
-      const file = place && files![place.file];
-      if (place === undefined || file === undefined) {
+      const location = found?.places[index];
+      const file = location && files![location.file];
+      if (location === undefined || file === undefined) {
         this.#forget(range, range.offset + range.length);
         continue;
       }
-      const { position, offset, length, crcs } = place;
+      const { position, offset, length, crcs } = location;
       const end = Math.min(offset + length, range.blockLength);
       const countedMs = range.ufs === undefined ? -Infinity : this.#clock.monotonicMs();
       const key = keyOf(range);
-      const others = this.#places
+      const others = this.#locations
         .get(key)
         ?.filter((each) => each.offset < offset || each.end > end);
-      this.#places.set(key, [
+      this.#locations.set(key, [
         { file, position, offset, length, crcs, end, countedMs },
         ...(others ?? []),
       ]);
@@ -179,15 +179,19 @@ export class LocatedPages {
 
   /** Reads into the start of `target`, and returns the byte count. After 0, `target` holds garbage. */
   read(at: BlockOffset, target: Uint8Array): Promise<number> {
-    return this.#readAt(this.#placeAt(at), at, target);
+    return this.#readAt(this.#locationAt(at), at, target);
   }
 
-  async #readAt(place: Place | undefined, at: BlockOffset, target: Uint8Array): Promise<number> {
+  async #readAt(
+    location: PageLocation | undefined,
+    at: BlockOffset,
+    target: Uint8Array,
+  ): Promise<number> {
     let isStale = false;
     const wanted = { length: target.length, onStale: () => void (isStale = true) };
     const plan = new ReadPlan();
     try {
-      if (!(await this.#add(plan, place, at, wanted))) return 0;
+      if (!(await this.#add(plan, location, at, wanted))) return 0;
       if (await plan.fill(target)) return plan.length;
     } finally {
       plan.release();
@@ -197,23 +201,24 @@ export class LocatedPages {
 
   /** Adds a start of the range to the plan. Returns false if no place is known, or its file is gone. */
   addTo(plan: ReadPlan, at: BlockOffset, wanted: Wanted): boolean | Promise<boolean> {
-    return this.#add(plan, this.#placeAt(at), at, wanted);
+    return this.#add(plan, this.#locationAt(at), at, wanted);
   }
 
   /** Adds all of the range to the plan, if it is in one place of an open file. */
   addAtHand(plan: ReadPlan, at: BlockOffset, wanted: Wanted): boolean {
-    const place = this.#placeAt(at);
+    const location = this.#locationAt(at);
     const end = at.offset + wanted.length;
-    if (place === undefined || end > place.end || !this.#files.isOpen(place.file)) return false;
-    const isWhole = place.file.directory.inMemory || wanted.length <= maxDiskPieceBytes;
-    return isWhole && this.#add(plan, place, at, wanted) === true;
+    if (location === undefined || end > location.end || !this.#files.isOpen(location.file))
+      return false;
+    const isWhole = location.file.directory.inMemory || wanted.length <= maxDiskPieceBytes;
+    return isWhole && this.#add(plan, location, at, wanted) === true;
   }
 
-  #add(plan: ReadPlan, place: Place | undefined, at: BlockOffset, wanted: Wanted) {
-    if (place === undefined || this.#isClosed) return false;
-    const { key, directory, worker } = place.file;
-    const wasOpen = this.#files.isOpen(place.file);
-    const open = this.#use(place.file);
+  #add(plan: ReadPlan, location: PageLocation | undefined, at: BlockOffset, wanted: Wanted) {
+    if (location === undefined || this.#isClosed) return false;
+    const { key, directory, worker } = location.file;
+    const wasOpen = this.#files.isOpen(location.file);
+    const open = this.#use(location.file);
     const giveUp = () => {
       this.#forget(at, at.offset + 1);
       wanted.onStale?.();
@@ -226,16 +231,18 @@ export class LocatedPages {
         return false;
       }
       const { inMemory } = directory;
-      const start = at.offset - place.offset;
+      const start = at.offset - location.offset;
       const maxBytes = inMemory ? Infinity : maxDiskPieceBytes;
-      const end = start + Math.min(wanted.length, place.end - at.offset, maxBytes);
+      const end = start + Math.min(wanted.length, location.end - at.offset, maxBytes);
       const [first, last] = [Math.floor(start / unitBytes), Math.ceil(end / unitBytes)];
-      const units = { from: first * unitBytes, to: Math.min(last * unitBytes, place.length) };
+      const units = { from: first * unitBytes, to: Math.min(last * unitBytes, location.length) };
       // A small file is usually read in one piece, so remembering what was verified would not pay.
       const untilMs =
-        place.length < pageBytes
+        location.length < pageBytes
           ? undefined
-          : open.verifiedUntilMs.getOrInsertComputed(place, () => place.crcs.map(() => -Infinity));
+          : open.verifiedUntilMs.getOrInsertComputed(location, () =>
+              location.crcs.map(() => -Infinity),
+            );
       const nowMs = this.#clock.monotonicMs();
       const isPart = end - start < Math.min(unitBytes, units.to - units.from);
       let isTrusted = untilMs !== undefined && (isPart || (inMemory && wanted.isTrusting === true));
@@ -244,18 +251,18 @@ export class LocatedPages {
       const piece = {
         descriptor: open.file.fd,
         inMemory,
-        position: place.position + from,
+        position: location.position + from,
         length: to - from,
         from: start - from,
         to: end - from,
-        crcs: isTrusted ? undefined : place.crcs.slice(first, last),
+        crcs: isTrusted ? undefined : location.crcs.slice(first, last),
       };
       plan.addStored(piece, {
         isCold: open.isCold,
         load: (target) => open.load(target, piece.position),
         onRead: () => {
           if (!isTrusted) untilMs?.fill(nowMs + verifiedMs, first, last);
-          this.#count(place, at, nowMs);
+          this.#count(location, at, nowMs);
         },
         onFault: async (offset) => {
           this.#files.drop(key, open);
@@ -263,7 +270,7 @@ export class LocatedPages {
           if (!wasOpen) giveUp();
           // Wait for the worker's verdict, so that the next place is of intact data.
           const { blockFile, blockIndex } = at;
-          const request = { blockFile, blockIndex, offset: place.offset + from + offset };
+          const request = { blockFile, blockIndex, offset: location.offset + from + offset };
           await worker.connection
             .call(workerApi.verifyBlock, request, callOptions)
             .catch(() => undefined);
@@ -278,13 +285,13 @@ export class LocatedPages {
   close(): void {
     this.#isClosed = true;
     this.#cancelSweep?.();
-    this.#places.clear();
+    this.#locations.clear();
     this.#files.close();
   }
 
-  #placeAt(at: BlockOffset): Place | undefined {
-    if (this.#places.size === 0) return undefined;
-    return this.#places
+  #locationAt(at: BlockOffset): PageLocation | undefined {
+    if (this.#locations.size === 0) return undefined;
+    return this.#locations
       .get(keyOf(at))
       ?.find(({ offset, end }) => offset <= at.offset && at.offset < end);
   }
@@ -292,10 +299,10 @@ export class LocatedPages {
   /** Forgets the places that overlap the bytes from `at` to `to`. */
   #forget(at: BlockOffset, to: number): void {
     const key = keyOf(at);
-    const left = this.#places
+    const left = this.#locations
       .get(key)
       ?.filter(({ offset, end }) => end <= at.offset || offset >= to);
-    this.#places.set(key, left?.length ? left : undefined);
+    this.#locations.set(key, left?.length ? left : undefined);
   }
 
   #use(path: TierPath) {
@@ -303,10 +310,10 @@ export class LocatedPages {
     return this.#files.use(path);
   }
 
-  #count(place: Place, at: BlockOffset, nowMs: number): void {
-    if (nowMs - place.countedMs < sweepMs) return;
-    place.countedMs = nowMs;
-    this.touch(place.file.worker, at);
+  #count(location: PageLocation, at: BlockOffset, nowMs: number): void {
+    if (nowMs - location.countedMs < sweepMs) return;
+    location.countedMs = nowMs;
+    this.touch(location.file.worker, at);
   }
 
   /** Tells a worker, within `sweepMs`, that a page was read. */

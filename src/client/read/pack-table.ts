@@ -18,7 +18,7 @@ export const maxPacks = 2 ** 17;
 
 /** Returns where the object with this write id may be: `slotCount` times a pack's number, plus a slot. */
 export function findSlot(pairs: Uint32Array, writeId: WriteId): number | undefined {
-  const value = pairs[placeOf(pairs, writeId >>> 0) + 1]!;
+  const value = pairs[indexOf(pairs, writeId >>> 0) + 1]!;
   return value === 0 ? undefined : value - 1;
 }
 
@@ -37,10 +37,10 @@ export class PackTable<Pack extends { readonly key: string }> {
 
   /** Returns where the object with this write id may be. */
   find(writeId: WriteId): { pack: Pack; number: number; slot: number } | undefined {
-    const place = this.#pairs && findSlot(this.#pairs, writeId);
-    if (place === undefined) return undefined;
-    const number = Math.floor(place / slotCount);
-    return { pack: this.#packs[number]!, number, slot: place % slotCount };
+    const position = this.#pairs && findSlot(this.#pairs, writeId);
+    if (position === undefined) return undefined;
+    const number = Math.floor(position / slotCount);
+    return { pack: this.#packs[number]!, number, slot: position % slotCount };
   }
 
   /** Adds the objects in the index of a pack file. */
@@ -74,7 +74,7 @@ export class PackTable<Pack extends { readonly key: string }> {
 
   #set(hash: number, value: number): void {
     const { pairs } = this;
-    const at = placeOf(pairs, hash);
+    const at = indexOf(pairs, hash);
     if (pairs[at + 1] === 0) this.#count++;
     pairs[at] = hash;
     pairs[at + 1] = value;
@@ -82,7 +82,7 @@ export class PackTable<Pack extends { readonly key: string }> {
 }
 
 /** Returns the start of the pair with this hash, or of the free one that would get it. */
-function placeOf(pairs: Uint32Array, hash: number): number {
+function indexOf(pairs: Uint32Array, hash: number): number {
   const { length } = pairs;
   let at = (2 * hash) % length;
   while (pairs[at + 1] !== 0 && pairs[at] !== hash) at = (at + 2) % length;

@@ -63,8 +63,8 @@ export function chooseRoutes(read: RoutedRead, { owners, replicas }: ClusterView
       const [owner, ...standIns] = stripe ? owners.of(stripe) : [];
       if (owner === undefined) return via("network", holders);
       // A slow owner is hedged with a probe. Without holders, the next in rank may have a replica.
-      const spares = holders.length > 0 ? holders : standIns.slice(0, 1);
-      const probed = spares.filter((id) => id !== owner && !replicas.avoids(id));
+      const fallbacks = holders.length > 0 ? holders : standIns.slice(0, 1);
+      const probed = fallbacks.filter((id) => id !== owner && !replicas.avoids(id));
       const isEarly = (id: WorkerId) =>
         replicas.avoids(owner) || (isNearHolder(id) && !isNearHolder(owner));
       const [early, late] = [probed.filter(isEarly), probed.filter((id) => !isEarly(id))];

@@ -305,7 +305,7 @@ export class Session {
         const [first] = results;
         if (first?.ok === false && first.code === "SessionExpired") throw expired(open.id);
         open.lastHeardMs = this.#clock.monotonicMs();
-        const withTokens = writeTokens?.map((token, place) => ({ ...results[place]!, token }));
+        const withTokens = writeTokens?.map((token, rank) => ({ ...results[rank]!, token }));
         const response = {
           index: indexOfPosition(position),
           requestedAtMs,

@@ -205,15 +205,15 @@ export class LocalWriter implements BlockFileWriter {
     const max = min + Math.min(writtenBytes, maxAheadBytes);
     for (;;) {
       const request = { writer: begun.writer, min, max, toDisk: this.#prefersDisk };
-      const { end, ...place } = await this.#call(workerApi.growBlockFile, request);
-      if (this.#file.isAt(place)) {
+      const { end, ...location } = await this.#call(workerApi.growBlockFile, request);
+      if (this.#file.isAt(location)) {
         this.#reservedBytes = end;
         return;
       }
       this.#check();
       // The worker moved the file to another tier, so reopen it at the new path.
       const former = this.#file;
-      this.#file = await WritableTierFile.open(shared, place);
+      this.#file = await WritableTierFile.open(shared, location);
       await former.close();
     }
   }

@@ -17,14 +17,14 @@ import { type BatchThreads, isWorthThread, storeOn } from "./batch-threads.ts";
 import type { ColocatedWorker } from "./colocated-workers.ts";
 import { lengthOf } from "../../blocks/types.ts";
 
-export interface Place {
+export interface FileLocation {
   readonly path: string;
   /** The file's inode number on the local file system (`st_ino`). */
   readonly fileId: number;
 }
 
 export class WritableTierFile {
-  readonly #place: Place;
+  readonly #location: FileLocation;
   readonly #file: TierFile;
   readonly #inMemory: boolean;
   readonly #calls: DiskCalls;
@@ -32,18 +32,21 @@ export class WritableTierFile {
   #late: Promise<void> | undefined;
 
   private constructor(
-    place: Place,
+    location: FileLocation,
     file: TierFile,
     { inMemory, calls }: { readonly inMemory: boolean; readonly calls: DiskCalls },
   ) {
-    this.#place = place;
+    this.#location = location;
     this.#file = file;
     this.#inMemory = inMemory;
     this.#calls = calls;
   }
 
   /** @throws WeirError `Unavailable` if the file cannot be opened or has a different `fileId` */
-  static async open(shared: ColocatedWorker, { path, fileId }: Place): Promise<WritableTierFile> {
+  static async open(
+    shared: ColocatedWorker,
+    { path, fileId }: FileLocation,
+  ): Promise<WritableTierFile> {
     const directory = shared.directoryOf(path);
     if (directory === undefined || normalize(path) !== path) {
       throw unavailable(path, "it is outside the tier directories that the local worker shares");
@@ -63,8 +66,8 @@ export class WritableTierFile {
     }
   }
 
-  isAt({ path, fileId }: Place): boolean {
-    return path === this.#place.path && fileId === this.#place.fileId;
+  isAt({ path, fileId }: FileLocation): boolean {
+    return path === this.#location.path && fileId === this.#location.fileId;
   }
 
   /**
@@ -74,7 +77,7 @@ export class WritableTierFile {
    */
   async write(batch: Batch, threads?: BatchThreads): Promise<void> {
     const { chunks, position } = batch;
-    const { path } = this.#place;
+    const { path } = this.#location;
     const length = lengthOf(chunks);
     const isAtOnce = this.#inMemory && !isWorthThread(batch);
     let at = this.#inMemory && !isAtOnce ? await storeOn(threads, batch, this.#file.fd) : 0;

@@ -175,7 +175,7 @@ async function syncAt(
         { deadlineMs },
       );
       const failed = new Set(response.failed);
-      for (const [place, writeId] of page.entries()) if (!failed.has(place)) synced.add(writeId);
+      for (const [index, writeId] of page.entries()) if (!failed.has(index)) synced.add(writeId);
     }
   } catch (error) {
     // A worker that refuses the token counts as unreachable, so the sync is repeated instead of

@@ -123,8 +123,11 @@ async function serve(
       await mount.checkAccess(header, body.mask);
       return done;
     case "mkdir": {
-      const place = { parent: node, name: body.name };
-      return mount.entry(header, await mount.asCaller(header).mkdir(place, body.mode, body.umask));
+      const location = { parent: node, name: body.name };
+      return mount.entry(
+        header,
+        await mount.asCaller(header).mkdir(location, body.mode, body.umask),
+      );
     }
     case "mknod":
       return mount.entry(
@@ -132,13 +135,13 @@ async function serve(
         await mount.asCaller(header).makeNode({ parent: node, name: body.name }, body),
       );
     case "symlink": {
-      const place = { parent: node, name: body.name };
-      return mount.entry(header, await mount.asCaller(header).symlink(place, body.target));
+      const location = { parent: node, name: body.name };
+      return mount.entry(header, await mount.asCaller(header).symlink(location, body.target));
     }
     case "link": {
       if (mount.mayHaveLeft(body.inode, body)) await mount.keptNodes!.check(body.inode);
-      const place = { parent: node, name: body.name };
-      return mount.entry(header, await link(mount, header, body.inode, place));
+      const location = { parent: node, name: body.name };
+      return mount.entry(header, await link(mount, header, body.inode, location));
     }
     case "readlink": {
       const target = mount.own.readlink(await mount.own.files.getStatus(node));

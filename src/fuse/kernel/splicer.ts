@@ -15,7 +15,7 @@ const setPipeBytes = 1031;
 /** Pipe sizes to try. A 1 MiB reply needs the larger one, which requires CAP_SYS_RESOURCE. */
 const pipeSizes = [2 * 1024 * 1024, 1024 * 1024];
 /** Pipe space reserved for overhead: one page (up to 64 KiB) each for the header and alignment. */
-const spareBytes = 2 * 64 * 1024;
+const slackBytes = 2 * 64 * 1024;
 
 /** Consecutive failures after which splicing is disabled. A sandbox may forbid the calls. */
 const maxFailures = 1000;
@@ -95,7 +95,7 @@ export class Splicer {
         `/proc/self/fd/${ends[0]}`,
         constants.O_RDWR | constants.O_NONBLOCK,
       );
-      return { descriptor, spaceBytes: size - spareBytes };
+      return { descriptor, spaceBytes: size - slackBytes };
     } catch {
       return undefined;
     } finally {

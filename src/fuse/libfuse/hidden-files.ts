@@ -13,7 +13,7 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { PathPlace } from "../../client/path-names.ts";
+import type { ParentAndName } from "../../client/path-names.ts";
 
 /** Matches libfuse's node id followed by its counter of hidden names. */
 const pattern = /^\.fuse_hidden[0-9a-f]{8}([0-9a-f]{8})$/;
@@ -42,7 +42,7 @@ export class HiddenFiles {
     return Math.abs(count - this.#count) <= maxAtOnce && !this.#files.has(name);
   }
 
-  hide({ parent: directory, name }: PathPlace, inode: InodeId): void {
+  hide({ parent: directory, name }: ParentAndName, inode: InodeId): void {
     this.#files.set(name, { inode, directory, users: 1 });
     this.#count = Math.max(this.#count, Number.parseInt(pattern.exec(name)![1]!, 16));
   }

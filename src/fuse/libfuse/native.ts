@@ -21,7 +21,7 @@ import { nameOf, textOf } from "./names.ts";
 import { attributesOf } from "../attributes.ts";
 import type { PosixOperations } from "../operations.ts";
 import { ReadOrder } from "../read-order.ts";
-import type { PathPlace } from "../../client/path-names.ts";
+import type { ParentAndName } from "../../client/path-names.ts";
 import type { Config } from "../../lib/config/config.ts";
 
 /** A fuse-native callback. The first argument is a negative errno or the result. */
@@ -158,7 +158,7 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
     const inode = hidden.inodeOf(names.at(-1));
     return inode === undefined ? operations.files.walk(names) : operations.statusOfOpen(inode);
   };
-  const placeAt = async (path: string): Promise<PathPlace> => {
+  const locationOf = async (path: string): Promise<ParentAndName> => {
     const names = namesOf(path);
     const name = names.pop();
     if (name === undefined) {
@@ -199,8 +199,8 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
       return [0, await hidden.open(name, open)];
     },
     create: async (path: string, mode: number) => {
-      const place = await placeAt(path);
-      return [0, await operations.create(place, mode).catch(retryOpenOn("AlreadyExists"))];
+      const location = await locationOf(path);
+      return [0, await operations.create(location, mode).catch(retryOpenOn("AlreadyExists"))];
     },
     read: async (path: string, handle: number, buffer: Buffer, length: number, offset: number) => {
       const read = () => operations.read(handle, buffer.subarray(0, length), offset);
@@ -234,9 +234,9 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
     },
     ftruncate: async (_path: string, handle: number, size: number) =>
       operations.truncateOpen(handle, size),
-    mkdir: async (path: string, mode: number) => operations.mkdir(await placeAt(path), mode),
+    mkdir: async (path: string, mode: number) => operations.mkdir(await locationOf(path), mode),
     mknod: async (path: string, mode: number, device: number) =>
-      operations.makeNode(await placeAt(path), { mode, device }),
+      operations.makeNode(await locationOf(path), { mode, device }),
     setxattr: async (path: string, name: string, value: Buffer, _at: number, flags: number) => {
       // Copy the value, because libfuse frees its buffer when we reply.
       const copy = Uint8Array.from(value);
@@ -253,14 +253,15 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
     removexattr: async (path: string, name: string) =>
       operations.removeXattr(await inodeAt(path), nameOf(name)),
     unlink: async (path: string) => {
-      if (!hidden.forget(namesOf(path).at(-1) ?? "")) await operations.unlink(await placeAt(path));
+      if (!hidden.forget(namesOf(path).at(-1) ?? ""))
+        await operations.unlink(await locationOf(path));
     },
     rmdir: async (path: string) => {
       if (!hidden.isEmpty) hidden.requireNoneIn(await inodeAt(path));
-      await operations.rmdir(await placeAt(path));
+      await operations.rmdir(await locationOf(path));
     },
     rename: async (from: string, to: string) => {
-      const [source, target] = await Promise.all([placeAt(from), placeAt(to)]);
+      const [source, target] = await Promise.all([locationOf(from), locationOf(to)]);
       if (hidden.isHiding(target.name)) {
         const { inode } = await operations.files.lookup(source.parent, source.name);
         if (operations.isOpen(inode)) {
@@ -278,9 +279,9 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
       await operations.rename(source, target);
     },
     link: async (existing: string, path: string) =>
-      operations.link(...(await Promise.all([inodeAt(existing), placeAt(path)]))),
+      operations.link(...(await Promise.all([inodeAt(existing), locationOf(path)]))),
     symlink: async (target: string, path: string) =>
-      operations.symlink(await placeAt(path), nameOf(target)),
+      operations.symlink(await locationOf(path), nameOf(target)),
     readlink: async (path: string) => [0, textOf(operations.readlink(await statusAt(path)))],
     chmod: async (path: string, mode: number) => operations.chmod(await inodeAt(path), mode),
     chown: async (path: string, uid: number, gid: number) =>

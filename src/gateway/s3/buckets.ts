@@ -1,7 +1,7 @@
 /** Operations on buckets, which are the top-level directories. */
 import { z } from "zod";
 import type { WeirClient } from "../../client/client.ts";
-import { fromText, type PathPlace, toText } from "../../client/path-names.ts";
+import { fromText, type ParentAndName, toText } from "../../client/path-names.ts";
 import { hasCode, undefinedOn } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
@@ -173,7 +173,7 @@ async function deleteBucket(request: S3Request): Promise<S3Reply> {
   if (top.mountPoint) {
     throw new S3Error("InvalidRequest", `${operation}: it is a mount point. Hint: unmount it`);
   }
-  const directories: (PathPlace & Pick<FileStatus, "inode">)[] = [
+  const directories: (ParentAndName & Pick<FileStatus, "inode">)[] = [
     { parent: rootInodeId, name: fromText(bucket), inode: top.inode },
   ];
   try {

@@ -134,9 +134,9 @@ export async function readFully(
     const { bytesRead } = await file
       .read(buffer, filled, buffer.length - filled, position + filled)
       .catch((cause: unknown) => {
-        const place = `${buffer.length} bytes at ${position} of its file`;
+        const where = `${buffer.length} bytes at ${position} of its file`;
         throw isDiskError(cause)
-          ? new WeirError("Corrupt", `Cannot read a block: the disk failed to read ${place}`, {
+          ? new WeirError("Corrupt", `Cannot read a block: the disk failed to read ${where}`, {
               cause,
             })
           : cause;

@@ -11,7 +11,7 @@ interface Removal {
   readonly tried: Promise<void>;
   /** Resolves when the deletion finally ends. Never rejects. */
   readonly done: Promise<void>;
-  isHeldUp: boolean;
+  isBlocked: boolean;
 }
 
 export class FileRemovals {
@@ -41,7 +41,7 @@ export class FileRemovals {
     };
     const tried = (before?.tried ?? Promise.resolve()).then(attempt);
     const done = tried.catch(async () => {
-      removal.isHeldUp = true;
+      removal.isBlocked = true;
       await before?.done;
       for (let isGone = false; !isGone;) {
         await new Promise<void>((resolve) => directory.whenResponsive(resolve));
@@ -51,7 +51,7 @@ export class FileRemovals {
         );
       }
     });
-    const removal: Removal = { tried, done, isHeldUp: false };
+    const removal: Removal = { tried, done, isBlocked: false };
     this.#removals.set(key, removal);
     void done.then(() => {
       if (this.#removals.get(key) === removal) this.#removals.delete(key);
@@ -60,7 +60,7 @@ export class FileRemovals {
 
   /** Waits for all pending deletions, except those on hung disks. */
   async settle(): Promise<void> {
-    const going = () => [...this.#removals.values()].filter((each) => !each.isHeldUp);
+    const going = () => [...this.#removals.values()].filter((each) => !each.isBlocked);
     for (let left = going(); left.length > 0; left = going()) {
       await Promise.allSettled(left.map(({ tried }) => tried));
     }

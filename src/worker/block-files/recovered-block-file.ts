@@ -220,12 +220,12 @@ export async function resolveDuplicate(one: Found, other: Found, logger: Logger)
     isWhole = (chosen === later ? has : had) === chosen.blockFile.bytes;
   }
   const { key, path } = chosen.blockFile;
-  const spare = (chosen === later ? earlier : later).blockFile;
+  const loser = (chosen === later ? earlier : later).blockFile;
   logger.warn({ key, chosen: path, isWhole }, "found a duplicate block file");
   // If the chosen copy is in a pack file, fsync that before discarding the other copy. The
   // interrupted move may not have made its index entry durable.
   await chosen.blockFile.record?.pack.sync().catch(() => (isWhole = false));
-  await tolerateDiskError(spare.directory, discard(spare, { preserve: !isWhole }));
+  await tolerateDiskError(loser.directory, discard(loser, { preserve: !isWhole }));
   return chosen;
 }
 

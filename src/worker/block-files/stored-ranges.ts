@@ -26,7 +26,7 @@ const buffersByDirectory = new WeakMap<TierDirectory, SharedBuffers>();
 const readsAtOnce = 8;
 
 /** A block in an open file. */
-interface Place {
+interface Location {
   readonly file: ReadableFile;
   readonly directory: TierDirectory;
   readonly position: number;
@@ -44,7 +44,7 @@ export type Lender<S> = (
  */
 export async function* sendRanges<S extends Sent>(
   sender: StoredSender<S>,
-  place: Place | Lender<S>,
+  location: Location | Lender<S>,
   block: BlockInfo,
   { from, to }: { readonly from: number; readonly to: number },
 ): AsyncGenerator<S, number> {
@@ -59,9 +59,14 @@ export async function* sendRanges<S extends Sent>(
     const send = (source: StoredRange["source"]) =>
       sender.send({ source, length, crcs, from: at - start, to: stop - start });
     const sending =
-      typeof place === "function"
-        ? place({ position: start, length }, send)
-        : withSource(place, { position: place.position + start, length }, sender.maxThreads, send);
+      typeof location === "function"
+        ? location({ position: start, length }, send)
+        : withSource(
+            location,
+            { position: location.position + start, length },
+            sender.maxThreads,
+            send,
+          );
     const sent = await sending.catch(() => undefined);
     if (sent === undefined) break;
     yield sent;
@@ -71,7 +76,7 @@ export async function* sendRanges<S extends Sent>(
 }
 
 async function withSource<S>(
-  { file, directory }: Place,
+  { file, directory }: Location,
   { position, length }: { readonly position: number; readonly length: number },
   maxThreads: number,
   send: (source: StoredRange["source"]) => Promise<S>,

@@ -90,9 +90,9 @@ export function withoutHidden(source: KeySource): KeySource {
     ...source,
     async *pagesAfter(after) {
       // The last key of a page waits for the next page, which tells whether it is hidden.
-      let held: Key[] = [];
+      let pending: Key[] = [];
       for await (const page of source.pagesAfter(after)) {
-        const keys = [...held, ...page.keys];
+        const keys = [...pending, ...page.keys];
         for (let i = 0; i < keys.length - 1; i++) {
           const { key } = keys[i]!;
           if (key.endsWith("/") || !keys[i + 1]!.key.startsWith(key)) continue;
@@ -100,10 +100,10 @@ export function withoutHidden(source: KeySource): KeySource {
           const next = keys[at] ?? (await firstBelow(key));
           if (next?.key.startsWith(`${key}/`) === true) keys[i] = { ...keys[i]!, shown: "" };
         }
-        held = keys.splice(-1);
+        pending = keys.splice(-1);
         if (keys.length > 0) yield { keys, more: page.more };
       }
-      if (held.length > 0) yield { keys: held, more: false };
+      if (pending.length > 0) yield { keys: pending, more: false };
     },
   };
 }

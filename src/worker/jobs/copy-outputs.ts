@@ -15,11 +15,11 @@ interface Sources extends FileSources {
 }
 
 /** Writes the earlier run's outputs to the local paths at which the job would create its own. */
-export async function copyOutputs(places: readonly JobFile[], sources: Sources): Promise<void> {
+export async function copyOutputs(locations: readonly JobFile[], sources: Sources): Promise<void> {
   const links: { at: Buffer; target: Buffer }[] = [];
   async function* files() {
-    for (const [output, place] of places.entries()) {
-      const root = latin1Of(place.path);
+    for (const [output, location] of locations.entries()) {
+      const root = latin1Of(location.path);
       for await (const { path, layout, target } of sources.leader.sourceFiles(output)) {
         const at = Buffer.from(path === "" ? root : joinPath(root, path), "latin1");
         if (target !== undefined) links.push({ at, target: Buffer.from(target, "latin1") });

@@ -21,7 +21,7 @@ const chunkOverheadBytes = 64;
 const pageBytes = 128 * 1024;
 const endBytes = 32 * 1024;
 /** How long an unfinished line is held back, so that lines of different sources do not mix. */
-const holdMs = 200;
+const waitMs = 200;
 
 const streams = ["stdout", "stderr"] as const;
 
@@ -34,9 +34,9 @@ export class JobLog implements OutputSink {
   #offset = 0;
 
   write(stream: OutputStream, bytes: Buffer): void {
-    const held = this.#unfinished.get(stream);
-    let rest = held === undefined ? bytes : Buffer.concat([held.bytes, bytes]);
-    let sinceMs = held?.sinceMs ?? performance.now();
+    const pending = this.#unfinished.get(stream);
+    let rest = pending === undefined ? bytes : Buffer.concat([pending.bytes, bytes]);
+    let sinceMs = pending?.sinceMs ?? performance.now();
     for (;;) {
       const piece = rest.subarray(0, maxChunkBytes);
       const isFull = piece.length === maxChunkBytes;
@@ -62,12 +62,13 @@ export class JobLog implements OutputSink {
 
   /** Returns the chunks in order. The list is valid until the next write. */
   chunks(): readonly LogChunk[] {
-    for (const [stream, held] of this.#unfinished) {
-      const length = performance.now() - held.sinceMs < holdMs ? 0 : wholeCharacters(held.bytes);
+    for (const [stream, pending] of this.#unfinished) {
+      const length =
+        performance.now() - pending.sinceMs < waitMs ? 0 : wholeCharacters(pending.bytes);
       if (length === 0) continue;
-      this.#append(stream, held.bytes.subarray(0, length));
-      held.bytes = held.bytes.subarray(length);
-      if (held.bytes.length === 0) this.#unfinished.delete(stream);
+      this.#append(stream, pending.bytes.subarray(0, length));
+      pending.bytes = pending.bytes.subarray(length);
+      if (pending.bytes.length === 0) this.#unfinished.delete(stream);
     }
     return this.#chunks;
   }

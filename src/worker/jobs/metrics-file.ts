@@ -19,15 +19,15 @@ export async function readMetrics(
   { job, outputs }: RunJobTask,
   attempt: Pick<JobAttempt, "outputs" | "user">,
 ): Promise<string | undefined> {
-  const place = metricsLocationOf(job.metrics, outputs);
-  if (place === undefined) return undefined;
-  const { path } = attempt.outputs[place.output]!;
-  const name = textOf(outputs[place.output]!.path);
+  const location = metricsLocationOf(job.metrics, outputs);
+  if (location === undefined) return undefined;
+  const { path } = attempt.outputs[location.output]!;
+  const name = textOf(outputs[location.output]!.path);
   try {
     const { file, size, shown } =
-      place.below === ""
+      location.below === ""
         ? await openOutput(path, attempt.user, name)
-        : await (await OutputDirectory.at(path, attempt.user, name)).open(place.below);
+        : await (await OutputDirectory.at(path, attempt.user, name)).open(location.below);
     const content = Buffer.alloc(Math.min(size, maxFileBytes));
     await file.read(content, 0, content.length, 0).finally(() => file.close());
     if (size > maxFileBytes) throw unusableOutput(shown, "a metrics file has at most 64 KiB");

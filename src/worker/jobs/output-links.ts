@@ -82,9 +82,9 @@ export class OutputLinks {
   }
 
   #isIn(side: "inputs" | "outputs", path: string): boolean {
-    const pathsOf = (places: Attempt["inputs"]) =>
+    const pathsOf = (locations: Attempt["inputs"]) =>
       new Set(
-        places.flatMap(({ path: base, glob }) =>
+        locations.flatMap(({ path: base, glob }) =>
           (glob?.matches ?? [""]).map((match) =>
             join("/", latin1Of(join(base, match)).slice(this.#tree.length)),
           ),

@@ -58,7 +58,7 @@ export async function stageInputs(
     paths.flatMap((path) => pathBelow(directory, path) ?? []).map(latin1Of);
   const roots = inTree(attempt.inputs.map(({ path }) => path));
   const listed = await listInputs(declared, { tree, roots, ...staging });
-  const inputs = attempt.inputs.map((place, input) => ({ ...place, ...listed[input] }));
+  const inputs = attempt.inputs.map((location, input) => ({ ...location, ...listed[input] }));
 
   const { bytes, parts: large } = await largeParts(tree, {
     inputs: new Set(roots),
@@ -100,9 +100,11 @@ export async function stageInputs(
   await inLanes(create(tree.root, ""), (write) => write());
   await inLanes(directories.values(), (path) => utimes(bytesOf(path), inputTime, inputTime));
   return {
-    inputs: inputs.map(({ files, ...place }, input) => {
+    inputs: inputs.map(({ files, ...location }, input) => {
       const isCopied = (file: string) => copied.has(joinPath(roots[input]!, file));
-      return files === undefined ? place : { ...place, files: files.filter(isCopied).map(textOf) };
+      return files === undefined
+        ? location
+        : { ...location, files: files.filter(isCopied).map(textOf) };
     }),
     tree,
     inputMounts: mounted.size === 0 ? undefined : mounts,

@@ -42,8 +42,8 @@ export async function runInTree(
   const { runner, hasChecksums } = options;
   const mount = attempt.job.mount!;
   const { tree } = mountTreeOf(attempt)!;
-  const pathsOf = (places: readonly JobFile[]) =>
-    places.flatMap(({ path, files = [""] }) =>
+  const pathsOf = (locations: readonly JobFile[]) =>
+    locations.flatMap(({ path, files = [""] }) =>
       files.map((file) => join(path, file).slice(tree.length)),
     );
   const staged = new Set(["/"]);

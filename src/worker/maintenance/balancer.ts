@@ -23,7 +23,7 @@ const batchSize = 1000;
 /** Backoff after a failed move. The disk may be full even though the quota is not. */
 const retryMs = 60_000;
 /** Inodes to keep free on a disk: about 5 % of those that its tier uses, within limits. */
-const spareInodes = { perBlockFile: 0.1, min: 16, max: 4096 };
+const reservedInodes = { perBlockFile: 0.1, min: 16, max: 4096 };
 
 export interface BalancerOptions {
   readonly blockStore: BlockStore;
@@ -102,7 +102,7 @@ export class Balancer {
   /** Demotes or evicts the coldest block files of a disk that is short of inodes. */
   async #freeInodes(tier: Tier, directory: TierDirectory, signal: AbortSignal): Promise<void> {
     const { blockStore, clock } = this.#options;
-    const { perBlockFile, min, max } = spareInodes;
+    const { perBlockFile, min, max } = reservedInodes;
     const wanted = Math.min(max, Math.max(min, perBlockFile * blockStore.index.countIn(tier)));
     let missing = await directory.missingInodes(wanted);
     if (missing === 0) return;

@@ -78,14 +78,14 @@ export function serveLocations(
     const places = ranges.map((range, i) => {
       const found = missed.length > 0 ? placeOf(blockStore, range) : hits[i];
       if (found === undefined) return undefined;
-      const { blockFile, index, ...place } = found;
+      const { blockFile, index, ...location } = found;
       const { directory, path } = blockFile;
       // Reading a hung disk would block the client's I/O threads too.
       if (!directories.has(directory) || directory.hangs) return undefined;
       if (range.ufs !== undefined) blockStore.touch(blockFile, index, range.length);
       if (range.promote === true) blockStore.promoteSoon(blockFile);
       if (!paths.has(path)) paths.set(path, paths.size);
-      return { file: paths.get(path)!, ...place };
+      return { file: paths.get(path)!, ...location };
     });
     return {
       paths: [...paths.keys()],

@@ -59,8 +59,8 @@ export class BlockReads {
       if (demand?.stored && blockFile.damaged.size === 0 && !blockFile.isUnverified) {
         const position = opened.offset + blockIndex * blockFile.blockSizeBytes;
         const all = id.stripe === undefined ? block : joinPages(blockFile, blockIndex, end);
-        const place = { file, directory, position };
-        from = yield* sendRanges(demand.stored, place, all, { from, to: end });
+        const location = { file, directory, position };
+        from = yield* sendRanges(demand.stored, location, all, { from, to: end });
         if (from === end) return;
       }
       const source = { file, inMemory: !directory.persistent };

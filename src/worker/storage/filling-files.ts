@@ -161,9 +161,9 @@ export class FillingFiles {
   }
 
   /** Returns a new file that has one writer. */
-  async #create(id: BlockFileId, place: { tier: Tier; isSecondCopy: boolean }) {
+  async #create(id: BlockFileId, location: { tier: Tier; isSecondCopy: boolean }) {
     const store = this.#store;
-    const file = await store.create(id, { loaded: true, dirty: false, bytes: 0, ...place });
+    const file = await store.create(id, { loaded: true, dirty: false, bytes: 0, ...location });
     file.writers += 1;
     await writePages(file, 0, [], { isNew: true }).catch((error: unknown) => {
       store.dropClean(file);

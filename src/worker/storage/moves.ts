@@ -198,10 +198,10 @@ export class BlockFileMoves {
   /** Updates a block file's location and accounting, preserving its eviction rank. */
   #setLocation(
     blockFile: BlockFile,
-    place: Pick<BlockFile, "directory" | "tier" | "bytes" | "record" | "syncedRevision">,
+    location: Pick<BlockFile, "directory" | "tier" | "bytes" | "record" | "syncedRevision">,
   ): void {
-    this.#options.grown(blockFile, place.bytes - blockFile.bytes);
-    Object.assign(blockFile, place);
+    this.#options.grown(blockFile, location.bytes - blockFile.bytes);
+    Object.assign(blockFile, location);
     blockFile.onChange?.(blockFile);
   }
 }

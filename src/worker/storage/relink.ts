@@ -23,8 +23,8 @@ export async function relink(store: Store, old: BlockFile, { id, blocks, blockLe
   if (!isIntact || old.dirty || old.writers > 0 || old.record !== undefined) return undefined;
   await store.placement.exclusively(old, async () => {
     const { tier, directory, isSecondCopy } = old;
-    const place = { tier, directory, isSecondCopy, ...(blockLength && { blockLength }) };
-    const made = await store.create(id, { loaded: true, dirty: false, bytes: 0, ...place });
+    const location = { tier, directory, isSecondCopy, ...(blockLength && { blockLength }) };
+    const made = await store.create(id, { loaded: true, dirty: false, bytes: 0, ...location });
     await store.placement.exclusively(made, async () => {
       await directory.call(() => link(old.path, made.path));
       if (old.dropped || old.dirty) return;

@@ -74,7 +74,7 @@ interface Searched extends Home {
 }
 
 /** One directory in which a block file was found. */
-interface Place {
+interface Location {
   readonly home: Searched;
   readonly isUnsynced: boolean;
 }
@@ -147,11 +147,11 @@ export class BlockFileScan {
   async look(key: string): Promise<void> {
     const homes = this.#homes.filter(({ left }) => left.has(key));
     if (homes.length === 0) return await this.#inFlight.get(key);
-    const places = homes.map((home) => ({ home, isUnsynced: home.left.get(key)! }));
+    const locations = homes.map((home) => ({ home, isUnsynced: home.left.get(key)! }));
     for (const { left } of homes) left.delete(key);
-    const looking = this.#takeOver(key, places)
+    const looking = this.#takeOver(key, locations)
       .catch((error: unknown) => {
-        for (const { home, isUnsynced } of places) home.left.set(key, isUnsynced);
+        for (const { home, isUnsynced } of locations) home.left.set(key, isUnsynced);
         const used = [...homes, ...(this.#packed.get(key) ?? [])];
         this.#await((used.find(({ directory }) => directory.hangs) ?? used[0]!).directory);
         throw error;
@@ -301,14 +301,14 @@ export class BlockFileScan {
   }
 
   /** Recovers and registers one block file. @throws WeirError `Unavailable` if a disk hangs */
-  async #takeOver(key: string, places: readonly Place[]): Promise<void> {
+  async #takeOver(key: string, locations: readonly Location[]): Promise<void> {
     const { blockSizeBytes, logger, found } = this.#options;
     let chosen: Found | undefined;
     const consider = async (copy: Found): Promise<void> => {
       const other = chosen;
       chosen = other ? await retryOnExhaustion(() => resolveDuplicate(copy, other, logger)) : copy;
     };
-    for (const { home, isUnsynced } of places) {
+    for (const { home, isUnsynced } of locations) {
       const { directory, tier } = home;
       try {
         const named = { directory, tier, key, isSynced: !isUnsynced, logger };

@@ -11,7 +11,7 @@
  * has reached a directory. That is why such names need a lease, which is released only after their
  * timeouts.
  */
-import type { PathPlace } from "../../../client/path-names.ts";
+import type { ParentAndName } from "../../../client/path-names.ts";
 import type { Clock } from "../../../lib/clock.ts";
 import { lru } from "../../../lib/collections/lru.ts";
 import { type InodeId, isDataSetId } from "../../../lib/ids.ts";
@@ -77,12 +77,12 @@ export class CachedAttributes {
   }
 
   /** Returns how long the kernel may cache that a name does not exist, in milliseconds. */
-  grantAbsence({ parent, name }: PathPlace, wantedMs: number): number {
+  grantAbsence({ parent, name }: ParentAndName, wantedMs: number): number {
     return this.#noteExpiry(this.#files.keepAbsent(parent, name, wantedMs));
   }
 
   /** Returns how long the kernel may cache the name of a directory or link, in milliseconds. */
-  grantName({ parent, name }: PathPlace, status: FileStatus, wantedMs: number): number {
+  grantName({ parent, name }: ParentAndName, status: FileStatus, wantedMs: number): number {
     return this.#noteExpiry(this.#files.keepName(parent, name, status, wantedMs));
   }
 

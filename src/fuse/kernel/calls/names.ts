@@ -1,6 +1,6 @@
 /** Looks up, links and removes names. */
 import { needsNameLease } from "../../../client/directory-leases/path-leases.ts";
-import type { PathPlace } from "../../../client/path-names.ts";
+import type { ParentAndName } from "../../../client/path-names.ts";
 import { errnoOf, hasCode, undefinedOn } from "../../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
 import { rootAliasName } from "../../../lib/os/mount-table.ts";
@@ -42,7 +42,7 @@ export async function lookUp(
     return mount.entry(header, await mount.own.files.getStatus(node), lifetimes);
   }
   if (isDots(name)) return lookUpDots(mount, header, name);
-  const place = { parent: node, name };
+  const location = { parent: node, name };
   const nameMs = mount.owners?.areMixed === true ? 0 : mount.leasedNameMs;
   // A retried open is accepted without checking its name, because a second ESTALE would reach the
   // program. If this lookup were answered from the client's cache, it could return a file that
@@ -51,7 +51,7 @@ export async function lookUp(
   try {
     const status = await mount.asCaller(header).files.lookup(node, name, { fresh });
     if (needsNameLease(status)) {
-      const nameMsOf = () => mount.cachedAttributes.grantName(place, status, nameMs);
+      const nameMsOf = () => mount.cachedAttributes.grantName(location, status, nameMs);
       return mount.entry(header, status, { ...mount.lifetimes, nameMsOf });
     }
     mount.listedAttributes.onLookup(status.inode);
@@ -69,7 +69,9 @@ export async function lookUp(
     };
   } catch (error) {
     mount.openRetries.end(pid);
-    const ms = hasCode(error, "NotFound") ? mount.cachedAttributes.grantAbsence(place, nameMs) : 0;
+    const ms = hasCode(error, "NotFound")
+      ? mount.cachedAttributes.grantAbsence(location, nameMs)
+      : 0;
     if (ms === 0) throw error;
     return { reply: absenceReply(ms) };
   }
@@ -80,14 +82,14 @@ export async function link(
   mount: ServedMount,
   header: Header,
   inode: InodeId,
-  place: PathPlace,
+  location: ParentAndName,
 ): Promise<FileStatus> {
   const by = mount.asCaller(header);
   try {
-    return await by.link(inode, place);
+    return await by.link(inode, location);
   } catch (error) {
     if (!hasCode(error, "NotPermitted") || protectsHardLinks()) throw error;
-    return mount.own.as({ ...by.caller!, linksAnyFile: true }).link(inode, place);
+    return mount.own.as({ ...by.caller!, linksAnyFile: true }).link(inode, location);
   }
 }
 

@@ -142,9 +142,9 @@ export async function create(
   header: Header,
   body: CreateBody,
 ): Promise<KernelResponse> {
-  const place = { parent: header.node, name: body.name };
+  const location = { parent: header.node, name: body.name };
   const flags = body.flags & ~appends;
-  const handle = await mount.asCaller(header).createOrOpen(place, { ...body, flags });
+  const handle = await mount.asCaller(header).createOrOpen(location, { ...body, flags });
   // The file may already exist and be open with passthrough. The kernel does not allow a writer
   // on the same node, so give the inode a new node id in that case.
   mount.passthrough?.retireBackedNode(mount.own.opened(handle).inode);

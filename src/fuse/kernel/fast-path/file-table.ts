@@ -95,9 +95,9 @@ export class FileTable {
     for (const { inode, parent, name, status, blockFile } of files) {
       const row = start + ((inode - first) % runRows);
       const hasName = name.length < 256 && this.#namesEnd + name.length <= names.length;
-      const place = hasName ? 256 * this.#namesEnd + name.length : 0;
+      const nameRef = hasName ? 256 * this.#namesEnd + name.length : 0;
       const { size, mode, mtime } = status;
-      const values = [inode, parent, place, size, mode, mtime.sec];
+      const values = [inode, parent, nameRef, size, mode, mtime.sec];
       fields.set([...values, blockFile.inode, blockFile.writeId], row * fieldCount);
       if (!hasName) continue;
       this.#namesEnd += text.write(name, this.#namesEnd, "latin1");
@@ -178,9 +178,9 @@ export class FileTable {
   }
 
   #hasName(row: number, name: string): boolean {
-    const place = this.#get(row, field.name);
-    if (place % 256 !== name.length) return false;
-    const start = Math.floor(place / 256);
+    const nameRef = this.#get(row, field.name);
+    if (nameRef % 256 !== name.length) return false;
+    const start = Math.floor(nameRef / 256);
     for (let i = 0; i < name.length; i++)
       if (this.memory.names[start + i] !== name.charCodeAt(i)) return false;
     return true;

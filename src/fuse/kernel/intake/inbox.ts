@@ -118,8 +118,8 @@ export class Inbox {
 
   /** Ends the read of a thread that has died, and passes on any request that it got. */
   recover(): void {
-    const holdsRequest = (slot: number) => !this.isFull(slot) && this.messageIn(slot).length > 0;
-    this.endRead([...this.buffers.keys()].find(holdsRequest));
+    const hasRequest = (slot: number) => !this.isFull(slot) && this.messageIn(slot).length > 0;
+    this.endRead([...this.buffers.keys()].find(hasRequest));
   }
 
   /** Gives a slot to its reader. `replacement` must be sent to that thread too. */

@@ -115,8 +115,8 @@ export class InputTree implements ReadOnlyTree {
       let child = this.#byName.get(key);
       if (child === undefined) {
         const isFile = file !== undefined && depth === names.length - 1;
-        const place = { id: firstId + this.#nodes.length, name, rank: node.children.length };
-        child = { ...(isFile ? { kind: "file", ...file } : directory), ...place, children: [] };
+        const location = { id: firstId + this.#nodes.length, name, rank: node.children.length };
+        child = { ...(isFile ? { kind: "file", ...file } : directory), ...location, children: [] };
         node.children.push(child);
         this.#nodes.push(child);
         this.#byName.set(key, child);

@@ -314,7 +314,7 @@ export class CheckpointDirectory {
     // A thread may keep a status file current while the job pauses between "model" and an open "optimizer".
     // But if nothing else has changed, that file may be the whole checkpoint, and its save mixes nothing.
     const by = hasRemoved || this.#work.toMs !== undefined ? "checkpoint" : "any";
-    const holdsBack = (each: FoundEntry) => {
+    const blocksSave = (each: FoundEntry) => {
       const sinceMs = this.#unsaved.busySinceMs(each);
       // A job may also remove its old checkpoint before it has written the new one.
       if (hasRemoved || this.#savedFile(each)) return !this.#unsaved.hasMovedOn(sinceMs, by);
@@ -322,11 +322,11 @@ export class CheckpointDirectory {
       const heldSinceMs = Math.min(sinceMs, dueSinceMs);
       return this.#unsaved.mayBeOpen(each) && !this.#unsaved.hasMovedOn(heldSinceMs, by);
     };
-    const holding = busy.values().find(holdsBack);
-    if (holding !== undefined) {
-      if (end !== undefined) this.#report(`not saving the checkpoint: ${unfinished(holding)}`);
+    const blocking = busy.values().find(blocksSave);
+    if (blocking !== undefined) {
+      if (end !== undefined) this.#report(`not saving the checkpoint: ${unfinished(blocking)}`);
       else if (nowMs - dueSinceMs >= settleMs)
-        this.#report(`waiting to save the checkpoint: ${unfinished(holding)}`);
+        this.#report(`waiting to save the checkpoint: ${unfinished(blocking)}`);
       return false;
     }
     const doubt = hasExited(end?.exitCode) ? undefined : this.#doubtOf(found, nowMs - dueSinceMs);

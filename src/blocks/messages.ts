@@ -96,7 +96,7 @@ export const blockRange = struct({
 
 /**
  * The request for ranges. Over NATS it is answered with their bytes, and over the control connection
- * of a co-located worker with their places (`workerApi.locatePages`).
+ * of a co-located worker with their locations (`workerApi.locatePages`).
  */
 export const rangeFields = {
   ranges: list(blockRange),

@@ -65,7 +65,9 @@ export interface StoredSender<S extends Sent> {
 
 /** Whole checksum units that have not been verified, of which bytes [from, to) are to be sent. */
 export interface StoredRange {
-  /** The units, in shared memory from `minThreadBytes` on, or their place in a file in memory. */
+  /**
+   * The units, in shared memory from `minThreadBytes` on, or their location in a file in memory.
+   */
   readonly source: Uint8Array | { readonly fd: number; readonly position: number };
   readonly length: number;
   readonly crcs: readonly number[];

@@ -21,7 +21,7 @@ const backupSuffix = /(~|\.~\d+~|\.bak|\.orig)$/;
 const saveMs = 10_000;
 
 export class BackupSaves {
-  /** The recent backups, by the place of their original. */
+  /** The recent backups, by the location of their original. */
   readonly #backups = lru<string, { readonly name: string; readonly atMs: number }>(64);
 
   /** Call it when a rename from `source`, or a hard link, has given a file the name `target`. */

@@ -69,19 +69,19 @@ export function exchangePath(path: string, op: WritebackOpId): string {
   return `${path.slice(0, path.lastIndexOf("/") + 1)}${exchangePrefix}${op}`;
 }
 
-const heldSuffix = "-held";
+const parkedSuffix = "-held";
 
 /** Returns the `exchangePath` at which a commit marker waits for its data. Uploads may write it. */
 export function heldPath(path: string, op: WritebackOpId): string {
-  return exchangePath(path, op) + heldSuffix;
+  return exchangePath(path, op) + parkedSuffix;
 }
 
-export function isHeldPath(path: string): boolean {
-  return isExchangePath(path) && path.endsWith(heldSuffix);
+export function isParkedPath(path: string): boolean {
+  return isExchangePath(path) && path.endsWith(parkedSuffix);
 }
 
 const exchanged = new RegExp(
-  `(^|/)${exchangePrefix.replaceAll(".", "\\.")}[1-9][0-9]{0,15}(${heldSuffix})?$`,
+  `(^|/)${exchangePrefix.replaceAll(".", "\\.")}[1-9][0-9]{0,15}(${parkedSuffix})?$`,
 );
 
 /** Returns whether a path ends in a temporary name used while swapping two UFS objects. */

@@ -176,10 +176,10 @@ function scorer({ inode, offset, blockSizeBytes }: StripeAt): (entry: Entry) => 
     Math.floor(offset / blockSizeBytes) * Math.ceil(blockSizeBytes / stripeBytes) +
     Math.floor((offset % blockSizeBytes) / stripeBytes);
   const group = mix(mix(mix(inode / 2 ** 32) ^ inode) + Math.floor(index / strata));
-  const place = index % strata;
+  const position = index % strata;
   return ({ seed, weight }) => {
     const key = mix(mix(seed) ^ group);
-    const uniform = (permuted(place, key) + (mix(key + place + 1) + 0.5) / 2 ** 32) / strata;
+    const uniform = (permuted(position, key) + (mix(key + position + 1) + 0.5) / 2 ** 32) / strata;
     return -Math.log(uniform) / weight;
   };
 }

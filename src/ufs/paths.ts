@@ -9,7 +9,7 @@ import { createHash } from "node:crypto";
 import { WeirError } from "../lib/errors.ts";
 import {
   isExchangePath,
-  isHeldPath,
+  isParkedPath,
   isIndexPath,
   isLogPath,
   isStagingPath,
@@ -74,7 +74,7 @@ export function internalComponentsOf(path: string, operation: string): readonly 
  * @throws WeirError `InvalidArgument`
  */
 export function rejectExchangePath(path: string, operation: string): void {
-  if (!isExchangePath(path) || isHeldPath(path)) return;
+  if (!isExchangePath(path) || isParkedPath(path)) return;
   throw new WeirError(
     "InvalidArgument",
     `${operation}: the name is reserved for temporary use while Weir swaps two files`,

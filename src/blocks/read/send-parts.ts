@@ -23,7 +23,7 @@ import type { StoredRange } from "../types.ts";
 export interface Part {
   readonly range: number;
   readonly offset: number;
-  /** Verified bytes, or the place of stored ones. */
+  /** Verified bytes, or the location of stored ones. */
   readonly data: Uint8Array | StoredRange;
 }
 

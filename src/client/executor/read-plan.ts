@@ -129,8 +129,8 @@ export class ReadPlan {
   }
 
   /**
-   * Delivers the bytes. Returns false if a stored piece was corrupt, unreadable or gone. Its place
-   * has then been reported, and another plan will avoid it.
+   * Delivers the bytes. Returns false if a stored piece was corrupt, unreadable or gone. Its
+   * location has then been reported, and another plan will avoid it.
    */
   async run(delivery: Delivery): Promise<boolean> {
     const mayHandOver = this.#isShared && delivery.there !== undefined;

@@ -42,7 +42,10 @@ import { ScatteredReads } from "../read/scattered-reads.ts";
 import { Transfers, type TransferSources } from "../read/transfers.ts";
 import { Workers } from "../workers.ts";
 
-/** A stale descriptor, then a stale place, then a new place may fail. The worker then serves the bytes. */
+/**
+ * A stale descriptor, then a stale location, then a new location may fail. The worker then serves
+ * the bytes.
+ */
 const maxLocalFaults = 3;
 
 /**
@@ -81,7 +84,7 @@ export class FileReader {
   readonly #shared: SharedReads;
   readonly #sharesPageCache: boolean;
   readonly layouts: VersionLayouts;
-  /** Once a known place was stale, so may the others be. */
+  /** Once a known location was stale, so may the others be. */
   #trustsLocations = true;
   readonly #onStale = () => void (this.#trustsLocations = false);
   #closed = false;
@@ -406,7 +409,7 @@ export class FileReader {
     this.#countForMount(read, cursor, plan.length - before);
   }
 
-  /** Adds a start of the range to the plan, if its place on this machine is known. */
+  /** Adds a start of the range to the plan, if its location on this machine is known. */
   #addLocal(plan: ReadPlan, cursor: Cursor, length: number, use: LocalUse) {
     const wanted = { length, isTrusting: use === "trusted", onStale: this.#onStale };
     return use !== "avoided" && this.#sources.pages.addTo(plan, blockOffsetOf(cursor), wanted);

@@ -1,6 +1,6 @@
 /**
  * Prepares a mount for files that a program will open soon. Workers fetch them, and the mount caches
- * their names, layouts and places, so that opening and reading one asks no master.
+ * their names, layouts and locations, so that opening and reading one asks no master.
  *
  * The paths arrive by an ioctl, because a control file or an attribute cannot be written in a
  * read-only mount.

@@ -56,7 +56,7 @@ interface ScannedListing {
 }
 
 export class DirectoryScan {
-  /** Whether this pass has asked a co-located worker for the places of all files. */
+  /** Whether this pass has asked a co-located worker for the locations of all files. */
   isLocated = false;
   /** Names the data set that the directory belongs to, once that is known. */
   dataSet: string | undefined;
@@ -70,7 +70,7 @@ export class DirectoryScan {
   #countedFiles = 0;
   /** Whether `#credit` has stopped taking this directory as evidence for its siblings. */
   #isLeftOut = false;
-  /** The places in `#names` of the latest reads. */
+  /** The indexes in `#names` of the latest reads. */
   #ranks: number[] = [];
   #isInUse = false;
   /** The groups of files already chosen for prefetching, keyed by each group's first name. */

@@ -1,7 +1,8 @@
 /**
  * Chooses the files to prefetch, and hands them to the `FetchQueue` in batches. Small files are
  * chosen from the listing of a leased directory. If a worker on this machine has one, only its
- * place is fetched, and if a remote worker has it, its content. For larger files, see partitions.ts.
+ * location is fetched, and if a remote worker has it, its content. For larger files, see
+ * partitions.ts.
  *
  * Invariants
  * 1. Prefetched data is keyed by inode, write id and size, so it cannot be mistaken for another
@@ -182,7 +183,9 @@ export class Prefetcher {
     }
   }
 
-  /** Has files loaded from the UFS, and caches their attributes, layouts and places or content. */
+  /**
+   * Has files loaded from the UFS, and caches their attributes, layouts and locations or content.
+   */
   async #load(listing: Listing, scan: DirectoryScan, taken: readonly ColdFile[]): Promise<void> {
     const { directory } = listing;
     const leaseHolder = this.#options.leaseHolder!;

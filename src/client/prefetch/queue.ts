@@ -2,9 +2,10 @@
  * Fetches everything that a client's predictors want. They only choose: ranges (`want`, `take`), or
  * files that the leader resolves and has loaded (`load`). Every range takes the same steps, until one succeeds:
  *
- * 1. Look for it in the caches that its read would ask. A co-located worker returns its place.
+ * 1. Look for it in the caches that its read would ask. A co-located worker returns its location.
  * 2. Get its content from a remote worker, if memory is set aside for it: by its window, or in `unread`.
- * 3. Have the owner load any other range. It waits there, and a co-located owner returns its place.
+ * 3. Have the owner load any other range. It waits there, and a co-located owner returns its
+ *    location.
  *
  * Invariants
  * 1. Demand goes first. What a read waits for takes no turn here, and workers treat loads as background work.
@@ -125,7 +126,7 @@ export class FetchQueue {
 
   /**
    * Yields a part of a window that has memory for it, or nothing if the part can now be read in place.
-   * After a stale place, `trustsLocations` is false, and a known place is asked for again.
+   * After a stale location, `trustsLocations` is false, and a known location is asked for again.
    */
   async *take(
     cursor: Cursor,
@@ -141,7 +142,10 @@ export class FetchQueue {
     yield* transfers.stream(cursor, length, control.signal);
   }
 
-  /** Asks a worker for the place of a piece, and moves no data. Returns false unless it is co-located. */
+  /**
+   * Asks a worker for the location of a piece, and moves no data. Returns false unless it is
+   * co-located.
+   */
   async locate(worker: WorkerId, piece: Piece): Promise<boolean> {
     const { owners, transfers } = this.#options;
     const shared = await owners.shared(worker);

@@ -1,13 +1,13 @@
 /**
  * Knows where ranges of blocks, dirty or cached, are in the storage of the workers on this machine.
- * Reading a range whose place is known takes no RPC.
+ * Reading a range whose location is known takes no RPC.
  *
  * No leases are taken. A program that reads a data set in random order would need a lease on all of
- * it the whole time, which would block eviction and compaction. So a place may be stale.
+ * it the whole time, which would block eviction and compaction. So a location may be stale.
  *
  * Invariants
  * 1. A byte is returned only if its 64 KiB unit matched the worker's checksum within the last
- *    `verifiedMs`. A place that fails is reported and forgotten.
+ *    `verifiedMs`. A location that fails is reported and forgotten.
  * 2. A disk's unit that a read covers is always verified, because the kernel may have reread it.
  */
 import { basename } from "node:path";
@@ -27,9 +27,9 @@ import type { Infer } from "../../lib/codec/schema.ts";
 import { PackTable } from "./pack-table.ts";
 import { requestOf } from "../../blocks/read/wire-tokens.ts";
 
-/** Memory for places, which suffices for 500,000 small files or 800 GiB of large ones. */
+/** Memory for locations, which suffices for 500,000 small files or 800 GiB of large ones. */
 const minPlacesBytes = 128 * 1024 * 1024;
-/** Leaves room for the places of all files whose names a larger metadata cache can hold. */
+/** Leaves room for the locations of all files whose names a larger metadata cache can hold. */
 const bytesPerCacheEntry = 1280;
 const locationBytes = 240;
 const sweepMs = 2000;
@@ -58,14 +58,14 @@ interface Wanted {
   readonly length: number;
   /** Whether a recent verification of a memory tier suffices for whole units too. */
   readonly isTrusting?: boolean;
-  /** Called if the place turns out to be stale, and is forgotten. */
+  /** Called if the location turns out to be stale, and is forgotten. */
   readonly onStale?: () => void;
 }
 
 export class LocatedPages {
   readonly packs = new PackTable<WorkerFile>();
   readonly #clock: Clock;
-  /** The known places in each stripe. */
+  /** The known locations in each stripe. */
   readonly #locations: LRUCache<string, PageLocation[]>;
   readonly #files = new OpenTierFiles();
   /** Direct reads are reported to their worker periodically, which needs them for eviction. */
@@ -82,7 +82,7 @@ export class LocatedPages {
     });
   }
 
-  /** Returns whether the place of `length` bytes is known. */
+  /** Returns whether the location of `length` bytes is known. */
   has(at: BlockOffset, length: number): boolean {
     const { blockFile, blockIndex } = at;
     let { offset } = at;
@@ -92,7 +92,7 @@ export class LocatedPages {
   }
 
   /**
-   * Asks the worker for the places of `ranges`; see `workerApi.locatePages`. The outcome is
+   * Asks the worker for the locations of `ranges`; see `workerApi.locatePages`. The outcome is
    * `missed` if a range was not cached at first. Never rejects.
    */
   async locate(worker: ColocatedWorker, ranges: readonly BlockRead[]): Promise<LocateOutcome> {
@@ -106,7 +106,7 @@ export class LocatedPages {
     return (isSilent as boolean) ? "silent" : found?.hasLoaded === true ? "missed" : "answered";
   }
 
-  /** Adds the pack at an object's known place to `packs`. Never rejects. */
+  /** Adds the pack at an object's known location to `packs`. Never rejects. */
   async learnPack(blockFile: BlockFileId): Promise<void> {
     const location = this.#locationAt({ blockFile, blockIndex: 0, offset: 0 });
     if (location === undefined || !isPackName(basename(location.file.path))) return;
@@ -199,12 +199,15 @@ export class LocatedPages {
     return (isStale as boolean) ? 0 : this.read(at, target);
   }
 
-  /** Adds a start of the range to the plan. Returns false if no place is known, or its file is gone. */
+  /**
+   * Adds a start of the range to the plan. Returns false if no location is known, or its file is
+   * gone.
+   */
   addTo(plan: ReadPlan, at: BlockOffset, wanted: Wanted): boolean | Promise<boolean> {
     return this.#add(plan, this.#locationAt(at), at, wanted);
   }
 
-  /** Adds all of the range to the plan, if it is in one place of an open file. */
+  /** Adds all of the range to the plan, if it is in one location of an open file. */
   addAtHand(plan: ReadPlan, at: BlockOffset, wanted: Wanted): boolean {
     const location = this.#locationAt(at);
     const end = at.offset + wanted.length;
@@ -268,7 +271,7 @@ export class LocatedPages {
           this.#files.drop(key, open);
           // A descriptor that was open already may be of an earlier file with the same path.
           if (!wasOpen) giveUp();
-          // Wait for the worker's verdict, so that the next place is of intact data.
+          // Wait for the worker's verdict, so that the next location is of intact data.
           const { blockFile, blockIndex } = at;
           const request = { blockFile, blockIndex, offset: location.offset + from + offset };
           await worker.connection
@@ -296,7 +299,7 @@ export class LocatedPages {
       ?.find(({ offset, end }) => offset <= at.offset && at.offset < end);
   }
 
-  /** Forgets the places that overlap the bytes from `at` to `to`. */
+  /** Forgets the locations that overlap the bytes from `at` to `to`. */
   #forget(at: BlockOffset, to: number): void {
     const key = keyOf(at);
     const left = this.#locations

@@ -1,7 +1,7 @@
 /**
- * Remembers in which pack file and slot the small objects of data sets are cached on this machine. An epoch
- * reads each file once, so remembering its own place would save nothing. But the index of its pack
- * names 511 others, and then they need no call to the worker.
+ * Remembers in which pack file and slot the small objects of data sets are cached on this machine.
+ * An epoch reads each file once, so remembering its own location would save nothing. But the index
+ * of its pack names 511 others, and then they need no call to the worker.
  *
  * It is a hash table of 8 bytes per object, with only 32 bits of each id. The reader checks the slot, so
  * an entry may be wrong or stale. Entries are never deleted: a full table starts again. Other threads

@@ -52,24 +52,25 @@ export function planMemory(
   const others = memoryParts.filter((part) => excessOf(part) === 0);
   // A master moves no file data, so its caches can have all parts.
   const minimal = planOf(minMemoryLimitBytes).parts;
-  const spareOf = (part: MemoryPart) => parts[part] - (role === "master" ? 0 : minimal[part]);
+  const surplusOf = (part: MemoryPart) => parts[part] - (role === "master" ? 0 : minimal[part]);
   const excessBytes = memoryParts.reduce((sum, part) => sum + excessOf(part), 0);
-  const spareBytes = others.reduce((sum, part) => sum + spareOf(part), 0);
+  const surplusBytes = others.reduce((sum, part) => sum + surplusOf(part), 0);
   if (excessBytes === 0) return usual;
   if (config.memoryLimitBytes === undefined) {
-    const moreBytes = Math.max(0, excessBytes - (role === "master" ? spareBytes : 0));
+    const moreBytes = Math.max(0, excessBytes - (role === "master" ? surplusBytes : 0));
     return { ...usual, limitBytes: limitBytes + Math.ceil(moreBytes), parts };
   }
-  if (excessBytes > spareBytes) {
+  if (excessBytes > surplusBytes) {
     const keys = memoryParts.filter(excessOf).map((part) => overrides[part]![0]);
-    const missingMiB = Math.ceil((excessBytes - spareBytes) / MiB);
+    const missingMiB = Math.ceil((excessBytes - surplusBytes) / MiB);
     throw new WeirError(
       "ConfigInvalid",
       `Cannot keep to a memory limit of ${Math.floor(limitBytes / MiB)} MiB: it is ${missingMiB} MiB ` +
         `short for ${keys.join(" and ")}. Hint: raise memoryLimitBytes, or lower that setting`,
     );
   }
-  for (const part of others) parts[part] -= Math.ceil((spareOf(part) * excessBytes) / spareBytes);
+  for (const part of others)
+    parts[part] -= Math.ceil((surplusOf(part) * excessBytes) / surplusBytes);
   return { ...usual, parts };
 }
 

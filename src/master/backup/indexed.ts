@@ -19,7 +19,7 @@ export interface IndexedBackup extends VerifiedBackup, AsyncDisposable {
   rows(range: KeyRange): AsyncIterable<readonly KeyValue[]>;
 }
 
-/** The place in the file and the first key of a chunk. */
+/** The location in the file and the first key of a chunk. */
 interface Chunk {
   readonly offset: number;
   readonly bytes: number;

@@ -585,7 +585,7 @@ export const clientCommands = {
     keepRuns: appended(unsigned()),
     keepMs: appended(unsigned()),
     partition: appended(text),
-    /** The new place of the job's project. */
+    /** The new location of the job's project. */
     move: appended(jobMove),
   },
   /** Adds or removes a tag of a run. Tags are unique among the runs of an owner. */

@@ -69,9 +69,9 @@ export const workerApi = {
   /**
    * Returns where ranges of blocks are in the tier files, in the order asked. Missing pages are
    * loaded first. There is no lease, so data can move at any time, and the client must verify each
-   * read. A range has no place if it is not cached and the worker does not admit or cannot load it.
-   * Each range lies within one stripe. One without `ufs` is not loaded, nor is an ordinary user's unless
-   * its token allows the read.
+   * read. A range has no location if it is not cached and the worker does not admit or cannot load
+   * it. Each range lies within one stripe. One without `ufs` is not loaded, nor is an ordinary
+   * user's unless its token allows the read.
    */
   locatePages: method(
     "locatePages",

@@ -30,7 +30,7 @@ export const noLinkCodes = [
   "EXDEV",
 ];
 
-/** Returns the place of a file's previous version. */
+/** Returns the location of a file's previous version. */
 export function replacedPlace({ anchor, path }: Place): Place {
   const { parent, name } = splitPath(path);
   return { anchor, path: joinPath(parent, replacedName(name)) };

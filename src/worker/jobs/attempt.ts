@@ -69,7 +69,7 @@ export async function runJob(
   const beganMs = performance.now();
   const ended = new AbortController();
   try {
-    const places = await createJobDirectories(root, task);
+    const locations = await createJobDirectories(root, task);
     const leader = attemptLeader(options.masters, task, signal);
     const space = new ScratchSpace(root, options.sweeper);
     const requireSpace = (bytes: number) => space.require(bytes);
@@ -81,7 +81,7 @@ export async function runJob(
     const unstaged = {
       job: await watchImports({ job: { ...job, image: runtime?.image }, root, user }),
       user,
-      ...places,
+      ...locations,
       weirPaths,
       signal: AbortSignal.any([signal, reads.signal]),
       log: options.log,
@@ -149,15 +149,15 @@ async function copyRun(
   const beganMs = performance.now();
   try {
     const job = { ...task.job, mount: undefined };
-    const places = { ...(await createJobDirectories(root, { ...task, job })), user: undefined };
+    const locations = { ...(await createJobDirectories(root, { ...task, job })), user: undefined };
     const leader = attemptLeader(options.masters, task, signal);
-    await copyOutputs(places.outputs, { ...options, leader, signal }).catch((error: unknown) =>
+    await copyOutputs(locations.outputs, { ...options, leader, signal }).catch((error: unknown) =>
       new ScratchSpace(root, options.sweeper).rethrow(error),
     );
     const durationMs = Math.round(performance.now() - beganMs);
     const store = new OutputStore(options, epoch, signal);
     const outputs = await collectOutputs(task.outputs, {
-      ...places,
+      ...locations,
       signal,
       store,
       leader,
@@ -171,7 +171,7 @@ async function copyRun(
       durationMs,
       stderrTail: "",
       outputs,
-      metrics: await readMetrics(task, places),
+      metrics: await readMetrics(task, locations),
     };
     return { kind: "jobDone", taskId, lineage, epoch, ...result };
   } finally {

@@ -31,7 +31,7 @@ export interface LayoutSourceOptions {
  * Number of 64 KiB ranges to cache for small reads. Each checksum covers 64 KiB, so without a cache
  * every tiny read would fetch and verify that much again.
  */
-const unitsHeld = 64;
+const unitsKept = 64;
 /** Small chunks are coalesced up to this size. */
 const gatheredBytes = 256 * 1024;
 
@@ -163,7 +163,7 @@ export async function* readRangeOf(
     })),
   };
   // A single segment reads no unit twice, and a cache is costly to create for each small file.
-  const units = layout.segments.length > 1 ? lru<string, Uint8Array>(unitsHeld) : undefined;
+  const units = layout.segments.length > 1 ? lru<string, Uint8Array>(unitsKept) : undefined;
   /** The error of the latest local or UFS read. */
   let failure: unknown;
   const pieces = new ObjectPieces(layout, range, (request) => readHere(request, options, signal));

@@ -99,7 +99,7 @@ export function serveLocations(
     for (const page of pages) {
       const found = blockStore.stripes.find(page, page.offset, page.offset + 1);
       if (found === undefined || !shared(connection.id)?.has(found.blockFile.directory)) continue;
-      // The client reports each place, which covers up to a stripe, once in a few seconds.
+      // The client reports each location, which covers up to a stripe, once in a few seconds.
       blockStore.touch(found.blockFile, found.index, stripeBytes);
     }
     return {};

@@ -29,7 +29,7 @@ export interface BlockFileMovesOptions {
   readonly noteDamage: (blockFile: BlockFile, blocks: readonly number[]) => void;
   /** Called with the number of bytes by which a block file's accounted space grew or shrank. */
   readonly grown: (blockFile: BlockFile, bytes: number) => void;
-  /** Called when a block file was found intact and is in its new place. Never rejects. */
+  /** Called when a block file was found intact and is in its new location. Never rejects. */
   readonly moved: (blockFile: BlockFile) => Promise<void>;
 }
 

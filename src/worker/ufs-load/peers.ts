@@ -41,9 +41,9 @@ type Range = Pick<BlockRead, "offset" | "length">;
 /** A byte of a block. */
 type BlockByte = Pick<BlockRead, "blockFile" | "blockIndex" | "offset"> &
   Partial<Pick<BlockRead, "ufs">>;
-type HeldByte = BlockByte & Pick<BlockRead, "blockLength" | "holders">;
+type LocatedByte = BlockByte & Pick<BlockRead, "blockLength" | "holders">;
 
-export interface PeerRead extends HeldByte, Range {
+export interface PeerRead extends LocatedByte, Range {
   /** If set, the read is forwarded first, for the owner to serve from this source. */
   readonly forward?: Pick<BlockRead, "cache"> & { readonly ufs: UfsSource };
   /** Whether the owner may answer the forward with a relay. */
@@ -119,13 +119,13 @@ export class Peers {
   }
 
   /** Returns the relays of a stripe, best first. There are none unless this worker serves it. */
-  relays(at: HeldByte): WorkerId[] {
+  relays(at: LocatedByte): WorkerId[] {
     const [first, ...others] = this.#sourcesOf(at);
     return first === this.#options.worker() ? others : [];
   }
 
   /** Returns whether this worker would be a relay of a stripe that every worker reads once. */
-  isLikelyRelay(at: HeldByte): boolean {
+  isLikelyRelay(at: LocatedByte): boolean {
     const sources = this.#sourcesOf(at);
     return sources.slice(0, Math.ceil(Math.sqrt(sources.length))).includes(this.#options.worker()!);
   }
@@ -218,7 +218,7 @@ export class Peers {
    * existing replicas come first. Last holders do only for a file of one stripe: they would otherwise
    * relay all stripes of a large one.
    */
-  #sourcesOf(at: HeldByte): WorkerId[] {
+  #sourcesOf(at: LocatedByte): WorkerId[] {
     const { list, blockSizeBytes, worker } = this.#options;
     const rank = list.placement.rankLive(this.#stripeOf(at), this.#own?.cacheZone);
     const usable = new Set([worker(), ...this.#usable(rank)]);

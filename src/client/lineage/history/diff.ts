@@ -118,7 +118,7 @@ function isChanged({ from, to }: Difference<unknown>): boolean {
 
 type Side = RunWithCode & Pick<RunInfo, "run">;
 
-/** Returns a run as if its project had been at the place of the run `to`. */
+/** Returns a run as if its project had been at the location of the run `to`. */
 function alignedWith(run: Side, to: Side): Side {
   const job = movedJob(run.job, moveBetween(run.job, to.job));
   const files = run.files.map((file, i) => ({ ...file, path: job.code!.files[i]!.path }));

@@ -42,7 +42,7 @@ export class DataSetLinks {
     return isDataSetRoot(this.#view.reader, root) ? { root, rest: "" } : undefined;
   }
 
-  /** Returns the path under which the job sees a place, if one of its inputs includes that. */
+  /** Returns the path under which the job sees an entry, if one of its inputs includes that. */
   async declaredPathOf({ root, rest }: DataSetEntry): Promise<string | undefined> {
     // What ".." leads to depends on the links within the data set.
     if (rest.split("/").includes("..")) return undefined;

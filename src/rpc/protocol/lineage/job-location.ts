@@ -1,10 +1,11 @@
 /**
- * Separates a job from the place of its project, so that the project can be moved or cloned. Pure.
+ * Separates a job from the location of its project, so that the project can be moved or cloned.
+ * Pure.
  *
- * A job sees only copies of its code, so only their places relative to its working directory matter.
- * Two kinds of code are *pinned*, which means that their absolute paths count: code on the job's mount,
- * and code outside the working directory that the job reaches by an absolute path. An absolute path
- * that is not code names a file of the worker, and is never changed.
+ * A job sees only copies of its code, so only their locations relative to its working directory
+ * matter. Two kinds of code are *pinned*, which means that their absolute paths count: code on the
+ * job's mount, and code outside the working directory that the job reaches by an absolute path. An
+ * absolute path that is not code names a file of the worker, and is never changed.
  */
 import { posix } from "node:path";
 import { boolean, type Infer, struct, text } from "../../../lib/codec/schema.ts";
@@ -115,7 +116,7 @@ function layoutOf(job: Job): string {
   return paths.map(portablePaths(job, job.code!)).join("\0");
 }
 
-/** Returns the move that takes a job to the place of `wanted`, if that matters to the job. */
+/** Returns the move that takes a job to the location of `wanted`, if that matters to the job. */
 export function moveBetween(job: Job, wanted: Job): JobMove | undefined {
   const [from, to] = [job.code, wanted.code];
   if (from === undefined || to === undefined || from.directory === to.directory) return undefined;

@@ -9,7 +9,7 @@ import { defaultJobPath } from "./job-validation.ts";
 export const jobPython = struct({
   /** The virtual or conda environment. The other fields apply only without one. */
   prefix: optional(text),
-  /** The places of the interpreter, in search order. */
+  /** The locations of the interpreter, in search order. */
   programs: list(text),
   /** Python's `site.USER_BASE`. A job has none unless it sets one, because its home is empty. */
   userBase: optional(text),

@@ -116,9 +116,9 @@ export function loadPage(context: Context, command: CommandOf<"loadPage">): void
   const { hasMarker, listedAtIndex: seenAtIndex } = command;
   if (hasMarker !== undefined) noteMarker(context, directory, { hasMarker, seenAtIndex });
   if (command.entries.length > 0) markInUfs(context, directory);
-  for (const [place, entry] of command.entries.entries()) {
+  for (const [position, entry] of command.entries.entries()) {
     if (isValidName(entry.name))
-      mergeEntry(context, { directory, mount, listedAtIndex }, entry, command.ids?.[place]);
+      mergeEntry(context, { directory, mount, listedAtIndex }, entry, command.ids?.[position]);
   }
   for (const { name, inode } of command.missing ?? []) {
     removeIfClean(context, { directory, mount, listedAtIndex }, name, { inode, isReplaced: false });

@@ -2,6 +2,9 @@
  * The client end of a block read or write stream over NATS. Receives the worker's replies, sends
  * keep-alives and enforces an idle timeout. If the worker becomes unreachable, the stream fails
  * with an `Unavailable` error that names the worker.
+ *
+ * However slow, a link must carry a 512 KiB message in 10 s, and one of each concurrent writer in
+ * 30 s. Otherwise streams fail and are retried.
  */
 import { WeirError } from "../lib/errors.ts";
 import { endWait, startWait } from "../lib/waits.ts";

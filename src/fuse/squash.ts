@@ -1,6 +1,9 @@
 /**
  * The rules of `all_squash`, where every local user stands in for the token's user. Pure.
  *
+ * A fixed `uid=` would not do for a Kubernetes volume, because kubelet does not tell the driver a
+ * pod's uid. Storing the pods' uids would give files to other Weir users.
+ *
  * Invariants
  * 1. A caller can do only what the token's user could do, at most after a chmod of its own file.
  * 2. No file becomes setuid or setgid. It would run as the token's user, whom the caller never chose.

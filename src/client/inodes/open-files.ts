@@ -1,6 +1,9 @@
 /**
  * Creates, opens and truncates files for one caller, and passes remote changes to open files.
  *
+ * A mount's lookup cannot stand in for its open, because the kernel may have made it before another
+ * client's close.
+ *
  * Invariant: an open contacts the masters, for close-to-open consistency and the permission check,
  * unless its caller has just done so (`resolved`), or a directory lease covers the file and the open
  * only reads it, or only writes it under a spare write lease.

@@ -56,7 +56,7 @@ export class Transfers {
   }
 
   /** Yields a range within one stripe over the network. Call `Owners.ready` before. */
-  stream(cursor: Cursor, length: number, signal = new AbortController().signal) {
+  stream(cursor: Cursor, length: number, signal: AbortSignal) {
     const { blocks: client, replicas, owners } = this.#sources;
     const { layout, segment, position: offset } = cursor;
     const routes = this.routesOf(pieceAt(cursor, length), "stream");
@@ -68,7 +68,8 @@ export class Transfers {
   /** Adds all of a `stream` to the plan. */
   async addRemote(plan: ReadPlan, cursor: Cursor, length: number): Promise<void> {
     await this.#sources.owners.ready();
-    for await (const chunk of this.stream(cursor, length)) plan.addReceived(chunk);
+    const { signal } = new AbortController();
+    for await (const chunk of this.stream(cursor, length, signal)) plan.addReceived(chunk);
   }
 
   /** Reads a range of a file that is all of one UFS object. @throws WeirError as `readLayout` */

@@ -61,7 +61,7 @@ export function extremeValues<T>(
           return target[index];
         },
       });
-    const valueFor = ({ expected, got, place }: Record<"expected" | "got" | "place", string>) => {
+    const valueFor = ({ expected, got, where }: Record<"expected" | "got" | "where", string>) => {
       if (expected.startsWith("one of ")) {
         const word = pick(expected.slice("one of ".length).split(", "));
         return got === "nothing" ? listOf([word]) : word;
@@ -71,7 +71,7 @@ export function extremeValues<T>(
       if (expected === "a pair") return listOf(Array(2));
       if (expected === "true or false") return pick([true, false]);
       const isText = /string|bytes/.test(expected);
-      const known = plausible(place.split(".").at(-1)!).filter(
+      const known = plausible(where.split(".").at(-1)!).filter(
         (each) => (typeof each === "string") === isText,
       );
       // A negative value for an unsigned field is replaced in the next round.

@@ -6,7 +6,7 @@ const suites = ["test/compat/effects.test.ts"];
 export const formatMutants: readonly Mutant[] = [
   {
     name: "changes the effect of chmod without a gate on the cluster version",
-    file: "src/master/state/commands/namespace/entries.ts",
+    file: "src/master/state/commands/namespace/attributes.ts",
     find: "const modeNow = modeAfter(context, inode, command);",
     replace:
       'const modeNow = modeAfter(context, inode, command) & (inode.kind === "file" ? 0o6777 : 0o7777);',

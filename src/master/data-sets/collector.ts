@@ -12,7 +12,8 @@ import type { StateReader } from "../metastore/types.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { type LeaderContext, repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { dataSetsOf } from "../state/core/data-sets.ts";
-import { inodeOf, lineageOf } from "../state/core/queries.ts";
+import { inodeOf } from "../state/core/queries.ts";
+import { lineageOf } from "../state/core/lineage-queries.ts";
 import { replacedGenerations } from "../state/mounts/generations.ts";
 import { maxHiddenEntries } from "../state/commands/removal/hidden-entries.ts";
 

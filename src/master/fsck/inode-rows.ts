@@ -11,7 +11,6 @@ import {
   type MountId,
 } from "../../lib/ids.ts";
 import { hiddenOutputPrefix } from "../../lib/reserved-names.ts";
-import { totalsOf } from "../state/core/output-rows.ts";
 import { lockersOf } from "../state/content/locks.ts";
 import { depthOfName } from "../state/context/depths.ts";
 import { decodeExtent } from "../state/extents/extent-rows.ts";
@@ -27,7 +26,7 @@ import {
 } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import * as sessionModel from "../state/core/records/sessions.ts";
-import { referencedSourceId } from "../state/core/queries.ts";
+import { referencedSourceId } from "../state/core/block-file-queries.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
 import { UsageRows } from "./usage-rows.ts";
 import { XattrRows } from "./xattr-rows.ts";
@@ -37,7 +36,8 @@ import { isLeaseWanted } from "../state/content/lease-queue.ts";
 import { isInodeUnused } from "../state/extents/block-files.ts";
 import { addPartReferences, checkPartLease } from "./multipart-rows.ts";
 import { checkRetainedInode } from "./retention-rows.ts";
-import { draftOf, sourceOf, uploadOpOf } from "../state/core/file-states.ts";
+import { draftOf, sourceOf } from "../state/core/file-states.ts";
+import { checkInodeReferences } from "./inode-references.ts";
 
 /**
  * Key prefixes of the tables keyed by inode id, in the order in which fsck reads an inode's rows.
@@ -538,7 +538,7 @@ export class InodeRows {
   }
 
   #others(inode: model.Inode): void {
-    const { relation, known, tables, mode } = this.#context;
+    const { relation, mode } = this.#context;
     const subject = `inode ${inode.id}`;
     const isKept = inode.lineage?.isHollow === true && inode.lineage?.readers !== undefined;
     const isUnused = isInodeUnused(inode) && !isKept;
@@ -568,43 +568,7 @@ export class InodeRows {
     checkPartLease(this.#context, inode);
     checkRetainedInode(this.#context, inode);
     if (inode.holds > 0) relation.add(facts.hold(inode.id), -inode.holds);
-    const { readers: jobs, part } = inode.lineage ?? {};
-    if (jobs !== undefined) relation.add(facts.reader(inode.id), -jobs);
-    if (part !== undefined) {
-      for (const [total, count] of Object.entries(totalsOf(inode))) {
-        if (count > 0) relation.add(facts.outputTotal(part.root, total), -count);
-      }
-    }
-    if (inode.mountPoint !== tables.mountRoots.has(inode.id)) {
-      const is = inode.mountPoint
-        ? "is wrongly flagged as a mount root"
-        : "is not flagged as a mount root";
-      this.#report("mounts", subject, is, "agreement with the mount table");
-    }
-    const [op, { location }] = [uploadOpOf(inode), inode];
-    if (op !== undefined && inode.nlink > 0 && !known.has(facts.op(op, inode.id)))
-      this.#report("writeback", subject, `waits for operation ${op}`, "a queued operation");
-    if (location?.kind === "removing" && !known.has(facts.op(location.op, inode.id))) {
-      const is = `waits for operation ${location.op} to remove its UFS object`;
-      this.#report("writeback", subject, is, "a queued operation");
-    }
-    if (location?.kind === "unlinked" && inode.nlink > 0) {
-      this.#report(
-        "writeback",
-        subject,
-        "is linked, but its UFS object is at an unlinked path",
-        "the object at the file's path",
-      );
-    }
-    const producer = inode.lineage?.producer;
-    if (producer !== undefined && !known.has(facts.lineage(producer))) {
-      this.#report(
-        "lineages",
-        subject,
-        `is an output of lineage ${producer}`,
-        "a recorded lineage",
-      );
-    }
+    checkInodeReferences(this.#context, inode);
   }
 
   /**

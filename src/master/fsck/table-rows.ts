@@ -9,7 +9,7 @@ import * as writebackModel from "../state/core/records/writeback.ts";
 import { baseVersion } from "../../rpc/protocol/conflicts.ts";
 import { type CheckContext, facts, recordOf, formatKey } from "./check-context.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
-import { isMove } from "../state/core/queries.ts";
+import { isMove } from "../state/core/op-queries.ts";
 import { contention } from "../state/directory-leases/bans.ts";
 import { leaseSummary } from "../state/directory-leases/table.ts";
 import { conditionalWrites, type ConditionalWrite } from "../state/writeback/reserved-entries.ts";

@@ -5,7 +5,7 @@ import { type KeptAttempt, keptAttempts } from "../../rpc/protocol/lineage/saved
 import { keysOf } from "../reads/listings.ts";
 import { type LeaderContext, repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { allKeptAttemptsRange } from "../state/core/keys.ts";
-import { lineageOf } from "../state/core/queries.ts";
+import { lineageOf } from "../state/core/lineage-queries.ts";
 
 const maxPauseMs = 600_000;
 

@@ -14,7 +14,8 @@ import {
   wholeInode,
 } from "../state/core/keys.ts";
 import type { BlockFile } from "../state/core/model.ts";
-import { blockFileOf, inodeOf } from "../state/core/queries.ts";
+import { inodeOf } from "../state/core/queries.ts";
+import { blockFileOf } from "../state/core/block-file-queries.ts";
 import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import { blockFilesOf } from "../reads/listings.ts";
 import { RangeWalk } from "../reads/tree-walk.ts";

@@ -3,7 +3,8 @@ import type { WorkerId } from "../../lib/ids.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { blockFilesOf, garbageBefore } from "../reads/listings.ts";
 import { blockFileKey, inodeKey, parseGarbageKey, wholeInode } from "../state/core/keys.ts";
-import { blockFileOf, inodeOf } from "../state/core/queries.ts";
+import { inodeOf } from "../state/core/queries.ts";
+import { blockFileOf } from "../state/core/block-file-queries.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 
 /** Maximum number of items to examine, so that the request stays fast after a large removal. */

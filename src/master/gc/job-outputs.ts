@@ -5,7 +5,7 @@
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { inodeAtEnd, lineageOfKey, outputWorkRange, supersededRange } from "../state/core/keys.ts";
-import { lineageOf } from "../state/core/queries.ts";
+import { lineageOf } from "../state/core/lineage-queries.ts";
 import { originOf, reasonToKeep, versionsOf } from "../state/lineage/outputs.ts";
 import {
   isBeingCopied,

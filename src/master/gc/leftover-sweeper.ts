@@ -55,13 +55,13 @@ import {
   edgeOf,
   inodeOf,
   isRefreshable,
-  lineageOf,
   mountOf,
   mountsOf,
   mountTargetOf,
   nextId,
   ufsOwnerOf,
 } from "../state/core/queries.ts";
+import { lineageOf } from "../state/core/lineage-queries.ts";
 import { pathsOf } from "../state/lineage/kept-attempts.ts";
 import { logPathsOf } from "../state/lineage/records.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";

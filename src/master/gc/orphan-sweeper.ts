@@ -14,7 +14,8 @@ import type { ChangeCounter, LeaderContext } from "../runtime/leader-loop.ts";
 import { abandonedAmong } from "../state/cluster/abandoned-writes.ts";
 import type { BlockFileName } from "../state/extents/block-files.ts";
 import { blockFileKey, holderIndexKey, inodeKey } from "../state/core/keys.ts";
-import { blockFileUse, isHolder, workerOf } from "../state/core/queries.ts";
+import { workerOf } from "../state/core/queries.ts";
+import { blockFileUse, isHolder } from "../state/core/block-file-queries.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 

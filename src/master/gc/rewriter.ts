@@ -13,7 +13,8 @@ import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import { type MountTimers, withMountTimeout } from "../rate-limits/mount-timeout.ts";
 import type { ByteRange } from "../state/extents/extents.ts";
-import { blockFileOf, workerOf } from "../state/core/queries.ts";
+import { workerOf } from "../state/core/queries.ts";
+import { blockFileOf } from "../state/core/block-file-queries.ts";
 import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
 import { diskNeed, hasDiskTier } from "../replication/disk-replicas.ts";
 

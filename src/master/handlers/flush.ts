@@ -12,17 +12,16 @@ import type { RpcServer } from "../../rpc/tcp/server.ts";
 import type { Inode } from "../state/core/model.ts";
 import type { WritebackOp } from "../state/core/records/writeback.ts";
 import {
-  blockFileOf,
   inodeOf,
   isMemoryOnlyFile,
-  isQueuedBy,
-  liveHoldersOf,
   mountsOf,
   nextId,
   pathOf,
   sessionOf,
   workersOf,
 } from "../state/core/queries.ts";
+import { blockFileOf, liveHoldersOf } from "../state/core/block-file-queries.ts";
+import { isQueuedBy } from "../state/core/op-queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { ListingSources } from "../writeback/status/listing.ts";
 import { explainOp } from "../writeback/status/reasons.ts";

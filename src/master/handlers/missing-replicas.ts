@@ -8,7 +8,8 @@ import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import type { Finding } from "../../rpc/protocol/fsck-items.ts";
 import { hints } from "../fsck/finding.ts";
-import { blockFileOf, liveHoldersOf, pathOf, writerLeaseOf } from "../state/core/queries.ts";
+import { pathOf } from "../state/core/queries.ts";
+import { blockFileOf, liveHoldersOf, writerLeaseOf } from "../state/core/block-file-queries.ts";
 import type { MasterParts } from "./context.ts";
 import type { BlockFileName } from "../state/extents/block-files.ts";
 

@@ -6,7 +6,8 @@ import { inodeKey, ttlClockKey } from "../state/core/keys.ts";
 import { type Inode, stateClock } from "../state/core/model.ts";
 import { effectiveOf, nearestValue, ownPolicy } from "../state/core/path-policies.ts";
 import { clockDriftMs, clockToleranceMs, isClockTrusted } from "../state/policies/ttl.ts";
-import { clockOf, inodeOf, inodeUsageOf, pathOf, writebackErrorOf } from "../state/core/queries.ts";
+import { clockOf, inodeOf, inodeUsageOf, pathOf } from "../state/core/queries.ts";
+import { writebackErrorOf } from "../state/core/op-queries.ts";
 import { cacheStatesOf, cacheUsageOf } from "../reads/cache-states.ts";
 import { policiesPage } from "../reads/listings.ts";
 import {

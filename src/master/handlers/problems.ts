@@ -14,7 +14,6 @@ import {
 } from "../../rpc/protocol/problems.ts";
 import type { Mount } from "../state/core/model.ts";
 import {
-  canBeRecomputed,
   inodeOf,
   mountOf,
   mountsOf,
@@ -22,6 +21,7 @@ import {
   pathOf,
   workersOf,
 } from "../state/core/queries.ts";
+import { canBeRecomputed } from "../state/core/lineage-queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { findConflicts, conflictsPage } from "../writeback/conflicts.ts";
 import type { UfsChecks } from "../problems/ufs-checks.ts";

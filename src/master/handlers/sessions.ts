@@ -22,7 +22,8 @@ import {
   pendingAttributesOf,
   unknownNames,
 } from "../state/preload.ts";
-import { primaryLinkOf, sessionOf, writebackOpOf, edgeOf, inodeOf } from "../state/core/queries.ts";
+import { primaryLinkOf, sessionOf, edgeOf, inodeOf } from "../state/core/queries.ts";
+import { writebackOpOf } from "../state/core/op-queries.ts";
 import { isDecided, sequenceWindow } from "../state/sessions/session-table.ts";
 import { postOpAttributesOf } from "../reads/post-op-attributes.ts";
 import { checkUfs, ufsToCheck } from "../ufs-sync/mount-check.ts";

@@ -8,13 +8,8 @@ import type { InodeId, WriteId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
 import type { LayoutBuilder } from "../reads/layouts.ts";
-import {
-  blockFileInodeOf,
-  blockFileOf,
-  inodeOf,
-  isMemoryOnlyFile,
-  liveHoldersOf,
-} from "../state/core/queries.ts";
+import { inodeOf, isMemoryOnlyFile } from "../state/core/queries.ts";
+import { blockFileInodeOf, blockFileOf, liveHoldersOf } from "../state/core/block-file-queries.ts";
 import { confirmedLeader, type MasterParts } from "./context.ts";
 import { isKnownOwner } from "./access/session-owners.ts";
 

@@ -11,15 +11,13 @@ import { secretFingerprint } from "../../security/tls/credentials.ts";
 import { blockFileKey, inodeKey } from "../state/core/keys.ts";
 import {
   clusterOf,
-  blockFileOf,
-  blockFileUse,
   inodeOf,
   mountsOf,
   workerByUuid,
   workerOf,
   workersOf,
-  writerLeaseOf,
 } from "../state/core/queries.ts";
+import { blockFileOf, blockFileUse, writerLeaseOf } from "../state/core/block-file-queries.ts";
 import { unpersistedOn } from "../reads/listings.ts";
 import { type MasterParts, readBarrier } from "./context.ts";
 import { wholeReplicas } from "../replication/target-replicas.ts";

@@ -3,14 +3,8 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { LeaderServices } from "../leader/leader-services.ts";
-import {
-  inodeOf,
-  mountOf,
-  mountsOf,
-  persistOpOf,
-  statusOf,
-  writebackOpOf,
-} from "../state/core/queries.ts";
+import { inodeOf, mountOf, mountsOf, statusOf } from "../state/core/queries.ts";
+import { persistOpOf, writebackOpOf } from "../state/core/op-queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { pendingChangesAt } from "../writeback/pending-changes.ts";
 import { oldestChangeMs } from "../writeback/status/backlog-age.ts";

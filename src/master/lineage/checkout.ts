@@ -12,7 +12,7 @@ import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { LineageId } from "../../lib/ids.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Lineage } from "../state/core/records/lineage.ts";
-import { lineageOf } from "../state/core/queries.ts";
+import { lineageOf } from "../state/core/lineage-queries.ts";
 import { droppedManifestReason, inputFilesOf } from "../state/lineage/inputs.ts";
 import { replayOf } from "../state/lineage/runs.ts";
 import { shownPath } from "./attempt-verdict.ts";

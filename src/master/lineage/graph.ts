@@ -10,7 +10,8 @@ import type { LineageInput, LineageNode } from "../../rpc/protocol/namespace.ts"
 import type { KeyValue, PointReader, StateReader } from "../metastore/types.ts";
 import { lineageOfKey, lineageRange } from "../state/core/keys.ts";
 import { type Lineage, lineage as lineageSchema } from "../state/core/records/lineage.ts";
-import { edgeOf, inodeOf, lineageOf, pathOf } from "../state/core/queries.ts";
+import { edgeOf, inodeOf, pathOf } from "../state/core/queries.ts";
+import { lineageOf } from "../state/core/lineage-queries.ts";
 import { inputPageCount, inputPageOf, producersOf } from "../state/lineage/inputs.ts";
 import { pathBelow, versionsOf } from "../state/lineage/outputs.ts";
 import { maySee, type Viewer } from "./visibility.ts";

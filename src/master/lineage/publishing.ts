@@ -19,7 +19,8 @@ import type { StateReader } from "../metastore/types.ts";
 import { namePages } from "../reads/listings.ts";
 import { inodeKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
-import { inodeOf, lineageOf, pathOf } from "../state/core/queries.ts";
+import { inodeOf, pathOf } from "../state/core/queries.ts";
+import { lineageOf } from "../state/core/lineage-queries.ts";
 import { hasRightsOf } from "../state/commands/lineage/output-rights.ts";
 import {
   childOf,

@@ -16,18 +16,10 @@ import { writebackOpKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
 import { type WritebackOp, writebackOp } from "../state/core/records/writeback.ts";
 import { nearestValue } from "../state/core/path-policies.ts";
-import {
-  clusterOf,
-  blockFileOf,
-  hasFormer,
-  inodeOf,
-  isUncomputed,
-  pathInUfs,
-  visibleSource,
-  statusOf,
-  workerOf,
-  treeOf,
-} from "../state/core/queries.ts";
+import { clusterOf, inodeOf, statusOf, workerOf, treeOf } from "../state/core/queries.ts";
+import { blockFileOf, visibleSource } from "../state/core/block-file-queries.ts";
+import { hasFormer, isUncomputed } from "../state/core/lineage-queries.ts";
+import { pathInUfs } from "../state/core/op-queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { extentsOf } from "./listings.ts";

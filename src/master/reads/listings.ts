@@ -37,18 +37,16 @@ import { lineage } from "../state/core/records/lineage.ts";
 import { type WritebackOp, writebackOp } from "../state/core/records/writeback.ts";
 import {
   clusterOf,
-  blockFileOf,
   edgeOf,
   inodeOf,
   inodeStatus,
-  isBlockFileLost,
-  lineageInfoOf,
   mountsOf,
-  liveHoldersOf,
   pathOf,
   workerOf,
   workersOf,
 } from "../state/core/queries.ts";
+import { blockFileOf, isBlockFileLost, liveHoldersOf } from "../state/core/block-file-queries.ts";
+import { lineageInfoOf } from "../state/core/lineage-queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { KeyValue, ReachingRange, StateReader } from "../metastore/types.ts";
 import { sourceOf } from "../state/core/file-states.ts";

@@ -7,7 +7,7 @@ import { addToSet, deleteFromSet } from "../../lib/collections/groups.ts";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { WritebackOpId } from "../../lib/ids.ts";
 import type { WritebackOp } from "../state/core/records/writeback.ts";
-import { movedPathsOf, pathInUfs, remainingPathsOf } from "../state/core/queries.ts";
+import { movedPathsOf, pathInUfs, remainingPathsOf } from "../state/core/op-queries.ts";
 
 /** The queries of a `MoveIndex`. Their results change as the queue does. */
 export type QueuedMoves = Omit<MoveIndex, "set" | "delete">;

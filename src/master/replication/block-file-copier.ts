@@ -14,13 +14,8 @@ import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { spread } from "../../rpc/failure-domains.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
-import {
-  acceptsNewReplicas,
-  clusterOf,
-  inodeOf,
-  workerOf,
-  workersOf,
-} from "../state/core/queries.ts";
+import { clusterOf, inodeOf, workerOf, workersOf } from "../state/core/queries.ts";
+import { acceptsNewReplicas } from "../state/core/block-file-queries.ts";
 import type { CachedObject, CacheLookup } from "../workers/cache-lookup.ts";
 import {
   allOf,

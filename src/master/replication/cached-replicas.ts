@@ -1,7 +1,7 @@
 /** Selects and drops cached replicas. */
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Inode } from "../state/core/model.ts";
-import { isHolder } from "../state/core/queries.ts";
+import { isHolder } from "../state/core/block-file-queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { CacheLookup } from "../workers/cache-lookup.ts";
 import { allOf, type CachedReplica, type CachePlan, storedObjectOf } from "./cache-plan.ts";

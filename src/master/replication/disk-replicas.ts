@@ -4,7 +4,8 @@
  */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { ToDisk } from "../../rpc/protocol/durability.ts";
-import { blockFileOf, inodeOf, isMemoryOnlyFile, workerOf } from "../state/core/queries.ts";
+import { inodeOf, isMemoryOnlyFile, workerOf } from "../state/core/queries.ts";
+import { blockFileOf } from "../state/core/block-file-queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 
 export function hasDiskTier(reader: PointReader, worker: WorkerId): boolean {

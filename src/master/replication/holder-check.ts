@@ -19,16 +19,14 @@ import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { maxHolderBatch } from "../../rpc/protocol/leader-commands.ts";
 import { blockFileKey, holderIndexKey } from "../state/core/keys.ts";
+import { clusterOf, inodeOf, workersOf } from "../state/core/queries.ts";
 import {
-  canBeRecomputed,
-  clusterOf,
   blockFileOf,
-  inodeOf,
   isHolder,
   liveHoldersOf,
-  workersOf,
   writerLeaseOf,
-} from "../state/core/queries.ts";
+} from "../state/core/block-file-queries.ts";
+import { canBeRecomputed } from "../state/core/lineage-queries.ts";
 import type { SizedBlockFile } from "./copy-tasks.ts";
 import { heldBlockFilesPage } from "../reads/listings.ts";
 import type { Locations } from "../workers/locations.ts";

@@ -6,13 +6,8 @@ import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { PathPolicy } from "../../rpc/protocol/path-policy.ts";
 import type { Inode } from "../state/core/model.ts";
 import { bitOf } from "../state/core/path-policies.ts";
-import {
-  inodeOf,
-  isReachable,
-  acceptsNewReplicas,
-  treeOf,
-  workersOf,
-} from "../state/core/queries.ts";
+import { inodeOf, isReachable, treeOf, workersOf } from "../state/core/queries.ts";
+import { acceptsNewReplicas } from "../state/core/block-file-queries.ts";
 import type { CachedObject } from "../workers/cache-lookup.ts";
 import type { StoredObject } from "./cache-plan.ts";
 import type { CopierOptions } from "./block-file-copier.ts";

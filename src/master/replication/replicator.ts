@@ -23,13 +23,8 @@ import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { Changes, StateEvent } from "../state/context/context.ts";
 import { isInodeUnused } from "../state/extents/block-files.ts";
-import {
-  inodeOf,
-  primaryLinkOf,
-  acceptsNewReplicas,
-  workerOf,
-  workersOf,
-} from "../state/core/queries.ts";
+import { inodeOf, primaryLinkOf, workerOf, workersOf } from "../state/core/queries.ts";
+import { acceptsNewReplicas } from "../state/core/block-file-queries.ts";
 import { maxBulkFileBytes } from "../../rpc/protocol/bulk-reads.ts";
 import { allOf, type CachedReplica, type Lack, storedObjectOf } from "./cache-plan.ts";
 import { BlockFileCopier, type CopierOptions, tooFewWorkers } from "./block-file-copier.ts";

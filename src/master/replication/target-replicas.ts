@@ -10,15 +10,12 @@ import type { FileReplicas, Medium, Timestamp } from "../../rpc/protocol/namespa
 import type { Pin } from "../../rpc/protocol/path-policy.ts";
 import type { Inode } from "../state/core/model.ts";
 import { nearest } from "../state/core/path-policies.ts";
+import { clockOf, clusterOf, inodeOf, workerOf } from "../state/core/queries.ts";
 import {
-  clockOf,
-  clusterOf,
-  inodeOf,
   acceptsNewReplicas,
   liveHoldersOf,
-  workerOf,
   writerLeaseOf,
-} from "../state/core/queries.ts";
+} from "../state/core/block-file-queries.ts";
 import { hasElapsed } from "../state/policies/ttl.ts";
 import type { PointReader, StateReader } from "../metastore/types.ts";
 import { allOf, type CachedReplica, storedObjectOf } from "./cache-plan.ts";

@@ -19,7 +19,8 @@ import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import { heldBlockFilesPage } from "../reads/listings.ts";
 import { type ChangeCounter, repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { type BlockFileName, isInodeUnused } from "../state/extents/block-files.ts";
-import { blockFileOf, inodeOf, workerOf } from "../state/core/queries.ts";
+import { inodeOf, workerOf } from "../state/core/queries.ts";
+import { blockFileOf } from "../state/core/block-file-queries.ts";
 import type { BlockFileCopier, CopierOptions, CopyTarget } from "./block-file-copier.ts";
 import { diskNeed, hasDiskTier } from "./disk-replicas.ts";
 import {

@@ -46,7 +46,8 @@ import { createOrJoin, joinParts } from "./commands/multipart/join.ts";
 import * as mounts from "./commands/mounts.ts";
 import { recordDisks } from "./mounts/disks.ts";
 import { expireMount } from "./mounts/sync-interval.ts";
-import { link, rename, setAttributes } from "./commands/namespace/entries.ts";
+import { link, rename } from "./commands/namespace/entries.ts";
+import { setAttributes } from "./commands/namespace/attributes.ts";
 import { markPrefixes } from "./writeback/markers.ts";
 import {
   putMarker,

@@ -39,7 +39,8 @@ import {
 import { clearing, type Link, storedExtent } from "./core/model.ts";
 import { inputGarbage, inputPage } from "./lineage/inputs.ts";
 import { maxLeasesSeen } from "./commands/mounts.ts";
-import { blockFileInodeOf, blockFileOf, edgeOf, inodeOf } from "./core/queries.ts";
+import { edgeOf, inodeOf } from "./core/queries.ts";
+import { blockFileInodeOf, blockFileOf } from "./core/block-file-queries.ts";
 import { blockFilesToReap } from "./commands/removal/reap.ts";
 import { closeStepLimit } from "./commands/sessions.ts";
 import type { BlockFileName } from "./extents/block-files.ts";

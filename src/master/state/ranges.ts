@@ -45,7 +45,8 @@ import {
   wholeInode,
 } from "./core/keys.ts";
 import { clearing, type Inode } from "./core/model.ts";
-import { clusterOf, inodeOf, writebackOpOf } from "./core/queries.ts";
+import { clusterOf, inodeOf } from "./core/queries.ts";
+import { writebackOpOf } from "./core/op-queries.ts";
 import { blockFilesToReap } from "./commands/removal/reap.ts";
 import { closeStepLimit } from "./commands/sessions.ts";
 

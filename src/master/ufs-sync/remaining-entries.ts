@@ -4,7 +4,7 @@
  */
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { WritebackOp } from "../state/core/records/writeback.ts";
-import { pathInUfs, remainingPathsOf } from "../state/core/queries.ts";
+import { pathInUfs, remainingPathsOf } from "../state/core/op-queries.ts";
 
 export interface RemainingName {
   readonly name: string;

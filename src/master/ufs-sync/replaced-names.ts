@@ -23,14 +23,8 @@ import type { Actor } from "../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Link, Mount } from "../state/core/model.ts";
 import type { WritebackOp } from "../state/core/records/writeback.ts";
-import {
-  edgeOf,
-  inodeOf,
-  isRefreshable,
-  may,
-  mountOf,
-  remainingPathsOf,
-} from "../state/core/queries.ts";
+import { edgeOf, inodeOf, isRefreshable, may, mountOf } from "../state/core/queries.ts";
+import { remainingPathsOf } from "../state/core/op-queries.ts";
 import { bucketsOf } from "../state/mounts/buckets.ts";
 import { mayBeSameObject } from "../state/mounts/fingerprints.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";

@@ -20,13 +20,8 @@ import {
 import { baseOf, targetNameOf, targetPathOf } from "../state/writeback/base-versions.ts";
 import { isSuperseded, takesLaterVersion } from "../state/writeback/superseded.ts";
 import { createsPrivateMarker } from "../state/writeback/markers.ts";
-import {
-  inodeOf,
-  mountOf,
-  mountTargetOf,
-  workersOf,
-  writebackOpOf,
-} from "../state/core/queries.ts";
+import { inodeOf, mountOf, mountTargetOf, workersOf } from "../state/core/queries.ts";
+import { writebackOpOf } from "../state/core/op-queries.ts";
 import type { PointReader, StateReader } from "../metastore/types.ts";
 import { uploadOpOf } from "../state/core/file-states.ts";
 import { conflictCommand, scanFor } from "./conflicts.ts";

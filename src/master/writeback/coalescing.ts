@@ -17,7 +17,8 @@ import { lru } from "../../lib/collections/lru.ts";
 import type { StateEvent } from "../state/context/context.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type WritebackOp, writebackOp } from "../state/core/records/writeback.ts";
-import { inodeOf, touchesPath } from "../state/core/queries.ts";
+import { inodeOf } from "../state/core/queries.ts";
+import { touchesPath } from "../state/core/op-queries.ts";
 import { targetPathOf } from "../state/writeback/base-versions.ts";
 import type { PointReader } from "../metastore/types.ts";
 

@@ -10,7 +10,7 @@ import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { arrivalKey } from "../state/core/keys.ts";
 import type { WritebackOp } from "../state/core/records/writeback.ts";
-import { pathInUfs, writebackOpOf } from "../state/core/queries.ts";
+import { pathInUfs, writebackOpOf } from "../state/core/op-queries.ts";
 import type { MountQueue } from "./mount-queue.ts";
 import type { PendingWriteback } from "./pending-op.ts";
 import { objectOf, type TaskContext } from "./task-builder.ts";

@@ -21,7 +21,7 @@ import { treeOfCommitMarker } from "../../lib/commit-markers.ts";
 import { maxExamples } from "../../rpc/protocol/problems.ts";
 import { nameOf } from "../state/conflicts/conflicts.ts";
 import type { WritebackOp } from "../state/core/records/writeback.ts";
-import { remainingPathsOf } from "../state/core/queries.ts";
+import { remainingPathsOf } from "../state/core/op-queries.ts";
 import { targetPathOf } from "../state/writeback/base-versions.ts";
 import { minGainIds, placeOf } from "../state/writeback/places.ts";
 import { PathOrder } from "./path-order.ts";

@@ -28,7 +28,8 @@ import { nearIds } from "../state/writeback/places.ts";
 import { conditionalWritesOf } from "../state/writeback/reserved-entries.ts";
 import { ufsPathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import { isSuperseded } from "../state/writeback/superseded.ts";
-import { fileRemovedBy, inodeOf, mountOf, mountsOf, touchesPath } from "../state/core/queries.ts";
+import { inodeOf, mountOf, mountsOf } from "../state/core/queries.ts";
+import { fileRemovedBy, touchesPath } from "../state/core/op-queries.ts";
 import {
   type AttemptOptions,
   type MountProgress,

@@ -23,13 +23,8 @@ import { type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
 import { writebackLeaseMsOf } from "../../rpc/protocol/worker/heartbeats.ts";
 import { wholeBlocks } from "../state/extents/extents.ts";
 import { allStagingRange, blockFileKey, blockFileOfKey } from "../state/core/keys.ts";
-import {
-  clusterOf,
-  blockFileOf,
-  mountOf,
-  mountTargetOf,
-  ufsOwnerOf,
-} from "../state/core/queries.ts";
+import { clusterOf, mountOf, mountTargetOf, ufsOwnerOf } from "../state/core/queries.ts";
+import { blockFileOf } from "../state/core/block-file-queries.ts";
 import { isStagingInUse, stagingOf } from "../state/writeback/staging.ts";
 import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";

@@ -8,7 +8,8 @@
  */
 import { areSameRights } from "../../rpc/inode-rules/rights.ts";
 import type { PointReader } from "../metastore/types.ts";
-import { inodeOf, linksOf, rightsOf, writebackOpOf } from "../state/core/queries.ts";
+import { inodeOf, linksOf, rightsOf } from "../state/core/queries.ts";
+import { writebackOpOf } from "../state/core/op-queries.ts";
 import { ufsPathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import { createsPrivateMarker } from "../state/writeback/markers.ts";
 import type { MountQueue } from "./mount-queue.ts";

@@ -22,7 +22,7 @@ import type { Logger } from "../../lib/logger.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import type { Journal } from "../journal.ts";
-import { type Peer, type Transport, Refusal } from "./network/transport.ts";
+import type { Peer, Transport } from "./network/transport.ts";
 import type { Term } from "../types.ts";
 import type { FramedSocket } from "./network/framed-socket.ts";
 import {
@@ -32,6 +32,7 @@ import {
   bootstrap,
   type Bootstrap,
   type Identity,
+  Refusal,
 } from "./network/handshake.ts";
 
 const replyTimeoutMs = 5000;

@@ -9,13 +9,13 @@ import { WeirError } from "../../lib/errors.ts";
 import { scopedWait } from "../../lib/scoped-wait.ts";
 import { membersOf } from "../membership/configuration.ts";
 import type { MemberChange, Move, MemberAddress } from "../membership/member-change.ts";
-import { type Transport, Refusal } from "./network/transport.ts";
+import type { Transport } from "./network/transport.ts";
 import type { Configuration, Member, NodeId } from "../types.ts";
 import type { Driver } from "./driver.ts";
 import type { Members, MemberStatus } from "./members.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
 import { durationText } from "../../lib/units.ts";
-import { admitted, bootstrap, type Bootstrap } from "./network/handshake.ts";
+import { admitted, bootstrap, type Bootstrap, Refusal } from "./network/handshake.ts";
 import type { Peer } from "./network/link.ts";
 
 /** Timeout for a started change to commit. */

@@ -4,7 +4,8 @@ import { type LineageClient, Lineages } from "../../../src/client/lineage/lineag
 import type { Paths } from "../../../src/client/paths.ts";
 import type { InodeId, LineageId } from "../../../src/lib/ids.ts";
 import { graphOf } from "../../../src/master/lineage/graph.ts";
-import { lineageInfoOf, lineageOf, statusOf } from "../../../src/master/state/core/queries.ts";
+import { statusOf } from "../../../src/master/state/core/queries.ts";
+import { lineageInfoOf, lineageOf } from "../../../src/master/state/core/lineage-queries.ts";
 import { unwrap } from "../../../src/rpc/protocol/command-result.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";

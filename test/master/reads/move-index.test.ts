@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import * as fc from "fast-check";
 import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 import type { WritebackOp } from "../../../src/master/state/core/records/writeback.ts";
-import { movedPathsOf, pathInUfs } from "../../../src/master/state/core/queries.ts";
+import { movedPathsOf, pathInUfs } from "../../../src/master/state/core/op-queries.ts";
 
 function rename(id: number, from: string, to: string, more: Partial<Rename> = {}): WritebackOp {
   const { moves = false, remaining } = more;

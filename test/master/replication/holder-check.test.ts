@@ -4,7 +4,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { HolderCheck } from "../../../src/master/replication/holder-check.ts";
 import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import type { Heartbeat } from "../../../src/master/workers/registry.ts";
-import { blockFileOf } from "../../../src/master/state/core/queries.ts";
+import { blockFileOf } from "../../../src/master/state/core/block-file-queries.ts";
 import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 import { commitCommand, extentsOver } from "../state/machine-fixture.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";

@@ -8,7 +8,10 @@ import { findFullCache } from "../../../src/master/problems/full-cache.ts";
 import { Replicator } from "../../../src/master/replication/replicator.ts";
 import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import { pinOf } from "../../../src/master/replication/target-replicas.ts";
-import { blockFileOf, acceptsNewReplicas } from "../../../src/master/state/core/queries.ts";
+import {
+  blockFileOf,
+  acceptsNewReplicas,
+} from "../../../src/master/state/core/block-file-queries.ts";
 import type { Medium } from "../../../src/rpc/protocol/namespace.ts";
 import { noPolicy, type PathPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";

@@ -2,11 +2,11 @@ import assert from "node:assert/strict";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { Replicator } from "../../../src/master/replication/replicator.ts";
+import { workersOf } from "../../../src/master/state/core/queries.ts";
 import {
   acceptsNewReplicas,
   blockFileOf,
-  workersOf,
-} from "../../../src/master/state/core/queries.ts";
+} from "../../../src/master/state/core/block-file-queries.ts";
 import type { Medium, WriteType } from "../../../src/rpc/protocol/namespace.ts";
 import type { Task } from "../../../src/rpc/protocol/tasks.ts";
 import { turn } from "../../support/manual-clock.ts";

@@ -46,9 +46,11 @@ import {
   inodeOf,
   linksOf,
   mountsOf,
+} from "../../../src/master/state/core/queries.ts";
+import {
   referencedSourceId,
   writerLeaseOf,
-} from "../../../src/master/state/core/queries.ts";
+} from "../../../src/master/state/core/block-file-queries.ts";
 import {
   accessAclName,
   validateAcl,

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { codeFileOf } from "../../../src/client/lineage/code-snapshots/snapshot.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
-import { lineageOf } from "../../../src/master/state/core/queries.ts";
+import { lineageOf } from "../../../src/master/state/core/lineage-queries.ts";
 import { codeFilesOf } from "../../../src/master/state/lineage/job-code.ts";
 import type { CodeFile } from "../../../src/rpc/protocol/lineage/job-code.ts";
 import { shellJob } from "../../support/shell-job.ts";

@@ -5,7 +5,8 @@
 import assert from "node:assert/strict";
 import * as fc from "fast-check";
 import { type InodeId, type LineageId, rootInodeId, type WriteId } from "../../../src/lib/ids.ts";
-import { inodeOf, lineageOf } from "../../../src/master/state/core/queries.ts";
+import { inodeOf } from "../../../src/master/state/core/queries.ts";
+import { lineageOf } from "../../../src/master/state/core/lineage-queries.ts";
 import { followsModel } from "../../support/follows-model.ts";
 import { Driver } from "./history/driver.ts";
 import { extentsOver } from "./machine-fixture.ts";

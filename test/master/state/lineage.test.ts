@@ -8,16 +8,14 @@ import {
   type WriteId,
 } from "../../../src/lib/ids.ts";
 import { extentsOf, lineagesPage } from "../../../src/master/reads/listings.ts";
+import { edgeOf, inodeOf } from "../../../src/master/state/core/queries.ts";
+import { blockFileOf, blockFileUse } from "../../../src/master/state/core/block-file-queries.ts";
 import {
-  blockFileOf,
-  blockFileUse,
-  edgeOf,
-  inodeOf,
   isAsRecorded,
   isUncomputed,
   lineageInfoOf,
   lineageOf,
-} from "../../../src/master/state/core/queries.ts";
+} from "../../../src/master/state/core/lineage-queries.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import type { Job } from "../../../src/rpc/protocol/namespace.ts";
 import {

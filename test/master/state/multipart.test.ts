@@ -9,7 +9,7 @@ import {
   extentRange,
   writeIdOfBlockFile,
 } from "../../../src/master/state/core/keys.ts";
-import { blockFileOf, blockFileUse } from "../../../src/master/state/core/queries.ts";
+import { blockFileOf, blockFileUse } from "../../../src/master/state/core/block-file-queries.ts";
 import { joinTimeoutMs } from "../../../src/master/state/commands/multipart/join.ts";
 import { uploadOf } from "../../../src/master/state/multipart/rows.ts";
 import { maxJoinedExtents, maxPartNumber } from "../../../src/rpc/protocol/multipart.ts";

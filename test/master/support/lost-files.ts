@@ -1,7 +1,7 @@
 /** Detects lost file data from the metadata alone. */
 import type { InodeId } from "../../../src/lib/ids.ts";
 import type { StateReader } from "../../../src/master/metastore/types.ts";
-import { isBlockFileLost } from "../../../src/master/state/core/queries.ts";
+import { isBlockFileLost } from "../../../src/master/state/core/block-file-queries.ts";
 import { blockFilesOf } from "../../../src/master/reads/listings.ts";
 
 /** Whether some of the file's bytes have lost all their holders. */

@@ -7,13 +7,12 @@ import assert from "node:assert/strict";
 import { blockFileName } from "../../../src/blocks/types.ts";
 import { type Random, seededRandom } from "../../../src/lib/clock.ts";
 import { isInodeUnused } from "../../../src/master/state/extents/block-files.ts";
+import { inodeOf, workerOf } from "../../../src/master/state/core/queries.ts";
 import {
-  inodeOf,
   isBlockFileLost,
   acceptsNewReplicas,
   liveHoldersOf,
-  workerOf,
-} from "../../../src/master/state/core/queries.ts";
+} from "../../../src/master/state/core/block-file-queries.ts";
 import { checkInvariants } from "../../master/state/invariants.ts";
 import { type Unstored, World } from "./holders-world.ts";
 import { temporaryDirectory } from "../tools.ts";

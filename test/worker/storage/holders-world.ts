@@ -29,7 +29,8 @@ import { type Heartbeat, WorkerRegistry } from "../../../src/master/workers/regi
 import { blockFileOfKey } from "../../../src/master/state/core/keys.ts";
 import { applyEntry, rangesOf } from "../../../src/master/state/machine.ts";
 import { type BlockFile, blockFile } from "../../../src/master/state/core/model.ts";
-import { liveHoldersOf, workerOf } from "../../../src/master/state/core/queries.ts";
+import { workerOf } from "../../../src/master/state/core/queries.ts";
+import { liveHoldersOf } from "../../../src/master/state/core/block-file-queries.ts";
 import type { CommandResult } from "../../../src/rpc/protocol/command-result.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";

@@ -25,16 +25,14 @@ import {
   type TokenPrincipal,
 } from "../../../security/principal.ts";
 import { sealFingerprint } from "../../../security/sealed-fingerprints.ts";
+import { clusterOf, inodeOf, may } from "../../state/core/queries.ts";
 import {
   blockFileOf,
-  clusterOf,
-  inodeOf,
-  may,
   isReserved,
   reservationOf,
   writerLeaseOf,
   blockFileInodeOf,
-} from "../../state/core/queries.ts";
+} from "../../state/core/block-file-queries.ts";
 import {
   type Consistency,
   layoutsOf,

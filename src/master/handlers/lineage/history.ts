@@ -10,7 +10,7 @@ import { maySee, viewerOf, visibleLineage } from "../../lineage/visibility.ts";
 import type { TimeSlice } from "../../runtime/time-slice.ts";
 import { runHoldRange } from "../../state/core/keys.ts";
 import { storedId } from "../../state/core/model.ts";
-import { lineageOf } from "../../state/core/queries.ts";
+import { lineageOf } from "../../state/core/lineage-queries.ts";
 import { codeFilesOf } from "../../state/lineage/job-code.ts";
 import { Experiments } from "../../state/lineage/experiments.ts";
 import { originOf, versionsOf } from "../../state/lineage/outputs.ts";

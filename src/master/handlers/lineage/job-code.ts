@@ -2,7 +2,7 @@
 import { WeirError } from "../../../lib/errors.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../../rpc/tcp/server.ts";
-import { lineageOf } from "../../state/core/queries.ts";
+import { lineageOf } from "../../state/core/lineage-queries.ts";
 import { codeFilesOf } from "../../state/lineage/job-code.ts";
 import { type MasterParts, readBarrier } from "../context.ts";
 

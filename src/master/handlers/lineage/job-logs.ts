@@ -6,7 +6,7 @@ import { logSourceOf } from "../../lineage/logs/watches.ts";
 import { maySee, viewerOf, visibleLineage } from "../../lineage/visibility.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Lineage } from "../../state/core/records/lineage.ts";
-import { lineageOf } from "../../state/core/queries.ts";
+import { lineageOf } from "../../state/core/lineage-queries.ts";
 import { confirmedLeader, type MasterParts, type MasterServer } from "../context.ts";
 import { visibleAttempt } from "./saved-files.ts";
 

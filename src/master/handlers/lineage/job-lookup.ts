@@ -7,7 +7,7 @@ import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { ownsJob, uidOf } from "../../../rpc/protocol/namespace.ts";
 import { maySee, viewerOf, visibleLineage } from "../../lineage/visibility.ts";
 import type { TimeSlice } from "../../runtime/time-slice.ts";
-import { lineageOf } from "../../state/core/queries.ts";
+import { lineageOf } from "../../state/core/lineage-queries.ts";
 import { lineageByName, outputFilesOf, versionsOf } from "../../state/lineage/outputs.ts";
 import { resolvePath } from "../../state/namespace/path-walk.ts";
 import { type MasterParts, type MasterServer, readBarrier } from "../context.ts";

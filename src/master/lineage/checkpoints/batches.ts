@@ -7,7 +7,8 @@ import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../../state/core/model.ts";
-import { inodeOf, isReachable, isRetained, lineageOf } from "../../state/core/queries.ts";
+import { inodeOf, isReachable, isRetained } from "../../state/core/queries.ts";
+import { lineageOf } from "../../state/core/lineage-queries.ts";
 import { outputFilesOf } from "../../state/lineage/outputs.ts";
 import { canPersist, isCheckpointed } from "./unpersisted-jobs.ts";
 

@@ -6,15 +6,14 @@ import type { InodeId, LineageId, MountId } from "../../../lib/ids.ts";
 import type { UnpersistedJob } from "../../../lineage/graph-algorithms/recovery-time.ts";
 import { type Inode, removedInodeId } from "../../state/core/model.ts";
 import type { Lineage } from "../../state/core/records/lineage.ts";
+import { inodeOf, mountOf } from "../../state/core/queries.ts";
 import {
   canBeRecomputed,
-  inodeOf,
   isAsRecorded,
   isRepeatable,
   lineageOf,
-  mountOf,
-  writebackErrorOf,
-} from "../../state/core/queries.ts";
+} from "../../state/core/lineage-queries.ts";
+import { writebackErrorOf } from "../../state/core/op-queries.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { fileInputsOf, producersOf } from "../../state/lineage/inputs.ts";
 import { entriesOf, outputTreeOf } from "../../state/lineage/outputs.ts";

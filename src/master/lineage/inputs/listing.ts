@@ -26,11 +26,10 @@ import {
   inodeOf,
   isDataSetRoot,
   isReachable,
-  isUncomputed,
-  lineageOf,
   may,
   pathOf,
 } from "../../state/core/queries.ts";
+import { isUncomputed, lineageOf } from "../../state/core/lineage-queries.ts";
 import { producersOf } from "../../state/lineage/inputs.ts";
 import { DataSetLinks } from "./data-set-links.ts";
 import type { NamespaceView } from "./namespace-view.ts";

@@ -23,7 +23,8 @@ import type { LayoutBuilder } from "../../reads/layouts.ts";
 import { type LeaderContext, repeatWhileLeading } from "../../runtime/leader-loop.ts";
 import { TimeSlice } from "../../runtime/time-slice.ts";
 import type { Inode } from "../../state/core/model.ts";
-import { inodeOf, lineageOf, mountsOf } from "../../state/core/queries.ts";
+import { inodeOf, mountsOf } from "../../state/core/queries.ts";
+import { lineageOf } from "../../state/core/lineage-queries.ts";
 import { fileToPin, storesRightsOf } from "../../state/lineage/input-versions.ts";
 import {
   fileInputsOf,

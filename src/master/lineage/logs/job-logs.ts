@@ -17,13 +17,8 @@ import { type MountTimers, withMountTimeout } from "../../rate-limits/mount-time
 import type { LeaderContext } from "../../runtime/leader-loop.ts";
 import type { StateEvent } from "../../state/context/context.ts";
 import type { Lineage } from "../../state/core/records/lineage.ts";
-import {
-  lineageOf,
-  mountOf,
-  mountTargetOf,
-  ufsOwnerOf,
-  workersOf,
-} from "../../state/core/queries.ts";
+import { mountOf, mountTargetOf, ufsOwnerOf, workersOf } from "../../state/core/queries.ts";
+import { lineageOf } from "../../state/core/lineage-queries.ts";
 import { pathsOf } from "../../state/lineage/kept-attempts.ts";
 import { jobPlaceOf, keptAttemptsOf, logPathsOf } from "../../state/lineage/records.ts";
 import { failureOf } from "../../ufs-sync/ufs-lister.ts";

@@ -15,7 +15,7 @@ import type { WatchPosition } from "../../../rpc/protocol/lineage/job-logs.ts";
 import type { LineageAttempt } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Lineage } from "../../state/core/records/lineage.ts";
-import { lineageOf } from "../../state/core/queries.ts";
+import { lineageOf } from "../../state/core/lineage-queries.ts";
 import { maySee, type Viewer } from "../visibility.ts";
 
 interface WatchedAttempt {

@@ -13,7 +13,8 @@ import { createFetch } from "../../../lib/proxy/dispatcher.ts";
 import type { RetryPolicy } from "../../../lib/retry/policies.ts";
 import { Retry } from "../../../lib/retry/retry.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { clusterOf, lineageOf } from "../../state/core/queries.ts";
+import { clusterOf } from "../../state/core/queries.ts";
+import { lineageOf } from "../../state/core/lineage-queries.ts";
 import { type EventType, type ObservedAttempt, runEventOf } from "./events.ts";
 
 export const maxQueuedEvents = 10_000;

@@ -6,7 +6,7 @@ import type { Clock } from "../../../lib/clock.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import type { RecoveryInfo } from "../../../rpc/protocol/lineage/status.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { lineageOf } from "../../state/core/queries.ts";
+import { lineageOf } from "../../state/core/lineage-queries.ts";
 import { maySee, type Viewer } from "../visibility.ts";
 
 const maxEnded = 100;

@@ -6,7 +6,7 @@ import { Retry } from "../../../lib/retry/retry.ts";
 import type { Job } from "../../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import type { Lineage } from "../../state/core/records/lineage.ts";
-import { lineageOf } from "../../state/core/queries.ts";
+import { lineageOf } from "../../state/core/lineage-queries.ts";
 import { hasTreeInputs } from "../../state/lineage/inputs.ts";
 import type { AttemptInputs } from "../attempt-inputs.ts";
 import type { Upstream } from "../inputs/expander.ts";

@@ -9,7 +9,7 @@ import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { policies } from "../../../lib/retry/policies.ts";
 import { Retry } from "../../../lib/retry/retry.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { lineageOf } from "../../state/core/queries.ts";
+import { lineageOf } from "../../state/core/lineage-queries.ts";
 import { producersOf } from "../../state/lineage/inputs.ts";
 import { outputFilesOf } from "../../state/lineage/outputs.ts";
 import type { RecoverySurvey } from "./survey.ts";

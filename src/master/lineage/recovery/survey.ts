@@ -14,17 +14,14 @@ import {
   layoutPageExtents,
   type LineageInput,
 } from "../../../rpc/protocol/namespace.ts";
+import { inodeOf, isDeleted, may, pathOf } from "../../state/core/queries.ts";
 import {
   canBeRecomputed,
-  inodeOf,
   isAsRecorded,
-  isDeleted,
   isProducedBy,
   isUncomputed,
   lineageOf,
-  may,
-  pathOf,
-} from "../../state/core/queries.ts";
+} from "../../state/core/lineage-queries.ts";
 import { callerOf } from "../../state/lineage/input-commands.ts";
 import { contentHashOf } from "../../state/lineage/input-hashes.ts";
 import { resolvePath } from "../../state/namespace/path-walk.ts";

@@ -8,15 +8,9 @@ import { permission } from "../../../rpc/inode-rules/access.ts";
 import { type Caller, ownsJob } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
-import {
-  inodeOf,
-  linksOf,
-  may,
-  primaryLinkOf,
-  producerOf,
-  readingsOf,
-  sessionOf,
-} from "../core/queries.ts";
+import { inodeOf, linksOf, may, primaryLinkOf, sessionOf } from "../core/queries.ts";
+import { readingsOf } from "../core/block-file-queries.ts";
+import { producerOf } from "../core/lineage-queries.ts";
 import { mayReachOrigin } from "../retention/origin.ts";
 import { draftOf } from "../core/file-states.ts";
 

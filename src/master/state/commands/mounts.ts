@@ -68,9 +68,9 @@ import {
   mountsOf,
   nextId,
   pathOf,
-  writebackOpOf,
   rightsOf,
 } from "../core/queries.ts";
+import { writebackOpOf } from "../core/op-queries.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import {
   validateEncryption,

@@ -15,15 +15,8 @@ import { allocateId, type Context, refuse, requireAtMost, transition } from "../
 import { recallLocations } from "../directory-leases/commands.ts";
 import { workerKey, workerUuidKey } from "../core/keys.ts";
 import { storedId, type Worker, worker } from "../core/model.ts";
-import {
-  blockFileOf,
-  inodeOf,
-  acceptsNewReplicas,
-  workerByUuid,
-  workerOf,
-  workersOf,
-  writerLeaseOf,
-} from "../core/queries.ts";
+import { inodeOf, workerByUuid, workerOf, workersOf } from "../core/queries.ts";
+import { blockFileOf, acceptsNewReplicas, writerLeaseOf } from "../core/block-file-queries.ts";
 import { requireCompatible } from "../cluster/cluster-version.ts";
 import { sourceOf } from "../core/file-states.ts";
 

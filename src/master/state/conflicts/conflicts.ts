@@ -26,15 +26,8 @@ import {
   writebackOp,
 } from "../core/records/writeback.ts";
 import { enterName, leaveName } from "../writeback/pending-names.ts";
-import {
-  edgeOf,
-  primaryLinkOf,
-  inodeOf,
-  linksOf,
-  mountOf,
-  nextId,
-  writebackOpOf,
-} from "../core/queries.ts";
+import { edgeOf, primaryLinkOf, inodeOf, linksOf, mountOf, nextId } from "../core/queries.ts";
+import { writebackOpOf } from "../core/op-queries.ts";
 import { queueCreate, queuePersist, queueHardLink } from "../writeback/queue.ts";
 import { dequeueOp, putOp } from "../writeback/queue-rows.ts";
 import { fileToUpload, isSuperseded, isWithheld } from "../writeback/superseded.ts";

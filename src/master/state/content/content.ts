@@ -46,15 +46,8 @@ import {
 import { offsetOfExtent } from "../core/keys.ts";
 import type { Inode, InodePatch } from "../core/model.ts";
 import { newSource, oldObjectOf } from "./old-objects.ts";
-import {
-  blockFileOf,
-  editsOf,
-  holesOf,
-  referencedSourceId,
-  versionBeforeAppends,
-  visibleSource,
-  rightsOf,
-} from "../core/queries.ts";
+import { editsOf, holesOf, versionBeforeAppends, rightsOf } from "../core/queries.ts";
+import { blockFileOf, referencedSourceId, visibleSource } from "../core/block-file-queries.ts";
 import { requireStorableSize } from "../writeback/ufs-limits.ts";
 import { beforeOverwrite, patchPrevious, previousOf } from "../extents/previous-content.ts";
 import { requireRoomIfUnlinked } from "../policies/quotas.ts";

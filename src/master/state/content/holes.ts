@@ -18,7 +18,7 @@ import { type ByteRange, cut, dataIn, withSource } from "../extents/extents.ts";
 import { extentRange } from "../core/keys.ts";
 import type { ScanRange } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
-import { visibleSource } from "../core/queries.ts";
+import { visibleSource } from "../core/block-file-queries.ts";
 
 /** Maximum number of UFS blocks that one command converts into extents. */
 const maxBlocks = 1000;

@@ -20,7 +20,8 @@ import {
 import { draftOf } from "../core/file-states.ts";
 import { leaseKey, uploadLeaseKey } from "../core/keys.ts";
 import { type Inode, presence } from "../core/model.ts";
-import { blockFileInodeOf, blockFileOf, inodeOf } from "../core/queries.ts";
+import { inodeOf } from "../core/queries.ts";
+import { blockFileInodeOf, blockFileOf } from "../core/block-file-queries.ts";
 import { isEntryFull, persistByWriteType } from "../writeback/queue.ts";
 import { nearestValue } from "../core/path-policies.ts";
 import { patchPrevious, previousOf } from "../extents/previous-content.ts";

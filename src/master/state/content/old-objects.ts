@@ -11,14 +11,8 @@ import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import { addEdge, addLink, forgetFileLink, removeLink } from "../namespace/links.ts";
 import type { Inode, InodePatch, Link } from "../core/model.ts";
 import type { WritebackOp } from "../core/records/writeback.ts";
-import {
-  clusterOf,
-  inodeOf,
-  linksOf,
-  persistOpOf,
-  rightsOf,
-  writebackOpOf,
-} from "../core/queries.ts";
+import { clusterOf, inodeOf, linksOf, rightsOf } from "../core/queries.ts";
+import { persistOpOf, writebackOpOf } from "../core/op-queries.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import { persistFile, queueHardLink } from "../writeback/queue.ts";
 import { withoutHeaders } from "../writeback/properties.ts";

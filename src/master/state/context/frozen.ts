@@ -2,7 +2,8 @@
 import type { SessionId } from "../../../lib/ids.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
-import { inodeOf, isReachable, lineageOf, linkCountOf, linksOf } from "../core/queries.ts";
+import { inodeOf, isReachable, linkCountOf, linksOf } from "../core/queries.ts";
+import { lineageOf } from "../core/lineage-queries.ts";
 
 /** Returns why the session may not change the inode's content, attributes or entries, if so. */
 export function frozenReason(

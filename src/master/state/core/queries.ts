@@ -6,14 +6,11 @@ import { assert } from "../../../lib/assert.ts";
 import {
   type DataPolicyId,
   type InodeId,
-  type LineageId,
   type MountId,
   rootInodeId,
   type SessionId,
   type TreeOpId,
-  type WritebackOpId,
   type WorkerId,
-  type WriteId,
 } from "../../../lib/ids.ts";
 import { mayAccess, permission } from "../../../rpc/inode-rules/access.ts";
 import {
@@ -28,8 +25,6 @@ import {
   type DataPolicyInfo,
   type FileStatus,
   type InodeUsage,
-  type LineageInfo,
-  type LineageInput,
   type MountInfo,
   type KeptUsage,
   keptUsage,
@@ -44,8 +39,6 @@ import {
   accessAclBit,
   type Cluster,
   cluster,
-  type BlockFile,
-  blockFile,
   count,
   defaultAclBit,
   type Edge,
@@ -67,14 +60,7 @@ import {
   worker,
   xattrValue,
 } from "./model.ts";
-import {
-  type Readings,
-  readings,
-  type Session,
-  session,
-  type Reservation,
-  reservation,
-} from "./records/sessions.ts";
+import { type Session, session } from "./records/sessions.ts";
 import {
   type DataPolicy,
   dataPolicy,
@@ -82,17 +68,8 @@ import {
   type TreeOp,
   treeOp,
 } from "./records/tree-ops.ts";
-import { type Lineage, lineage } from "./records/lineage.ts";
-import { type WritebackOp, writebackOp } from "./records/writeback.ts";
 import { isMemoryOnly } from "../../../rpc/protocol/durability.ts";
-import {
-  draftOf,
-  formerOf,
-  isPersisted,
-  persistenceOf,
-  sourceOf,
-  uploadOpOf,
-} from "./file-states.ts";
+import { draftOf, isPersisted, persistenceOf, sourceOf } from "./file-states.ts";
 
 /** The cluster's identity, or undefined before `bootstrap`. */
 export function clusterOf(reader: PointReader): Cluster | undefined {
@@ -528,200 +505,6 @@ export function workersOf(reader: PointReader): Worker[] {
   return workers;
 }
 
-export function blockFileOf(
-  reader: PointReader,
-  inode: InodeId,
-  writeId: WriteId,
-): BlockFile | undefined {
-  return reader.read(blockFile, keys.blockFileKey(inode, writeId));
-}
-
-/** Returns the inode under which a file's block files are stored. It is another one for a part. */
-export function blockFileInodeOf({ id, multipart }: Inode): InodeId {
-  return multipart?.kind === "part" ? multipart.file : id;
-}
-
-/** Returns the lease under which a block file is being written, if any. */
-export function writerLeaseOf(
-  reader: PointReader,
-  { inode, writeId }: { inode: InodeId; writeId: WriteId },
-  file = inodeOf(reader, inode),
-): Inode["lease"] {
-  const role = file?.multipart?.kind;
-  if (file?.lease?.writeId === writeId) return role === "part" ? undefined : file.lease;
-  const part =
-    role === "whole" ? reader.read(storedId, keys.uploadLeaseKey(inode, writeId)) : undefined;
-  return part === undefined ? undefined : inodeOf(reader, part as InodeId)!.lease;
-}
-
-/** Returns the versions of the file that must be kept because client sessions still read them. */
-export function readingsOf(reader: PointReader, id: InodeId): Readings {
-  return reader.read(readings, keys.readingKey(id)) ?? [];
-}
-
-/**
- * Returns the part of the file that is backed by its UFS object, if any. Bytes before `end` that no
- * extent covers are read from that object.
- */
-export function visibleSource({
-  content,
-}: Inode): { readonly writeId: WriteId; readonly end: number } | undefined {
-  switch (content.kind) {
-    case "object":
-      return { writeId: content.source.writeId, end: content.source.size };
-    case "overlay":
-      return { writeId: content.source.writeId, end: content.shown };
-    case "spliced":
-    case "cached":
-      return undefined;
-  }
-}
-
-/** Returns the write id by which the file's extents reference its UFS object. */
-export function referencedSourceId(file: Pick<Inode, "content">): WriteId | undefined {
-  const named = file.content.kind === "spliced" ? file.content.named : undefined;
-  return named ?? sourceOf(file)?.writeId;
-}
-
-export function liveHoldersOf(reader: PointReader, record: BlockFile): WorkerId[] {
-  return record.holders.filter((holder) => workerOf(reader, holder)?.state === "live");
-}
-
-/** Returns whether the worker is live and neither suspect nor draining. */
-export function acceptsNewReplicas(reader: PointReader, id: WorkerId): boolean {
-  const worker = workerOf(reader, id);
-  return worker?.state === "live" && worker.isSuspect !== true && worker.draining !== true;
-}
-
-/**
- * Returns whether a block file is still needed, but is neither on a live worker nor in a temporary
- * (staging) object in the UFS.
- */
-export function isBlockFileLost(reader: PointReader, record: BlockFile): boolean {
-  return (
-    record.references > 0 &&
-    record.staged === undefined &&
-    liveHoldersOf(reader, record).length === 0
-  );
-}
-
-/** Returns whether the worker must keep its replica of this unpersisted block file. */
-export function isHolder(
-  reader: PointReader,
-  replica: { worker: WorkerId; inode: InodeId; writeId: WriteId },
-): boolean {
-  return (
-    reader.get(keys.holderIndexKey(replica.worker, replica.inode, replica.writeId)) !== undefined
-  );
-}
-
-/**
- * Classifies a worker's block file as `dirty`, `source` (cached UFS data), `writing` (still
- * being written) or `unknown` (unreferenced). An `unknown` block file may be deleted only if this
- * master has applied the log entry that issued its write id; otherwise it may simply be new.
- */
-export function blockFileUse(
-  reader: PointReader,
-  blockFile: { inode: InodeId; writeId: WriteId },
-): "dirty" | "source" | "writing" | "unknown" {
-  if (blockFileOf(reader, blockFile.inode, blockFile.writeId) !== undefined) return "dirty";
-  const owner = inodeOf(reader, blockFile.inode);
-  if (owner === undefined) return isReserved(reader, blockFile) ? "writing" : "unknown";
-  if (sourceOf(owner)?.writeId === blockFile.writeId) return "source";
-  if (writerLeaseOf(reader, blockFile) !== undefined) return "writing";
-  if (owner.compaction?.running?.writeId === blockFile.writeId) return "writing";
-  if (owner.blockFileGc?.running === blockFile.writeId) return "writing";
-  if (owner.lineage?.producer === undefined) return "unknown";
-  const running = producerOf(reader, owner)?.running;
-  return running?.epoch === blockFile.writeId ? "writing" : "unknown";
-}
-
-export function reservationOf(reader: PointReader, writeId: WriteId): Reservation | undefined {
-  return reader.read(reservation, keys.reservationKey(writeId));
-}
-
-/**
- * Returns whether `inode` is a still unused id in the range that a client reserved under `writeId`.
- */
-export function isReserved(reader: PointReader, id: { inode: InodeId; writeId: WriteId }): boolean {
-  const found = reservationOf(reader, id.writeId);
-  if (found === undefined) return false;
-  const bit = id.inode - found.first;
-  return (
-    bit >= 0 && bit < found.used.length * 8 && (found.used[bit >> 3]! & (1 << (bit & 7))) === 0
-  );
-}
-
-export function lineageOf(reader: PointReader, id: LineageId): Lineage | undefined {
-  return reader.read(lineage, keys.lineageKey(id));
-}
-
-/** Returns the record of the job whose output the inode is, if any. */
-export function producerOf(reader: PointReader, node: Inode | undefined): Lineage | undefined {
-  return node?.lineage?.producer && lineageOf(reader, node.lineage.producer);
-}
-
-/** Describes a lineage for clients. A running attempt is listed last. */
-export function lineageInfoOf(id: LineageId, lineage: Lineage): LineageInfo {
-  const running = lineage.running;
-  const attempts =
-    running === undefined
-      ? lineage.attempts
-      : [
-          ...lineage.attempts,
-          { ...running, durationMs: undefined, exitCode: undefined, error: undefined },
-        ];
-  const { outputs, job, owner, state, failures, unrecordedCode } = lineage;
-  const inputs = lineage.inputs.map((input) => ({ ...input, object: undefined }));
-  const { committed, name, replaces, replacedBy, isSuperseded, diverged, history } = lineage;
-  const version = { committed, name, replaces, replacedBy, isSuperseded, diverged, history };
-  return { id, inputs, outputs, job, owner, state, attempts, failures, unrecordedCode, ...version };
-}
-
-/**
- * Returns whether a job's input file still has the content that the job was recorded with. A file
- * that is another job's output is assumed to have it. For other files, the versions are compared.
- */
-export function isAsRecorded(inode: Inode, input: Pick<LineageInput, "version">): boolean {
-  if (inode.lineage?.producer !== undefined) return true;
-  return inode.version === input.version || inode.version === inode.lineage?.producedVersion;
-}
-
-/**
- * For a job input that has since been modified, returns whether the UFS still has the version that
- * the job read.
- */
-export function hasFormer(file: Inode, input: Pick<LineageInput, "version">): boolean {
-  if (formerOf(file) === undefined) return false;
-  const { persistedVersion, lineage } = file;
-  return persistedVersion === input.version || persistedVersion === lineage?.producedVersion;
-}
-
-/** Returns whether running the job again would reproduce its outputs. */
-export function isRepeatable({ job, history }: Lineage): boolean {
-  return job.deterministic !== false && history?.copies !== "checkout";
-}
-
-/** Returns whether the file is an output of a repeatable job. */
-export function canBeRecomputed(reader: PointReader, file: Inode): boolean {
-  const record = producerOf(reader, file);
-  return record !== undefined && isRepeatable(record) && isProducedBy(record, file);
-}
-
-/**
- * Returns whether the inode belongs to the job's recorded outputs. Returns false for an output that
- * an attempt has written (staged) but not committed.
- */
-export function isProducedBy({ outputs }: Lineage, { id, lineage }: Inode): boolean {
-  const root = lineage?.part?.root ?? id;
-  return lineage?.producer !== undefined && outputs.some(({ inode }) => inode === root);
-}
-
-/** Returns whether a job output has no content, because it was never computed or was reclaimed. */
-export function isUncomputed(reader: PointReader, inode: Inode): boolean {
-  return inode.lineage?.isHollow === true || producerOf(reader, inode)?.committed === false;
-}
-
 export function treeOpOf(reader: PointReader, id: TreeOpId): TreeOp | undefined {
   return reader.read(treeOp, keys.treeOpKey(id));
 }
@@ -737,90 +520,6 @@ export function dataPoliciesOf(reader: PointReader): DataPolicyInfo[] {
     const { name, root, migration, everyMs, nextRunAt, running, runs } = dataPolicyOf(reader, id)!;
     return { id, name, path: pathOf(reader, root), migration, everyMs, nextRunAt, running, runs };
   });
-}
-
-/** Finds a queued write-back operation in any mount. */
-export function writebackOpOf(reader: PointReader, id: WritebackOpId): WritebackOp | undefined {
-  for (const mountId of reader.read(mountIds, keys.mountIdsKey) ?? []) {
-    // A mount is always cached, but a missing row is looked up on disk.
-    if (mountOf(reader, mountId)?.pendingOps === 0) continue;
-    const found = reader.read(writebackOp, keys.writebackOpKey(mountId, id));
-    if (found !== undefined) return found;
-  }
-  return undefined;
-}
-
-/** Returns the inode's latest upload, mkdir or symlink operation, if it is still queued. */
-export function persistOpOf(reader: PointReader, inode: Inode): WritebackOp | undefined {
-  const op = uploadOpOf(inode);
-  return op && reader.read(writebackOp, keys.writebackOpKey(inode.mountId, op));
-}
-
-/** Returns the unlinked file whose object the operation deletes or overwrites, if it names one. */
-export function fileRemovedBy({ action }: WritebackOp): InodeId | undefined {
-  if (action.kind === "delete") return action.inode;
-  return action.kind === "rename" || action.kind === "persist" ? action.replaces : undefined;
-}
-
-/** Returns whether an operation stores a change that was queued no later than operation `lastOp`. */
-export function isQueuedBy({ id, formerId = id }: WritebackOp, lastOp: number): boolean {
-  return formerId <= lastOp;
-}
-
-/** Returns the error of the inode's failed write-back, if any. */
-export function writebackErrorOf(reader: PointReader, inode: Inode): string | undefined {
-  return persistOpOf(reader, inode)?.failed?.error;
-}
-
-/**
- * Returns whether the operation renames something or removes a directory. A master must know these
- * operations before it can serve as the leader. They are indexed (`ufsMoveKey`), so that it need
- * not read the rest of the queue, which may hold millions of uploads.
- */
-export function isMove(op: WritebackOp): boolean {
-  return op.moves || op.action.kind === "rename";
-}
-
-/** Returns the paths, relative to the mount, that a write-back operation reads or changes. */
-function pathsOf(op: WritebackOp): readonly string[] {
-  return op.action.kind === "rename" ? [op.action.from, op.action.to] : [op.action.path];
-}
-
-/** Returns whether the paths are equal or one is an ancestor of the other. */
-function overlap(a: string, b: string): boolean {
-  return a === b || a.startsWith(`${b}/`) || b.startsWith(`${a}/`) || a === "" || b === "";
-}
-
-/** Returns whether `op` affects `path`, one of its ancestors or one of its descendants. */
-export function touchesPath(op: WritebackOp, path: string): boolean {
-  return pathsOf(op).some((each) => overlap(each, path));
-}
-
-/** Returns the paths at which a directory cannot be listed until `op` has moved or removed it. */
-export function movedPathsOf(op: WritebackOp): readonly string[] {
-  const { action } = op;
-  if (!op.moves) return [];
-  const isAtTarget = action.kind === "rename" && action.remaining !== undefined;
-  return isAtTarget ? [action.from] : pathsOf(op);
-}
-
-/** Returns the new paths of the files that a directory rename could not move with the others. */
-export function remainingPathsOf({ action }: WritebackOp): string[] | undefined {
-  if (action.kind !== "rename") return undefined;
-  return action.remaining?.map((path) => `${action.to}/${path}`);
-}
-
-/** Maps a namespace path to its current UFS path by undoing the `pending` renames. */
-export function pathInUfs(path: string, pending: readonly WritebackOp[]): string {
-  let at = path;
-  for (let i = pending.length - 1; i >= 0; i--) {
-    const { action } = pending[i]!;
-    if (action.kind !== "rename") continue;
-    if (at !== action.to && !at.startsWith(`${action.to}/`)) continue;
-    if (remainingPathsOf(pending[i]!)?.some((each) => overlap(each, at)) === false) continue;
-    at = action.from + at.slice(action.to.length);
-  }
-  return at;
 }
 
 /** Returns whether a session's token was revoked, and only its hold key has renewed it since. */

@@ -27,7 +27,7 @@ import { ExtentRows } from "./extent-rows.ts";
 import { bytesOf } from "./extents.ts";
 import { extentKey, sparseKey } from "../core/keys.ts";
 import { type Inode, presence, storedExtent } from "../core/model.ts";
-import { blockFileOf, referencedSourceId } from "../core/queries.ts";
+import { blockFileOf, referencedSourceId } from "../core/block-file-queries.ts";
 import { sourceOf } from "../core/file-states.ts";
 
 type BlockFileGc = Inode["blockFileGc"];

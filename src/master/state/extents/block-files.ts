@@ -21,7 +21,8 @@ import {
   wholeInode,
 } from "../core/keys.ts";
 import { type BlockFile, blockFile, type Inode, presence } from "../core/model.ts";
-import { blockFileOf, inodeOf, readingsOf, workerOf, writerLeaseOf } from "../core/queries.ts";
+import { inodeOf, workerOf } from "../core/queries.ts";
+import { blockFileOf, readingsOf, writerLeaseOf } from "../core/block-file-queries.ts";
 import type { StagedObject } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { startClearing } from "./clearing.ts";

@@ -27,7 +27,7 @@ import { decodeExtent, ExtentRows, replacedRanges, replaceLimit } from "./extent
 import { type ByteRange, bytesOf, coveredBy, cut, dataIn, endOf } from "./extents.ts";
 import { compactKey } from "../core/keys.ts";
 import { type Inode, presence } from "../core/model.ts";
-import { blockFileOf, visibleSource } from "../core/queries.ts";
+import { blockFileOf, visibleSource } from "../core/block-file-queries.ts";
 
 type Compaction = Inode["compaction"];
 type Running = NonNullable<NonNullable<Compaction>["running"]>;

@@ -16,7 +16,7 @@ import type { Context } from "../context/context.ts";
 import { type ByteRange, coveredBy, endOf } from "./extents.ts";
 import { type ExtentOwner, extentKey, extentRange, offsetOfExtent } from "../core/keys.ts";
 import { type Inode, storedExtent } from "../core/model.ts";
-import { blockFileInodeOf } from "../core/queries.ts";
+import { blockFileInodeOf } from "../core/block-file-queries.ts";
 
 /** Maximum number of truncated extents that one command deletes. */
 export const clearStepLimit = 250;

@@ -11,7 +11,7 @@ import type { RunInfo, RunLink, VersionHistory } from "../../../rpc/protocol/lin
 import type { PointReader } from "../../metastore/types.ts";
 import { jobVersionsKey } from "../core/keys.ts";
 import type { Lineage } from "../core/records/lineage.ts";
-import { lineageOf } from "../core/queries.ts";
+import { lineageOf } from "../core/lineage-queries.ts";
 import { producersOf } from "./inputs.ts";
 import { jobVersions } from "../core/output-rows.ts";
 import { originOf } from "./outputs.ts";

@@ -23,7 +23,8 @@ import { retireInode } from "../extents/block-files.ts";
 import { type Context, patchInternal, refuse, requireInode } from "../context/context.ts";
 import { inputGarbageKey, inputPageKey, lineageKey } from "../core/keys.ts";
 import { type Lineage, lineage as lineageSchema } from "../core/records/lineage.ts";
-import { inodeOf, isDeleted, lineageOf, linksOf, may, mayReach } from "../core/queries.ts";
+import { inodeOf, isDeleted, linksOf, may, mayReach } from "../core/queries.ts";
+import { lineageOf } from "../core/lineage-queries.ts";
 import { withHash } from "./input-hashes.ts";
 import {
   fileInputsOf,

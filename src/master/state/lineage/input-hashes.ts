@@ -15,7 +15,8 @@ import { type Context, patchInternal } from "../context/context.ts";
 import { lineageKey } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
 import { lineage } from "../core/records/lineage.ts";
-import { inodeOf, isAsRecorded, lineageOf, producerOf } from "../core/queries.ts";
+import { inodeOf } from "../core/queries.ts";
+import { isAsRecorded, lineageOf, producerOf } from "../core/lineage-queries.ts";
 import { outputHashOf } from "./outputs.ts";
 
 /** Returns the hex BLAKE3 of a file's current content, if it is known. Reads no data. */

@@ -33,13 +33,13 @@ import {
   inodeOf,
   isDeleted,
   isReachable,
-  lineageOf,
   linksOf,
   may,
   mountOf,
   mountsOf,
   pathOf,
 } from "../core/queries.ts";
+import { lineageOf } from "../core/lineage-queries.ts";
 import { resolvePath } from "../namespace/path-walk.ts";
 import { accessRightsOf } from "../retention/origin.ts";
 import { callerOf, type Owned } from "./input-commands.ts";

@@ -9,7 +9,8 @@ import { type InputFile, inputFile } from "../../../rpc/protocol/lineage/inputs.
 import type { PointReader } from "../../metastore/types.ts";
 import { inputPageKey } from "../core/keys.ts";
 import type { Lineage } from "../core/records/lineage.ts";
-import { inodeOf, lineageOf } from "../core/queries.ts";
+import { inodeOf } from "../core/queries.ts";
+import { lineageOf } from "../core/lineage-queries.ts";
 
 /** `inputpage/<manifest>/<page>`: one page of a job's input manifest. */
 export const inputPage = list(inputFile);

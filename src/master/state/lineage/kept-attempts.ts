@@ -19,7 +19,7 @@ import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../context/context.ts";
 import { keptAttemptsKey } from "../core/keys.ts";
 import type { Lineage } from "../core/records/lineage.ts";
-import { lineageOf } from "../core/queries.ts";
+import { lineageOf } from "../core/lineage-queries.ts";
 import { jobPlaceOf, keptAttemptsOf, logPathsOf, requireAttempt } from "./records.ts";
 
 const maxKeptAttempts = 8;

@@ -7,14 +7,8 @@ import type { PointReader } from "../../metastore/types.ts";
 import { jobNameKey, jobVersionsKey, outputEntryKey, outputTreeKey } from "../core/keys.ts";
 import { type Inode, type Link, storedId, removedInodeId } from "../core/model.ts";
 import type { Lineage } from "../core/records/lineage.ts";
-import {
-  edgeOf,
-  inodeOf,
-  isReachable,
-  lineageOf,
-  primaryLinkOf,
-  producerOf,
-} from "../core/queries.ts";
+import { edgeOf, inodeOf, isReachable, primaryLinkOf } from "../core/queries.ts";
+import { lineageOf, producerOf } from "../core/lineage-queries.ts";
 import {
   type JobVersions,
   jobVersions,
@@ -25,7 +19,7 @@ import {
 } from "../core/output-rows.ts";
 import { isPersisted } from "../core/file-states.ts";
 
-export { isProducedBy } from "../core/queries.ts";
+export { isProducedBy } from "../core/lineage-queries.ts";
 
 /** Returns the summary of the directory output whose root is `root`. */
 export function outputTreeOf(reader: PointReader, root: InodeId): OutputTree | undefined {

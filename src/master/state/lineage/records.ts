@@ -24,7 +24,7 @@ import {
 } from "../core/keys.ts";
 import { presence, storedId } from "../core/model.ts";
 import { type Lineage, lineage } from "../core/records/lineage.ts";
-import { lineageOf } from "../core/queries.ts";
+import { lineageOf } from "../core/lineage-queries.ts";
 import { type JobVersions, jobVersions } from "../core/output-rows.ts";
 import { lineageByName, originOf, versionsOf } from "./outputs.ts";
 

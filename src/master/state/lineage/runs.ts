@@ -6,7 +6,8 @@ import type { PointReader } from "../../metastore/types.ts";
 import { runTagKey } from "../core/keys.ts";
 import { type Inode, storedId } from "../core/model.ts";
 import type { Lineage } from "../core/records/lineage.ts";
-import { inodeOf, isReachable, isRepeatable, lineageOf } from "../core/queries.ts";
+import { inodeOf, isReachable } from "../core/queries.ts";
+import { isRepeatable, lineageOf } from "../core/lineage-queries.ts";
 import { reasonToKeep, versionsOf } from "./outputs.ts";
 
 /** Returns the ids of the runs of the record's job, oldest first. */

@@ -6,7 +6,7 @@ import type { LineageId } from "../../../lib/ids.ts";
 import { maxIrreplaceableRuns } from "../../../rpc/protocol/lineage/history.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Lineage } from "../core/records/lineage.ts";
-import { lineageOf } from "../core/queries.ts";
+import { lineageOf } from "../core/lineage-queries.ts";
 import { isIrreplaceable, runsOf, tagsOf } from "./runs.ts";
 
 /**

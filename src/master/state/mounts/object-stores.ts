@@ -2,7 +2,8 @@
 import { capabilitiesOf, writeCapabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode, Mount } from "../core/model.ts";
-import { edgeOf, inodeOf, mountOf, persistOpOf, type UnloadedName } from "../core/queries.ts";
+import { edgeOf, inodeOf, mountOf, type UnloadedName } from "../core/queries.ts";
+import { persistOpOf } from "../core/op-queries.ts";
 import { hasCtime } from "./fingerprints.ts";
 import { sourceOf } from "../core/file-states.ts";
 

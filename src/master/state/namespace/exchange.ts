@@ -7,7 +7,7 @@ import type { Inode, Link } from "../core/model.ts";
 import { requireMovable } from "../access/permissions.ts";
 import { isInSubtree } from "../core/queries.ts";
 import { requireStorableName } from "../writeback/ufs-limits.ts";
-import { queueExchange, queueRename } from "../writeback/queue.ts";
+import { queueExchange, queueRename } from "../writeback/moves.ts";
 import { ufsMayHold } from "../writeback/queue-rows.ts";
 import { preserveRights } from "../writeback/markers.ts";
 import { protectMoved } from "../writeback/exposed-drafts.ts";

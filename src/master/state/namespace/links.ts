@@ -34,13 +34,8 @@ import {
   primaryLinkOf,
 } from "../core/queries.ts";
 import { trackChange } from "../core/output-rows.ts";
-import {
-  forgetFailed,
-  queueDelete,
-  queueHardLink,
-  queueRename,
-  requeueUploads,
-} from "../writeback/queue.ts";
+import { forgetFailed, queueDelete, queueHardLink, requeueUploads } from "../writeback/queue.ts";
+import { queueRename } from "../writeback/moves.ts";
 import { ufsMayHold } from "../writeback/queue-rows.ts";
 import { leavePlace } from "../writeback/places.ts";
 import { dropFailed } from "../writeback/private-objects.ts";

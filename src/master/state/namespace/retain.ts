@@ -17,7 +17,8 @@ import type { Inode, Link } from "../core/model.ts";
 import { inodeOf, mountOf, ufsOwnerOf } from "../core/queries.ts";
 import { disksAround } from "../mounts/disks.ts";
 import { moveLink } from "./links.ts";
-import { forgetFailed, queue, queueDelete, queueRename } from "../writeback/queue.ts";
+import { forgetFailed, queue, queueDelete } from "../writeback/queue.ts";
+import { queueRename } from "../writeback/moves.ts";
 import { isWritable, ufsMayHold } from "../writeback/queue-rows.ts";
 import { freeLinkIn, isKnownEmpty, markRetained, retentionOf } from "./retention-marks.ts";
 

@@ -9,7 +9,9 @@ import {
 import { type Context, patchInode, transition } from "../context/context.ts";
 import { arrivalKey } from "../core/keys.ts";
 import type { Inode, Link } from "../core/model.ts";
-import { edgeOf, inodeOf, isUncomputed, mountOf, persistOpOf } from "../core/queries.ts";
+import { edgeOf, inodeOf, mountOf } from "../core/queries.ts";
+import { isUncomputed } from "../core/lineage-queries.ts";
+import { persistOpOf } from "../core/op-queries.ts";
 import { lastItemOf } from "../retention/trash-items.ts";
 import { persistFile, queueCreate } from "../writeback/queue.ts";
 import { ufsMayHold } from "../writeback/queue-rows.ts";

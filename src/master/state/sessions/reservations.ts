@@ -17,7 +17,8 @@ import { type Context, refuse } from "../context/context.ts";
 import { counterKey, reservationKey, sessionKey } from "../core/keys.ts";
 import { storedId } from "../core/model.ts";
 import { reservation, session } from "../core/records/sessions.ts";
-import { isReserved, nextId, reservationOf, sessionOf } from "../core/queries.ts";
+import { nextId, sessionOf } from "../core/queries.ts";
+import { isReserved, reservationOf } from "../core/block-file-queries.ts";
 import { noteAbandoned } from "../cluster/abandoned-writes.ts";
 
 export function reserveInodes(context: Context): ResultOf<"reserveInodes"> {

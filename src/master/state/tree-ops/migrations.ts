@@ -17,7 +17,7 @@ import type { Context } from "../context/context.ts";
 import type { Inode } from "../core/model.ts";
 import { ancestorsOf, inodeOf } from "../core/queries.ts";
 import type { TreeProgress } from "./progress.ts";
-import { queueMigration } from "../writeback/queue.ts";
+import { queueMigration } from "../writeback/moves.ts";
 import { layerOf } from "../mounts/fingerprints.ts";
 import { isPersisted, sourceOf, uploadOpOf } from "../core/file-states.ts";
 

@@ -26,7 +26,8 @@ import { type Context, refuse } from "../context/context.ts";
 import { baseKey, conflictKey, tombstoneKey, writebackOpKey } from "../core/keys.ts";
 import type { Link } from "../core/model.ts";
 import { conflict, type WritebackOp, writebackOp } from "../core/records/writeback.ts";
-import { edgeOf, fileRemovedBy, writebackOpOf, inodeOf } from "../core/queries.ts";
+import { edgeOf, inodeOf } from "../core/queries.ts";
+import { fileRemovedBy, writebackOpOf } from "../core/op-queries.ts";
 import type { Rights } from "../../../rpc/inode-rules/rights.ts";
 import { sourceOf } from "../core/file-states.ts";
 import {

@@ -26,15 +26,8 @@ import {
 import { arrivalKey, writebackOpKey } from "../core/keys.ts";
 import { type Inode, type Link, storedId } from "../core/model.ts";
 import { type WritebackOp, writebackOp } from "../core/records/writeback.ts";
-import {
-  clusterOf,
-  edgeOf,
-  inodeOf,
-  isPrimaryLink,
-  linksOf,
-  mountOf,
-  writebackOpOf,
-} from "../core/queries.ts";
+import { clusterOf, edgeOf, inodeOf, isPrimaryLink, linksOf, mountOf } from "../core/queries.ts";
+import { writebackOpOf } from "../core/op-queries.ts";
 import { isSharedObject } from "./host-links.ts";
 import { storedRightsOf } from "./ufs-rights.ts";
 

@@ -32,15 +32,8 @@ import { type Context, transition } from "../context/context.ts";
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import type { Inode, Link } from "../core/model.ts";
 import type { WritebackOp } from "../core/records/writeback.ts";
-import {
-  inodeOf,
-  linksOf,
-  mountOf,
-  nextId,
-  persistOpOf,
-  rightsOf,
-  writebackOpOf,
-} from "../core/queries.ts";
+import { inodeOf, linksOf, mountOf, nextId, rightsOf } from "../core/queries.ts";
+import { persistOpOf, writebackOpOf } from "../core/op-queries.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { baseOf, isVacant, targetPathOf } from "./base-versions.ts";
 import { type AccessChange, noteAccessChange, precedesPathChange } from "./overtaking.ts";

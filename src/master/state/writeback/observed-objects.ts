@@ -21,7 +21,8 @@ import {
 import { arrivalKey, tombstoneKey, writebackOpKey } from "../core/keys.ts";
 import { type Link, storedId } from "../core/model.ts";
 import { writebackOp } from "../core/records/writeback.ts";
-import { edgeOf, inodeOf, may, mountOf, writebackOpOf } from "../core/queries.ts";
+import { edgeOf, inodeOf, may, mountOf } from "../core/queries.ts";
+import { writebackOpOf } from "../core/op-queries.ts";
 import { addObserved } from "./base-versions.ts";
 import { ufsMayHold } from "./queue-rows.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";

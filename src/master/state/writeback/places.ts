@@ -17,7 +17,8 @@ import { uploadOpOf } from "../core/file-states.ts";
 import { arrivalKey, leftPlacesKey, writebackOpKey } from "../core/keys.ts";
 import { leftPlaces, type Link, storedId } from "../core/model.ts";
 import { type WritebackOp, writebackOp } from "../core/records/writeback.ts";
-import { edgeOf, inodeOf, mountOf, nextId, persistOpOf, primaryLinkOf } from "../core/queries.ts";
+import { edgeOf, inodeOf, mountOf, nextId, primaryLinkOf } from "../core/queries.ts";
+import { persistOpOf } from "../core/op-queries.ts";
 import { linkAtUfsPath, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { targetNameOf, targetPathOf } from "./base-versions.ts";
 

@@ -26,7 +26,8 @@ import {
 } from "../context/context.ts";
 import type { Inode } from "../core/model.ts";
 import type { WritebackOp } from "../core/records/writeback.ts";
-import { inodeOf, nextId, persistOpOf, statusOf, writebackOpOf } from "../core/queries.ts";
+import { inodeOf, nextId, statusOf } from "../core/queries.ts";
+import { persistOpOf, writebackOpOf } from "../core/op-queries.ts";
 import { bucketHolding, propertyLimitsOf } from "../mounts/buckets.ts";
 import { queueAttributes } from "./queue.ts";
 import { dequeueOp, ufsMayHold } from "./queue-rows.ts";

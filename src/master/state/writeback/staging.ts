@@ -16,13 +16,8 @@ import { type BlockFileName, markStaged } from "../extents/block-files.ts";
 import { type Context, requireInode, requireWritableMount, refuse } from "../context/context.ts";
 import { stagingKey } from "../core/keys.ts";
 import { type Staging, staging } from "../core/model.ts";
-import {
-  blockFileOf,
-  blockFileUse,
-  mountOf,
-  mountTargetOf,
-  writerLeaseOf,
-} from "../core/queries.ts";
+import { mountOf, mountTargetOf } from "../core/queries.ts";
+import { blockFileOf, blockFileUse, writerLeaseOf } from "../core/block-file-queries.ts";
 
 /** Returns the record of a block file's temporary copy in the UFS. The upload may be unfinished. */
 export function stagingOf(

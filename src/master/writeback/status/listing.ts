@@ -27,10 +27,9 @@ import {
   may,
   mountsOf,
   pathOf,
-  persistOpOf,
   primaryLinkOf,
-  touchesPath,
 } from "../../state/core/queries.ts";
+import { persistOpOf, touchesPath } from "../../state/core/op-queries.ts";
 import { ufsPathOf } from "../../state/mounts/ufs-paths.ts";
 import { behindSinceMs } from "./backlog-age.ts";
 import { explainOp, explainUnqueued, type WaitSources } from "./reasons.ts";

@@ -9,7 +9,8 @@ import type { PointReader } from "../../metastore/types.ts";
 import { draftOf, isPersisted } from "../../state/core/file-states.ts";
 import type { Inode } from "../../state/core/model.ts";
 import type { WritebackOp } from "../../state/core/records/writeback.ts";
-import { persistOpOf, workersOf, writebackOpOf } from "../../state/core/queries.ts";
+import { workersOf } from "../../state/core/queries.ts";
+import { persistOpOf, writebackOpOf } from "../../state/core/op-queries.ts";
 import { isWithheld, isSuperseded } from "../../state/writeback/superseded.ts";
 import type { WritebackQueue } from "../queue.ts";
 

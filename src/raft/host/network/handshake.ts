@@ -30,6 +30,7 @@ import {
 } from "../../../lib/codec/format-version.ts";
 import { earlyBuild, mismatchBetween } from "../../../lib/codec/version-mismatch.ts";
 import { thisBuild } from "../../../lib/package.ts";
+import { WeirError } from "../../../lib/errors.ts";
 
 /**
  * How far a master is in joining its cluster: it has no data yet (`empty`), has written the member
@@ -282,5 +283,21 @@ export function answerHello(
         return refuse(`node ${caller.nodeId} was removed from the cluster`, true, true);
       }
       return accept();
+  }
+}
+
+/** A peer's rejection of the handshake. If `permanent`, retrying will not help. */
+export class Refusal extends WeirError {
+  readonly permanent: boolean;
+  /** Whether the peer knows that this node was removed from the cluster. */
+  readonly removed: boolean;
+  /** Whether the peer has Raft state. False for a master with an empty data directory. */
+  readonly hasData: boolean;
+
+  constructor(peer: string, refused: Refused) {
+    super("NotPermitted", `Cannot connect to "${peer}": it refused this master: ${refused.reason}`);
+    this.permanent = refused.permanent;
+    this.removed = refused.removed ?? false;
+    this.hasData = refused.nodeId !== undefined;
   }
 }

@@ -37,6 +37,7 @@ import {
   type Refused,
   reasonOf,
   versionRefusal,
+  Refusal,
 } from "./handshake.ts";
 import { beat, beatMs, Link, type Peer, takesMessages, watchSilence } from "./link.ts";
 import type { MemberAddress } from "../../membership/member-change.ts";
@@ -84,22 +85,6 @@ export interface TransportOptions {
   readonly onGone: (nodeId: NodeId) => void;
   /** Called when a member permanently rejects this node. See `refusals`. */
   readonly onRefused: (peer: string, refusal: Refusal) => void;
-}
-
-/** A peer's rejection of the handshake. If `permanent`, retrying will not help. */
-export class Refusal extends WeirError {
-  readonly permanent: boolean;
-  /** Whether the peer knows that this node was removed from the cluster. */
-  readonly removed: boolean;
-  /** Whether the peer has Raft state. False for a master with an empty data directory. */
-  readonly hasData: boolean;
-
-  constructor(peer: string, refused: Refused) {
-    super("NotPermitted", `Cannot connect to "${peer}": it refused this master: ${refused.reason}`);
-    this.permanent = refused.permanent;
-    this.removed = refused.removed ?? false;
-    this.hasData = refused.nodeId !== undefined;
-  }
 }
 
 /** An incoming connection. */

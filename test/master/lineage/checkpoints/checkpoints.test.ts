@@ -5,7 +5,7 @@ import type { InodeId, LineageId, WorkerId } from "../../../../src/lib/ids.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
 import { Checkpoints } from "../../../../src/master/lineage/checkpoints/checkpoints.ts";
 import { proposePublishing } from "../../../../src/master/lineage/publishing.ts";
-import { lineageOf } from "../../../../src/master/state/core/queries.ts";
+import { lineageOf } from "../../../../src/master/state/core/lineage-queries.ts";
 import { entriesOf, stagedOutputOf } from "../../../../src/master/state/lineage/outputs.ts";
 import { isStillRead } from "../../../../src/master/writeback/task-builder.ts";
 import { LayoutBuilder } from "../../../../src/master/reads/layouts.ts";

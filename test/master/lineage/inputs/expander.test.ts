@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { WeirError } from "../../../../src/lib/errors.ts";
 import { inputPageKey, lineageKey } from "../../../../src/master/state/core/keys.ts";
 import { lineage as lineageSchema } from "../../../../src/master/state/core/records/lineage.ts";
-import { lineageOf } from "../../../../src/master/state/core/queries.ts";
+import { lineageOf } from "../../../../src/master/state/core/lineage-queries.ts";
 import { droppedManifestReason } from "../../../../src/master/state/lineage/inputs.ts";
 import { replayOf } from "../../../../src/master/state/lineage/runs.ts";
 import { inputPageFiles } from "../../../../src/rpc/protocol/lineage/inputs.ts";

@@ -7,7 +7,7 @@ import {
   OpenLineageEmitter,
 } from "../../../../src/master/lineage/openlineage/emitter.ts";
 import type { EventType } from "../../../../src/master/lineage/openlineage/events.ts";
-import { lineageOf } from "../../../../src/master/state/core/queries.ts";
+import { lineageOf } from "../../../../src/master/state/core/lineage-queries.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { useForwardProxy } from "../../../support/servers/forward-proxy.ts";
 import { World } from "../inputs/world.ts";

@@ -12,14 +12,9 @@ import { RecoveryService } from "../../../../src/master/lineage/recovery/recover
 import { blockFileRange, writeIdOfBlockFile } from "../../../../src/master/state/core/keys.ts";
 import * as model from "../../../../src/master/state/core/model.ts";
 import * as lineageModel from "../../../../src/master/state/core/records/lineage.ts";
-import {
-  hasFormer,
-  inodeOf,
-  isBlockFileLost,
-  lineageOf,
-  statusOf,
-  workersOf,
-} from "../../../../src/master/state/core/queries.ts";
+import { inodeOf, statusOf, workersOf } from "../../../../src/master/state/core/queries.ts";
+import { isBlockFileLost } from "../../../../src/master/state/core/block-file-queries.ts";
+import { hasFormer, lineageOf } from "../../../../src/master/state/core/lineage-queries.ts";
 import { decode } from "../../../../src/lib/codec/schema.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import {

@@ -10,7 +10,7 @@ import {
 import { compactionThreshold } from "../../../../src/master/state/extents/compaction.ts";
 import { replaceLimit } from "../../../../src/master/state/extents/extent-rows.ts";
 import { compactKey, blockFileKey } from "../../../../src/master/state/core/keys.ts";
-import { blockFileOf, blockFileUse } from "../../../../src/master/state/core/queries.ts";
+import { blockFileOf, blockFileUse } from "../../../../src/master/state/core/block-file-queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";
 import {

@@ -13,12 +13,12 @@ import { extentsOf } from "../../../../src/master/reads/listings.ts";
 import { clearStepLimit, decodeExtent } from "../../../../src/master/state/extents/extent-rows.ts";
 import { clearingOfKey, extentRange } from "../../../../src/master/state/core/keys.ts";
 import { isSuperseded } from "../../../../src/master/state/writeback/superseded.ts";
+import { holesOf } from "../../../../src/master/state/core/queries.ts";
 import {
   blockFileOf,
   blockFileUse,
-  holesOf,
   visibleSource,
-} from "../../../../src/master/state/core/queries.ts";
+} from "../../../../src/master/state/core/block-file-queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";
 import { followInMemory } from "../history/another-master.ts";

@@ -15,7 +15,7 @@ import {
   isBlockFileLost,
   blockFileOf,
   blockFileUse,
-} from "../../../../src/master/state/core/queries.ts";
+} from "../../../../src/master/state/core/block-file-queries.ts";
 import {
   blockFilesOf,
   extentsOf,

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
-import { blockFileOf, blockFileUse } from "../../../../src/master/state/core/queries.ts";
+import { blockFileOf, blockFileUse } from "../../../../src/master/state/core/block-file-queries.ts";
 import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import {
   inodesPerReservation,

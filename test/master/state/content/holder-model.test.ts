@@ -2,7 +2,8 @@
 import assert from "node:assert/strict";
 import * as fc from "fast-check";
 import { type InodeId, rootInodeId, type WorkerId, type WriteId } from "../../../../src/lib/ids.ts";
-import { blockFileOf, workerOf } from "../../../../src/master/state/core/queries.ts";
+import { workerOf } from "../../../../src/master/state/core/queries.ts";
+import { blockFileOf } from "../../../../src/master/state/core/block-file-queries.ts";
 import { followsModel } from "../../../support/follows-model.ts";
 import { Driver } from "../history/driver.ts";
 import { commitCommand, createCommand, extentsOver } from "../machine-fixture.ts";

@@ -3,13 +3,13 @@ import assert from "node:assert/strict";
 import * as fc from "fast-check";
 import type { InodeId, WorkerId, WriteId } from "../../../../src/lib/ids.ts";
 import { firstIdOf } from "../../../../src/master/state/core/keys.ts";
+import { workerOf } from "../../../../src/master/state/core/queries.ts";
 import {
   blockFileOf,
   isBlockFileLost,
   acceptsNewReplicas,
   liveHoldersOf,
-  workerOf,
-} from "../../../../src/master/state/core/queries.ts";
+} from "../../../../src/master/state/core/block-file-queries.ts";
 import { commitCommand, extentsOver, Machine } from "../machine-fixture.ts";
 
 const size = 50;

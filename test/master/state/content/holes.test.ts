@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import type { InodeId, SessionId } from "../../../../src/lib/ids.ts";
 import { rootInodeId } from "../../../../src/lib/ids.ts";
 import { replaceLimit } from "../../../../src/master/state/extents/extent-rows.ts";
-import { visibleSource } from "../../../../src/master/state/core/queries.ts";
+import { visibleSource } from "../../../../src/master/state/core/block-file-queries.ts";
 import {
   blockSizeBytes,
   commitCommand,

@@ -21,7 +21,8 @@ import type {
   MountLayer,
   WriteType,
 } from "../../../../src/rpc/protocol/namespace.ts";
-import { inodeOf, reservationOf, sessionOf } from "../../../../src/master/state/core/queries.ts";
+import { inodeOf, sessionOf } from "../../../../src/master/state/core/queries.ts";
+import { reservationOf } from "../../../../src/master/state/core/block-file-queries.ts";
 import { noPolicy, type PathPolicy, policyKeys } from "../../../../src/rpc/protocol/path-policy.ts";
 import {
   blockSizeBytes,

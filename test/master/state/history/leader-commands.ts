@@ -1,5 +1,5 @@
 /** Generates random leader commands for the current state. */
-import { touchesPath } from "../../../../src/master/state/core/queries.ts";
+import { touchesPath } from "../../../../src/master/state/core/op-queries.ts";
 import { canInherit } from "../../../../src/master/state/writeback/handover.ts";
 import type { InodeId, TreeOpId, WriteId } from "../../../../src/lib/ids.ts";
 import { decode } from "../../../../src/lib/codec/schema.ts";
@@ -16,7 +16,8 @@ import { targetPathOf } from "../../../../src/master/state/writeback/base-versio
 import * as model from "../../../../src/master/state/core/model.ts";
 import * as treeOpModel from "../../../../src/master/state/core/records/tree-ops.ts";
 import * as writebackModel from "../../../../src/master/state/core/records/writeback.ts";
-import { blockFileOf, inodeOf, treeOpOf } from "../../../../src/master/state/core/queries.ts";
+import { inodeOf, treeOpOf } from "../../../../src/master/state/core/queries.ts";
+import { blockFileOf } from "../../../../src/master/state/core/block-file-queries.ts";
 import type { ClientCommand } from "../../../../src/rpc/protocol/client-commands.ts";
 import { uploadOf } from "../../../../src/master/state/multipart/rows.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";

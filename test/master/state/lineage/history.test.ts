@@ -5,7 +5,8 @@ import { RecoverySurvey } from "../../../../src/master/lineage/recovery/survey.t
 import { Reuse } from "../../../../src/master/lineage/reuse.ts";
 import { isVisible } from "../../../../src/master/state/access/visibility.ts";
 import { runTagKey } from "../../../../src/master/state/core/keys.ts";
-import { inodeOf, lineageOf } from "../../../../src/master/state/core/queries.ts";
+import { inodeOf } from "../../../../src/master/state/core/queries.ts";
+import { lineageOf } from "../../../../src/master/state/core/lineage-queries.ts";
 import { Experiments } from "../../../../src/master/state/lineage/experiments.ts";
 import { runsOf } from "../../../../src/master/state/lineage/runs.ts";
 import { surplusRunsOf } from "../../../../src/master/state/lineage/surplus-runs.ts";

@@ -6,7 +6,7 @@ import { proposePublishing } from "../../../../src/master/lineage/publishing.ts"
 import { edgeRange, nameOfEdge } from "../../../../src/master/state/core/keys.ts";
 import { removedInodeId } from "../../../../src/master/state/core/model.ts";
 import type { Lineage } from "../../../../src/master/state/core/records/lineage.ts";
-import { lineageOf } from "../../../../src/master/state/core/queries.ts";
+import { lineageOf } from "../../../../src/master/state/core/lineage-queries.ts";
 import { inodesToStore } from "../../../../src/master/state/lineage/outputs.ts";
 import type { Command, CommandOf } from "../../../../src/rpc/protocol/commands.ts";
 import { maxOutputBatch } from "../../../../src/rpc/protocol/lineage/job-outputs.ts";

@@ -4,7 +4,8 @@ import { type LineageId, rootInodeId } from "../../../../src/lib/ids.ts";
 import { CheckpointBatches } from "../../../../src/master/lineage/checkpoints/batches.ts";
 import { unpersistedJobOf } from "../../../../src/master/lineage/checkpoints/unpersisted-jobs.ts";
 import { isHidden } from "../../../../src/master/state/access/visibility.ts";
-import { canBeRecomputed, inodeOf, xattrOf } from "../../../../src/master/state/core/queries.ts";
+import { inodeOf, xattrOf } from "../../../../src/master/state/core/queries.ts";
+import { canBeRecomputed } from "../../../../src/master/state/core/lineage-queries.ts";
 import {
   lineageByName,
   outputFilesOf,

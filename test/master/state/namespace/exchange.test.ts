@@ -6,7 +6,8 @@ import { rootInodeId } from "../../../../src/lib/ids.ts";
 import { decode } from "../../../../src/lib/codec/schema.ts";
 import { inode } from "../../../../src/master/state/core/model.ts";
 import { directoriesToLoad } from "../../../../src/master/state/preload.ts";
-import { pathInUfs, pathOf } from "../../../../src/master/state/core/queries.ts";
+import { pathOf } from "../../../../src/master/state/core/queries.ts";
+import { pathInUfs } from "../../../../src/master/state/core/op-queries.ts";
 import type { Caller } from "../../../../src/rpc/protocol/namespace.ts";
 import { entryOf, Machine, nameOf, pageOf, parentOf, requestOf } from "../machine-fixture.ts";
 

@@ -13,12 +13,14 @@ import {
   mountInfoOf,
   mountOf,
   mountsOf,
-  pathInUfs,
   pathOf,
-  visibleSource,
+} from "../../../../src/master/state/core/queries.ts";
+import { visibleSource } from "../../../../src/master/state/core/block-file-queries.ts";
+import {
+  pathInUfs,
   touchesPath,
   writebackErrorOf,
-} from "../../../../src/master/state/core/queries.ts";
+} from "../../../../src/master/state/core/op-queries.ts";
 import { ufsPathOf } from "../../../../src/master/state/mounts/ufs-paths.ts";
 import { resolvePath } from "../../../../src/master/state/namespace/path-walk.ts";
 import { blockFilesOf, extentsOf, garbageBefore } from "../../../../src/master/reads/listings.ts";

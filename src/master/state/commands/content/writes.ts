@@ -53,15 +53,9 @@ import {
   requireWrite,
   requireWriteOrOwn,
 } from "../../access/permissions.ts";
-import {
-  blockFileOf,
-  inodeOf,
-  isUncomputed,
-  readingsOf,
-  workerOf,
-  blockFileInodeOf,
-  statusOf,
-} from "../../core/queries.ts";
+import { inodeOf, workerOf, statusOf } from "../../core/queries.ts";
+import { blockFileOf, readingsOf, blockFileInodeOf } from "../../core/block-file-queries.ts";
+import { isUncomputed } from "../../core/lineage-queries.ts";
 import { ufsPathOf } from "../../mounts/ufs-paths.ts";
 import { requireTime } from "../../namespace/times.ts";
 import {

@@ -22,7 +22,9 @@ import {
 import { outputEntryKey } from "../../core/keys.ts";
 import type { Inode, Link } from "../../core/model.ts";
 import type { Lineage } from "../../core/records/lineage.ts";
-import { blockFileOf, inodeOf, isRepeatable } from "../../core/queries.ts";
+import { inodeOf } from "../../core/queries.ts";
+import { blockFileOf } from "../../core/block-file-queries.ts";
+import { isRepeatable } from "../../core/lineage-queries.ts";
 import { depthOfName, maxDepth } from "../../context/depths.ts";
 import { requireEdge, requireFree } from "../../namespace/links.ts";
 import { defaultsBelow } from "../../core/path-policies.ts";

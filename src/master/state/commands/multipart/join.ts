@@ -22,7 +22,8 @@ import {
 } from "../../context/context.ts";
 import { extentKey, uploadPartKey } from "../../core/keys.ts";
 import { type Inode, storedExtent } from "../../core/model.ts";
-import { blockFileOf, inodeOf, isBlockFileLost } from "../../core/queries.ts";
+import { inodeOf } from "../../core/queries.ts";
+import { blockFileOf, isBlockFileLost } from "../../core/block-file-queries.ts";
 import { addInode, create, statusResult } from "../namespace/entries.ts";
 import { requireValidName } from "../../namespace/links.ts";
 import { requireStorableSize } from "../../writeback/ufs-limits.ts";

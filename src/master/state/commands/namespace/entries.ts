@@ -1,13 +1,8 @@
-/** Namespace and attribute commands with POSIX semantics. See also access/permissions.ts. */
+/** Namespace commands with POSIX semantics. See also access/permissions.ts. */
 import type { InodeId, WriteId } from "../../../../lib/ids.ts";
 import type { CommandOf, ResultOf, StatusResult } from "../../../../rpc/protocol/commands.ts";
 import { setGroupId } from "../../../../rpc/inode-rules/access.ts";
-import {
-  type Actor,
-  type FileKind,
-  isSameTime,
-  type WriteType,
-} from "../../../../rpc/protocol/namespace.ts";
+import type { Actor, FileKind, WriteType } from "../../../../rpc/protocol/namespace.ts";
 import { noPolicy, type PathPolicy } from "../../../../rpc/protocol/path-policy.ts";
 import { exchange } from "../../namespace/exchange.ts";
 import { firstLease, grantLease } from "../../content/leases.ts";
@@ -42,23 +37,17 @@ import {
   requireValidName,
 } from "../../namespace/links.ts";
 import { requireDepthToCreate, requireDepthToMove } from "../../namespace/heights.ts";
-import { leaseKey, writebackOpKey } from "../../core/keys.ts";
+import { leaseKey } from "../../core/keys.ts";
 import { type Inode, type Link, presence } from "../../core/model.ts";
-import { writebackOp } from "../../core/records/writeback.ts";
 import {
-  modeAfter,
   requireLinkable,
-  requireMayChown,
   requireMovable,
-  requireOwner,
   requireRemovable,
   requireSearch,
-  requireWriteOrOwn,
   requireWrite,
   requireWriteIn,
   checkedCreateMode,
 } from "../../access/permissions.ts";
-import { requirePrivate } from "../../mounts/private-mounts.ts";
 import { defaultsBelow, leasedStatusOf } from "../../core/path-policies.ts";
 import {
   edgeOf,
@@ -68,22 +57,18 @@ import {
   linkCountOf,
   linksOf,
   primaryLinkOf,
-  rightsOf,
   statusOf,
 } from "../../core/queries.ts";
 import { requireOneDisk } from "../../mounts/disks.ts";
 import { requireStorableName } from "../../writeback/ufs-limits.ts";
 import {
-  modeDependsOnGroup,
   persistByWriteType,
-  queueAttributes,
   queueDelete,
   queueCreate,
-  queueRename,
   queueHardLink,
-  isUnmarkedRoot,
   requeueUploads,
 } from "../../writeback/queue.ts";
+import { queueRename } from "../../writeback/moves.ts";
 import { ufsMayHold, wasNeverStored } from "../../writeback/queue-rows.ts";
 import { dropFailed } from "../../writeback/private-objects.ts";
 import { failedLinkWrite } from "../../writeback/hard-links.ts";
@@ -94,24 +79,17 @@ import {
   withdrawCreation,
   withdrawUploads,
 } from "../../writeback/merging.ts";
-import { timesOf } from "../../namespace/times.ts";
-import { updateAclForMode, putNewRights, rightsOfNew } from "../../access/xattrs.ts";
+import { putNewRights, rightsOfNew } from "../../access/xattrs.ts";
 import { useReservedId } from "../../sessions/reservations.ts";
 import { passOnProperties } from "../../writeback/properties.ts";
 import { ownerOfPrefix, rightsOfPrefix } from "../../access/prefix-rights.ts";
 import { preserveRights } from "../../writeback/markers.ts";
 import { hasReservedEntries } from "../../writeback/reserved-entries.ts";
 import { acceptObserved, markObserved } from "../../writeback/observed-objects.ts";
-import { patchPrevious } from "../../extents/previous-content.ts";
-import { noteEdit, protectBelow, protectMoved } from "../../writeback/exposed-drafts.ts";
+import { noteEdit, protectMoved } from "../../writeback/exposed-drafts.ts";
 import { visitBeforeMove } from "../../tree-ops/mount-defaults.ts";
 import { beginPart, requirePlainUnnamed } from "../../multipart/parts.ts";
 import { moveToTrash } from "../../trash/deletion.ts";
-import {
-  changesRights,
-  patchRights,
-  type RightsPatch,
-} from "../../../../rpc/inode-rules/rights.ts";
 import { inheritAge } from "../../writeback/behind-since.ts";
 
 /** Returns a result with the inode's current status. */
@@ -523,81 +501,9 @@ function requireReplaceable(context: Context, source: Inode, target: Inode, name
 /** Maximum uid or gid. chown(2) treats 2^32 - 1 as "unchanged". */
 const greatestId = 2 ** 32 - 2;
 
-function requireIds({ uid, gid }: CommandOf<"create" | "setAttributes">): void {
+export function requireIds({ uid, gid }: CommandOf<"create" | "setAttributes">): void {
   for (const id of [uid, gid]) {
     if (id === undefined || id <= greatestId) continue;
     refuse("InvalidArgument", `the uid or gid is ${id}, expected at most ${greatestId}`);
   }
-}
-
-/** Detects a no-op such as chown(-1, -1), which needs no permission and updates no timestamps. */
-function changesNothing(command: CommandOf<"setAttributes">): boolean {
-  const { mode, uid, gid, atime, mtime, touch } = command;
-  return [mode, uid, gid, atime, mtime, touch].every((each) => each === undefined);
-}
-
-/** Sets the mode, owner or timestamps and returns the status. */
-export function setAttributes(context: Context, command: CommandOf<"setAttributes">): StatusResult {
-  const inode = requireInode(context, command.inode);
-  requireWritable(context, inode);
-  const { uid, gid } = command;
-  requireIds(command);
-  if (changesNothing(command)) return statusResult(context, inode.id);
-  const { atime, mtime } = timesOf(context, command);
-  if (command.touch === true) requireWriteOrOwn(context, inode);
-  else if (atime !== undefined || mtime !== undefined) requireOwner(context, inode);
-  if (command.mode !== undefined) requireOwner(context, inode);
-  if (command.mode !== undefined && inode.kind === "symlink") {
-    refuse("NotSupported", "a symbolic link has no mode of its own");
-  }
-  requireMayChown(context, inode, command);
-  const modeNow = modeAfter(context, inode, command);
-  const mode = command.mode === undefined && modeNow === inode.mode ? undefined : modeNow;
-  if (mode !== undefined) requirePrivate(context, inode, mode);
-  const before = inode.kind === "directory" ? rightsOf(context.state, inode) : undefined;
-  if (mode !== undefined) updateAclForMode(context, inode, mode);
-  const changed = patchInode(context, inode.id, {
-    mode: modeNow,
-    uid: uid ?? inode.uid,
-    gid: gid ?? inode.gid,
-    atime: atime ?? inode.atime,
-    mtime: mtime ?? inode.mtime,
-    ...(inode.kind === "directory" && (mode ?? uid ?? gid) !== undefined && { isImplicit: false }),
-    ctime: context.seenAt ?? context.wallTime,
-  });
-  // New permissions are meant for the new content, and must not reveal the old.
-  const added =
-    changed.uid === inode.uid && changed.gid === inode.gid ? changed.mode & ~inode.mode : 0o777;
-  if ((added & 0o444) !== 0) patchPrevious(context, inode.id, { isReadable: false });
-  if ((added & 0o011) !== 0) protectBelow(context, inode.id);
-  const mustResend =
-    isUnmarkedRoot(context, inode) || mayDifferInUfs(context, inode, { mode, uid, gid });
-  const rights = {
-    mode: changed.mode === inode.mode && !mustResend ? undefined : mode,
-    uid: changed.uid === inode.uid && !mustResend ? undefined : uid,
-    gid: changed.gid === inode.gid && !mustResend ? undefined : gid,
-  };
-  const newMtime = isSameTime(changed.mtime, inode.mtime) ? undefined : changed.mtime;
-  if (changed.gid !== inode.gid && modeDependsOnGroup(context, inode)) rights.mode = changed.mode;
-  if (changesRights(rights) || newMtime !== undefined)
-    queueAttributes(context, changed, { rights, mtime: newMtime }, before);
-  return statusResult(context, inode.id);
-}
-
-/**
- * Returns whether a chmod or chown that changes nothing in Weir must still be sent to the UFS. The
- * UFS may differ, because Weir may not have seen an outside change to them yet. Returns false if
- * an upload or an identical update is already queued.
- */
-function mayDifferInUfs(
-  { state }: Context,
-  { mountId, writeback, attributesOp }: Inode,
-  given: RightsPatch,
-): boolean {
-  if (writeback.kind !== "persisted") return false;
-  const queued = attributesOp && state.read(writebackOp, writebackOpKey(mountId, attributesOp));
-  if (queued?.action.kind !== "setAttributes") return true;
-  const { rights } = queued.action;
-  const { mode, uid, gid } = patchRights(rights, given);
-  return mode !== rights.mode || uid !== rights.uid || gid !== rights.gid;
 }

@@ -21,13 +21,8 @@ import { requireDepthToMove } from "../../namespace/heights.ts";
 import { dropFileLink, forgetDirectory, moveLink, requireFree } from "../../namespace/links.ts";
 import { moveToRemoved } from "./trees.ts";
 import { needsMarker, preserveRights } from "../../writeback/markers.ts";
-import {
-  forgetFailed,
-  persistByWriteType,
-  queue,
-  queueCreate,
-  queueRename,
-} from "../../writeback/queue.ts";
+import { forgetFailed, persistByWriteType, queue, queueCreate } from "../../writeback/queue.ts";
+import { queueRename } from "../../writeback/moves.ts";
 import { isWritable, ufsMayHold } from "../../writeback/queue-rows.ts";
 import { detachedPathOf, lacksWriteback } from "../../core/file-states.ts";
 

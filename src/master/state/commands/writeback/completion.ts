@@ -37,7 +37,8 @@ import { arrivalKey } from "../../core/keys.ts";
 import { type Inode, type Link, storedId } from "../../core/model.ts";
 import type { WritebackOp } from "../../core/records/writeback.ts";
 import { continueRevert, keepRenameTargets, restoreFromUfs } from "../../content/old-objects.ts";
-import { inodeOf, linksOf, mountOf, ufsOwnerOf, writebackOpOf } from "../../core/queries.ts";
+import { inodeOf, linksOf, mountOf, ufsOwnerOf } from "../../core/queries.ts";
+import { writebackOpOf } from "../../core/op-queries.ts";
 import { ufsPathOf, ufsPathOfLink } from "../../mounts/ufs-paths.ts";
 import { migrationEnded } from "../../tree-ops/progress.ts";
 import {

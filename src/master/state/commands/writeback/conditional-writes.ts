@@ -34,10 +34,10 @@ import {
   isInSubtree,
   isPrimaryLink,
   linksOf,
-  persistOpOf,
   ufsOwnerOf,
   isRetained,
 } from "../../core/queries.ts";
+import { persistOpOf } from "../../core/op-queries.ts";
 import { promoteHardLink } from "../namespace/load.ts";
 import { ufsPathOfLink } from "../../mounts/ufs-paths.ts";
 import { completeUpload } from "../multipart/uploads.ts";

@@ -10,11 +10,11 @@ import type { Part } from "./part.ts";
 import { runCase, shardsOf } from "./workload.ts";
 
 const limitMib = 512;
-const sizes = { ranks: 200, shardMib: 16, images: 0 };
-/** Long enough for idle buffers to be returned, but not for idle threads to end. */
-const restMs = 30_000;
+/** Long enough for idle threads to end, and for their memory to be returned. */
+const restMs = 20_000;
 
-export function memoryUnderLoad({ home, bucket }: Part): Promise<Figure[]> {
+export function memoryUnderLoad({ home, bucket, shardMib }: Part): Promise<Figure[]> {
+  const sizes = { ranks: 200, shardMib: Math.min(16, Math.ceil(shardMib / 8)), images: 0 };
   const settings = {
     memoryLimitBytes: limitMib * mib,
     client: { dataThreads: 8, shortCircuit: false },

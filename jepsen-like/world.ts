@@ -33,6 +33,7 @@ import { longestStartMs, processStrikes, startAgain } from "./faults/processes.t
 import { rebootStrikes } from "./faults/reboots.ts";
 import { starvationStrikes } from "./faults/starvation.ts";
 import { storeStrikes } from "./faults/store.ts";
+import { crashableEnvironment, threadStrikes } from "./faults/threads.ts";
 import type { Victims } from "./faults/victims.ts";
 import { type Timed, writeLines } from "./history.ts";
 import { inflict, type InflictedFault, randomOf, schedule, type Strikes } from "./nemesis.ts";
@@ -136,7 +137,7 @@ export async function workUnderFaults<Of extends Timed & { result: { kind: strin
         {
           // The history needs true times, so clients never get a faulty clock.
           command: hostIn({ ...world, machines: new Map() }, name).command,
-          environment: environmentIn(world, name, cluster.config),
+          environment: environmentIn(world, options, name, cluster.config),
           extension: extension.signal,
           onOperation: ({ result }) => {
             if (result.kind === "ok") succeeded++;
@@ -180,6 +181,7 @@ async function inflictAll(
     ...machineStrikes(world),
     ...memberStrikes(world),
     ...storeStrikes(world),
+    ...threadStrikes(world),
     ...starvationStrikes(world, world.clientMounts),
   };
   const durationMs = seconds * 1000 - calmEndMs;
@@ -235,7 +237,7 @@ async function makeWorld(
       const hasSession = setup.ownSessions ?? faults.includes("busy-cpus");
       return { address, command: hasSession ? ["setsid", ...command] : command };
     },
-    environmentOf: (name, config) => environmentIn(surroundings, name, config),
+    environmentOf: (name, config) => environmentIn(surroundings, options, name, config),
     overrides: settingsOf(options, setup, surroundings),
     startTimeoutMs: longestStartMs,
   });
@@ -318,8 +320,16 @@ function losesReplicas(faults: readonly string[]): boolean {
   return copyFaults.some((kind) => faults.includes(kind));
 }
 
-function environmentIn({ links }: Surroundings, name: string, config: Config) {
-  return links instanceof Proxies ? links.environmentOf(name, config) : {};
+function environmentIn(
+  { links }: Surroundings,
+  { faults, directory }: RunOptions,
+  name: string,
+  config: Config,
+) {
+  return {
+    ...(links instanceof Proxies && links.environmentOf(name, config)),
+    ...(faults.includes("crash-threads") && crashableEnvironment(directory, name)),
+  };
 }
 
 async function closeAll([close, ...others]: readonly (() => unknown)[]): Promise<void> {

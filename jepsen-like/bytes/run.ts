@@ -8,7 +8,7 @@ import { WeirClient } from "../../src/client/client.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { eventually } from "../../test/support/eventually.ts";
 import { wrongThreads } from "../data-threads.ts";
-import { survivable } from "../faults/kinds.ts";
+import { survivable, threadFaults } from "../faults/kinds.ts";
 import { writeLines } from "../history.ts";
 import type { InflictedFault } from "../nemesis.ts";
 import { type Judged, verdictOf, wrongWith } from "../verdict.ts";
@@ -22,7 +22,7 @@ import { bucketMount, localMount, setupFor, stuckMs } from "./setup.ts";
 import { checkStalls } from "./stalls.ts";
 
 export const bytes: Workload = {
-  faults: survivable,
+  faults: [...survivable, ...threadFaults],
   usualFaults: [
     ...(["kill-worker", "pause-worker", "cut-worker", "isolate-worker", "fill-worker"] as const),
     ...(["kill-leader", "pause-leader", "kill-follower"] as const),

@@ -7,7 +7,7 @@ import { sleep } from "../../src/lib/clock.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { clientStart } from "../client-start.ts";
 import { perform } from "../masters-workload.ts";
-import { type DataSetOutput, filesPerBatch, keyAt, root } from "./operations.ts";
+import { contentOf, type DataSetOutput, filesPerBatch, keyAt, root } from "./operations.ts";
 
 const start = clientStart();
 const { client, config, directory, random, isRunning } = start;
@@ -30,7 +30,7 @@ async function addBatch(batch: number): Promise<void> {
   const keys = Array.from({ length: filesPerBatch }, (_, i) => keyAt(batch * filesPerBatch + i));
   const staging = join(directory, "staging");
   await mkdir(staging);
-  for (const key of keys) await writeFile(join(staging, basename(key)), key);
+  for (const key of keys) await writeFile(join(staging, basename(key)), contentOf(key));
   await rename(staging, join(directory, "data", dirname(keys[0]!)));
 }
 
@@ -38,13 +38,15 @@ async function read(): Promise<DataSetOutput> {
   const list = await weir.dataSets.fileList(root);
   const seen = { generation: list.generation, files: list.length };
   if (list.length === 0) return seen;
-  const rank = random.below(list.length);
+  const any = random.below(list.length);
+  const rank = random.below(4) === 0 ? any - (any % filesPerBatch) : any;
   const { path } = await list.at(rank);
   const found = [path, await text(weir.readFile(path))];
   for await (const { name } of weir.list(dirname(path))) found.push(name);
   const isRight =
     found[0] === `${root}/${keyAt(rank)}` &&
-    found[1] === keyAt(rank) &&
+    found[1] === contentOf(keyAt(rank)) &&
     found.length === 2 + filesPerBatch;
-  return isRight ? seen : { ...seen, wrong: `File ${rank} is wrong: ${found.join()}` };
+  const shown = found.map((each) => each.slice(0, 100)).join();
+  return isRight ? seen : { ...seen, wrong: `File ${rank} is wrong: ${shown}` };
 }

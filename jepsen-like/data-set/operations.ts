@@ -23,6 +23,11 @@ export function keyAt(rank: number): string {
   return `${padded(Math.floor(rank / filesPerBatch))}/${padded(rank)}`;
 }
 
+/** The first file of each directory repeats its key, and is large enough for the data threads. */
+export function contentOf(key: string): string {
+  return Number(key.slice(-6)) % filesPerBatch === 0 ? key.repeat(2 ** 17) : key;
+}
+
 /** Checks that generations are complete, never change, and never go back for a client. */
 export function checkDataSet(history: readonly DataSetOperation[]): Violation<DataSetOperation>[] {
   const violations: Violation<DataSetOperation>[] = [];

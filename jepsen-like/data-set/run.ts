@@ -8,7 +8,8 @@ import { WeirClient } from "../../src/client/client.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { indexesDirectory } from "../../src/lib/reserved-names.ts";
 import { eventually } from "../../test/support/eventually.ts";
-import { needing, survivable } from "../faults/kinds.ts";
+import { withThreads, wrongThreads } from "../data-threads.ts";
+import { needing, survivable, threadFaults } from "../faults/kinds.ts";
 import { linesOf } from "../history.ts";
 import { complaintsOf, verdictOf, wrongWith } from "../verdict.ts";
 import type { Verdict, Workload } from "../workload.ts";
@@ -22,13 +23,13 @@ const setup: Setup = {
   workers: 3,
   settings: {
     master: { workerTimeoutMs: 4000, retiredGraceMs: 5000 },
-    worker: { heartbeatMs: 500 },
-    client: { operationTimeoutMs: 10_000 },
+    worker: { heartbeatMs: 500, ...withThreads },
+    client: { operationTimeoutMs: 10_000, shortCircuit: false, ...withThreads },
   },
 };
 
 export const dataSet: Workload = {
-  faults: survivable.filter((kind) => needing("bucket", [kind]).length === 0),
+  faults: [...survivable, ...threadFaults].filter((kind) => needing("bucket", [kind]).length === 0),
   usualFaults: ["kill-leader", "kill-worker", "pause-leader"],
   seconds: 20,
   clients: 3,
@@ -71,7 +72,11 @@ async function runIn(world: World): Promise<Verdict> {
     return verdictOf(options, {
       shown: { history, faults, violations, isWrite: ({ client: each }) => each === 0 },
       details: violations.slice(0, maxReported).flatMap(linesOf),
-      wrong: [...unfinished, ...(await wrongWith(world, { mayLose: false }))],
+      wrong: [
+        ...unfinished,
+        ...(await wrongWith(world, { mayLose: false })),
+        ...(await wrongThreads(world, { isDue: options.faults.includes("crash-threads") })),
+      ],
       remark: `${generations} generations`,
     });
   } finally {

@@ -114,6 +114,8 @@ const table = {
   "kill-fuse": ["fuse", "around"],
   "restart-fuse": ["fuse", "around"],
 
+  "crash-threads": ["threads", "mounts"],
+
   ...mistakes,
 } as const satisfies Record<string, Row>;
 
@@ -132,6 +134,9 @@ export const holderFaults: readonly FaultKind[] = ["pause-mount", "isolate-mount
 /** These need a workload whose clients survive the end of their gateway or mount. */
 export const gatewayFaults: readonly FaultKind[] = ["kill-gateway", "blackout"];
 
+/** These need a workload that turns the data threads on. */
+export const threadFaults: readonly FaultKind[] = ["crash-threads"];
+
 export const starvationFaults = ["busy-cpus", "limit-cpu"] as const;
 export type StarvationFault = (typeof starvationFaults)[number];
 
@@ -141,7 +146,8 @@ export function mayBeKilled(client: number): boolean {
 }
 
 export const clusterFaults = faultKinds.filter(
-  (kind) => ![...mountFaults, ...holderFaults, ...gatewayFaults, ...mistakeKinds].includes(kind),
+  (kind) =>
+    ![mountFaults, holderFaults, gatewayFaults, threadFaults, mistakeKinds].flat().includes(kind),
 );
 
 /** Excludes the fault that legitimately loses unpersisted data without lineage. */

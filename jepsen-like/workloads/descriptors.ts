@@ -13,7 +13,7 @@ import { WeirClient } from "../../src/client/client.ts";
 import { sleep } from "../../src/lib/clock.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { remoteMount, withThreads } from "../data-threads.ts";
-import { mayBeKilled, mountFaults } from "../faults/kinds.ts";
+import { mayBeKilled, mountFaults, threadFaults } from "../faults/kinds.ts";
 import { type Operation, type Violation } from "../history.ts";
 import { type ClientOptions, type MastersWorkload, performOnMount } from "../masters-workload.ts";
 
@@ -33,7 +33,7 @@ const readsPerLargeFile = 4;
 export const descriptors: MastersWorkload<Input, string> = {
   seconds: 20,
   clients: 3,
-  faults: mountFaults,
+  faults: [...mountFaults, ...threadFaults],
   setup: {
     mounted: () => true,
     mountEnvironment: (client) => (client % 4 < 2 ? remoteMount : {}),

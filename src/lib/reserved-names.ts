@@ -72,7 +72,7 @@ export function exchangePath(path: string, op: WritebackOpId): string {
 const parkedSuffix = "-held";
 
 /** Returns the `exchangePath` at which a commit marker waits for its data. Uploads may write it. */
-export function heldPath(path: string, op: WritebackOpId): string {
+export function parkedPath(path: string, op: WritebackOpId): string {
   return exchangePath(path, op) + parkedSuffix;
 }
 

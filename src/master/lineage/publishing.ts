@@ -34,7 +34,7 @@ import {
 } from "../state/lineage/outputs.ts";
 import { isMarkedImmutable } from "../state/context/immutable.ts";
 import { hasPendingAttributes } from "../state/writeback/pending-attributes.ts";
-import { ufsMayHold } from "../state/writeback/queue-rows.ts";
+import { ufsMayHave } from "../state/writeback/queue-rows.ts";
 import { shownPath } from "./attempt-verdict.ts";
 import { type ForeignEntry, reasonToKeep } from "./existing-outputs.ts";
 import { isPersisted } from "../state/core/file-states.ts";
@@ -142,7 +142,7 @@ async function search(
   const foreign: ForeignEntry[] = [];
   const directories = [root];
   for (const entry of directories) {
-    if (ufsMayHold(entry.node) && !entry.node.mountPoint) await sync(entry.node.id);
+    if (ufsMayHave(entry.node) && !entry.node.mountPoint) await sync(entry.node.id);
     await ownLoopIteration();
     // Read the directory before its entries, so that the commit notices any entry added later.
     const directory = inodeOf(reader, entry.node.id) ?? entry.node;

@@ -14,9 +14,9 @@ import { beforeOverwrite } from "../state/extents/previous-content.ts";
 import { tombstoneKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
 import { isRefreshable, mountOf, primaryLinkOf } from "../state/core/queries.ts";
-import { bucketHolding, bucketsOf } from "../state/mounts/buckets.ts";
+import { bucketWith, bucketsOf } from "../state/mounts/buckets.ts";
 import { baseOf } from "../state/writeback/base-versions.ts";
-import { ufsMayHold } from "../state/writeback/queue-rows.ts";
+import { ufsMayHave } from "../state/writeback/queue-rows.ts";
 import { possiblePaths } from "./cached-tree.ts";
 import type { Flights } from "./flights.ts";
 import type { Reconciler } from "./reconciler.ts";
@@ -70,13 +70,13 @@ function recordedProperties(inode: Inode): ClientProperties | undefined {
 
 /** Returns whether a bucket has the inode's object, or one whose properties it will inherit. */
 function hasObject(reader: PointReader, inode: Inode): boolean {
-  if (inode.kind === "directory") return ufsMayHold(inode) && bucketsOf(reader, inode).length > 0;
+  if (inode.kind === "directory") return ufsMayHave(inode) && bucketsOf(reader, inode).length > 0;
   const link = primaryLinkOf(reader, inode.id);
   if (inode.kind !== "file" || link === undefined) return false;
   const isLeaving = reader.get(tombstoneKey(link.parent, link.name)) !== undefined;
   const object =
     sourceOf(inode) ?? oldObjectIn(inode) ?? (isLeaving ? undefined : baseOf(reader, link).object);
-  return bucketHolding(reader, inode, object?.fingerprint) !== undefined;
+  return bucketWith(reader, inode, object?.fingerprint) !== undefined;
 }
 
 /** Returns the properties that Weir last read from or wrote to the inode's object, if any. */

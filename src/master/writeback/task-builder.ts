@@ -266,8 +266,8 @@ export function knownDirectoriesOf(
       const path = names.slice(0, -level).join("/");
       const base = directory?.baseRights?.rights;
       if (directory === undefined || base?.directoryId === undefined || known.has(path)) break;
-      const isPlaced = directory.link !== undefined || detachedPathOf(directory) === path;
-      if (directory.mountPoint ? path !== "" : path === "" || !isPlaced) break;
+      const isLinked = directory.link !== undefined || detachedPathOf(directory) === path;
+      if (directory.mountPoint ? path !== "" : path === "" || !isLinked) break;
       known.set(path, { path, base, rights: rightsOf(reader, directory) });
       if (directory.mountPoint || directory.link === undefined) break;
       // The operation has its path from the time of queuing. If the directory has been renamed since, its

@@ -62,7 +62,7 @@ export class BlockFileIndex {
   readonly #collected = new FinalizationRegistry<number>((row) => {
     if (this.#idleObjects.get(row)?.deref() === undefined) this.#idleObjects.delete(row);
   });
-  readonly #places = new Column(Uint8Array);
+  readonly #levels = new Column(Uint8Array);
   readonly #flags = new Column(Uint8Array);
   readonly #usedMs = new Column(Float64Array);
   readonly #heaps: readonly { readonly free: RowHeap; readonly held: RowHeap }[];
@@ -87,13 +87,13 @@ export class BlockFileIndex {
     return this.#pinnedCount;
   }
 
-  countIn({ place }: Tier): number {
-    const { free, held } = this.#heaps[place]!;
+  countIn({ level }: Tier): number {
+    const { free, held } = this.#heaps[level]!;
     return free.size + held.size;
   }
 
-  heldIn({ place }: Tier): Readonly<HeldBytes> {
-    return this.#heldBytes[place]!;
+  heldIn({ level }: Tier): Readonly<HeldBytes> {
+    return this.#heldBytes[level]!;
   }
 
   /** Call before a block file's size changes by `bytes`. */
@@ -115,7 +115,7 @@ export class BlockFileIndex {
     if (home === undefined || home instanceof BlockFile) return home;
     const known = this.#idleObjects.get(row)?.deref();
     if (known !== undefined) return known;
-    const tier = this.#options.tiers[this.#places.get(row)]!;
+    const tier = this.#options.tiers[this.#levels.get(row)]!;
     const blockFile = this.#idle.load(row, this.#ids.idAt(row), home, tier);
     blockFile.row = row;
     blockFile.onChange = this.#update;
@@ -133,7 +133,7 @@ export class BlockFileIndex {
    */
   add(blockFile: BlockFile, { usedMs, isReused }: Usage, isPinned = false): number {
     const row = this.#ids.add(blockFile.id);
-    this.#places.set(row, blockFile.tier.place);
+    this.#levels.set(row, blockFile.tier.level);
     this.#flags.set(row, (isReused ? flag.reused : 0) | flagsOf(blockFile));
     this.#usedMs.set(row, usedMs);
     this.#heapOf(row).add(row);
@@ -189,7 +189,7 @@ export class BlockFileIndex {
   #setPinned(row: number, isPinned: boolean, bytes: number): void {
     const flags = this.#flagsWith(row, flag.pinned, isPinned);
     if (flags !== this.#flags.get(row)) this.#pinnedCount += isPinned ? 1 : -1;
-    this.#refile(row, this.#places.get(row), flags, bytes);
+    this.#refile(row, this.#levels.get(row), flags, bytes);
   }
 
   /**
@@ -197,11 +197,11 @@ export class BlockFileIndex {
    * not second copies. The index must not change during the iteration.
    */
   *coldestFirst(
-    { place }: Tier,
+    { level }: Tier,
     heaps: readonly ("free" | "held")[],
     skip?: (inode: InodeId) => boolean,
   ): Generator<BlockFile, undefined> {
-    for (const row of RowHeap.ascending(heaps.map((name) => this.#heaps[place]![name]))) {
+    for (const row of RowHeap.ascending(heaps.map((name) => this.#heaps[level]![name]))) {
       if (this.#isSecondCopy(row) || skip?.(this.#ids.idAt(row).inode) !== true)
         yield this.at(row)!;
     }
@@ -246,7 +246,7 @@ export class BlockFileIndex {
     const row = blockFile.row!;
     this.#refile(
       row,
-      blockFile.tier.place,
+      blockFile.tier.level,
       (this.#flags.get(row) & (flag.reused | flag.pinned)) | flagsOf(blockFile),
       blockFile.bytes,
     );
@@ -267,18 +267,18 @@ export class BlockFileIndex {
     this.#collected.register(blockFile, row);
   }
 
-  #refile(row: number, place: number, flags: number, bytes: number): void {
-    if (place === this.#places.get(row) && flags === this.#flags.get(row)) return;
+  #refile(row: number, level: number, flags: number, bytes: number): void {
+    if (level === this.#levels.get(row) && flags === this.#flags.get(row)) return;
     this.#count(row, -bytes);
     this.#heapOf(row).delete(row);
-    this.#places.set(row, place);
+    this.#levels.set(row, level);
     this.#flags.set(row, flags);
     this.#heapOf(row).add(row);
     this.#count(row, bytes);
   }
 
   #count(row: number, bytes: number): void {
-    const [held, flags] = [this.#heldBytes[this.#places.get(row)]!, this.#flags.get(row)];
+    const [held, flags] = [this.#heldBytes[this.#levels.get(row)]!, this.#flags.get(row)];
     if ((flags & flag.dirty) !== 0) held.dirtyBytes += bytes;
     else if ((flags & (flag.pinned | flag.secondCopy)) === flag.pinned) held.pinnedBytes += bytes;
     const tag = (flags & flag.secondCopy) === 0 ? tagOfBlockFile(this.#ids.inodeAt(row)) : 0;
@@ -290,7 +290,7 @@ export class BlockFileIndex {
   }
 
   #heapOf(row: number): RowHeap {
-    const { free, held } = this.#heaps[this.#places.get(row)]!;
+    const { free, held } = this.#heaps[this.#levels.get(row)]!;
     const isHeld = (this.#flags.get(row) & (flag.dirty | flag.pinned)) !== 0;
     return isHeld && !this.#isSecondCopy(row) ? held : free;
   }

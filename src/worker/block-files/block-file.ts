@@ -328,7 +328,7 @@ export function encodeSidecar(blockFile: BlockFile, { synced }: { synced: boolea
 /** Decodes a sidecar. @throws WeirError `Corrupt` or `ProtocolError` if it is invalid */
 export function decodeSidecar(
   encoded: Uint8Array,
-  place: { directory: TierDirectory; tier: Tier },
+  location: { directory: TierDirectory; tier: Tier },
 ): DecodedSidecar {
   const body = encoded.subarray(0, Math.max(0, encoded.length - 4));
   if (encoded.length < 4 || crc32(body) !== Buffer.from(encoded.subarray(-4)).readUInt32BE()) {
@@ -340,7 +340,7 @@ export function decodeSidecar(
     "sidecar",
   );
   const id = stripe === undefined ? { inode, writeId } : { inode, writeId, stripe };
-  const blockFile = new BlockFile({ id, ...rest, ...place });
+  const blockFile = new BlockFile({ id, ...rest, ...location });
   blockFile.revision = revision;
   for (const { index, length, crcs } of blocks) {
     if (crcs.length !== 4 * Math.ceil(length / unitBytes)) {
@@ -374,14 +374,14 @@ export function areEqual(one: BlockInfo, other: BlockInfo): boolean {
  */
 export class Tier {
   /** Index of the tier; 0 is the fastest. */
-  readonly place: number;
+  readonly level: number;
   readonly medium: Medium;
   readonly directories: readonly TierDirectory[];
   quotaBytes: number;
   readonly #packs: readonly Packs[];
 
-  constructor(options: Pick<Tier, "place" | "medium" | "directories" | "quotaBytes">) {
-    this.place = options.place;
+  constructor(options: Pick<Tier, "level" | "medium" | "directories" | "quotaBytes">) {
+    this.level = options.level;
     this.medium = options.medium;
     this.directories = options.directories;
     this.quotaBytes = options.quotaBytes;

@@ -50,7 +50,7 @@ const listDeadlineMs = 10_000;
 
 export interface SharesOptions {
   readonly blockStore: BlockStore;
-  readonly loader: Pick<BlockLoader, "hold" | "overflow">;
+  readonly loader: Pick<BlockLoader, "cacheRange" | "overflow">;
   readonly generations: Generations;
   readonly list: Pick<WorkerList, "known" | "placement" | "refresh">;
   readonly worker: () => WorkerId | undefined;
@@ -339,11 +339,11 @@ export class Shares {
         if (takesRoom) done.ownBytes += length;
         if (isThere) blockStore.uses.reloaded(cached.blockFile);
         const whole = { id: object.blockFile, size: object.size, isLoad: true };
-        const hold = () => loader.hold(stripe, ufs, { reason: "load", signal });
+        const cache = () => loader.cacheRange(stripe, ufs, { reason: "load", signal });
         // Otherwise the part that fits could evict earlier files of the load from its one tier.
         const restFits = object.size - ufs.blockOffset - offset <= roomBytes;
         if (!isThere || cached.blockFile.isSecondCopy)
-          await (isWhole && restFits ? blockStore.fillings.during(whole, hold) : hold());
+          await (isWhole && restFits ? blockStore.fillings.during(whole, cache) : cache());
         if (!isThere) done.movedBytes += length;
         if (!isWhole || length === whole.size) return;
         heldBytes.set(object, (heldBytes.get(object) ?? 0) + length);

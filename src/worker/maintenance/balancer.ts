@@ -87,7 +87,7 @@ export class Balancer {
     if (rest?.usage === usage && clock.monotonicMs() < rest.untilMs) return;
     // Go on toward the low watermark only as far as slower tiers have room. Evicting that much
     // would just leave part of the cache empty.
-    const slower = tiers.slice(tier.place + 1).filter(({ isInService }) => isInService);
+    const slower = tiers.slice(tier.level + 1).filter(({ isInService }) => isInService);
     const roomBytes = slower.reduce((sum, each) => sum + space.roomIn(each), 0);
     const goalBytes = Math.max(lowBytes, Math.min(highBytes, tier.usedBytes - roomBytes));
     for (let startBytes = highBytes, isMore = true; isMore; startBytes = goalBytes) {
@@ -138,7 +138,7 @@ export class Balancer {
 
   #coldestFirst(tier: Tier): Iterable<BlockFile> {
     const { index, space, tiers } = this.#options.blockStore;
-    return tier.place === tiers.length - 1
+    return tier.level === tiers.length - 1
       ? index.coldestFirst(tier, ["free"], (inode) => space.pinned.has(inode))
       : space.demotable(tier);
   }

@@ -60,7 +60,7 @@ export function serveLocations(
       // While writers wait for space, the pages would be fetched and then not stored.
       if (blockStore.isFull || !mayLoad(range)) return;
       const [{ ufs, holders }, { signal }] = [range, call];
-      await loader.hold(range, ufs!, {
+      await loader.cacheRange(range, ufs!, {
         reason: "read",
         holders,
         mayForward: true,

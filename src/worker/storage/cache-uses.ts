@@ -211,7 +211,7 @@ export class CacheUses {
 
   /** Queues a block file for promotion. `isAsked` means that a reader asked for it. */
   nominate(blockFile: BlockFile, isAsked: boolean): void {
-    if (blockFile.tier.place === 0 || blockFile.dropped) return;
+    if (blockFile.tier.level === 0 || blockFile.dropped) return;
     const known = this.#promotionCandidates.get(blockFile);
     if (known === undefined && this.#promotionCandidates.size >= maxPromotionCandidates) return;
     this.#promotionCandidates.set(blockFile, isAsked || known === true);
@@ -226,7 +226,7 @@ export class CacheUses {
 
   /** Counts a read, and returns whether the reads so far justify a copy to a faster tier. */
   #repaysPromotion(blockFile: BlockFile, bytes: number): boolean {
-    const isSlow = blockFile.tier.place > 0;
+    const isSlow = blockFile.tier.level > 0;
     if (blockFile.bytes <= stripeBytes) return isSlow;
     const total = isSlow ? (this.#slowBytes.get(blockFile) ?? 0) + bytes : 0;
     this.#slowBytes.set(blockFile, total);
@@ -235,7 +235,7 @@ export class CacheUses {
 
   #deservesPromotion({ id, tier, bytes }: BlockFile, blockIndex: number, nowMs: number): boolean {
     const { tiers, index, space } = this.#options;
-    const faster = tiers.slice(0, tier.place);
+    const faster = tiers.slice(0, tier.level);
     if (faster.some((each) => space.fitsBelowWatermark(each, bytes))) return true;
     const coldest = space.coldestDemotable(faster);
     if (coldest === undefined) return false;

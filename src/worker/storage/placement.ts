@@ -35,7 +35,7 @@ export class Placement {
    */
   async outgrow(blockFile: BlockFile, bytes: number): Promise<boolean> {
     const own = blockFile.tier;
-    const faster = this.#options.tiers.slice(0, own.place);
+    const faster = this.#options.tiers.slice(0, own.level);
     return await this.#moveToFirst([own, ...this.#below(blockFile), ...faster], blockFile, {
       bytes,
     });
@@ -178,7 +178,7 @@ export class Placement {
     const { tiers, index, space } = this.#options;
     for (const tier of tiers) {
       const isWorthIt = () =>
-        tier.place < blockFile.tier.place &&
+        tier.level < blockFile.tier.level &&
         blockFile.writers === 0 &&
         !blockFile.dropped &&
         // Do not promote a replica that is pinned to a medium. The `Pins` class decides its tier.
@@ -259,7 +259,7 @@ export class Placement {
   }
 
   #below({ tier }: BlockFile): readonly Tier[] {
-    return this.#options.tiers.slice(tier.place + 1);
+    return this.#options.tiers.slice(tier.level + 1);
   }
 
   async #moveTo(

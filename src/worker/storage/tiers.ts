@@ -23,14 +23,14 @@ export async function openTiers(
   const opened: TierDirectory[] = [];
   const tiers: Tier[] = [];
   try {
-    for (const [place, { medium, directories: paths, quotaBytes }] of configs.entries()) {
+    for (const [level, { medium, directories: paths, quotaBytes }] of configs.entries()) {
       const directories: TierDirectory[] = [];
       for (const path of paths) {
         const directory = await TierDirectory.open(path, medium, bootId, limits);
         opened.push(directory);
         directories.push(directory);
       }
-      tiers.push(new Tier({ place, medium, directories, quotaBytes }));
+      tiers.push(new Tier({ level, medium, directories, quotaBytes }));
     }
     return tiers;
   } catch (error) {

@@ -88,8 +88,8 @@ export class ObjectLoads {
       load.onAttributes?.();
     };
     const reason = isPrefetch === true ? "prefetch" : "load";
-    const hold = () =>
-      loader.hold(
+    const cache = () =>
+      loader.cacheRange(
         { blockFile, blockIndex: 0, blockLength: size, offset: 0, length: size },
         { blockOffset: 0, onAttributes, ...ufs },
         { reason, isBackground, signal },
@@ -97,10 +97,10 @@ export class ObjectLoads {
     if (isPromotion) {
       // The caller may want only the attributes, so it does not wait for the content.
       if (load.attributes === undefined)
-        await Promise.race([new Promise<void>((wake) => (load.onAttributes = wake)), hold()]);
+        await Promise.race([new Promise<void>((wake) => (load.onAttributes = wake)), cache()]);
       return { attributes: load.attributes };
     }
-    if ((await blockStore.lookUp(blockFile)) === undefined) await hold();
+    if ((await blockStore.lookUp(blockFile)) === undefined) await cache();
     else if (load.isUnreported !== true) return undefined;
     load.isUnreported = false;
     const isCached =
@@ -131,7 +131,7 @@ export async function cacheJoined(
         yield bytes.subarray(range.offset - offset, range.offset - offset + range.length);
       };
       // Unlike a load, a prefetch ranks as used once, like other data that was written.
-      await loader.hold(
+      await loader.cacheRange(
         { blockFile, blockIndex: blockOffset / blockSizeBytes, blockLength, offset, length },
         { ...ufs, blockOffset },
         { reason: "prefetch", others, signal },

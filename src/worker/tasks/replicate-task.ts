@@ -28,7 +28,7 @@ const batchBytes = 2 * 1024 * 1024;
 export interface CopyOptions {
   readonly blockStore: BlockStore;
   readonly writers: BlockFileWriters;
-  readonly loader: Pick<BlockLoader, "hold">;
+  readonly loader: Pick<BlockLoader, "cacheRange">;
   readonly client: BlockClient;
 }
 
@@ -150,7 +150,7 @@ async function cache(
       return readOthers(task, inFile, options, { signal: ended, into });
     };
     const others = task.from.length > 0 ? fromHolders : undefined;
-    await loader.hold(range, source, { reason: "load", others, signal });
+    await loader.cacheRange(range, source, { reason: "load", others, signal });
   };
   const load = () => pMap(wanted, loadStripe, { concurrency: stripesAtOnce });
   const isWhole = task.isWhole === true || (task.stripes === undefined && size <= maxJoinedBytes);

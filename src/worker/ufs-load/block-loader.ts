@@ -203,7 +203,7 @@ export class BlockLoader {
    * Caches a range of a block, reading from other workers first and the remainder from the UFS.
    * @throws WeirError `NoSpace` if the range is not admitted or does not fit; UFS and disk errors
    */
-  async hold(range: Block & Range, source: Source, miss: Miss): Promise<void> {
+  async cacheRange(range: Block & Range, source: Source, miss: Miss): Promise<void> {
     const block = { ...range, ufs: source };
     const { reason, signal } = miss;
     const counted = { isPreload: reason !== "read", ...source };
@@ -236,7 +236,7 @@ export class BlockLoader {
 
   /**
    * Implements `keep: "load"` for a range within one stripe, here or on a neighbor.
-   * @throws WeirError as `hold`
+   * @throws WeirError as `cacheRange`
    */
   async load(range: BlockRead, ufs: UfsSource, signal: AbortSignal): Promise<void> {
     const { stripes, uses } = this.#options.blockStore;
@@ -260,13 +260,13 @@ export class BlockLoader {
     const cached = find()?.blockFile;
     if (cached !== undefined) uses.reloaded(cached);
     const source = { ...ufs, isPreload: !isOffer || loadId !== undefined };
-    await this.hold(range, source, { reason: "load", holders, signal });
+    await this.cacheRange(range, source, { reason: "load", holders, signal });
   }
 
   /**
    * Fetches a range within one stripe for a read that follows soon: into free space of the tiers,
    * else into memory, and else in place of cached data if admission allows that.
-   * @throws WeirError as `hold`
+   * @throws WeirError as `cacheRange`
    */
   async hint(range: BlockRead, ufs: UfsSource, signal: AbortSignal): Promise<void> {
     const { blockStore, peers } = this.#options;
@@ -280,7 +280,7 @@ export class BlockLoader {
     // The read will not count as a miss, so this does.
     const source = { ...ufs, isPreload: false };
     const miss: Miss = { reason: "prefetch", isBackground: true, holders, signal };
-    const store = () => this.hold(range, source, miss).then(() => true);
+    const store = () => this.cacheRange(range, source, miss).then(() => true);
     const hasRoom = cache && blockStore.uses.hasRoomFor(length);
     if (hasRoom && (await store().catch(undefinedOn("NoSpace")))) return;
     const request = {

@@ -41,7 +41,7 @@ describe("the block file index", () => {
       const length = 200_000;
       const stateOf = (blockFile: BlockFile) => {
         const { path, offset, revision, loaded, dirty, bytes, readBlocks, tier } = blockFile;
-        const facts = [path, offset, revision, loaded, dirty, bytes, readBlocks, tier.place];
+        const facts = [path, offset, revision, loaded, dirty, bytes, readBlocks, tier.level];
         return [...facts, blockFile.syncedRevision > 0, blockStore.report(blockFile.id)];
       };
       await world.put([1], length);

@@ -37,7 +37,7 @@ describe("the tier balancer", () => {
   });
 
   const round = () => balancer.round(never);
-  const placeOf = (inode: number) => blockStore.peek(blockFileOf(inode))?.tier.place;
+  const placeOf = (inode: number) => blockStore.peek(blockFileOf(inode))?.tier.level;
   const placesOf = (inodes: readonly number[]) => inodes.map(placeOf);
   /** Writes 1 MiB block files, one minute apart. */
   const fill = async (inodes: readonly number[], { dirty }: { dirty: boolean }) => {
@@ -128,10 +128,10 @@ describe("the tier balancer", () => {
     asked.writers += 1;
     blockStore.promoteSoon(asked);
     await round();
-    assert.equal(asked.tier.place, 1);
+    assert.equal(asked.tier.level, 1);
     asked.writers -= 1;
     await round();
-    assert.equal(asked.tier.place, 0);
+    assert.equal(asked.tier.level, 0);
   });
 
   it("promotes a large block file only after more than its upload and one read", async () => {
@@ -168,7 +168,7 @@ describe("the tier balancer", () => {
     assert.equal(await blockStore.placement.place(blockFile, "SSD"), true);
     blockFile.leases += 1;
     assert.equal(await blockStore.placement.place(blockFile, "HDD"), true);
-    assert.equal(blockFile.tier.place, 1);
+    assert.equal(blockFile.tier.level, 1);
     assert.equal(
       await blockStore.placement.place(blockFile, "SSD"),
       false,
@@ -212,7 +212,7 @@ describe("the tier balancer", () => {
     const blockFile = blockStore.peek(blockFileOf(1))!;
     const moving = blockStore.placement.place(blockFile, "HDD");
     await blockStore.repair(blockFile, () => assert.fail("nothing is damaged"));
-    assert.equal(blockFile.tier.place, 1);
+    assert.equal(blockFile.tier.level, 1);
     assert.equal(await moving, true);
   });
 });

@@ -223,7 +223,7 @@ describe("failing disks", () => {
     const [ssds, hdds] = blockStore.tiers as [Tier, Tier];
     const [first, second] = ssds.directories as [TierDirectory, TierDirectory];
     const disk = (directory: TierDirectory) =>
-      new Tier({ place: 0, medium: "SSD", directories: [directory], quotaBytes: 0 });
+      new Tier({ level: 0, medium: "SSD", directories: [directory], quotaBytes: 0 });
     const uuid = await workerUuid(blockStore.tiers, "here");
     await failToRead(join(first.path, "uuid"));
     await symlink("/proc/self/mem", join(first.path, "uuid.new"));

@@ -94,7 +94,7 @@ async function compare(world: World, model: Model): Promise<void> {
   }
   assert.equal(blockStore.dirtyBytes, dirtyBytes);
   for (const tier of blockStore.tiers) {
-    const { usedBytes, deadBytes, place } = tier;
+    const { usedBytes, deadBytes, level } = tier;
     const blockFiles = [...blockStore.index.coldestFirst(tier, ["free", "held"])];
     assert.equal(
       usedBytes,
@@ -102,7 +102,7 @@ async function compare(world: World, model: Model): Promise<void> {
     );
     const packed = blockFiles.reduce((sum, each) => sum + (each.record?.length ?? 0), 0);
     // A cancelled move leaves a range that counts as dead but may never have been written.
-    assert.ok(world.packBytes(place) <= packed + deadBytes);
+    assert.ok(world.packBytes(level) <= packed + deadBytes);
     if (packed === 0) assert.equal(deadBytes, 0);
   }
 }

@@ -235,7 +235,7 @@ describe("hot stripes", function () {
     await start({ count: 25 });
     const { range } = pieceOf(layoutOf());
     const miss = { reason: "read", mayForward: true, signal: never } as const;
-    await Promise.all(workers.map(({ loader }) => loader.hold(range, range.ufs!, miss)));
+    await Promise.all(workers.map(({ loader }) => loader.cacheRange(range, range.ufs!, miss)));
     // At worst, the four likely relays ask last, after the owner has taken an even share.
     assertShare(0.4);
     assert.equal(sum(sent()), 24 * content.length);

@@ -256,7 +256,7 @@ describe("block store", () => {
     blockStore.space.pinned.set(9 as InodeId, "HDD");
     assert.equal(
       (await blockStore.create(blockFileOf(9), { loaded: true, dirty: false, bytes: 1 })).tier
-        .place,
+        .level,
       1,
     );
   });

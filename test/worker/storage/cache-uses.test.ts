@@ -45,7 +45,7 @@ describe("admission to a block store", () => {
   /** Reads files eight at a time, and counts the hits and all changes to the tiers. */
   async function read(files: readonly number[], durationMs = 10_000) {
     const places = () =>
-      new Set(Array.from(blockStore.index, ({ key, tier }) => `${key} ${tier.place}`));
+      new Set(Array.from(blockStore.index, ({ key, tier }) => `${key} ${tier.level}`));
     let [hits, changes, before] = [0, 0, places()];
     const readOne = async (inode: number) => {
       nowMs += durationMs / files.length;

@@ -108,7 +108,7 @@ for (const maxThreads of [0, 1]) {
       const source = request.ufs!;
       const miss = { reason: "read", signal: never } as const;
       const holds = Array.from({ length: 66 }, () =>
-        worker.loader.hold({ ...request, blockFile: blockFileOf(++inode) }, source, miss),
+        worker.loader.cacheRange({ ...request, blockFile: blockFileOf(++inode) }, source, miss),
       );
       await until(() => bucket.inFlight === 64, "64 requests");
       opened.resolve(undefined);
@@ -119,7 +119,7 @@ for (const maxThreads of [0, 1]) {
     it("counts only the wait for the UFS as such", async () => {
       const waitOf = async (others: () => AsyncIterable<Uint8Array>) => {
         const [request, { signal }] = [await requestOf(), new AbortController()];
-        await worker.loader.hold(request, request.ufs!, { reason: "read", signal, others });
+        await worker.loader.cacheRange(request, request.ufs!, { reason: "read", signal, others });
         return takeUfsWaitMs(signal);
       };
       const pause = () => new Promise((resolve) => setTimeout(resolve, 20));

@@ -123,7 +123,7 @@ describe("the block loader", () => {
     size?: number,
   ) => {
     const request = requestOf(inode, at, length, size);
-    return loader.hold(request, request.ufs, { reason, signal: never });
+    return loader.cacheRange(request, request.ufs, { reason, signal: never });
   };
   const stripeOf = (inode: number, stripe = 0) =>
     blockStore.peek({ ...blockFileOf(inode), stripe });
@@ -170,7 +170,7 @@ describe("the block loader", () => {
     const go = closeGate();
     const loads = Array.from({ length: 300 }, (_, i) => {
       const request = requestOf(i + 1, 0, i + 1, i + 1);
-      return loader.hold(request, request.ufs, {
+      return loader.cacheRange(request, request.ufs, {
         reason: "prefetch",
         isBackground: true,
         signal: never,
@@ -433,7 +433,7 @@ describe("the block loader", () => {
     const request = requestOf(1, 0, 1);
     const others = (range: { offset: number; length: number }) =>
       service.read({ ...request, ...range, ufs: undefined, cache: false }, never);
-    await loader.hold(request, request.ufs, { reason: "load", others, signal: never });
+    await loader.cacheRange(request, request.ufs, { reason: "load", others, signal: never });
     assert.deepEqual(storeReads, [{ offset: 0, length: pageBytes }]);
   });
 

@@ -7,7 +7,7 @@ import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import { type Context, refuse } from "../context/context.ts";
 import type { Inode } from "../core/model.ts";
 import { renameAfterConflict } from "./conflicts.ts";
-import { ufsMayHold } from "../writeback/queue-rows.ts";
+import { ufsMayHave } from "../writeback/queue-rows.ts";
 import { wouldTakePrefix } from "../mounts/object-stores.ts";
 import {
   adoptRights,
@@ -38,7 +38,7 @@ export function admitDirectory(
   }
   const isAlike = areSameRights(rightsOf(context.state, directory), rights);
   // Otherwise the queued mkdir will either find its own result or conflict.
-  if (ufsMayHold(directory)) return isAlike;
+  if (ufsMayHave(directory)) return isAlike;
   if (!isAlike && directory.childCount > 0) {
     renameAfterConflict(context, directory, "copy");
     return false;
@@ -53,7 +53,7 @@ function admitPrefix(context: Context, directory: Inode, { uid }: UfsEntry): boo
   if (existsInUfs(directory)) return true;
   if (directory.uid === uid || !wouldTakePrefix(context.state, directory)) return true;
   // A queued mkdir will either find its own result or conflict.
-  if (!ufsMayHold(directory)) renameAfterConflict(context, directory, "copy");
+  if (!ufsMayHave(directory)) renameAfterConflict(context, directory, "copy");
   return false;
 }
 

@@ -28,7 +28,7 @@ import { objectToRestore, oldObjectOf, restoreFromUfs } from "./old-objects.ts";
 import { inodeOf, primaryLinkOf, statusOf, rightsOf } from "../core/queries.ts";
 import { persistOpOf } from "../core/op-queries.ts";
 import { persistByWriteType } from "../writeback/queue.ts";
-import { ufsMayHold } from "../writeback/queue-rows.ts";
+import { ufsMayHave } from "../writeback/queue-rows.ts";
 import { removeDraft } from "../extents/previous-content.ts";
 import { plainXattrNames } from "../access/xattrs.ts";
 import { draftOf, type PreviousContent, revertOf } from "../core/file-states.ts";
@@ -89,7 +89,7 @@ export function beginDraft(context: Context, id: InodeId, previous?: PreviousCon
   const earlier = draftOf(file);
   if (earlier !== undefined) state.delete(draftKey(earlier.session, id));
   state.put(draftKey(session, id), presence);
-  const as = ufsMayHold(file) ? "overwrite" : "new";
+  const as = ufsMayHave(file) ? "overwrite" : "new";
   return transition(context, id, {
     kind: "draftBegun",
     as,
@@ -171,11 +171,11 @@ function settleDraft(context: Context, id: InodeId, outcome: EndDraft["outcome"]
  * object then stays in place until the finished source overwrites it.
  */
 export function prepareReplacement(context: Context, source: Inode, target: Inode): boolean {
-  if (source.kind !== "file" || target.kind !== "file" || !ufsMayHold(target)) return false;
+  if (source.kind !== "file" || target.kind !== "file" || !ufsMayHave(target)) return false;
   if (source.writeType === "MUST_CACHE") return false;
   const { id, unfinished, version } = source;
   if (unfinished?.kind === "new") {
-    if (!ufsMayHold(source) && source.nlink === 1 && target.nlink === 1) {
+    if (!ufsMayHave(source) && source.nlink === 1 && target.nlink === 1) {
       const oldObject = oldObjectOf(context, target);
       transition(context, id, { kind: "draftReplaces", oldObject }, { hasOtherObjects: true });
       return true;

@@ -10,7 +10,7 @@ import { type Context, patchInode } from "../context/context.ts";
 import { outputEntryKey, outputTreeKey, outputWorkKey } from "../core/keys.ts";
 import { inodeOf, isReachable, isRetained } from "../core/queries.ts";
 import { isEntryFull, persistFile, queueCreate } from "../writeback/queue.ts";
-import { ufsMayHold } from "../writeback/queue-rows.ts";
+import { ufsMayHave } from "../writeback/queue-rows.ts";
 import { type OutputTree, outputTree, outputWork } from "../core/output-rows.ts";
 import { entriesOf, outputTreeOf } from "./outputs.ts";
 
@@ -70,7 +70,7 @@ function persistInode(context: Context, id: InodeId): void {
   if (node === undefined || node.trash?.retained?.isStored === false) return;
   if (!isReachable(context.state, id) && !isRetained(context.state, id)) return;
   if (node.kind === "file") persistFile(context, node);
-  else if (!ufsMayHold(node)) queueCreate(context, node);
+  else if (!ufsMayHave(node)) queueCreate(context, node);
 }
 
 function releaseEntries(context: Context, root: InodeId): void {

@@ -31,7 +31,7 @@ export function propertyLimitsOf(reader: PointReader, inode: Inode): PropertyLim
 }
 
 /** Returns the object store that has the object with this fingerprint, by default the file's. */
-export function bucketHolding(
+export function bucketWith(
   reader: PointReader,
   file: Inode,
   fingerprint = (sourceOf(file) ?? oldObjectIn(file))?.fingerprint,
@@ -44,7 +44,7 @@ export function bucketHolding(
 /** Returns the ETag of the file's current version, if an object store has that version. */
 export function ufsEtagOf(reader: PointReader, file: Inode): string | undefined {
   if (file.content.kind === "cached" || file.persistedVersion !== file.version) return undefined;
-  const bucket = bucketHolding(reader, file);
+  const bucket = bucketWith(reader, file);
   const { fingerprint } = unpinFingerprint(file.content.source.fingerprint);
   return bucket && fingerprint.slice(bucket.name === undefined ? 0 : bucket.name.length + 1);
 }

@@ -8,7 +8,7 @@ import { requireMovable } from "../access/permissions.ts";
 import { isInSubtree } from "../core/queries.ts";
 import { requireStorableName } from "../writeback/ufs-limits.ts";
 import { queueExchange, queueRename } from "../writeback/moves.ts";
-import { ufsMayHold } from "../writeback/queue-rows.ts";
+import { ufsMayHave } from "../writeback/queue-rows.ts";
 import { preserveRights } from "../writeback/markers.ts";
 import { protectMoved } from "../writeback/exposed-drafts.ts";
 
@@ -37,7 +37,7 @@ export function exchange(context: Context, first: Entry, second: Entry): void {
   protectMoved(context, second.inode.id, second.directory.id, first.directory.id);
   preserveRights(context, first.inode, second.directory);
   preserveRights(context, second.inode, first.directory);
-  const [hasFirst, hasSecond] = [ufsMayHold(first.inode), ufsMayHold(second.inode)];
+  const [hasFirst, hasSecond] = [ufsMayHave(first.inode), ufsMayHave(second.inode)];
   if (hasFirst && hasSecond) queueExchange(context, first, second);
   else if (hasFirst) queueRename(context, first.inode, { from: first.link, to: second.link });
   else if (hasSecond) queueRename(context, second.inode, { from: second.link, to: first.link });

@@ -36,7 +36,7 @@ import {
 import { trackChange } from "../core/output-rows.ts";
 import { forgetFailed, queueDelete, queueHardLink, requeueUploads } from "../writeback/queue.ts";
 import { queueRename } from "../writeback/moves.ts";
-import { ufsMayHold } from "../writeback/queue-rows.ts";
+import { ufsMayHave } from "../writeback/queue-rows.ts";
 import { leavePlace } from "../writeback/places.ts";
 import { dropFailed } from "../writeback/private-objects.ts";
 import { releaseName } from "../writeback/base-versions.ts";
@@ -189,7 +189,7 @@ export function addHardLink(context: Context, file: Inode, link: Link): void {
   countHardLink(context, file.mountId, 1);
   const ctime = context.seenAt ?? context.wallTime;
   const linked = patchInode(context, file.id, { nlink: file.nlink + 1, ctime });
-  if (ufsMayHold(linked)) queueHardLink(context, linked, link);
+  if (ufsMayHave(linked)) queueHardLink(context, linked, link);
 }
 
 /** Adds the directory entry for a link that the inode already records. */
@@ -291,7 +291,7 @@ export function dropFileLink(context: Context, child: Inode, link: Link): void {
     releaseName(context, link);
     return;
   }
-  if (ufsMayHold(child)) {
+  if (ufsMayHave(child)) {
     const isPrimary = isPrimaryLink(context.state, child, link);
     const successor = isPrimary ? linksOf(context.state, child.id)[1] : undefined;
     if (successor === undefined) queueDelete(context, child, link, "file");

@@ -19,7 +19,7 @@ import { disksAround } from "../mounts/disks.ts";
 import { moveLink } from "./links.ts";
 import { forgetFailed, queue, queueDelete } from "../writeback/queue.ts";
 import { queueRename } from "../writeback/moves.ts";
-import { isWritable, ufsMayHold } from "../writeback/queue-rows.ts";
+import { isWritable, ufsMayHave } from "../writeback/queue-rows.ts";
 import { freeLinkIn, isKnownEmpty, markRetained, retentionOf } from "./retention-marks.ts";
 
 /**
@@ -38,7 +38,7 @@ export function retain(context: Context, { id }: Inode, link: Link, isTrash = fa
   const retained = retentionOf(context, node, link, isTrash);
   const to = keptLinkFor(context, node);
   if (!retained.isStored) removeFromUfs(context, node, link);
-  else if (ufsMayHold(node)) queueRename(context, node, { from: link, to });
+  else if (ufsMayHave(node)) queueRename(context, node, { from: link, to });
   moveLink(context, inodeOf(state, id)!, { from: link, to, isShown: true });
   markRetained(context, id, retained);
   return true;
@@ -60,7 +60,7 @@ export function otherDiskOf(context: Context, node: Inode, link: Link): string |
 }
 
 function removeFromUfs(context: Context, directory: Inode, link: Link): void {
-  if (ufsMayHold(directory)) queueDelete(context, directory, link, "emptyDirectory");
+  if (ufsMayHave(directory)) queueDelete(context, directory, link, "emptyDirectory");
   forgetFailed(context, directory);
   transition(context, directory.id, { kind: "withdrawn" });
 }

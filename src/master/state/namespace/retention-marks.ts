@@ -14,7 +14,7 @@ import { isUncomputed } from "../core/lineage-queries.ts";
 import { persistOpOf } from "../core/op-queries.ts";
 import { lastItemOf } from "../retention/trash-items.ts";
 import { persistFile, queueCreate } from "../writeback/queue.ts";
-import { ufsMayHold } from "../writeback/queue-rows.ts";
+import { ufsMayHave } from "../writeback/queue-rows.ts";
 import { addCharge, chargeFor } from "../retention/charges.ts";
 import { originIn } from "../retention/origin.ts";
 import type { Retained } from "../core/inode-trash.ts";
@@ -47,7 +47,7 @@ export function markRetained(context: Context, id: InodeId, retained: Retained):
     });
   if (node.lineage?.readers !== undefined)
     context.notes.events.push({ kind: "inputChanged", inode: id });
-  if (node.kind === "symlink" && !ufsMayHold(node)) queueCreate(context, node);
+  if (node.kind === "symlink" && !ufsMayHave(node)) queueCreate(context, node);
   else if (isBeingOverwritten(node)) interruptOverwrite(context, node);
   else if (!isUncomputed(context.state, node)) persistFile(context, node);
 }

@@ -18,7 +18,7 @@ import { nearestValue, ownPolicy } from "../core/path-policies.ts";
 import { fullQuotaAbove } from "../retention/charges.ts";
 import { originIn } from "../retention/origin.ts";
 import { otherDiskOf, retain } from "../namespace/retain.ts";
-import { isWritable, ufsMayHold } from "../writeback/queue-rows.ts";
+import { isWritable, ufsMayHave } from "../writeback/queue-rows.ts";
 import { addItem } from "../retention/trash-items.ts";
 import { isBeingOverwritten } from "../namespace/retention-marks.ts";
 import { ensureSpareLink } from "./spare-links.ts";
@@ -35,7 +35,7 @@ export function trashSecondsOf(context: Context, node: Inode, { parent }: Link):
   // Placeholders of jobs, and temporary files that are unlinked right after their creation, have
   // no content to keep.
   const isNew = (draftOf(node)?.kind === "new" && node.size === 0) || isUncomputed(state, node);
-  if (node.kind === "file" && isNew && !ufsMayHold(node) && !isBeingOverwritten(node)) return 0;
+  if (node.kind === "file" && isNew && !ufsMayHave(node) && !isBeingOverwritten(node)) return 0;
   if (context.depths.of(parent) === undefined) return 0;
   return ownPolicy(state, node)?.trashSeconds ?? nearestValue(state, parent, "trashSeconds") ?? 0;
 }

@@ -37,7 +37,7 @@ import { persistOpOf, writebackOpOf } from "../core/op-queries.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { baseOf, isVacant, targetPathOf } from "./base-versions.ts";
 import { type AccessChange, noteAccessChange, precedesPathChange } from "./overtaking.ts";
-import { putOp, dequeueOp, isWritable, noteLostName, ufsMayHold } from "./queue-rows.ts";
+import { putOp, dequeueOp, isWritable, noteLostName, ufsMayHave } from "./queue-rows.ts";
 import { seal, setMergeable } from "./sealing.ts";
 import { changesRights, patchRights, type RightsPatch } from "../../../rpc/inode-rules/rights.ts";
 import type { AttributeChange } from "./private-objects.ts";
@@ -82,7 +82,7 @@ export function mayOverwrite(context: Context, target: Inode): boolean {
 
 /** Returns whether an upload of the file to `link` would meet invariant 2. */
 export function isFirstUpload(context: Context, file: Inode, link: Link): boolean {
-  return !ufsMayHold(file) && isOrdinary(file) && willBeVacant(context, link);
+  return !ufsMayHave(file) && isOrdinary(file) && willBeVacant(context, link);
 }
 
 /** Returns whether the queued removals and renames leave nothing under a name. */

@@ -24,7 +24,7 @@ import { writebackOp } from "../core/records/writeback.ts";
 import { edgeOf, inodeOf, may, mountOf } from "../core/queries.ts";
 import { writebackOpOf } from "../core/op-queries.ts";
 import { addObserved } from "./base-versions.ts";
-import { ufsMayHold } from "./queue-rows.ts";
+import { ufsMayHave } from "./queue-rows.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import { superuserOnly } from "./ufs-rights.ts";
@@ -71,7 +71,7 @@ export function acceptObserved(context: Context, link: Link, found: Observation 
   addObserved(context, link, object);
   const file = inodeOf(state, edgeOf(state, link.parent, link.name)!.child)!;
   // A file that has never left the cache would otherwise be removed without any write-back.
-  if (ufsMayHold(file)) return;
+  if (ufsMayHave(file)) return;
   const oldObject = { fingerprint, size, mtime, inode: undefined, rights: superuserOnly };
   if (file.content.kind === "cached")
     transition(context, file.id, { kind: "oldObjectChanged", oldObject });

@@ -12,14 +12,14 @@ import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { baseOf } from "./base-versions.ts";
 import { ownerOnly } from "./private-objects.ts";
 import { queue, requireEntryBudget } from "./queue.ts";
-import { isWritable, ufsMayHold } from "./queue-rows.ts";
+import { isWritable, ufsMayHave } from "./queue-rows.ts";
 import { oldObjectIn, uploadOpOf } from "../core/file-states.ts";
 
 /** Returns whether a file may have such an object, with rights for more than its owner. */
 export function hasOutdatedObject(reader: PointReader, file: Inode): boolean {
   const { kind, version, persistedVersion, appends } = file;
   if (kind !== "file" || file.nlink === 0) return false;
-  if (version === persistedVersion || !ufsMayHold(file)) return false;
+  if (version === persistedVersion || !ufsMayHave(file)) return false;
   if (appends?.until === version && appends.base.version <= persistedVersion) return false;
   const upload = persistOpOf(reader, file)?.action;
   if (upload?.kind === "persist" ? upload.version === version : oldObjectIn(file)?.size === 0)

@@ -28,9 +28,9 @@ import type { Inode } from "../core/model.ts";
 import type { WritebackOp } from "../core/records/writeback.ts";
 import { inodeOf, nextId, statusOf } from "../core/queries.ts";
 import { persistOpOf, writebackOpOf } from "../core/op-queries.ts";
-import { bucketHolding, propertyLimitsOf } from "../mounts/buckets.ts";
+import { bucketWith, propertyLimitsOf } from "../mounts/buckets.ts";
 import { queueAttributes } from "./queue.ts";
-import { dequeueOp, ufsMayHold } from "./queue-rows.ts";
+import { dequeueOp, ufsMayHave } from "./queue-rows.ts";
 import type { BaseVersion } from "../../../rpc/protocol/conflicts.ts";
 import { draftOf, isPersisted } from "../core/file-states.ts";
 
@@ -52,7 +52,7 @@ export function setProperties(context: Context, command: CommandOf<"setPropertie
   if (setsHeaders && !awaitsFirstUpload(context, inode)) {
     refuse("InvalidArgument", "the headers of a file change only when it is replaced");
   }
-  if (isPersisted(inode) && bucketHolding(state, inode)?.readOnly === true) {
+  if (isPersisted(inode) && bucketWith(state, inode)?.readOnly === true) {
     refuse("ReadOnly", "the object is in a read-only layer; copy it onto itself first");
   }
   const changed = putProperties(context, inode, command.properties);
@@ -64,7 +64,7 @@ export function setProperties(context: Context, command: CommandOf<"setPropertie
 function awaitsFirstUpload({ state }: Context, file: Inode): boolean {
   const upload = persistOpOf(state, file);
   if (upload !== undefined) return upload.mergeable !== undefined;
-  return draftOf(file)?.kind === "new" && !ufsMayHold(file);
+  return draftOf(file)?.kind === "new" && !ufsMayHave(file);
 }
 
 /** Validates a change and records it in the inode. Queues nothing. */
@@ -156,7 +156,7 @@ export function settleProperties(
   const isWritten =
     done.error === undefined &&
     (isUpload ? done.fingerprint !== undefined : isPersisted(inode)) &&
-    (inode.kind === "directory" || bucketHolding(context.state, inode) !== undefined);
+    (inode.kind === "directory" || bucketWith(context.state, inode) !== undefined);
   const left = isWritten && done.lacksTags === true ? "tags" : undefined;
   patchInternal(context, inode.id, {
     properties: {
@@ -184,7 +184,7 @@ export function trackDefaultHeaders(
   if (action.kind !== "persist" || file.persistedVersion <= before.persistedVersion) return;
   if (before.properties?.values.headers !== undefined || base.observed !== undefined) return;
   const isPlain = base.object === undefined || before.plainVersion === before.persistedVersion;
-  if (isPlain && bucketHolding(context.state, file) !== undefined) {
+  if (isPlain && bucketWith(context.state, file) !== undefined) {
     patchInternal(context, file.id, { plainVersion: file.persistedVersion });
   }
 }

@@ -14,7 +14,7 @@ import { isPersisted, oldObjectIn } from "../core/file-states.ts";
  * Returns whether the UFS has, had or is queued to get an object under the inode's name. Removing or
  * renaming that name must then be written back.
  */
-export function ufsMayHold(inode: Inode): boolean {
+export function ufsMayHave(inode: Inode): boolean {
   if (oldObjectIn(inode) !== undefined || inode.unfinished?.kind === "overwrite") return true;
   if (inode.hasOtherObjects === true) return true;
   return inode.writeback.kind !== "unqueued" || inode.persistedVersion > 0;
@@ -22,7 +22,7 @@ export function ufsMayHold(inode: Inode): boolean {
 
 /**
  * Returns whether no upload or creation of the inode has succeeded yet. One may be queued, and
- * another file's object may be at its name, so `ufsMayHold` can still be true.
+ * another file's object may be at its name, so `ufsMayHave` can still be true.
  */
 export function wasNeverStored(inode: Inode): boolean {
   return inode.persistedVersion === 0 && !isPersisted(inode);

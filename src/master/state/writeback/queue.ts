@@ -56,7 +56,7 @@ import { defaultsOf, noteOwnRights } from "../mounts/default-rights.ts";
 import { storesRightsInMarkers, wouldTakePrefix } from "../mounts/object-stores.ts";
 import type { KnownDirectory } from "../../../rpc/protocol/conflicts.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { addPendingOps, isWritable, noteLostName, ufsMayHold } from "./queue-rows.ts";
+import { addPendingOps, isWritable, noteLostName, ufsMayHave } from "./queue-rows.ts";
 import { draftOf, revertOf, sourceOf, uploadOpOf } from "../core/file-states.ts";
 
 export interface Queued
@@ -214,7 +214,7 @@ export function queueUnlinkedDelete(context: Context, mountId: MountId, inode: I
 /** Queues the creation of a directory and its ancestors, top down, if the UFS lacks them. */
 export function ensureParents(context: Context, directory: InodeId): void {
   const inode = inodeOf(context.state, directory)!;
-  if (inode.mountPoint || ufsMayHold(inode)) return;
+  if (inode.mountPoint || ufsMayHave(inode)) return;
   queueCreate(context, inode);
 }
 
@@ -240,7 +240,7 @@ export function queueCreate(context: Context, node: Inode, formerId?: WritebackO
           ...(wouldTakePrefix(context.state, node) && { isExclusive: true }),
         }
       : { kind: "symlink", path, inode, target: node.target! };
-  const isFirstCreation = !ufsMayHold(node) && node.baseRights === undefined && hasMarker !== false;
+  const isFirstCreation = !ufsMayHave(node) && node.baseRights === undefined && hasMarker !== false;
   const mergeable = isFirstCreation ? mergeableOn(context, mountId) : undefined;
   const op = queue(context, { mountId, action, directories: [link.parent], mergeable, formerId });
   transition(context, node.id, { kind: "uploadQueued", op }, { hasMarker });
@@ -390,7 +390,7 @@ export function queueAttributes(
   const given = storesAll ? patchRights(inode, patch) : patch;
   if (isPlain) ensureMarker(context, inode, before);
   const isStored =
-    ufsMayHold(inode) || marksRoot || (hasRights && isRootWithUfsRights(context, inode));
+    ufsMayHave(inode) || marksRoot || (hasRights && isRootWithUfsRights(context, inode));
   if (!isStored || !isWritable(context, inode.mountId)) return;
   const [first, ...others] = linksOf(context.state, inode.id);
   requireEntryBudget(context, others.length + 1);
@@ -483,7 +483,7 @@ export function requeueUploads(
 ): void {
   releaseName(context, left);
   noteLostName(context, left.parent);
-  if (replaced !== undefined && ufsMayHold(replaced))
+  if (replaced !== undefined && ufsMayHave(replaced))
     patchInternal(context, id, { hasOtherObjects: true });
   const replaces = sourceOf(replaced) && replaced!.id;
   queuePersist(context, inodeOf(context.state, id)!, { ...withdrawn, replaces });

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import * as fc from "fast-check";
 import type { ErrorCode } from "../../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
-import { ufsMayHold } from "../../../../src/master/state/writeback/queue-rows.ts";
+import { ufsMayHave } from "../../../../src/master/state/writeback/queue-rows.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Caller } from "../../../../src/rpc/protocol/namespace.ts";
 import { followInMemory } from "../history/another-master.ts";
@@ -366,7 +366,7 @@ describe("permissions", () => {
     await fc.assert(
       fc.property(steps, async (run) => {
         const machine = Machine.make();
-        const tree = new Tree((directory) => ufsMayHold(machine.inode(directory)));
+        const tree = new Tree((directory) => ufsMayHave(machine.inode(directory)));
         machine.done({ ...commandOf(tree, chmodRoot, 0) });
         const session = machine.openSession();
         for (const [sequence, step] of run.entries()) {

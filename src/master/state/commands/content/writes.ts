@@ -64,7 +64,7 @@ import {
   queueAttributes,
   queueCreateAll,
 } from "../../writeback/queue.ts";
-import { ufsMayHold } from "../../writeback/queue-rows.ts";
+import { ufsMayHave } from "../../writeback/queue-rows.ts";
 import { previousOf } from "../../extents/previous-content.ts";
 import { noteEdit, noteOverwrite } from "../../writeback/exposed-drafts.ts";
 import { undoJoin } from "../multipart/join.ts";
@@ -397,7 +397,7 @@ export function persist(context: Context, command: CommandOf<"persist">): Status
     context.notes.events.push({ kind: "persistRequested", inode: inode.id });
   } else if (inode.kind !== "directory" && inode.kind !== "symlink") {
     refuse("NotSupported", `a UFS cannot store a ${inode.kind}`);
-  } else if (!inode.mountPoint && !ufsMayHold({ ...inode, hasOtherObjects: undefined }))
+  } else if (!inode.mountPoint && !ufsMayHave({ ...inode, hasOtherObjects: undefined }))
     queueCreateAll(context, inode);
   return statusResult(context, inode.id);
 }

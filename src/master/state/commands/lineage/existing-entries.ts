@@ -26,7 +26,7 @@ import { moveToRemoved, removeAlone } from "../removal/trees.ts";
 import { currentLinkObjects } from "../../writeback/hard-links.ts";
 import { queue, queueCreate } from "../../writeback/queue.ts";
 import { queueRename } from "../../writeback/moves.ts";
-import { ufsMayHold } from "../../writeback/queue-rows.ts";
+import { ufsMayHave } from "../../writeback/queue-rows.ts";
 import { hasRightsOf } from "./output-rights.ts";
 import { detachedPathOf, isPersisted } from "../../core/file-states.ts";
 
@@ -74,7 +74,7 @@ export function passOnTree(context: Context, entries: Entries): void {
 }
 
 function passOnDirectory(context: Context, old: Inode, id: InodeId): void {
-  if (!ufsMayHold(old)) return;
+  if (!ufsMayHave(old)) return;
   const { hasMarker, hasLostNames, baseRights } = old;
   const heir = patchInode(context, id, { hasMarker, hasLostNames, baseRights });
   if (isPersisted(old)) transition(context, id, { kind: "stored" });
@@ -104,7 +104,7 @@ function passOnObject(
   old: Inode,
   { from, to, heir }: { from: Link; to?: Link; heir: InodeId },
 ): void {
-  if (!ufsMayHold(old) || !releaseObject(context, old, from)) {
+  if (!ufsMayHave(old) || !releaseObject(context, old, from)) {
     dropFileLink(context, old, from);
     return;
   }

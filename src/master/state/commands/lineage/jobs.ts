@@ -34,7 +34,7 @@ import { inodeOf, isInSubtree, linksOf, sessionOf } from "../../core/queries.ts"
 import { releaseCode, retainCode } from "../../lineage/job-code.ts";
 import { create, dropDirectory, requireWritableDirectory } from "../namespace/entries.ts";
 import { dropFileLink, requireLoaded } from "../../namespace/links.ts";
-import { ufsMayHold } from "../../writeback/queue-rows.ts";
+import { ufsMayHave } from "../../writeback/queue-rows.ts";
 import {
   attach,
   createHidden,
@@ -319,7 +319,7 @@ function withdraw(context: Context, id: LineageId, lineage: Lineage): Lineage {
  */
 function isDisposable(node: Inode): boolean {
   if (node.kind === "file") return true;
-  return node.childCount === 0 && node.policies === undefined && !ufsMayHold(node);
+  return node.childCount === 0 && node.policies === undefined && !ufsMayHave(node);
 }
 
 /**

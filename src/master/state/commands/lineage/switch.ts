@@ -36,7 +36,7 @@ import { defaultsBelow, ownPolicy } from "../../core/path-policies.ts";
 import { requireWithinQuota } from "../../policies/quotas.ts";
 import { moveToRemoved } from "../removal/trees.ts";
 import { queue, queueAttributes, queueCreate } from "../../writeback/queue.ts";
-import { ufsMayHold } from "../../writeback/queue-rows.ts";
+import { ufsMayHave } from "../../writeback/queue-rows.ts";
 import { passOnObjects, passOnTree, removeSurplus, vacate } from "./existing-entries.ts";
 import { keepOutput } from "./history.ts";
 import { callerOf, requireAccess } from "../../lineage/input-commands.ts";
@@ -141,7 +141,7 @@ export function switchOutput(
   moveLink(context, inodeOf(state, inode)!, { from: node.link, to, isShown: true });
   if (!isExisting) passOnObjects(context, entries);
   else if (node.kind === "directory") passOnTree(context, entries);
-  const wasInUfs = old !== undefined && ufsMayHold(old);
+  const wasInUfs = old !== undefined && ufsMayHave(old);
   const hadData = old?.kind === "file" || old?.childCount !== 0;
   // Upload now if the output cannot be recomputed, or is a directory without files. Lineage
   // checkpoints upload only files, so they would never create such a directory in the UFS.
@@ -168,7 +168,7 @@ function remove(context: Context, old: Inode, link: Link): void {
   if (old.kind !== "directory") dropFileLink(context, old, link);
   else if (old.childCount === 0) dropDirectory(context, old, link);
   else {
-    if (ufsMayHold(old)) hideReplacedDirectory(context, old, link);
+    if (ufsMayHave(old)) hideReplacedDirectory(context, old, link);
     moveToRemoved(context, old, link);
   }
 }

@@ -69,7 +69,7 @@ import {
   requeueUploads,
 } from "../../writeback/queue.ts";
 import { queueRename } from "../../writeback/moves.ts";
-import { ufsMayHold, wasNeverStored } from "../../writeback/queue-rows.ts";
+import { ufsMayHave, wasNeverStored } from "../../writeback/queue-rows.ts";
 import { dropFailed } from "../../writeback/private-objects.ts";
 import { failedLinkWrite } from "../../writeback/hard-links.ts";
 import { releaseName } from "../../writeback/base-versions.ts";
@@ -373,7 +373,7 @@ export function rmdir(context: Context, command: CommandOf<"rmdir">, deleter?: A
 /** Removes an empty directory and queues its removal from the UFS. */
 export function dropDirectory(context: Context, child: Inode, name: Link): void {
   const isWithdrawn = withdrawCreation(context, child, name);
-  if (!isWithdrawn && ufsMayHold(child)) queueDelete(context, child, name, "emptyDirectory");
+  if (!isWithdrawn && ufsMayHave(child)) queueDelete(context, child, name, "emptyDirectory");
   forgetDirectory(context, child, name);
   if (isWithdrawn) releaseName(context, name);
 }
@@ -445,7 +445,7 @@ export function rename(context: Context, command: CommandOf<"rename">): ResultOf
   const unwritten = isPrimaryLink(context.state, source, from)
     ? undefined
     : failedLinkWrite(context, source, from);
-  const isMoved = ufsMayHold(source) && unwritten === undefined;
+  const isMoved = ufsMayHave(source) && unwritten === undefined;
   const isReplaced =
     isMoved && target !== undefined && linksOf(context.state, target.id).length === 1;
   if (target !== undefined && target.kind !== "directory") {
@@ -457,7 +457,7 @@ export function rename(context: Context, command: CommandOf<"rename">): ResultOf
     const replaces = isReplaced && target.kind === "file" ? { replaces: target } : {};
     queueRename(context, source, { from, to, ...replaces, replacedProperties });
     // If the source's creation is discarded, the rename moves nothing and the replaced object stays.
-    if (isReplaced && wasNeverStored(source) && source.kind !== "directory" && ufsMayHold(target))
+    if (isReplaced && wasNeverStored(source) && source.kind !== "directory" && ufsMayHave(target))
       patchInternal(context, source.id, { hasOtherObjects: true });
   }
   if (unwritten !== undefined) {

@@ -74,7 +74,7 @@ import {
   rightsOf,
 } from "../../core/queries.ts";
 import { queueHardLink } from "../../writeback/queue.ts";
-import { ufsMayHold } from "../../writeback/queue-rows.ts";
+import { ufsMayHave } from "../../writeback/queue-rows.ts";
 import type { PointReader } from "../../../metastore/types.ts";
 import { withoutLineage } from "../../content/content.ts";
 import { withoutHeaders } from "../../writeback/properties.ts";
@@ -312,7 +312,7 @@ function markInUfs(context: Context, directory: Inode): void {
 
 /** Returns whether the inode is a directory that is not known to exist in the UFS. */
 export function isCacheDirectory(inode: Inode): boolean {
-  return inode.kind === "directory" && !inode.mountPoint && !ufsMayHold(inode);
+  return inode.kind === "directory" && !inode.mountPoint && !ufsMayHave(inode);
 }
 
 /**

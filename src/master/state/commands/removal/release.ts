@@ -23,7 +23,7 @@ import { moveToRemoved } from "./trees.ts";
 import { needsMarker, preserveRights } from "../../writeback/markers.ts";
 import { forgetFailed, persistByWriteType, queue, queueCreate } from "../../writeback/queue.ts";
 import { queueRename } from "../../writeback/moves.ts";
-import { isWritable, ufsMayHold } from "../../writeback/queue-rows.ts";
+import { isWritable, ufsMayHave } from "../../writeback/queue-rows.ts";
 import { detachedPathOf, lacksWriteback } from "../../core/file-states.ts";
 
 /**
@@ -44,7 +44,7 @@ export function restoreRetained(context: Context, { id }: Inode, to: Link): void
   requireDepthToMove(context, node, from, to);
   protectMoved(context, id, from.parent, to.parent);
   if (retained.isStored) preserveRights(context, node, parent);
-  if (retained.isStored && ufsMayHold(node)) queueRename(context, node, { from, to });
+  if (retained.isStored && ufsMayHave(node)) queueRename(context, node, { from, to });
   moveLink(context, inodeOf(state, id)!, { from, to, isShown: true });
   if (!retained.isStored) recreate(context, node, parent);
   // An upload that has failed still has the hidden path.
@@ -73,7 +73,7 @@ export function releaseRetained(context: Context, { id }: Inode): void {
   if (node.kind !== "directory") dropFileLink(context, node, link);
   else if (!retained.isStored) forgetDirectory(context, node, link);
   else {
-    const path = ufsMayHold(node) ? ufsPathOf(context.state, node) : undefined;
+    const path = ufsMayHave(node) ? ufsPathOf(context.state, node) : undefined;
     moveToRemoved(context, transition(context, id, { kind: "detached", path }), link);
   }
   dropIfEmpty(context, node.mountId);

@@ -30,7 +30,7 @@ import { requireRemovable, requireSearch } from "../../access/permissions.ts";
 import { edgeOf, inodeOf, isInSubtree, may, mountOf, mountsOf } from "../../core/queries.ts";
 import { beginTreeOp, hasSpaceForTreeOp, TreeProgress } from "../../tree-ops/progress.ts";
 import { lastQuotasOf } from "../../policies/quotas.ts";
-import { ufsMayHold } from "../../writeback/queue-rows.ts";
+import { ufsMayHave } from "../../writeback/queue-rows.ts";
 import { hasTrashPolicies, moveToTrash, requireRoomInTrash } from "../../trash/deletion.ts";
 
 type Removal = Extract<TreeWork, { kind: "remove" }>;
@@ -90,7 +90,7 @@ function obstacleOf(context: Context, directory: Inode): string | undefined {
   // Files in a removed tree would still count as unpersisted outputs of their job, so the job could not
   // be deleted until the tree was reclaimed.
   if (directory.lineage?.part !== undefined) return "the outputs of a job are removed one by one";
-  if (ufsMayHold(directory)) return "names in the UFS are removed one by one";
+  if (ufsMayHave(directory)) return "names in the UFS are removed one by one";
   if ((mountOf(context.state, directory.mountId)?.hardLinks ?? 0) > 0) {
     return "the mount has hard links, so names are removed one by one";
   }

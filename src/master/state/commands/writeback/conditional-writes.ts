@@ -50,7 +50,7 @@ import { addLink, forgetFileLink, requireEdge } from "../../namespace/links.ts";
 import { requireRoom } from "../../policies/quotas.ts";
 import { releaseName } from "../../writeback/base-versions.ts";
 import { ensureParents, queue, queueUnlinkedDelete } from "../../writeback/queue.ts";
-import { dequeueOp, ufsMayHold } from "../../writeback/queue-rows.ts";
+import { dequeueOp, ufsMayHave } from "../../writeback/queue-rows.ts";
 import {
   type ConditionalWrite,
   conditionalWrites,
@@ -132,7 +132,7 @@ export function unlinkConditionally(
   if (draftOf(old) !== undefined) refuse("Conflict", `"${link.name}" is being written`);
   requireExpected(old, command.expected);
   // A file for the trash must not be deleted first. Its rename still spares any other object.
-  if (old.kind !== "file" || !ufsMayHold(old) || trashSecondsOf(context, old, link) > 0) {
+  if (old.kind !== "file" || !ufsMayHave(old) || trashSecondsOf(context, old, link) > 0) {
     setOutcome(context, file.id, "applied");
     return unlinkAndPrune(context, { kind: "unlink", ...link, held: false, prune: true });
   }

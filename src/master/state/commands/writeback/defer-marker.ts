@@ -12,7 +12,7 @@
  *     after:   d/tmp -> d/HIDDEN,    d -> e,  upload e/f,  e/HIDDEN -> e/_SUCCESS
  */
 import type { WritebackOpId } from "../../../../lib/ids.ts";
-import { heldPath } from "../../../../lib/reserved-names.ts";
+import { parkedPath } from "../../../../lib/reserved-names.ts";
 import type { CommandOf } from "../../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../../metastore/types.ts";
 import { nameOf, siblingPath, usesOfPath, withName } from "../../conflicts/conflicts.ts";
@@ -61,7 +61,7 @@ export function deferMarker(context: Context, command: CommandOf<"deferMarker">)
       refuse("Busy", `the place of operation ${command.freeId} is not free`);
     hideOldObject(context, { ...op, id: command.freeId });
   }
-  const hidden = nameOf(heldPath(targetPathOf(op), op.id));
+  const hidden = nameOf(parkedPath(targetPathOf(op), op.id));
   const markerPlace = divert(context, op, command, hidden);
 
   const { mountId, action, formerId = op.id } = op;

@@ -25,7 +25,7 @@ import { completeUpload, requireCompletable } from "../multipart/uploads.ts";
 import { aclOf, inodeOf, statusOf } from "../../core/queries.ts";
 import { oldObjectOf } from "../../content/old-objects.ts";
 import { persistByWriteType } from "../../writeback/queue.ts";
-import { ufsMayHold } from "../../writeback/queue-rows.ts";
+import { ufsMayHave } from "../../writeback/queue-rows.ts";
 import { requireStorableName } from "../../writeback/ufs-limits.ts";
 import { fileToReplace, requireWritableDirectory } from "../namespace/entries.ts";
 import { makeParents } from "../namespace/implicit-directories.ts";
@@ -109,7 +109,7 @@ function takeOver(context: Context, { file, old }: { file: Inode; old: Inode }, 
   // goes missing. If another hard link or a recorded job still needs the old content, unlink the
   // old file in the ordinary way, which preserves that content.
   const isOverwritten = old.nlink === 1 && old.lineage?.readers === undefined;
-  const mustPersist = file.writeType === "MUST_CACHE" && ufsMayHold(old);
+  const mustPersist = file.writeType === "MUST_CACHE" && ufsMayHave(old);
   const oldObject = isOverwritten ? oldObjectOf(context, old) : undefined;
   transition(
     context,
@@ -117,7 +117,7 @@ function takeOver(context: Context, { file, old }: { file: Inode; old: Inode }, 
     { kind: "oldObjectChanged", oldObject },
     {
       writeType: mustPersist ? "ASYNC_THROUGH" : file.writeType,
-      hasOtherObjects: (isOverwritten && ufsMayHold(old)) || undefined,
+      hasOtherObjects: (isOverwritten && ufsMayHave(old)) || undefined,
     },
   );
   if (isOverwritten) forgetFileLink(context, old, link);

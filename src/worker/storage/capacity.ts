@@ -147,8 +147,8 @@ export class Capacity {
 
   /**
    * Picks the tier for a new block file. Prefers the medium that the file is pinned to, then the
-   * fastest tier with free space, then the fastest in which enough can be evicted. Returns
-   * undefined if all are full.
+   * fastest tier with free space, then for cached data the one with the coldest data, then the
+   * fastest in which enough can be evicted. Returns undefined if all are full.
    */
   find(inode: InodeId, options: Omit<NewBlockFile, "loaded">): Tier | undefined {
     const { tiers } = this.#options;
@@ -161,8 +161,21 @@ export class Capacity {
     return (
       tiers.find((tier) => tier.medium === medium && canHave(tier)) ??
       tiers.find((tier) => this.fitsBelowWatermark(tier, bytesIn(tier))) ??
+      (dirty ? undefined : this.#cheapestFor(bytesIn, canHave)) ??
       tiers.find(canHave)
     );
+  }
+
+  /**
+   * Picks the tier in which cached data displaces the least. In the fastest one, a load that outruns
+   * the balancer would evict its own first files while a slower tier keeps old data.
+   */
+  #cheapestFor(bytesIn: (tier: Tier) => number, canHave: (tier: Tier) => boolean) {
+    const tiers = this.#options.tiers.filter((tier) => bytesIn(tier) <= tier.limitBytes);
+    const hasRoom = (tier: Tier) =>
+      tier.isInService && tier.usedBytes + bytesIn(tier) <= tier.limitBytes;
+    const tier = tiers.find(hasRoom) ?? this.coldestFor(0, tiers)?.tier;
+    return tier !== undefined && canHave(tier) ? tier : undefined;
   }
 
   /**

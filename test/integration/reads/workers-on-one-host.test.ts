@@ -86,8 +86,7 @@ describe("Read-only files that nearly fill the workers of one host", function ()
     await assert.rejects(command("fs", "load", larger.root), /exceeds what its worker can cache/);
   });
 
-  it("stay cached after the load of a list", async () => {
-    await command("fs", "free", "/");
+  it("stay cached after the load of a list into a full cache", async () => {
     const { paths } = await attach("read-only");
     const list = join(cluster.directory, "list.txt");
     await writeFile(list, `${paths.join("\n")}\n`);

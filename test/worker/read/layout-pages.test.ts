@@ -1,10 +1,16 @@
 /** Tests how a worker pages through the layout of a heavily fragmented file while reading it. */
+import { Readable } from "node:stream";
+import { buffer } from "node:stream/consumers";
 import assert from "node:assert/strict";
 import { hasCode } from "../../../src/lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import type { FileLayout, Segment } from "../../../src/rpc/protocol/namespace.ts";
 import { holeBytesOf, layoutPages } from "../../../src/worker/read/layout-pages.ts";
-import { type LayoutSourceOptions, readWholeFile } from "../../../src/worker/read/layout-source.ts";
+import {
+  type LayoutSourceOptions,
+  readWholeFile,
+  type ReadObject,
+} from "../../../src/worker/read/layout-source.ts";
 
 const writeId = 7 as WriteId;
 const going = new AbortController().signal;
@@ -69,6 +75,24 @@ describe("Reading a file with a paginated layout", () => {
       reading.next(),
       /no worker has them; reading on this worker also failed: the store refuses/,
     );
+  });
+
+  it("returns zeros only for the write that is known to be lost", async () => {
+    const { first, ask } = master({ size: 20, perPage: 7 });
+    const sources = { ...worker(ask), read: () => assert.fail("the store refuses") };
+    assert.deepEqual(await buffer(readWholeFile(first, sources, going, writeId)), Buffer.alloc(20));
+    const other = (writeId + 1) as WriteId;
+    await assert.rejects(buffer(readWholeFile(first, sources, going, other)), /no worker has them/);
+  });
+
+  it("takes the bytes of the UFS object from the given reader, on every page", async () => {
+    const { first, ask } = master({ size: 20, perPage: 7 });
+    const layout = { ...first, ufs: { writeId } } as FileLayout;
+    const readObject: ReadObject = ({ offset }) => Readable.from([Uint8Array.of(offset)]);
+    const bytes = await buffer(
+      readWholeFile(layout, worker(ask), going, undefined, [], readObject),
+    );
+    assert.deepEqual([...bytes], [...Array(20).keys()]);
   });
 
   it("fails instead of mixing two versions", async () => {

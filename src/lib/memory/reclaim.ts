@@ -2,7 +2,6 @@
  * Returns unused memory to the kernel after a load, and whenever a server nears its limit. V8 frees
  * buffers only while the program allocates, and glibc keeps freed memory below the top of each arena.
  */
-import { setTimeout as sleep } from "node:timers/promises";
 import { readOrEmpty } from "../os/cpu-starvation.ts";
 import { loadCLibrary } from "../os/libc.ts";
 import { memoryLimitBytes } from "./limit.ts";
@@ -74,7 +73,7 @@ export function reclaimMemory(collectGarbage?: (options: { shrinks: boolean }) =
       collectGarbage?.({ shrinks: policy.isIdle });
       tookMs = performance.now() - startMs;
       // V8 frees the collected buffers in the background.
-      await sleep(sweepMs, undefined, { ref: false });
+      await new Promise((resolve) => setTimeout(resolve, sweepMs).unref());
       // The call is refused while too many others wait for a thread of the pool.
       await (await trim)?.(0).catch(() => undefined);
       policy.reclaimed(anonymousBytes());

@@ -36,10 +36,9 @@ import { WorkerTasks } from "../tasks/task-table.ts";
 import type { Throttles } from "../mounts/throttles.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import type { Shares } from "../data-sets/shares.ts";
-import type { Method } from "../../rpc/tcp/method.ts";
+import type { Infer } from "../../lib/codec/schema.ts";
 
-type RequestOf<M> = M extends Method<infer Request, infer _> ? Request : never;
-type Heartbeat = RequestOf<typeof masterApi.heartbeat>;
+type Heartbeat = Infer<typeof masterApi.heartbeat.request>;
 
 export interface HeartbeatOptions {
   readonly masters: MasterConnection;

@@ -19,7 +19,7 @@ bundle() {
     --bundle --platform=node --target=node26 --format=cjs --out-extension:.js=.cjs --sourcemap \
     --external:classic-level --external:msgpackr-extract --external:@node-rs/crc32 --external:snappy --external:koffi --external:fuse-native \
     --external:@aws-sdk/client-s3 --external:@azure/storage-blob --external:@azure/identity --external:google-auth-library \
-    --external:@aws-sdk/client-sqs --external:@aws-sdk/credential-providers --external:@azure/core-rest-pipeline --external:supports-color \
+    --external:@aws-sdk/client-sqs --external:@aws-sdk/credential-providers --external:@azure/core-rest-pipeline --external:@huggingface/hub --external:supports-color \
     '--banner:js=const fileUrl = require("node:url").pathToFileURL(__filename).href;' --define:import.meta.url=fileUrl \
     --outbase=src --outdir=dist/programs --supported:dynamic-import=false --log-override:empty-import-meta=silent --log-level=warning
 }

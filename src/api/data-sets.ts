@@ -8,7 +8,7 @@ import type { DataSet } from "./schemas/data-sets.ts";
 export function generationsOf({ generations, runs, build, error }: GenerationList): DataSet {
   return {
     generations: generations.map((each) => ({
-      ...pick(each, "number", "name", "sealedAtMs", "files", "bytes", "skipped"),
+      ...pick(each, "number", "name", "sealedAtMs", "files", "bytes", "skipped", "commit"),
       isCurrent: each === generations.at(-1),
       source: each.source && { kind: each.source.kind, uri: redactUri(each.source.uri) },
       readByJob: runs.find(({ first }) => first === each.first)?.lineage,

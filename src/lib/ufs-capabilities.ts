@@ -26,67 +26,117 @@ const no: boolean = false;
 
 const table = {
   /** Weir can change it. Otherwise it must be mounted read-only. */
-  isWritable: { file: yes, s3: yes, gs: yes, az: yes, http: no, webhdfs: yes, union: yes },
+  isWritable: { file: yes, s3: yes, gs: yes, az: yes, http: no, webhdfs: yes, hf: no, union: yes },
   /** It is accepted as `master.rootUri`. */
-  mayBeRoot: { file: yes, s3: yes, gs: yes, az: yes, http: no, webhdfs: no, union: no },
+  mayBeRoot: { file: yes, s3: yes, gs: yes, az: yes, http: no, webhdfs: no, hf: no, union: no },
   /**
    * Its URI names a directory on the workers' hosts. That directory can be missing, be a symbolic
    * link, lie on a disk that is not mounted, or run out of space.
    */
-  isHostDirectory: { file: yes, s3: no, gs: no, az: no, http: no, webhdfs: no, union: no },
+  isHostDirectory: { file: yes, s3: no, gs: no, az: no, http: no, webhdfs: no, hf: no, union: no },
   /**
    * Workers reach it with system calls, not with requests to a server. A call has little latency,
    * but blocks a thread, and a failure is not an outage that is worth waiting out.
    */
-  usesSystemCalls: { file: yes, s3: no, gs: no, az: no, http: no, webhdfs: no, union: no },
+  usesSystemCalls: { file: yes, s3: no, gs: no, az: no, http: no, webhdfs: no, hf: no, union: no },
 
   /**
    * A directory exists by itself, and a file needs its parents. Otherwise a directory is a prefix
    * of keys, and vanishes with the last of them unless it has a marker object. Its rights are then
    * in the marker, and take a request of their own. A file and a prefix can have the same name.
    */
-  hasDirectories: { file: yes, s3: no, gs: no, az: no, http: yes, webhdfs: yes, union: yes },
+  hasDirectories: {
+    file: yes,
+    s3: no,
+    gs: no,
+    az: no,
+    http: yes,
+    webhdfs: yes,
+    hf: yes,
+    union: yes,
+  },
   /**
    * A listing is a range of the sorted keys. One request returns a page of one directory or of a
    * whole tree, but without modes and owners, which take a lookup for each entry.
    */
-  listsKeys: { file: no, s3: yes, gs: yes, az: yes, http: no, webhdfs: no, union: no },
+  listsKeys: { file: no, s3: yes, gs: yes, az: yes, http: no, webhdfs: no, hf: no, union: no },
   /** With `listsKeys`: a listing can start at any name, without fetching the earlier ones too. */
-  listsFromName: { file: no, s3: yes, gs: yes, az: no, http: no, webhdfs: no, union: no },
+  listsFromName: { file: no, s3: yes, gs: yes, az: no, http: no, webhdfs: no, hf: no, union: no },
   /**
    * A lookup may also fetch the start of a file, so it goes to the worker that will cache the file.
    * The backend decides for each lookup, and Google Cloud Storage always declines.
    */
-  mayReadInLookup: { file: no, s3: yes, gs: yes, az: yes, http: no, webhdfs: no, union: no },
+  mayReadInLookup: {
+    file: no,
+    s3: yes,
+    gs: yes,
+    az: yes,
+    http: no,
+    webhdfs: no,
+    hf: no,
+    union: no,
+  },
   /** Neither a listing nor a download shows a file's attributes, so a read does not load them. */
-  readOmitsRights: { file: no, s3: no, gs: yes, az: no, http: no, webhdfs: no, union: no },
+  readOmitsRights: { file: no, s3: no, gs: yes, az: no, http: no, webhdfs: no, hf: no, union: no },
   /** It can keep old versions of a file, and read one by its id. */
-  hasVersions: { file: no, s3: yes, gs: no, az: no, http: no, webhdfs: no, union: no },
+  hasVersions: { file: no, s3: yes, gs: no, az: no, http: no, webhdfs: no, hf: no, union: no },
+  /**
+   * It is a repository, all of whose files change together. It can be mounted only as a data set, whose
+   * generations are commits (`listCommit`). A fingerprint is a digest of the content (commit-files.ts).
+   */
+  hasCommits: { file: no, s3: no, gs: no, az: no, http: no, webhdfs: no, hf: yes, union: no },
   /** It can report outside changes as S3 event notifications. */
-  hasNotifications: { file: no, s3: yes, gs: no, az: no, http: no, webhdfs: no, union: no },
+  hasNotifications: { file: no, s3: yes, gs: no, az: no, http: no, webhdfs: no, hf: no, union: no },
 
   /**
    * A rename or an attribute change copies the object. It costs as much as a small upload, needs
    * the permission to read, and may give the object a new fingerprint (`previousFingerprints`).
    */
-  changesByCopy: { file: no, s3: yes, gs: yes, az: yes, http: no, webhdfs: no, union: no },
+  changesByCopy: { file: no, s3: yes, gs: yes, az: yes, http: no, webhdfs: no, hf: no, union: no },
   /**
    * A fingerprint includes the file's inode number and ctime. Every rename, attribute change and
    * upload therefore gives a new one, even if the bytes are the same.
    */
-  hasCtimeFingerprint: { file: yes, s3: no, gs: no, az: no, http: no, webhdfs: no, union: no },
+  hasCtimeFingerprint: {
+    file: yes,
+    s3: no,
+    gs: no,
+    az: no,
+    http: no,
+    webhdfs: no,
+    hf: no,
+    union: no,
+  },
   /** A write with `expected` checks all that write-back would check before it; see `mayActFirst`. */
-  hasConditionalPut: { file: no, s3: yes, gs: yes, az: yes, http: no, webhdfs: no, union: no },
+  hasConditionalPut: {
+    file: no,
+    s3: yes,
+    gs: yes,
+    az: yes,
+    http: no,
+    webhdfs: no,
+    hf: no,
+    union: no,
+  },
   /** One request deletes many files or empty directories, and costs the same for any number. */
-  deletesInBatches: { file: no, s3: yes, gs: yes, az: yes, http: no, webhdfs: no, union: no },
+  deletesInBatches: {
+    file: no,
+    s3: yes,
+    gs: yes,
+    az: yes,
+    http: no,
+    webhdfs: no,
+    hf: no,
+    union: no,
+  },
   /** An interrupted upload stays in it, and is billed, until it is aborted (`uploadsDirectory`). */
-  keepsUploads: { file: no, s3: yes, gs: no, az: no, http: no, webhdfs: no, union: no },
+  keepsUploads: { file: no, s3: yes, gs: no, az: no, http: no, webhdfs: no, hf: no, union: no },
   /** A deleted file always moves to a hidden path, where clients that have it open can read it. */
-  retainsDeleted: { file: yes, s3: no, gs: no, az: no, http: no, webhdfs: no, union: no },
+  retainsDeleted: { file: yes, s3: no, gs: no, az: no, http: no, webhdfs: no, hf: no, union: no },
   /** Names, link targets, objects and single uploads have the limits of s3-limits.ts. */
-  hasS3Limits: { file: no, s3: yes, gs: yes, az: yes, http: no, webhdfs: no, union: no },
+  hasS3Limits: { file: no, s3: yes, gs: yes, az: yes, http: no, webhdfs: no, hf: no, union: no },
   /** With `hasS3Limits`: an object can have `maxObjectBytes`, not just `maxPortableObjectBytes`. */
-  hasHugeObjects: { file: no, s3: yes, gs: no, az: no, http: no, webhdfs: no, union: no },
+  hasHugeObjects: { file: no, s3: yes, gs: no, az: no, http: no, webhdfs: no, hf: no, union: no },
 
   /**
    * Who owns a file that a worker writes for a user.
@@ -104,6 +154,7 @@ const table = {
     az: "metadata",
     http: "none",
     webhdfs: "mountUser",
+    hf: "none",
     union: "worker",
   }),
   /** Whose limits apply to the headers and tags of an object. With `none`, it has no ETag either. */
@@ -114,20 +165,27 @@ const table = {
     az: "azure",
     http: "none",
     webhdfs: "none",
+    hf: "none",
     union: "none",
   }),
   /**
    * The mount options that keep a server from seeing the workers' own identity: any of
    * `credentials`, or `flag` with the value "true". Without `confined`, a redirect or an index
-   * could lead to the cloud's metadata service, which has the workers' keys.
+   * could lead to the cloud's metadata service, which has the workers' keys. With `isNeverSent`, it
+   * needs no option.
    */
-  identityOptions: row<{ credentials: readonly string[]; flag?: "anonymous" | "confined" }>({
+  identityOptions: row<{
+    credentials: readonly string[];
+    flag?: "anonymous" | "confined";
+    isNeverSent?: true;
+  }>({
     file: { credentials: [] },
     s3: { credentials: ["accessKey", "roleArn"], flag: "anonymous" },
     gs: { credentials: ["serviceAccountKey"], flag: "anonymous" },
     az: { credentials: ["accountKey", "sasToken"], flag: "anonymous" },
     http: { credentials: [], flag: "confined" },
     webhdfs: { credentials: ["user", "delegation"] },
+    hf: { credentials: [], isNeverSent: true },
     union: { credentials: [] },
   }),
 } satisfies Record<string, Row<unknown>>;

@@ -3,6 +3,7 @@
  * state machine depends on the result, so this avoids `URL`, whose rules vary between Node releases.
  */
 import { WeirError } from "./errors.ts";
+import { type HubAddress, parseHubAddress } from "./hub-address.ts";
 import { redactUri } from "./redact-uri.ts";
 
 export type UfsAddress =
@@ -13,13 +14,19 @@ export type UfsAddress =
       readonly authority: string;
       /** The path without leading or trailing slashes; "" is the root. */
       readonly prefix: string;
-    };
+    }
+  | HubAddress;
 
 export type UfsScheme = UfsAddress["scheme"];
 
 const maxLength = 4096;
-const supportedForms =
-  "file:///DIRECTORY, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, http(s)://HOST/PATH or (s)webhdfs://HOST:PORT/PATH";
+/** The format that added `hf://`. An earlier one refuses it, and does not mention it in a refusal. */
+const hubFormat = 18;
+
+function supportedFormsIn(version: number): string {
+  const hub = version >= hubFormat ? "hf://OWNER/NAME, " : "";
+  return `file:///DIRECTORY, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, ${hub}http(s)://HOST/PATH or (s)webhdfs://HOST:PORT/PATH`;
+}
 
 const http = {
   pattern: /./,
@@ -61,8 +68,12 @@ export function parseUfsUri(uri: string): UfsAddress {
   throw new WeirError("InvalidArgument", `Cannot use "${redactUri(uri)}": ${address}`);
 }
 
-/** Returns the parsed URI, or the reason why it is invalid, which never quotes credentials. */
-export function tryParseUfsUri(uri: string): UfsAddress | string {
+/**
+ * Returns the parsed URI, or the reason why it is invalid, which never quotes credentials.
+ * @param version The cluster version whose schemes are accepted. Default: the newest.
+ */
+export function tryParseUfsUri(uri: string, version = Infinity): UfsAddress | string {
+  const supportedForms = supportedFormsIn(version);
   if (uri.length > maxLength)
     return `it has ${uri.length} characters, expected at most ${maxLength}`;
   const [, name, authority = "", path = ""] =
@@ -74,6 +85,10 @@ export function tryParseUfsUri(uri: string): UfsAddress | string {
     if (authority === "") return parseDirectory(path);
     const host = hasCredentials ? "a host" : `the host "${authority}"`;
     return `the path is relative or names ${host}, expected file:///DIRECTORY`;
+  }
+  if (name === "hf" && version >= hubFormat) {
+    if (hasCredentials) return "it contains credentials; pass them as the option token";
+    return parseHubAddress(authority + path);
   }
   if (!Object.hasOwn(remoteSchemes, name)) {
     return `the scheme "${name}" is not supported, expected ${supportedForms}`;
@@ -92,6 +107,12 @@ export function tryParseUfsUri(uri: string): UfsAddress | string {
 
 /** Returns whether `uri` is certain to be at or below `parent`, however a server reads it. */
 export function isUriWithin(uri: string, parent: string): boolean {
+  const address = tryParseUfsUri(uri);
+  // A repository contains all its revisions.
+  if (typeof address !== "string" && address.scheme === "hf") {
+    const [repository] = uri.split("@", 1);
+    return [uri, repository].some((each) => `${each}/`.startsWith(parent.replace(/\/?$/, "/")));
+  }
   // Servers resolve `..`, also if it is percent-encoded, or has white space or a parameter.
   const mayEscape = /\/(\.|%2e){2}([/?#; ]|$)|%2f|%5c|[\\\p{Cc}]/iu.test(uri);
   const asDirectory = (text: string) => (text.endsWith("/") ? text : `${text}/`);

@@ -156,6 +156,21 @@ export interface KeyPage {
   readonly last: boolean;
 }
 
+export interface CommitOptions extends Pick<ListOptions, "signal" | "pace"> {
+  /** Default: the commit that the mount's revision names now. */
+  readonly commit?: string | undefined;
+  /** The cursor of the previous page, which also fixes the commit. */
+  readonly after?: string | undefined;
+}
+
+export interface CommitPage {
+  readonly commit: string;
+  /** The selected files, in no particular order. There may be none. */
+  readonly keys: readonly ListedKey[];
+  /** Undefined in the last page. */
+  readonly after: string | undefined;
+}
+
 /** A directory's UFS path, with the `markerSec` of its known rights. */
 export interface WantedDirectory {
   readonly path: string;

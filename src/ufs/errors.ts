@@ -283,6 +283,17 @@ export function isUnreachable(thrown: unknown): boolean {
   return failureClassOf(thrown) === "outage";
 }
 
+const announcedCause = new Error("the UFS has said when its rate limit ends");
+
+/** Returns a `Busy` error for a rate limit with a known end, which a read waits for (guarded.ts). */
+export function announcedLimit(message: string): WeirError {
+  return new WeirError("Busy", message, { cause: announcedCause });
+}
+
+export function isAnnouncedLimit(thrown: unknown): boolean {
+  return thrown instanceof WeirError && thrown.cause === announcedCause;
+}
+
 const partialCause = new Error("the rest of the UFS is available");
 
 /** Returns an `Unavailable` error for a part of a UFS. It does not trip the circuit breaker. */

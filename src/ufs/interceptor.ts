@@ -47,6 +47,7 @@ const calls: { readonly [Name in CallName]: CallTraits<Name> } = {
   list: lists,
   listTree: lists,
   listKeys: lists,
+  listCommit: lists,
   stat: { ...stats, controlAt: 3 },
   propertiesOf: stats,
   intendedOwnerOf: stats,

@@ -12,6 +12,7 @@
  *    capability.
  */
 import { asOfOption } from "../lib/as-of.ts";
+import { selectionOptions } from "../lib/commit-files.ts";
 import { defaultRightsOptions } from "../lib/default-rights.ts";
 import { interval, parseIntervalMs } from "../lib/units.ts";
 import { timeoutSignal } from "../lib/clock.ts";
@@ -19,6 +20,7 @@ import { openAzure } from "./azure/azure.ts";
 import { openGcs } from "./gcs/gcs.ts";
 import { holesOption } from "./holes.ts";
 import { openHttp } from "./http/http.ts";
+import { openHub } from "./hub/hub.ts";
 import { LocalFileSystem } from "./local/local.ts";
 import { encryptHiddenOption } from "../lib/reserved-names.ts";
 import type { StoreClock } from "./object-store/clock.ts";
@@ -81,6 +83,7 @@ export const knownOptions = {
   https: webOptions,
   webhdfs: ["user", "delegation", holesOption],
   swebhdfs: ["user", "delegation", "caFile", holesOption],
+  hf: ["endpoint", "token", "caFile", ...selectionOptions],
 } as const;
 /** Metadata sync interval, valid for every scheme. -1 disables periodic sync. */
 const syncIntervalOption = "syncIntervalMs";
@@ -156,6 +159,7 @@ function openAt(address: UfsAddress, target: OpenOptions): Promise<UnderFileSyst
     const disks = target.disks?.filter((disk) => disk.uri === uri);
     return LocalFileSystem.open(uri, address.directory, target.boundary, disks, target.hiddenKey);
   }
+  if (address.scheme === "hf") return openHub(address, target);
   const { scheme, authority, prefix } = address;
   const checked = (url: string) => {
     if (URL.canParse(url)) return url;

@@ -5,7 +5,9 @@
  * Only the end of the object makes them fewer than it asked for.
  */
 import { WeirError } from "../lib/errors.ts";
-import { requireComplete } from "./errors.ts";
+import { policies } from "../lib/retry/policies.ts";
+import { Retry } from "../lib/retry/retry.ts";
+import { connectionError, requireComplete } from "./errors.ts";
 import { BulkBody } from "./transfers/bulk-body.ts";
 import type { ReadOptions } from "./types.ts";
 
@@ -51,6 +53,40 @@ export function checkedRange(
     return (range = rangeIn(wanted, response, operation));
   } finally {
     if (range === undefined) response.discard();
+  }
+}
+
+/** Yields a range. If a download breaks off, calls `request` again for the rest, with its headers. */
+export async function* resumedRead(
+  { offset, length, signal }: ReadOptions,
+  operation: string,
+  request: (
+    rest: Pick<Wanted, "offset" | "length">,
+    headers: Readonly<Record<string, string>>,
+  ) => Promise<CheckedRange | undefined>,
+): AsyncGenerator<Uint8Array> {
+  for (let retry: Retry | undefined; length > 0;) {
+    let received = 0;
+    try {
+      const headers = {
+        "accept-encoding": "identity",
+        range: `bytes=${offset}-${offset + length - 1}`,
+      };
+      const range = await request({ offset, length }, headers);
+      if (range === undefined) return;
+      length = range.length;
+      for await (const piece of range.chunks) {
+        received += piece.length;
+        offset += piece.length;
+        length -= piece.length;
+        yield piece;
+      }
+      requireComplete(length, operation);
+    } catch (thrown) {
+      const error = connectionError(thrown, operation, signal);
+      if (retry === undefined || received > 0) retry = new Retry(policies.download);
+      if (error.code !== "Unavailable" || !(await retry.again())) throw error;
+    }
   }
 }
 

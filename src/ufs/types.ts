@@ -13,6 +13,8 @@ import type { ClientProperties } from "../lib/object-properties.ts";
 import type { Priority } from "../lib/ufs-rate-limits.ts";
 import type { Rights, RightsPatch } from "../rpc/inode-rules/rights.ts";
 import type {
+  CommitOptions,
+  CommitPage,
   Head,
   UfsTimestamp,
   UfsStat,
@@ -443,6 +445,8 @@ export interface UnderFileSystem {
    * bucket, the fingerprints are pinned.
    */
   listKeys?(path: string, options: KeyOptions): Promise<KeyPage>;
+  /** Lists one page of a commit's files, at all depths. See commit-files.ts. */
+  listCommit?(path: "", options: CommitOptions): Promise<CommitPage>;
   /** Returns a path's status, or undefined if it is missing. */
   stat(
     path: string,

@@ -21,6 +21,7 @@ export const dataSet = z.object({
         bytes: totalBytes,
         skipped: count.describe("Entries with a private mode, a special type or an invalid name"),
         source: indexSource.optional(),
+        commit: z.string().optional().describe("Its commit on the Hugging Face Hub"),
         readByJob: count.optional().describe("A recorded job that keeps it"),
         damage: z.string().optional().describe("Why its index cannot be read"),
       }),

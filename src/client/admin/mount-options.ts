@@ -1,6 +1,7 @@
 /** User-facing mount options and their conversion to master commands. */
 import { asOfOption } from "../../lib/as-of.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import type { IndexSource } from "../../rpc/protocol/data-sets.ts";
 
@@ -9,7 +10,8 @@ export interface MountOptions {
   readonly readOnly?: boolean;
   /**
    * Declare a data set: a UFS that is indexed once, and again only on an explicit sync. Reads wait for
-   * the first index. Implies `readOnly`. Default: false.
+   * the first index. Implies `readOnly`. Default: false, but a repository on the Hugging Face Hub
+   * is always one.
    */
   readonly immutable?: boolean;
   /**
@@ -90,8 +92,8 @@ type Fields = Omit<CommandOf<"mount">, "kind" | "parent" | "name">;
 export function mountFields(uri: string, mountOptions: MountOptions): Fields {
   const { readOnly = false, asOf, owner, overlap, source } = mountOptions;
   const options = { ...mountOptions.options, ...(asOf && { [asOfOption]: isoTimeOf(asOf) }) };
-  const isPast = asOfOption in options;
-  const immutable = isPast || source !== undefined || mountOptions.immutable === true;
+  const isSnapshot = asOfOption in options || capabilitiesOf({ uri }).hasCommits;
+  const immutable = isSnapshot || source !== undefined || mountOptions.immutable === true;
   const changes = immutable
     ? { readOnly: true, immutable, ...(source && { source }) }
     : { readOnly };

@@ -123,8 +123,8 @@ export class IndexBuilder {
         );
         const ids = { mount, build: id };
         if (result.kind === "indexed") {
-          const { parts, rest, skipped, hasPrivate } = result;
-          const done = { work: key, parts, rest, skipped, hasPrivate };
+          const { parts, rest, skipped, hasPrivate, commit } = result;
+          const done = { work: key, parts, rest, skipped, hasPrivate, commit };
           await propose([{ kind: "addIndexPart", ...ids, ...done }], signal);
           break;
         }

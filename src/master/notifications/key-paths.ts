@@ -19,7 +19,7 @@ export function keyPathsOf(mount: Mount): (event: ObjectEvent) => string[] {
   const notifying = stores.filter((ufs) => capabilitiesOf(ufs).hasNotifications);
   const roots = notifying.flatMap(({ uri }) => {
     const address = tryParseUfsUri(uri);
-    if (typeof address === "string" || "directory" in address) return [];
+    if (typeof address === "string" || !("authority" in address)) return [];
     return { bucket: address.authority, prefix: address.prefix && `${address.prefix}/` };
   });
   return ({ bucket, key }) =>

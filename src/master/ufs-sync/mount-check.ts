@@ -8,7 +8,7 @@ import { timeoutSignal } from "../../lib/clock.ts";
 import { partsOf, WeirError } from "../../lib/errors.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { unmountedId } from "../../rpc/protocol/tasks.ts";
-import { edgeOf, inodeOf, mountOf, workersOf } from "../state/core/queries.ts";
+import { clusterOf, edgeOf, inodeOf, mountOf, workersOf } from "../state/core/queries.ts";
 import {
   validateLayers,
   type UfsSpec,
@@ -68,6 +68,10 @@ export async function checkUfs(
   ufs: CheckedUfs,
   signal: AbortSignal,
 ): Promise<{ rootRights: Rights | undefined; disks: LocalDisks | undefined }> {
+  if (validateLayers(ufs, clusterOf(leader.reader)!.version) !== undefined) {
+    const reason = "the cluster's version does not support this kind of UFS";
+    throw new WeirError("NotSupported", `${reason}. Hint: weir cluster upgrade finalize`);
+  }
   if (!workersOf(leader.reader).some((worker) => worker.state === "live")) {
     throw new WeirError(
       "Unavailable",

@@ -2,6 +2,7 @@
  * Protects credentials in UFS options: encrypts them at rest and redacts them in journal output.
  */
 import { asOfOption } from "../../lib/as-of.ts";
+import { selectionOptions } from "../../lib/commit-files.ts";
 import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
@@ -23,6 +24,7 @@ const shownOptions: ReadonlySet<string> = new Set([
   "endpoint",
   "index",
   "confined",
+  ...selectionOptions,
   "region",
   "pathStyle",
   "profile",

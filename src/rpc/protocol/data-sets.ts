@@ -1,5 +1,5 @@
 /** Wire types of data sets, whose files are in an index instead of the masters' rows. */
-import { fieldSince } from "../../lib/codec/additions.ts";
+import { fieldSince, variantSince } from "../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -67,12 +67,15 @@ export const indexWork = union({
   manifest: {},
   /** One file of an inventory, with the names of its columns. */
   report: { uri: text, columns: list(text) },
+  /** The rest of a commit's files, from a cursor on. Without an `id`, that of the mount's revision. */
+  commit: variantSince(18, { id: optional(text), after: optional(text) }),
 });
 export type IndexWork = Infer<typeof indexWork>;
 
 /** Returns a text that no other unfinished work of the same build has. */
 export function workKey(work: IndexWork): string {
   if (work.kind === "range") return `range ${work.after}`;
+  if (work.kind === "commit") return `commit ${work.after ?? ""}`;
   return work.kind === "report" ? work.uri : `${work.kind} ${"line" in work ? work.line : ""}`;
 }
 
@@ -86,6 +89,8 @@ export const indexedFields = {
   skipped: unsigned(),
   /** Whether it includes an entry that not everyone may read in the UFS. */
   hasPrivate: boolean,
+  /** The commit that it has listed. */
+  commit: fieldSince(18, text),
 };
 
 /** A snapshot of a data set. The row at position `n` of its index has the inode id `first + n`. */
@@ -104,6 +109,8 @@ export const generation = struct({
   revision: unsigned(),
   /** Why its index cannot be read. With `isFinal`, the UFS no longer has the same files. */
   damage: optional(struct({ reason: text, isFinal: boolean })),
+  /** The commit whose files it has, if the UFS has commits. */
+  commit: fieldSince(18, text),
 });
 export type Generation = Infer<typeof generation>;
 

@@ -1,6 +1,6 @@
 /**
- * HTTP client for web server, WebHDFS and Google Cloud Storage mounts. It uses undici, and retries
- * failed requests with the same policy as the S3 client. Large transfers go through `BulkClient`.
+ * HTTP client for web server, WebHDFS, Hub and Google Cloud Storage mounts. It uses undici, and
+ * retries failed requests with the same policy as the S3 client. Large transfers use `BulkClient`.
  */
 import type { IncomingHttpHeaders } from "node:http";
 import { Readable } from "node:stream";
@@ -27,7 +27,9 @@ export interface HttpRequest {
   /** The response is a large download. */
   readonly isBulk?: boolean;
   /** Called by `sendWithRetries` before each attempt. Throws to forbid it. */
-  readonly beforeAttempt?: () => void;
+  readonly beforeAttempt?: (url: URL) => void;
+  /** Called by `sendWithRetries` for each response, also one that leads to a retry. */
+  readonly onResponse?: (url: URL, response: HttpResponse) => void;
 }
 
 /** The caller must consume the body or call `discard` to release the connection. */
@@ -160,10 +162,11 @@ export class HttpClient {
   async sendWithRetries(request: HttpRequest, operation: string): Promise<HttpResponse> {
     let token = await this.#retries.acquireInitialRetryToken();
     for (;;) {
-      request.beforeAttempt?.();
+      request.beforeAttempt?.(request.url);
       const result = await this.send(request, operation).catch(
         (error: unknown) => error as WeirError,
       );
+      if (!(result instanceof WeirError)) request.onResponse?.(request.url, result);
       const failure = retryableFailureOf(result);
       const next =
         failure &&
@@ -182,13 +185,13 @@ export class HttpClient {
   async follow(
     request: HttpRequest,
     operation: string,
-    stopAt: (target: URL) => boolean = () => false,
+    stopAt: (target: URL, redirect: HttpResponse) => boolean = () => false,
   ): Promise<HttpResponse> {
     let { url } = request;
     for (let count = 0; count <= maxRedirects; count++) {
       const response = await this.sendWithRetries({ ...request, url }, operation);
       const target = redirectOf(response, url);
-      if (target === undefined || stopAt(target)) return response;
+      if (target === undefined || stopAt(target, response)) return response;
       discard(response);
       url = target;
     }

@@ -11,16 +11,8 @@ import type { IncomingHttpHeaders } from "node:http";
 import pMap from "p-map";
 import { WeirError } from "../../lib/errors.ts";
 import { loadCaCertificates } from "./ca-certificates.ts";
-import {
-  connectionError,
-  refuseIfAborted,
-  statusError,
-  mountRefusal,
-  requireComplete,
-} from "../errors.ts";
+import { refuseIfAborted, statusError, mountRefusal } from "../errors.ts";
 import { isUriWithin } from "../../lib/ufs-uri.ts";
-import { policies } from "../../lib/retry/policies.ts";
-import { Retry } from "../../lib/retry/retry.ts";
 import { type DefaultRights, rightsByDefault, webDefaults } from "../../lib/default-rights.ts";
 import { flagReader, readDefaults } from "../object-store/options.ts";
 import {
@@ -34,7 +26,7 @@ import {
 import { directoriesOf, escapedName, type Names, namesInPage } from "./names.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import { cannot, internalComponentsOf, joinPath } from "../paths.ts";
-import { checkedRange } from "../ranged-reads.ts";
+import { checkedRange, resumedRead } from "../ranged-reads.ts";
 import { readOnlyView } from "../read-only.ts";
 import type { ReadOptions, UnderFileSystem } from "../types.ts";
 import {
@@ -153,33 +145,14 @@ class HttpFiles {
     const operation = cannot(this, "read", path);
     const url = this.#urlOf(path, operation);
     const { signal, buffered, into } = options;
-    let { offset, length, fingerprint } = options;
-    for (let retry: Retry | undefined; length > 0;) {
-      let received = 0;
-      try {
-        const headers = {
-          "accept-encoding": "identity",
-          range: `bytes=${offset}-${offset + length - 1}`,
-        };
-        const request = { method: "GET", url, headers, signal, isBulk: !buffered } as const;
-        const response = await this.#follow(request, operation);
-        const range = rangeIn(response, { offset, length, fingerprint, into }, operation);
-        if (range === undefined) return;
-        fingerprint = fingerprintOf(response.headers, range.size);
-        length = range.length;
-        for await (const piece of range.chunks) {
-          received += piece.length;
-          offset += piece.length;
-          length -= piece.length;
-          yield piece;
-        }
-        requireComplete(length, operation);
-      } catch (thrown) {
-        const error = connectionError(thrown, operation, signal);
-        if (retry === undefined || received > 0) retry = new Retry(policies.download);
-        if (error.code !== "Unavailable" || !(await retry.again())) throw error;
-      }
-    }
+    let { fingerprint } = options;
+    yield* resumedRead(options, operation, async (rest, headers) => {
+      const request = { method: "GET", url, headers, signal, isBulk: !buffered } as const;
+      const response = await this.#follow(request, operation);
+      const range = rangeIn(response, { ...rest, fingerprint, into }, operation);
+      if (range !== undefined) fingerprint = fingerprintOf(response.headers, range.size);
+      return range;
+    });
   }
 
   close(): Promise<void> {

@@ -16,7 +16,7 @@ import type { Clock } from "../../lib/clock.ts";
 import { removeItem } from "../../lib/collections/lists.ts";
 import { rethrowAs, toWeirError, WeirError } from "../../lib/errors.ts";
 import { scopedWait } from "../../lib/scoped-wait.ts";
-import { cancellation, refuseIfAborted } from "../errors.ts";
+import { cancellation, isAnnouncedLimit, refuseIfAborted } from "../errors.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
 import { cannot } from "../paths.ts";
 import { CircuitBreaker } from "./circuit-breaker.ts";
@@ -56,6 +56,8 @@ export const defaultLimits: Omit<GuardLimits, "inFlight"> = {
 const slowCancelMs = 5000;
 /** A throttled read or lookup is not repeated once it has taken this long. */
 const throttledLimitMs = 40_000;
+/** The same for a read, if the UFS has said when its limit ends. The Hugging Face Hub's lasts 5 minutes. */
+const announcedLimitMs = 11 * 60_000;
 /** The pause does not grow, because its requests have already backed off (retries.ts). */
 const throttled: RetryPolicy = { firstMs: 1000, maxMs: 1000 };
 /** Throttling lowers the concurrency limit to no less than this share. */
@@ -146,7 +148,7 @@ class Guard {
     this.#calls++;
     try {
       // Only the first step can be repeated, because an iterator that has thrown is finished.
-      let next = await this.#whileThrottled(operation, options.signal, () =>
+      let next = await this.#whileThrottled(operation, options.signal, announcedLimitMs, () =>
         step(async () => {
           source = (await this.#opened())
             .read(path, { ...options, signal })
@@ -174,7 +176,7 @@ class Guard {
   }
 
   #readBuffered(operation: string, path: string, options: ReadOptions): Promise<Uint8Array[]> {
-    return this.#whileThrottled(operation, options.signal, () =>
+    return this.#whileThrottled(operation, options.signal, announcedLimitMs, () =>
       this.#step(operation, this.#limits.stepMs, options.signal, async ({ signal }) => {
         const ufs = await this.#opened();
         const chunks: Uint8Array[] = [];
@@ -297,7 +299,7 @@ class Guard {
       const listener = { onPage: onProgress, onRequest: onProgress };
       return withProgress(listener, () => call.run(ufs, { onProgress, ...paced }));
     };
-    return this.#whileThrottled(operation, signal, () =>
+    return this.#whileThrottled(operation, signal, throttledLimitMs, () =>
       this.#step(operation, this.#limits.callMs, signal, lookUp),
     );
   }
@@ -443,10 +445,12 @@ class Guard {
   async #whileThrottled<T>(
     operation: string,
     signal: AbortSignal | undefined,
+    ifAnnouncedMs: number,
     step: () => { promise: Promise<T>; settled: Promise<unknown> },
   ): Promise<T> {
     const { inFlight } = this.#limits;
-    const retry = new Retry(throttled, { clock: this.#clock, signal, timeoutMs: throttledLimitMs });
+    const retry = new Retry(throttled, { clock: this.#clock, signal });
+    const startMs = this.#clock.monotonicMs();
     for (;;) {
       let hasStarted = false;
       try {
@@ -465,7 +469,8 @@ class Guard {
         this.#maxInFlight = Math.ceil(
           Math.max(this.#maxInFlight / 2, inFlight * minConcurrencyShare),
         );
-        if (retry.isLate) throw thrown;
+        const limitMs = isAnnouncedLimit(thrown) ? ifAnnouncedMs : throttledLimitMs;
+        if (this.#clock.monotonicMs() - startMs >= limitMs) throw thrown;
       }
       await retry.pause();
       refuseIfAborted(signal, operation);

@@ -15,6 +15,7 @@ import { writtenModulus } from "../../data-sets/totals.ts";
 import { storesRights } from "../../lib/default-rights.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { rootMountId } from "../../lib/ids.ts";
+import { unpinFingerprint } from "../../lib/pinned-fingerprints.ts";
 import { indexPath, temporaryPrefix } from "../../lib/reserved-names.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { IndexPart, IndexWork } from "../../rpc/protocol/data-sets.ts";
@@ -24,6 +25,7 @@ import { blockFileOfObject, objectId, sealedPartId } from "../../security/object
 import { rowKeyOf, rowProof, sealRow } from "../../security/sealed-rows.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import type { UfsMounts } from "../mounts/ufs-mounts.ts";
+import { readCommit } from "./commits.ts";
 import { bucketKeys, type Key, type KeySource, walkedKeys, withoutHidden } from "./keys.ts";
 import { withMarks } from "./marked-keys.ts";
 import { listedKeys, mergedKeys } from "./runs.ts";
@@ -46,6 +48,7 @@ export async function buildIndex(
   const { work, mount, source, taskId } = task;
   const output = new Output(task, await mounts.hiddenKey(), await mounts.get(rootMountId), signal);
   let rest: IndexWork[] = [];
+  let commit: string | undefined;
   if (work.kind === "range")
     rest = await indexRange(task, work, keysOf(task, mounts, output), output);
   else {
@@ -57,17 +60,22 @@ export async function buildIndex(
     };
     const context = { mount, mounts, add, maxRows, signal };
     if (work.kind === "report") output.skipped += await readReport(work, context);
-    else if (work.kind === "list") rest = await readList(source!.uri, work, context);
+    else if (work.kind === "commit") {
+      const listed = await readCommit(work, mounts.use(mount), context);
+      ({ commit, rest } = listed);
+      output.skipped += listed.skipped;
+    } else if (work.kind === "list") rest = await readList(source!.uri, work, context);
     else rest = await readManifest(source!.uri, context);
     await output.storeRun(rows);
   }
   const { parts, skipped, hasPrivate } = output;
-  return { kind: "indexed", taskId, parts, rest, skipped, hasPrivate };
+  return { kind: "indexed", taskId, parts, rest, skipped, hasPrivate, commit };
 }
 
 function keysOf(task: BuildTask, mounts: Mounts, { read, signal }: Output): KeySource {
   const { mount, source, runs, omitsPrivate, untilMs } = task;
-  const canSeek = capabilitiesOf(mount).listsFromName;
+  const { listsFromName: canSeek, hasCommits } = capabilitiesOf(mount);
+  if (hasCommits) return withoutHidden(mergedKeys(runs, read));
   const hasModes = (mount.layers ?? [mount]).some(({ uri }) =>
     ["worker", "mountUser"].includes(capabilitiesOf({ uri }).ownership),
   );
@@ -127,6 +135,7 @@ class Output {
   readonly #secret: string;
   /** Undefined unless the fingerprints are sealed. */
   readonly #rowKey: string | undefined;
+  readonly #hasCommits: boolean;
   readonly #root: UnderFileSystem;
 
   constructor(task: BuildTask, secret: string, root: UnderFileSystem, signal: AbortSignal) {
@@ -134,8 +143,12 @@ class Output {
     this.#secret = secret;
     // Options and layers can change, so that any bucket or union may come to store rights.
     const { mount, readsMarks } = task;
-    const mayHide = mount.layers !== undefined || capabilitiesOf(mount).ownership === "metadata";
-    this.#rowKey = mayHide && readsMarks === true ? rowKeyOf(secret, mount.id) : undefined;
+    const { ownership, hasCommits } = capabilitiesOf(mount);
+    const mayHide = mount.layers !== undefined || ownership === "metadata";
+    // An id does not cover the commit, so only the proof in a sealed row keeps a client from changing that.
+    const isSealed = hasCommits || (mayHide && readsMarks === true);
+    this.#rowKey = isSealed ? rowKeyOf(secret, mount.id) : undefined;
+    this.#hasCommits = hasCommits;
     this.#root = root;
     this.signal = signal;
   }
@@ -205,7 +218,8 @@ class Output {
 
   #objectOf({ key, size, fingerprint, kind = "file" }: Key): IndexedObject {
     const dataSet = this.#task.mount.id;
-    const id = objectId(this.#secret, dataSet, size, digestOf(dataSet, key, fingerprint));
+    const version = this.#hasCommits ? unpinFingerprint(fingerprint).fingerprint : fingerprint;
+    const id = objectId(this.#secret, dataSet, size, digestOf(dataSet, key, version));
     if (this.#rowKey === undefined || kind === "symlink") return { size, fingerprint, kind, id };
     const blockFile = blockFileOfObject(id, dataSet);
     const prove = (sealed: string) =>

@@ -52,6 +52,7 @@ describe("The policy for Datasets", () => {
     trusted: { ...lists, allowWorkerIdentity: true, allowShared: true, allowPin: true },
     archive: { ...lists, allowWorkerIdentity: true, allowAsOf: true, allowPrivateFiles: true },
     other: { allowedUris: ["s3://other"] },
+    models: { allowedUris: ["hf://acme", "hf://lab/tiny", "hf://lab/large@v1"] },
     removed: null,
   };
   const values = { ...lists, allowedOwners: ["20000:20000"], namespaces };
@@ -98,6 +99,16 @@ describe("The policy for Datasets", () => {
         for (const each of escapes) refuses(namespace, { uri: uri + each }, /allowedUris/);
       }
     }
+  });
+
+  it("allows the repositories of a publisher, all revisions of one, or one revision", () => {
+    for (const name of ["acme/any@main", "lab/tiny@a%2Fb/onnx", "lab/tiny", "lab/large@v1/onnx"])
+      allows("models", { uri: `hf://${name}` });
+    const others = ["acme-2/a", "datasets/acme/a", "acme/../lab/a", "lab/tiny-2", "lab/large@v10"];
+    for (const name of [...others, "lab/large"])
+      refuses("models", { uri: `hf://${name}` }, /allowedUris/);
+    refuses("models", { uri: "hf://acme/a", options: { endpoint: "http://own" } }, /Endpoints/);
+    assert.equal(identityOf(datasetIn("models", { uri: "hf://acme/a" })).readOnly, true);
   });
 
   it("keeps a team from mounting a link that it created in its directory", () => {

@@ -141,6 +141,7 @@ function generationsText({ generations, build, error }: DataSet): string {
       each.isCurrent && "current",
       each.readByJob !== undefined && `read by job ${each.readByJob}`,
       each.skipped > 0 && `${countText(each.skipped)} left out`,
+      each.commit !== undefined && `commit ${each.commit}`,
       each.source !== undefined && `from ${each.source.uri}`,
       each.damage !== undefined && `damaged: ${each.damage}`,
     ]),
@@ -196,7 +197,8 @@ export async function awaitIndex(
   return generationText(generation);
 }
 
-export function generationText({ number, files, bytes, skipped }: Generation): string {
+export function generationText({ number, files, bytes, skipped, commit }: Generation): string {
+  const of = commit === undefined ? "" : `, from commit ${commit}`;
   const left = `; left out ${countOf(skipped, "entry", "entries")} with a private mode, a special type or an invalid name`;
-  return `Generation ${number} has ${countOf(files, "file")} with ${bytesText(bytes)}${skipped > 0 ? left : ""}`;
+  return `Generation ${number} has ${countOf(files, "file")} with ${bytesText(bytes)}${of}${skipped > 0 ? left : ""}`;
 }

@@ -13,6 +13,8 @@ import { registerSavings } from "./savings.ts";
 import { printResult, countOf, table } from "../../format/output.ts";
 import { parsePath } from "../../paths.ts";
 import { layerChangesFrom, layersFrom, splitOptions, type LayerChangeFlags } from "./layers.ts";
+import { hubOptions } from "./hub-options.ts";
+import { selectionOptions } from "../../../lib/commit-files.ts";
 import { collectPairs, ufsOptions } from "./ufs-options.ts";
 import { redactUri } from "../../../lib/redact-uri.ts";
 import { ageText } from "../../../lib/units.ts";
@@ -60,12 +62,13 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
   const mountCommand = withUfsOptions(
     command(
       "mount <path> [uri]",
-      "Mount a UFS (file:///directory, s3://bucket/prefix, https://host/path), or a union of several with --layer",
+      "Mount a UFS (file:///directory, s3://bucket/prefix, hf://owner/model, https://host/path), or a union of several with --layer",
       [
         "mount /data file:///srv/data --read-only",
         "mount /images s3://training/images --immutable",
         "mount /train s3://training/images --from-list s3://training/train.txt",
         "mount /images-march s3://training/images --as-of 2026-03-01T14:30:00Z",
+        "mount /gpt2 hf://openai-community/gpt2@main --option 'include=*.json,*.txt,*.safetensors'",
         "mount /photos s3://photos --option endpoint=http://127.0.0.1:7480 --option-file photos.options",
         "mount /photos s3://photos --option accessKey=@env:ACCESS_KEY --option secretKey=@env:SECRET_KEY",
         "mount /open s3://public-data --read-only --option anonymous=true",
@@ -122,7 +125,9 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
           shared,
           overlap: options.overlap === true,
         };
-        const given = ufsOptions(context, options.option ?? {}, options.optionFile);
+        const typed = ufsOptions(context, options.option ?? {}, options.optionFile);
+        const implied = hubOptions(uri, typed, context.environment);
+        const given = { ...implied.options, ...typed };
         if ((uri === undefined) === (options.layer === undefined)) {
           throw new WeirError(
             "InvalidArgument",
@@ -147,7 +152,11 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         const notes = mount.immutable
           ? await dataSetLines(context, options, client, mount)
           : owners;
-        printResult(output, mount, () => [`Mounted ${source}${time} at ${path}`, ...notes]);
+        printResult(output, mount, () => [
+          `Mounted ${source}${time} at ${path}`,
+          ...implied.notes,
+          ...notes,
+        ]);
       });
     });
   withUfsOptions(
@@ -221,7 +230,9 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         await withProgress(context, options, { label: "Updating", unit: "entries" }, (progress) =>
           client.mounts.update(at, changes, (done) => progress.update({ done })),
         );
-        const mayBuild = immutable === true || (shared === true && mount?.immutable === true);
+        const selects = selectionOptions.some((key) => key in set || unset.includes(key));
+        const mayBuild =
+          immutable === true || ((shared === true || selects) && mount?.immutable === true);
         const updated = (output.json || mayBuild) && mountOf(await client.mounts.get(at));
         const notes =
           updated && mayBuild ? await dataSetLines(context, options, client, updated) : [];

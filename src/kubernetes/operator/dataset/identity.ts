@@ -5,9 +5,10 @@
  * separator is a dot, which a namespace's name cannot contain.
  */
 import { createHash } from "node:crypto";
+import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import type { User } from "../../../rpc/protocol/users.ts";
 import type { ClusterName } from "../admin.ts";
-import type { Dataset, Owner } from "./resource.ts";
+import type { Dataset, DatasetSpec, Owner } from "./resource.ts";
 
 export interface Identity {
   readonly namespace: string;
@@ -32,10 +33,14 @@ export function identityOf({ metadata: { namespace, name }, spec }: Dataset): Id
   const cluster = { namespace: spec.clusterNamespace ?? namespace, name: spec.cluster };
   const uid = namespace === cluster.namespace ? clusterNamespaceUid : uidOf(namespace);
   const { uri, owner = { uid, gid: uid } } = spec;
-  const readOnly = spec.readOnly || spec.immutable === true || spec.asOf !== undefined;
+  const readOnly = spec.readOnly || isDataSet(spec);
   // This must not throw. The mount is refused if Kubernetes has accepted an invalid time.
   const time = spec.asOf !== undefined && { asOf: new Date(spec.asOf).toJSON() ?? spec.asOf };
   return { namespace, name, cluster, uri, ...time, readOnly, owner };
+}
+
+export function isDataSet(spec: DatasetSpec): boolean {
+  return spec.immutable === true || spec.asOf !== undefined || capabilitiesOf(spec).hasCommits;
 }
 
 /** Returns a namespace's own uid. Objects record it, so it must survive a new installation. */

@@ -8,7 +8,7 @@ import { queueOption } from "../../../lib/s3-limits.ts";
 import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
 import { secretText, undefinedIfNotFound } from "../../client.ts";
-import { type Identity, identityOf, pathOf } from "./identity.ts";
+import { type Identity, identityOf, isDataSet, pathOf } from "./identity.ts";
 import { cancelLoads, runningJobs } from "./preload.ts";
 import { type DatasetPass, explainForbidden, warn } from "./resource.ts";
 
@@ -58,7 +58,7 @@ export async function ensureMount(
   const { shared } = resource.spec;
   const dataset = identityOf(resource);
   const { uri, asOf, readOnly, owner } = dataset;
-  let immutable = resource.spec.immutable === true || asOf !== undefined;
+  let immutable = isDataSet(resource.spec);
   const path = pathOf(dataset);
   // Objects that other programs wrote would otherwise be root's, and pods could not change them.
   const hasDefaultOwner = capabilitiesOf({ uri }).ownership === "metadata";

@@ -8,7 +8,7 @@ import { WeirError } from "../../../lib/errors.ts";
 import { queueOption } from "../../../lib/s3-limits.ts";
 import { isUriWithin } from "../../../lib/ufs-uri.ts";
 import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
-import { type Identity, uidOf } from "./identity.ts";
+import { type Identity, isDataSet, uidOf } from "./identity.ts";
 import type { DatasetSpec } from "./resource.ts";
 
 const list = z.array(z.string()).default([]);
@@ -93,7 +93,7 @@ export function datasetPolicyOf(data: Options): DatasetPolicy {
  * @throws WeirError `NotPermitted` for an option that no policy can allow
  */
 export function accessOf(spec: DatasetSpec, options: Options): Access {
-  const { uri, asOf, immutable, shared, pin } = spec;
+  const { uri, asOf, shared, pin } = spec;
   const { account, region = "", roleArn, externalId, stsEndpoint } = options;
   // The region becomes a part of the host name.
   const refused = /^[\w-]*$/.test(region)
@@ -104,7 +104,7 @@ export function accessOf(spec: DatasetSpec, options: Options): Access {
     throw new WeirError("NotPermitted", message);
   }
   return {
-    // Only AWS and Google need no permission.
+    // Only AWS, Google and the Hugging Face Hub need no permission.
     endpoint: options["endpoint"] ?? (account && `https://${account}.blob.core.windows.net`),
     // Even on AWS, the workers' identity may be able to empty the queues of other applications.
     queue: options[queueOption],
@@ -112,7 +112,7 @@ export function accessOf(spec: DatasetSpec, options: Options): Access {
     role: roleArn === undefined ? undefined : { arn: roleArn, externalId, stsEndpoint },
     usesWorkerIdentity: !hasOwnIdentity(uri, options),
     isAsOf: asOf !== undefined,
-    skipsRights: skipsRights({ immutable: immutable === true || asOf !== undefined, options }),
+    skipsRights: skipsRights({ immutable: isDataSet(spec), options }),
     isShared: shared,
     isPinned: pin !== undefined,
   };
@@ -125,7 +125,8 @@ export function skipsRights(mount: { immutable?: boolean | undefined; options: O
 
 function hasOwnIdentity(uri: string, options: Options): boolean {
   const { identityOptions, isHostDirectory } = capabilitiesOf({ uri });
-  const { credentials, flag } = identityOptions;
+  const { credentials, flag, isNeverSent } = identityOptions;
+  if (isNeverSent === true) return true;
   if (flag !== undefined && options[flag] === "true") return true;
   // Weir checks the modes of local files against the Dataset's owner.
   return isHostDirectory || credentials.some((key) => Boolean(options[key]));

@@ -7,6 +7,7 @@
  * 2. The root of a private mount grants no permissions to its group or to others.
  */
 import { isAsOf } from "../../../lib/as-of.ts";
+import { selectionOptions } from "../../../lib/commit-files.ts";
 import {
   type InodeId,
   type MountId,
@@ -14,6 +15,7 @@ import {
   rootMountId,
   type WritebackOpId,
 } from "../../../lib/ids.ts";
+import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import {
   allocateId,
@@ -110,6 +112,7 @@ import {
   endDataSet,
   reconsiderDataSet,
   showGeneration,
+  syncDataSet,
 } from "../mounts/generations.ts";
 import { type GenerationOf, generationWith, isDataSet } from "../core/data-sets.ts";
 import { expireMount } from "../mounts/sync-interval.ts";
@@ -182,7 +185,7 @@ export function mount(context: Context, command: CommandOf<"mount">): ResultOf<"
   const spec = shown
     ? { uri: shown.mount.uri, readOnly: true, options: {} }
     : ufsSpecOfCommand(command);
-  if (shown === undefined) requireValid(validateLayers(spec));
+  if (shown === undefined) requireValid(validateLayers(spec, context.clusterVersion));
   const immutable = requireReadOnlyIf(shown ? true : command.immutable, spec);
   if (command.source !== undefined && (!immutable || shown))
     refuse("InvalidArgument", "only a new data set is built from a list or an inventory");
@@ -278,6 +281,8 @@ function requireNoMountBelow({ state }: Context, { id, root }: Mount): void {
 function requireReadOnlyIf(immutable: boolean | undefined, spec: UfsSpec): true | undefined {
   if (isAsOf(spec) && immutable !== true)
     refuse("InvalidArgument", "an as-of mount is always read-only and immutable");
+  if (capabilitiesOf(spec).hasCommits && immutable !== true)
+    refuse("InvalidArgument", "a repository is always read-only and immutable");
   if (immutable !== true) return undefined;
   if (!spec.readOnly) refuse("InvalidArgument", "an immutable mount cannot be writable");
   return true;
@@ -327,7 +332,9 @@ export function updateMount(
     refuse("InvalidArgument", "it is a mounted generation; change its data set instead");
   const spec = ufsSpecAfter(mount, command);
   requireValid(
-    validateSameTime(mount, spec) ?? validateLayers(spec) ?? validateEncryption(mount, spec),
+    validateSameTime(mount, spec) ??
+      validateLayers(spec, context.clusterVersion) ??
+      validateEncryption(mount, spec),
   );
   const immutable = requireReadOnlyIf(command.immutable ?? mount.immutable, spec);
   if (spec.readOnly && !mount.readOnly) requireNoPendingWrites(context, mount);
@@ -353,6 +360,14 @@ export function updateMount(
     patchMount(context, mount.id, { owner: command.owner });
     patchInode(context, mount.root, command.owner ?? superuser);
   }
+  const selectsOthers = selectionOptions.some((key) => spec.options[key] !== mount.options[key]);
+  if (capabilitiesOf(spec).hasCommits && selectsOthers)
+    syncDataSet(context, {
+      kind: "syncDataSet",
+      mount: mount.id,
+      source: undefined,
+      listsAll: true,
+    });
   if (immutable) reconsiderDataSet(context, mount.id);
   const treeOp = applyDefaults(context, mount);
   if (immutable) requireEffectiveOptions(context, mount.id, mount);

@@ -1,4 +1,5 @@
 /** The records of data sets. The row `generation/<first>` lists the parts of a generation's index. */
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import {
   boolean,
   type Infer,
@@ -57,5 +58,7 @@ export const indexBuild = struct({
   totals: struct(totalsFields),
   skipped: unsigned(),
   hasPrivate: boolean,
+  /** The commit that its first task has found. */
+  commit: fieldSince(18, text),
 });
 export type IndexBuild = Infer<typeof indexBuild>;

@@ -5,6 +5,9 @@
  *                (list, inventory)        │        └──> the same files: the generation stays
  *                                         └──> a permanent error: the generation stays
  *
+ * The files of a commit are sorted like an inventory. Another commit makes a new generation even if its files
+ * are the same, because the old commit may have left the repository's history.
+ *
  * A damaged generation is built again, and keeps its inode ids if the digests agree. Otherwise it
  * stays damaged, because a data set changes only by a sync.
  *
@@ -16,6 +19,7 @@
 import { noRows, sumAll, writtenModulus } from "../../../data-sets/totals.ts";
 import { isAsOf } from "../../../lib/as-of.ts";
 import { firstDataSetId, type InodeId, type MountId } from "../../../lib/ids.ts";
+import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import {
   type Generation,
@@ -73,8 +77,17 @@ function patchGeneration(
 
 /** Makes a mount a data set, and begins its first generation. */
 export function beginDataSet(context: Context, id: MountId, source: IndexSource | undefined): void {
+  if (source !== undefined) requireListable(mountOf(context.state, id)!);
   patchMount(context, id, { index: { ...noIndex, generations: [], source, requested: 1 } });
   startNextBuild(context, id);
+}
+
+function requireListable(mount: { readonly uri: string }): void {
+  if (capabilitiesOf(mount).hasCommits)
+    refuse(
+      "InvalidArgument",
+      "choose the files of a repository with the options include and exclude",
+    );
 }
 
 /** Makes a new mount show a generation of another data set. */
@@ -124,6 +137,7 @@ export function syncDataSet(context: Context, command: CommandOf<"syncDataSet">)
     if (hasSource) refuse("InvalidArgument", "it shows a fixed snapshot");
     return;
   }
+  if (command.source !== undefined) requireListable(mount);
   const source = hasSource ? command.source : index.source;
   patchIndex(context, id, { requested: index.requested + 1, source });
   // A running build may have missed changes. If each request restarted it, a sync every ten minutes would
@@ -149,7 +163,7 @@ export function reconsiderDataSet(context: Context, id: MountId): void {
 
 /** Starts the build of a requested sync, or else of a repair, if either is due. */
 function startNextBuild(context: Context, id: MountId): void {
-  const { index, sharedMode } = requireDataSet(context, id);
+  const { index, sharedMode, uri } = requireDataSet(context, id);
   const isSync = index.requested > index.ended;
   const damaged = isSync
     ? undefined
@@ -160,6 +174,9 @@ function startNextBuild(context: Context, id: MountId): void {
     list: { kind: "list", offset: 0, line: 1, fingerprint: undefined },
     inventory: { kind: "manifest" },
   } as const;
+  const whole: IndexWork = capabilitiesOf({ uri }).hasCommits
+    ? { kind: "commit", id: damaged?.commit, after: undefined }
+    : allKeys;
   deleteBuild(context, id);
   context.state.write(indexBuild, indexBuildKey(id), {
     id: context.position,
@@ -167,7 +184,7 @@ function startNextBuild(context: Context, id: MountId): void {
     source,
     omitsPrivate: damaged ? !damaged.hasPrivate : sharedMode === undefined,
     repairs: damaged && { number: damaged.number, untilMs: damaged.sealedAtMs },
-    pending: [source === undefined ? allKeys : start[source.kind]],
+    pending: [source === undefined ? whole : start[source.kind]],
     results: 0,
     sortResults: 0,
     totals: noRows,
@@ -207,6 +224,7 @@ export function addIndexPart(context: Context, command: CommandOf<"addIndexPart"
       : { sortResults: before.results + 1 }),
     skipped: before.skipped + command.skipped,
     hasPrivate: before.hasPrivate || command.hasPrivate,
+    ...(command.commit !== undefined && { commit: command.commit }),
   };
   // Each row takes an inode id, and an id beyond 2^53 would crash every master.
   const { rows, files, bytes, upLinks } = build.totals;
@@ -249,13 +267,13 @@ function seal(context: Context, id: MountId, build: IndexBuild): string | undefi
   const { state, wallTime, position: revision } = context;
   const { root, index } = requireDataSet(context, id);
   const { generations } = index;
-  const { skipped, hasPrivate, source, repairs, totals } = build;
+  const { skipped, hasPrivate, source, repairs, totals, commit } = build;
   const parts = builtPartsOf(state, id, build.sortResults, build.results);
   parts.sort((a, b) => (a.firstKey < b.firstKey ? -1 : 1));
   const old = repairs
     ? generations.find(({ number }) => number === repairs.number)
     : generations.at(-1);
-  const isSame = old?.rows === totals.rows && old.digest === totals.digest;
+  const isSame = old?.rows === totals.rows && old.digest === totals.digest && old.commit === commit;
   // Keeping the generation keeps its inode ids, and with them the working directories of programs.
   const hasSameRights = () =>
     old!.hasPrivate === hasPrivate &&
@@ -278,6 +296,7 @@ function seal(context: Context, id: MountId, build: IndexBuild): string | undefi
     sealedAtMs: Math.max(0, 1000 * wallTime.sec + Math.floor(wallTime.nsec / 1e6)),
     revision,
     damage: undefined,
+    ...(commit !== undefined && { commit }),
   };
   state.write(indexParts, generationKey(generation.first), parts);
   patchIndex(context, id, { generations: [...generations, generation] });

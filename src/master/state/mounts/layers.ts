@@ -76,12 +76,13 @@ export function validateEncryption(before: UfsSpec, after: UfsSpec): string | un
   );
 }
 
-/** Returns an error message if the UFS settings are invalid. */
-export function validateLayers(spec: UfsSpec): string | undefined {
+/** Returns an error message if the UFS settings are invalid at a cluster version. Default: the newest. */
+export function validateLayers(spec: UfsSpec, version = Infinity): string | undefined {
   const { uri, readOnly, options, layers, writeLayer } = spec;
   const asOfError = validateAsOf(spec);
   if (asOfError !== undefined) return asOfError;
-  if (layers === undefined) return validateUri(uri, readOnly) ?? validateRateLimits(options);
+  if (layers === undefined)
+    return validateUri(uri, readOnly, version) ?? validateRateLimits(options);
   if (layers.length < 2 || layers.length > maxLayers) {
     return `it has ${layers.length} layers, expected 2 to ${maxLayers}`;
   }
@@ -97,7 +98,9 @@ export function validateLayers(spec: UfsSpec): string | undefined {
   if (twice !== undefined) return `it has two layers "${twice}"`;
   for (const layer of layers) {
     const validationError =
-      validateUri(layer.uri, readOnly || layer.readOnly) ?? validateRateLimits(layer.options);
+      validateUri(layer.uri, readOnly || layer.readOnly, version) ??
+      (capabilitiesOf(layer).hasCommits ? "a repository cannot be a layer" : undefined) ??
+      validateRateLimits(layer.options);
     if (validationError !== undefined) return `layer "${layer.name}": ${validationError}`;
   }
   if (readOnly && writeLayer === undefined) return undefined;
@@ -172,8 +175,8 @@ function overlapOfTwo(one: SingleUfs, other: SingleUfs): string | undefined {
 }
 
 /** Returns an error message if the URI is invalid, or must be mounted read-only. */
-function validateUri(uri: string, readOnly: boolean): string | undefined {
-  const address = tryParseUfsUri(uri);
+function validateUri(uri: string, readOnly: boolean, version: number): string | undefined {
+  const address = tryParseUfsUri(uri, version);
   if (typeof address === "string") return address;
   if (readOnly || capabilitiesOf({ uri }).isWritable) return undefined;
   return `"${uri}" can only be read; use --read-only or --read-only-layer NAME`;
@@ -189,6 +192,7 @@ function normalizedUfsLocation(uri: string, options: Mount["options"]): string {
   if ("directory" in address) {
     return `file:/${normalizePath(address.directory.toString("latin1"))}`;
   }
+  if ("repository" in address) return `${uri}/`;
   const endpoint = (options["account"] ?? options["endpoint"] ?? "")
     .toLowerCase()
     .replace(/\/$/, "");

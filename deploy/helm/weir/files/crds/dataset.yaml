@@ -63,10 +63,10 @@ spec:
                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                   x-kubernetes-validations: [*immutable]
                 uri:
-                  description: The address of the storage, such as s3://bucket/prefix.
+                  description: The address of the storage, such as s3://bucket/prefix, or hf://owner/model@main, which implies immutable.
                   type: string
                   maxLength: 2048
-                  pattern: ^(s3|gs|az|https?|s?webhdfs|file)://
+                  pattern: ^(s3|gs|az|hf|https?|s?webhdfs|file)://
                   x-kubernetes-validations:
                     - *immutable
                     - rule: "!self.matches('^[a-z0-9]+://[^/]*@')"

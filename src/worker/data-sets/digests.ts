@@ -1,0 +1,51 @@
+/** Reads this worker's part of some loaded files from the cluster's cache, and checks their digests. */
+import pMap from "p-map";
+import { pageBytes } from "../../blocks/pages.ts";
+import { checkedContent } from "../../lib/commit-files.ts";
+import { hasCode } from "../../lib/errors.ts";
+import { quoted } from "../../lib/truncate-text.ts";
+import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { BlockLoader } from "../ufs-load/block-loader.ts";
+import { type Generations, type StoredObject, stripesOf } from "./generations.ts";
+import { selectedObjects } from "./selected.ts";
+
+export interface DigestOptions {
+  readonly generations: Pick<Generations, "with">;
+  readonly loader: Pick<BlockLoader, "read" | "rights">;
+  readonly blockStore: { readonly blockSizeBytes: number };
+}
+
+/** Enough to hide the latency of other workers. Hashing takes most of the time. */
+const filesAtOnce = 4;
+
+export async function checkDigests(
+  task: Extract<Task, { kind: "checkDigests" }>,
+  { generations, loader, blockStore }: DigestOptions,
+  signal: AbortSignal,
+): Promise<TaskResult> {
+  const skipped = new Set(task.skipped);
+  const corrupt: (StoredObject["blockFile"] & { detail: string })[] = [];
+  async function* contentOf(object: StoredObject) {
+    for (const stripe of stripesOf(object, blockStore.blockSizeBytes))
+      yield* loader.read({ ...stripe, cache: false }, signal, { mayForward: true });
+  }
+  const check = async (object: StoredObject) => {
+    const file = { size: object.size, fingerprint: await loader.rights.fingerprintOf(object) };
+    try {
+      for await (const _ of checkedContent(contentOf(object), file, quoted(object.path)));
+    } catch (error) {
+      if (!hasCode(error, "Corrupt")) throw error;
+      corrupt.push({ ...object.blockFile, detail: error.message });
+    }
+  };
+  // A file of one page is always downloaded whole, which has checked it.
+  const isDue = ({ size, blockFile }: StoredObject) =>
+    size > pageBytes && !skipped.has(blockFile.writeId);
+  let count = 0;
+  const isOwn = () => count++ % task.workers === task.rank;
+  await generations.with(task.range.from, signal, async (open) => {
+    for await (const objects of selectedObjects(open, task))
+      await pMap(objects.filter(isDue).filter(isOwn), check, { concurrency: filesAtOnce });
+  });
+  return { kind: "digestsChecked", taskId: task.taskId, corrupt };
+}

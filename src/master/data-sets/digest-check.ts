@@ -7,7 +7,10 @@ import type { Task } from "../../rpc/protocol/tasks.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
-type Slice = Pick<Extract<Task, { kind: "checkDigests" }>, "range" | "pattern" | "above" | "skipped">;
+type Slice = Pick<
+  Extract<Task, { kind: "checkDigests" }>,
+  "range" | "pattern" | "above" | "skipped"
+>;
 
 /** Drops the files that differ from all caches, and returns a failure for each. */
 export async function checkDigests(

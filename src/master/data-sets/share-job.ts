@@ -7,6 +7,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, TreeOpId, WorkerId } from "../../lib/ids.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { IndexRange } from "../../rpc/protocol/data-sets.ts";
 import { type FilesDone, maxFailures } from "../../rpc/protocol/leader-commands.ts";
 import type { Actor, DataJob } from "../../rpc/protocol/namespace.ts";
@@ -15,6 +16,7 @@ import { buildOf, generationWith, isDataSet, seesPrivate } from "../state/core/d
 import { inodeOf, mountOf, treeOpOf, workersOf } from "../state/core/queries.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import { checkDigests } from "./digest-check.ts";
 
 /** What one worker gets of a slice. It takes seconds, and costs a few calls to the leader. */
 const perWorker = { firstRows: 512, rows: 8192, bytes: 2 ** 30 };
@@ -164,9 +166,16 @@ async function trySlice(
   if (first === undefined || !results.every(isAgreed))
     throw new WeirError("Unavailable", "no worker is live, or the workers keep changing");
   const { matched, matchedBytes } = first;
-  const failed = new Set(results.flatMap((each) => each.failed)).size;
+  const skipped = [...new Set(results.flatMap((each) => each.failed))];
+  const { hasCommits } = capabilitiesOf(generationWith(reader, range.from)?.mount);
+  const workers = live.map((each) => each.id);
+  const corrupt =
+    hasCommits && task.replicas > 0
+      ? await checkDigests(run, workers, { ...task, skipped }, signal)
+      : [];
+  const failed = skipped.length + corrupt.length;
   const byDetail = new Map(
-    results.flatMap(({ failures }) => failures.map((each) => [each.detail, each])),
+    [...corrupt, ...results.flatMap(({ failures }) => failures)].map((each) => [each.detail, each]),
   );
   const failures = [...byDetail.values()].slice(0, Math.min(failed, maxFailures));
   return {

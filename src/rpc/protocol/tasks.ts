@@ -379,6 +379,17 @@ export const task = union({
     /** The id of the data job, which is the same for all its slices. */
     job: fieldSince(18, unsigned()),
   },
+  /** Checks the digests of the files that `share` has loaded. Each of the `workers` takes every nth. */
+  checkDigests: variantSince(18, {
+    taskId: unsigned(),
+    range: indexRange,
+    pattern: optional(name),
+    above: name,
+    /** The write ids of the objects that could not be loaded. */
+    skipped: list(unsigned()),
+    rank: unsigned(),
+    workers: unsigned(),
+  }),
   /** Tests whether versions can still be read. */
   checkVersions: { taskId: unsigned(), objects: list(pinnedObject) },
   /** Lists the packages in the Python environment at `prefix`, as a job of `owner` would see it. */
@@ -568,6 +579,10 @@ export const taskResult = union({
     failed: list(unsigned()),
     failures: list(struct({ code: text, detail: text })),
   },
+  digestsChecked: variantSince(18, {
+    taskId: unsigned(),
+    corrupt: list(struct({ inode: inodeId, writeId, detail: text })),
+  }),
   /** One error code per object of `checkVersions`; absent if it is readable. */
   versionsChecked: { taskId: unsigned(), errors: list(optional(text)) },
   rowsDescribed: variantSince(18, {

@@ -7,12 +7,9 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import pMap from "p-map";
-import type { Entry } from "../../data-sets/index-reader.ts";
 import { sleep } from "../../lib/clock.ts";
 import { crc32 } from "../../lib/codec/crc32.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
-import { ownLoopIteration } from "../../lib/event-loop.ts";
-import { compileGlob } from "../../lib/glob.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { policies } from "../../lib/retry/policies.ts";
@@ -33,6 +30,7 @@ import {
   type StoredObject,
   stripesOf,
 } from "./generations.ts";
+import { selectedObjects } from "./selected.ts";
 import { maxBulkFileBytes, maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
 
 type ShareTask = Extract<Task, { kind: "share" }>;
@@ -234,21 +232,11 @@ export class Shares {
   }
 
   /** Yields the selected files, and counts them. */
-  async *#selected(open: OpenGeneration, { range, above, pattern }: Work, totals: Matched) {
-    const matches = pattern === undefined ? undefined : compileGlob(pattern, { isOfPaths: true });
-    const isSelected = ({ key, object }: Entry) =>
-      object !== undefined &&
-      object.kind !== "symlink" &&
-      matches?.(above + key.slice(range.baseLength)) !== false;
-    for await (const entries of open.index.between(
-      range.from - open.first,
-      range.to - open.first,
-    )) {
-      const objects = entries.filter(isSelected).map((entry) => open.objectOf(entry));
+  async *#selected(open: OpenGeneration, work: Work, totals: Matched) {
+    for await (const objects of selectedObjects(open, work)) {
       totals.matched += objects.length;
       totals.matchedBytes += objects.reduce((sum, { size }) => sum + size, 0);
       yield objects;
-      await ownLoopIteration();
     }
   }
 

@@ -46,12 +46,14 @@ import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { checkVersions, findVersions } from "../jobs/bucket-versions.ts";
 import { buildIndex, checkPart } from "../data-sets/build.ts";
+import { checkDigests, type DigestOptions } from "../data-sets/digests.ts";
 import type { Generations } from "../data-sets/generations.ts";
 import type { Shares } from "../data-sets/shares.ts";
 import { Slots } from "../../lib/slots.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly client: BlockClient;
+  readonly loader: CopyOptions["loader"] & DigestOptions["loader"];
   readonly shares: Pick<Shares, "run">;
   readonly readFile: FileSources["readFile"];
   readonly holeBytesOf: FileSources["holeBytesOf"];
@@ -159,6 +161,8 @@ export class TaskExecutor {
         return generations.select(task, signal);
       case "share":
         return this.#options.shares.run(task, signal);
+      case "checkDigests":
+        return checkDigests(task, this.#options, signal);
       case "writebackOp": {
         const ufs = mounts.use(task.mount, "writeback");
         return this.#writeBack(task, ufs, attempt).catch(async (thrown: unknown) => {

@@ -106,7 +106,9 @@ describe("a mount of the Hugging Face Hub", function () {
     hub.commit("acme/damaged", files);
     await weir("fs mount /damaged hf://acme/damaged");
     hub.corrupts = true;
-    await fails("fs load /damaged", /model.safetensors.*SHA-256/).finally(() => (hub.corrupts = false));
+    await fails("fs load /damaged", /model.safetensors.*SHA-256/).finally(
+      () => (hub.corrupts = false),
+    );
     hub.takeCounts();
     await weir("fs load /damaged");
     assert.equal(hub.takeCounts().cdn, 3);

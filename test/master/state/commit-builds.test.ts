@@ -32,7 +32,10 @@ describe("a data set of commits", () => {
       finish(commit);
     }
     const { id, index } = dataSet();
-    assert.deepEqual(index.generations.map(({ commit }) => commit), ["a", "b"]);
+    assert.deepEqual(
+      index.generations.map(({ commit }) => commit),
+      ["a", "b"],
+    );
     const { revision } = index.generations[0]!;
     machine.done({ kind: "markIndexDamaged", mount: id, revision, reason: "a checksum is wrong" });
     assert.deepEqual(build().pending, [{ kind: "commit", id: "a", after: undefined }]);
@@ -42,7 +45,10 @@ describe("a data set of commits", () => {
 
   it("is the only way to mount a repository", () => {
     const layer = { uri: mount.uri, readOnly: true, options: {} };
-    const layers = [{ ...layer, name: "a" }, { ...layer, name: "b" }];
+    const layers = [
+      { ...layer, name: "a" },
+      { ...layer, name: "b" },
+    ];
     assert.match(machine.refused("InvalidArgument", { ...mount, layers }), /cannot be a layer/);
     assert.match(machine.refused("InvalidArgument", { ...mount, immutable: false }), /always/);
   });

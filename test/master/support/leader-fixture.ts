@@ -201,6 +201,7 @@ export function obey(task: Task): TaskResult {
     case "describeRows":
     case "select":
     case "share":
+    case "checkDigests":
     case "pollQueues":
     case "freeSpace":
     case "hashFiles":

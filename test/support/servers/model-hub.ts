@@ -54,7 +54,8 @@ export class ModelHub {
 
   static async start(): Promise<ModelHub> {
     const hub = new ModelHub();
-    for (const server of [hub.#hub, hub.#cdn]) await once(server.listen(0, "127.0.0.1"), "listening");
+    for (const server of [hub.#hub, hub.#cdn])
+      await once(server.listen(0, "127.0.0.1"), "listening");
     return hub;
   }
 
@@ -76,7 +77,10 @@ export class ModelHub {
   commit(name: string, files: Record<string, string | Buffer>, branch = "main"): string {
     const { branches, commits } = this.repository(name);
     const id = hash("sha1", `${name} ${branch} ${branches.get(branch)}`);
-    commits.set(id, new Map(Object.entries(files).map(([path, text]) => [path, Buffer.from(text)])));
+    commits.set(
+      id,
+      new Map(Object.entries(files).map(([path, text]) => [path, Buffer.from(text)])),
+    );
     branches.set(branch, id);
     return id;
   }
@@ -105,7 +109,10 @@ export class ModelHub {
       return;
     }
     const left = --this.left[kind];
-    to.setHeader("ratelimit", `"${kind}";r=${Math.max(0, Math.min(left, 500))};t=${this.renewalSec}`);
+    to.setHeader(
+      "ratelimit",
+      `"${kind}";r=${Math.max(0, Math.min(left, 500))};t=${this.renewalSec}`,
+    );
     if (left < 0) to.writeHead(429).end();
     else this.#answer(from, to, url);
   }
@@ -128,7 +135,9 @@ export class ModelHub {
     if (files === undefined) return fail(404, "RevisionNotFound");
     if (verb === "revision") {
       const gated = repository.access === "gated" && "manual";
-      return void to.end(JSON.stringify({ id, sha: commit, gated, lastModified: "2026-03-01T00:00:00Z" }));
+      return void to.end(
+        JSON.stringify({ id, sha: commit, gated, lastModified: "2026-03-01T00:00:00Z" }),
+      );
     }
     if (verb === "tree") {
       const below = [...files].filter(([name]) => path === "" || name.startsWith(`${path}/`));
@@ -154,7 +163,12 @@ export class ModelHub {
   #sendTree(to: ServerResponse, url: URL, files: [string, Buffer][]): void {
     const directories = new Set(files.flatMap(([path]) => /^(.*)\//.exec(path)?.[1] ?? []));
     const entries = [
-      ...[...directories].map((path) => ({ type: "directory", path, size: 0, oid: "0".repeat(40) })),
+      ...[...directories].map((path) => ({
+        type: "directory",
+        path,
+        size: 0,
+        oid: "0".repeat(40),
+      })),
       ...files.map(([path, content]) => {
         const [size, oid] = [content.length, this.#digestOf(content)];
         if (size <= maxBlobBytes) return { type: "file", path, size, oid };

@@ -118,7 +118,10 @@ describe("a repository on the Hugging Face Hub", function () {
     it("chooses files by patterns", async () => {
       const chosen = async (options: Record<string, string>) => namesOf(await open(options));
       const wanted = ["config.json", "model.safetensors"];
-      assert.deepEqual(await chosen({ include: "*.json, *.safetensors,", exclude: "onnx/" }), wanted);
+      assert.deepEqual(
+        await chosen({ include: "*.json, *.safetensors,", exclude: "onnx/" }),
+        wanted,
+      );
       assert.deepEqual(await chosen({ exclude: "*.bin,onnx/*,ü*" }), wanted);
       assert.deepEqual(await chosen({ include: "/config.json" }), ["config.json"]);
       await assert.rejects(open({ include: "[a" }), { code: "InvalidArgument" });
@@ -127,7 +130,10 @@ describe("a repository on the Hugging Face Hub", function () {
     it("shows no name that leaves the repository, or that Weir reserves", async () => {
       hub.commit("acme/tiny", { "../up": "1", "a//b": "2", ".weir-tmp-x": "3", fine: "4" });
       const keys = [...(await keysOf(await open())).values()];
-      assert.deepEqual(keys.flatMap(({ key, shown }) => (key === shown ? key : [])), ["fine"]);
+      assert.deepEqual(
+        keys.flatMap(({ key, shown }) => (key === shown ? key : [])),
+        ["fine"],
+      );
     });
 
     it("names the cause of a failure", async () => {
@@ -135,8 +141,10 @@ describe("a repository on the Hugging Face Hub", function () {
       await assert.rejects(check({}, "hf://acme/tiny@team/next"), /no revision "team".*%2F/);
       await assert.rejects(keysOf(await open({}, "hf://acme/tiny/x")), /no such file or directory/);
       await assert.rejects(check({ token: "hf_typo" }), /does not accept the token/);
-      await assert.rejects(open({ token: "hf_a\nsecret" }), ({ message }: Error) =>
-        /invalid character/.test(message) && !message.includes("secret"));
+      await assert.rejects(
+        open({ token: "hf_a\nsecret" }),
+        ({ message }: Error) => /invalid character/.test(message) && !message.includes("secret"),
+      );
       await assert.rejects(open({ endpoint: "hub.example" }), /expected http\(s\)/);
       hub.before = (_, response) => Boolean(response.end("<html>Sign in</html>"));
       await assert.rejects(check(), /not that of the Hub's API/);
@@ -219,16 +227,26 @@ describe("a repository on the Hugging Face Hub", function () {
       Object.assign(process.env, { HF_TOKEN: ModelHub.token, HF_ENDPOINT: hub.url });
       await assert.rejects(check(), { code: "PermissionDenied" });
       proxy.refusal = 403;
-      await assert.rejects(openUfs({ uri: "hf://acme/tiny", options: {}, readOnly: true }).then(
-        (ufs) => keysOf(opened[opened.push(ufs) - 1]!)), /proxy/);
+      await assert.rejects(
+        openUfs({ uri: "hf://acme/tiny", options: {}, readOnly: true }).then((ufs) =>
+          keysOf(opened[opened.push(ufs) - 1]!),
+        ),
+        /proxy/,
+      );
       assert.deepEqual([proxy.targets, hub.requests.length], [["huggingface.co:443"], 1]);
     });
 
     it("explains a gated repository before it is mounted", async () => {
       hub.repository("acme/tiny").access = "gated";
       const gated = `is gated. Hint: request access at ${hub.url}/acme/tiny`;
-      await assert.rejects(check(), { code: "PermissionDenied", message: RegExp(`${gated}, and set HF_TOKEN`) });
-      await assert.rejects(check({ token: ModelHub.otherToken }), RegExp(`${gated} with the token's account`));
+      await assert.rejects(check(), {
+        code: "PermissionDenied",
+        message: RegExp(`${gated}, and set HF_TOKEN`),
+      });
+      await assert.rejects(
+        check({ token: ModelHub.otherToken }),
+        RegExp(`${gated} with the token's account`),
+      );
       await (await openWeights({ token: ModelHub.token })).readAt(0);
     });
   });
@@ -266,7 +284,9 @@ describe("a repository on the Hugging Face Hub", function () {
       await assert.rejects(read(ufs, file), limited);
       hub.left.resolvers = Infinity;
       let result: unknown;
-      void read(guarded, file).catch((error: unknown) => error).then((each) => (result = each));
+      void read(guarded, file)
+        .catch((error: unknown) => error)
+        .then((each) => (result = each));
       await turn();
       clock.advance(290_000);
       await eventually("the read to end", () => {

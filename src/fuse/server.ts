@@ -49,7 +49,8 @@ const drainMs = 2000;
 const watchEveryMs = 1000;
 /**
  * Kernel read-ahead: several requests of up to 1 MiB (kernel transport) or 128 KiB (native). A page
- * fault in a mapped file reads this much too, so more would make random access expensive.
+ * fault in a mapped file reads this much too, so more would make random access expensive. A mount
+ * cannot tell these requests from a program's.
  */
 const readAheadKiB = { kernel: 2048, native: 1024 } as const;
 

@@ -52,8 +52,10 @@ export const rootInodeId = 1 as InodeId;
 export const rootMountId = 1 as MountId;
 
 /**
- * Inode ids from here on name rows of data sets' indexes. Block files whose ids are this high hold cached
- * objects of data sets, and their write ids are hashes instead of log positions.
+ * Inode ids from here on name rows of data sets' indexes. Such an id is its generation's first id
+ * plus the row's position. That is reversible, so a mount needs no table of nodes. Block files
+ * whose ids are this high hold cached objects of data sets, and their write ids are hashes instead
+ * of log positions.
  */
 export const firstDataSetId = 2 ** 52;
 

@@ -1,6 +1,7 @@
 /**
- * Compares the image, packages and imported modules of a job's run with those that it would get now. A
- * worker reads the files, because the client or gateway that asks may not have the environment.
+ * Compares the image, packages and imported modules of a job's run with those that it would get
+ * now. A worker reads the files, because the client or gateway that asks may not have the
+ * environment. Nor may a gateway read paths that users choose.
  */
 import { hash } from "node:crypto";
 import { serialize } from "node:v8";

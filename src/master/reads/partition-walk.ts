@@ -61,8 +61,8 @@ export async function spanOf(
 
 /**
  * Yields the partitions that follow the file `after` in path order, then wraps around to those
- * before it. Yields nothing unless `after` and `samples` are at the same depth below a common
- * ancestor. The walk never crosses a mount point.
+ * before it, because Dask does not read in order. Yields nothing unless `after` and `samples` are
+ * at the same depth below a common ancestor. The walk never crosses a mount point.
  */
 export async function* partitionsAfter(
   { reader, caller, load, loadTree }: PartitionWalk,

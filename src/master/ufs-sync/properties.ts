@@ -1,7 +1,8 @@
 /**
  * Finds the headers and tags that the S3 API shows. Listings do not include them, so the leader
  * fetches them from the bucket on demand, and caches them in memory for the sync interval. No other
- * interface causes such a request.
+ * interface causes such a request. Replicating them would cost a log entry for each object that is
+ * read.
  */
 import { isDeepStrictEqual } from "node:util";
 import { LRUCache } from "lru-cache";

@@ -2,10 +2,11 @@
  * A UFS on an object store: an S3 or Google Cloud Storage bucket, an Azure container, or a prefix of one.
  *
  * Invariants
- * 1. A fingerprint is the ETag. Reads are conditional on it, so they never mix two versions. If a
- *    server has no usable ETags, size and modification time are added (responses.ts). Renamed and
- *    retained objects stay accessible by their earlier fingerprints (previous-fingerprints.ts).
- * 2. At most two upload parts of an object are in memory.
+ * 1. A fingerprint is the ETag, because listings omit version ids. Reads are conditional on it, so
+ *    they never mix two versions. If a server has no usable ETags, size and modification time are
+ *    added (responses.ts). Renamed and retained objects stay accessible by their earlier
+ *    fingerprints (previous-fingerprints.ts).
+ * 2. The parts of uploads stay within a memory budget (upload-memory.ts).
  * 3. Credentials never appear in messages or URIs.
  */
 import { Readable } from "node:stream";

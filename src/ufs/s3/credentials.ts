@@ -41,7 +41,8 @@ export async function credentialsOf(
   sessions.set(key, session);
   const provider = (request?: Record<string, unknown>) =>
     session.credentials({ isDenied: request?.["forceRefresh"] === true });
-  // `memoized` keeps the SDK from adding its own cache.
+  // `memoized` keeps the SDK from adding its own cache. That would return the previous credentials
+  // once more after a renewal, and they have expired if the mount was idle.
   return { settings: { credentials: Object.assign(provider, { memoized: true }) }, session };
 }
 

@@ -8,7 +8,8 @@
  *    layers are unreachable. The read also finds the file if it has moved to another layer.
  * 2. After a delete or rename, no layer's entry shows at the old path. After a write, the new file
  *    shows. A whiteout is created before any delete that would expose a shadowed entry.
- * 3. Lookups and listings fail while a layer that might contribute is unreachable.
+ * 3. Lookups and listings fail while a layer that might contribute is unreachable. A partial
+ *    listing would look like deletions.
  * 4. A write needs only the write layer, if that has the parent directory. It assumes that
  *    unreachable layers have the same path.
  */

@@ -74,8 +74,9 @@ export class BlockGuard implements BlockService {
   }
 
   /**
-   * Returns the user for whom a token was issued, or undefined if a worker issued it to itself.
-   * All missing and forged tokens count as one user.
+   * Returns the user for whom a token was issued, or undefined if a worker issued it to itself. All
+   * missing and forged tokens count as one user. A mount with a certificate has one token for its
+   * batches of small files, which therefore count as the superuser's.
    */
   userOf(token: BlockToken | undefined): BlockUser | undefined {
     if (token === undefined || !this.#options.tokens.isAuthentic(token)) return unknownUser;

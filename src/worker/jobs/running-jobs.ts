@@ -1,7 +1,7 @@
 /**
  * Tracks the job attempts on this worker by their unique id (epoch). A job keeps running when the
- * leader changes, and reports to the new leader. That is safe because its outputs are invisible
- * until a leader commits them.
+ * leader changes, and reports to the new leader. Otherwise a long job might never finish. This is
+ * safe because its outputs are invisible until a leader commits them.
  *
  * Invariants
  * 1. An attempt runs once, no matter how many times or by which leaders it is assigned.

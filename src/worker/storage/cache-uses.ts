@@ -2,6 +2,9 @@
  * Applies the eviction policy to a block store: records reads, admits misses, and nominates block
  * files for a faster tier. A read from a slower tier is a miss of the faster ones, so promotion
  * follows the admission rule too, and a scan does not move data back and forth.
+ *
+ * Clients report short-circuit reads periodically, so epochs that are shorter than that period can
+ * displace data in use.
  */
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";

@@ -1,6 +1,7 @@
 /**
- * A worker's pool of data threads, as its main thread sees it. The threads only move bytes. The main
- * thread keeps authorization, fairness and all state of the storage.
+ * A worker's pool of data threads, as its main thread sees it. The threads only move bytes. The
+ * main thread keeps authorization, fairness and all state of the storage. It also moves the bytes
+ * of small transfers, of scrubbing, of moves between tiers and of encrypted hidden objects.
  */
 import type { NatsAccess } from "../../blocks/nats-connection/access.ts";
 import type { PoolOptions } from "../../blocks/nats-connection/pool.ts";

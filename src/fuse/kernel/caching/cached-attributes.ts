@@ -9,7 +9,8 @@
  *
  * The mount sees neither chdir nor an `O_PATH` open, so it cannot check afterwards how a program
  * has reached a directory. That is why such names need a lease, which is released only after their
- * timeouts.
+ * timeouts. Longer timeouts for names would only turn LOOKUPs into GETATTRs, because the kernel
+ * checks permissions with attributes that expire too.
  */
 import type { ParentAndName } from "../../../client/path-names.ts";
 import type { Clock } from "../../../lib/clock.ts";

@@ -1,6 +1,11 @@
 /**
- * Tracks the file names that the kernel may have cached. Nothing invalidates them before they expire,
- * so after another client's `mv f f.bak`, the kernel can still resolve `f` to the renamed file.
+ * Tracks the file names that the kernel may have cached. Nothing invalidates them before they
+ * expire, so after another client's `mv f f.bak`, the kernel can still resolve `f` to the renamed
+ * file.
+ *
+ * A check for write access therefore compares the file's `movedIndex` with the one that it had at
+ * the lookup. The change feed would be too late, because it starts to watch a name only at its next
+ * confirmation.
  */
 import { needsNameLease } from "../../../client/directory-leases/path-leases.ts";
 import type { Clock } from "../../../lib/clock.ts";

@@ -1,6 +1,7 @@
 /**
  * Reads and deletes the logs and saved files of job attempts through workers (worker/jobs/). The
- * leader only relays a page at a time, and the replicated state has only each log's path.
+ * leader only relays a page at a time, and the replicated state has only each log's path. Readers
+ * keep their own offsets, so a slow one costs nothing, and a new leader or gateway can continue.
  *
  * Invariant: a log that came with a backup is never deleted, as the original cluster may need it.
  */

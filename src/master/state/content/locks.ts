@@ -175,7 +175,8 @@ function requireLockable(context: Context, inode: Inode): void {
 
 /**
  * Searches the wait-for graph breadth-first for a cycle through the owner of `requested`. As in
- * Linux, an owner counts as waiting if any of its threads is waiting.
+ * Linux, an owner counts as waiting if any of its threads is waiting. Only held locks form edges,
+ * not the order of the queue.
  */
 function wouldDeadlock(
   state: PointReader,

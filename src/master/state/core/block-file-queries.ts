@@ -75,7 +75,8 @@ export function acceptsNewReplicas(reader: PointReader, id: WorkerId): boolean {
 
 /**
  * Returns whether a block file is still needed, but is neither on a live worker nor in a temporary
- * (staging) object in the UFS.
+ * (staging) object in the UFS. A loss is derived and never stored, so it ends when a holder
+ * returns.
  */
 export function isBlockFileLost(reader: PointReader, record: BlockFile): boolean {
   return (

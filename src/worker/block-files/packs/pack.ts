@@ -189,7 +189,10 @@ export class Pack {
     await this.#packs.directory.call(() => ignoring(unlink(this.path), "ENOENT"));
   }
 
-  /** Preserves the file for manual recovery, as a hard link whose name begins with `label`. */
+  /**
+   * Preserves the file for manual recovery, as a hard link whose name begins with `label`. A
+   * damaged record thus becomes `INODE.WRITE.OFFSET+LENGTH.PACK`.
+   */
   async quarantine(label: string): Promise<void> {
     const { directory } = this.#packs;
     const target = join(directory.quarantinePath, `${label}.${basename(this.path)}`);

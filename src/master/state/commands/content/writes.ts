@@ -193,7 +193,7 @@ function requirePossibleLength(
 
 /**
  * Sets the file's mtime to the one that the client has already shown to applications, so that the
- * commit does not change it.
+ * commit does not change it. git and make would otherwise see a change.
  */
 function preserveReportedTime(context: Context, { id, ctime }: Inode): void {
   const { seenAt } = context;

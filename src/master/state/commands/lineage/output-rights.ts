@@ -1,5 +1,6 @@
 /**
- * Decides the owners, modes and ACLs of a job's outputs.
+ * Decides the owners, modes and ACLs of a job's outputs. Modes are not part of an output's hash, so
+ * a recovery never changes one.
  *
  * Invariants
  * 1. A new output has the mode that its job gave it, without setuid and setgid.

@@ -326,8 +326,9 @@ function requeueHardLinks(context: Context, inode: Inode, matches: (link: Link) 
 
 /**
  * Discards a failed operation and leaves the UFS unchanged. A rename cannot be dropped, because the
- * namespace and later operations rely on it. The rename runs again instead, and gets a substitute
- * target name if the UFS still refuses the original.
+ * namespace and later operations rely on it. Undoing it could collide with a new file under the old
+ * name. The rename runs again instead, and gets a substitute target name if the UFS still refuses
+ * the original.
  */
 export function discardWriteback(context: Context, command: CommandOf<"discardWriteback">): void {
   const op = requireFailed(context, command);

@@ -81,7 +81,10 @@ export function definitionChanges(record: LineageInfo, wanted: JobDefinition): S
   return [...code, ...parameters];
 }
 
-/** Returns a hash of everything that determines a job's result, other than its inputs' content. */
+/**
+ * Returns a hash of everything that determines a job's result, other than its inputs' content. The
+ * project's location is left out, so reuse and checkpoints survive a move.
+ */
 export function recipeOf(definition: JobDefinition): string {
   const job = { ...withoutLocation(definition.job), metrics: undefined };
   const parameters = Object.entries(parametersOf({ ...definition, job }));

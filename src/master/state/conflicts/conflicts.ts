@@ -6,8 +6,9 @@
  * change, so open descriptors and other hard links still refer to Weir's version.
  *
  * So a queued `rm b` deletes the copy, and a queued `mv b c` moves it. A rename or a delete whose
- * source has changed is skipped and recorded. A directory conflicts as a whole. The two versions
- * are never merged, because that would produce content that nobody wrote.
+ * source has changed is skipped and recorded. After a skipped rename, the file is uploaded under
+ * its new name instead, if its content is still cached. A directory conflicts as a whole. The two
+ * versions are never merged, because that would produce content that nobody wrote.
  */
 import { type CopyLabel, copyName } from "../../../lib/copy-names.ts";
 import type { WritebackOpId, InodeId } from "../../../lib/ids.ts";

@@ -6,9 +6,10 @@
  * 1. A directory has a node exactly if it or a descendant is leased. The node's `classes` are those
  *    of these leases, and it is in its parent's set for each of them.
  * 2. A node's `parent` follows the directory's link. It stays if the directory's inode is deleted.
- * 3. An ordinary user's lease has a mark on its directory and on every ancestor, whose `after` is at
- *    least the user's `recalledAt` and `heldSince` at the time of the grant. Marks stay until the tree
- *    has no leases of ordinary users.
+ * 3. An ordinary user's lease has a mark on its directory and on every ancestor, whose `after` is
+ *    at least the user's `recalledAt` and `heldSince` at the time of the grant. Marks stay until
+ *    the tree has no leases of ordinary users. A user who has left the tree may thus be recalled
+ *    once without need.
  */
 import { type Infer, list, optional, struct, unsigned, word } from "../../../lib/codec/schema.ts";
 import type { InodeId, Position } from "../../../lib/ids.ts";

@@ -92,6 +92,8 @@ export const blockRange = struct({
   loadId: appended(text),
   /** Makes a load an offer by a worker that has this much room (worker/ufs-load/overflow.ts). */
   offeredRoomBytes: appended(unsigned()),
+  /** Has a hint fetched with concurrent requests of this many pages. Default: with one request. */
+  requestPages: appended(unsigned()),
 });
 
 /**

@@ -31,6 +31,7 @@ import { LocatedPages } from "./read/located-pages.ts";
 import { Owners } from "./read/owners.ts";
 import { ReadBudget, readMemoryBytes } from "./read/read-budget.ts";
 import { distanceTo, ReplicaChoice } from "./read/replica-choice.ts";
+import { ModelLoads } from "./read/model-loads.ts";
 import { PagedFiles } from "./read/returned-bytes.ts";
 import { Waits } from "./session/waits.ts";
 import { LocalStorage } from "./short-circuit/local-storage.ts";
@@ -180,6 +181,7 @@ function makeReadSources(options: InodeClientOptions, { readBytes, byMount }: Cl
     budget,
     executor: new Executor(options.threads, readBytes),
     paged: new PagedFiles(),
+    models: new ModelLoads(budget),
     readBytes,
     byMount,
   };

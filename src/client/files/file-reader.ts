@@ -11,7 +11,7 @@
  */
 import { blockInodeOf, pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
-import type { WorkerId } from "../../lib/ids.ts";
+import { type InodeId, isDataSetId, type WorkerId } from "../../lib/ids.ts";
 import { retain } from "../../lib/memory/buffer-pool.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
@@ -24,7 +24,8 @@ import {
 import { type Executor, ReadPlan } from "../executor/read-plan.ts";
 import type { LocalFile, OpenOptions, ReadRange } from "../file-system.ts";
 import { type Layouts, sameLocations, segmentAt, segmentEnd } from "../read/layouts.ts";
-import { LoadAhead, type LoadSource, regionBytes } from "../read/load-ahead.ts";
+import { LoadAhead, regionBytes } from "../read/load-ahead.ts";
+import { type ModelLoads, Shard, type ShardSource } from "../read/model-loads.ts";
 import type { Prefetcher } from "../prefetch/prefetcher.ts";
 import type { FetchQueue } from "../prefetch/queue.ts";
 import { isSmallSize } from "../prefetch/small-file.ts";
@@ -67,12 +68,13 @@ export interface ReadSources extends TransferSources, RetryLimits {
   readonly onHalfRead?: (layout: FileLayout) => void;
   readonly budget: ReadBudget;
   readonly paged?: PagedFiles;
+  readonly models?: ModelLoads;
   readonly recoveryWaitMs: number;
 }
 
 /** The state that all readers of one inode share. */
 export interface SharedReads {
-  loadAhead?: LoadAhead | undefined;
+  loadAhead?: LoadAhead | Shard | undefined;
   /** The table that the next reader of this version joins, if it shares a page cache. */
   streams?: { readonly version: number; readonly table: StreamTable } | undefined;
 }
@@ -93,6 +95,8 @@ export class FileReader {
   /** Whether this reader has returned data of this version. */
   #hasRead = false;
   #returned: ReturnedBytes;
+  /** Loads data of this version, for as long as this reader has it. */
+  #loadSource: ShardSource | undefined;
   /** The latest comparison of this version with another one, which concurrent reads share. */
   #comparison: { readonly version: number; readonly agrees: Promise<boolean> } | undefined;
 
@@ -129,7 +133,7 @@ export class FileReader {
       this.#readAhead.switchTo(this.#tableFor(status));
       this.#hasRead = false;
       this.#returned = this.#returnedOf(status);
-      this.#comparison = undefined;
+      this.#comparison = this.#loadSource = undefined;
     }
     this.layouts.adopt(status);
   }
@@ -196,7 +200,8 @@ export class FileReader {
     const trusted = { length, isTrusting: true, onStale: this.#onStale };
     if (!this.#sources.pages.addAtHand(plan, blockOffsetOf(cursor), trusted)) return undefined;
     this.#tellPrefetcher(layout!);
-    const read = this.#begin(offset, length);
+    const read = this.#readAhead.begin(offset, length);
+    this.#loadAround(read, layout!);
     this.#countForMount(read, cursor, length);
     this.#readAhead.advance(read, offset + length);
     this.#hasRead = true;
@@ -211,7 +216,7 @@ export class FileReader {
     try {
       const count = await this.#retrying(range, async (length) => {
         plan.discard();
-        const read = this.#begin(range.offset, length);
+        const read = this.#readAhead.begin(range.offset, length);
         // A handle's first read verifies even what was verified recently.
         const local = this.#hasRead ? "trusted" : "verified";
         for (let before = -1; before < plan.length && plan.length < length;) {
@@ -323,41 +328,58 @@ export class FileReader {
     stream.isCounted = true;
   }
 
-  #begin(offset: number, length: number): Read {
-    const read = this.#readAhead.begin(offset, length);
+  /** Lets the workers load what other reads of the file are likely to want. */
+  #loadAround({ offset, wantedEnd, runBytes, stream, isExpected }: Read, layout: FileLayout): void {
     const { version, size } = this.status;
-    if (read.isExpected || size <= regionBytes) return read;
+    if (isExpected || size <= stripeBytes) return;
+    const { models, budget } = this.#sources;
     if ((this.#shared.loadAhead?.version ?? -1) < version)
-      this.#shared.loadAhead = new LoadAhead(this.status, this.#sources.budget);
-    const source: LoadSource = {
+      this.#shared.loadAhead = models?.open(layout) ?? new LoadAhead(this.status, budget);
+    const source = (this.#loadSource ??= this.#newLoadSource());
+    const [ahead, range] = [this.#loadAhead, { offset, length: wantedEnd - offset }];
+    if (ahead instanceof Shard) ahead.onRead(range, stream.table.concurrent.bytes, source);
+    else if (size > regionBytes) ahead?.onRead(range, runBytes + range.length, source);
+  }
+
+  #newLoadSource(): ShardSource {
+    const { inode, version } = this.status;
+    return {
       partEnd: (at, maxBytes) =>
         this.#closed || this.status.version !== version
           ? undefined
           : this.layouts.partEnd(at, maxBytes),
-      load: (range) => this.#load(range),
+      load: (range, requestPages) => this.#load(range, requestPages),
+      openNext: async () => {
+        // The inode ids of a data set are in the order of its paths.
+        const next = isDataSetId(inode) && this.#sources.layouts.fetch((inode + 1) as InodeId, 0);
+        const layout = next ? await next.catch(() => undefined) : undefined;
+        if (layout === undefined) return undefined;
+        const reader = new FileReader(this.#sources, layout.status);
+        reader.layouts.set(0, layout);
+        return { layout, source: reader.#newLoadSource() };
+      },
     };
-    this.#loadAhead?.onRead({ offset, length }, read.runBytes + length, source);
-    return read;
   }
 
-  get #loadAhead(): LoadAhead | undefined {
+  get #loadAhead(): SharedReads["loadAhead"] {
     const { loadAhead } = this.#shared;
     return loadAhead?.version === this.status.version ? loadAhead : undefined;
   }
 
-  async #load({ offset: position, length }: ReadRange): Promise<boolean> {
+  async #load({ offset: position, length }: ReadRange, requestPages?: number): Promise<boolean> {
     const layout = this.layouts.known(position)!;
     const segment = segmentAt(layout, position);
     if (segment?.block === undefined) return true;
     const piece = pieceAt({ layout, segment, position }, length);
     if (piece.range.ufs === undefined || !piece.range.cache) return false;
     this.#loadAhead?.onFetch({ offset: position, length });
-    return await this.#sources.queue.want(piece, { purpose: "window" });
+    const range = { ...piece.range, requestPages };
+    return await this.#sources.queue.want({ layout, range }, { purpose: "window" });
   }
 
   /** Fills `target` step by step, so that a huge read retains no more than its read-ahead window. */
   async #readOnce(target: Uint8Array, offset: number): Promise<void> {
-    const read = this.#begin(offset, target.length);
+    const read = this.#readAhead.begin(offset, target.length);
     for (let done = 0, faults = 0; done < target.length;) {
       const plan = new ReadPlan(this.#sources.executor);
       const rest = { offset: offset + done, length: target.length - done };
@@ -380,6 +402,7 @@ export class FileReader {
     const { offset: position } = range;
     const layout = this.layouts.known(position) ?? (await this.#locate(position));
     if (position >= layout.status.size) return;
+    if (position === read.offset) this.#loadAround(read, layout);
     const segment = segmentAt(layout, position);
     let length = Math.min(range.length, segmentEnd(layout, position) - position);
     if (segment?.block === undefined) {

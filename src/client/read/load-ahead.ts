@@ -1,6 +1,6 @@
 /**
- * Has the workers load a file that is read densely, but not in order. A model loader jumps between
- * tensors, and its processes may each take a part of them, so the streams are too short to open a
+ * Has the workers load a file that is read densely, but not in order. A program may jump between
+ * arrays, and its processes may each take a part of them, so the streams are too short to open a
  * read-ahead window. This therefore looks at the reads of all handles together. The bytes
  * stay on the workers, because it is unknown which handle will want them.
  *
@@ -9,8 +9,9 @@
  *    that reads have touched.
  * 2. Loading stops once twice as many pages were requested as read, including those of read-ahead.
  */
-import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
+import { stripeBytes } from "../../blocks/pages.ts";
 import type { ReadRange } from "../file-system.ts";
+import { PageSet } from "./page-set.ts";
 import type { PartSource } from "./read-ahead.ts";
 import { maxWindowBytes, type WindowLimits } from "./window-size.ts";
 
@@ -25,44 +26,8 @@ const minLoads = 16;
 const minReadBytes = 32 * 1024;
 /** Limits the memory for one file. The records start again beyond this. */
 const maxRegions = 1024;
-const pagesPerStripe = stripeBytes / pageBytes;
 
 export type LoadSource = Pick<PartSource, "partEnd" | "load">;
-
-/** A sparse bitmap with one word per stripe. */
-class PageSet {
-  bytes = 0;
-  readonly #words = new Map<number, number>();
-
-  has(page: number): boolean {
-    return (this.#wordOf(page) & (1 << (page % pagesPerStripe))) !== 0;
-  }
-
-  /** Adds pages [from, to). */
-  add(from: number, to: number): void {
-    for (let page = from; page < to; page++) {
-      if (this.has(page)) continue;
-      const word = this.#wordOf(page) | (1 << (page % pagesPerStripe));
-      this.#words.set(Math.floor(page / pagesPerStripe), word);
-      this.bytes += pageBytes;
-    }
-  }
-
-  /** Returns the first run of absent pages that starts in [from, to), of at most a stripe. */
-  gapIn(from: number, to: number): ReadRange | undefined {
-    let first = from;
-    while (first < to && this.has(first))
-      first += this.#wordOf(first) === -1 ? pagesPerStripe - (first % pagesPerStripe) : 1;
-    if (first >= to) return undefined;
-    let end = first + 1;
-    while (end % pagesPerStripe !== 0 && !this.has(end)) end++;
-    return { offset: first * pageBytes, length: (end - first) * pageBytes };
-  }
-
-  #wordOf(page: number): number {
-    return this.#words.get(Math.floor(page / pagesPerStripe)) ?? 0;
-  }
-}
 
 /** The state of one version of a file, which its open handles share. */
 export class LoadAhead {
@@ -91,7 +56,7 @@ export class LoadAhead {
 
   /** Records a part that a handle fetches for itself. */
   onFetch(range: ReadRange): void {
-    if (range.length >= minReadBytes) this.#request(range);
+    if (range.length >= minReadBytes) this.#requested.addTouched(range);
   }
 
   /** Records a read, and starts loads. `streamBytes` is how much its stream has read so far. */
@@ -104,8 +69,8 @@ export class LoadAhead {
     }
     const end = range.offset + range.length;
     this.#regions.add(Math.floor(range.offset / regionBytes));
-    this.#read.add(Math.round(range.offset / pageBytes), Math.round(end / pageBytes));
-    this.#request(range);
+    this.#read.addRounded(range);
+    this.#requested.addTouched(range);
     // A scan has its own window.
     const isScan = streamBytes > (3 / 4) * this.#read.bytes;
     this.#latest = isScan ? undefined : { end, source };
@@ -132,10 +97,7 @@ export class LoadAhead {
 
   #gapNear(position: number, farBytes: number): ReadRange | undefined {
     const gapIn = (from: number, to: number) =>
-      this.#requested.gapIn(
-        Math.floor(Math.max(0, from) / pageBytes),
-        Math.min(to, this.#size) / pageBytes,
-      );
+      this.#requested.gapIn(from, Math.min(to, this.#size));
     const stripe = position - (position % stripeBytes);
     const wideBytes = this.#read.bytes < wideShare * this.#size ? 0 : reachBytes.wide;
     return (
@@ -146,15 +108,11 @@ export class LoadAhead {
   }
 
   async #load(range: ReadRange, source: LoadSource): Promise<void> {
-    this.#request(range);
+    this.#requested.addTouched(range);
     this.#loads++;
     const isLoaded = await source.load(range);
     this.#loads--;
     if (isLoaded) this.#advance();
     else this.#pausedUntilBytes = this.#read.bytes + regionBytes;
-  }
-
-  #request({ offset, length }: ReadRange): void {
-    this.#requested.add(Math.floor(offset / pageBytes), Math.ceil((offset + length) / pageBytes));
   }
 }

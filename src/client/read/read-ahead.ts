@@ -54,13 +54,17 @@ export interface PartSource {
   partEnd(offset: number, maxBytes: number): number | undefined;
   /** Yields the bytes in order, or nothing if they can now be read on this machine. */
   fetch(range: ReadRange, signal: AbortSignal): Chunks;
-  /** Resolves when a worker has the range, with true, or when it is clear that none will. Never rejects. */
-  load(range: ReadRange): Promise<boolean>;
+  /**
+   * Resolves when a worker has the range, with true, or when it is clear that none will. Never rejects.
+   * See `BlockRange` for `requestPages`.
+   */
+  load(range: ReadRange, requestPages?: number): Promise<boolean>;
 }
 
 /** A read in progress. */
 export interface Read {
   stream: Stream;
+  readonly offset: number;
   /** The end of the bytes that the caller is known to want. */
   readonly wantedEnd: number;
   /** The end of the bytes that may be fetched. */
@@ -98,7 +102,14 @@ export class ReadAhead {
     const wantedEnd = offset + length;
     const expectedEnd = this.#expected.offset + this.#expected.length;
     if (offset >= this.#expected.offset && wantedEnd <= expectedEnd) {
-      return { stream, wantedEnd: expectedEnd, limit: expectedEnd, runBytes, isExpected: true };
+      return {
+        stream,
+        offset,
+        wantedEnd: expectedEnd,
+        limit: expectedEnd,
+        runBytes,
+        isExpected: true,
+      };
     }
     // The kernel's own read-ahead arrives as reads that no program has made, and it is further
     // ahead when they are large. Without this discount, the two windows would multiply.
@@ -106,11 +117,17 @@ export class ReadAhead {
     if (aheadBytes > 0) {
       const wanted = wantedEnd + clamp(aheadBytes, MiB, stream.window.bytes);
       const limit = Math.min(wanted, this.#table.nextRunAfter(wantedEnd) + maxPartBytes - 1);
-      return { stream, wantedEnd, limit, runBytes };
+      return { stream, offset, wantedEnd, limit, runBytes };
     }
     // The rest of a page costs no UFS traffic, because workers fetch whole pages.
     const padded = roundUp(wantedEnd + 4 * runBytes, alignmentBytes);
-    return { stream, wantedEnd, limit: Math.min(padded, roundUp(wantedEnd, pageBytes)), runBytes };
+    return {
+      stream,
+      offset,
+      wantedEnd,
+      limit: Math.min(padded, roundUp(wantedEnd, pageBytes)),
+      runBytes,
+    };
   }
 
   /**

@@ -10,7 +10,7 @@
  *    has its own lane in the queue. Two workers may each take the other for the owner or for a relay.
  */
 import { setMaxListeners } from "node:events";
-import { stripeBytes } from "../../blocks/pages.ts";
+import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import {
   blockFileName,
   type BlockRead,
@@ -280,7 +280,9 @@ export class BlockLoader {
     // The read will not count as a miss, so this does.
     const source = { ...ufs, isPreload: false };
     const miss: Miss = { reason: "prefetch", isBackground: true, holders, signal };
-    const store = () => this.cacheRange(range, source, miss).then(() => true);
+    const parts = partsOf(range);
+    const store = () =>
+      Promise.all(parts.map((part) => this.cacheRange(part, source, miss))).then(() => true);
     const hasRoom = cache && blockStore.uses.hasRoomFor(length);
     if (hasRoom && (await store().catch(undefinedOn("NoSpace")))) return;
     const request = {
@@ -301,9 +303,8 @@ export class BlockLoader {
           signal: this.#closing.signal,
           isHint: true,
         };
-        return Buffer.concat(
-          await Array.fromAsync(this.#origins.read(range, { offset, length }, from)),
-        );
+        const read = (part: Range) => Array.fromAsync(this.#origins.read(range, part, from));
+        return Buffer.concat((await Promise.all(parts.map(read))).flat());
       },
     });
     if (!isKept && !(cache && (await store()))) throw noSpace(range);
@@ -367,4 +368,16 @@ export class BlockLoader {
     blockStore.touch(stored.blockFile, stored.index);
     if (request.promote === true) blockStore.promoteSoon(stored.blockFile);
   }
+}
+
+/** Divides a hint into the ranges that are fetched concurrently. */
+function partsOf(hint: BlockRead): BlockRead[] {
+  const { offset, length, requestPages = 0 } = hint;
+  if (requestPages === 0) return [hint];
+  const [parts, partBytes, end] = [[] as BlockRead[], requestPages * pageBytes, offset + length];
+  for (let at = offset - (offset % pageBytes); at < end; at += partBytes) {
+    const from = Math.max(at, offset);
+    parts.push({ ...hint, offset: from, length: Math.min(at + partBytes, end) - from });
+  }
+  return parts;
 }

@@ -40,6 +40,7 @@ const benches: Readonly<Record<string, Bench>> = {
   "data-set": { load: () => import("./reads/data-set.ts"), needs: () => ["fuse", "tools"] },
   throughput: { load: () => import("./throughput/throughput.ts"), needs: () => ["fuse", "tools"] },
   node: { load: () => import("./node/node.ts"), needs: () => ["root", "fuse", "tools", "venv"] },
+  models: { load: () => import("./models/models.ts"), needs: () => ["root", "fuse", "venv"] },
   dlio: { load: () => import("./dlio/dlio.ts"), needs: () => ["fuse", "tools"] },
   loader: { load: () => import("./reads/loader.ts"), needs: () => ["fuse", "venv", "torch"] },
   s3: { load: () => import("./s3.ts"), needs: () => ["fuse"] },
@@ -69,6 +70,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
   --file-mib N  gateway: MiB to upload and download (default: 5120)
   --size N      throughput: MiB in the large file, a multiple of 16 (default: 512)
                 node: a shard has a quarter of that, and the file of distant twice as much
+                models: MiB in the model
   --only LIST   run only the listed measurements
                 metadata (skips etcd): alone, create, batched, stat, stale, any, stale-any, list,
                   rename, delete
@@ -88,14 +90,17 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 dlio: unet3d, images
                 throughput: remote, threads, local, safetensors, scan, s3
                 node: root, user, serial, rclone, distant, memory
+                models: cold, cached, save
   --systems LIST reads: local, remote (Weir without short-circuit I/O), plain, rclone (default: all)
                 dlio: local, remote, rclone, disk (default: all)
                 loader, and safetensors of throughput: local, remote (default: both)
+                models: safetensors, transformers, ranks, runai, fastsafetensors, dcp (default: all)
                 workday: weir, deferred (Weir with defer_commits), rootless (Weir started and
                   mounted by user), release (the last one), seaweedfs, rclone (default: all)
   --users LIST  workday: root, user (default: both)
   --small       workday: use a few dozen files in place of pandas, to try the benchmark itself
-  --runs N      reads, data-set, loader, workday, throughput, node: median of N runs (default: 3)
+  --runs N      reads, data-set, loader, workday, throughput, node, models: median of N runs
+                (default: 3)
   --fresh       reads: start each cached pass at once, instead of a minute after the cold one
                 throughput: skip the local read that follows a pause
   --clients N   scale-out: number of light clients, five per simulated worker (default: 1000)

@@ -23,6 +23,8 @@ export interface DataSet {
   readonly metadata?: Readonly<Record<string, string>>;
   /** Replaces the computed content of every object. */
   readonly content?: Buffer;
+  /** Replaces the computed keys, sizes and contents. See `setOf`. */
+  readonly objects?: readonly (readonly [key: string, content: Buffer])[];
   /** Is part of every ETag, so changing it replaces all objects. */
   readonly generation?: number;
   /** So many of the first objects have another ETag. */
@@ -154,7 +156,7 @@ export class SyntheticBucket {
     const etag = etagOf(set, file);
     if ((request.headers["if-match"] ?? etag) !== etag) return fail(412, "PreconditionFailed");
 
-    const size = set.fileBytes;
+    const size = sizeOf(set, file);
     const [range, first, last] = /^bytes=(\d*)-(\d*)$/.exec(request.headers.range ?? "") ?? [];
     const from = !range ? 0 : first ? Number(first) : Math.max(0, size - Number(last));
     const to = first && last ? Math.min(size, Number(last) + 1) : size;
@@ -180,13 +182,28 @@ export class SyntheticBucket {
       if (earlyMs > 1) await sleep(earlyMs);
       const length = Math.min(chunkBytes, to - at);
       this.#counts.bytes += length;
-      yield set.content?.subarray(at, at + length) ?? contentOf(file, at, length);
+      const content = set.objects?.[file]![1] ?? set.content;
+      yield content?.subarray(at, at + length) ?? contentOf(file, at, length);
     }
   }
 }
 
-export function keyOf(set: Pick<DataSet, "perDirectory" | "suffix">, file: number): string {
-  const { perDirectory, suffix = "" } = set;
+/** Returns a data set of the given contents, by their keys. */
+export function setOf(contents: Readonly<Record<string, Buffer>>): DataSet {
+  const objects = Object.entries(contents).sort(([a], [b]) => (a < b ? -1 : 1));
+  return { files: objects.length, perDirectory: objects.length, fileBytes: 0, objects };
+}
+
+function sizeOf({ objects, fileBytes }: DataSet, file: number): number {
+  return objects?.[file]![1].length ?? fileBytes;
+}
+
+export function keyOf(
+  set: Pick<DataSet, "perDirectory" | "suffix" | "objects">,
+  file: number,
+): string {
+  const { perDirectory, suffix = "", objects } = set;
+  if (objects !== undefined) return objects[file]![0];
   return `d${padded(Math.floor(file / perDirectory), 7)}/f${padded(file, 9)}${suffix}`;
 }
 
@@ -227,8 +244,8 @@ function listing(name: string, set: DataSet, query: URLSearchParams): string {
     const key = keyOf(set, file);
     const common = key.slice(0, delimiter ? key.indexOf(delimiter, prefix.length) + 1 : 0);
     if (common === "") {
-      const fields = { Key: key, LastModified: modified.toISOString(), ETag: etagOf(set, file++) };
-      rows.push(tag("Contents", tags({ ...fields, Size: set.fileBytes })));
+      const fields = { Key: key, LastModified: modified.toISOString(), ETag: etagOf(set, file) };
+      rows.push(tag("Contents", tags({ ...fields, Size: sizeOf(set, file++) })));
     } else {
       rows.push(tag("CommonPrefixes", tag("Prefix", common)));
       file = firstAtLeast(set, `${common}~`);

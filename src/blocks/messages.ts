@@ -66,9 +66,11 @@ export const blockRange = struct({
   cache: boolean,
   /**
    * A `probe` asks only for cached data, as does a `handover`, whose sender will cache it as its
-   * owner. A `forward` is another worker's miss. Only workers may send the last two.
+   * owner. A `forward` is another worker's miss. So is a `copy`, whose sender offers to pass the bytes
+   * on. The owner may redirect that to an earlier sender, which a `follow` asks for what it has or is
+   * receiving (worker/read/chains.ts). Users may send only a `probe`.
    */
-  purpose: appended(word("probe", "handover", "forward")),
+  purpose: appended(word("probe", "handover", "forward", "copy", "follow")),
   ufs: appended(ufsSource),
   /** Workers that may have the range, to ask on a miss before the UFS. */
   holders: appended(list(worker)),

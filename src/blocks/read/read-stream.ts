@@ -147,7 +147,7 @@ export class ReadStream {
     const connection = pool.connected(worker) ?? (await pool.connect(worker, deadlineMs, signal));
     const slot = await connection.credit.open({ waitMs: deadlineMs, signal });
     const requests = ranges.map(({ request }) => request);
-    const mayMiss = requests.some(({ ufs }) => ufs !== undefined);
+    const mayMiss = requests.some(({ ufs, purpose }) => ufs !== undefined || purpose === "follow");
     const planned = { length: this.#totalBytes, mayMiss, isUrgent: control.isUrgent };
     const share = pool.reads.open(connection, slot, planned);
     if (share.turn !== undefined) {

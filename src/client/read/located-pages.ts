@@ -97,13 +97,18 @@ export class LocatedPages {
    */
   async locate(worker: ColocatedWorker, ranges: readonly BlockRead[]): Promise<LocateOutcome> {
     let isSilent = false;
-    const found = await worker.connection
-      .call(workerApi.locatePages, requestOf(ranges), callOptions)
-      .catch(
-        (error: unknown) => void (isSilent = hasCode(error, "Unavailable", "DeadlineExceeded")),
-      );
+    const ask = () =>
+      worker.connection
+        .call(workerApi.locatePages, requestOf(ranges), callOptions)
+        .catch(
+          (error: unknown) => void (isSilent = hasCode(error, "Unavailable", "DeadlineExceeded")),
+        );
+    let found = await ask();
+    const wasLoading = found?.isLoading === true;
+    while (found?.isLoading === true && !this.#isClosed) found = await ask();
     this.#note(worker, ranges, found);
-    return (isSilent as boolean) ? "silent" : found?.hasLoaded === true ? "missed" : "answered";
+    if (isSilent as boolean) return "silent";
+    return wasLoading || found?.hasLoaded === true ? "missed" : "answered";
   }
 
   /** Adds the pack at an object's known location to `packs`. Never rejects. */

@@ -81,6 +81,8 @@ export const workerApi = {
       places: list(optional(pagePlace)),
       /** Whether a range was missing at first. */
       hasLoaded: appended(boolean),
+      /** The loads take long, but data is arriving. The client should ask again. */
+      isLoading: appended(boolean),
     }),
   ),
   /**

@@ -4,7 +4,8 @@
  * because each reader may read it just once.
  *
  * `n` reads of the same pages are divided among `sqrt(n)` workers. With more, the owner would send
- * more to the relays than each of those sends to readers.
+ * more to the relays than each of those sends to readers. Readers that are workers with a copy of their
+ * own need no relay, because they supply each other (chains.ts).
  */
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { type BlockRead, blockFileName, minRedirectedBytes } from "../../blocks/types.ts";
@@ -12,6 +13,7 @@ import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Peers } from "../ufs-load/peers.ts";
+import { Chains } from "./chains.ts";
 
 /** A stripe's counts start again after this time. */
 const windowMs = 5000;
@@ -40,19 +42,33 @@ export class HotStripes {
   readonly #peers: Pick<Peers, "refresh" | "relays">;
   readonly #clock: Pick<Clock, "monotonicMs">;
   readonly #stripes = lru<string, Reads>(maxStripes);
+  readonly #chains: Chains;
   #allBytes = 0;
 
   constructor(peers: Pick<Peers, "refresh" | "relays">, clock: Pick<Clock, "monotonicMs">) {
     this.#peers = peers;
     this.#clock = clock;
+    this.#chains = new Chains(clock);
   }
 
-  /** Records a remote read. Returns the relay that is to serve it, or undefined for this worker. */
+  /** Records a remote read. Returns the worker that is to serve it, or undefined for this one. */
   async route(request: BlockRead): Promise<WorkerId | undefined> {
     const { ufs, cache, length, reader, isRedirected } = request;
     if (ufs === undefined || !cache || isRedirected || length < minRedirectedBytes)
       return undefined;
-    const reads = this.#record(request);
+    const { blockFile, blockIndex, offset, purpose } = request;
+    const key = `${blockFileName(blockFile)}/${blockIndex}/${Math.floor(offset / stripeBytes)}`;
+    const chosen =
+      purpose === "copy"
+        ? this.#chains.join(key, reader as WorkerId, request)
+        : await this.#relayOf(key, request);
+    if (chosen !== undefined) this.redirectedBytes += length;
+    return chosen;
+  }
+
+  async #relayOf(key: string, request: BlockRead): Promise<WorkerId | undefined> {
+    const { length, reader } = request;
+    const reads = this.#record(key, request);
     const bytesOf = (worker: WorkerId | undefined) => reads.assigned.get(worker) ?? 0;
     const count = reader === undefined ? 0 : this.#relayCount(reads);
     let chosen: WorkerId | undefined;
@@ -62,12 +78,10 @@ export class HotStripes {
         if (bytesOf(relay) < bytesOf(chosen)) chosen = relay;
     }
     reads.assigned.set(chosen, bytesOf(chosen) + length);
-    if (chosen !== undefined) this.redirectedBytes += length;
     return chosen;
   }
 
-  #record({ blockFile, blockIndex, offset, length, reader }: BlockRead): Reads {
-    const key = `${blockFileName(blockFile)}/${blockIndex}/${Math.floor(offset / stripeBytes)}`;
+  #record(key: string, { offset, length, reader }: BlockRead): Reads {
     const nowMs = this.#clock.monotonicMs();
     let reads = this.#stripes.get(key);
     if (reads === undefined || reads.untilMs <= nowMs) {

@@ -4,6 +4,7 @@
  */
 import { allowsRead } from "../../blocks/access.ts";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
+import { waitAtMost } from "../../lib/clock.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
@@ -16,6 +17,12 @@ import type { TierDirectory } from "../tiers/directory.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
 import type { BlockRead } from "../../blocks/types.ts";
 import { rangesOf } from "../../blocks/read/wire-tokens.ts";
+
+/**
+ * Half of the client's timeout. On a full link, a load waits behind the rest of the read-ahead window. A
+ * client that gave up on it would stream the range from its owner, and so over that link a second time.
+ */
+const loadWaitMs = 1500;
 
 interface LocationOptions {
   readonly blockStore: BlockStore;
@@ -73,7 +80,13 @@ export function serveLocations(
     const hits = ranges.map((range) => placeOf(blockStore, range));
     // After an error the client reads through the worker, and gets the error that way.
     const missed = ranges.filter((_, i) => hits[i]?.blockFile.isSecondCopy !== false);
-    if (missed.length > 0) await Promise.allSettled(missed.map(load));
+    if (missed.length > 0) {
+      const loaded = Promise.allSettled(missed.map(load));
+      const isLate = (await waitAtMost(loadWaitMs, loaded)) === undefined;
+      if (isLate && missed.some((range) => loader.isArriving(range)))
+        return { paths: [], places: [], isLoading: true };
+      await loaded;
+    }
     const paths = new Map<string, number>();
     const places = ranges.map((range, i) => {
       const found = missed.length > 0 ? placeOf(blockStore, range) : hits[i];

@@ -5,9 +5,10 @@
  * Invariants
  * 1. A disk that is full, failing or hung never fails a read of data that is in the UFS.
  * 2. A worker's read, which names no UFS object, never waits for a fetch that is queued or reading
- *    from other workers. Two workers that miss the same page would wait for each other.
- * 3. For the same reason, a forwarded fetch waits only for fetches with fewer `Hops`, and each number
- *    has its own lane in the queue. Two workers may each take the other for the owner or for a relay.
+ *    from other workers. Two workers that miss the same page would wait for each other. Only a `follow`
+ *    waits for the second kind, in the order that the owner has given (read/chains.ts).
+ * 3. For the same reason, a forward never waits for a forwarded fetch, and those have their own lane
+ *    in the queue. Two workers may each take the other for the owner.
  */
 import { setMaxListeners } from "node:events";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
@@ -31,8 +32,8 @@ import { Fetcher } from "./fetcher.ts";
 import { bypass, follow } from "./follow.ts";
 import {
   type Block,
+  isForwardable,
   lookUp,
-  maxHopsOf,
   type Miss,
   noSpace,
   type Range,
@@ -97,6 +98,11 @@ export class BlockLoader {
     return this.#origins.ufs.missBytes;
   }
 
+  /** See `Fetcher.isArriving`. */
+  isArriving(range: Block & Range): boolean {
+    return this.#fetcher.isArriving(range);
+  }
+
   /**
    * Reads a range of a block. `staged` looks for a source if the request has none.
    * @throws WeirError UFS errors; `Stale` if the object changed; without a source, `NotFound` or the
@@ -148,7 +154,10 @@ export class BlockLoader {
       }
       const cached = failedAt === at ? undefined : blockStore.stripes.find(request, at, end);
       const fetch = this.#fetcher.fetchAt(request, at);
-      const mayWait = ufs !== undefined && (fetch?.hops ?? 0) <= maxHopsOf(miss);
+      const mayWait =
+        ufs === undefined
+          ? purpose === "follow" && fetch?.isStarted === true
+          : fetch?.isForwarded !== true || isForwardable(miss);
       let pieces: AsyncIterable<Uint8Array | S>;
       if (cached !== undefined) {
         const range = { offset: cached.offset, length: cached.end - at };
@@ -169,9 +178,9 @@ export class BlockLoader {
           failedAt === at || fetch !== undefined
             ? stop
             : this.#fetcher.missingUpTo(request, at, stop);
-        const hops = this.#origins.hopsFor(request, at, miss);
+        const forwardAs = this.#origins.forwards(request, at, miss) ? "forward" : undefined;
         const others =
-          ufs && this.#origins.othersFor(request, ufs, miss, { cache: request.cache, hops });
+          ufs && this.#origins.othersFor(request, ufs, miss, { cache: request.cache, forwardAs });
         const [range, from] = [
           { offset: at, length: to - at },
           { source, others, signal },
@@ -245,7 +254,7 @@ export class BlockLoader {
     const isOffer = range.offeredRoomBytes !== undefined;
     if (isOffer) {
       // A fetch that was forwarded to the owner waits for the answer to this offer.
-      const isForwarded = (this.#fetcher.fetchAt(range, offset)?.hops ?? 0) > 0;
+      const isForwarded = this.#fetcher.fetchAt(range, offset)?.isForwarded === true;
       if (isForwarded || !this.overflow.accepts(range)) throw noSpace(range);
     } else if (find()?.end !== offset + length) {
       await this.#options.peers?.refresh();
@@ -287,12 +296,12 @@ export class BlockLoader {
     if (hasRoom && (await store().catch(undefinedOn("NoSpace")))) return;
     const request = {
       mountId: ufs.mountId,
-      hops: 0,
+      isForwarded: false,
       inode: blockFile.inode,
       length,
       isBackground: true,
     } as const;
-    const others = this.#origins.othersFor(range, ufs, miss, { hops: 0 });
+    const others = this.#origins.othersFor(range, ufs, miss);
     const isKept = await this.#origins.hinted.add(key, range, {
       enqueue: (work) => this.#fetcher.queue.run(request, work),
       fetch: async (isAwaited) => {

@@ -1,11 +1,10 @@
 /**
- * Bounds the memory of fetches in flight. Each UFS has a *lane* for each number of hops.
+ * Bounds the memory of fetches in flight. Each UFS has a *lane* for forwarded fetches, and one for the rest.
  *
  * Invariant: a lane can always run one fetch, so it never waits for those of another lane.
  */
 import { pageBytes } from "../../blocks/pages.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
-import type { Hops } from "./fetch.ts";
 
 /** One lane gets only this much of the memory, so that a slow UFS cannot stall the rest. */
 const laneShare = 0.8;
@@ -28,7 +27,7 @@ interface Lane {
 
 interface Request {
   readonly mountId: MountId;
-  readonly hops: Hops;
+  readonly isForwarded: boolean;
   readonly inode: InodeId;
   readonly length: number;
   readonly isBackground: boolean;
@@ -49,7 +48,7 @@ export class FetchQueue {
 
   /** Runs `work` when there is memory for `length` bytes. */
   async run(
-    { mountId, hops, inode, length, isBackground }: Request,
+    { mountId, isForwarded, inode, length, isBackground }: Request,
     work: () => Promise<void>,
   ): Promise<void> {
     const bytes = Math.max(
@@ -58,10 +57,10 @@ export class FetchQueue {
       Math.floor((this.#maxBytes * laneShare) / maxRequests),
     );
     const sharedBytes = this.#isLimited(mountId) ? 0 : bytes;
-    const key = `${mountId} ${hops}`;
+    const key = `${mountId} ${isForwarded}`;
     const lane = this.#lanes.getOrInsertComputed(key, () => ({
       // Forwarded fetches wait for other workers' own ones, which must find memory.
-      limitBytes: this.#maxBytes * (hops === 0 ? 1 : laneShare),
+      limitBytes: this.#maxBytes * (isForwarded ? laneShare : 1),
       usedBytes: 0,
       demanded: new Map(),
       background: new Map(),
@@ -85,8 +84,8 @@ export class FetchQueue {
   }
 
   /** Gives the queued background fetches of a file the priority of a read. */
-  promote(mountId: MountId, hops: Hops, inode: InodeId): void {
-    const lane = this.#lanes.get(`${mountId} ${hops}`);
+  promote(mountId: MountId, isForwarded: boolean, inode: InodeId): void {
+    const lane = this.#lanes.get(`${mountId} ${isForwarded}`);
     const waiting = lane?.background.get(inode);
     if (lane === undefined || waiting === undefined) return;
     lane.background.delete(inode);

@@ -18,12 +18,6 @@ import { copyOnThread } from "../../ufs/transfers/movers.ts";
 import type { MissReason } from "../storage/cache-uses.ts";
 import { UfsTime } from "./ufs-time.ts";
 
-/**
- * The longest chain of other workers' fetches that a miss may wait for: none, the owner's, or a
- * relay's and the owner's.
- */
-export type Hops = 0 | 1 | 2;
-
 /** Bytes [from, to) of a block. Readers follow them in memory until the fetch releases them. */
 export class Fetch {
   readonly from: number;
@@ -32,8 +26,10 @@ export class Fetch {
   readonly signals = new Set<AbortSignal>();
   /** Why the pages are stored. Undefined if they are not admitted. */
   reason: MissReason | undefined;
-  /** Applies until `isPastPeers`. */
-  hops: Hops = 0;
+  /** The fetch asks the stripe's owner. Applies until `isPastPeers`. */
+  isForwarded = false;
+  /** The fetch has left the queue. */
+  isStarted = false;
   /** A redirected read has started the fetch, so more readers will follow. */
   isHot = false;
   isPastPeers = false;

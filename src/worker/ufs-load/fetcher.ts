@@ -18,7 +18,7 @@ import { Fetch } from "./fetch.ts";
 import { FetchQueue } from "./fetch-queue.ts";
 import { FetchTable } from "./fetch-table.ts";
 import { readMemory } from "./memory.ts";
-import { type Block, type Miss, noSpace, type Others, stripeKey } from "./miss.ts";
+import { type Block, type Miss, noSpace, type Others, type Range, stripeKey } from "./miss.ts";
 import type { Origins, OriginsOptions } from "./origins.ts";
 import type { Source } from "./ufs-reads.ts";
 
@@ -31,16 +31,29 @@ interface FetcherOptions extends Pick<OriginsOptions, "blockStore" | "logger"> {
   readonly onStart: (running: Promise<void>) => void;
 }
 
+const stalledAfterMs = 3000;
+
 export class Fetcher {
   readonly table = new FetchTable();
   readonly queue: FetchQueue;
   readonly #options: FetcherOptions;
   /** Refused misses of short-circuit readers, who then stream them. That is no second use. */
   readonly #refused = lru<string, true>(4096);
+  readonly #arrivedAtMs = lru<MountId, number>(1024);
 
   constructor(options: FetcherOptions) {
     this.#options = options;
     this.queue = new FetchQueue(readMemory("fetches"), options.isLimited);
+  }
+
+  /** Returns whether a range waits for a fetch, while the fetches of its mount make progress. */
+  isArriving(range: Block & Range): boolean {
+    const { ufs, offset, length } = range;
+    const arrivedAtMs = (ufs && this.#arrivedAtMs.get(ufs.mountId)) ?? Number.NEGATIVE_INFINITY;
+    if (performance.now() - arrivedAtMs > stalledAfterMs) return false;
+    for (let at = offset - (offset % pageBytes); at < offset + length; at += pageBytes)
+      if (this.fetchAt(range, at)?.state === "running") return true;
+    return false;
   }
 
   fetchAt(block: Block, offset: number): Fetch | undefined {
@@ -93,11 +106,12 @@ export class Fetcher {
     if (!isAdmitted && !isHot && !(miss.isStreamed === true && block.blockLength <= pageBytes))
       return undefined;
     // The decision to forward must match the queue, even if the owner changes meanwhile.
-    const hops = isSecondCopy ? origins.hopsFor(block, range.from, miss) : 0;
-    const others = origins.othersFor(block, source, miss, { isKept: isAdmitted, hops });
+    const isForwarded = isSecondCopy && origins.forwards(block, range.from, miss);
+    const forwardAs = isForwarded ? "copy" : undefined;
+    const others = origins.othersFor(block, source, miss, { isKept: isAdmitted, forwardAs });
     for (const fetch of missing) {
       if (isAdmitted) fetch.reason = reason;
-      fetch.hops = hops;
+      fetch.isForwarded = isForwarded;
       fetch.isHot = isHot;
       fetch.isBackground = isBackground;
       onStart(this.#run(fetch, block, source, others));
@@ -106,7 +120,7 @@ export class Fetcher {
   }
 
   promote(fetch: Fetch, { blockFile }: Block, { mountId }: UfsSource): void {
-    if (fetch.isBackground) this.queue.promote(mountId, fetch.hops, blockFile.inode);
+    if (fetch.isBackground) this.queue.promote(mountId, fetch.isForwarded, blockFile.inode);
     fetch.isBackground = false;
   }
 
@@ -155,8 +169,14 @@ export class Fetcher {
     const key = stripeKey(blockStore, block, fetch.from);
     this.table.add(key, fetch);
     const length = fetch.to - fetch.from;
-    const { hops, isBackground } = fetch;
-    const request = { mountId: source.mountId, hops, inode: blockFile.inode, length, isBackground };
+    const { isForwarded, isBackground } = fetch;
+    const request = {
+      mountId: source.mountId,
+      isForwarded,
+      inode: blockFile.inode,
+      length,
+      isBackground,
+    };
     await this.queue.run(request, async () => {
       try {
         if (!fetch.isAbandoned) {
@@ -183,12 +203,16 @@ export class Fetcher {
   async #fill(fetch: Fetch, block: Block, source: Source, others?: Others): Promise<void> {
     const { origins, signal } = this.#options;
     signal.throwIfAborted();
+    fetch.isStarted = true;
     const range = { offset: fetch.from, length: fetch.to - fetch.from };
     const onUfs = () => (fetch.isPastPeers = true);
     const priority = (): Priority => (fetch.isBackground || fetch.isAbandoned ? "load" : "demand");
     const receiver = { into: fetch.isShared ? fetch.memoryAt : undefined, ufsTime: fetch.ufsTime };
     const from = { source: { priority, ...source }, others, signal, onUfs, ...receiver };
-    for await (const chunk of origins.read(block, range, from)) fetch.add(chunk);
+    for await (const chunk of origins.read(block, range, from)) {
+      fetch.add(chunk);
+      this.#arrivedAtMs.set(source.mountId, performance.now());
+    }
   }
 
   async #store(fetch: Fetch, block: Block): Promise<void> {

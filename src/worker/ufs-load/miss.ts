@@ -4,7 +4,6 @@ import { WeirError } from "../../lib/errors.ts";
 import type { ChunkMemory } from "../../ufs/types.ts";
 import type { MissReason } from "../storage/cache-uses.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import type { Hops } from "./fetch.ts";
 import type { UfsTime } from "./ufs-time.ts";
 
 export type Range = Pick<BlockRead, "offset" | "length">;
@@ -35,8 +34,8 @@ export interface Miss extends Pick<BlockRead, "holders" | "isRedirected"> {
   readonly isStreamed?: boolean;
 }
 
-export function maxHopsOf({ mayForward, isRedirected }: Miss): Hops {
-  return mayForward === true ? 2 : isRedirected === true ? 1 : 0;
+export function isForwardable({ mayForward, isRedirected }: Miss): boolean {
+  return mayForward === true || isRedirected === true;
 }
 
 export function noSpace({ blockFile, blockIndex }: Block): WeirError {

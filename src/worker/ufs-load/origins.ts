@@ -11,12 +11,11 @@ import { isDataSetId, rootMountId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { plainCopyOf } from "../../security/public-copies.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import type { Hops } from "./fetch.ts";
 import { HintedRanges } from "./hinted-ranges.ts";
 import {
   type Block,
+  isForwardable,
   lookUp,
-  maxHopsOf,
   type Miss,
   type Others,
   type Range,
@@ -49,6 +48,12 @@ interface OriginRead extends Receiver {
   readonly isHint?: boolean;
 }
 
+interface OthersOptions {
+  readonly cache?: boolean;
+  readonly isKept?: boolean;
+  readonly forwardAs?: "forward" | "copy" | undefined;
+}
+
 export class Origins {
   readonly rights: ObjectRights;
   readonly hinted = new HintedRanges();
@@ -65,35 +70,36 @@ export class Origins {
     return this.#options.peers?.owns({ blockFile, blockIndex, offset, ufs }) ?? true;
   }
 
-  /** Decides how far a miss is forwarded. Redirected reads must be able to join a relay's fetch. */
-  hopsFor(block: Block, offset: number, miss: Miss): Hops {
-    const hops = maxHopsOf(miss);
-    if (hops === 0 || this.owns(block, offset)) return 0;
-    return this.#options.peers!.isLikelyRelay({ ...block, offset, holders: miss.holders })
-      ? 1
-      : hops;
+  /** Returns whether a miss goes to the stripe's owner. */
+  forwards(block: Block, offset: number, miss: Miss): boolean {
+    return isForwardable(miss) && !this.owns(block, offset);
   }
 
-  /** `isKept` means that this worker stores the bytes, and `cache` that the stripe's owner may. */
+  /**
+   * `isKept` means that this worker stores the bytes, and `cache` that the stripe's owner may. Without
+   * `forwardAs`, the other workers are only probed.
+   */
   othersFor(
     block: Block,
     source: UfsSource,
     miss: Miss,
-    { cache = true, isKept = false, hops }: { cache?: boolean; isKept?: boolean; hops: Hops },
+    { cache = true, isKept = false, forwardAs }: OthersOptions = {},
   ): Others | undefined {
     const { peers } = this.#options;
     if (miss.others !== undefined || peers === undefined) return miss.others;
     const { blockFile, blockIndex, blockLength } = block;
     const { mountId, path, fingerprint, blockOffset, wholeBytes } = source;
-    const forward = { ufs: { mountId, path, fingerprint, blockOffset, wholeBytes }, cache };
-    const known = { blockFile, blockIndex, blockLength, holders: miss.holders, ufs: forward.ufs };
+    const ufs = { mountId, path, fingerprint, blockOffset, wholeBytes };
+    const forward = { ufs, cache, purpose: forwardAs };
+    const mayBeRedirected = forwardAs === "copy" || miss.mayForward === true;
+    const known = { blockFile, blockIndex, blockLength, holders: miss.holders, ufs };
     return ({ offset, length }, signal, receiver) => {
       const isOwner = this.owns(block, offset);
       const isHandover = isOwner && isKept;
       const read = { ...known, offset, length, isHandover };
-      const isForwarded = hops > 0 && !isOwner;
+      const isForwarded = forwardAs !== undefined && !isOwner;
       return peers.read(
-        isForwarded ? { forward, mayBeRedirected: hops === 2, ...read } : read,
+        isForwarded ? { forward, mayBeRedirected, ...read } : read,
         signal,
         receiver,
       );

@@ -5,7 +5,7 @@
  *
  * Invariants
  * 1. A read from another machine is forwarded only by a relay (read/hot-stripes.ts), and that forward
- *    is neither redirected nor forwarded again.
+ *    is neither sent to another relay nor forwarded again.
  * 2. No failure of a peer fails a read, and a peer that is down delays few.
  */
 import { stripeBytes } from "../../blocks/pages.ts";
@@ -45,8 +45,8 @@ type LocatedByte = BlockByte & Pick<BlockRead, "blockLength" | "holders">;
 
 export interface PeerRead extends LocatedByte, Range {
   /** If set, the read is forwarded first, for the owner to serve from this source. */
-  readonly forward?: Pick<BlockRead, "cache"> & { readonly ufs: UfsSource };
-  /** Whether the owner may answer the forward with a relay. */
+  readonly forward?: Pick<BlockRead, "cache" | "purpose"> & { readonly ufs: UfsSource };
+  /** Whether the owner may answer the forward with another worker. */
   readonly mayBeRedirected?: boolean;
   /** This worker will cache the bytes as their owner. */
   readonly isHandover: boolean;
@@ -124,12 +124,6 @@ export class Peers {
     return first === this.#options.worker() ? others : [];
   }
 
-  /** Returns whether this worker would be a relay of a stripe that every worker reads once. */
-  isLikelyRelay(at: LocatedByte): boolean {
-    const sources = this.#sourcesOf(at);
-    return sources.slice(0, Math.ceil(Math.sqrt(sources.length))).includes(this.#options.worker()!);
-  }
-
   /** Yields as much of the start of a range within one stripe as the peers supply. */
   async *read(
     read: PeerRead,
@@ -149,11 +143,7 @@ export class Peers {
       const range = { blockFile, blockIndex, blockLength, offset, length: end - offset };
       const chunks =
         kind === "owner"
-          ? this.#forward(
-              worker,
-              { ...range, ...forward!, holders, reader, purpose: "forward" },
-              control,
-            )
+          ? this.#forward(worker, { ...range, ...forward!, holders, reader }, control)
           : probeClient.read(
               worker,
               { ...range, cache: false, purpose: isHandover ? "handover" : "probe" },
@@ -174,7 +164,7 @@ export class Peers {
     }
   }
 
-  /** Reads from the owner or the relay that it names. The owner supplies what the relay does not. */
+  /** Reads from the owner or the worker that it names. The owner supplies what that one does not. */
   async *#forward(
     owner: WorkerId,
     request: BlockRead,
@@ -197,13 +187,17 @@ export class Peers {
       relay = redirectOf(error);
       if (relay === undefined) throw error;
     }
+    const fields: Partial<BlockRead> =
+      request.purpose === "copy"
+        ? { purpose: "follow", ufs: undefined, cache: false }
+        : { isRedirected: true };
     try {
-      if (this.#usable([relay]).length > 0) yield* restFrom(relay, { isRedirected: true });
+      if (this.#usable([relay]).length > 0) yield* restFrom(relay, fields);
     } catch (error) {
       control.signal?.throwIfAborted();
       this.#avoidIfDown(relay, error);
     }
-    if (length > 0) yield* restFrom(owner, { reader: undefined });
+    if (length > 0) yield* restFrom(owner, { purpose: "forward", reader: undefined });
   }
 
   /** Returns whether the error means that the worker is unreachable or overloaded. */

@@ -70,7 +70,7 @@ describe("A read that claims to come from a worker", () => {
     const grants = [{ ...blockFile, size: 1, ufs: undefined }];
     const token = tokens.issue({ mode: "read", owner: "id/1000", grants });
     const read = { blockFile, blockIndex: 0, blockLength: 1, offset: 0, length: 1, cache: true };
-    for (const purpose of ["handover", "forward"] as const) {
+    for (const purpose of ["handover", "forward", "copy", "follow"] as const) {
       const chunks = guard.read({ ...read, purpose, token }, new AbortController().signal);
       await assert.rejects(chunks[Symbol.asyncIterator]().next(), denied);
     }

@@ -236,10 +236,57 @@ describe("hot stripes", function () {
     const { range } = pieceOf(layoutOf());
     const miss = { reason: "read", mayForward: true, signal: never } as const;
     await Promise.all(workers.map(({ loader }) => loader.cacheRange(range, range.ufs!, miss)));
-    // At worst, the four likely relays ask last, after the owner has taken an even share.
-    assertShare(0.4);
+    assertShare(0.2);
     assert.equal(sum(sent()), 24 * content.length);
     assert.equal(fetchedBytes(), content.length);
+  });
+
+  it("of a cold model pass from worker to worker before the UFS has sent them all", async () => {
+    await start();
+    const model = randomBytes(stripeBytes);
+    const { range } = pieceOf(layoutOf({ length: model.length }));
+    const haveBytes = workers.map(() => Promise.withResolvers<void>());
+    const real = ufs;
+    ufs = {
+      uri: real.uri,
+      async *read(_: string, { offset, length }: { offset: number; length: number }) {
+        yield Buffer.from(model.subarray(offset, offset + length / 2));
+        await Promise.all(haveBytes.map(({ promise }) => promise));
+        yield Buffer.from(model.subarray(offset + length / 2, offset + length));
+      },
+    } as never;
+    const rank = async (worker: number) => {
+      const chunks: Uint8Array[] = [];
+      for await (const chunk of workers[worker]!.service.readOwn(range, never)) {
+        chunks.push(chunk);
+        haveBytes[worker]!.resolve();
+      }
+      assert.ok(model.equals(Buffer.concat(chunks)));
+    };
+    await Promise.all(workers.flatMap((_, worker) => [rank(worker), rank(worker)]));
+    assert.equal(fetchedBytes(), model.length);
+    // Each worker also counts the two copies that its own ranks have read.
+    const copiesSent = sent().map((bytes) => bytes / model.length - 2);
+    assert.deepEqual([sum(copiesSent), Math.max(...copiesSent)], [7, 2]);
+  });
+
+  it("come from the owner if the worker before in the chain has lost them, or is down", async () => {
+    await start({ count: 4 });
+    const model = randomBytes(4 * pageBytes);
+    await writeFile(join(root, "file"), model);
+    ({ fingerprint } = (await ufs.stat("file"))!);
+    const { range } = pieceOf(layoutOf({ length: model.length }));
+    const [, first, second, third] = workers;
+    const read = async (worker: typeof first) => {
+      assert.ok(model.equals(await collect(worker!.service.readOwn(range, never))));
+      await worker!.loader.settle();
+    };
+    await read(first);
+    first!.blockStore.dropClean(first!.blockStore.stripes.find(range, 0, 1)!.blockFile);
+    await read(second);
+    await second!.server.close();
+    await read(third);
+    assert.deepEqual([redirectedBytes(), fetchedBytes()], [2 * model.length, model.length]);
   });
 
   it("fall back to the owner, not the UFS, if their relays are down", async () => {

@@ -4,6 +4,7 @@ import { mkdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { readGrant } from "../../../src/blocks/access.ts";
 import { pageBytes } from "../../../src/blocks/pages.ts";
+import { LocatedPages } from "../../../src/client/read/located-pages.ts";
 import { chunkChecksumsOf } from "../../../src/lib/codec/chunk-checksums.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
@@ -25,6 +26,7 @@ import { peersOf } from "../peers-of.ts";
 import {
   blockFileOf,
   blockSizeBytes,
+  collect,
   flipByte,
   openStore,
   readOf,
@@ -143,6 +145,29 @@ describe("locating pages for a co-located client", () => {
       3 * pageBytes,
     ]);
   });
+
+  it("keeps a client waiting while its range arrives for longer than a call may take", async () => {
+    const range = rangeOf(1, 0, 3 * pageBytes);
+    const secondCall = Promise.withResolvers<void>();
+    const read = ufs.read.bind(ufs);
+    ufs.read = async function* (path, request) {
+      const all = await collect(read(path, { ...request, into: undefined }));
+      yield all.subarray(0, pageBytes);
+      await secondCall.promise;
+      yield all.subarray(pageBytes);
+    };
+    let calls = 0;
+    const call: RpcClient["call"] = (...args) => {
+      if (++calls === 2) secondCall.resolve();
+      return client.call(args[0], args[1], options);
+    };
+    const worker = { id: 1, connection: { call }, directoryOf: () => ({}) };
+    const pages = new LocatedPages(systemClock);
+    assert.equal(await pages.locate(worker as never, [range]), "missed");
+    assert.ok(pages.has(range, range.length));
+    assert.equal(loader.storeBytes, range.length);
+    pages.close();
+  }).timeout(30_000);
 
   it("locates written data", async () => {
     await write(writers, blockFileOf(1), bytes);

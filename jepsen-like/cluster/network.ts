@@ -190,13 +190,20 @@ export class Network implements Links {
    * makes packets large, so their headers weigh less than on a wire.
    */
   async carriedBytes(): Promise<number> {
+    return Object.values(await this.traffic()).reduce((sum, { sent }) => sum + sent, 0);
+  }
+
+  /** Returns the bytes of each host, and those of the harness as `bridge0`. */
+  async traffic(): Promise<Record<string, { sent: number; received: number }>> {
     const rows = (await readFile("/proc/self/net/dev", "latin1")).split("\n");
-    return rows.reduce((sum, row) => {
+    const entries = rows.flatMap((row) => {
       const [name = "", ...fields] = row.trim().split(/[: ]+/);
+      const [received, sent] = [Number(fields[0]), Number(fields[8])];
+      if (name === "bridge0") return [[name, { sent, received }] as const];
       // The bridge's end of a host's link receives what the host sends.
-      const sent = this.#hosts.has(name) ? fields[0] : name === "bridge0" ? fields[8] : 0;
-      return sum + Number(sent);
-    }, 0);
+      return this.#hosts.has(name) ? [[name, { sent: received, received: sent }] as const] : [];
+    });
+    return Object.fromEntries(entries);
   }
 
   /** Writes the rules atomically. Writes are serialized, so the latest rules win. */

@@ -245,7 +245,7 @@ describe("hot stripes", function () {
     await start();
     const model = randomBytes(stripeBytes);
     const { range } = pieceOf(layoutOf({ length: model.length }));
-    const haveBytes = workers.map(() => Promise.withResolvers<void>());
+    const haveBytes = workers.map(() => Promise.withResolvers<true>());
     const real = ufs;
     ufs = {
       uri: real.uri,
@@ -259,7 +259,7 @@ describe("hot stripes", function () {
       const chunks: Uint8Array[] = [];
       for await (const chunk of workers[worker]!.service.readOwn(range, never)) {
         chunks.push(chunk);
-        haveBytes[worker]!.resolve();
+        haveBytes[worker]!.resolve(true);
       }
       assert.ok(model.equals(Buffer.concat(chunks)));
     };

@@ -148,7 +148,7 @@ describe("locating pages for a co-located client", () => {
 
   it("keeps a client waiting while its range arrives for longer than a call may take", async () => {
     const range = rangeOf(1, 0, 3 * pageBytes);
-    const secondCall = Promise.withResolvers<void>();
+    const secondCall = Promise.withResolvers<true>();
     const read = ufs.read.bind(ufs);
     ufs.read = async function* (path, request) {
       const all = await collect(read(path, { ...request, into: undefined }));
@@ -158,7 +158,7 @@ describe("locating pages for a co-located client", () => {
     };
     let calls = 0;
     const call: RpcClient["call"] = (...args) => {
-      if (++calls === 2) secondCall.resolve();
+      if (++calls === 2) secondCall.resolve(true);
       return client.call(args[0], args[1], options);
     };
     const worker = { id: 1, connection: { call }, directoryOf: () => ({}) };

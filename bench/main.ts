@@ -40,7 +40,13 @@ const benches: Readonly<Record<string, Bench>> = {
   "data-set": { load: () => import("./reads/data-set.ts"), needs: () => ["fuse", "tools"] },
   throughput: { load: () => import("./throughput/throughput.ts"), needs: () => ["fuse", "tools"] },
   node: { load: () => import("./node/node.ts"), needs: () => ["root", "fuse", "tools", "venv"] },
-  models: { load: () => import("./models/models.ts"), needs: () => ["root", "fuse", "venv"] },
+  models: {
+    load: () => import("./models/models.ts"),
+    needs: ({ only }) =>
+      only.length === 0 || only.includes("hosts")
+        ? ["root", "fuse", "venv", "netns"]
+        : ["root", "fuse", "venv"],
+  },
   dlio: { load: () => import("./dlio/dlio.ts"), needs: () => ["fuse", "tools"] },
   loader: { load: () => import("./reads/loader.ts"), needs: () => ["fuse", "venv", "torch"] },
   s3: { load: () => import("./s3.ts"), needs: () => ["fuse"] },
@@ -90,7 +96,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 dlio: unet3d, images
                 throughput: remote, threads, local, safetensors, scan, s3
                 node: root, user, serial, rclone, distant, memory
-                models: cold, cached, save
+                models: cold, cached, save, hosts
   --systems LIST reads: local, remote (Weir without short-circuit I/O), plain, rclone (default: all)
                 dlio: local, remote, rclone, disk (default: all)
                 loader, and safetensors of throughput: local, remote (default: both)

@@ -6,15 +6,12 @@ import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { compare, type Figure, figure, shown } from "../figure.ts";
 import type { HostLoad, HostLoadRequest } from "./host-loads.ts";
-
+import type { Part } from "./part.ts";
 
 const [hosts, shards, linkBytesPerSecond] = [8, 4, 10e6];
 const patterns = ["scan", "ranks"];
 
-export async function manyHosts({
-  home,
-  sizeMib,
-}: { home: string; sizeMib: number }): Promise<Figure[]> {
+export async function manyHosts({ home, sizeMib }: Part): Promise<Figure[]> {
   const shardPath = join(home, "model", "shard");
   await mkdir(join(home, "model"));
   await writeFile(shardPath, randomBytes((sizeMib / shards) * 2 ** 20));

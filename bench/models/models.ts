@@ -5,12 +5,14 @@ import { join } from "node:path";
 import { chosen } from "../chosen.ts";
 import type { Figure } from "../figure.ts";
 import type { BenchOptions } from "../options.ts";
+import { manyHosts } from "./many-hosts.ts";
 import { oneHost, oneHostParts } from "./one-host.ts";
 import type { Part } from "./part.ts";
 
 /** Each function starts a cluster of its own, and measures those of its parts that are in `only`. */
 const groups: readonly (readonly [readonly string[], (part: Part) => Promise<Figure[]>])[] = [
   [oneHostParts, oneHost],
+  [["hosts"], manyHosts],
 ];
 
 export async function run(options: BenchOptions): Promise<Figure[]> {

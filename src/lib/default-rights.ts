@@ -62,13 +62,16 @@ export function givenDefaults(options: Options): Partial<DefaultRights> {
   ) as Partial<DefaultRights>;
 }
 
-/** Returns the defaults of a mount or a layer, or undefined if its UFS stores every entry's rights. */
+/**
+ * Returns the defaults of a mount or a layer, or undefined if its UFS stores every entry's rights. A
+ * repository has none either, because the files of a data set have the rights of its root.
+ */
 export function defaultRightsOf(ufs: {
   readonly uri: string;
   readonly options: Options;
 }): DefaultRights | undefined {
-  const { ownership } = capabilitiesOf(ufs);
-  if (ownership !== "metadata" && ownership !== "none") return undefined;
+  const { ownership, hasCommits } = capabilitiesOf(ufs);
+  if (hasCommits || (ownership !== "metadata" && ownership !== "none")) return undefined;
   return {
     ...(ownership === "none" ? webDefaults : bucketDefaults),
     ...givenDefaults(ufs.options),

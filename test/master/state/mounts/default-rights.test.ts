@@ -155,5 +155,7 @@ describe("the default rights of a mount", () => {
     assert.deepEqual(run(mountCommand({ options: { uid: "7" } }), "/m"), { uid: "7", gid: "2" });
     assert.deepEqual(run(updateCommand({}, { unset: ["uid"] }), "/m"), { uid: "1", gid: "2" });
     assert.deepEqual(run(mountCommand({ name: "n", uri: "file:///n", options: {} }), "/n"), {});
+    const model = { uri: "hf://acme/tiny", options: {}, readOnly: true, immutable: true };
+    assert.deepEqual(run(mountCommand({ name: "o", ...model }), "/o"), {});
   });
 });

@@ -44,7 +44,7 @@ async function read(): Promise<DataSetOutput> {
   const found = [path, await text(weir.readFile(path))];
   for await (const { name } of weir.list(dirname(path))) found.push(name);
   const isRight =
-    found[0] === `${root}/${keyAt(rank)}` &&
+    found[0] === `${list.directory}/${keyAt(rank)}` &&
     found[1] === contentOf(keyAt(rank)) &&
     found.length === 2 + filesPerBatch;
   const shown = found.map((each) => each.slice(0, 100)).join();

@@ -1,6 +1,6 @@
 /**
  * One run of the "data-set" workload: a data set is synced again and again, so that faults strike its
- * builds and switches, while clients read it. Afterwards only the index of the last generation may remain.
+ * builds and switches, while clients read it. Afterwards only the indexes of the last two generations may remain.
  */
 import { mkdir, readdir } from "node:fs/promises";
 import { join } from "node:path";
@@ -60,7 +60,7 @@ async function runIn(world: World): Promise<Verdict> {
       const parts = () => readdir(join(cluster.directory, "root", indexesDirectory));
       await eventually(
         "the removal of old indexes",
-        async () => (await parts()).length === 1,
+        async () => (await parts()).length === Math.min(2, generation.number),
         healingMs,
       );
       const wanted = (await readdir(ufs)).length * filesPerBatch;

@@ -12,7 +12,7 @@ const everyday: Readonly<Record<string, Readonly<Record<string, string>>>> = {
     fs: "Read and write files, mount storage, and load the cache",
     fuse: "Mount the namespace as a directory on this machine",
     policy: "Set pins, replication, quotas, TTLs and migrations",
-    "data-set": "List, name, mount and compare generations of data sets",
+    "data-set": "List, name, compare and roll back generations of data sets",
     trash: "List, restore and empty deleted files",
     "data-jobs": "Follow or cancel loads and other background work",
     writeback: "Inspect changes on their way to storage, and conflicts",

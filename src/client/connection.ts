@@ -30,6 +30,7 @@ import type { InodeId } from "../lib/ids.ts";
 import { idOfTopic, kindOfTopic } from "../rpc/protocol/master/feed.ts";
 import { TokenLapse } from "../rpc/leader-discovery/token-lapse.ts";
 import type { ClientThreads } from "./executor/functions.ts";
+import { hostname } from "node:os";
 import { Grants } from "./data-sets/grants.ts";
 import { DataSetRouter } from "./data-sets/router.ts";
 
@@ -58,6 +59,8 @@ export interface ClientOptions {
    * cache. Useful for long-running clients. Default: false.
    */
   readonly leases?: boolean | undefined;
+  /** Describes this client among the readers of a generation. Default: `name`. */
+  readonly program?: string | undefined;
   /** Whether every lookup acts as with `LookupOptions.fresh`. Default: false. */
   readonly freshNames?: boolean | undefined;
   /** The entry point of the data threads, if they offer more than the `clientFunctions`. */
@@ -127,11 +130,13 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     cache,
     clock,
     operationTimeoutMs,
+    reader: { host: config.client.machine ?? hostname(), program: options.program ?? name },
+    ownUid: caller === "superuser" ? undefined : caller.uid,
     openInodes: () => inodes.openInodes,
     read: (layout, offset, length) => inodes.transfers.readObject(layout, offset, length),
   });
   const masters: MasterConnection = new MasterConnection({
-    router: new DataSetRouter(dataSets),
+    router: new DataSetRouter(dataSets, operationTimeoutMs),
     masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
     logger,
     clock,

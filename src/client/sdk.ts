@@ -401,7 +401,8 @@ export class Weir extends WeirLineage {
 
   /**
    * Returns the files below a directory of a data set, without walking it. The list keeps its
-   * generation, which is a number or a name and by default the current one.
+   * generation, which is a number or a name and by default the current one. Its paths are stable: they
+   * open that generation after a sync too.
    * @throws WeirError `InvalidArgument` if the path is not in a data set
    * @example
    * ```ts
@@ -416,6 +417,7 @@ export class Weir extends WeirLineage {
       length: list.length,
       generation: list.generation,
       directory: toText(list.directory),
+      graceMs: list.graceMs,
       at: (n) => list.at(n).then(decode),
       slice: (from, to, more) => list.slice(from, to, more).then(decodePaths),
       [Symbol.asyncIterator]: () => mapped(list, decode),

@@ -17,6 +17,8 @@ export interface ResolveOptions {
   readonly follow?: boolean | undefined;
   /** Treats a symbolic link like a file. */
   readonly noSymlinks?: boolean | undefined;
+  /** Returns the target of a symbolic link. Default: the stored one. */
+  readonly targetOf?: (link: Entry) => string;
   /** The path for error messages. */
   readonly shown: string;
 }
@@ -28,7 +30,7 @@ export interface ResolveOptions {
 export async function resolveIn(
   index: IndexReader,
   path: string,
-  { follow, noSymlinks, shown }: ResolveOptions,
+  { follow, noSymlinks, shown, targetOf = ({ object }) => object!.fingerprint }: ResolveOptions,
 ): Promise<Resolved> {
   // Most paths are keys, and then need one search instead of one for each component.
   const direct = path.endsWith("/") ? undefined : await index.lookUp(path);
@@ -48,9 +50,9 @@ export async function resolveIn(
     const isFollowed = noSymlinks !== true && (follow === true || rest.length > 0);
     if (entry.object?.kind !== "symlink" || !isFollowed) trail.push(entry);
     else if (++links > maxSymlinks) throw tooManyLinks(shown);
-    else if (entry.object.fingerprint.startsWith("/"))
-      return { outside: [entry.object.fingerprint, ...rest.reverse()].join("/") };
-    else rest.push(...entry.object.fingerprint.split("/").reverse());
+    else if (targetOf(entry).startsWith("/"))
+      return { outside: [targetOf(entry), ...rest.reverse()].join("/") };
+    else rest.push(...targetOf(entry).split("/").reverse());
   }
   return { entry: trail.at(-1) };
 }

@@ -15,7 +15,7 @@ import type {
 } from "../client/file-system.ts";
 import { processCaller } from "../client/caller.ts";
 import type { Config } from "../lib/config/config.ts";
-import { WeirError, undefinedOn } from "../lib/errors.ts";
+import { WeirError } from "../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../lib/ids.ts";
 import { readAcls } from "../client/by-path/acls.ts";
 import { callerOfUser, isMember, mayAccess } from "../rpc/inode-rules/access.ts";
@@ -29,7 +29,7 @@ import {
   squashedChanges,
   squashedStatus,
 } from "./squash.ts";
-import { fromText } from "../client/path-names.ts";
+import { mountedRootOf } from "./mounted-root.ts";
 import { type Credentials, loadCredentials, tokenFileOf } from "../security/tls/credentials.ts";
 
 export interface View {
@@ -63,7 +63,7 @@ export async function viewOf(
   credentials?: Pick<Credentials, "user">,
 ): Promise<FileSystem> {
   const { fuse, security } = config;
-  const { subdirectory, rootSquash, allSquash, idmap } = fuse;
+  const { rootSquash, allSquash, idmap } = fuse;
   // On an id-mapped mount, the kernel checks the displayed owner, and refuses to change a file whose
   // owner is outside the mapping. Every container's mapping has root.
   const { uid = idmap ? self.uid : undefined, gid = idmap ? self.gid : undefined } = fuse;
@@ -92,7 +92,7 @@ export async function viewOf(
   // After a restart, reuse the saved root inode instead of resolving `subdirectory` again, because
   // the directory may have been renamed since it was mounted.
   const saved = state.value<InodeId>("root");
-  const root = saved.inherited ?? (await rootOf(mounter ? files.as(mounter) : files, subdirectory));
+  const root = saved.inherited ?? (await mountedRootOf(mounter ? files.as(mounter) : files, fuse));
   saved.set(root);
   if (user !== undefined) {
     // If the local user's uid differs from the token's, show the local user as the owner of all
@@ -132,19 +132,6 @@ function requireOwnIds(self: Caller, { uid, gid }: Pick<View, "uid" | "gid">): v
 function notPermitted(option: string): WeirError {
   const text = `Cannot mount with ${option}: only root can specify another user or group`;
   return new WeirError("NotPermitted", text);
-}
-
-async function rootOf(files: FileSystem, path: string): Promise<InodeId> {
-  const names = fromText(path)
-    .split("/")
-    .filter((name) => name !== "");
-  const status = await files.walk(names).catch(undefinedOn("NotFound"));
-  if (status === undefined) {
-    const text = `Cannot mount the directory "${path}": it does not exist; create it with \`weir fs mkdir ${path}\``;
-    throw new WeirError("NotFound", text);
-  }
-  if (status.kind === "directory") return status.inode;
-  throw new WeirError("NotDirectory", `Cannot mount "${path}": it is a ${status.kind}`);
 }
 
 export class MountView extends DerivedFiles {

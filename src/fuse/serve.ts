@@ -74,6 +74,7 @@ async function main(): Promise<void> {
     config,
     logger,
     name,
+    program: `mount of ${config.fuse.subdirectory} at ${config.fuse.mountPoint}`,
     role: "mount",
     threadModule: "fuse/threads/mount-thread",
     leases: config.fuse.leases,
@@ -153,6 +154,7 @@ async function main(): Promise<void> {
   connection = mounted.connection;
   restartAfterRestore(client.masters.pin, mounted.transport !== "native", logger);
   files.setTop(mounted.rootInode);
+  client.dataSets.hold(mounted.rootInode);
   monitor.whyNotReady = () => whyUnusable(client.masters);
   monitor.warnIfMoved();
 

@@ -2,6 +2,8 @@
 
 import math
 import pickle
+import threading
+from pathlib import Path
 
 import pytest
 
@@ -25,15 +27,44 @@ def images(weir_cluster, tmp_path_factory):
 def test_lists_files_by_number_in_the_form_of_the_given_path(weir_cluster):
     for top in ("/images", "weir://images", weir_cluster.mount_point / "images"):
         files = pickle.loads(pickle.dumps(FileList(f"{top}/train")))
-        expected = [f"{top}/{name}" for name in NAMES]
+        expected = [f"{top}/.weir-generations/1/{name}" for name in NAMES]
+        assert files.directory == f"{top}/.weir-generations/1/train"
         assert (list(files), files[-1], files[5:25:7]) == (expected, expected[-1], expected[5:25:7])
         assert FileDataset(files).__getitems__([21, 3]) == [NAMES[21].encode(), NAMES[3].encode()]
-    assert FileList("/images/latest")[0] == "/images/latest/a/é00"
-    assert WeirFileSystem().find("/images/train") == list(FileList("/images/train"))
+    assert FileList("/images/latest")[0] == "/images/.weir-generations/1/train/a/é00"
+    stable = FileList("/images/.weir-generations/current/train")
+    assert WeirFileSystem().find(stable.directory) == list(stable)
     with pytest.raises(IndexError):
         files[40]
     with pytest.raises(WeirError, match="not in a data set"):
         FileList("/images/../")
+
+
+def test_a_sync_that_removes_an_image_does_not_end_a_training(weir_cluster, tmp_path):
+    for name in "abc":
+        (tmp_path / name).write_text(name)
+    mount = {"path": "/training", "uri": tmp_path.as_uri(), "immutable": True}
+    weir_cluster.client.request("POST", "/mounts", json=mount)
+    files = FileList(weir_cluster.mount_point / "training")
+    assert [Path(each).read_text() for each in files] == ["a", "b", "c"]
+    (tmp_path / "b").unlink()
+    weir_cluster.cli("fs", "sync", "/training")
+    assert len(FileList("/training")) == 2
+    assert FileDataset(files).__getitems__([2, 1, 0]) == [b"c", b"b", b"a"]
+    assert [Path(each).read_text() for each in files] == ["a", "b", "c"]
+
+
+def test_uses_its_generation_for_as_long_as_it_exists(weir_cluster, monkeypatch):
+    monkeypatch.setattr("weir.data_sets._USES_PER_GRACE", 60_000)
+    uses = threading.Semaphore(0)
+    monkeypatch.setattr(FileList, "_page", lambda *_: uses.release())
+    before = set(threading.enumerate())
+    files = FileList("/images")
+    (keeper,) = set(threading.enumerate()) - before
+    assert all(uses.acquire(timeout=30) for _ in range(3))
+    del files
+    keeper.join(30)
+    assert not keeper.is_alive()
 
 
 def test_knows_the_host_of_each_file(weir_cluster):

@@ -16,6 +16,10 @@ export const dataSet = z.object({
         number: count,
         name: z.string().optional(),
         isCurrent: z.boolean(),
+        isClosed: z
+          .boolean()
+          .optional()
+          .describe("Only the creator and administrators may read it"),
         sealedAtMs: count.describe("When its build ended, since the Unix epoch"),
         files: count,
         bytes: totalBytes,
@@ -26,7 +30,18 @@ export const dataSet = z.object({
         damage: z.string().optional().describe("Why its index cannot be read"),
       }),
     )
-    .describe("Oldest first"),
+    .describe("In the order in which they were last current"),
+  readers: z
+    .array(
+      z.object({
+        generation: count,
+        host: z.string(),
+        program: z.string(),
+        user: z.string().optional().describe("The user of its token"),
+        uids: z.array(count).describe("The local users for whom it has read"),
+      }),
+    )
+    .describe("The clients that have used a generation lately. Only administrators see any"),
   build: z
     .object({ files: count, error: z.string().optional() })
     .optional()
@@ -47,8 +62,9 @@ export const fileListQuery = z.strictObject({
 export const fileList = z.object({
   generation: count.describe("Pass it with later pages, so that a sync does not shift them"),
   directory: shownPath.describe(
-    "The path without symbolic links, with which those of the files begin",
+    "The stable path without symbolic links, with which those of the files begin",
   ),
+  graceMs: count.describe("How long a replaced generation stays after its last use, such as this"),
   length: count.describe("The number of all files below the path"),
   files: z.array(z.object({ path: shownPath, size: count, host: z.string().optional() })),
 });

@@ -13,7 +13,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Paths } from "../paths.ts";
-import { DataSets, type SyncOptions } from "../by-path/data-sets.ts";
+import { DataSets, type Reader, type SyncOptions } from "../by-path/data-sets.ts";
 import { join } from "node:path/posix";
 import { withoutInodes } from "../../lib/error-paths.ts";
 
@@ -42,9 +42,18 @@ export interface TreeSyncProgress {
   readonly skipped?: number;
   /** Number of files that may or may not have changed, because the earlier index was damaged. */
   readonly uncompared?: number;
+  /** The data sets that were synced, if any, with the readers of their older generations. */
+  readonly dataSets?: readonly SyncedDataSet[];
   readonly failed: number;
   /** Details of the first few failures. */
   readonly failures: readonly { readonly path: string; readonly message: string }[];
+}
+
+export interface SyncedDataSet {
+  readonly path: string;
+  /** The number of the current one. */
+  readonly generation: number;
+  readonly readers: readonly Reader[];
 }
 
 export interface TreeSyncOptions {
@@ -74,7 +83,9 @@ interface Frame {
   filling?: Promise<void> | undefined;
 }
 
-type Counts = { -readonly [K in keyof Omit<TreeSyncProgress, "failures">]: TreeSyncProgress[K] };
+type Counts = {
+  -readonly [K in keyof Omit<TreeSyncProgress, "failures" | "dataSets">]: TreeSyncProgress[K];
+};
 
 export class TreeSync {
   readonly #paths: Paths;
@@ -90,6 +101,7 @@ export class TreeSync {
     failed: 0,
   };
   readonly #failures: { path: string; message: string }[] = [];
+  readonly #dataSets: SyncedDataSet[] = [];
   /** For each directory whose sync is still running, the number of entries listed so far. */
   readonly #partial = new Map<InodeId, number>();
   #since: number | undefined;
@@ -155,10 +167,16 @@ export class TreeSync {
     const onProgress = (names: number) =>
       this.#options.onProgress?.({ ...this.#progress(), names: this.#counts.names + names });
     const [dataSets, options] = [new DataSets(this.#paths), { onProgress, signal }];
-    const { generation, uncompared, ...counts } =
+    const { generation, uncompared, readers, ...counts } =
       known === "enough"
-        ? { generation: await dataSets.wait(path, options), uncompared: undefined }
+        ? {
+            generation: await dataSets.wait(path, options),
+            uncompared: undefined,
+            readers: undefined,
+          }
         : await dataSets.sync(path, { ...options, source });
+    if (readers !== undefined)
+      this.#dataSets.push({ path, generation: generation.number, readers });
     this.#counts.directories += generation.rows - generation.files + 1;
     if (generation.skipped > 0)
       this.#counts.skipped = (this.#counts.skipped ?? 0) + generation.skipped;
@@ -280,7 +298,8 @@ export class TreeSync {
   #progress(): TreeSyncProgress {
     let { names } = this.#counts;
     for (const partial of this.#partial.values()) names += partial;
-    return { ...this.#counts, names, failures: this.#failures };
+    const dataSets = this.#dataSets.length > 0 && { dataSets: this.#dataSets };
+    return { ...this.#counts, names, ...dataSets, failures: this.#failures };
   }
 
   #reportProgress(): void {

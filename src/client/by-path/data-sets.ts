@@ -6,9 +6,16 @@ import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, isDataSetId } from "../../lib/ids.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
+import {
+  currentName,
+  generationNamed,
+  plainIdOf,
+  splitStablePath,
+} from "../../lib/stable-paths.ts";
 import { quoted } from "../../lib/truncate-text.ts";
 import type { Generation, IndexSource } from "../../rpc/protocol/data-sets.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { GenerationReader } from "../../rpc/protocol/master/data-sets.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { PathOperations, type Paths } from "../paths.ts";
 import { FileList } from "./file-list.ts";
@@ -30,8 +37,24 @@ export interface SyncOptions extends WaitOptions {
   readonly source?: IndexSource | "listing" | undefined;
 }
 
-export interface Synced {
+/** A client that has used the generation with this number in the last minutes. */
+export interface Reader extends Omit<GenerationReader, "first"> {
+  readonly generation: number;
+}
+
+export interface Switched {
+  /** The current one. */
   readonly generation: Generation;
+  /** The readers of all others. */
+  readonly readers: readonly Reader[];
+}
+
+export interface RolledBack extends Switched {
+  /** Whether a sync is still running, whose generation will replace this one. */
+  readonly isSyncing: boolean;
+}
+
+export interface Synced extends Switched {
   readonly added: number;
   readonly changed: number;
   readonly removed: number;
@@ -41,7 +64,7 @@ export interface Synced {
 
 /** The methods that take a path throw `InvalidArgument` unless it is in a data set. */
 export class DataSets extends PathOperations {
-  /** Lists the generations, oldest first. `withUsers` adds the recorded runs, which takes a scan. */
+  /** Lists the generations, the current one last. `withUsers` adds the recorded runs, which takes a scan. */
   async generations(path: string, { withUsers = false } = {}): Promise<GenerationList> {
     return this.#list(await this.#rootOf(path), { withUsers });
   }
@@ -69,14 +92,62 @@ export class DataSets extends PathOperations {
     await this.paths.execute({ kind: "syncDataSet", ...command }, operation);
     const generation = await this.#wait(root, operation, options);
     const counts = { added: before ? 0 : generation.files, changed: 0, removed: 0 };
-    if (before === undefined || before.first === generation.first) return { generation, ...counts };
-    if (before.damage !== undefined) return { generation, ...counts, uncompared: generation.files };
-    for await (const { kind } of this.#differences(before, generation)) counts[kind]++;
-    return { generation, ...counts };
+    const isNew = before !== undefined && before.first !== generation.first;
+    const isDamaged = isNew && before.damage !== undefined;
+    if (isNew && !isDamaged)
+      for await (const { kind } of this.#differences(before, generation)) counts[kind]++;
+    const readers = olderReadersOf(await this.#list(root));
+    return { generation, readers, ...counts, ...(isDamaged && { uncompared: generation.files }) };
   }
 
-  /** Names a generation, which keeps it. Default: the current one. Superuser only. */
+  /**
+   * Makes an earlier generation the current one. Default: the previous one. Superuser only.
+   * @param options.force Goes on even if some of its files are readable only while they are cached.
+   */
+  async rollBack(
+    path: string,
+    generation?: GenerationRef,
+    { force = false } = {},
+  ): Promise<RolledBack> {
+    const root = await this.#rootOf(path);
+    const operation = `Cannot roll back ${quoted(path)}`;
+    const { generations } = await this.#list(root);
+    const target =
+      generation === undefined ? generations.at(-2) : await this.#find(root, path, generation);
+    if (target === undefined)
+      throw new WeirError("NotFound", `${operation}: it has no earlier generation`);
+    const gone = force ? undefined : await this.#goneFileOf(target, generations.at(-1)!);
+    if (gone !== undefined) {
+      const reason = `its UFS keeps no versions, and may no longer have ${quoted(gone)} of generation ${target.number}`;
+      const hint = "restore the files and sync, or use --force if they are all cached";
+      throw new WeirError("InvalidArgument", `${operation}: ${reason}; ${hint}`);
+    }
+    const command = { mount: root.mountId, number: target.number };
+    await this.paths.execute({ kind: "rollBackDataSet", ...command }, operation);
+    await this.paths.grants.latestOf(this.paths.masters, root.inode);
+    const list = await this.#list(root);
+    const isSyncing = list.requested > list.ended;
+    return { generation: target, readers: olderReadersOf(list), isSyncing };
+  }
+
+  /** Leaves a replaced generation to the data set's creator and administrators, at once. Superuser only. */
+  async close(path: string, generation: GenerationRef): Promise<Generation> {
+    const root = await this.#rootOf(path);
+    const found = await this.#find(root, path, generation);
+    const command = { kind: "closeGeneration", mount: root.mountId, number: found.number } as const;
+    await this.paths.execute(command, `Cannot close generation ${found.number} of ${quoted(path)}`);
+    return { ...found, isClosed: true };
+  }
+
+  /** Names a generation, which keeps it, and opens a closed one. Default: the current one. Superuser only. */
   async name(path: string, name: string, generation?: GenerationRef): Promise<Generation> {
+    if (name === currentName) {
+      const reason = `"${name}" always means the current one`;
+      throw new WeirError(
+        "InvalidArgument",
+        `Cannot name a generation of ${quoted(path)}: ${reason}`,
+      );
+    }
     return { ...(await this.#rename(path, generation, name)), name };
   }
 
@@ -114,35 +185,55 @@ export class DataSets extends PathOperations {
     yield* this.#differences(await this.#find(root, path, from), await this.#find(root, path, to));
   }
 
-  /** Returns the files below a directory of a data set. Default: those of the current generation. */
+  /**
+   * Returns the files below a directory of a data set. Default: those of the generation that the path
+   * leads to.
+   */
   async fileList(path: string, generation?: GenerationRef): Promise<FileList> {
     const { grants, masters } = this.paths;
     const { status, rest = "" } = await this.#split(path);
+    const stable = splitStablePath(rest);
+    const [wanted, below] = [generation ?? stable?.name, stable ? (stable.rest ?? "") : rest];
     const inode =
-      generation === undefined ? status.inode : (await this.#find(status, path, generation)).first;
+      wanted === undefined ? status.inode : (await this.#find(status, path, wanted)).first;
     return grants.with(masters, inode, async (snapshot) => {
-      const found = await resolveIn(snapshot.index, `${rest}/`, { follow: true, shown: path });
+      const found = await resolveIn(snapshot.index, `${below}/`, { follow: true, shown: path });
       if ("entry" in found) return FileList.of(this.paths, snapshot, found.entry);
       throw notInDataSet(path);
+    });
+  }
+
+  /** If an inode is inside a data set, keeps its generation for as long as this client is open. */
+  hold(inode: InodeId): void {
+    if (isDataSetId(plainIdOf(inode))) this.paths.grants.hold(this.paths.masters, inode);
+  }
+
+  /** Returns a file of `older` that `current` has replaced or removed, unless the UFS keeps its version. */
+  async #goneFileOf(older: Generation, current: Generation): Promise<string | undefined> {
+    if (older.commit !== undefined || older.files === 0 || (older.damage ?? current.damage))
+      return undefined;
+    const { grants, masters } = this.paths;
+    return grants.with(masters, older.first, async (snapshot) => {
+      // That saves a versioned bucket the pass over both indexes.
+      if (snapshot.isPinned(await snapshot.index.fileAt(0))) return undefined;
+      for await (const { kind, key } of this.#differences(older, current)) {
+        const entry = kind === "added" ? undefined : await snapshot.index.find(key);
+        if (entry && entry.object!.kind !== "symlink" && !snapshot.isPinned(entry)) return key;
+      }
+      return undefined;
     });
   }
 
   async *#differences(before: Generation, after: Generation): AsyncGenerator<Difference> {
     if (before.first === after.first) return;
     const { grants, masters } = this.paths;
-    const snapshots = () =>
-      Promise.all([before, after].map(({ first }) => grants.snapshotOf(masters, first)));
-    const [left, right] = await snapshots();
-    // A large index takes longer to read than an unused generation stays.
-    const keeping = setInterval(
-      () => void snapshots().catch(() => undefined),
-      left!.access.graceMs / 4,
+    const [left, right] = await Promise.all(
+      [before, after].map(({ first }) => grants.snapshotOf(masters, first)),
     );
-    try {
-      yield* differences(left!.index, right!.index);
-    } finally {
-      clearInterval(keeping);
-    }
+    // A large index takes longer to read than an unused generation stays.
+    using holds = new DisposableStack();
+    for (const { first } of [before, after]) holds.use(grants.hold(masters, first));
+    yield* differences(left!.index, right!.index);
   }
 
   async #wait(root: FileStatus, operation: string, { onProgress, signal }: WaitOptions) {
@@ -181,9 +272,7 @@ export class DataSets extends PathOperations {
     wanted: GenerationRef | undefined,
   ): Promise<Generation> {
     const { generations } = await this.#list(root);
-    const found = generations.findLast(
-      ({ number, name }) => wanted === undefined || wanted === name || `${wanted}` === `${number}`,
-    );
+    const found = generationNamed(generations, `${wanted ?? currentName}`);
     if (found !== undefined) return found;
     const what =
       wanted === undefined ? "generation yet" : `generation "${wanted}"; see weir data-set ls`;
@@ -210,6 +299,16 @@ export class DataSets extends PathOperations {
     if (found.status.isIndexed === true) return found;
     throw notInDataSet(path);
   }
+}
+
+/** Returns the readers of all generations. Only an administrator's list has any. */
+export function readersOf({ generations, readers = [] }: GenerationList): Reader[] {
+  const numbers = new Map(generations.map(({ first, number }) => [first, number]));
+  return readers.map(({ first, ...reader }) => ({ generation: numbers.get(first)!, ...reader }));
+}
+
+function olderReadersOf(list: GenerationList): Reader[] {
+  return readersOf(list).filter(({ generation }) => generation !== list.generations.at(-1)!.number);
 }
 
 function notInDataSet(path: string): WeirError {

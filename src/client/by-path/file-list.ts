@@ -24,8 +24,10 @@ export class FileList implements AsyncIterable<ListedFile> {
   readonly length: number;
   /** The number of the generation. */
   readonly generation: number;
-  /** The real path of the directory. */
+  /** The path of the directory without symbolic links. It is a stable path, as are those of the files. */
   readonly directory: string;
+  /** How long a replaced generation stays after its last use. */
+  readonly graceMs: number;
   readonly #paths: Paths;
   readonly #first: InodeId;
   /** The rank of the list's first file in the whole index. */
@@ -33,12 +35,13 @@ export class FileList implements AsyncIterable<ListedFile> {
 
   private constructor(
     paths: Paths,
-    { generation, access }: Snapshot,
+    { generation, access, stablePath }: Snapshot,
     key: string,
     offset: number,
     length: number,
   ) {
-    this.directory = `${access.path}/${key}`.slice(0, -1);
+    this.directory = `${stablePath}/${key}`.slice(0, -1);
+    this.graceMs = access.graceMs;
     this.#paths = paths;
     this.#first = generation.first;
     this.#offset = offset;
@@ -75,7 +78,7 @@ export class FileList implements AsyncIterable<ListedFile> {
     const { grants, masters } = this.#paths;
     const hostOf = withHosts ? await this.#hosts() : undefined;
     return grants.with(masters, this.#first, async (snapshot) => {
-      const { index, access } = snapshot;
+      const { index, stablePath } = snapshot;
       const first = await index.fileAt(this.#offset + from);
       const entries = [first];
       for await (const page of count > 1
@@ -85,7 +88,7 @@ export class FileList implements AsyncIterable<ListedFile> {
         if (entries.length >= count) break;
       }
       return entries.slice(0, count).map(({ key, object }) => ({
-        path: `${access.path}/${key}`,
+        path: `${stablePath}/${key}`,
         size: object!.size,
         ...(hostOf && { host: hostOf(snapshot, object!.id) }),
       }));

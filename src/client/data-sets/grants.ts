@@ -21,17 +21,21 @@ import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { quoted } from "../../lib/truncate-text.ts";
 import { memoryFor } from "../../lib/memory/limit.ts";
+import { isGenerationsId, plainIdOf } from "../../lib/stable-paths.ts";
+import { reportIntervalMs, type UseReportOptions, UseReports } from "./use-reports.ts";
 import { hasInode } from "../../rpc/protocol/data-sets.ts";
 
 /** How long a reader with a grant waits for the masters, and how long it then goes on without them. */
 const renewalWaitMs = 1000;
 const outageMs = 10_000;
-const reportsPerGrace = 4;
-const minReportMs = 100;
+/** For a hold whose data set has not answered yet. */
+const holdRetryMs = 10_000;
 /** The life of a grant that has no token, because security is off. */
 const defaultLifetimeMs = 600_000;
 
-export interface GrantOptions extends Pick<SnapshotSources, "read"> {
+export interface GrantOptions
+  extends Pick<SnapshotSources, "read">,
+    Pick<UseReportOptions, "reader" | "ownUid"> {
   readonly cache: MetadataCache;
   readonly clock: Clock;
   readonly operationTimeoutMs: number;
@@ -40,7 +44,6 @@ export interface GrantOptions extends Pick<SnapshotSources, "read"> {
 }
 
 export interface Grant extends Access {
-  readonly current: InodeId;
   /** Monotonic times. */
   readonly renewAtMs: number;
   readonly expiresAtMs: number;
@@ -61,15 +64,19 @@ export class Grants {
   readonly #stored = lru<InodeId, StoredAttributes>(16);
   /** The paths at which data sets were last seen, by their roots. */
   readonly #roots = new Map<InodeId, string>();
-  /** The generations that were used since the last report to the leader. */
-  readonly #used = new Set<InodeId>();
+  readonly #reports: UseReports;
   #lastFirst = 0;
-  #cancelReport: (() => void) | undefined;
+  #isClosed = false;
 
   constructor(options: GrantOptions) {
     this.#options = options;
     // 64 MiB hold the whole index of about 1.5 million files.
     this.#sources = { pages: indexCache(Math.floor(memoryFor("caches") / 4)), read: options.read };
+    const openGenerations = () =>
+      Iterator.from(options.openInodes())
+        .map((inode) => (isDataSetId(inode) ? this.#generationOf(inode) : undefined))
+        .flatMap((found) => (found ? [found.generation.first] : []));
+    this.#reports = new UseReports({ ...options, openGenerations });
   }
 
   /** Returns whether an inode is in a data set, or is known to be the root of one. */
@@ -84,16 +91,24 @@ export class Grants {
   }
 
   /**
-   * Returns the generation of an entry, or the current one for a root.
+   * Returns the generation of an entry, or the current one for a root or its directory of generations.
+   * @param options.isUse Whether the generation counts as used.
    * @throws as `grantOf`, but WeirError `Stale` for an entry of a removed generation
    */
-  async snapshotOf(masters: MasterConnection, inode: InodeId): Promise<Snapshot> {
+  async snapshotOf(
+    masters: MasterConnection,
+    id: InodeId,
+    { isUse = !isGenerationsId(id) } = {},
+  ): Promise<Snapshot> {
+    const inode = plainIdOf(id);
     const onError = isDataSetId(inode) ? throwAsStale : undefined;
     let grant = await this.grantOf(masters, inode).catch(onError);
     const find = () =>
       isDataSetId(inode) ? this.#generationOf(inode) : this.#generations.get(grant.current);
     let found = find();
-    if (found === undefined) grant = await this.#request(masters, inode).catch(onError);
+    // The generation may have been removed or closed, or be newer than the grant. The masters say which.
+    if (found === undefined || !isGranted(grant, found.generation.first))
+      grant = await this.#request(masters, inode).catch(onError);
     found ??= find()!;
     const { first, revision, hasPrivate } = found.generation;
     // Another user of this mount may have fetched the generation.
@@ -102,8 +117,7 @@ export class Grants {
         "PermissionDenied",
         `Cannot read inode ${inode}: its generation is private`,
       );
-    this.#used.add(first);
-    this.#cancelReport ??= this.#reportSoon(grant);
+    if (isUse) this.#reports.note(first, grant);
     const known = grant.snapshots.get(revision);
     if (known !== undefined) return known;
     const stored =
@@ -130,28 +144,25 @@ export class Grants {
     }
   }
 
-  /** Keeps the generations in use from being removed. Stops once none is (master/data-sets/collector.ts). */
-  #reportSoon(grant: Grant): () => void {
-    const { openInodes, operationTimeoutMs: deadlineMs } = this.#options;
-    const timer = setTimeout(
-      () => {
-        for (const inode of openInodes()) {
-          const found = isDataSetId(inode) ? this.#generationOf(inode) : undefined;
-          if (found !== undefined) this.#used.add(found.generation.first);
-        }
-        const firsts = [...this.#used];
-        this.#used.clear();
-        this.#cancelReport = firsts.length === 0 ? undefined : this.#reportSoon(grant);
-        // A failure needs no retry: a new leader grants a whole period, in which the next report arrives.
-        if (firsts.length > 0)
-          grant.masters
-            .call(masterApi.useGenerations, { firsts }, { deadlineMs, idempotent: true })
-            .catch(() => undefined);
+  /** Keeps the generation of an entry, even while nothing is read, until the result is disposed of. */
+  hold(masters: MasterConnection, inode: InodeId): Disposable {
+    let [isHeld, pauseMs] = [true, holdRetryMs];
+    let timer: NodeJS.Timeout | undefined;
+    const use = async () => {
+      try {
+        pauseMs = reportIntervalMs((await this.snapshotOf(masters, inode)).access) / 2;
+      } catch (error) {
+        isHeld &&= !hasCode(error, "Stale");
+      }
+      if (isHeld && !this.#isClosed) timer = setTimeout(() => void use(), pauseMs).unref();
+    };
+    void use();
+    return {
+      [Symbol.dispose]: () => {
+        isHeld = false;
+        clearTimeout(timer);
       },
-      Math.max(minReportMs, grant.graceMs / reportsPerGrace),
-    );
-    timer.unref();
-    return () => clearTimeout(timer);
+    };
   }
 
   /**
@@ -182,7 +193,8 @@ export class Grants {
   }
 
   close(): void {
-    this.#cancelReport?.();
+    this.#isClosed = true;
+    this.#reports.close();
   }
 
   /** Like `snapshotOf` for a root, but asks the masters even if the grant seems valid. */
@@ -210,14 +222,11 @@ export class Grants {
     });
   }
 
-  /**
-   * Returns how long a snapshot may be used without calling `grantOf` again. That is not positive unless
-   * its generation is the current one.
-   */
-  grantedMs({ access, first }: Snapshot): number {
+  /** Returns how long a snapshot may be used without calling `grantOf` again. */
+  grantedMs({ access }: Snapshot): number {
     const { cache, clock } = this.#options;
     const grant = this.#grants.peek(keyOf(access.masters, access.root.inode));
-    if (grant !== access || grant.current !== first) return 0;
+    if (grant !== access) return 0;
     const nowMs = clock.monotonicMs();
     const uncheckedMs = Math.min(grant.uncheckedUntilMs, grant.expiresAtMs) - nowMs;
     if (uncheckedMs > 0 || !this.#isUnchanged(grant)) return uncheckedMs;
@@ -343,6 +352,10 @@ function throwAsStale(error: unknown): never {
   if (!hasCode(error, "NotFound")) throw error;
   const text = "Cannot use a file of a data set: its generation was removed; open its path again";
   throw new WeirError("Stale", text, { cause: error });
+}
+
+function isGranted({ current, readable }: Grant, first: InodeId): boolean {
+  return first === current || readable === undefined || readable.includes(first);
 }
 
 function keyOf({ caller }: MasterConnection, inode: InodeId): string {

@@ -19,10 +19,18 @@ import type {
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileLayout, FileStatus, Segment, Usage } from "../../rpc/protocol/namespace.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
+import { generationsName, isGenerationsId, isStableId, plainIdOf } from "../../lib/stable-paths.ts";
+import { type Destination, GenerationsDirectory } from "./generations-directory.ts";
+import { generationsStatusOf } from "./statuses.ts";
 import type { Grants } from "./grants.ts";
 import type { Access, Snapshot } from "./snapshot.ts";
 import pMap from "p-map";
-import { maxSymlinks, resolveIn, tooManyLinks } from "../../data-sets/selection.ts";
+import {
+  maxSymlinks,
+  resolveIn,
+  type ResolveOptions,
+  tooManyLinks,
+} from "../../data-sets/selection.ts";
 import { unmarked } from "../../security/public-copies.ts";
 import { cachedBytesIn } from "../../rpc/protocol/cached-bytes.ts";
 import { noPolicy } from "../../rpc/protocol/path-policy.ts";
@@ -43,9 +51,11 @@ const locateDeadlineMs = 30_000;
 
 export class DataSetRouter implements CallRouter {
   readonly #grants: Grants;
+  readonly #generations: GenerationsDirectory;
 
-  constructor(grants: Grants) {
+  constructor(grants: Grants, operationTimeoutMs: number) {
     this.#grants = grants;
+    this.#generations = new GenerationsDirectory(grants, operationTimeoutMs);
   }
 
   route<Q, S>(masters: MasterConnection, method: Method<Q, S>, request: Q, options: CallOptions) {
@@ -70,20 +80,27 @@ export class DataSetRouter implements CallRouter {
         return isOnTheWay ? { appliedIndex, status: chain[level - 1]! } : undefined;
       };
       const isDots = name === "." || name === "..";
+      const isGenerations = name === generationsName && !isDataSetId(parent);
+      // A program on its way to an older generation does not use the current one.
+      const use = isGenerations ? { isUse: false } : undefined;
       let snapshot =
-        isDots && !isDataSetId(parent) ? undefined : await this.#known(masters, parent);
+        isDots && !isDataSetId(parent) ? undefined : await this.#known(masters, parent, use);
       if (snapshot === undefined) {
         const ask = (limits?: Partial<CallOptions>) => send(request, limits);
         const found: Response<"lookup"> = await this.#grants.askOrRecall(masters, ask, recall);
         if (found.rest === undefined) return found;
-        snapshot = await this.#grants.snapshotOf(masters, parent);
+        snapshot = await this.#grants.snapshotOf(masters, parent, use);
       }
+      if (isGenerations)
+        return { ...at(snapshot), status: generationsStatusOf(snapshot.access.root) };
       const key = await directoryKey(snapshot, parent);
       if (isDots) {
-        const inode =
-          name === "." ? parent : await snapshot.parentOf(await snapshot.entryOf(parent));
-        return { ...at(snapshot), status: await statusOf(snapshot, inode) };
+        const own = await statusOf(snapshot, parent);
+        const status = name === "." ? own : await statusOf(snapshot, own.parent!);
+        return { ...at(snapshot), status };
       }
+      if (isGenerationsId(parent))
+        return { ...at(snapshot), status: await this.#generations.lookUp(snapshot, name) };
       const entry = name.includes("/") ? undefined : await snapshot.index.lookUp(key + name);
       if (entry === undefined) throw missing(name);
       await snapshot.prepare([entry]);
@@ -100,21 +117,20 @@ export class DataSetRouter implements CallRouter {
       for (let links = 0; links <= maxSymlinks; links++) {
         const below = (await this.#below(masters, path)) ?? (await send({ ...request, path }));
         if (below.rest === undefined) return below as Response<"resolve">;
-        const snapshot = await this.#grants.snapshotOf(masters, below.status.inode);
         const { follow = false, noSymlinks } = request;
-        const found = await resolveIn(snapshot.index, below.rest, {
-          follow,
-          noSymlinks,
-          shown: request.path,
-        });
-        const entry = "entry" in found ? found.entry : undefined;
-        if (entry === undefined) {
-          const root = snapshot.access.path;
-          const above = root.slice(0, root.lastIndexOf("/") + 1);
-          path = "entry" in found ? root : found.outside.replace(/^\./, () => `${above}.`);
+        const options = { follow, noSymlinks, shown: request.path };
+        const root = below.status.inode;
+        const found = await this.#generations.resolve(masters, root, below.rest, options);
+        if (found.kind === "generations") {
+          const status = generationsStatusOf(found.snapshot.access.root);
+          return { ...at(found.snapshot), status, parent: root, xattrs: request.xattrs && [] };
+        }
+        if (found.kind !== "entry") {
+          path = found.kind === "outside" ? found.path : found.snapshot.access.path;
           continue;
         }
-        const parent = await snapshot.parentOf(entry);
+        const { snapshot, entry, isStable } = found;
+        const parent = await snapshot.parentOf(entry, isStable);
         // A program that only reads the file needs no request for its attributes.
         if (request.forReading !== true || request.xattrs) await snapshot.prepare([entry]);
         const hasLayout = request.forReading === true && request.withLayout === true;
@@ -143,7 +159,14 @@ export class DataSetRouter implements CallRouter {
       }
       const key = await directoryKey(snapshot, directory);
       const limit = Math.min(Math.max(request.limit, 1), maxPageSize);
-      const children = await snapshot.index.children(key, after, limit + 1);
+      if (isGenerationsId(directory)) {
+        const left = (await this.#generations.list(snapshot)).filter(({ name }) => name > after);
+        const [entries, status] = [left.slice(0, limit), await statusOf(snapshot, directory)];
+        return { ...at(snapshot), entries, more: left.length > limit, status };
+      }
+      const children = isDataSetId(directory)
+        ? await snapshot.index.children(key, after, limit + 1)
+        : (await snapshot.index.children(key, after, limit + 2)).filter(isUnreserved);
       if (request.namesOnly !== true) await snapshot.prepare(children.slice(0, limit));
       const entries = children.slice(0, limit).map((entry) => ({
         name: entry.key.slice(key.length, entry.object ? undefined : -1),
@@ -233,9 +256,13 @@ export class DataSetRouter implements CallRouter {
       ),
 
     pathOf: (masters, { inode }) =>
-      this.#ifIndexed(masters, inode, async (snapshot) => ({
-        path: snapshot.pathOf(await snapshot.entryOf(inode)),
-      })),
+      this.#ifIndexed(masters, inode, async (snapshot) => {
+        const { access, first } = snapshot;
+        if (isGenerationsId(inode)) return { path: `${access.path}/${generationsName}` };
+        const entry = await snapshot.entryOf(inode);
+        const isStable = isStableId(inode) || entry.position < 0 || first !== access.current;
+        return { path: snapshot.pathOf(entry, isStable) };
+      }),
 
     isWithin: (masters, request, send) =>
       this.#ifIndexed(masters, request.inode, async (snapshot) => {
@@ -247,7 +274,10 @@ export class DataSetRouter implements CallRouter {
         const above = await this.#grants.snapshotOf(masters, request.directory);
         const { key } = await snapshot.entryOf(request.inode);
         const prefix = await directoryKey(above, request.directory);
-        return { isWithin: above.access.root.inode === root.inode && key.startsWith(prefix) };
+        const isBelow = isGenerationsId(request.directory)
+          ? above.access.root.inode === root.inode
+          : above.first === snapshot.first && !isGenerationsId(request.inode);
+        return { isWithin: isBelow && key.startsWith(prefix) };
       }),
 
     usageOf: async (masters, request, send) => {
@@ -282,9 +312,13 @@ export class DataSetRouter implements CallRouter {
   }
 
   /** Returns the generation of an entry or of a known root. A root may have become an ordinary directory. */
-  async #known(masters: MasterConnection, inode: InodeId): Promise<Snapshot | undefined> {
+  async #known(
+    masters: MasterConnection,
+    inode: InodeId,
+    use?: { isUse: boolean },
+  ): Promise<Snapshot | undefined> {
     if (!this.#grants.covers(inode)) return undefined;
-    const snapshot = this.#grants.snapshotOf(masters, inode);
+    const snapshot = this.#grants.snapshotOf(masters, inode, use);
     return isDataSetId(inode) ? snapshot : snapshot.catch(undefinedOn("NotFound"));
   }
 
@@ -340,6 +374,24 @@ export class DataSetRouter implements CallRouter {
     return { status: grant.root, rest: path.slice(grant.path.length + 1) };
   }
 
+  /** Resolves a path from a directory of a data set. The result says nothing about a path that leaves it. */
+  async #resolveFrom(
+    masters: MasterConnection,
+    start: InodeId,
+    path: string,
+    options: ResolveOptions,
+  ): Promise<Destination | { kind: "other" }> {
+    if (!isDataSetId(plainIdOf(start))) {
+      const rest = isGenerationsId(start) ? `${generationsName}/${path}` : path;
+      return this.#generations.resolve(masters, plainIdOf(start), rest, options);
+    }
+    const snapshot = await this.#grants.snapshotOf(masters, start);
+    const rest = (await directoryKey(snapshot, start)) + path;
+    const found = await resolveIn(snapshot.index, rest, options);
+    if (!("entry" in found) || found.entry === undefined) return { kind: "other" };
+    return { kind: "entry", snapshot, entry: found.entry, isStable: isStableId(start) };
+  }
+
   /** Answers for the paths in one data set. Other found files have no layout, and so are opened singly. */
   async #resolveFiles(
     masters: MasterConnection,
@@ -359,15 +411,14 @@ export class DataSetRouter implements CallRouter {
       const below = given ? undefined : parent ? undefined : await this.#below(masters, path);
       const start = given?.root ?? parent ?? below?.status.inode;
       if (start === undefined) throw new WeirError("Busy", "The data set has moved");
-      const snapshot = await this.#grants.snapshotOf(masters, start);
-      const rest = (await directoryKey(snapshot, start)) + (given?.rest ?? below?.rest ?? path);
       const options = { follow: true, noSymlinks: parent !== undefined, shown: path };
-      const resolved = await resolveIn(snapshot.index, rest, options);
-      const entry = "entry" in resolved ? resolved.entry : undefined;
-      if (entry !== undefined && entry.object === undefined)
+      const rest = given?.rest ?? below?.rest ?? path;
+      const found = await this.#resolveFrom(masters, start, rest, options);
+      if (found.kind === "entry" && found.entry.object === undefined)
         throw new WeirError("IsDirectory", `Cannot read ${quoted(path)}: it is a directory`);
-      if (entry === undefined || !isFile(entry))
+      if (found.kind !== "entry" || !isFile(found.entry))
         throw new WeirError("Busy", "It needs an ordinary open");
+      const { snapshot, entry } = found;
       const layout = snapshot.layoutOf(entry);
       if ((shared ??= snapshot).access.root.inode === snapshot.access.root.inode)
         layouts.push(layout);
@@ -397,6 +448,11 @@ function isFile({ object }: Entry): boolean {
   return object !== undefined && object.kind !== "symlink";
 }
 
+/** An entry of the root with the name of the generations' directory is left to the stable paths. */
+function isUnreserved({ key }: Entry): boolean {
+  return key !== generationsName && key !== `${generationsName}/`;
+}
+
 function at({ access }: Snapshot): { appliedIndex: number } {
   return { appliedIndex: access.appliedIndex };
 }
@@ -407,9 +463,11 @@ async function statusOf(
   { isPrepared = true } = {},
 ): Promise<FileStatus> {
   if (!isDataSetId(inode)) return snapshot.access.root;
+  if (isGenerationsId(inode)) return generationsStatusOf(snapshot.access.root);
   const entry = await snapshot.entryOf(inode);
   if (isPrepared) await snapshot.prepare([entry]);
-  return snapshot.statusOf(entry, entry.object ? undefined : await snapshot.parentOf(entry));
+  const parent = isFile(entry) ? undefined : await snapshot.parentOf(entry, isStableId(inode));
+  return snapshot.statusOf(entry, parent);
 }
 
 async function usageOf(snapshot: Snapshot, inode: InodeId): Promise<Usage> {

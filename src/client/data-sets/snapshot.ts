@@ -21,12 +21,30 @@ import { withoutAcls } from "../../rpc/inode-rules/rights.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { publicCopyOf } from "../../security/public-copies.ts";
 import { splitSealed, unsealRow } from "../../security/sealed-rows.ts";
+import {
+  generationsIdOf,
+  isGenerationsId,
+  isStableId,
+  plainIdOf,
+  stableIdOf,
+  stablePathOf,
+  topIdOf,
+} from "../../lib/stable-paths.ts";
+import {
+  generationStatusOf,
+  linkEntryOf,
+  rowStatusOf,
+  stableTargetOf,
+  topEntryOf,
+} from "./statuses.ts";
 import type { StoredAttributes } from "./stored-attributes.ts";
 
 /** What the masters have said about a data set to one user. */
 export interface Access
   extends Omit<Infer<typeof masterApi.openDataSet.response>, "current" | "generation" | "parts"> {
   readonly root: FileStatus;
+  /** The `first` of the current generation. */
+  readonly current: InodeId;
   /** Calls them as this user. */
   readonly masters: MasterConnection;
 }
@@ -80,11 +98,18 @@ export class Snapshot {
     });
   }
 
-  /** @throws WeirError `NotFound` */
+  /** The path that leads to this generation, whichever is current. */
+  get stablePath(): string {
+    return stablePathOf(this.access.path, this.generation.number);
+  }
+
+  /** The directory of all generations counts as the top of the current one. @throws WeirError `NotFound` */
   async entryOf(inode: InodeId): Promise<Entry> {
-    const position = inode - this.first;
-    if (position < this.index.totals.rows)
+    if (isGenerationsId(inode)) return topEntryOf(this.generation);
+    const [position, { rows }] = [plainIdOf(inode) - this.first, this.index.totals];
+    if (position < rows)
       return this.#recent.get(position) ?? this.remember(await this.index.entryAt(position));
+    if (position === rows) return (isStableId(inode) ? topEntryOf : linkEntryOf)(this.generation);
     throw new WeirError("NotFound", `Cannot find inode ${inode}: there is no such inode`);
   }
 
@@ -95,11 +120,14 @@ export class Snapshot {
     return entry;
   }
 
-  /** Returns the inode of the directory that contains an entry. */
-  async parentOf({ key }: Entry): Promise<InodeId> {
+  /** Returns the inode of the directory that contains an entry, on its ordinary or its stable path. */
+  async parentOf({ key }: Entry, isStable = false): Promise<InodeId> {
+    const root = this.access.root.inode;
+    if (key === "") return generationsIdOf(root);
     const above = key.slice(0, key.lastIndexOf("/", key.length - 2) + 1);
-    if (above === "") return this.access.root.inode;
-    return (this.first + (await this.index.find(above))!.position) as InodeId;
+    if (above === "") return isStable ? topIdOf(this.generation) : root;
+    const inode = (this.first + (await this.index.find(above))!.position) as InodeId;
+    return isStable ? stableIdOf(inode) : inode;
   }
 
   /** Makes `statusOf` show the stored attributes of these entries, where a data set does that. */
@@ -107,20 +135,22 @@ export class Snapshot {
     if (this.access.attributes !== "shown") return;
     await this.stored.load(
       this.access.masters,
-      entries.map(({ position }) => position),
+      entries.map(({ position }) => position).filter((position) => position >= 0),
     );
   }
 
-  /** The status of an entry never changes, so the kernel can keep it. `parent` matters only for a directory. */
+  /** The status of an entry never changes, so the kernel can keep it. `parent` does not matter for a file. */
   statusOf(entry: Entry, parent: InodeId | undefined): FileStatus {
     const status = this.#listedStatusOf(entry, parent);
-    return this.access.attributes === "shown" ? this.#withStored(status, entry) : status;
+    const isStored = this.access.attributes === "shown" && entry.position >= 0;
+    return isStored ? this.#withStored(status, entry) : status;
   }
 
   /** Returns a status with the attributes that the UFS has stored, and the ACLs that go with them. */
   async storedOf(entry: Entry) {
     const status = this.#listedStatusOf(entry, undefined);
-    if (this.access.attributes === undefined) return { status, acls: undefined };
+    if (this.access.attributes === undefined || entry.position < 0)
+      return { status, acls: undefined };
     await this.stored.load(this.access.masters, [entry.position]);
     const stored = this.stored.peek(entry.position);
     const acls = typeof stored === "object" ? stored.acls : undefined;
@@ -143,34 +173,15 @@ export class Snapshot {
     };
   }
 
-  #listedStatusOf({ position, mtimeSec, object }: Entry, parent: InodeId | undefined): FileStatus {
-    const { uid, gid, mountId } = this.access.root;
-    const isLink = object?.kind === "symlink";
-    const time = { sec: mtimeSec, nsec: 0 };
-    return {
-      inode: (this.first + position) as InodeId,
-      kind: isLink ? "symlink" : object ? "file" : "directory",
-      mode: isLink ? 0o777 : object?.kind === "file" ? 0o444 : 0o555,
-      uid,
-      gid,
-      size: object?.size ?? 0,
-      // For a directory, 2 would say that it has no subdirectories.
-      nlink: 1,
-      atime: time,
-      mtime: time,
-      ctime: time,
-      version: 1,
-      mountId,
-      persistence: "persisted",
-      loaded: true,
-      target: isLink ? object.fingerprint : undefined,
-      lineageId: undefined,
-      writeType: undefined,
-      mountPoint: false,
-      parent: object ? undefined : parent,
-      isDiscovered: object ? undefined : true,
-      isImmutable: object && true,
-    };
+  #listedStatusOf(entry: Entry, parent: InodeId | undefined): FileStatus {
+    const [{ root }, { position, object }] = [this.access, entry];
+    if (position < 0) return generationStatusOf(root, this.generation, entry);
+    const inode = (this.first + position) as InodeId;
+    if (parent === undefined || !isStableId(parent) || (object && object.kind !== "symlink"))
+      return rowStatusOf(root, inode, entry, parent);
+    const status = rowStatusOf(root, stableIdOf(inode), entry, parent);
+    const target = object && stableTargetOf(entry);
+    return { ...status, target, size: target?.length ?? 0 };
   }
 
   /**
@@ -240,17 +251,21 @@ export class Snapshot {
     this.#admitted.set(position, { token });
   }
 
+  /** Returns whether a file's row names a version of a versioned bucket. */
+  isPinned({ object }: Entry): boolean {
+    return this.access.hasEtags && unpinFingerprint(object!.fingerprint).versionId !== undefined;
+  }
+
   /** Returns the error for a file whose object the UFS no longer has. */
   changed(entry: Entry): WeirError {
-    const isPinned = this.access.hasEtags && unpinFingerprint(entry.object!.fingerprint).versionId;
-    const reason = isPinned
+    const reason = this.isPinned(entry)
       ? "its version has expired, or was deleted from the bucket"
       : 'its object has changed since the data set was indexed; run "weir fs sync" on it';
     return new WeirError("Conflict", `Cannot read ${quoted(this.pathOf(entry))}: ${reason}`);
   }
 
-  pathOf({ key }: Entry): string {
-    return `${this.access.path}/${key.replace(/\/$/, "")}`;
+  pathOf({ key }: Entry, isStable = false): string {
+    return `${isStable ? this.stablePath : this.access.path}/${key}`.replace(/\/$/, "");
   }
 
   /** Returns the token for a copy. */

@@ -16,6 +16,7 @@
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { type InodeId, isDataSetId, rootInodeId } from "../../lib/ids.ts";
+import { isGenerationsId } from "../../lib/stable-paths.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import { accessAclName, type EncodedAcls } from "../../rpc/inode-rules/acl.ts";
 import { capabilitiesXattr } from "../../rpc/inode-rules/xattr.ts";
@@ -420,14 +421,14 @@ export abstract class InodeMetadata {
   }
 
   keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number {
-    // A generation has inode ids of its own, so only the names in a data set's root ever change.
-    if (isDataSetId(parent)) return wantedMs;
+    // A generation has inode ids of its own, so only the names that lead into one ever change.
+    if (isDataSetId(parent) && !isGenerationsId(parent)) return wantedMs;
     if (isDataSetId(status.inode)) return Math.min(wantedMs, generationMs);
     return this.leases?.paths.keepName(parent, name, status, wantedMs) ?? 0;
   }
 
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number {
-    if (isDataSetId(parent)) return wantedMs;
+    if (isDataSetId(parent)) return isGenerationsId(parent) ? 0 : wantedMs;
     return this.leases?.keepAbsent(parent, name, wantedMs) ?? 0;
   }
 

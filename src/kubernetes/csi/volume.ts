@@ -17,6 +17,11 @@ export interface Volume {
   readonly namespace: string;
   readonly path: string;
   readonly isReadOnly: boolean;
+  /**
+   * With `keep_generation`, the one target that the mount serves. If the pods of a claim shared it, a pod
+   * that starts after a sync would get the generation of the pod that it replaces.
+   */
+  readonly onlyTarget?: string;
   /** The user that the token claims to belong to. Only the masters verify the claim. */
   readonly user: string;
   /** The content of the mount's `weir.yaml`. */
@@ -25,8 +30,18 @@ export interface Volume {
   readonly ca: string;
 }
 
-const allowedFlags = ["ro", "noexec", "defer_commits", "risk_power_loss", "noleases", "idmap"];
+const allowedFlags = [
+  "ro",
+  "noexec",
+  "defer_commits",
+  "risk_power_loss",
+  "noleases",
+  "idmap",
+  "keep_generation",
+];
 const allowedValues = ["uid", "gid", "cache", "locks", "read_type", "write_type", "outage_timeout"];
+/** In the mount pod's volume `session`, which outlives a container that is killed. */
+const generationFile = "/run/weir/generation";
 /** Limits each value, because the driver stores them in the node's memory. */
 const maxValueLength = 32 * 1024;
 
@@ -48,6 +63,7 @@ export function parseVolume(request: PublishRequest): Volume {
   const isReadOnly =
     request.readonly || options.includes("ro") || readerOnlyModes.includes(accessMode?.mode ?? 0);
   const secret = parseSecret(request.secrets);
+  const keepsGeneration = options.includes("keep_generation");
   const config = configText({
     // Mount pods set `client.operationTimeoutMs`, which would otherwise limit outages too.
     "client.outageTimeoutMs": loadConfig({}).client.outageTimeoutMs,
@@ -56,11 +72,13 @@ export function parseVolume(request: PublishRequest): Volume {
     clusterName: secret.clusterName,
     "fuse.subdirectory": path,
     "fuse.readOnly": isReadOnly,
+    ...(keepsGeneration && { "fuse.generationFile": generationFile }),
   });
   const { token, "ca.crt": ca } = secret;
   const namespace = others["csi.storage.k8s.io/pod.namespace"] ?? "default";
   const user = claimedUser(token);
-  return { id: request.volumeId, namespace, path, isReadOnly, user, config, token, ca };
+  const own = keepsGeneration && { onlyTarget: request.targetPath };
+  return { id: request.volumeId, namespace, path, isReadOnly, user, config, token, ca, ...own };
 }
 
 /** @throws WeirError `InvalidArgument` unless volumes may have this mount option */

@@ -331,6 +331,10 @@ export const configSchema = z
         passthrough: z.enum(["auto", "always", "off"]).default("auto"),
         /** Weir directory to use as the mount's root. Nothing outside it is reachable. */
         subdirectory: z.string().startsWith("/").default("/"),
+        /** Stays on the current generation of the data set at `subdirectory`, whatever is synced later. */
+        keepGeneration: z.boolean().default(false),
+        /** With `keepGeneration`: a file that records the generation, so that the next mount shows it too. */
+        generationFile: z.string().startsWith("/").optional(),
         /** Shows this uid as the owner of all files, and runs all calls as this user. */
         uid: userId.optional(),
         /** Shows this gid as the group of all files, and runs all calls with this group. */

@@ -12,6 +12,7 @@ const flags: Readonly<Record<string, Settings>> = {
   root_squash: { "fuse.rootSquash": true },
   all_squash: { "fuse.allSquash": true },
   idmap: { "fuse.idmap": true },
+  keep_generation: { "fuse.keepGeneration": true },
   defer_commits: { "fuse.deferCommits": true },
   risk_power_loss: { "client.riskPowerLoss": true },
   noleases: { "fuse.leases": false },

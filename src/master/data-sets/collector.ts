@@ -1,6 +1,6 @@
 /**
  * Removes the generations that nothing uses, and the rows that a mount had before it became a data set.
- * Runs for one leader term.
+ * The previous generation is only closed (state/mounts/rollback.ts). Runs for one leader term.
  *
  * Opening a file of a data set asks no master, so clients report the generations that they use, a few
  * times in each grace period. Only the leader's memory has those times. A new leader therefore starts
@@ -11,15 +11,18 @@ import { recordsOf } from "../lineage/graph.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { type LeaderContext, repeatWhileLeading } from "../runtime/leader-loop.ts";
-import { dataSetsOf } from "../state/core/data-sets.ts";
-import { inodeOf } from "../state/core/queries.ts";
+import { dataSetsOf, type GenerationOf } from "../state/core/data-sets.ts";
+import { clusterOf, inodeOf } from "../state/core/queries.ts";
 import { lineageOf } from "../state/core/lineage-queries.ts";
 import { replacedGenerations } from "../state/mounts/generations.ts";
+import { isKeptForRollback } from "../state/mounts/rollback.ts";
 import { maxHiddenEntries } from "../state/commands/removal/hidden-entries.ts";
+import { GenerationReaders } from "./readers.ts";
 
 const maxPauseMs = 10_000;
 
 export class GenerationCollector {
+  readonly readers: GenerationReaders;
   readonly #options: LeaderContext;
   readonly #graceMs: number;
   /** When each replaced generation, or root with hidden rows, was first seen or last used. */
@@ -30,6 +33,7 @@ export class GenerationCollector {
   constructor(options: LeaderContext, graceMs: number) {
     this.#options = options;
     this.#graceMs = graceMs;
+    this.readers = new GenerationReaders(options.clock, graceMs);
     void repeatWhileLeading(options, {
       operation: "Cannot remove unused generations",
       pauseMs: Math.min(maxPauseMs, Math.max(100, graceMs / 4)),
@@ -44,7 +48,11 @@ export class GenerationCollector {
 
   async #step(): Promise<void> {
     const { reader, propose, clock, leaderTerm } = this.#options;
-    const replaced = replacedGenerations(reader);
+    const isKept = (found: GenerationOf) =>
+      clusterOf(reader)!.version >= 18 && isKeptForRollback(found);
+    const replaced = replacedGenerations(reader).filter(
+      (found) => !isKept(found) || found.generation.isClosed !== true,
+    );
     const converted = dataSetsOf(reader).filter(
       ({ root }) => inodeOf(reader, root)!.childCount > 0,
     );
@@ -60,12 +68,10 @@ export class GenerationCollector {
     };
     if (replaced.some(({ generation }) => isFree(generation.first))) {
       this.#runs = await runsByGeneration(reader);
-      for (const { mount, generation } of replaced) {
-        const command = {
-          kind: "dropGeneration",
-          mount: mount.id,
-          number: generation.number,
-        } as const;
+      for (const found of replaced) {
+        const { mount, generation } = found;
+        const kind = isKept(found) ? "closeGeneration" : "dropGeneration";
+        const command = { kind, mount: mount.id, number: generation.number } as const;
         if (isFree(generation.first)) await propose([command], leaderTerm.signal);
       }
     }

@@ -26,7 +26,10 @@ function gateOf(reader: PointReader, command: Command): InodeId | undefined {
   if (command.kind === "rename")
     return edgeOf(reader, command.sourceParent, command.sourceName)?.child;
   if (command.kind === "unmount") return edgeOf(reader, command.parent, command.name)?.child;
-  if (command.kind === "updateMount" && command.shared === false)
+  if (
+    command.kind === "closeGeneration" ||
+    (command.kind === "updateMount" && command.shared === false)
+  )
     return mountOf(reader, command.mount)?.root;
   return undefined;
 }

@@ -12,7 +12,7 @@ import type { IndexRange } from "../../rpc/protocol/data-sets.ts";
 import { type FilesDone, maxFailures } from "../../rpc/protocol/leader-commands.ts";
 import type { Actor, DataJob } from "../../rpc/protocol/namespace.ts";
 import { execute, type LeaderContext } from "../runtime/leader-loop.ts";
-import { buildOf, generationWith, isDataSet, seesPrivate } from "../state/core/data-sets.ts";
+import { buildOf, generationWith, isDataSet, seesGeneration } from "../state/core/data-sets.ts";
 import { inodeOf, mountOf, treeOpOf, workersOf } from "../state/core/queries.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
@@ -108,7 +108,7 @@ async function rangeOf(
       continue;
     }
     if (generation === undefined) return mount.index.error ?? "it has no index";
-    if (generation.hasPrivate && !seesPrivate(mount, caller)) return "the caller may not read it";
+    if (!seesGeneration({ mount, generation }, caller)) return "the caller may not read it";
     const end = (generation.first + generation.rows) as InodeId;
     if (job.range !== undefined) return job.range.to <= end ? job.range : "the range is invalid";
     return { from: generation.first, to: end, baseLength: 0, bytes: generation.bytes };

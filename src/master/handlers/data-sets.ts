@@ -7,7 +7,7 @@ import { anyLayer, capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import { accessAclOf } from "../../rpc/inode-rules/rights.ts";
 import { Placement } from "../../rpc/placement.ts";
-import { maxDescribed } from "../../rpc/protocol/data-sets.ts";
+import { type Generation, maxDescribed } from "../../rpc/protocol/data-sets.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Actor, Segment } from "../../rpc/protocol/namespace.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
@@ -27,6 +27,7 @@ import {
   hasPublicCopies,
   isDataSet,
   originOf,
+  seesGeneration,
   seesPrivate,
   withDataSet,
   withParts,
@@ -99,8 +100,9 @@ export function serveDataSets(server: MasterServer, parts: MasterParts): void {
     const mount = readable(inode, caller);
     const [current, build] = [currentOf(mount), buildOf(metastore, mount)];
     const generation = isDataSetId(inode) ? existing(inode).generation : current;
-    const isHidden = generation?.hasPrivate === true && !seesPrivate(mount, caller);
-    if (isHidden || (!current && !build && mount.index.generations.length > 0)) throw isPrivate();
+    const isOpen = (each: Generation) => seesGeneration({ mount, generation: each }, caller);
+    if (generation !== undefined && !isOpen(generation)) throw isPrivate(generation);
+    if (!current && !build && mount.index.generations.length > 0) throw isPrivate();
     const origin = mount.index.origin?.mount ?? mount.id;
     const owner = ownerOf(parts, call.principal, caller);
     const { cache, promote } = cacheFlagsOf(metastore, mount.root);
@@ -133,14 +135,17 @@ export function serveDataSets(server: MasterServer, parts: MasterParts): void {
       attributes: attributesOf(mountOf(metastore, origin)!, clusterOf(metastore)!.version),
       hasPublicCopies: isChecked || hasPublicCopies(metastore, mount) || undefined,
       rowKey: hasKey ? rowKeyOf(clusterOf(metastore)!.hiddenKey, origin) : undefined,
+      readable: mount.index.generations.filter(isOpen).map(({ first }) => first),
+      clusterVersion: clusterOf(metastore)!.version,
     };
   });
 
   server.handle(masterApi.describeIndexed, async ({ first, positions, toRead, caller }, call) => {
     const { dispatcher } = await parts.leader(call.signal);
     await readBarrier(parts, "linearizable", call);
-    const [mount, found] = [readable(first, caller), existing(first)];
-    if (found.generation.hasPrivate && !seesPrivate(mount, caller)) throw isPrivate();
+    readable(first, caller);
+    const found = existing(first);
+    if (!seesGeneration(found, caller)) throw isPrivate(found.generation);
     const { mount: origin, generation } = originOf(metastore, found);
     const { blockSizeBytes, version } = clusterOf(metastore)!;
     const operation = "Cannot get the attributes of a data set's files";
@@ -168,8 +173,12 @@ export function serveDataSets(server: MasterServer, parts: MasterParts): void {
     return { entries, mayRead, token };
   });
 
-  server.handle(masterApi.generations, async ({ root, caller, withUsers }, { signal }) => {
-    const { indexBuilder } = await parts.leader(signal);
+  server.handle(masterApi.generations, async ({ root, caller, withUsers }, call) => {
+    const { signal, connection } = call;
+    const {
+      indexBuilder,
+      generations: { readers },
+    } = await parts.leader(signal);
     const runs = withUsers ? await runsByGeneration(metastore) : undefined;
     await readBarrier(parts, "linearizable", { signal });
     const mount = readable(root, caller);
@@ -188,11 +197,17 @@ export function serveDataSets(server: MasterServer, parts: MasterParts): void {
         const lineage = runs?.get(first);
         return lineage === undefined ? [] : { first, lineage };
       }),
+      readers:
+        caller === "superuser"
+          ? generations.flatMap(({ first }) => readers.of(first, connection.id))
+          : undefined,
     };
   });
 
-  server.handle(masterApi.useGenerations, async ({ firsts }, { signal }) => {
-    (await parts.leader(signal)).generations.use(firsts);
+  server.handle(masterApi.useGenerations, async ({ firsts, by }, call) => {
+    const { generations } = await parts.leader(call.signal);
+    generations.use(firsts);
+    if (by !== undefined) generations.readers.record(by, call);
     return {};
   });
 
@@ -245,11 +260,16 @@ function attributesOf(origin: Mount, clusterVersion: number) {
 
 /** Returns whether all generations that others may read have sealed rows. Those of format 17 come first. */
 function isSealed(reader: PointReader, mount: DataSet): boolean {
-  const generation = mount.index.generations.find(({ hasPrivate }) => !hasPrivate);
+  const generation = mount.index.generations
+    .toSorted((a, b) => a.number - b.number)
+    .find(({ hasPrivate }) => !hasPrivate);
   return generation === undefined || hasMarks(reader, { mount, generation });
 }
 
-function isPrivate(): WeirError {
-  const reason = "its index has files that not everyone may read";
+function isPrivate(generation?: Generation): WeirError {
+  const reason =
+    generation?.isClosed === true
+      ? `its generation ${generation.number} is closed; use the current one`
+      : "its index has files that not everyone may read";
   return new WeirError("PermissionDenied", `Cannot read the data set: ${reason}`);
 }

@@ -115,6 +115,7 @@ import {
   nameGeneration,
   syncDataSet,
 } from "./mounts/generations.ts";
+import { closeGeneration, rollBackDataSet } from "./mounts/rollback.ts";
 import { dropHiddenEntries } from "./commands/removal/hidden-entries.ts";
 
 type Kind = Command["kind"];
@@ -327,6 +328,8 @@ const clientTable: Table<ClientCommand["kind"]> = {
   }),
   syncDataSet: describe(syncDataSet, admins, "noInodes", "noQuota", "noScan"),
   nameGeneration: describe(nameGeneration, admins, "noInodes", "noQuota", "noScan"),
+  rollBackDataSet: describe(rollBackDataSet, admins, "noInodes", "noQuota", "noScan"),
+  closeGeneration: describe(closeGeneration, admins, "noInodes", "noQuota", "noScan"),
   setDataPolicy: describe(setDataPolicy, admins, inode, "noQuota", "noScan"),
   deleteDataPolicy: describe(deleteDataPolicy, admins, "noInodes", "noQuota", "noScan"),
   runDataPolicy: describe(runDataPolicy, admins, "noInodes", "noQuota", "noScan"),

@@ -3,7 +3,7 @@
  * path walk and are unaffected by concurrent renames of ancestors.
  */
 import type { MountId, Position, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
-import { fieldSince } from "../../lib/codec/additions.ts";
+import { fieldSince, variantSince } from "../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -488,6 +488,10 @@ export const clientCommands = {
   syncDataSet: { mount: unsigned<MountId>(), source: optional(indexSource), listsAll: boolean },
   /** Gives a generation a name, which keeps it, or removes its name. */
   nameGeneration: { mount: unsigned<MountId>(), number: unsigned(), name: optional(text) },
+  /** Makes an earlier generation the current one again. */
+  rollBackDataSet: variantSince(18, { mount: unsigned<MountId>(), number: unsigned() }),
+  /** Leaves a replaced generation to the data set's creator and administrators. */
+  closeGeneration: variantSince(18, { mount: unsigned<MountId>(), number: unsigned() }),
   /** Updates a mount's settings, also for queued write-back. `unset` removes options. */
   updateMount: returning(["status", "treeOp?"], {
     mount: unsigned<MountId>(),

@@ -111,6 +111,8 @@ export const generation = struct({
   damage: optional(struct({ reason: text, isFinal: boolean })),
   /** The commit whose files it has, if the UFS has commits. */
   commit: fieldSince(18, text),
+  /** Only the data set's creator and administrators may read it. The current one is never closed. */
+  isClosed: fieldSince(18, boolean),
 });
 export type Generation = Infer<typeof generation>;
 

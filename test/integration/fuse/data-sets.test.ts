@@ -191,6 +191,18 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     assert.deepEqual(await fs.readdir(at("synced/d")), ["added", "changed"]);
   });
 
+  it("refuses a rollback to files that its disk no longer has, unless that is forced", async () => {
+    await localSet("back", ["f"]);
+    await refuses(/no earlier generation/, "data-set", "rollback", "/back");
+    await read(at("back/f"));
+    await fs.writeFile(inUfs("back/f"), "new");
+    await admin.sync("/back");
+    await refuses(/keeps no versions.*"f"/, "data-set", "rollback", "/back");
+    await admin.dataSets.rollBack("/back", 1, { force: true });
+    assert.equal(await text(admin.readFile("/back/f")), "f");
+    assert.equal(await command("data-set", "files", "/back"), "/back/f\n");
+  });
+
   it("fails to read a changed object until it is synced", async () => {
     await localSet("changed", ["f"]);
     await fs.writeFile(inUfs("changed/f"), "new content");
@@ -233,8 +245,9 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     const opened = await fs.open(at("kept/3"));
     await grow("4");
     await grow("5");
+    await grow("6");
     const isLeft = (numbers: string) => async () => (await numbersOf("/kept")).join() === numbers;
-    await eventually("the removal of the unused generation", isLeft("1,2,3,5"));
+    await eventually("the removal of the unused generation", isLeft("1,2,3,5,6"));
     assert.equal(await opened.readFile("utf8").finally(() => opened.close()), "3");
     assert.deepEqual(
       [await fs.readdir(at("second")), await read(at("second/2"))],
@@ -242,18 +255,21 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     );
     assert.notEqual((await fs.stat(at("second/1"))).ino, (await fs.stat(at("kept/1"))).ino);
     assert.equal(await command("data-set", "diff", "/kept", "first", "3"), "A 2\nA 3\n");
-    assert.equal(await command("data-set", "files", "/kept", "--generation", "first"), "/kept/1\n");
-    assert.match(await command("data-set", "ls", "/kept"), /1 +first .*\n5 .*current/s);
+    assert.equal(
+      await command("data-set", "files", "/kept", "--generation", "first"),
+      "/kept/.weir-generations/1/1\n",
+    );
+    assert.match(await command("data-set", "ls", "/kept"), /1 +first .*\n6 .*current/s);
     await command("fsck");
     await refuses(/mounted at "\/second"/, "fs", "unmount", "/kept");
 
     await admin.mounts.remove("/second");
     await refuses(/"first" would be lost/, "fs", "update-mount", "/kept", "--mutable");
     await command("data-set", "unname", "/kept", "first");
-    await eventually("the removal of the others", isLeft("5"));
-    await eventually("the removal of their parts", async () => (await partsOf(id)).length === 1);
+    await eventually("the removal of the others", isLeft("5,6"));
+    await eventually("the removal of their parts", async () => (await partsOf(id)).length === 2);
     await admin.mounts.remove("/kept");
-    await eventually("the removal of the last part", async () => (await partsOf(id)).length === 0);
+    await eventually("the removal of the last parts", async () => (await partsOf(id)).length === 0);
   });
 
   it("keeps its generation if a new list is bad", async () => {

@@ -7,6 +7,7 @@ import * as fs from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
 import { WeirClient } from "../../../src/client/client.ts";
 import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
@@ -237,7 +238,7 @@ describe("the readers of a mount [needs: fuse] [needs: root]", function () {
     const directory = await addSet("/synced");
     const run = program();
     await openFast(run, "threads/synced");
-    for (const text of ["second", "third"]) {
+    for (const text of ["second", "third", "fourth"]) {
       await fs.writeFile(join(directory, "3"), text);
       await admin.dataSets.sync("/synced");
       await eventually(text, async () => (await run('open("threads/synced/3").read()')) === text);
@@ -246,9 +247,36 @@ describe("the readers of a mount [needs: fuse] [needs: root]", function () {
       (await admin.dataSets.generations("/synced")).generations.map(({ number }) => number).join();
     await eventually(
       "the removal of the unused generation",
-      async () => (await numbers()) === "1,3",
+      async () => (await numbers()) === "1,3,4",
     );
     assert.equal(await run("check(fd, 1)"), null);
+  });
+
+  it("answer for the stable path of an older generation, beside the current one", async () => {
+    const directory = await addSet("/stable");
+    await admin.dataSets.name("/stable", "first");
+    await mount("kept", 2, "allow_other,subdir=/stable,keep_generation");
+    await fs.writeFile(join(directory, "added"), "added");
+    await fs.symlink("../../gate/set/0", join(directory, "d1/out"));
+    await admin.dataSets.sync("/stable");
+    const [run, old] = [program(), "threads/stable/.weir-generations/1"];
+    await eventually(
+      "the sync",
+      async () => (await run('open("threads/stable/added").read()')) === "added",
+    );
+    await warmUp(run, "threads", "threads/stable");
+    await warmUp(run, "threads", old);
+    await warmUp(run, "kept", "kept");
+    // Once the kernel's names have expired, a file takes a lookup, an open, a read and a release.
+    await untilFast("threads", 2 * 3.5 * files, async () => {
+      await sleep(1100);
+      assert.equal(await run(`epoch("${old}") or epoch("threads/stable")`), null);
+    });
+    for (const top of [old, "kept"]) assert.equal(await run(`open("${top}/added")`), "ENOENT");
+    const link = "/stable/.weir-generations/current/d1/out";
+    assert.equal(await run(`check(os.open("threads${link}", 0), 0)`), null);
+    const target = await admin.stat(link, { follow: true });
+    assert.equal(target.inode, (await admin.stat("/gate/set/0")).inode);
   });
 
   it("return no corrupt byte from a pack", async () => {

@@ -112,7 +112,7 @@ describe("a data set with an index [needs: fuse] [needs: root]", function () {
     const client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
     try {
       const list = await client.dataSets.fileList(root);
-      const pathOf = (file: number) => `${root}/${keyOf(set, file)}`;
+      const pathOf = (file: number) => `${root}/.weir-generations/1/${keyOf(set, file)}`;
       assert.deepEqual(
         [list.length, await list.at(2222)],
         [2500, { path: pathOf(2222), size: 512 }],

@@ -78,6 +78,8 @@ describe("a mount of the Hugging Face Hub", function () {
     await weir("data-set mount /tiny first /tiny-first");
     await weir("fs free /tiny-first");
     assert.equal(await weir("fs cat /tiny-first/config.json"), "{}");
+    await weir("data-set rollback /tiny");
+    assert.equal(await weir("fs cat /tiny/config.json"), "{}");
   });
 
   it("can read again after a sync if the history was squashed", async () => {

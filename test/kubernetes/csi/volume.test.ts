@@ -63,6 +63,18 @@ describe("a CSI volume", () => {
     }
   });
 
+  it("gives each pod that keeps its generation a mount of its own, which a restart keeps there", () => {
+    const keeping = capability(3, "keep_generation");
+    const options = { driverName: "csi.weir.io", nodeName: "node", template: {} };
+    const mountsOf = (changes: Changes) =>
+      new Set(
+        ["/a", "/b"].map((targetPath) => mountName(volumeOf({ ...changes, targetPath }), options)),
+      );
+    assert.deepEqual([mountsOf({}).size, mountsOf(keeping).size], [1, 2]);
+    const { keepGeneration, generationFile } = configOf(keeping).fuse;
+    assert.deepEqual([keepGeneration, generationFile], [true, "/run/weir/generation"]);
+  });
+
   it("can opt in to pods with a user namespace", () => {
     const { idmap, uid } = configOf(capability(5, "idmap,uid=1000")).fuse;
     assert.deepEqual([configOf().fuse.idmap, idmap, uid], [false, true, 1000]);

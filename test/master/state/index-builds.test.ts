@@ -57,6 +57,25 @@ describe("the build of an index", () => {
     assert.deepEqual([5, 5, 6].map(numberAfter), [1, 1, 2]);
   });
 
+  it("never gives out a number again, even if a rollback has left it and it was dropped", () => {
+    const { id: mount } = dataSet();
+    const sync = (writtenSum: number) => {
+      machine.done({ kind: "syncDataSet", mount, source: undefined, listsAll: true });
+      addPart(true, writtenSum);
+    };
+    const numbers = () => dataSet().index.generations.map(({ number }) => number);
+    [1, 2, 3].forEach(sync);
+    const [oldest] = dataSet().index.generations;
+    machine.done({ kind: "closeGeneration", mount, number: 1 });
+    machine.done({ kind: "rollBackDataSet", mount, number: 1 });
+    assert.deepEqual([numbers(), dataSet().index.generations.at(-1)], [[2, 3, 1], oldest]);
+    assert.throws(() => machine.done({ kind: "closeGeneration", mount, number: 1 }), /current/);
+    machine.done({ kind: "dropGeneration", mount, number: 3 });
+    sync(4);
+    assert.deepEqual(numbers(), [2, 1, 4]);
+    assert.deepEqual(checkRows(machine.state.all(), { index: machine.index }), []);
+  });
+
   for (const [age, writtenSum] of [
     ["format 17", undefined],
     ["this format", 5],

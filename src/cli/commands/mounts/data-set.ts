@@ -1,4 +1,4 @@
-/** `weir data-set`: list, name, mount and compare the generations of a data set. */
+/** `weir data-set`: list, name, mount, compare and roll back the generations of a data set. */
 import { resolve } from "node:path";
 import { type Command, Option } from "commander";
 import { generationsOf } from "../../../api/data-sets.ts";
@@ -20,6 +20,8 @@ import { parsePath, showPath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { listedName, printLines } from "../../format/listing.ts";
 import { printable } from "../../../lib/printable.ts";
+import { generationsName, stablePathOf } from "../../../lib/stable-paths.ts";
+import { readerLines } from "./generation-readers.ts";
 
 export interface SourceFlags {
   readonly fromList?: string;
@@ -34,17 +36,51 @@ export function registerDataSet(program: Command, context: CliContext): void {
   const group = addGroup(
     program,
     "data-set",
-    "List, name, mount and compare the generations of a data set",
+    "List, name, mount, compare and roll back the generations of a data set",
     ["ls /images", "name /images v1"],
   );
   const command = commandsBelow(group);
 
-  command("ls <path>", "List the generations of a data set, and its running build", [
+  command("ls <path>", "List the generations of a data set, their readers and its running build", [
     "ls /images",
   ]).action((path: string, options: CommonOptions) =>
     withPaths(context, options, ["list the generations of", path], async (client, output) => {
       const list = await client.dataSets.generations(parsePath(path), { withUsers: true });
       printResult(output, generationsOf(list), generationsText);
+    }),
+  );
+
+  command(
+    "rollback <path> [generation]",
+    "Make an earlier generation current (default: the previous one)",
+    ["rollback /models/gpt2", "rollback /images v1"],
+  )
+    .option(
+      "--force",
+      "Go on even if the UFS keeps no versions, and some files exist only in the cache",
+    )
+    .action((path: string, wanted: string | undefined, options: CommonOptions & { force?: true }) =>
+      withPaths(context, options, ["roll back", path], async (client, output) => {
+        const { generation, ...rest } = await client.dataSets.rollBack(
+          parsePath(path),
+          wanted,
+          options,
+        );
+        printResult(output, { number: generation.number, ...rest }, ({ number }) => [
+          `Generation ${number} of ${path} is current, until ${rest.isSyncing ? "the running sync ends" : "the next sync"}`,
+          ...readerLines(rest.readers),
+        ]);
+      }),
+    );
+
+  command(
+    "close <path> <generation>",
+    "Let only the creator and administrators read an earlier generation",
+    ["close /images 3"],
+  ).action((path: string, generation: string, options: CommonOptions) =>
+    withPaths(context, options, ["close a generation of", path], async (client, output) => {
+      const { number } = await client.dataSets.close(parsePath(path), generation);
+      printResult(output, { number }, () => [`Closed generation ${number} of ${path}`]);
     }),
   );
 
@@ -117,20 +153,23 @@ export function registerDataSet(program: Command, context: CliContext): void {
       "The number or name of a generation (default: the current one)",
     )
     .action((path: string, options: Flags) =>
-      withPaths(context, options, ["list the files of", path], async (client, output) =>
-        printLines(
-          output,
-          await client.dataSets.fileList(parsePath(path), options.generation),
-          (file) =>
-            output.json
-              ? jsonText({ path: showPath(file.path), size: file.size })
-              : listedName(output, showPath(file.path)),
-        ),
-      ),
+      withPaths(context, options, ["list the files of", path], async (client, output) => {
+        const files = await client.dataSets.fileList(parsePath(path), options.generation);
+        // Ordinary paths would open the current generation, whichever was listed.
+        const isStable =
+          options.generation !== undefined || path.split("/").includes(generationsName);
+        const stable = stablePathOf("", files.generation);
+        await printLines(output, files, (file) => {
+          const shown = showPath(isStable ? file.path : file.path.replace(stable, ""));
+          return output.json
+            ? jsonText({ path: shown, size: file.size })
+            : listedName(output, shown);
+        });
+      }),
     );
 }
 
-function generationsText({ generations, build, error }: DataSet): string {
+function generationsText({ generations, readers, build, error }: DataSet): string {
   const rows = generations.map((each) => [
     String(each.number),
     each.name ?? "-",
@@ -139,6 +178,7 @@ function generationsText({ generations, build, error }: DataSet): string {
     bytesText(each.bytes),
     joinParts([
       each.isCurrent && "current",
+      each.isClosed === true && "closed",
       each.readByJob !== undefined && `read by job ${each.readByJob}`,
       each.skipped > 0 && `${countText(each.skipped)} left out`,
       each.commit !== undefined && `commit ${each.commit}`,
@@ -151,6 +191,7 @@ function generationsText({ generations, build, error }: DataSet): string {
     : error && `The last build has failed: ${error}`;
   return [
     table(["GENERATION", "NAME", "BUILT", "FILES", "SIZE", "NOTES"], rows),
+    ...readerLines(readers),
     state && printable(state),
   ]
     .filter(Boolean)

@@ -8,6 +8,7 @@ import { withProgress } from "../../progress/progress.ts";
 import { walkingTask } from "../../progress/tasks.ts";
 import { Option } from "commander";
 import { type SourceFlags, sourceOf, withSourceOptions } from "./data-set.ts";
+import { readerLines } from "./generation-readers.ts";
 import { quoteName } from "../../../lib/printable.ts";
 
 type SyncFlags = CommonOptions & SourceFlags & { recursive?: true; fromListing?: true };
@@ -68,8 +69,13 @@ async function walk(
       return client.sync(at, { recursive, known, source, signal, onProgress });
     });
     const failures = done.failures.map((each) => ({ ...each, path: showPath(each.path) }));
-    printResult(output, { path, ...done, failures }, () => [
+    const dataSets = done.dataSets?.map((each) => ({ ...each, path: showPath(each.path) }));
+    printResult(output, { path, ...done, dataSets, failures }, () => [
       summaryOf(done),
+      ...(dataSets ?? []).flatMap((each) => [
+        `Generation ${each.generation} of ${quoteName(each.path)} is current`,
+        ...readerLines(each.readers),
+      ]),
       ...failures.map((each) => `${quoteName(each.path)}: ${showMessage(each.message)}`),
       ...(done.failed > failures.length
         ? [`and ${countText(done.failed - failures.length)} more`]

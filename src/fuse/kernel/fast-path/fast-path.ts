@@ -2,7 +2,7 @@
  * The main thread's part of the fast path, which serves an epoch over a cached data set without the
  * service: the thread that reads a request answers it from shared memory (responder.ts).
  *
- * Rights are checked only by the service. When it has opened a small file of the current generation for
+ * Rights are checked only by the service. When it has opened a small file of a generation for
  * a thread, that thread gets a permit for the others. The permit ends before a revocation could have
  * returned, or the thread's groups are due to be read again, which is within a second. The next open then
  * goes to the service again. That also reports the generation as used, and notices a sync.
@@ -67,10 +67,9 @@ export class FastPath implements FastPathHooks {
     const { files, snapshot, entry } = opening;
     void files.openPacks.prepare(snapshot.copyOf(entry).blockFile);
     const nowMs = sharedNowMs();
-    table.permit(
-      header,
-      nowMs + Math.min(files.sources.grants.grantedMs(snapshot), callers.knownMs(header)),
-    );
+    const grantedMs = files.sources.grants.grantedMs(snapshot);
+    table.setCurrentUntil(snapshot.first === snapshot.access.current ? nowMs + grantedMs : 0);
+    table.permit(header, nowMs + Math.min(grantedMs, callers.knownMs(header)));
   }
 
   /** Sends a thread's next requests to the service. */
@@ -120,6 +119,7 @@ export class FastPath implements FastPathHooks {
       limit: this.#limit,
       lifetimes: this.#mount.squashed ? undefined : { nameMs, attributesMs, clusterTag },
       hidesCallers: this.#options.hidesCallers,
+      mounted: this.#options.root,
     };
     this.onChange();
   }

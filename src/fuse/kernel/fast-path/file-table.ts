@@ -21,7 +21,7 @@ const permitCount = 4096;
 
 export interface TableFile {
   readonly inode: InodeId;
-  /** As the kernel knows it. */
+  /** As on its ordinary path. */
   readonly parent: InodeId;
   /** One character per byte. */
   readonly name: string;
@@ -32,7 +32,7 @@ export interface TableFile {
 export interface Generation {
   readonly first: InodeId;
   readonly rows: number;
-  /** The node of the data set's root. */
+  /** The data set's root. */
   readonly root: InodeId;
   /** The attributes that the mount shows for one of the files. */
   readonly template: FileStatus;
@@ -54,6 +54,8 @@ function allocate(rows: number, capacity: number) {
     callers: new Uint32Array(new SharedArrayBuffer(3 * 4 * permitCount)),
     /** The `sharedNowMs` at which each permit ends. */
     expiries: new BigInt64Array(new SharedArrayBuffer(8 * permitCount)),
+    /** Its one cell has the `sharedNowMs` until which the generation is known to be the current one. */
+    current: new BigInt64Array(new SharedArrayBuffer(8)),
   };
 }
 
@@ -154,6 +156,15 @@ export class FileTable {
     this.revoke(pid);
     for (const [i, id] of [pid, uid, gid].entries()) Atomics.store(callers, 3 * at + i, id);
     Atomics.store(expiries, at, BigInt(Math.floor(untilMs)));
+  }
+
+  /** Lets the table answer for the names in the data set's root until `untilMs` of `sharedNowMs`. */
+  setCurrentUntil(untilMs: number): void {
+    Atomics.store(this.memory.current, 0, BigInt(Math.floor(untilMs)));
+  }
+
+  currentMs(nowMs: number): number {
+    return Number(Atomics.load(this.memory.current, 0)) - nowMs;
   }
 
   revoke(pid: number): void {

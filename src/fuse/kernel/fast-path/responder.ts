@@ -13,7 +13,8 @@ import { findPacked, type PacksMemory } from "../../../client/files/open-packs.t
 import { readPieces } from "../../../client/executor/pieces.ts";
 import { unitBytes } from "../../../lib/codec/chunk-checksums.ts";
 import { errnoOf } from "../../../lib/errors.ts";
-import { isDataSetId } from "../../../lib/ids.ts";
+import { type InodeId, isDataSetId, rootInodeId } from "../../../lib/ids.ts";
+import { isStableId, plainIdOf, topIdOf } from "../../../lib/stable-paths.ts";
 import { accessAclName } from "../../../rpc/inode-rules/acl.ts";
 import { firstGivenHandle } from "../../handle-numbers.ts";
 import { attrReply, emptyReply, entryReply, headerFor } from "../protocol/replies.ts";
@@ -45,6 +46,8 @@ export interface ResponderMemory {
   readonly lifetimes: Pick<Lifetimes, "nameMs" | "attributesMs" | "clusterTag"> | undefined;
   /** Whether all callers count as root, as on an id-mapped mount. */
   readonly hidesCallers: boolean;
+  /** The directory that the kernel knows as the root. */
+  readonly mounted: InodeId;
 }
 
 export interface Outlet {
@@ -74,13 +77,16 @@ export class Responder {
     const sent = decodeHeader(message);
     const header = this.#memory.hidesCallers ? { ...sent, uid: 0, gid: 0 } : sent;
     const { node, unique, generation } = header;
-    const table = this.#tables.find((each) => each.covers(node) || each.memory.root === node);
-    if (table === undefined || Math.abs(unique) >= this.#memory.limit[0]!) return false;
+    if (Math.abs(unique) >= this.#memory.limit[0]!) return false;
+    const directory = node === rootInodeId ? this.#memory.mounted : node;
+    if (!isDataSetId(directory) && this.#tables.every(({ memory }) => memory.root !== directory))
+      return false;
     this.#startedMs = sharedNowMs();
     const body = decodeBody(message);
-    if (body.kind === "lookup") return this.#lookUp(table, header, body.name);
-    const row = isDataSetId(node) && generation === 0 ? table.rowOf(node) : undefined;
-    if (row === undefined) return false;
+    if (body.kind === "lookup") return this.#lookUp(header, directory, body.name);
+    const table = generation === 0 ? this.#tables.find((each) => each.covers(node)) : undefined;
+    const row = table?.rowOf(node);
+    if (table === undefined || row === undefined) return false;
     if (body.kind === "read") return isOwn(body) && this.#read(table, row, header, body);
     if (body.kind === "flush" || body.kind === "release")
       return isOwn(body) && this.#reply(body.kind, header, emptyReply, body.handle);
@@ -98,15 +104,23 @@ export class Responder {
     return this.#reply("getattr", header, attrReply(table.statusOf(row), this.#lifetimes));
   }
 
-  #lookUp(table: FileTable, header: Header, name: string): boolean {
-    const permittedMs = table.permittedMs(header, this.#startedMs);
+  #lookUp(header: Header, directory: InodeId, name: string): boolean {
+    const parent = isStableId(directory) ? plainIdOf(directory) : directory;
+    const table = this.#tables.find((each) =>
+      each.memory.root === parent
+        ? each.currentMs(this.#startedMs) > 0
+        : each.covers(parent) || topIdOf(each.memory) === directory,
+    );
+    const permittedMs = table?.permittedMs(header, this.#startedMs) ?? 0;
     let lifetimes = this.#lifetimes;
-    if (lifetimes === undefined || permittedMs <= 0) return false;
-    const row = table.rowNamed(header.node, name);
+    if (table === undefined || lifetimes === undefined || permittedMs <= 0) return false;
+    const row = table.rowNamed(table.covers(parent) ? parent : table.memory.root, name);
     if (row === undefined) return false;
     // A sync changes the names in the root. It may have happened since the permit was given.
-    if (header.node === table.memory.root)
-      lifetimes = { ...lifetimes, nameMs: Math.min(lifetimes.nameMs, Math.floor(permittedMs)) };
+    if (parent === table.memory.root) {
+      const knownMs = Math.max(0, Math.min(permittedMs, table.currentMs(this.#startedMs)));
+      lifetimes = { ...lifetimes, nameMs: Math.min(lifetimes.nameMs, Math.floor(knownMs)) };
+    }
     return this.#reply("lookup", header, entryReply(table.statusOf(row), lifetimes));
   }
 

@@ -1,5 +1,5 @@
 /**
- * Keeps a `FileTable` for each data set whose small files a mount's programs are reading. A table is
+ * Keeps a `FileTable` for each generation whose small files a mount's programs are reading. A table is
  * filled in the background, with the neighbours in the index of each file that the service opens. A full
  * table stays as it is: an epoch reads in random order, so replacing rows would gain nothing.
  */
@@ -7,6 +7,8 @@ import type { SmallFileOpening } from "../../../client/files/small-files.ts";
 import { lru } from "../../../lib/collections/lru.ts";
 import { type InodeId, isDataSetId, rootInodeId } from "../../../lib/ids.ts";
 import { memoryFor } from "../../../lib/memory/limit.ts";
+import { plainIdOf } from "../../../lib/stable-paths.ts";
+import { hasInode } from "../../../rpc/protocol/data-sets.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { FileTable, rowBytes, runRows, type TableFile } from "./file-table.ts";
 
@@ -28,9 +30,8 @@ export interface KeptTable {
 }
 
 export class Tables {
-  /** By the data set's root. */
+  /** Both are by the generation's first inode id. */
   readonly #kept = new Map<InodeId, KeptTable>();
-  /** By the generation's first inode id. */
   readonly #opens = lru<InodeId, number>(4 * maxTables);
   readonly #mounted: InodeId;
   readonly #onChange: () => void;
@@ -55,8 +56,8 @@ export class Tables {
   onOpen(opening: SmallFileOpening, shown: FileStatus): FileTable | undefined {
     if (!this.#suits(opening)) return undefined;
     const { first, access } = opening.snapshot;
-    const signature = `${first} ${shown.uid} ${shown.gid} ${access.hasPublicCopies}`;
-    let kept = this.#kept.get(access.root.inode);
+    const signature = `${shown.uid} ${shown.gid} ${access.hasPublicCopies}`;
+    let kept = this.#kept.get(first);
     if (kept?.signature !== signature) {
       const opens = (this.#opens.get(first) ?? 0) + 1;
       this.#opens.set(first, opens % minOpens);
@@ -76,29 +77,28 @@ export class Tables {
   }
 
   #suits({ snapshot }: SmallFileOpening): boolean {
-    const { first, access, index } = snapshot;
+    const { generation, access } = snapshot;
     // An as-of mount fetches the attributes of each file.
     if (access.attributes === "shown") return false;
     // A mount of a subdirectory must not serve a data set that was moved out of it.
-    const mounted = this.#mounted;
-    if (isDataSetId(mounted)) return mounted >= first && mounted < first + index.totals.rows;
+    const mounted = plainIdOf(this.#mounted);
+    if (isDataSetId(mounted)) return hasInode(generation, mounted);
     return mounted === rootInodeId || access.chain.some(({ inode }) => inode === mounted);
   }
 
   #create(opening: SmallFileOpening, template: FileStatus, signature: string) {
     const { first, access, index } = opening.snapshot;
     const { rows } = index.totals;
-    const hadTable = this.#kept.delete(access.root.inode);
+    const hadTable = this.#kept.delete(first);
     const usedRows = this.all.reduce((sum, { capacity }) => sum + capacity, 0);
     const freeRuns = Math.floor((memoryFor("caches") / 2 / rowBytes - usedRows) / runRows);
     const capacity = runRows * Math.min(Math.ceil(rows / runRows), freeRuns);
     let kept: KeptTable | undefined;
     if (capacity > 0 && this.#kept.size < maxTables) {
-      // In a mount of one of its directories, the data set's root has no node.
-      const root = this.#nodeOf(access.root.inode);
+      const root = access.root.inode;
       const table = FileTable.create({ first, rows, root, template }, capacity);
       kept = { table, signature, runs: new Set(), opening, wasUsed: true };
-      this.#kept.set(access.root.inode, kept);
+      this.#kept.set(first, kept);
       this.#sweeper ??= setInterval(() => this.#sweep(), idleMs).unref();
     }
     if (hadTable || kept !== undefined) this.#onChange();
@@ -116,7 +116,7 @@ export class Tables {
         const { key } = entry;
         if (!files.isSmall(snapshot, entry) || !key.startsWith(top)) continue;
         const directory = key.slice(0, key.lastIndexOf("/") + 1);
-        const parent = parents.get(directory) ?? this.#nodeOf(await snapshot.parentOf(entry));
+        const parent = parents.get(directory) ?? (await snapshot.parentOf(entry));
         parents.set(directory, parent);
         const status = snapshot.statusOf(entry, undefined);
         const { blockFile } = snapshot.copyOf(entry);
@@ -127,14 +127,10 @@ export class Tables {
     return found;
   }
 
-  #nodeOf(inode: InodeId): InodeId {
-    return inode === this.#mounted ? rootInodeId : inode;
-  }
-
   #sweep(): void {
     const count = this.#kept.size;
-    for (const [root, kept] of this.#kept) {
-      if (!kept.wasUsed) this.#kept.delete(root);
+    for (const [first, kept] of this.#kept) {
+      if (!kept.wasUsed) this.#kept.delete(first);
       kept.wasUsed = false;
     }
     if (this.#kept.size < count) this.#onChange();

@@ -75,6 +75,7 @@ export function mountRoutes(api: Api, { quorum }: Gateway): void {
       return {
         generation: list.generation,
         directory: toApiPath(list.directory),
+        graceMs: list.graceMs,
         length: list.length,
         files,
       };

@@ -6,6 +6,7 @@
  */
 import { posix } from "node:path";
 import { compileGlob } from "../../../lib/glob.ts";
+import { splitStablePath } from "../../../lib/stable-paths.ts";
 import { splitGlob } from "../../../rpc/protocol/lineage/inputs.ts";
 import type { LineageInput } from "../../../rpc/protocol/namespace.ts";
 import type { Inode } from "../../state/core/model.ts";
@@ -50,7 +51,9 @@ export class DataSetLinks {
     for (const { base, dataSetEntry, selects } of await this.#declared) {
       if (dataSetEntry?.root.id !== root.id) continue;
       const below = posix.relative(`/${dataSetEntry.rest}`, `/${rest}`);
-      if (!`${below}/`.startsWith("../") && selects(below)) return posix.join(base, below);
+      // An input has one generation, and none of the stable paths below its root.
+      const isInside = !`${below}/`.startsWith("../") && splitStablePath(below) === undefined;
+      if (isInside && selects(below)) return posix.join(base, below);
     }
     return undefined;
   }

@@ -4,6 +4,7 @@
  */
 import { toWeirError } from "../../../lib/errors.ts";
 import type { InodeId } from "../../../lib/ids.ts";
+import { currentName, generationNamed, splitStablePath } from "../../../lib/stable-paths.ts";
 import type { Actor, LineageInput } from "../../../rpc/protocol/namespace.ts";
 import type { LeaseRecalls } from "../../directory-leases/recalls.ts";
 import type { StateReader } from "../../metastore/types.ts";
@@ -16,7 +17,7 @@ import { pathSteps } from "../../state/namespace/path-walk.ts";
 import type { UfsObserver } from "../../ufs-sync/observer.ts";
 import type { IndexedInput } from "../../../rpc/protocol/data-sets.ts";
 import { splitGlob } from "../../../rpc/protocol/lineage/inputs.ts";
-import { seesPrivate } from "../../state/core/data-sets.ts";
+import { type DataSet, seesGeneration } from "../../state/core/data-sets.ts";
 import { failureOf } from "../../ufs-sync/ufs-lister.ts";
 import type { TaskDispatcher } from "../../workers/task-dispatcher.ts";
 
@@ -80,11 +81,15 @@ export class NamespaceView {
     const found = await this.resolve(base);
     const { root, rest } = found.found ? { root: found.inode, rest: "" } : (found.indexed ?? {});
     const mount = root && isDataSetRoot(reader, root) ? mountOf(reader, root.mountId) : undefined;
-    const current = mount?.index?.generations.at(-1);
-    if (current === undefined || (current.hasPrivate && !seesPrivate(mount!, caller)))
+    const { name = currentName, rest: below = "" } = splitStablePath(rest ?? "") ?? { rest };
+    const shown = generationNamed(mount?.index?.generations ?? [], name);
+    if (
+      shown === undefined ||
+      !seesGeneration({ mount: mount as DataSet, generation: shown }, caller)
+    )
       return undefined;
-    if (current.first === read.first) return read.digest;
-    const task = { kind: "select", first: current.first, path: rest!, pattern } as const;
+    if (shown.first === read.first) return read.digest;
+    const task = { kind: "select", first: shown.first, path: below, pattern } as const;
     const result = await this.#options.run(task, { urgent: true }, this.#signal);
     if (result.kind === "selected") return result.digest;
     throw failureOf(result, "Cannot compare an input with its data set");

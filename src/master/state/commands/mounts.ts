@@ -108,7 +108,7 @@ import { detachedPathOf } from "../core/file-states.ts";
 import { dropLeftPlaces } from "../writeback/places.ts";
 import {
   beginDataSet,
-  closeUnmarkedGenerations,
+  closePrivateGenerations,
   endDataSet,
   reconsiderDataSet,
   showGeneration,
@@ -414,7 +414,7 @@ function share(context: Context, mount: Mount, isShared: boolean): void {
   const root = inodeOf(context.state, mount.root)!;
   const mode = isShared ? mount.sharedMode! : privateMode(root.mode);
   if (isShared) protectBelow(context, root.id);
-  if (isShared && isDataSet(mount)) closeUnmarkedGenerations(context, mount.id);
+  if (isShared && isDataSet(mount)) closePrivateGenerations(context, mount.id);
   updateAclForMode(context, root, mode);
   patchInode(context, root.id, { mode, ctime: context.wallTime });
   patchMount(context, mount.id, { sharedMode: isShared ? undefined : root.mode });

@@ -82,6 +82,11 @@ export function seesPrivate({ owner }: Mount, caller: Actor): boolean {
   return caller === "superuser" || caller.uid === owner?.uid;
 }
 
+/** Returns whether a user who may read a data set may read this generation of it. */
+export function seesGeneration({ mount, generation }: GenerationOf, caller: Actor): boolean {
+  return (!generation.hasPrivate && generation.isClosed !== true) || seesPrivate(mount, caller);
+}
+
 /** Returns whether the files of a data set have rights that only a read of them reveals. */
 export function hasHiddenRights(reader: PointReader, mount: DataSet): boolean {
   const origin = mount.index.origin ? mountOf(reader, mount.index.origin.mount)! : mount;

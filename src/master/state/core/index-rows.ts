@@ -18,7 +18,7 @@ import {
 import { inodeId, mountId } from "../../../rpc/protocol/ids.ts";
 
 export const mountIndex = struct({
-  /** Oldest first. The last is the current one. */
+  /** In the order in which they were last current. */
   generations: list(generation),
   /** The source of the next build. */
   source: optional(indexSource),
@@ -32,6 +32,8 @@ export const mountIndex = struct({
    * the original's revision and damage count.
    */
   origin: optional(struct({ mount: mountId, first: inodeId })),
+  /** The highest number that any generation had at the last rollback. */
+  lastNumber: fieldSince(18, unsigned()),
 });
 export type MountIndex = Infer<typeof mountIndex>;
 

@@ -37,7 +37,7 @@ import {
 } from "./inputs.ts";
 import { isPersisted } from "../core/file-states.ts";
 import type { IndexedInput } from "../../../rpc/protocol/data-sets.ts";
-import { generationWith, seesPrivate } from "../core/data-sets.ts";
+import { generationWith, seesGeneration } from "../core/data-sets.ts";
 
 /**
  * Maximum number of different jobs that may have produced the files in one input manifest. It is
@@ -211,7 +211,7 @@ function requireGeneration(context: Context, input: LineageInput, { first }: Ind
   if (mount?.root !== input.inode)
     refuse("NotFound", `the generation of "${input.path}" was removed`);
   requireTree(context, input, context.caller);
-  if (generation!.hasPrivate && !seesPrivate(mount, context.caller))
+  if (!seesGeneration({ mount, generation: generation! }, context.caller))
     refuse("PermissionDenied", `the generation of "${input.path}" is private`);
 }
 

@@ -59,11 +59,11 @@ export function requireDataSet({ state }: Context, id: MountId): DataSet {
   return isDataSet(mount) ? mount : refuse("InvalidArgument", "it is not a data set");
 }
 
-function patchIndex(context: Context, id: MountId, patch: Partial<MountIndex>): void {
+export function patchIndex(context: Context, id: MountId, patch: Partial<MountIndex>): void {
   patchMount(context, id, { index: { ...requireDataSet(context, id).index, ...patch } });
 }
 
-function patchGeneration(
+export function patchGeneration(
   context: Context,
   id: MountId,
   number: number,
@@ -93,7 +93,12 @@ function requireListable(mount: { readonly uri: string }): void {
 /** Makes a new mount show a generation of another data set. */
 export function showGeneration(context: Context, id: MountId, shown: GenerationOf): void {
   const { mount, generation } = originOf(context.state, shown);
-  const own = { ...generation, first: reserveInodes(context, generation.rows), name: undefined };
+  const own = {
+    ...generation,
+    first: reserveInodes(context, generation.rows),
+    name: undefined,
+    isClosed: undefined,
+  };
   if (mount.sharedMode !== undefined && mayHavePrivate(context, shown)) own.hasPrivate = true;
   const origin = { mount: mount.id, first: generation.first };
   patchMount(context, id, { index: { ...noIndex, generations: [own], origin } });
@@ -104,12 +109,17 @@ function mayHavePrivate({ state }: Context, found: GenerationOf): boolean {
   return hasHiddenRights(state, found.mount) && !hasMarks(state, found);
 }
 
-/** Call when a data set becomes shared. Keeps others out of the generations that `mayHavePrivate`. */
-export function closeUnmarkedGenerations(context: Context, id: MountId): void {
+/**
+ * Call when a data set becomes shared. Keeps others out of the generations that `mayHavePrivate`, and out
+ * of the replaced ones: an administrator may have removed a file and synced, in order to share the rest.
+ */
+export function closePrivateGenerations(context: Context, id: MountId): void {
   const mount = requireDataSet(context, id);
   for (const generation of mount.index.generations) {
     if (mayHavePrivate(context, { mount, generation }))
       patchGeneration(context, id, generation.number, { hasPrivate: true });
+    if (context.clusterVersion >= 18 && generation !== mount.index.generations.at(-1))
+      patchGeneration(context, id, generation.number, { isClosed: true });
   }
 }
 
@@ -286,7 +296,7 @@ function seal(context: Context, id: MountId, build: IndexBuild): string | undefi
   }
   if (repairs !== undefined) return "the UFS no longer has the same files";
   const generation = {
-    number: (old?.number ?? 0) + 1,
+    number: lastNumberOf(index) + 1,
     name: undefined,
     first: reserveInodes(context, totals.rows),
     ...totals,
@@ -302,6 +312,11 @@ function seal(context: Context, id: MountId, build: IndexBuild): string | undefi
   patchIndex(context, id, { generations: [...generations, generation] });
   patchInode(context, root, { mtime: wallTime, ctime: wallTime });
   return undefined;
+}
+
+/** A number is never used again, because it is part of a stable path. */
+export function lastNumberOf({ generations, lastNumber = 0 }: MountIndex): number {
+  return Math.max(lastNumber, ...generations.map(({ number }) => number));
 }
 
 function writtenSumOf(parts: readonly IndexPart[]): number {
@@ -340,10 +355,13 @@ export function nameGeneration(context: Context, command: CommandOf<"nameGenerat
     if (twin !== undefined) refuse("AlreadyExists", `generation ${twin.number} has this name`);
     requireAtMost(named.length + 1, maxNames, "named generations");
   }
-  patchGeneration(context, id, number, { name });
+  patchGeneration(context, id, number, {
+    name,
+    ...(name !== undefined && { isClosed: undefined }),
+  });
 }
 
-/** Returns the generations that only an open file or a recorded run can still need. */
+/** Returns the generations that only a reader, a recorded run or a rollback can still need. */
 export function replacedGenerations(reader: PointReader): GenerationOf[] {
   const all = dataSetsOf(reader);
   const shown = new Set(all.map(({ index }) => index.origin?.first));

@@ -2,6 +2,7 @@
 import { fieldSince } from "../../../lib/codec/additions.ts";
 import {
   boolean,
+  type Infer,
   list,
   name,
   optional,
@@ -16,6 +17,24 @@ import { generation, indexParts, storedEntry } from "../data-sets.ts";
 import { inodeId, lineageId, mountId } from "../ids.ts";
 import { fileLayout, fileStatus } from "../namespace.ts";
 import { appliedIndex, holder, optionalCaller } from "./fields.ts";
+
+const useReport = struct({
+  host: text,
+  program: text,
+  /** Without a `uid`, the client has read for itself. */
+  uses: list(struct({ first: inodeId, uid: optional(unsigned()) })),
+});
+export type UseReport = Infer<typeof useReport>;
+
+/** A client that has used a generation lately. `user` is that of its token. */
+const generationReader = struct({
+  first: inodeId,
+  host: text,
+  program: text,
+  user: optional(text),
+  uids: list(unsigned()),
+});
+export type GenerationReader = Infer<typeof generationReader>;
 
 export const dataSetMethods = {
   /**
@@ -62,9 +81,12 @@ export const dataSetMethods = {
       hasPublicCopies: fieldSince(18, boolean),
       /** Unseals the fingerprints (security/sealed-rows.ts). Only for a caller who may read all files. */
       rowKey: fieldSince(18, text),
+      /** The `first` of each generation that the caller may read. */
+      readable: fieldSince(18, list(inodeId)),
+      clusterVersion: fieldSince(18, unsigned()),
     }),
   ),
-  /** Lists the generations of a data set, oldest first, and reports on its builds. */
+  /** Lists the generations of a data set, the current one last, and reports on its builds. */
   generations: method(
     "generations",
     struct({ root: inodeId, caller: optionalCaller, withUsers: boolean }),
@@ -79,10 +101,16 @@ export const dataSetMethods = {
       error: optional(text),
       /** With `withUsers`: for each generation that recorded runs have read, one of them. */
       runs: list(struct({ first: inodeId, lineage: lineageId })),
+      /** Only for an administrator. */
+      readers: fieldSince(18, list(generationReader)),
     }),
   ),
   /** Keeps the generations with these first inode ids for another grace period. */
-  useGenerations: method("useGenerations", struct({ firsts: list(inodeId) }), struct({})),
+  useGenerations: method(
+    "useGenerations",
+    struct({ firsts: list(inodeId), by: fieldSince(18, useReport) }),
+    struct({}),
+  ),
   /** Has a worker verify a part that a client could not read, and starts a repair if it is damaged. */
   checkIndex: method(
     "checkIndex",

@@ -543,6 +543,16 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     number: 1 + present.below(2),
     name: present.perhaps("v1"),
   }),
+  rollBackDataSet: (present) => ({
+    kind: "rollBackDataSet",
+    mount: dataSetOf(present).id,
+    number: 1 + present.below(2),
+  }),
+  closeGeneration: (present) => ({
+    kind: "closeGeneration",
+    mount: dataSetOf(present).id,
+    number: 1 + present.below(2),
+  }),
   setDataPolicy: (present) => {
     const unions = present
       .records("mount/", model.mount)

@@ -217,7 +217,7 @@ export const configSchema = z
          * the memory limit allows.
          */
         dataThreads: z.number().int().min(0).max(64).optional(),
-        /** Total memory for read-ahead and prefetched files. Default: a quarter of the memory limit. */
+        /** Total memory for read-ahead and prefetched files. Default: about a quarter of the memory limit. */
         readAheadBytes: measure(size, 64 * 1024).optional(),
         /**
          * Total size of the files that a client has prefetched and not yet read; 0 turns

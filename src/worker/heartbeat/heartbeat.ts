@@ -43,7 +43,7 @@ type Heartbeat = Infer<typeof masterApi.heartbeat.request>;
 export interface HeartbeatOptions {
   readonly masters: MasterConnection;
   readonly blockStore: BlockStore;
-  readonly identity: Omit<RequestOf<typeof masterApi.registerWorker>, "tiers">;
+  readonly identity: Omit<Infer<typeof masterApi.registerWorker.request>, "tiers">;
   readonly secretFingerprints?: () => readonly string[];
   readonly heartbeatMs: number;
   readonly execute: (task: Task, attempt: Attempt) => Promise<TaskResult>;

@@ -192,6 +192,11 @@ export const suites: readonly Suite[] = [
   { name: "azure", summary: "Azure Blob containers on Azurite" },
   { name: "gcs", summary: "Google Cloud Storage buckets on fake-gcs-server, built with Go" },
   { name: "hdfs", summary: "WebHDFS mounts on a real namenode and datanode" },
+  {
+    name: "models",
+    summary: "the guide to models, with transformers and a model from the Hugging Face Hub",
+    setUpSeconds: 300,
+  },
   { name: "hadoop", summary: "the Hadoop file system under Hadoop's contract tests" },
   { name: "notifications", summary: "bucket notifications from MinIO and from SQS on moto" },
   { name: "r", summary: "the R package and its guide; installs R from conda-forge" },

@@ -177,9 +177,9 @@ datasets:
   # The remaining lists apply to the cluster's own namespace, which may use the workers' identity.
   # The storage that Datasets may mount, with everything below it. `s3://` allows all buckets.
   allowedUris: []
-  # The servers besides AWS and Google that Datasets may use, such as http://minio:9000. For an Azure
-  # account, write https://ACCOUNT.blob.core.windows.net. They can receive the workers' AWS and Azure
-  # credentials.
+  # The servers besides AWS, Google and Hugging Face that Datasets may use, such as http://minio:9000.
+  # For an Azure account, write https://ACCOUNT.blob.core.windows.net. They can receive the workers'
+  # AWS and Azure credentials.
   allowedEndpoints: []
   # The "UID:GID" pairs that a Dataset may have as its owner. Its token can use all files of these ids.
   allowedOwners: ["20000:20000"]

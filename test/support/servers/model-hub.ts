@@ -117,9 +117,9 @@ export class ModelHub {
     else this.#answer(from, to, url);
   }
 
-  #answer(from: IncomingMessage, to: ServerResponse, url: URL): void {
+  #answer(from: IncomingMessage, to: ServerResponse, url: URL): ServerResponse {
     const fail = (status: number, code?: string) =>
-      void to.writeHead(status, code === undefined ? {} : { "x-error-code": code }).end();
+      to.writeHead(status, code === undefined ? {} : { "x-error-code": code }).end();
     const [, type = "models", id = "", verb, revision = "", rest = ""] =
       [blobPath, apiPath, filePath].map((each) => each.exec(url.pathname)).find(Boolean) ?? [];
     const token = from.headers.authorization?.replace("Bearer ", "");
@@ -129,13 +129,13 @@ export class ModelHub {
     if (repository === undefined || denial === "private")
       return token === undefined ? fail(401) : fail(404, "RepoNotFound");
     if (repository.movedTo !== undefined)
-      return void to.writeHead(307, { location: from.url!.replace(id, repository.movedTo) }).end();
+      return to.writeHead(307, { location: from.url!.replace(id, repository.movedTo) }).end();
     const commit = repository.branches.get(decodeURIComponent(revision)) ?? revision;
     const [files, path] = [repository.commits.get(commit), decodeURIComponent(rest)];
     if (files === undefined) return fail(404, "RevisionNotFound");
     if (verb === "revision") {
       const gated = repository.access === "gated" && "manual";
-      return void to.end(
+      return to.end(
         JSON.stringify({ id, sha: commit, gated, lastModified: "2026-03-01T00:00:00Z" }),
       );
     }
@@ -151,16 +151,16 @@ export class ModelHub {
     to.setHeader("x-repo-commit", commit).setHeader("x-linked-etag", `"${digest}"`);
     if (content.length <= maxBlobBytes) {
       const location = `/api/resolve-cache/${type}/${id}/${commit}/${rest}?etag=${digest}`;
-      return void to.writeHead(307, { location }).end();
+      return to.writeHead(307, { location }).end();
     }
     this.#large.set(digest, content);
     const { range } = from.headers;
     const query = new URLSearchParams({ epoch: String(this.epoch), ...(range && { range }) });
-    to.writeHead(302, { location: `${urlOf(this.#cdn)}/${digest}?${query}` }).end();
+    return to.writeHead(302, { location: `${urlOf(this.#cdn)}/${digest}?${String(query)}` }).end();
   }
 
   /** Like the Hub's, a tree begins with its directories. Like a mirror's, its links name another host. */
-  #sendTree(to: ServerResponse, url: URL, files: [string, Buffer][]): void {
+  #sendTree(to: ServerResponse, url: URL, files: [string, Buffer][]): ServerResponse {
     const directories = new Set(files.flatMap(([path]) => /^(.*)\//.exec(path)?.[1] ?? []));
     const entries = [
       ...[...directories].map((path) => ({
@@ -181,7 +181,7 @@ export class ModelHub {
     url.searchParams.set("cursor", String(end));
     if (end < entries.length)
       to.setHeader("link", `<${urlOf(this.#cdn)}${url.pathname}${url.search}>; rel="next"`);
-    to.end(JSON.stringify(entries.slice(start, end)));
+    return to.end(JSON.stringify(entries.slice(start, end)));
   }
 
   #digestOf(content: Buffer): string {
@@ -197,10 +197,10 @@ function urlOf(server: Server): string {
   return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
 }
 
-function sendRange(from: IncomingMessage, to: ServerResponse, content: Buffer): void {
+function sendRange(from: IncomingMessage, to: ServerResponse, content: Buffer): ServerResponse {
   const [isRange, first = 0, last = Infinity] = /(\d+)-(\d+)/.exec(from.headers.range ?? "") ?? [];
   const [start, end] = [Number(first), Math.min(Number(last) + 1, content.length)];
   if (isRange) to.setHeader("content-range", `bytes ${start}-${end - 1}/${content.length}`);
   to.writeHead(isRange ? 206 : 200, { "content-length": end - start });
-  to.end(content.subarray(start, end));
+  return to.end(content.subarray(start, end));
 }

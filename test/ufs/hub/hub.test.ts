@@ -185,7 +185,8 @@ describe("a repository on the Hugging Face Hub", function () {
         if (to !== "cdn") return false;
         hub.before = () => false;
         response.writeHead(200, { "content-length": weights.length });
-        return Boolean(response.write(weights.subarray(0, 5000), () => response.destroy()) || true);
+        response.write(weights.subarray(0, 5000), () => response.destroy());
+        return true;
       };
       assert.deepEqual(await read(ufs, file), weights);
       assert.equal(hub.takeCounts().cdn, 2);

@@ -61,7 +61,10 @@ export async function openHub(address: HubAddress, target: HubTarget): Promise<U
         ? Promise.resolve(defaultDirectory)
         : Promise.reject(notIndexed(cannot(hub, "stat", path))),
     read: (path, range) => downloads.read(path, range, cannot(hub, "read", path)),
-    close: () => Promise.resolve(client.close()),
+    close() {
+      client.close();
+      return Promise.resolve();
+    },
   };
   return readOnlyView(hub, "a repository is read-only");
 }

@@ -32,7 +32,8 @@ export async function checkDigests(
   const check = async (object: StoredObject) => {
     const file = { size: object.size, fingerprint: await loader.rights.fingerprintOf(object) };
     try {
-      for await (const _ of checkedContent(contentOf(object), file, quoted(object.path)));
+      const chunks = checkedContent(contentOf(object), file, quoted(object.path));
+      while ((await chunks.next()).done !== true) signal.throwIfAborted();
     } catch (error) {
       if (!hasCode(error, "Corrupt")) throw error;
       corrupt.push({ ...object.blockFile, detail: error.message });

@@ -6,6 +6,8 @@ import {
   type TreeOpInfo,
   uidOf,
 } from "../rpc/protocol/namespace.ts";
+import type { SkippedLinks } from "../rpc/protocol/links.ts";
+import type { PathPolicy as StoredPolicy } from "../rpc/protocol/path-policy.ts";
 import { epochMsOf, pick } from "./fields.ts";
 import { toApiMessage, toApiPath } from "./paths.ts";
 import type { DataJob } from "./schemas/data-jobs.ts";
@@ -20,13 +22,28 @@ export async function policyAt({ policies }: WeirClient, path: string): Promise<
   const sources = Object.fromEntries(effective.sources.map((at) => [at.key, toApiPath(at.path)]));
   const totals = pick(usage, "bytes", "unpersistedBytes", "files", "directories");
   return {
-    own,
-    effective: effective.policy,
+    own: shownPolicy(own),
+    effective: shownPolicy(effective.policy),
     sources,
     replicas,
     usage: { ...totals, complete },
     kept,
   };
+}
+
+/** Leaves out a pin's sources, so that the result can be set again. */
+export function shownPolicy(policy: StoredPolicy): StoredPolicy {
+  return policy.pin ? { ...policy, pin: { medium: policy.pin.medium } } : policy;
+}
+
+export function skippedLinksOf(skipped: SkippedLinks | undefined): DataJob["skippedLinks"] {
+  if (skipped === undefined) return undefined;
+  const samples = skipped.samples.map(({ path, target, reason }) => ({
+    path: toApiPath(path),
+    target: toApiPath(target),
+    reason: toApiMessage(reason),
+  }));
+  return { count: skipped.count, samples };
 }
 
 export function dataPolicyOf(policy: DataPolicyInfo): DataPolicy {
@@ -66,6 +83,7 @@ export function dataJobOf(treeOp: TreeOpInfo): DataJob {
     uid: uidOf(caller),
     totalBytes,
     remainingMs: leftMs,
+    skippedLinks: skippedLinksOf(treeOp.skippedLinks),
   };
 }
 

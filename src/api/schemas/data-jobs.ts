@@ -45,6 +45,15 @@ export const dataJob = jobProgress.extend({
   uid: count.optional().describe("The user who started it; absent for an admin"),
   totalBytes: totalBytes.optional().describe("The final value of `processedBytes`, if known"),
   remainingMs: count.optional().describe("Estimated time until the job finishes"),
+  skippedLinks: z
+    .object({
+      count,
+      samples: z.array(z.object({ path: shownPath, target: z.string(), reason: z.string() })),
+    })
+    .optional()
+    .describe(
+      "Symbolic links that were not followed, if any, and the first few. They are no failures",
+    ),
 });
 export type DataJob = z.infer<typeof dataJob>;
 

@@ -1,6 +1,6 @@
 /** Directory usage and path policies. Paths are latin1 strings. */
 import { WeirError } from "../../lib/errors.ts";
-import { type InodeId, isDataSetId } from "../../lib/ids.ts";
+import { type InodeId, isDataSetId, rootInodeId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { type FileReplicas, type InodeUsage, wholeUsage } from "../../rpc/protocol/namespace.ts";
@@ -11,7 +11,16 @@ import {
   type PolicyKey,
 } from "../../rpc/protocol/path-policy.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
+import { pinFor, pinSourcesOf, setPinSources } from "../../rpc/inode-rules/pin-sources.ts";
+import {
+  entriesPerDirectory,
+  linkTargets,
+  type LinkTargets,
+  noTargets,
+  type WalkLimits,
+} from "../by-path/link-targets.ts";
 import { PathOperations } from "../paths.ts";
+import { ownPinOf, type PinnedLinks, pinTargets, unpinTargets } from "./link-pins.ts";
 
 /** An explicitly set policy and its path. */
 export interface SetPolicy {
@@ -36,6 +45,8 @@ export interface SyncIntervalInfo {
 }
 
 const pageLimit = 500;
+/** Setting a pin should take seconds at most. */
+const pinWalk: WalkLimits = { maxEntries: 100_000, consistency: "linearizable" };
 
 export class PathPolicies extends PathOperations {
   /** Returns the usage of a file or tree from maintained counters, without walking it. */
@@ -53,6 +64,19 @@ export class PathPolicies extends PathOperations {
     return usages.map((each) => ({ ...each, usage: wholeUsage(each.usage) }));
   }
 
+  /**
+   * Returns what the symbolic links of a tree lead to outside it, which `usage` leaves out. That takes a
+   * walk, which is skipped if the counters show that it would exceed its limit.
+   */
+  async linkTargets(path: string, limits: WalkLimits): Promise<LinkTargets> {
+    const status = await this.paths.stat(path);
+    const [found] = status.kind === "directory" ? await this.usageOf([status.inode]) : [];
+    const { files = 0, directories = 0 } = found?.usage ?? {};
+    if (files + entriesPerDirectory * directories > limits.maxEntries)
+      return { ...noTargets, complete: false };
+    return await linkTargets(this.paths, { path, status }, limits);
+  }
+
   /** Returns a path's own and effective policies and, for a non-empty file, its replica count. */
   async get(
     path: string,
@@ -67,8 +91,12 @@ export class PathPolicies extends PathOperations {
     return await this.paths.read(masterApi.underReplicatedPaths, { limit: 1000 });
   }
 
-  /** Sets only the given keys. @throws WeirError `NotDirectory` for a sync interval on a file */
-  async set(path: string, policy: Partial<PathPolicy>): Promise<void> {
+  /**
+   * Sets only the given keys. A pin also pins what the tree's symbolic links now lead to, and the result
+   * names the links that it has not followed.
+   * @throws WeirError `NotDirectory` for a sync interval on a file
+   */
+  async set(path: string, policy: Partial<PathPolicy>): Promise<PinnedLinks | undefined> {
     const { inode, kind } = await this.paths.stat(path);
     if (isDataSetId(inode)) {
       const hint = "set it on the mount point, or mount this directory as a data set of its own";
@@ -81,19 +109,36 @@ export class PathPolicies extends PathOperations {
         `Cannot set the sync interval of "${path}": it is a ${kind}, expected a directory`,
       );
     }
+    const before = policy.pin && (await ownPinOf(this.paths, inode));
+    const pin =
+      policy.pin && pinFor(inode, policy.pin.medium, [...pinSourcesOf(inode, before), inode]);
     await this.paths.execute(
-      { kind: "setPathPolicy", inode, policy: { ...noPolicy, ...policy } },
+      { kind: "setPathPolicy", inode, policy: { ...noPolicy, ...policy, pin } },
       `Cannot set the policy of "${path}"`,
     );
+    if (pin === undefined || kind !== "directory" || inode === rootInodeId) return undefined;
+    const found = await this.linkTargets(path, pinWalk);
+    const links = await pinTargets(this.paths, { source: inode, pin }, found);
+    if (before !== undefined && found.complete) {
+      const kept = new Set([inode, ...found.targets.map(({ status }) => status.inode)]);
+      await unpinTargets(this.paths, inode, this.all(), kept);
+    }
+    return links;
   }
 
-  /** Clears the given keys, or all keys if none are given. */
+  /** Clears the given keys, or all keys if none are given. A pin goes from the targets of links too. */
   async clear(path: string, keys: readonly PolicyKey[] = []): Promise<void> {
-    const { inode } = await this.paths.stat(path);
-    await this.paths.execute(
-      { kind: "clearPathPolicy", inode, keys },
-      `Cannot clear the policy of "${path}"`,
-    );
+    const { inode, kind } = await this.paths.stat(path);
+    const operation = `Cannot clear the policy of "${path}"`;
+    const clearsPin = !isDataSetId(inode) && (keys.length === 0 || keys.includes("pin"));
+    const pin = clearsPin ? await ownPinOf(this.paths, inode) : undefined;
+    await this.paths.execute({ kind: "clearPathPolicy", inode, keys }, operation);
+    const sources = pinSourcesOf(inode, pin);
+    if (!sources.includes(inode)) return;
+    const others = sources.filter((each) => each !== inode);
+    if (others.length > 0)
+      await this.paths.execute(setPinSources(inode, pin?.medium, others), operation);
+    if (kind === "directory") await unpinTargets(this.paths, inode, this.all());
   }
 
   /** Yields all explicitly set policies, in inode order, starting after the inode `start`. */

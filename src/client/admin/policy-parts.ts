@@ -1,5 +1,6 @@
 /** Partial updates of the policies that have several fields: quota, replication and owner. */
 import type { PathPolicy, PolicyKey } from "../../rpc/protocol/path-policy.ts";
+import type { PinnedLinks } from "./link-pins.ts";
 import type { PathPolicies } from "./path-policies.ts";
 
 /** A partial update: `none` clears a field, and an absent field stays unchanged. */
@@ -53,7 +54,7 @@ function givenFields<T extends object>(
 
 /**
  * Replaces the policy values in `whole`, updates the individual fields in `parts` and clears the
- * keys in `removed`.
+ * keys in `removed`. Returns the same as `PathPolicies.set`.
  */
 export async function setPolicy(
   { policies }: { readonly policies: PathPolicies },
@@ -61,10 +62,12 @@ export async function setPolicy(
   whole: Partial<PathPolicy>,
   parts: PolicyParts,
   removed: readonly PolicyKey[] = [],
-): Promise<void> {
+): Promise<PinnedLinks | undefined> {
   const { values, gone } = merged((await policies.get(path)).own, parts);
   const updates = { ...whole, ...values };
   const cleared = [...gone, ...removed];
-  if (hasAnyField(updates) || cleared.length === 0) await policies.set(path, updates);
+  const sets = hasAnyField(updates) || cleared.length === 0;
+  const links = sets ? await policies.set(path, updates) : undefined;
   if (cleared.length > 0) await policies.clear(path, cleared);
+  return links;
 }

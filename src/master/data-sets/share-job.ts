@@ -10,10 +10,18 @@ import { Retry } from "../../lib/retry/retry.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { IndexRange } from "../../rpc/protocol/data-sets.ts";
 import { type FilesDone, maxFailures } from "../../rpc/protocol/leader-commands.ts";
+import {
+  type LeavingLink,
+  type LinksToFollow,
+  oneSkipped,
+  reasonToSkip,
+  sumSkipped,
+} from "../../rpc/protocol/links.ts";
 import type { Actor, DataJob } from "../../rpc/protocol/namespace.ts";
 import { execute, type LeaderContext } from "../runtime/leader-loop.ts";
 import { buildOf, generationWith, isDataSet, seesGeneration } from "../state/core/data-sets.ts";
-import { inodeOf, mountOf, treeOpOf, workersOf } from "../state/core/queries.ts";
+import { inodeOf, mountOf, pathOf, treeOpOf, workersOf } from "../state/core/queries.ts";
+import { saturatingAdd, sumShares } from "../state/tree-ops/progress.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { checkDigests } from "./digest-check.ts";
@@ -38,6 +46,19 @@ export interface ShareJob {
   readonly after: string | undefined;
   /** The path from the job's root to the data set's, with a slash unless it is empty. */
   readonly above: string;
+  /** Processes the targets of links that leave the data set. Without it, no link is followed. */
+  readonly follow?: ((links: readonly LeavingLink[]) => Promise<FilesDone>) | undefined;
+}
+
+/** What one task of each worker covers. */
+interface Slice {
+  readonly range: IndexRange;
+  readonly links: LinksToFollow | undefined;
+}
+
+interface SliceDone {
+  readonly files: FilesDone;
+  readonly leaving: readonly LeavingLink[];
 }
 
 /** Runs the job to the end of the data set. @throws WeirError if its progress cannot be recorded */
@@ -67,20 +88,70 @@ export async function runShareJob(options: ShareJobOptions, run: ShareJob, signa
   const rowBytes = Math.max(1, range.bytes / Math.max(1, range.to - range.from));
   const bytes = Math.min(workers * perWorker.bytes, 10 * (job.bytesPerSecond ?? Infinity));
   const maxRows = Math.ceil(Math.min(workers * perWorker.rows, bytes / rowBytes));
+  const root = pathOf(options.reader, directory) ?? "";
+  const links = run.follow && { root, walked: { range, above: run.above }, targets: [] };
   // The first slices are small, so that a short job shows its progress too.
   for (let rows = workers * perWorker.firstRows; ; rows = Math.min(4 * rows, maxRows)) {
     const from = Number(after ?? range.from);
     const to = Math.min(from + Math.min(rows, maxRows), range.to);
     const slice = { ...range, from: from as InodeId, to: to as InodeId };
-    const files = from < to ? await doSlice(options, run, slice, signal) : noFiles;
-    if (typeof files === "string") return step({ error: files }, true);
+    const done = from < to ? await doSlice(options, run, { range: slice, links }, signal) : nothing;
+    if (typeof done === "string") return step({ error: done }, true);
+    const files = sumFiles([done.files, (await run.follow?.(done.leaving)) ?? noFiles]);
     await step({ upTo: `${to}`, files: { ...files, rows: to - from } }, to === range.to);
     if (to === range.to) return;
     after = `${to}`;
   }
 }
 
-const noFiles: FilesDone = {
+/**
+ * Processes the paths in a data set that links from outside lead to, in its current generation. `above`
+ * is undefined unless the data set is in the job's tree. @throws WeirError if the workers cannot
+ */
+export async function runOnLinkTargets(
+  options: ShareJobOptions,
+  linked: Pick<ShareJob, "id" | "job" | "caller" | "directory"> & {
+    readonly above: string | undefined;
+  },
+  targets: LinksToFollow["targets"],
+  signal: AbortSignal,
+): Promise<SliceDone> {
+  const { above, job, directory } = linked;
+  const run = { ...linked, job: { ...job, range: undefined }, after: undefined, above: "" };
+  const all = await rangeOf(options, run, signal);
+  if (all === mayNotRead) {
+    const each = targets.map(({ path, target }) =>
+      oneSkipped({ path, target, reason: reasonToSkip("PermissionDenied")! }),
+    );
+    return { ...nothing, files: { ...noFiles, skippedLinks: sumSkipped(...each) } };
+  }
+  const unavailable = (reason: string) =>
+    new WeirError("Unavailable", `Cannot follow a link into a data set: ${reason}`);
+  if (typeof all === "string") throw unavailable(all);
+  const walked = above === undefined ? undefined : { range: job.range ?? all, above };
+  const links = { root: pathOf(options.reader, directory) ?? "", walked, targets };
+  const done = await doSlice(options, run, { range: { ...all, to: all.from }, links }, signal);
+  if (typeof done === "string") throw unavailable(done);
+  return done;
+}
+
+export function sumFiles(all: readonly FilesDone[]): FilesDone {
+  const sumOf = (key: "matched" | "matchedBytes" | "done" | "movedBytes" | "failed") =>
+    all.reduce((sum, each) => saturatingAdd(sum, each[key]), 0);
+  const cached = sumShares(all.flatMap((each) => each.cached ?? []));
+  return {
+    matched: sumOf("matched"),
+    matchedBytes: sumOf("matchedBytes"),
+    done: sumOf("done"),
+    movedBytes: sumOf("movedBytes"),
+    failed: sumOf("failed"),
+    failures: all.flatMap(({ failures }) => failures).slice(0, maxFailures),
+    ...(cached.length > 0 && { cached }),
+    skippedLinks: sumSkipped(...all.map(({ skippedLinks }) => skippedLinks)),
+  };
+}
+
+export const noFiles: FilesDone = {
   matched: 0,
   matchedBytes: 0,
   done: 0,
@@ -88,6 +159,9 @@ const noFiles: FilesDone = {
   failed: 0,
   failures: [],
 };
+
+const nothing: SliceDone = { files: noFiles, leaving: [] };
+const mayNotRead = "the caller may not read it";
 
 /** Returns the rows that a job covers, or why it cannot. Waits for the first generation. */
 async function rangeOf(
@@ -108,7 +182,7 @@ async function rangeOf(
       continue;
     }
     if (generation === undefined) return mount.index.error ?? "it has no index";
-    if (!seesGeneration({ mount, generation }, caller)) return "the caller may not read it";
+    if (!seesGeneration({ mount, generation }, caller)) return mayNotRead;
     const end = (generation.first + generation.rows) as InodeId;
     if (job.range !== undefined) return job.range.to <= end ? job.range : "the range is invalid";
     return { from: generation.first, to: end, baseLength: 0, bytes: generation.bytes };
@@ -119,13 +193,13 @@ async function rangeOf(
 async function doSlice(
   options: ShareJobOptions,
   run: ShareJob,
-  range: IndexRange,
+  slice: Slice,
   signal: AbortSignal,
-): Promise<FilesDone | string> {
+): Promise<SliceDone | string> {
   const policy = { ...policies.background, firstMs: 250, attempts: maxAttempts };
   for (const retry = new Retry(policy, { clock: options.clock, signal }); ;) {
     try {
-      return await trySlice(options, run, range, signal);
+      return await trySlice(options, run, slice, signal);
     } catch (error) {
       signal.throwIfAborted();
       if (retry.isLast) return (error as Error).message;
@@ -137,14 +211,15 @@ async function doSlice(
 async function trySlice(
   { reader, run, roomOn }: ShareJobOptions,
   { id, job, directory, above }: ShareJob,
-  range: IndexRange,
+  { range, links }: Slice,
   signal: AbortSignal,
-): Promise<FilesDone> {
+): Promise<SliceDone> {
   const live = workersOf(reader).filter(({ state }) => state === "live");
   const cached = new Map(treeOpOf(reader, id)?.cached?.map(({ worker, bytes }) => [worker, bytes]));
   const task = {
     kind: "share",
     job: id,
+    links,
     range,
     above,
     pattern: job.pattern,
@@ -178,13 +253,15 @@ async function trySlice(
     [...corrupt, ...results.flatMap(({ failures }) => failures)].map((each) => [each.detail, each]),
   );
   const failures = [...byDetail.values()].slice(0, Math.min(failed, maxFailures));
-  return {
+  const files = {
     matched,
     matchedBytes,
-    done: matched - failed,
+    done: Math.max(0, matched - failed),
     movedBytes: results.reduce((sum, each) => sum + each.movedBytes, 0),
     failed,
     failures: failures.map((each) => ({ inode: directory, ...each })),
     cached: results.map(({ worker, ownBytes }) => ({ worker, bytes: ownBytes })),
+    skippedLinks: first.links?.skipped,
   };
+  return { files, leaving: first.links?.leaving ?? [] };
 }

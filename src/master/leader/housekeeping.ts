@@ -3,6 +3,7 @@
  * limited amount of work per round.
  */
 import { type AbandonedWritesOptions, forgetAbandonedWrites } from "../gc/abandoned-writes.ts";
+import { startLinkPinSweeper } from "../gc/link-pins.ts";
 import { clearObsoleteExtents, type ObsoleteExtentsOptions } from "../gc/obsolete-extents.ts";
 import { OrphanSweeper, type OrphanSweeperOptions } from "../gc/orphan-sweeper.ts";
 import { HolderCheck, type HolderCheckOptions } from "../replication/holder-check.ts";
@@ -56,4 +57,5 @@ export function startHousekeeping(options: HousekeepingOptions): void {
     pauseMs: abandonedIntervalMs,
     step: () => forgetAbandonedWrites(options),
   });
+  startLinkPinSweeper(options);
 }

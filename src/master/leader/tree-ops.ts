@@ -1,9 +1,11 @@
 /** Starts the services that work through directory trees: recursive changes and data jobs. */
 import type { TreeOpId } from "../../lib/ids.ts";
+import { resolvePath } from "../state/namespace/path-walk.ts";
 import { runDataJob } from "../tree-ops/data-job.ts";
 import { scheduleDataPolicies } from "../tree-ops/policy-schedule.ts";
 import { TreeOps } from "../tree-ops/runner.ts";
 import { StepFailures } from "../tree-ops/step-failures.ts";
+import { findLoading } from "../ufs-sync/resolve.ts";
 import { pendingChangesAt } from "../writeback/pending-changes.ts";
 import type { ServiceContext } from "./context.ts";
 import type { ReplicationServices } from "./replication.ts";
@@ -39,6 +41,10 @@ export function startTreeOps(
         ...shared,
         drop,
         load: (directory, stop) => observer.load(directory, stop),
+        resolve: (path, options, stop) => {
+          const find = () => resolvePath(shared.reader, path, options);
+          return findLoading({ observer: () => Promise.resolve(observer) }, find, stop);
+        },
         isInformed: workers.isInformed,
         onStepFailure,
         loadAttributes: observer.loadAttributes,

@@ -2,6 +2,7 @@
  * Runs a data job (load, replicate, free or persist) over a subtree. Reads directory entries ahead,
  * processes files concurrently, and commits progress in name order per directory. A new leader
  * repeats at most the files that were in flight, which is safe because the actions are idempotent.
+ * links.ts does the work of symbolic links.
  *
  * Invariants
  * 1. A directory entry is recorded as finished in the Raft log once it and all earlier entries of
@@ -18,16 +19,12 @@ import type { InodeId, TreeOpId } from "../../lib/ids.ts";
 import { type PendingChanges, untilChangesPersisted } from "../../rpc/pending-changes.ts";
 import type { Actor, DataJob } from "../../rpc/protocol/namespace.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import {
-  type CacheShares,
-  type FilesDone,
-  maxFailures,
-  maxTreeStep,
-} from "../../rpc/protocol/leader-commands.ts";
-import { inodeOf, isDataSetRoot, treeOpOf } from "../state/core/queries.ts";
+import { type FilesDone, maxTreeStep } from "../../rpc/protocol/leader-commands.ts";
+import type { LeavingLink } from "../../rpc/protocol/links.ts";
+import { clusterOf, inodeOf, isDataSetRoot, treeOpOf } from "../state/core/queries.ts";
 import { LoadBudget } from "../replication/load-budget.ts";
-import { saturatingAdd, sumShares } from "../state/tree-ops/progress.ts";
-import type { LoadAttributes } from "../ufs-sync/attributes.ts";
+import { saturatingAdd } from "../state/tree-ops/progress.ts";
+import { LinkFollower, type LinkOptions, type ProcessFile, type Selection } from "./links.ts";
 import { FileActions, type FileActionsOptions } from "./file-actions.ts";
 import {
   directoriesBelow,
@@ -39,7 +36,7 @@ import { pathBetween } from "../reads/tree-walk.ts";
 import { execute } from "../runtime/leader-loop.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { pollUntil, Retry } from "../../lib/retry/retry.ts";
-import { runShareJob, type ShareJob, type ShareJobOptions } from "../data-sets/share-job.ts";
+import { noFiles, runShareJob, type ShareJob, sumFiles } from "../data-sets/share-job.ts";
 
 const maxAhead = 2000;
 const namesPerPage = 500;
@@ -47,10 +44,7 @@ const directoriesAtOnce = 64;
 /** Interval between progress commits while files are in flight. */
 const commitIntervalMs = 100;
 
-export interface DataJobOptions extends FileActionsOptions, ShareJobOptions {
-  /** Loads a directory's entries from the UFS. */
-  readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
-  readonly loadAttributes: LoadAttributes;
+export interface DataJobOptions extends FileActionsOptions, LinkOptions {
   /** Counts the queued renames, deletions and attribute changes, and ends their delay. */
   readonly pendingChanges: (inode: InodeId, lastOp: number | undefined) => Promise<PendingChanges>;
   /** Whether all reachable workers have sent a full block report. */
@@ -60,24 +54,17 @@ export interface DataJobOptions extends FileActionsOptions, ShareJobOptions {
   readonly clock: Clock;
 }
 
-type Step = Extract<Command, { kind: "stepTreeOp" }>;
+/** Receives the bytes that were transferred and processed since its last call. */
+type OnProgress = (movedBytes: number, settledBytes: number) => void;
 
-type FileOutcome =
-  | { readonly kind: "skipped" }
-  | { readonly kind: "done" }
-  | { readonly kind: "failed"; readonly code: string; readonly detail: string };
+type Step = Extract<Command, { kind: "stepTreeOp" }>;
 
 /** A directory entry that the job has listed. `end` is its outcome, once it has been processed. */
 interface ScannedEntry {
   readonly name: string;
-  readonly inode: InodeId;
-  /** Only regular files count towards the job's progress. */
-  readonly isFile: boolean;
-  /** Bytes of the file that are already processed. */
+  /** Bytes of the file, or of a link's targets, that are already processed. */
   settledBytes: number;
-  end: FileOutcome | undefined;
-  /** The cache space that the file uses, once it has been processed. */
-  cached?: CacheShares;
+  end: FilesDone | undefined;
 }
 
 /** A directory being processed, or the job's root if that is a file. */
@@ -116,12 +103,6 @@ export async function runDataJob(
   await new Run({ id, root, job: work.job, caller, budget }, options, signal).runToCompletion();
 }
 
-/** A job's glob filter: which paths match, and which directories are worth descending into. */
-interface Selection {
-  readonly matches: (path: string) => boolean;
-  readonly mayContainMatch: (directory: string) => boolean;
-}
-
 function selectionOf(pattern: string | undefined): Selection {
   if (pattern === undefined) return { matches: () => true, mayContainMatch: () => true };
   try {
@@ -142,11 +123,13 @@ class Run {
   readonly #persists: boolean;
   readonly #actions: FileActions;
   readonly #budget: LoadBudget;
+  readonly #links: LinkFollower | undefined;
   readonly #signal: AbortSignal;
   readonly #retry: Retry;
   readonly #options: DataJobOptions;
   readonly #open = new Map<InodeId, OpenDirectory>();
-  #waiting: { readonly open: OpenDirectory; readonly entry: ScannedEntry }[] = [];
+  /** Starts the files that wait for their turn. Those of links come first, and are never discarded. */
+  readonly #waiting = { targets: [] as (() => void)[], entries: [] as (() => void)[] };
   #inFlight = 0;
   #committedMs = 0;
   /** True if an entry was scanned or finished since the last check. */
@@ -175,6 +158,9 @@ class Run {
       { ...params, onSlotFreed: () => this.#work() },
       signal,
     );
+    const followsLinks = !this.#persists && clusterOf(options.reader)!.version >= 18;
+    if (followsLinks)
+      this.#links = new LinkFollower(options, { ...params, selection: this.#selection, signal });
     this.#signal = signal;
     this.#options = options;
     this.#retry = new Retry(policies.slow, { clock: options.clock, signal });
@@ -238,7 +224,7 @@ class Run {
       const inode = inodeOf(reader, directory);
       if (inode?.kind === "file") {
         await this.#actions.refresh([directory]);
-        this.#enqueue(open, [{ name: "", child: directory, kind: "file" }], () => true);
+        this.#enqueue(open, [{ name: "", child: directory, kind: "file" }], undefined);
       }
       if (inode?.kind !== "directory") {
         open.isWhole = true;
@@ -248,7 +234,12 @@ class Run {
       const { matches, mayContainMatch } = this.#selection;
       const above = pathBetween(reader, this.#root, directory);
       if (isDataSetRoot(reader, inode)) {
-        const run = { ...this.#params, directory, after: open.after, above };
+        const links = this.#links;
+        const follow =
+          links &&
+          ((leaving: readonly LeavingLink[]) =>
+            links.followLeaving(directory, leaving, (file) => this.#processTarget(file)));
+        const run = { ...this.#params, directory, after: open.after, above, follow };
         await runShareJob(this.#options, run, this.#signal);
         this.#open.delete(directory);
         return;
@@ -276,7 +267,7 @@ class Run {
         open.movedBytes = saturatingAdd(open.movedBytes, loadedBytes);
         await this.#loadAttributes(selected);
         open.isWhole = page.length < namesPerPage;
-        this.#enqueue(open, page, (name) => matches(`${above}${name}`));
+        this.#enqueue(open, page, above);
       }
       if (this.#persists && open.isWhole && directory === this.#root) {
         open.error ??= await this.#persistRoot(matches(""));
@@ -353,50 +344,75 @@ class Run {
     open.isFilePhase = true;
   }
 
-  #enqueue(
-    open: OpenDirectory,
-    page: readonly NameBelow[],
-    matches: (name: string) => boolean,
-  ): void {
+  /** `above` is the directory's path for the pattern, or undefined if the job's root is a file. */
+  #enqueue(open: OpenDirectory, page: readonly NameBelow[], above: string | undefined): void {
     for (const { name, child: inode, kind } of page) {
-      const isFile = kind === "file";
-      const entry: ScannedEntry = { name, inode, isFile, settledBytes: 0, end: undefined };
+      const entry: ScannedEntry = { name, settledBytes: 0, end: undefined };
       open.entries.push(entry);
-      if (!(isFile || this.#persists) || !matches(name)) entry.end = { kind: "skipped" };
-      else this.#waiting.push({ open, entry });
+      const onProgress = (movedBytes: number, settledBytes: number) => {
+        open.movedBytes = saturatingAdd(open.movedBytes, movedBytes);
+        entry.settledBytes = saturatingAdd(entry.settledBytes, settledBytes);
+        if (settledBytes > 0) this.#notifyProgress();
+      };
+      const run = async (work: Promise<FilesDone>) => {
+        this.#inFlight++;
+        entry.end = await work;
+        this.#inFlight--;
+        onProgress(entry.end.movedBytes, entry.end.matchedBytes - entry.settledBytes);
+        this.#notifyProgress();
+      };
+      const isSelected = above === undefined || this.#selection.matches(above + name);
+      if (kind === "symlink" && this.#links !== undefined) {
+        const process: ProcessFile = (file) => this.#processTarget(file, onProgress);
+        void run(this.#links.follow(inode, `${above}${name}`, process));
+      } else if ((kind === "file" || this.#persists) && isSelected)
+        this.#waiting.entries.push(
+          () => void run(this.#process(inode, kind === "file", onProgress)),
+        );
+      else entry.end = noFiles;
     }
     this.#work();
   }
 
   #work(): void {
     while (this.#actions.hasFreeSlot && !this.#signal.aborted) {
-      const next = this.#waiting.shift();
-      if (next === undefined) return;
-      this.#inFlight++;
-      const { open, entry } = next;
-      const { inode, isFile } = entry;
-      const sizeNow = () => (isFile ? (inodeOf(this.#options.reader, inode)?.size ?? 0) : 0);
-      void this.#actions
-        .settle(inode, ({ bytes, leftBytes }) => {
-          open.movedBytes = saturatingAdd(open.movedBytes, bytes);
-          entry.settledBytes = Math.max(0, sizeNow() - leftBytes);
-          if (leftBytes > 0) this.#notifyProgress();
-        })
-        .then(
-          (): FileOutcome => ({ kind: isFile ? "done" : "skipped" }),
-          (thrown: unknown): FileOutcome => {
-            const { code, message: detail } = toWeirError(thrown, "Cannot process the file");
-            return { kind: "failed", code, detail };
-          },
-        )
-        .then((end) => {
-          this.#inFlight--;
-          entry.end = end;
-          entry.cached = this.#budget.finish(inode);
-          entry.settledBytes = sizeNow();
-          this.#notifyProgress();
-        });
+      const start = this.#waiting.targets.shift() ?? this.#waiting.entries.shift();
+      if (start === undefined) return;
+      start();
     }
+  }
+
+  async #processTarget(inode: InodeId, onProgress?: OnProgress): Promise<FilesDone> {
+    await this.#actions.refresh([inode]);
+    return await new Promise((resolve) => {
+      this.#waiting.targets.push(() => resolve(this.#process(inode, true, onProgress)));
+      this.#work();
+    });
+  }
+
+  /**
+   * Applies the job's action to an inode. Only regular files count towards the job's progress. The
+   * result has the moved bytes unless `onProgress` has got them. Never rejects.
+   */
+  async #process(inode: InodeId, isFile: boolean, onProgress?: OnProgress): Promise<FilesDone> {
+    const sizeNow = () => (isFile ? (inodeOf(this.#options.reader, inode)?.size ?? 0) : 0);
+    let [settledBytes, movedBytes] = [0, 0];
+    const outcome = await this.#actions
+      .settle(inode, ({ bytes, leftBytes }) => {
+        const before = settledBytes;
+        settledBytes = Math.max(0, sizeNow() - leftBytes);
+        if (onProgress === undefined) movedBytes = saturatingAdd(movedBytes, bytes);
+        else onProgress(bytes, settledBytes - before);
+      })
+      .then(
+        () => (isFile ? { matched: 1, done: 1 } : {}),
+        (thrown: unknown) => {
+          const { code, message: detail } = toWeirError(thrown, "Cannot process the file");
+          return { matched: 1, failed: 1, failures: [{ inode, code, detail }] };
+        },
+      );
+    const cached = this.#budget.finish(inode);
+    return { ...noFiles, ...outcome, matchedBytes: sizeNow(), movedBytes, cached };
   }
 
   #notifyProgress(): void {
@@ -428,7 +444,7 @@ class Run {
       // Our progress disagrees with the replicated state, for example after a lost response.
       // Discard it and resume from the position recorded there.
       this.#open.clear();
-      this.#waiting = [];
+      this.#waiting.entries = [];
       return;
     }
     for (const { open, step } of pending) {
@@ -451,7 +467,7 @@ class Run {
     let { after, aheadBytes: was, movedBytes } = open;
     const add = (from: number, to: number, ending: Pick<Step, "last" | "error">) => {
       const part = entries.slice(from, to);
-      const sum = sumOf(part);
+      const sum = sumFiles(part.map(({ end }) => end!));
       // Never reduce the byte count already committed for unfinished files. A previous leader may
       // have processed more of those files than this leader has so far.
       const is = Math.max(was - sum.matchedBytes, to === settled ? laterBytes : 0);
@@ -490,23 +506,4 @@ class Run {
 
 function bytesOf(entries: readonly ScannedEntry[]): number {
   return entries.reduce((sum, { settledBytes }) => saturatingAdd(sum, settledBytes), 0);
-}
-
-/** Totals the entries' results, except for transferred bytes. */
-function sumOf(part: readonly ScannedEntry[]): Omit<FilesDone, "movedBytes"> {
-  const sum = { matched: 0, done: 0, failed: 0 };
-  const failures: FilesDone["failures"][number][] = [];
-  for (const { inode, end } of part) {
-    if (end?.kind !== "done" && end?.kind !== "failed") continue;
-    sum.matched++;
-    if (end.kind === "done") {
-      sum.done++;
-      continue;
-    }
-    sum.failed++;
-    const { code, detail } = end;
-    if (failures.length < maxFailures) failures.push({ inode, code, detail });
-  }
-  const cached = sumShares(part.flatMap((entry) => entry.cached ?? []));
-  return { ...sum, matchedBytes: bytesOf(part), failures, ...(cached.length > 0 && { cached }) };
 }

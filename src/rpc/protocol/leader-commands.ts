@@ -19,6 +19,7 @@ import { encodedAcls, rights, xattrChanges } from "./acls.ts";
 import { localDisks } from "./disks.ts";
 import { objectVersion, ufsObstacle } from "./conflicts.ts";
 import { inodeId as inode, lineageId, workerId, writeId, mountId } from "./ids.ts";
+import { skippedLinks } from "./links.ts";
 import { extent, fileKind, medium, natsServer, timestamp } from "./namespace.ts";
 import { inputFile } from "./lineage/inputs.ts";
 import { login, sessionHold, storedToken, tokenInfo, user } from "./users.ts";
@@ -165,6 +166,7 @@ export const filesDone = struct({
   cached: appended(cacheShares),
   /** The rows of a data set's index that were examined. Unlike `scanned`, they have no limit. */
   rows: appended(unsigned()),
+  skippedLinks: fieldSince(18, skippedLinks),
 });
 export type FilesDone = Infer<typeof filesDone>;
 

@@ -22,6 +22,7 @@ import {
 } from "../../lib/codec/schema.ts";
 import { modeChange } from "../inode-rules/mode-change.ts";
 import { lineageId, inodeId, mountId, workerId, writeId } from "./ids.ts";
+import { skippedLinks } from "./links.ts";
 import { versionHistory } from "./lineage/history.ts";
 import { jobCode } from "./lineage/job-code.ts";
 import { jobRuntime } from "./lineage/job-runtime.ts";
@@ -214,6 +215,7 @@ export const treeOpInfo = struct({
   leftMs: appended(unsigned()),
   /** The final value of `matchedBytes`, if known. */
   totalBytes: appended(unsigned()),
+  skippedLinks: fieldSince(18, skippedLinks),
 });
 export type TreeOpInfo = Infer<typeof treeOpInfo>;
 

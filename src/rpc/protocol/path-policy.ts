@@ -1,4 +1,5 @@
 /** Policies for a file or subtree, as set by `weir policy`. */
+import { fieldSince } from "../../lib/codec/additions.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import {
   appended,
@@ -22,7 +23,11 @@ export const ttlAction = word("free", "delete");
 export const readType = word("CACHE", "NO_CACHE", "CACHE_PROMOTE");
 export type ReadType = Infer<typeof readType>;
 
-export const pin = struct({ medium: appended(medium) });
+export const pin = struct({
+  medium: appended(medium),
+  /** Set if symbolic links in pinned trees lead here; see inode-rules/pin-sources.ts. */
+  sources: fieldSince(18, list(unsigned<InodeId>())),
+});
 export type Pin = Infer<typeof pin>;
 
 /**

@@ -35,6 +35,7 @@ import {
   ufsObject,
   lineageOutput,
 } from "./namespace.ts";
+import { linksLeft, linksToFollow } from "./links.ts";
 import { toDisk } from "./durability.ts";
 import { blockFileId, inodeId, lineageId, mountId, workerId, writeId } from "./ids.ts";
 import { logPageFields } from "./lineage/job-logs.ts";
@@ -378,6 +379,8 @@ export const task = union({
     bytesPerSecond: optional(unsigned()),
     /** The id of the data job, which is the same for all its slices. */
     job: fieldSince(18, unsigned()),
+    /** Absent if symbolic links are not followed. */
+    links: fieldSince(18, linksToFollow),
   },
   /** Checks the digests of the files that `share` has loaded. Each of the `workers` takes every nth. */
   checkDigests: variantSince(18, {
@@ -578,6 +581,7 @@ export const taskResult = union({
     /** The write ids of the objects that failed. One with several stripes or replicas can fail on several workers. */
     failed: list(unsigned()),
     failures: list(struct({ code: text, detail: text })),
+    links: fieldSince(18, linksLeft),
   },
   digestsChecked: variantSince(18, {
     taskId: unsigned(),

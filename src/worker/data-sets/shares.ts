@@ -9,6 +9,8 @@ import { isDeepStrictEqual } from "node:util";
 import pMap from "p-map";
 import { sleep } from "../../lib/clock.ts";
 import { crc32 } from "../../lib/codec/crc32.ts";
+import { Claims } from "../../lib/collections/claims.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -30,15 +32,18 @@ import {
   type StoredObject,
   stripesOf,
 } from "./generations.ts";
-import { selectedObjects } from "./selected.ts";
+import { IndexLinks } from "./links.ts";
+import { selectedObjects, type Selection } from "./selected.ts";
 import { maxBulkFileBytes, maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
 
 type ShareTask = Extract<Task, { kind: "share" }>;
-type Work = Omit<ShareTask, "kind" | "taskId">;
+type Work = Omit<ShareTask, "kind" | "taskId"> & Selection;
 type Stripe = ReturnType<typeof stripesOf> extends Generator<infer Each> ? Each : never;
 
 /** Enough requests to hide a bucket's latency. The loader limits their memory. */
 const loadsAtOnce = 64;
+/** As many as the masters run at once. */
+const maxJobs = 32;
 const roundPauseMs = 500;
 /** How often a worker with pins looks whether the other workers have changed. */
 const listEveryMs = 5000;
@@ -70,6 +75,8 @@ export class Shares {
   readonly #pinned = new Map<MountId, Pinned>();
   /** Since when cached objects have had a tag that no data set has. */
   #unknownSinceMs = new Map<number, number>();
+  /** For each data job, the task that has reached each target of a link first. */
+  readonly #claims = lru<number, Claims<number, string>>(maxJobs);
   #listedMs = Number.NEGATIVE_INFINITY;
 
   constructor(options: SharesOptions) {
@@ -96,9 +103,13 @@ export class Shares {
   async run(task: ShareTask, signal: AbortSignal): Promise<TaskResult> {
     await this.#options.list.refresh({ deadlineMs: listDeadlineMs, signal });
     const failed: number[] = [];
-    const done = await this.#options.generations.with(task.range.from, signal, (generation) =>
-      this.#process(generation, task, signal, ({ blockFile }) => failed.push(blockFile.writeId)),
-    );
+    const done = await this.#options.generations.with(task.range.from, signal, async (open) => {
+      const work = { ...task, follower: this.#followerOf(open, task) };
+      const totals = await this.#process(open, work, signal, ({ blockFile }) =>
+        failed.push(blockFile.writeId),
+      );
+      return { ...totals, links: work.follower?.outcome };
+    });
     return { kind: "shareDone", taskId: task.taskId, ...done, failed };
   }
 
@@ -112,6 +123,14 @@ export class Shares {
       await sleep(roundPauseMs, signal).catch(() => undefined);
     }
     for (const { ending } of this.#pinned.values()) ending.abort();
+  }
+
+  #followerOf(open: OpenGeneration, { job = 0, range, links, pattern }: ShareTask) {
+    if (links === undefined) return undefined;
+    const claims = this.#claims.get(job) ?? new Claims();
+    this.#claims.set(job, claims);
+    const claim = claims.begin(`${range.from} ${links.targets[0]?.path}`);
+    return new IndexLinks(open, { links, pattern }, claim);
   }
 
   async #round(signal: AbortSignal): Promise<void> {

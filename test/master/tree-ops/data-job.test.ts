@@ -6,6 +6,7 @@ import { BlockFileCopier } from "../../../src/master/replication/block-file-copi
 import { BulkLoader } from "../../../src/master/replication/bulk-loader.ts";
 import { runDataJob } from "../../../src/master/tree-ops/data-job.ts";
 import { fileReplicas } from "../../../src/master/replication/target-replicas.ts";
+import { resolvePath } from "../../../src/master/state/namespace/path-walk.ts";
 import { TreeOps } from "../../../src/master/tree-ops/runner.ts";
 import { treeOpOf } from "../../../src/master/state/core/queries.ts";
 import { blockFileOf } from "../../../src/master/state/core/block-file-queries.ts";
@@ -107,6 +108,7 @@ describe("data jobs", () => {
           ...common,
           drop: (some, ending) => dropReplicas(dispatcher, some, ending),
           load: (directory) => load(directory),
+          resolve: async (path, options) => resolvePath(machine.state, path, options),
           copier,
           roomOn: () => roomBytes,
           run: () => assert.fail("no job is in a data set"),

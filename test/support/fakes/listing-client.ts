@@ -55,6 +55,7 @@ export function listingClient(count: number, nameOf: (n: number) => string): Wei
     walk: listing(({ n, path }) => ({ path, status: status(n + 2, "file") })),
     policies: {
       usageOf: async (all: number[]) => all.map((inode) => ({ inode, usage, complete: true })),
+      linkTargets: async () => ({ hasLinks: false }),
       all: listing(({ n, path }) => ({ path, inode: n, policy: { quota: { bytes: n } } })),
     },
     dataSets: {

@@ -1,4 +1,6 @@
-/** `weir fs du|df`: show the masters' usage counters, without walking the tree. */
+/** `weir fs du|df`: show the masters' usage counters. Only following symbolic links takes a walk. */
+import { skippedLinksOf } from "../../../api/policies.ts";
+import type { LinkTargets, WalkLimits } from "../../../client/by-path/link-targets.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { FileStatus, InodeUsage } from "../../../rpc/protocol/namespace.ts";
@@ -14,11 +16,16 @@ import { bytesText } from "../../../lib/bytes-text.ts";
 import { printResult, countText, type Output, sheet } from "../../format/output.ts";
 import { joinPath, parsePath, showPath } from "../../paths.ts";
 import { parseNumber } from "../../format/units.ts";
+import { skippedLinkLines } from "../../format/links-text.ts";
+import { printNotice } from "../../progress/progress.ts";
 import { printTable } from "../../format/listing.ts";
 import { batchesFrom } from "../../../lib/collections/batches.ts";
 
 /** Maximum number of inodes per usage request. */
 const batchSize = 500;
+/** By default, `du` stays quick, and lists nothing in the UFS. */
+const quickWalk: WalkLimits = { maxEntries: 10_000, consistency: "stale" };
+const fullWalk: WalkLimits = { maxEntries: 10_000_000, consistency: "linearizable" };
 
 interface Visited {
   readonly path: string;
@@ -26,7 +33,14 @@ interface Visited {
   readonly kind: FileStatus["kind"];
 }
 
-type Line = Visited & InodeUsage;
+type Line = Visited & InodeUsage & { readonly linked?: LinkTargets | undefined };
+
+interface DuOptions extends CommonOptions {
+  readonly depth: number;
+  readonly all?: true;
+  readonly bytes?: true;
+  readonly followLinks?: true;
+}
 
 export function registerUsage(command: AddCommand, context: CliContext): void {
   command("du [path...]", "Show the space used and the number of files under directories", [
@@ -36,31 +50,15 @@ export function registerUsage(command: AddCommand, context: CliContext): void {
     .option("-d, --depth <levels>", "Also show subdirectories down to this depth", parseNumber, 0)
     .option("-a, --all", "Show files as well as directories")
     .option("-b, --bytes", "Show exact sizes in bytes")
+    .option("-L, --follow-links", "Show LINKED also for trees that are large or not loaded yet")
     .addHelpText(
       "after",
-      "\nA file with several hard links counts once, under its first link. Nested mounts are included.\n`at least` means that some directories are not loaded from the UFS yet and are not counted.\nKEPT is the trash and earlier outputs of jobs. It is known for mount points and quotas.",
+      "\nA file with several hard links counts once, under its first link. Nested mounts are included.\n`at least` means that some directories are not loaded from the UFS yet and are not counted.\nKEPT is the trash and earlier outputs of jobs. It is known for mount points and quotas.\nLINKED is what symbolic links lead to outside the tree, with each file counted once.",
     )
-    .action(
-      (paths: string[], options: CommonOptions & { depth: number; all?: true; bytes?: true }) =>
-        withClient(forListing(context), options, async (client, output) => {
-          const tops: Visited[] = [];
-          for (const path of paths.length === 0 ? ["/"] : paths) {
-            await attempt(["measure", path], async () => {
-              const at = parsePath(path);
-              const { inode, kind } = await client.stat(at, { follow: true });
-              tops.push({ path: at, inode, kind });
-            });
-          }
-          const visited = async function* () {
-            for (const top of tops) yield* entriesFrom(client, top, options);
-          };
-          await printTable(output, usagesOf(client, visited()), {
-            headings: ["SIZE", "NOT PERSISTED", "KEPT", "FILES", "DIRECTORIES", "PATH"],
-            optional: "KEPT",
-            rows: (line) => [rowOf(line, options.bytes ? String : bytesText)],
-            json: lineValue,
-          });
-        }),
+    .action((paths: string[], options: DuOptions) =>
+      withClient(forListing(context), options, (client, output) =>
+        showUsage(context, { client, output }, paths.length === 0 ? ["/"] : paths, options),
+      ),
     );
   command("df", "Show what fills the cache, its free space, and the size of the namespace", [
     "df",
@@ -69,6 +67,58 @@ export function registerUsage(command: AddCommand, context: CliContext): void {
       await attempt(["show", "/"], () => showSpace(client, output));
     }),
   );
+}
+
+async function showUsage(
+  context: CliContext,
+  { client, output }: { readonly client: WeirClient; readonly output: Output },
+  paths: readonly string[],
+  options: DuOptions,
+): Promise<void> {
+  const limits = options.followLinks ? fullWalk : quickWalk;
+  const linkedOf = async ({ path, kind }: Visited) => {
+    if (kind !== "directory") return undefined;
+    const found = await attempt(["measure", showPath(path)], () =>
+      client.policies.linkTargets(path, limits),
+    );
+    return found.hasLinks ? found : undefined;
+  };
+  const tops = new Map<Visited, LinkTargets | undefined>();
+  for (const path of paths) {
+    const at = await attempt(["measure", path], () => Promise.resolve(parsePath(path)));
+    const { inode, kind } = await attempt(["measure", path], () =>
+      client.stat(at, { follow: true }),
+    );
+    const top = { path: at, inode, kind };
+    const [usage] = options.followLinks
+      ? []
+      : await Array.fromAsync(usagesOf(client, entriesFrom(client, top, { depth: 0 })));
+    tops.set(top, usage?.complete === false ? undefined : await linkedOf(top));
+  }
+  const lines = async function* (): AsyncGenerator<Line> {
+    for (const [top, linked] of tops) {
+      for await (const line of usagesOf(client, entriesFrom(client, top, options)))
+        yield {
+          ...line,
+          linked: line.inode === top.inode ? linked : linked && (await linkedOf(line)),
+        };
+    }
+  };
+  const hasLinks = tops.values().some((linked) => linked !== undefined);
+  const sizeText = options.bytes ? String : bytesText;
+  const linkedCells = ({ linked }: Line) =>
+    hasLinks
+      ? [linked ? `${linked.complete ? "" : "at least "}${sizeText(linked.bytes)}` : "-"]
+      : [];
+  const headings = ["SIZE", "NOT PERSISTED", "KEPT", "FILES", "DIRECTORIES", "PATH"];
+  await printTable(output, lines(), {
+    headings: hasLinks ? headings.toSpliced(-1, 0, "LINKED") : headings,
+    optional: "KEPT",
+    rows: (line) => [rowOf(line, sizeText).toSpliced(-1, 0, ...linkedCells(line))],
+    json: lineValue,
+  });
+  for (const linked of output.json ? [] : tops.values())
+    for (const line of skippedLinkLines(linked?.skipped)) printNotice(context.stderr, line);
 }
 
 /** Yields a path and its descendants down to `depth`, in pre-order. */
@@ -111,8 +161,10 @@ async function* usagesOf(
   }
 }
 
-function lineValue({ path, kind, usage, complete, kept }: Line): Record<string, unknown> {
-  return { path: showPath(path), kind, ...usage, complete, kept };
+function lineValue({ path, kind, usage, complete, kept, linked }: Line): Record<string, unknown> {
+  const targets = linked && { bytes: linked.bytes, files: linked.files, complete: linked.complete };
+  const skippedLinks = skippedLinksOf(linked?.skipped);
+  return { path: showPath(path), kind, ...usage, complete, kept, linked: targets, skippedLinks };
 }
 
 function rowOf({ path, kind, usage, complete, kept }: Line, sizeText: (bytes: number) => string) {

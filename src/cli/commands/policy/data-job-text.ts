@@ -3,13 +3,22 @@ import type { Timestamp, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { durationText } from "../../../lib/units.ts";
 import { countOf, countText, joinParts, linesText } from "../../format/output.ts";
+import { skippedLinkLines } from "../../format/links-text.ts";
 import { showPath } from "../../paths.ts";
 import { toApiMessage } from "../../../api/paths.ts";
 import { quoteName } from "../../../lib/printable.ts";
 
 type Progress = Pick<
   TreeOpInfo,
-  "state" | "done" | "failed" | "failures" | "scanned" | "matched" | "matchedBytes" | "samples"
+  | "state"
+  | "done"
+  | "failed"
+  | "failures"
+  | "scanned"
+  | "matched"
+  | "matchedBytes"
+  | "samples"
+  | "skippedLinks"
 >;
 
 export function timeText({ sec }: Timestamp): string {
@@ -48,10 +57,11 @@ type LiveProgress = Pick<
 
 /** Formats an operation's progress as one line. */
 export function progressText(progress: Progress & Partial<LiveProgress>): string {
-  const { failed, openDirectories = 0, pendingFiles = 0, leftMs } = progress;
+  const { failed, openDirectories = 0, pendingFiles = 0, leftMs, skippedLinks } = progress;
   return joinParts([
     ...doneTexts(progress),
     failed > 0 && `${countText(failed)} failed`,
+    skippedLinks && `${countOf(skippedLinks.count, "link")} not followed`,
     openDirectories > 0 && `${countOf(openDirectories, "directory", "directories")} left`,
     pendingFiles > 0 && `${countOf(pendingFiles, "file")} in flight`,
     leftMs !== undefined && `about ${durationText(leftMs)} to go`,
@@ -80,7 +90,7 @@ function doneTexts(progress: Progress & Partial<LiveProgress>): readonly string[
 
 /** Formats the first matching files and the first failures, one per line. */
 export function detailsText(
-  { failures, failed, samples, matched }: Progress,
+  { failures, failed, samples, matched, skippedLinks }: Progress,
   { isDryRun }: { readonly isDryRun: boolean },
 ): string {
   const lines = [
@@ -95,6 +105,7 @@ export function detailsText(
         `  failed: ${path === "" ? "(removed)" : quoteName(showPath(path))}: ${toApiMessage(detail)}`,
     ),
     ...(failed > failures.length ? [`  … and ${countText(failed - failures.length)} more`] : []),
+    ...skippedLinkLines(skippedLinks).map((line) => `  ${line}`),
   ];
   return linesText(lines);
 }

@@ -1,6 +1,7 @@
 /** `weir policy`: shows and sets path policies, such as pinning, replication, quotas and TTLs. */
 import { type Command, InvalidArgumentError, Option } from "commander";
 import { toApiPath, toApiMessage } from "../../../api/paths.ts";
+import { shownPolicy } from "../../../api/policies.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Medium } from "../../../rpc/protocol/namespace.ts";
@@ -28,10 +29,14 @@ import { effectiveSheet, keyNames, policyLines, printPathPolicy, syncText } from
 import { replicasText } from "../fs/file-text.ts";
 import { hasAnyField, type PolicyParts, setPolicy } from "../../../client/admin/policy-parts.ts";
 import { registerMigration } from "./migration.ts";
+import { skippedLinkLines } from "../../format/links-text.ts";
+import { printNotice } from "../../progress/progress.ts";
 import { printTable } from "../../format/listing.ts";
 import { sortedByPath } from "../../../lib/collections/scratch-database.ts";
 
 const media = ["MEM", "SSD", "HDD"] as const;
+const unsearchedHint =
+  "Not all of this tree was searched for symbolic links; if any lead out of it, pin their targets too";
 const ttlActions = ["free", "delete"] as const;
 
 export function registerPolicy(program: Command, context: CliContext): void {
@@ -94,7 +99,7 @@ function registerReading(command: AddCommand, context: CliContext): void {
         await printTable(output, sortedByPath(found()), {
           headings: ["PATH", "KEY", "VALUE"],
           rows: (each) => policyLines(each.policy).map((line) => [showPath(each.path), ...line]),
-          json: (each) => ({ ...each, path: toApiPath(each.path) }),
+          json: (each) => ({ path: toApiPath(each.path), policy: shownPolicy(each.policy) }),
         });
       }),
     );
@@ -148,7 +153,7 @@ function registerSetting(command: AddCommand, context: CliContext): void {
     .addOption(
       new Option(
         "--pin [medium]",
-        "Load the files and keep them cached, optionally on a given medium",
+        "Load the files and the targets of links, and keep them cached, optionally on a given medium",
       ).choices(media),
     )
     .addOption(new Option("--read-type <type>", "Whether reads are cached").choices(readTypes))
@@ -206,7 +211,9 @@ function registerSetting(command: AddCommand, context: CliContext): void {
         if (![policy, parts.quota, parts.replication, parts.owner].some(hasAnyField)) {
           throw new WeirError("InvalidArgument", "expected a policy, such as --pin or --ttl 7d");
         }
-        await setPolicy(client, parsePath(path), policy, parts);
+        const links = await setPolicy(client, parsePath(path), policy, parts);
+        for (const line of skippedLinkLines(links?.skipped)) printNotice(context.stderr, line);
+        if (links?.complete === false) printNotice(context.stderr, unsearchedHint);
         const warning = policy.pin === undefined ? "" : await pinWarning(client, policy.pin.medium);
         await printPathPolicy(output, client, parsePath(path), warning);
       }),

@@ -34,7 +34,11 @@ export const keyNames: Readonly<Record<PolicyKey, string>> = {
 };
 
 const texts: { readonly [K in PolicyKey]: (value: NonNullable<PathPolicy[K]>) => string } = {
-  pin: ({ medium }) => (medium === undefined ? "yes" : `in ${medium}`),
+  pin: ({ medium, sources }) =>
+    joinParts([
+      medium === undefined ? "yes" : `in ${medium}`,
+      sources && "linked from a pinned tree",
+    ]),
   ttl: ({ seconds, action }) => `${action} after ${spanText(seconds * 1000)}`,
   replication: ({ min, max }) =>
     joinParts([

@@ -10,7 +10,7 @@ import { fromApiPath, toApiPath } from "../../../api/paths.ts";
 import { noContent, pathQuery } from "../../../api/schemas/common.ts";
 import { dataJob } from "../../../api/schemas/data-jobs.ts";
 import * as schemas from "../../../api/schemas/policies.ts";
-import { dataJobOf, dataPolicyOf, policyAt } from "../../../api/policies.ts";
+import { dataJobOf, dataPolicyOf, policyAt, shownPolicy } from "../../../api/policies.ts";
 import { describeIn } from "./describe.ts";
 
 const describe = describeIn("policies");
@@ -32,7 +32,7 @@ function pathPolicyRoutes(api: Api): void {
     async ({ client, query: { after = "0", limit } }) => {
       const policies = [];
       for await (const { inode, path, policy } of client.policies.all(Number(after) as InodeId)) {
-        if (path !== "") policies.push({ path: toApiPath(path), policy });
+        if (path !== "") policies.push({ path: toApiPath(path), policy: shownPolicy(policy) });
         if (policies.length === limit) return { policies, next: String(inode) };
       }
       return { policies };

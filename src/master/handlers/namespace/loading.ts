@@ -3,8 +3,9 @@ import { waitForUfs } from "../../../lib/waits.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { CallContext } from "../../../rpc/tcp/calls.ts";
-import type { Found, UnloadedName } from "../../state/core/queries.ts";
+import type { Found } from "../../state/core/queries.ts";
 import type { PathToLoad } from "../../ufs-sync/paths/load.ts";
+import { findLoading, pendingIn } from "../../ufs-sync/resolve.ts";
 import type { PathOptions } from "../../state/namespace/path-walk.ts";
 import { hasPendingAttributes } from "../../state/writeback/pending-attributes.ts";
 import { existingInode, freshSinceOf, type MasterParts, noInode } from "../context.ts";
@@ -42,36 +43,17 @@ export function whenLoaded<T>(
   return waitForUfs(call.signal, known(parts, find, call.signal, whole)).then(respond);
 }
 
-export async function known(
+export function known(
   parts: MasterParts,
   find: () => Found,
   signal: AbortSignal,
   whole?: PathToLoad & PathOptions,
 ): Promise<Found> {
-  const willRead = whole?.willRead;
-  let untried = whole;
-  for (let asked: UnloadedName | undefined; ;) {
-    const { observer } = await parts.leader(signal);
-    const found = find();
-    const pending = pendingIn(found);
-    if (pending !== undefined) {
-      await observer.attributes.loadWithReadAhead(pending, signal, willRead);
-      continue;
-    }
-    if (found.found || found.unloaded === undefined) return found;
-    const { directory, name, isAncestor, below } = found.unloaded;
-    if (untried !== undefined && below !== undefined) {
-      await observer.loadPaths([untried], untried, signal);
-      untried = undefined;
-      continue;
-    }
-    if (directory === asked?.directory && name === asked.name) return found;
-    asked = found.unloaded;
-    // A lookup returns final attributes, which no entry may have before its ancestors.
-    await observer.loadAttributes([directory], signal);
-    const sinceMs = freshSinceOf(parts, existingInode(parts.metastore, directory));
-    await observer.loadName(directory, name, signal, { sinceMs, isAncestor, willRead });
-  }
+  const sources = {
+    observer: async () => (await parts.leader(signal)).observer,
+    freshSinceMs: (id: InodeId) => freshSinceOf(parts, existingInode(parts.metastore, id)),
+  };
+  return findLoading(sources, find, signal, whole);
 }
 
 function isLoaded(found: Found): boolean {
@@ -80,12 +62,6 @@ function isLoaded(found: Found): boolean {
 
 export function isColdAtLeader(parts: MasterParts, find: () => Found): boolean {
   return parts.leading() !== undefined && !isLoaded(find());
-}
-
-/** Returns the inode whose attributes must be loaded before the lookup is answered. */
-function pendingIn(found: Found): InodeId | undefined {
-  const inode = found.found ? found.inode : found.pending;
-  return inode?.attributesPending === true ? inode.id : undefined;
 }
 
 /** Loads the inodes' missing attributes from the UFS. Only the leader can load them. */

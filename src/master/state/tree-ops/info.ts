@@ -23,6 +23,8 @@ function estimateOf(reader: PointReader, treeOp: TreeOp): Estimate {
   const { work, state, startedAt } = treeOp;
   if (work.kind === "change" || work.kind === "defaults" || state !== "running") return {};
   const { part, totalBytes } = (work.kind === "data" ? partOfJob : partOfMigration)(reader, treeOp);
+  // The targets of symbolic links are not in the totals of a tree.
+  if (treeOp.matchedBytes > (totalBytes ?? Infinity)) return {};
   if (part === 0) return { totalBytes };
   const tookMs = Math.max(0, clockOf(reader).wallTime.sec - startedAt.sec) * 1000;
   return { totalBytes, leftMs: Math.max(0, Math.round(tookMs / part - tookMs)) };

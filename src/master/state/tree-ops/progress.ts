@@ -13,6 +13,7 @@ import {
   type FilesDone,
   maxFailures,
 } from "../../../rpc/protocol/leader-commands.ts";
+import { sumSkipped } from "../../../rpc/protocol/links.ts";
 import type { Timestamp, TreeWork } from "../../../rpc/protocol/namespace.ts";
 import { isLater } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -214,6 +215,8 @@ export class TreeProgress {
     this.scanned += files.rows ?? 0;
     if (files.cached !== undefined)
       this.#now.cached = sumShares([...(this.#now.cached ?? []), ...files.cached]);
+    if (files.skippedLinks !== undefined)
+      this.#now.skippedLinks = sumSkipped(this.#now.skippedLinks, files.skippedLinks);
     const reported = failures.slice(0, maxFailures);
     for (const { inode, code, detail } of reported) this.fail(inode, code, detail);
     this.#now.failed += Math.max(0, failed - reported.length);

@@ -1,4 +1,5 @@
 /** Record schemas of operations on whole trees, and the policies that start them. ../model.ts has the invariants. */
+import { fieldSince } from "../../../../lib/codec/additions.ts";
 import type { DataPolicyId, TreeOpId } from "../../../../lib/ids.ts";
 import {
   appended,
@@ -21,6 +22,7 @@ import {
   treeWork,
 } from "../../../../rpc/protocol/namespace.ts";
 import { inodeId } from "../../../../rpc/protocol/ids.ts";
+import { skippedLinks } from "../../../../rpc/protocol/links.ts";
 import { cacheShares } from "../../../../rpc/protocol/leader-commands.ts";
 
 /** `treeop/<id>`: a running or recently ended tree operation. See `treeOpInfo` for the fields. */
@@ -51,6 +53,7 @@ export const treeOp = struct({
   movedBytes: appended(unsigned()),
   /** The cache space that a load's finished files use, from which a new leader continues to count. */
   cached: appended(cacheShares),
+  skippedLinks: fieldSince(18, skippedLinks),
 });
 export type TreeOp = Infer<typeof treeOp>;
 

@@ -96,7 +96,11 @@ export class PathPolicies extends PathOperations {
    * names the links that it has not followed.
    * @throws WeirError `NotDirectory` for a sync interval on a file
    */
-  async set(path: string, policy: Partial<PathPolicy>): Promise<PinnedLinks | undefined> {
+  async set(
+    path: string,
+    policy: Partial<PathPolicy>,
+    { followsLinks = true } = {},
+  ): Promise<PinnedLinks | undefined> {
     const { inode, kind } = await this.paths.stat(path);
     if (isDataSetId(inode)) {
       const hint = "set it on the mount point, or mount this directory as a data set of its own";
@@ -116,7 +120,8 @@ export class PathPolicies extends PathOperations {
       { kind: "setPathPolicy", inode, policy: { ...noPolicy, ...policy, pin } },
       `Cannot set the policy of "${path}"`,
     );
-    if (pin === undefined || kind !== "directory" || inode === rootInodeId) return undefined;
+    if (pin === undefined || !followsLinks || kind !== "directory" || inode === rootInodeId)
+      return undefined;
     const found = await this.linkTargets(path, pinWalk);
     const links = await pinTargets(this.paths, { source: inode, pin }, found);
     if (before !== undefined && found.complete) {

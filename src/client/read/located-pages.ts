@@ -35,6 +35,7 @@ const locationBytes = 240;
 const sweepMs = 2000;
 /** Bounds the buffer that a piece needs if it is not in the page cache. */
 const maxDiskPieceBytes = 1024 * 1024;
+const maxLoadingCalls = 40;
 const callOptions = { deadlineMs: callTimeoutMs };
 
 /** A byte of a block. */
@@ -105,7 +106,13 @@ export class LocatedPages {
         );
     let found = await ask();
     const wasLoading = found?.isLoading === true;
-    while (found?.isLoading === true && !this.#isClosed) found = await ask();
+    // Each call restarts the ranges that have failed, so one of them may always be arriving.
+    for (
+      let left = maxLoadingCalls;
+      left > 0 && found?.isLoading === true && !this.#isClosed;
+      left--
+    )
+      found = await ask();
     this.#note(worker, ranges, found);
     if (isSilent as boolean) return "silent";
     return wasLoading || found?.hasLoaded === true ? "missed" : "answered";

@@ -9,7 +9,7 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
 type Slice = Pick<
   Extract<Task, { kind: "checkDigests" }>,
-  "range" | "pattern" | "above" | "skipped"
+  "range" | "pattern" | "above" | "skipped" | "links"
 >;
 
 /** Drops the files that differ from all caches, and returns a failure for each. */

@@ -105,19 +105,19 @@ export async function runShareJob(options: ShareJobOptions, run: ShareJob, signa
 }
 
 /**
- * Processes the paths in a data set that links from outside lead to, in its current generation. `above`
- * is undefined unless the data set is in the job's tree. @throws WeirError if the workers cannot
+ * Processes the paths in a data set that links from outside lead to, in the generation of `after` or
+ * else the current one. `above` is undefined unless the data set is in the job's tree. @throws WeirError if the workers cannot
  */
 export async function runOnLinkTargets(
   options: ShareJobOptions,
-  linked: Pick<ShareJob, "id" | "job" | "caller" | "directory"> & {
+  linked: Pick<ShareJob, "id" | "job" | "caller" | "directory" | "after"> & {
     readonly above: string | undefined;
   },
   targets: LinksToFollow["targets"],
   signal: AbortSignal,
 ): Promise<SliceDone> {
   const { above, job, directory } = linked;
-  const run = { ...linked, job: { ...job, range: undefined }, after: undefined, above: "" };
+  const run = { ...linked, job: { ...job, range: undefined }, above: "" };
   const all = await rangeOf(options, run, signal);
   if (all === mayNotRead) {
     const each = targets.map(({ path, target }) =>

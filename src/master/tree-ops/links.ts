@@ -15,6 +15,7 @@ import { Claims } from "../../lib/collections/claims.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { Slots } from "../../lib/slots.ts";
+import { currentName, generationNamed, splitStablePath } from "../../lib/stable-paths.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { FilesDone } from "../../rpc/protocol/leader-commands.ts";
 import {
@@ -40,6 +41,7 @@ import {
   isDataSetRoot,
   isWithin,
   may,
+  mountOf,
   pathOf,
   primaryLinkOf,
 } from "../state/core/queries.ts";
@@ -49,6 +51,8 @@ import type { LoadAttributes } from "../ufs-sync/attributes.ts";
 const linksAtOnce = 256;
 const filesAtOnce = 256;
 const namesPerPage = 500;
+/** As many links as Linux follows in one path. */
+const maxHops = 40;
 
 export interface LinkOptions extends ShareJobOptions {
   /** Loads a directory's entries from the UFS. */
@@ -77,6 +81,8 @@ export type ProcessFile = (inode: InodeId) => Promise<FilesDone>;
 interface Attempt {
   readonly claim: (key: InodeId | string) => boolean;
   readonly process: ProcessFile;
+  /** How often the chain of links has left a data set. */
+  readonly hops?: number;
 }
 
 interface Link extends Omit<SkippedLink, "reason"> {
@@ -97,7 +103,7 @@ export class LinkFollower {
   readonly #job: LinkedJob;
   readonly #claims = new Claims<InodeId | string, InodeId | string>();
   readonly #slots = new Slots(linksAtOnce);
-  readonly #batches = new Map<InodeId, Batch>();
+  readonly #batches = new Map<string, Batch>();
   /** One batch runs at a time, which keeps the job within its rate limit and its cache space. */
   readonly #batchTurns = new Slots(1);
 
@@ -161,11 +167,18 @@ export class LinkFollower {
     const found = await this.#options.resolve(path, { caller, start, follow: true }, signal);
     if (found.found) return await this.#reach(found.inode, link, attempt);
     if (found.indexed === undefined) return skipped(link, reasonToSkip(found.code)!);
-    return await this.#inDataSet(
-      found.indexed.root.id,
-      { ...link, key: found.indexed.rest },
-      attempt,
-    );
+    const { root, rest } = found.indexed;
+    const { reader } = this.#options;
+    // A lookup needs only the right to enter the root, but its index shows all names.
+    if (!may(reader, caller, root, permission.read | permission.execute)) return denied(link);
+    const stable = splitStablePath(rest);
+    if (stable === undefined)
+      return await this.#inDataSet(root.id, { ...link, key: rest }, attempt);
+    const generations = mountOf(reader, root.mountId)?.index?.generations ?? [];
+    const generation = generationNamed(generations, stable.name ?? currentName);
+    if (generation === undefined) return skipped(link, reasonToSkip("NotFound")!);
+    const earlier = generation === generations.at(-1) ? undefined : generation.first;
+    return await this.#inDataSet(root.id, { ...link, key: stable.rest ?? "" }, attempt, earlier);
   }
 
   async #reach(inode: Inode, link: Link, attempt: Attempt): Promise<FilesDone> {
@@ -223,39 +236,52 @@ export class LinkFollower {
     return files;
   }
 
-  /** Has the workers process a path in a data set. The first link of a batch gets its whole result. */
+  /**
+   * Has the workers process a path in a data set, or in its generation that begins at the id `earlier`.
+   * The first link of a batch gets its whole result.
+   */
   async #inDataSet(
     root: InodeId,
     link: Batch["links"][number],
     attempt: Attempt,
+    earlier?: InodeId,
   ): Promise<FilesDone> {
+    const { hops = 0 } = attempt;
+    // With `a -> /set/a/x`, the path grows with every round, so no claim ever repeats.
+    if (hops > maxHops) return skipped(link, reasonToSkip("InvalidArgument")!);
+    const batch = `${root} ${earlier}`;
     // Two data sets may have links to each other.
-    if (!attempt.claim(`${root}/${link.key}`)) return noFiles;
-    const known = this.#batches.get(root);
+    if (!attempt.claim(`${batch}/${link.key}`)) return noFiles;
+    const known = this.#batches.get(batch);
     if (known !== undefined) {
       known.links.push(link);
       await known.done.catch(() => undefined);
       return noFiles;
     }
     const [{ reader }, { signal, ...job }, links] = [this.#options, this.#job, [link]];
-    const above = isWithin(reader, root, job.root)
-      ? pathBetween(reader, job.root, root)
-      : undefined;
+    const above =
+      earlier === undefined && isWithin(reader, root, job.root)
+        ? pathBetween(reader, job.root, root)
+        : undefined;
     const done = this.#batchTurns.run(async () => {
       await setImmediate();
-      this.#batches.delete(root);
+      this.#batches.delete(batch);
       return await runOnLinkTargets(
         this.#options,
-        { ...job, directory: root, above },
+        { ...job, directory: root, above, after: earlier?.toString() },
         links,
         signal,
       );
     });
-    this.#batches.set(root, { links, done });
+    this.#batches.set(batch, { links, done });
     const { files, leaving } = await done;
-    const outside = await pMap(leaving, (each) => this.#leave(root, each, attempt), {
-      concurrency: 1,
-    });
+    const outside = await pMap(
+      leaving,
+      (each) => this.#leave(root, each, { ...attempt, hops: hops + 1 }),
+      {
+        concurrency: 1,
+      },
+    );
     return sumFiles([files, ...outside]);
   }
 }

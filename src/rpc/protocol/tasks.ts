@@ -392,6 +392,7 @@ export const task = union({
     skipped: list(unsigned()),
     rank: unsigned(),
     workers: unsigned(),
+    links: optional(linksToFollow),
   }),
   /** Tests whether versions can still be read. */
   checkVersions: { taskId: unsigned(), objects: list(pinnedObject) },

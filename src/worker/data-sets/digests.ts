@@ -1,12 +1,14 @@
 /** Reads this worker's part of some loaded files from the cluster's cache, and checks their digests. */
 import pMap from "p-map";
 import { pageBytes } from "../../blocks/pages.ts";
+import { Claims } from "../../lib/collections/claims.ts";
 import { checkedContent } from "../../lib/commit-files.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { quoted } from "../../lib/truncate-text.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
 import { type Generations, type StoredObject, stripesOf } from "./generations.ts";
+import { IndexLinks } from "./links.ts";
 import { selectedObjects } from "./selected.ts";
 
 export interface DigestOptions {
@@ -45,7 +47,10 @@ export async function checkDigests(
   let count = 0;
   const isOwn = () => count++ % task.workers === task.rank;
   await generations.with(task.range.from, signal, async (open) => {
-    for await (const objects of selectedObjects(open, task))
+    const { links, pattern } = task;
+    const claim = new Claims<number, string>().begin("");
+    const follower = links && new IndexLinks(open, { links, pattern }, claim);
+    for await (const objects of selectedObjects(open, { ...task, follower }))
       await pMap(objects.filter(isDue).filter(isOwn), check, { concurrency: filesAtOnce });
   });
   return { kind: "digestsChecked", taskId: task.taskId, corrupt };

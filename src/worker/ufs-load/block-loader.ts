@@ -254,8 +254,9 @@ export class BlockLoader {
     const isOffer = range.offeredRoomBytes !== undefined;
     if (isOffer) {
       // A fetch that was forwarded to the owner waits for the answer to this offer.
-      const isForwarded = this.#fetcher.fetchAt(range, offset)?.isForwarded === true;
-      if (isForwarded || !this.overflow.accepts(range)) throw noSpace(range);
+      // Any other has accepted the range already, and has taken the room for it.
+      const fetch = this.#fetcher.fetchAt(range, offset);
+      if (fetch?.isForwarded ?? !this.overflow.accepts(range)) throw noSpace(range);
     } else if (find()?.end !== offset + length) {
       await this.#options.peers?.refresh();
       if (await this.overflow.offer(range, signal)) return;
@@ -293,6 +294,8 @@ export class BlockLoader {
     const store = () =>
       Promise.all(parts.map((part) => this.cacheRange(part, source, miss))).then(() => true);
     const hasRoom = cache && blockStore.uses.hasRoomFor(length);
+    // If one part is refused, the others go on. Memory would get them a second time.
+    if (hasRoom && parts.length > 1) return void (await store());
     if (hasRoom && (await store().catch(undefinedOn("NoSpace")))) return;
     const request = {
       mountId: ufs.mountId,

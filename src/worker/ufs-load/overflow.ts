@@ -45,11 +45,18 @@ export class Overflow {
       if (neighbors.length === 0 || !this.#peers!.owns(range)) break;
       const isSampled = range.loadId === undefined && ++this.#refusals > sampled.afterRefusals;
       if (isSampled && this.#refusals % sampled.oneIn !== 0) break;
-      const offer = { ...range, offeredRoomBytes: this.#spareFor(range) };
-      for (const neighbor of neighbors) {
-        if (!(await this.#peers!.offer(neighbor, offer, signal))) continue;
-        this.#refusals = 0;
-        return neighbor;
+      // One of several neighbors may have the range. Another must not accept it first for its room.
+      const rooms = [
+        ...(neighbors.length > 1 ? [Number.MAX_SAFE_INTEGER] : []),
+        this.#spareFor(range),
+      ];
+      for (const offeredRoomBytes of rooms) {
+        for (const neighbor of neighbors) {
+          if (!(await this.#peers!.offer(neighbor, { ...range, offeredRoomBytes }, signal)))
+            continue;
+          this.#refusals = 0;
+          return neighbor;
+        }
       }
     }
     return undefined;

@@ -134,6 +134,27 @@ describe("Symbolic links in loads, pins and sizes", function () {
     assert.deepEqual([totalsOf(back), skippedOf(back)], [[4, 0, 4321, 0], undefined]);
   });
 
+  it("a load ends on a link whose path grows with each round", async () => {
+    await mount("growing", { a: "/growing/a/x", one: 1 }, "--immutable");
+    const loaded = await json("fs", "load", "/growing");
+    assert.deepEqual([totalsOf(loaded), loaded.skippedLinks?.count], [[1, 0, 1, 1], 1]);
+  });
+
+  it("a load follows a link to a stable path into that generation", async () => {
+    const root = await mount("model", { weights: 300 }, "--immutable");
+    await writeFile(join(root, "added"), Buffer.alloc(20));
+    await json("fs", "sync", "/model");
+    const stable = "/model/.weir-generations";
+    await mount("uses", {
+      "new/m": `${stable}/current`,
+      "old/m": `${stable}/1`,
+      "no/m": `${stable}/9`,
+    });
+    assert.equal((await json("fs", "load", "/uses/old")).processedBytes, 300);
+    assert.equal((await json("fs", "load", "/uses/new")).processedBytes, 320);
+    assert.deepEqual(skippedOf(await json("fs", "load", "/uses/no")), ["m"]);
+  });
+
   it("links give a user no rights", async () => {
     const links = {
       "t/a": "../closed/f",

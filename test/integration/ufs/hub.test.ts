@@ -107,10 +107,15 @@ describe("a mount of the Hugging Face Hub", function () {
   it("fails the load of a file with another SHA-256, and caches none of it", async () => {
     hub.commit("acme/damaged", files);
     await weir("fs mount /damaged hf://acme/damaged");
+    await weir("fs mkdir /uses");
+    await weir("fs ln -s /damaged /uses/model");
     hub.corrupts = true;
-    await fails("fs load /damaged", /model.safetensors.*SHA-256/).finally(
-      () => (hub.corrupts = false),
-    );
+    try {
+      for (const path of ["/damaged", "/uses"])
+        await fails(`fs load ${path}`, /model.safetensors.*SHA-256/);
+    } finally {
+      hub.corrupts = false;
+    }
     hub.takeCounts();
     await weir("fs load /damaged");
     assert.equal(hub.takeCounts().cdn, 3);

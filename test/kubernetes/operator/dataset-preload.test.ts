@@ -1,13 +1,13 @@
 /** Runs the steps of a Dataset's reconciliation that need Weir, but not Kubernetes. */
 import assert from "node:assert/strict";
-import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
+import { mkdir, mkdtemp, rm, symlink, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { V1Pod } from "@kubernetes/client-node";
 import { WeirClient } from "../../../src/client/client.ts";
 import { measureCache } from "../../../src/kubernetes/operator/dataset/cache.ts";
 import { identityOf } from "../../../src/kubernetes/operator/dataset/identity.ts";
-import { ensurePreload } from "../../../src/kubernetes/operator/dataset/preload.ts";
+import { ensurePin, ensurePreload } from "../../../src/kubernetes/operator/dataset/preload.ts";
 import type { Dataset, DatasetPass } from "../../../src/kubernetes/operator/dataset/resource.ts";
 import { ensureUser } from "../../../src/kubernetes/operator/dataset/token.ts";
 import { type OperatorContext, Pass } from "../../../src/kubernetes/operator/resource.ts";
@@ -28,6 +28,11 @@ describe("A Dataset on a real cluster", () => {
       await mkdir(path, { recursive: true });
       for (let i = 0; i < count; i++) await writeFile(join(path, `${i}`), Buffer.alloc(MiB, 1));
     }
+    const root = join(directory, "root/datasets");
+    await mkdir(join(root, "other"), { mode: 0o700 });
+    await writeFile(join(root, "other/secret"), "secret");
+    await mkdir(join(root, "team/linking"));
+    await symlink("../../other", join(root, "team/linking/out"));
     const quotaBytes = { MEM: 16 * MiB, SSD: 16 * MiB };
     cluster = await LocalCluster.start({ directory, masters: 1, workers: 1, quotaBytes });
     client = await WeirClient.connect({ config: cluster.config, logger, name: "operator" });
@@ -39,7 +44,8 @@ describe("A Dataset on a real cluster", () => {
   });
 
   function passFor(name: string): DatasetPass {
-    const resource = { metadata: { namespace: "team", name, uid: name }, spec: { preload: {} } };
+    const spec = { uri: "s3://bucket", preload: {} };
+    const resource = { metadata: { namespace: "team", name, uid: name }, spec };
     const pass = new Pass({} as OperatorContext, "datasets", resource as Dataset);
     return Object.assign(pass, { event: () => Promise.resolve() });
   }
@@ -77,6 +83,15 @@ describe("A Dataset on a real cluster", () => {
     await eventually("a full cache", () => step(pass).then(() => pass.status.cached === "100%"));
   });
 
+  it("neither loads nor pins another team's files through a link", async () => {
+    const pass = passFor("linking");
+    await reaches(/Loaded/, pass);
+    assert.equal((await client.treeOps.all()).find(({ id }) => id === jobOf(pass))?.done, 0);
+    await ensurePin(client, "/datasets/team/linking", {});
+    assert.equal((await client.policies.get("/datasets/other")).own.pin, undefined);
+    await ensurePin(client, "/datasets/team/linking", undefined);
+  });
+
   it("is preloaded again once a worker's new pod is ready", async () => {
     const pass = passFor("small");
     await reaches(/Loaded/, pass);
@@ -112,7 +127,7 @@ describe("A Dataset on a real cluster", () => {
   });
 
   it("shares its uid only within its namespace", async () => {
-    const spec = { owner: { uid: 7007, gid: 7007 } };
+    const spec = { uri: "s3://bucket", owner: { uid: 7007, gid: 7007 } };
     const add = (namespace: string, name: string) =>
       ensureUser(client, identityOf({ metadata: { namespace, name }, spec } as Dataset));
     await add("team", "a");

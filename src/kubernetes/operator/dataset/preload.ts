@@ -7,7 +7,7 @@
 import type { WeirClient } from "../../../client/client.ts";
 import type { DataJob, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
 import type { Pin } from "../../../rpc/protocol/path-policy.ts";
-import { pathOf } from "./identity.ts";
+import { identityOf, pathOf } from "./identity.ts";
 import { type DatasetPass, refreshMs, warn } from "./resource.ts";
 import { areSettled, fingerprintOf, type Worker } from "./workers.ts";
 import type { RetryPolicy } from "../../../lib/retry/policies.ts";
@@ -40,7 +40,8 @@ export async function ensurePin(
   if (pin === undefined) {
     if (current !== undefined) await client.policies.clear(path, ["pin"]);
   } else if (current === undefined || current.medium !== pin.medium) {
-    await client.policies.set(path, { pin });
+    // A team's links may lead anywhere, and the operator may pin everything.
+    await client.policies.set(path, { pin }, { followsLinks: false });
   }
 }
 
@@ -124,7 +125,9 @@ async function startLoad({ resource }: DatasetPass, client: WeirClient): Promise
     (each) => each.pattern === pattern && each.bytesPerSecond === bytesPerSecond,
   );
   if (started !== undefined) return await client.treeOps.get(started.id);
-  return await client.treeOps.startDataJob(path, { what: "load", pattern, bytesPerSecond });
+  // With the operator's rights, a team's link would load another's files, and the status would name them.
+  const asOwner = client.as({ ...identityOf(resource).owner, groups: [] });
+  return await asOwner.treeOps.startDataJob(path, { what: "load", pattern, bytesPerSecond });
 }
 
 async function report(pass: DatasetPass, job: TreeOpInfo): Promise<void> {

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { randomBytes } from "node:crypto";
-import { mkdtemp, rm, writeFile } from "node:fs/promises";
+import { lstat, mkdtemp, readdir, readlink, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { mock } from "node:test";
 import { promisify } from "node:util";
@@ -13,6 +13,7 @@ import { SavedState } from "../../../src/fuse/saved-state.ts";
 import { type RunningMount, startFuse } from "../../../src/fuse/server.ts";
 import { checksummedBytes } from "../../../src/lib/codec/crc32.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
+import { ignoring } from "../../../src/lib/os/file-io.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 
 const MiB = 1024 * 1024;
@@ -92,10 +93,14 @@ for (const place of ["local", "remote"]) {
     });
 
     it("return the right bytes if a thread ends during its replies, and leak no pipe", async () => {
+      // Only a splicer has a pipe open for both reading and writing.
+      const isSplicers = async (path: string) =>
+        (await readlink(path)).startsWith("pipe:") && ((await lstat(path)).mode & 0o600) === 0o600;
       const pipes = async () => {
-        const { stdout } = await promisify(execFile)("ls", ["-l", `/proc/${process.pid}/fd`]);
-        // Only a splicer has a pipe open for both reading and writing.
-        return stdout.match(/^lrwx.* pipe:/gm)?.length ?? 0;
+        const paths = (await readdir("/proc/self/fd")).map((fd) => `/proc/self/fd/${fd}`);
+        // Other descriptors are closed meanwhile.
+        const found = await Promise.all(paths.map((path) => ignoring(isSplicers(path), "ENOENT")));
+        return found.filter(Boolean).length;
       };
       await client.threads!.restart();
       const before = await pipes();

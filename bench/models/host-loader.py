@@ -1,7 +1,7 @@
 """host-loader.py PATTERN DIRECTORY: reads a model's shards, and prints the seconds and a checksum.
 
-`scan` reads them with read(2). With `ranks`, four processes map them, and each copies its quarter of
-every tensor. The real loaders are not used, because eight of them would need more CPUs than Weir.
+`scan` reads them with read(2). With `ranks`, four processes map them, and each copies its quarter
+of every tensor. The real loaders are not used, because eight would need more CPUs than Weir.
 """
 
 import mmap

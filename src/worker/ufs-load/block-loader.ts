@@ -295,7 +295,10 @@ export class BlockLoader {
       Promise.all(parts.map((part) => this.cacheRange(part, source, miss))).then(() => true);
     const hasRoom = cache && blockStore.uses.hasRoomFor(length);
     // If one part is refused, the others go on. Memory would get them a second time.
-    if (hasRoom && parts.length > 1) return void (await store());
+    if (hasRoom && parts.length > 1) {
+      await store();
+      return;
+    }
     if (hasRoom && (await store().catch(undefinedOn("NoSpace")))) return;
     const request = {
       mountId: ufs.mountId,

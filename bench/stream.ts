@@ -19,7 +19,7 @@ import { WeirError } from "../src/lib/errors.ts";
 import type { WorkerId, WriteId } from "../src/lib/ids.ts";
 import { silentLogger } from "../src/lib/logger.ts";
 import { masterApi } from "../src/rpc/protocol/master-api.ts";
-import type { FileLayout } from "../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../src/rpc/protocol/types/layouts.ts";
 import { openPool } from "../test/support/block-connection.ts";
 import { ControlledProcess, LocalCluster } from "../test/support/local-cluster.ts";
 import { buildForBench } from "./build.ts";

@@ -123,7 +123,7 @@ export const soakRuns: readonly SoakRun[] = [
         name: "retries a refused upload without a backoff",
         checker: "retries",
         shows: /./,
-        file: "src/master/writeback/attempts.ts",
+        file: "src/master/writeback/attempts/outcomes.ts",
         find: "if (attempts >= stuckAttempts && isRefusedByStore(pending))",
         replace: `if (isRefusedByStore(pending))
           pending.pause = { reason: "backoff", untilMs: clock.monotonicMs() + 100 };

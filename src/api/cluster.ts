@@ -2,7 +2,7 @@
 import { stateOf } from "../client/admin/workers.ts";
 import type { ClusterReport } from "../client/monitoring/cluster-report.ts";
 import type { ListedProcess } from "../client/monitoring/process-list.ts";
-import { neverHeardMs, type TierUsage, type WorkerInfo } from "../rpc/protocol/namespace.ts";
+import { neverHeardMs, type TierUsage, type WorkerInfo } from "../rpc/protocol/types/workers.ts";
 import { pick } from "./fields.ts";
 import type { Cluster, Tier, Upgrade, Worker } from "./schemas/cluster.ts";
 import type { ProcessEntry } from "./schemas/processes.ts";

@@ -5,7 +5,7 @@ import { plainText } from "../lib/job-output.ts";
 import type { JobCode } from "../rpc/protocol/lineage/job-code.ts";
 import { packagesOf } from "../rpc/protocol/lineage/job-runtime.ts";
 import type { JobStatus } from "../rpc/protocol/lineage/status.ts";
-import type { LineageInfo, LineageNode, LineageOutput } from "../rpc/protocol/namespace.ts";
+import type { LineageInfo, LineageNode, LineageOutput } from "../rpc/protocol/lineage/jobs.ts";
 import { pick } from "./fields.ts";
 import { toApiPath, toApiMessage } from "./paths.ts";
 import type {

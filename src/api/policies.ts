@@ -1,11 +1,7 @@
 /** Converts path policies, migration policies and data jobs to their JSON form. */
 import type { WeirClient } from "../client/client.ts";
-import {
-  type DataPolicyInfo,
-  type DataPolicyRun,
-  type TreeOpInfo,
-  uidOf,
-} from "../rpc/protocol/namespace.ts";
+import type { DataPolicyInfo, DataPolicyRun, TreeOpInfo } from "../rpc/protocol/types/tree-ops.ts";
+import { uidOf } from "../rpc/protocol/namespace.ts";
 import type { SkippedLinks } from "../rpc/protocol/links.ts";
 import type { PathPolicy as StoredPolicy } from "../rpc/protocol/path-policy.ts";
 import { epochMsOf, pick } from "./fields.ts";

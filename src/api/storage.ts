@@ -3,7 +3,7 @@ import { withAbsolutePaths } from "../client/admin/writeback.ts";
 import { asOfOption } from "../lib/as-of.ts";
 import type { ConflictInfo } from "../rpc/protocol/conflicts.ts";
 import type { WritebackEntry, WritebackListing } from "../rpc/protocol/master/storage.ts";
-import type { MountInfo } from "../rpc/protocol/namespace.ts";
+import type { MountInfo } from "../rpc/protocol/types/mounts.ts";
 import { epochMsOf, pick } from "./fields.ts";
 import type { TrafficByMount } from "../client/admin/mounts.ts";
 import { toApiMessage, toApiPath } from "./paths.ts";

@@ -9,11 +9,11 @@ import type { Xattr } from "../rpc/inode-rules/xattr.ts";
 import type {
   Actor,
   FileKind,
-  FileLayout,
   FileStatus,
   Timestamp,
   WriteType,
 } from "../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../rpc/protocol/types/layouts.ts";
 import type { InodeUpdate } from "./inode-updates.ts";
 import type { ReadPlan } from "./executor/read-plan.ts";
 import type { ParentAndName } from "./path-names.ts";

@@ -15,7 +15,9 @@ import { findConfig, readConfig } from "../lib/config/find-config.ts";
 import type { WeirError } from "../lib/errors.ts";
 import { applyMemoryLimit } from "../lib/memory/settings.ts";
 import { silentLogger } from "../lib/logger.ts";
-import type { Caller, FileStatus, MountInfo, WorkerInfo } from "../rpc/protocol/namespace.ts";
+import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
+import type { MountInfo } from "../rpc/protocol/types/mounts.ts";
+import type { WorkerInfo } from "../rpc/protocol/types/workers.ts";
 import type { Problem } from "../rpc/protocol/problems.ts";
 import type { AccessLists } from "./by-path/acls.ts";
 import { type FileRange, mapped } from "./batch/resolver.ts";
@@ -32,13 +34,10 @@ import type { JobFreshness, ReproStep } from "./lineage/incremental-runs/jobs.ts
 import type { LogEntry, ReadLogOptions } from "./lineage/logs/job-logs.ts";
 
 export { type ErrorCode, type Outcome, WeirError } from "../lib/errors.ts";
-export type {
-  FileStatus,
-  LineageInfo,
-  LineageNode,
-  MountInfo,
-  WorkerInfo,
-} from "../rpc/protocol/namespace.ts";
+export type { FileStatus } from "../rpc/protocol/namespace.ts";
+export type { LineageInfo, LineageNode } from "../rpc/protocol/lineage/jobs.ts";
+export type { MountInfo } from "../rpc/protocol/types/mounts.ts";
+export type { WorkerInfo } from "../rpc/protocol/types/workers.ts";
 export type { Acl, AclEntry, AclTag } from "../rpc/inode-rules/acl.ts";
 export type { AccessLists } from "./by-path/acls.ts";
 export type { WriteFileOptions } from "./client.ts";

@@ -40,7 +40,7 @@ import { attemptTimeoutMs, Workers } from "./workers.ts";
 import { WriteBudget } from "./write/budget.ts";
 import { WriterCleanup } from "./write/cleanup.ts";
 import { SpareLeases } from "./write/spare-leases.ts";
-import type { FileLayout } from "../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../rpc/protocol/types/layouts.ts";
 import { Scans } from "./prefetch/data-set-scans.ts";
 import { SmallFiles } from "./files/small-files.ts";
 

@@ -5,7 +5,7 @@ import type { Logger } from "../lib/logger.ts";
 import type { Placement } from "../rpc/placement.ts";
 import { RpcClient } from "../rpc/tcp/client.ts";
 import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
-import { neverHeardMs, type WorkerInfo } from "../rpc/protocol/namespace.ts";
+import { neverHeardMs, type WorkerInfo } from "../rpc/protocol/types/workers.ts";
 import { workerApi } from "../rpc/protocol/worker-api.ts";
 import { isSilent } from "../rpc/protocol/worker-silence.ts";
 import { WorkerList } from "../rpc/worker-list.ts";

@@ -13,7 +13,7 @@ import { dirname, join, resolve } from "node:path";
 import { WeirError } from "../lib/errors.ts";
 import { quoteJobOutput } from "../lib/job-output.ts";
 import { defaultJobPath } from "../rpc/protocol/lineage/job-validation.ts";
-import type { Job } from "../rpc/protocol/namespace.ts";
+import type { Job } from "../rpc/protocol/lineage/jobs.ts";
 import { codePathsOf, withCopiedPaths, workingDirectoryOf } from "./code-tree.ts";
 import { candidatesOf } from "./find-program.ts";
 import type { JobStart } from "./sandbox/confinement.ts";

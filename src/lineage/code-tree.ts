@@ -10,7 +10,7 @@ import { inflateSync } from "node:zlib";
 import { WeirError } from "../lib/errors.ts";
 import type { CodeFile } from "../rpc/protocol/lineage/job-code.ts";
 import { portablePaths, withNamedCode } from "../rpc/protocol/lineage/job-location.ts";
-import type { Job } from "../rpc/protocol/namespace.ts";
+import type { Job } from "../rpc/protocol/lineage/jobs.ts";
 import { hostPath, mountTreeOf, pathBelow } from "./sandbox/mount-tree.ts";
 import type { JobAttempt } from "./runner.ts";
 

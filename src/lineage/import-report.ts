@@ -9,7 +9,7 @@
 import { chmod, constants, mkdir, open, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
-import type { Job } from "../rpc/protocol/namespace.ts";
+import type { Job } from "../rpc/protocol/lineage/jobs.ts";
 import { createFor } from "./attempt-steps.ts";
 import { runProgram, withLauncher } from "./isolated-python.ts";
 import type { JobAttempt } from "./runner.ts";

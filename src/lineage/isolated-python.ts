@@ -8,7 +8,7 @@
  */
 import { inflateSync } from "node:zlib";
 import type { CodeFile } from "../rpc/protocol/lineage/job-code.ts";
-import type { Job } from "../rpc/protocol/namespace.ts";
+import type { Job } from "../rpc/protocol/lineage/jobs.ts";
 import { quoted } from "./sandbox/confinement.ts";
 
 const program = /^([\w./+@-]*\/)?python(3[\d.]*t?)?$/;

@@ -11,7 +11,7 @@
  */
 import { basename } from "node:path";
 import { WeirError } from "../lib/errors.ts";
-import type { Job } from "../rpc/protocol/namespace.ts";
+import type { Job } from "../rpc/protocol/lineage/jobs.ts";
 import { quoted } from "./sandbox/confinement.ts";
 
 /** Host paths of a job's files. */

@@ -6,7 +6,7 @@ import type { FileHandle } from "node:fs/promises";
 import type { OutputStream } from "../rpc/protocol/lineage/job-logs.ts";
 import type { JobPython } from "../rpc/protocol/lineage/job-python.ts";
 import type { ResourceOffer } from "../rpc/protocol/lineage/job-resources.ts";
-import type { Job } from "../rpc/protocol/namespace.ts";
+import type { Job } from "../rpc/protocol/lineage/jobs.ts";
 
 /** A declared input or output on the machine that runs the job. */
 export interface JobFile {

@@ -14,7 +14,7 @@
 import { stripeBytes } from "../blocks/pages.ts";
 import { crc32 } from "../lib/codec/crc32.ts";
 import type { InodeId, WorkerId } from "../lib/ids.ts";
-import type { WorkerInfo } from "./protocol/namespace.ts";
+import type { WorkerInfo } from "./protocol/types/workers.ts";
 
 export interface PlacedWorker
   extends Pick<WorkerInfo, "id" | "uuid" | "state" | "draining" | "mayReturn" | "cacheZone"> {

@@ -4,7 +4,7 @@ import type { CallOptions, MasterConnection } from "./leader-discovery/master-co
 import { Placement } from "./placement.ts";
 import { masterApi } from "./protocol/master-api.ts";
 import type { ListVersion } from "./protocol/master/storage.ts";
-import type { WorkerInfo } from "./protocol/namespace.ts";
+import type { WorkerInfo } from "./protocol/types/workers.ts";
 
 export class WorkerList {
   readonly #masters: Pick<MasterConnection, "call">;

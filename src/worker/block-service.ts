@@ -20,7 +20,7 @@ import type { BlockLoader } from "./ufs-load/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import { putFiles } from "./storage/put-files.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
-import type { StagedObject } from "../rpc/protocol/namespace.ts";
+import type { StagedObject } from "../rpc/protocol/types/layouts.ts";
 
 /**
  * Asks the masters for a block file's staging object: the temporary UFS object to which it was

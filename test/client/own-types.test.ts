@@ -9,7 +9,7 @@ import { loadConfig } from "../../src/lib/config/config.ts";
 import { type InodeId, rootInodeId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
-import type { FileLayout } from "../../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../src/rpc/protocol/types/layouts.ts";
 import { noPolicy, type ReadType } from "../../src/rpc/protocol/path-policy.ts";
 import { MemoryBlocks } from "../support/fakes/memory-blocks.ts";
 import { blockSizeBytes } from "../master/state/machine-fixture.ts";

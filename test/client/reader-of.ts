@@ -12,7 +12,8 @@ import { MountCounters } from "../../src/rpc/mount-counters.ts";
 import { seededRandom, systemClock } from "../../src/lib/clock.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../../src/lib/ids.ts";
 import { Placement } from "../../src/rpc/placement.ts";
-import type { FileLayout, FileStatus } from "../../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../src/rpc/protocol/types/layouts.ts";
+import type { FileStatus } from "../../src/rpc/protocol/namespace.ts";
 import { FetchQueue } from "../../src/client/prefetch/queue.ts";
 import { Transfers } from "../../src/client/read/transfers.ts";
 

@@ -14,7 +14,7 @@ import type { AppliedEntry } from "../../src/master/state/machine.ts";
 import { inodeOf, statusOf } from "../../src/master/state/core/queries.ts";
 import type { Command, Request } from "../../src/rpc/protocol/commands.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
-import type { FileLayout } from "../../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../src/rpc/protocol/types/layouts.ts";
 import { RpcServer } from "../../src/rpc/tcp/server.ts";
 import { ManualClock } from "../support/manual-clock.ts";
 import { blockSizeBytes, Machine, requestOf } from "../master/state/machine-fixture.ts";

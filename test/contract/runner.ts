@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
 import type { JobOutcome, JobRunner, OutputSink } from "../../src/lineage/runner.ts";
-import type { Job } from "../../src/rpc/protocol/namespace.ts";
+import type { Job } from "../../src/rpc/protocol/lineage/jobs.ts";
 import { eventually } from "../support/eventually.ts";
 
 export interface AttemptOptions extends Partial<Job> {

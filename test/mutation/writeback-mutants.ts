@@ -51,7 +51,7 @@ export const writebackMutants: readonly Mutant[] = [
   },
   {
     name: "lets an operation overtake those that a new leader is still loading",
-    file: "src/master/writeback/queue.ts",
+    file: "src/master/writeback/queue/loader.ts",
     find: "if (queue.late === undefined) this.#append(queue, op);",
     replace: "if (op !== undefined) this.#add(queue, op);",
     suites: ["test/master/writeback/queue.test.ts"],

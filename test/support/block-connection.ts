@@ -8,7 +8,7 @@ import type { WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
 import { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
-import type { WorkerInfo } from "../../src/rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../src/rpc/protocol/types/workers.ts";
 import type { Credentials } from "../../src/security/tls/credentials.ts";
 import type { NatsLogin } from "../../src/security/nats-logins/account.ts";
 

@@ -8,7 +8,7 @@ import type { WeirClient } from "../../src/client/client.ts";
 import type { Config } from "../../src/lib/config/config.ts";
 import type { WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
-import type { FileLayout } from "../../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../src/rpc/protocol/types/layouts.ts";
 import type { Credentials } from "../../src/security/tls/credentials.ts";
 import { openPool } from "./block-connection.ts";
 

@@ -1,4 +1,4 @@
-import type { Job } from "../../src/rpc/protocol/namespace.ts";
+import type { Job } from "../../src/rpc/protocol/lineage/jobs.ts";
 
 /** Returns a job that runs a script once, with its standard output as the first output. */
 export function shellJob(script: string, changes: Partial<Job> = {}): Job {

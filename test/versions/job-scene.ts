@@ -10,7 +10,7 @@ import { WeirClient } from "../../src/client/client.ts";
 import type { Config } from "../../src/lib/config/config.ts";
 import type { LineageId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import type { Job } from "../../src/rpc/protocol/namespace.ts";
+import type { Job } from "../../src/rpc/protocol/lineage/jobs.ts";
 import { weir, weirJson } from "../integration/support/weir-command.ts";
 import { eventually } from "../support/eventually.ts";
 import { LocalCluster } from "../support/local-cluster.ts";

@@ -7,10 +7,11 @@ import type { WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import type { Infer } from "../../src/lib/codec/schema.ts";
-import type { WorkerInfo } from "../../src/rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../src/rpc/protocol/types/workers.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { RpcServer } from "../../src/rpc/tcp/server.ts";
-import type { MountTarget, Task, TaskResult } from "../../src/rpc/protocol/tasks.ts";
+import type { MountTarget, Task } from "../../src/rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../src/rpc/protocol/worker/task-results.ts";
 import type { BlockFileReport, heartbeat } from "../../src/rpc/protocol/worker/heartbeats.ts";
 
 type Heartbeat = Infer<typeof heartbeat>;

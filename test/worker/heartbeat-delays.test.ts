@@ -4,7 +4,7 @@ import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { chunkChecksumsOf } from "../../src/lib/codec/chunk-checksums.ts";
 import { MemoryFile } from "../../src/lib/os/memory-file.ts";
-import type { FileLayout } from "../../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../src/rpc/protocol/types/layouts.ts";
 import { type LayoutSourceOptions, readWholeFile } from "../../src/worker/read/layout-source.ts";
 import { checkBlock, readBlockFile } from "../../src/worker/block-files/block-reader.ts";
 import { withTempDir } from "../support/temp-dir.ts";

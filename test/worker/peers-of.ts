@@ -3,7 +3,7 @@ import type { BlockClient } from "../../src/blocks/types.ts";
 import { systemClock } from "../../src/lib/clock.ts";
 import type { WorkerId } from "../../src/lib/ids.ts";
 import { Placement } from "../../src/rpc/placement.ts";
-import type { WorkerInfo } from "../../src/rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../src/rpc/protocol/types/workers.ts";
 import { Peers } from "../../src/worker/ufs-load/peers.ts";
 
 export function workerInfoOf(id: WorkerId, rest: Partial<WorkerInfo> = {}): WorkerInfo {

@@ -19,8 +19,10 @@ import {
 } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { Monitor } from "../../src/metrics/monitor.ts";
-import type { Extent, FileLayout, Job, Segment } from "../../src/rpc/protocol/namespace.ts";
-import type { Task, TaskResult } from "../../src/rpc/protocol/tasks.ts";
+import type { Extent, FileLayout, Segment } from "../../src/rpc/protocol/types/layouts.ts";
+import type { Job } from "../../src/rpc/protocol/lineage/jobs.ts";
+import type { Task } from "../../src/rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../src/rpc/protocol/worker/task-results.ts";
 import { type RunningWorker, startWorker } from "../../src/worker/server.ts";
 import { eventually } from "../support/eventually.ts";
 import { poolOf } from "../support/block-connection.ts";

@@ -1,5 +1,5 @@
 /** Formats the disk problems that workers report. */
-import type { DiskTrouble, WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import type { DiskTrouble, WorkerInfo } from "../../rpc/protocol/types/workers.ts";
 import { countOf } from "./output.ts";
 import { bytesText } from "../../lib/bytes-text.ts";
 

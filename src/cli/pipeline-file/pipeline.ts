@@ -6,7 +6,7 @@ import { atMountPoint } from "../../client/lineage/lineages.ts";
 import { inDependencyOrder, Producers } from "../../client/lineage/incremental-runs/producers.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { validateJob } from "../../rpc/protocol/lineage/job-validation.ts";
-import type { Job } from "../../rpc/protocol/namespace.ts";
+import type { Job } from "../../rpc/protocol/lineage/jobs.ts";
 import { parsePath } from "../paths.ts";
 import { isSameKey, restoreText } from "./as-typed.ts";
 import { type KeyPath, Template, type ValidationError } from "./template.ts";

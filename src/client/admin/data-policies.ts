@@ -4,7 +4,7 @@
 import { WeirError } from "../../lib/errors.ts";
 import { compileGlob } from "../../lib/glob.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { DataPolicyInfo, Migration, TreeOpInfo } from "../../rpc/protocol/namespace.ts";
+import type { DataPolicyInfo, Migration, TreeOpInfo } from "../../rpc/protocol/types/tree-ops.ts";
 import type { Paths } from "../paths.ts";
 import type { TreeOps } from "./tree-ops.ts";
 

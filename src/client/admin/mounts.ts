@@ -2,7 +2,8 @@
 import { WeirError } from "../../lib/errors.ts";
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { FileStatus, MountInfo } from "../../rpc/protocol/namespace.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { MountInfo } from "../../rpc/protocol/types/mounts.ts";
 import type { MountTraffic } from "../../rpc/protocol/traffic.ts";
 import {
   changeFields,

@@ -5,14 +5,9 @@ import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { untilChangesPersisted } from "../../rpc/pending-changes.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import {
-  type CacheState,
-  type FileStatus,
-  isPersistable,
-  type Segment,
-  type UfsObject,
-  type WorkerInfo,
-} from "../../rpc/protocol/namespace.ts";
+import { type CacheState, type FileStatus, isPersistable } from "../../rpc/protocol/namespace.ts";
+import type { Segment, UfsObject } from "../../rpc/protocol/types/layouts.ts";
+import type { WorkerInfo } from "../../rpc/protocol/types/workers.ts";
 import { inPages } from "../read/layouts.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
 import { PathOperations } from "../paths.ts";

@@ -3,7 +3,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { compileGlob } from "../../lib/glob.ts";
 import type { TreeOpId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { DataJob, TreeChange, TreeOpInfo } from "../../rpc/protocol/namespace.ts";
+import type { DataJob, TreeChange, TreeOpInfo } from "../../rpc/protocol/types/tree-ops.ts";
 import { isIndexed, rangeAt } from "../by-path/data-sets.ts";
 import { PathOperations } from "../paths.ts";
 

@@ -1,6 +1,6 @@
 /** Finds workers, and removes them from the cluster without losing data by accident. */
 import { WeirError } from "../../lib/errors.ts";
-import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../rpc/protocol/types/workers.ts";
 import type { Replicas } from "./replicas.ts";
 
 /** Returns the state shown for a worker: live, suspect, draining or lost. */

@@ -10,7 +10,8 @@ import {
   maxResolvedPathBytes,
 } from "../../rpc/protocol/bulk-reads.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Paths } from "../paths.ts";
 import { readAs } from "../read/layouts.ts";
 import { batchLayoutOf } from "../read/block-ranges.ts";

@@ -17,7 +17,8 @@ import type {
   MasterConnection,
 } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { FileLayout, FileStatus, Segment, Usage } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout, Segment } from "../../rpc/protocol/types/layouts.ts";
+import type { FileStatus, Usage } from "../../rpc/protocol/namespace.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import { generationsName, isGenerationsId, isStableId, plainIdOf } from "../../lib/stable-paths.ts";
 import { type Destination, GenerationsDirectory } from "./generations-directory.ts";

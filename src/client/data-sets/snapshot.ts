@@ -7,7 +7,8 @@ import {
 } from "../../data-sets/index-reader.ts";
 import { type InodeId, type MountId, rootMountId } from "../../lib/ids.ts";
 import type { Generation, IndexPart } from "../../rpc/protocol/data-sets.ts";
-import type { FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { type BlockToken, type Grant, locationDigest } from "../../security/block-tokens.ts";
 import { blockFileOfObject } from "../../security/object-ids.ts";
 import { objectWindow } from "../read/layouts.ts";

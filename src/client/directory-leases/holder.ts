@@ -13,7 +13,8 @@ import type { MasterConnection } from "../../rpc/leader-discovery/master-connect
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import { type LeaseRelease, maxLeasesPerSession } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { type FileLayout, fileStatus, layoutWindowBytes } from "../../rpc/protocol/namespace.ts";
+import { type FileLayout, layoutWindowBytes } from "../../rpc/protocol/types/layouts.ts";
+import { fileStatus } from "../../rpc/protocol/namespace.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import type { ChangeListener } from "../metadata/change-feed.ts";
 import type { Mutated, SentRequest, Session, SessionObserver } from "../session/session.ts";

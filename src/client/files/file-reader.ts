@@ -16,11 +16,8 @@ import { retain } from "../../lib/memory/buffer-pool.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
-import {
-  type FileLayout,
-  type FileStatus,
-  layoutWindowBytes,
-} from "../../rpc/protocol/namespace.ts";
+import { type FileLayout, layoutWindowBytes } from "../../rpc/protocol/types/layouts.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { type Executor, ReadPlan } from "../executor/read-plan.ts";
 import type { LocalFile, OpenOptions, ReadRange } from "../file-system.ts";
 import { type Layouts, sameLocations, segmentAt, segmentEnd } from "../read/layouts.ts";

@@ -10,11 +10,8 @@
  */
 import { toWeirError, WeirError, withOutcomeUnknown, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import {
-  type FileStatus,
-  type WriteType,
-  layoutWindowBytes,
-} from "../../rpc/protocol/namespace.ts";
+import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
+import { layoutWindowBytes } from "../../rpc/protocol/types/layouts.ts";
 import type { DraftKind, DraftOutcome } from "../write/draft.ts";
 import type { ReadPlan } from "../executor/read-plan.ts";
 import { FileReader, type ReadSources } from "./file-reader.ts";

@@ -5,7 +5,7 @@ import { systemClock } from "../../lib/clock.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { TreeOpInfo } from "../../rpc/protocol/namespace.ts";
+import type { TreeOpInfo } from "../../rpc/protocol/types/tree-ops.ts";
 import type { InodeMetadata } from "./inode-metadata.ts";
 
 /**

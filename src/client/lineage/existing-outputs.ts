@@ -12,7 +12,8 @@ import {
   maxAdoptedEntries,
   versionFact,
 } from "../../rpc/protocol/lineage/job-outputs.ts";
-import type { ExistingOutput, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { ExistingOutput } from "../../rpc/protocol/lineage/jobs.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { directoryPages } from "../metadata/directory-pages.ts";
 import { parseOutput } from "./outputs.ts";
 

@@ -2,19 +2,17 @@
 import pMap from "p-map";
 import { hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId } from "../../lib/ids.ts";
+import { type Caller, type FileStatus, uidOf } from "../../rpc/protocol/namespace.ts";
 import {
-  type Caller,
   type ExistingOutput,
   hasLabels,
-  type FileStatus,
   type Job,
   type LineageInfo,
   type LineageInput,
   type LineageNode,
   type LineageOutput,
   type RecoveryBound,
-  uidOf,
-} from "../../rpc/protocol/namespace.ts";
+} from "../../rpc/protocol/lineage/jobs.ts";
 import type { JobStatus, LossImpact, RecoveryInfo } from "../../rpc/protocol/lineage/status.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Paths } from "../paths.ts";

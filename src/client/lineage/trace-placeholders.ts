@@ -5,7 +5,7 @@
 import { dirname, join, relative } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { LineageInfo } from "../../rpc/protocol/namespace.ts";
+import type { LineageInfo } from "../../rpc/protocol/lineage/jobs.ts";
 import { fromText, toText } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
 

@@ -1,6 +1,7 @@
 /** The attributes and layout of an inode that is cached under a directory lease. */
 import type { InodeId } from "../../lib/ids.ts";
-import { type FileLayout, fileLayout, type FileStatus } from "../../rpc/protocol/namespace.ts";
+import { type FileLayout, fileLayout } from "../../rpc/protocol/types/layouts.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import { pack, PackedStatus, unpack } from "./packed.ts";
 

@@ -1,7 +1,7 @@
 /** Remembers which mounts have a read-only UFS. Reads there record no access times. */
 import type { Clock } from "../../lib/clock.ts";
 import type { MountId } from "../../lib/ids.ts";
-import type { MountInfo } from "../../rpc/protocol/namespace.ts";
+import type { MountInfo } from "../../rpc/protocol/types/mounts.ts";
 
 const lifetimeMs = 60_000;
 

@@ -6,7 +6,8 @@ import type { Config } from "../../lib/config/config.ts";
 import { rootInodeId } from "../../lib/ids.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { type TierUsage, wholeUsage, type WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import type { TierUsage, WorkerInfo } from "../../rpc/protocol/types/workers.ts";
+import { wholeUsage } from "../../rpc/protocol/namespace.ts";
 import { type ClusterView, slowMasterMs, viewThrough } from "./cluster-view.ts";
 import type { UpgradeStatus } from "../../rpc/protocol/upgrade.ts";
 

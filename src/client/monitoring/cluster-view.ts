@@ -12,7 +12,7 @@ import type { Election } from "../../rpc/protocol/master/cluster.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { askMaster, isDown } from "../../rpc/leader-discovery/ask-master.ts";
 import { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
-import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../rpc/protocol/types/workers.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import { type Credentials, loadCredentials } from "../../security/tls/credentials.ts";
 

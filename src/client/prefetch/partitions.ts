@@ -6,7 +6,7 @@ import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { type InodeId, isDataSetId, type MountId } from "../../lib/ids.ts";
 import { isPartitionSize, partitionSamples } from "../../rpc/protocol/bulk-reads.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
 import { idleMs } from "./directory-scan.ts";
 import type { FetchQueue } from "./queue.ts";
 

@@ -12,7 +12,7 @@
  */
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
 import type { LeaseHolder } from "../directory-leases/holder.ts";
 import { type Entry, type Listing, positionOfRead } from "../metadata/listings.ts";
 import { PageLoader } from "../directory-leases/page-loader.ts";

@@ -1,6 +1,6 @@
 /** Decides which files are small and simple enough to be prefetched whole. */
 import { maxBulkFileBytes } from "../../rpc/protocol/bulk-reads.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
 import { type Piece, pieceAt } from "../read/block-ranges.ts";
 
 export function isSmallSize(size: number): boolean {

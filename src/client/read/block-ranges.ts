@@ -5,7 +5,7 @@ import { sourceOf } from "../../blocks/read/layout-reader.ts";
 import type { BlockRange } from "../../blocks/types.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { StripeAt } from "../../rpc/placement.ts";
-import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout, Segment } from "../../rpc/protocol/types/layouts.ts";
 import type { ReadType } from "../../rpc/protocol/path-policy.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import { objectWindow, readAs, segmentAt, segmentEnd } from "./layouts.ts";

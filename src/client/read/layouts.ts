@@ -14,11 +14,11 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import {
   type FileLayout,
-  type FileStatus,
   layoutPageExtents,
   layoutWindowBytes,
   type Segment,
-} from "../../rpc/protocol/namespace.ts";
+} from "../../rpc/protocol/types/layouts.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { ReadType } from "../../rpc/protocol/path-policy.ts";
 import type { MetadataCache } from "../metadata/cache.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";

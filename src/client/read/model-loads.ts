@@ -12,7 +12,7 @@
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
 import type { ReadRange } from "../file-system.ts";
 import { type LoadSource, regionBytes } from "./load-ahead.ts";
 import { PageSet } from "./page-set.ts";

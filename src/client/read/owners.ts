@@ -11,7 +11,7 @@ import { randomInt } from "node:crypto";
 import { hostname } from "node:os";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { StripeAt } from "../../rpc/placement.ts";
-import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../rpc/protocol/types/workers.ts";
 import type { ColocatedWorker, ColocatedWorkers } from "../short-circuit/colocated-workers.ts";
 import type { Workers } from "../workers.ts";
 import { distanceTo, type ReplicaChoice } from "./replica-choice.ts";

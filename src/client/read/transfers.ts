@@ -12,7 +12,7 @@ import type { WorkerId } from "../../lib/ids.ts";
 import { Slots } from "../../lib/slots.ts";
 import { isSilence } from "../../rpc/leader-discovery/outages.ts";
 import { maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import { ReadPlan } from "../executor/read-plan.ts";
 import type { ColocatedWorker, ColocatedWorkers } from "../short-circuit/colocated-workers.ts";

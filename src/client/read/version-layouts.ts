@@ -3,11 +3,8 @@ import pMap from "p-map";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { sourceOf } from "../../blocks/read/layout-reader.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import {
-  type FileLayout,
-  type FileStatus,
-  layoutWindowBytes,
-} from "../../rpc/protocol/namespace.ts";
+import { type FileLayout, layoutWindowBytes } from "../../rpc/protocol/types/layouts.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { firstIn, isMoved, type Layouts, objectWindow, segmentAt, segmentEnd } from "./layouts.ts";
 import { blockOffsetOf } from "./block-ranges.ts";
 

@@ -1,5 +1,5 @@
 /** The SDK's methods for jobs and their runs. sdk.ts lists the errors that any call can have. */
-import type { LineageInfo, LineageNode } from "../../rpc/protocol/namespace.ts";
+import type { LineageInfo, LineageNode } from "../../rpc/protocol/lineage/jobs.ts";
 import type { WeirClient } from "../client.ts";
 import { type FailureSummary, summaryOfFailure } from "../lineage/logs/failed-runs.ts";
 import type { LogEntry, ReadLogOptions } from "../lineage/logs/job-logs.ts";

@@ -9,7 +9,7 @@ import { assert } from "../../lib/assert.ts";
 import { checksummed } from "../../lib/codec/chunk-checksums.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import type { Extent } from "../../rpc/protocol/namespace.ts";
+import type { Extent } from "../../rpc/protocol/types/layouts.ts";
 import type { WholeContent } from "../short-circuit/colocated-workers.ts";
 import { Attempts } from "./attempts.ts";
 import { ClosedWriter, isWholeOnDisk } from "./block-file-opener.ts";

@@ -4,7 +4,7 @@
  * block file that is still open can be moved to the UFS to free space.
  */
 import { memoryFor } from "../../lib/memory/limit.ts";
-import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../rpc/protocol/types/workers.ts";
 import { spaceOf } from "./placement.ts";
 import type { Workers } from "../workers.ts";
 

@@ -7,7 +7,7 @@
  * 2. Pieces that are adjacent both in the file and in the log are merged.
  */
 import type { WriteId } from "../../lib/ids.ts";
-import type { Extent } from "../../rpc/protocol/namespace.ts";
+import type { Extent } from "../../rpc/protocol/types/layouts.ts";
 import type { WriteLog } from "./log.ts";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 

@@ -1,6 +1,6 @@
 /** Placement policies, which order the workers for new writes. Pure. */
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../rpc/protocol/types/workers.ts";
 import { spread } from "../../rpc/failure-domains.ts";
 import { WeirError } from "../../lib/errors.ts";
 

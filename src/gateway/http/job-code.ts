@@ -8,7 +8,7 @@ import {
   codeSizeHint,
   type JobCode,
 } from "../../rpc/protocol/lineage/job-code.ts";
-import type { Job } from "../../rpc/protocol/namespace.ts";
+import type { Job } from "../../rpc/protocol/lineage/jobs.ts";
 import type { CodeUpload, NewLineageJob } from "../../api/schemas/lineage.ts";
 import type { ReproRequest } from "../../api/schemas/repro.ts";
 

@@ -3,7 +3,7 @@
  * knows nothing about lineage. Each instance manages the jobs of one worker only.
  */
 import type { JobResources, ResourceOffer } from "../../rpc/protocol/lineage/job-resources.ts";
-import type { Job } from "../../rpc/protocol/namespace.ts";
+import type { Job } from "../../rpc/protocol/lineage/jobs.ts";
 import type { JobLimits } from "../sandbox/job-groups.ts";
 import type { JobUser } from "../runner.ts";
 

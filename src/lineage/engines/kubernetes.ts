@@ -8,7 +8,7 @@ import { join, relative } from "node:path";
 import type { V1Job, V1Pod } from "@kubernetes/client-node";
 import type { EngineConfig } from "../../lib/config/engine-config.ts";
 import type { ResourceOffer } from "../../rpc/protocol/lineage/job-resources.ts";
-import type { Job } from "../../rpc/protocol/namespace.ts";
+import type { Job } from "../../rpc/protocol/lineage/jobs.ts";
 import type { Engine, EngineJob, EngineOwner, EngineState } from "./engine.ts";
 import { callApi } from "./kubernetes-api.ts";
 

@@ -9,7 +9,7 @@ import { dirname, join } from "node:path";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { withRetries } from "../../lib/retry/retry.ts";
-import type { Job } from "../../rpc/protocol/namespace.ts";
+import type { Job } from "../../rpc/protocol/lineage/jobs.ts";
 
 export type JobLimits = Pick<Job, "cpuMillis" | "memoryBytes">;
 

@@ -10,7 +10,7 @@ import { basename, dirname, join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { setImmediate } from "node:timers/promises";
 import { WeirError } from "../../lib/errors.ts";
-import type { Job } from "../../rpc/protocol/namespace.ts";
+import type { Job } from "../../rpc/protocol/lineage/jobs.ts";
 import { pathBelow } from "../sandbox/mount-tree.ts";
 import { eventsOf, type FileEvent } from "./strace-log.ts";
 

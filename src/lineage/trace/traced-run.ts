@@ -8,7 +8,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import { quoteJobOutput } from "../../lib/job-output.ts";
-import type { Job } from "../../rpc/protocol/namespace.ts";
+import type { Job } from "../../rpc/protocol/lineage/jobs.ts";
 import { programOf, throwIfCancelled, startOf } from "../attempt-steps.ts";
 import { mountAliases, stageCode } from "../code-tree.ts";
 import { findProgram } from "../find-program.ts";

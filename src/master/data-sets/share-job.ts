@@ -17,7 +17,8 @@ import {
   reasonToSkip,
   sumSkipped,
 } from "../../rpc/protocol/links.ts";
-import type { Actor, DataJob } from "../../rpc/protocol/namespace.ts";
+import type { Actor } from "../../rpc/protocol/namespace.ts";
+import type { DataJob } from "../../rpc/protocol/types/tree-ops.ts";
 import { execute, type LeaderContext } from "../runtime/leader-loop.ts";
 import { buildOf, generationWith, isDataSet, seesGeneration } from "../state/core/data-sets.ts";
 import { inodeOf, mountOf, pathOf, treeOpOf, workersOf } from "../state/core/queries.ts";

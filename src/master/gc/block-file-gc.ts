@@ -11,7 +11,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { FailureLog } from "../../lib/retry/failure-log.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import type { Extent, FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { Extent, FileLayout } from "../../rpc/protocol/types/layouts.ts";
 import { isInodeUnused } from "../state/extents/block-files.ts";
 import { exceedsGcThreshold } from "../state/extents/block-file-gc.ts";
 import { sparseKey } from "../state/core/keys.ts";

@@ -1,5 +1,5 @@
 /** Selects the ranges of a file that are worth compacting. */
-import type { Extent } from "../../rpc/protocol/namespace.ts";
+import type { Extent } from "../../rpc/protocol/types/layouts.ts";
 import { endOf } from "../state/extents/extents.ts";
 import type { Inode } from "../state/core/model.ts";
 import type { StateReader } from "../metastore/types.ts";

@@ -10,7 +10,7 @@
 import { WeirError } from "../../lib/errors.ts";
 import { FailureLog } from "../../lib/retry/failure-log.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
 import { replaceLimit } from "../state/extents/extent-rows.ts";
 import type { Inode } from "../state/core/model.ts";
 import { clusterOf, inodeOf, isOpen } from "../state/core/queries.ts";

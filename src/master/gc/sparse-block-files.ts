@@ -1,6 +1,6 @@
 /** Finds a file's sparse (mostly overwritten) block files and their live extents. */
 import type { InodeId, WriteId } from "../../lib/ids.ts";
-import type { Extent } from "../../rpc/protocol/namespace.ts";
+import type { Extent } from "../../rpc/protocol/types/layouts.ts";
 import { isSourceWrite, moveLimit } from "../state/extents/block-file-gc.ts";
 import { endOf } from "../state/extents/extents.ts";
 import type { BlockFile } from "../state/core/model.ts";

@@ -29,7 +29,7 @@ import { hasRole } from "../../security/principal.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 import { RateLimiter } from "../runtime/rate-limit.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
-import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../rpc/protocol/types/workers.ts";
 import { VersionedList } from "../workers/versioned-list.ts";
 import { requireOwnAccount } from "../workers/worker-account.ts";
 import { execute } from "../runtime/leader-loop.ts";

@@ -6,7 +6,7 @@ import type { LineageId } from "../../lib/ids.ts";
 import { beforeJobOutput } from "../../lib/job-output.ts";
 import { shellWord } from "../../lib/shell-word.ts";
 import type { JobRuntime } from "../../rpc/protocol/lineage/job-runtime.ts";
-import type { TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import type { Lineage } from "../state/core/records/lineage.ts";
 import { stagedOutputOf } from "../state/lineage/outputs.ts";
 

@@ -14,7 +14,7 @@ import {
   forceHint,
   versionFact,
 } from "../../rpc/protocol/lineage/job-outputs.ts";
-import type { ExistingOutput } from "../../rpc/protocol/namespace.ts";
+import type { ExistingOutput } from "../../rpc/protocol/lineage/jobs.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Inode } from "../state/core/model.ts";
 import type { Lineage } from "../state/core/records/lineage.ts";

@@ -6,7 +6,7 @@ import { decode } from "../../lib/codec/schema.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, type LineageId, rootInodeId } from "../../lib/ids.ts";
 import { splitGlob } from "../../rpc/protocol/lineage/inputs.ts";
-import type { LineageInput, LineageNode } from "../../rpc/protocol/namespace.ts";
+import type { LineageInput, LineageNode } from "../../rpc/protocol/lineage/jobs.ts";
 import type { KeyValue, PointReader, StateReader } from "../metastore/types.ts";
 import { lineageOfKey, lineageRange } from "../state/core/keys.ts";
 import { type Lineage, lineage as lineageSchema } from "../state/core/records/lineage.ts";

@@ -22,7 +22,7 @@ import {
   shortfallOf,
   shortfallOfAll,
 } from "../../rpc/protocol/lineage/job-resources.ts";
-import type { Job } from "../../rpc/protocol/namespace.ts";
+import type { Job } from "../../rpc/protocol/lineage/jobs.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { abortError } from "../runtime/signals.ts";
 

@@ -9,7 +9,7 @@ import { undefinedOn } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
-import { layoutPageExtents } from "../../rpc/protocol/namespace.ts";
+import { layoutPageExtents } from "../../rpc/protocol/types/layouts.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { LayoutBuilder } from "../reads/layouts.ts";
 import { inodeOf } from "../state/core/queries.ts";

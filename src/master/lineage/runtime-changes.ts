@@ -10,7 +10,7 @@ import type { WorkerId } from "../../lib/ids.ts";
 import type { InputChanges } from "../../rpc/protocol/lineage/inputs.ts";
 import { pythonOf } from "../../rpc/protocol/lineage/job-python.ts";
 import { packageChanges, packagesOf } from "../../rpc/protocol/lineage/job-runtime.ts";
-import type { TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { Lineage } from "../state/core/records/lineage.ts";
 import { currentOwnerOf } from "../state/lineage/input-commands.ts";

@@ -5,7 +5,8 @@
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../lib/ids.ts";
 import { beforeJobOutput } from "../../lib/job-output.ts";
-import { type Actor, type Caller, type JobOwner, ownsJob } from "../../rpc/protocol/namespace.ts";
+import type { Actor, Caller } from "../../rpc/protocol/namespace.ts";
+import { type JobOwner, ownsJob } from "../../rpc/protocol/lineage/jobs.ts";
 import { hasRole, type Principal } from "../../security/principal.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { inodeOf, mayReach, pathOf, primaryLinkOf } from "../state/core/queries.ts";

@@ -18,7 +18,8 @@ import { whyPolicyCannotRun } from "../state/tree-ops/data-policies.ts";
 import { dataPoliciesOf, pathOf } from "../state/core/queries.ts";
 import { lineageOf } from "../state/core/lineage-queries.ts";
 import { writebackOpOf } from "../state/core/op-queries.ts";
-import { pathsOf, type StuckOps, stuckAttempts } from "../writeback/mount-queue.ts";
+import { pathsOf } from "../writeback/mount-queue/op-paths.ts";
+import { type StuckOps, stuckAttempts } from "../writeback/mount-queue/stuck.ts";
 import type { WritebackQueue } from "../writeback/queue.ts";
 import type { Repetition } from "../runtime/repetition.ts";
 

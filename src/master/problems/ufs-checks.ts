@@ -9,7 +9,8 @@ import { isDeepStrictEqual } from "node:util";
 import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import type { MountId, WorkerId } from "../../lib/ids.ts";
 import { ufsTestTimeoutMs } from "../../rpc/protocol/problems.ts";
-import type { MountTarget, WrongClock } from "../../rpc/protocol/tasks.ts";
+import type { MountTarget } from "../../rpc/protocol/tasks.ts";
+import type { WrongClock } from "../../rpc/protocol/worker/task-results.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
 const healthyIntervalMs = 30_000;

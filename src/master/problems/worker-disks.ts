@@ -3,7 +3,7 @@
  * appear only in the `examples` field, because only administrators can see it.
  */
 import type { WorkerId } from "../../lib/ids.ts";
-import type { DiskTrouble } from "../../rpc/protocol/namespace.ts";
+import type { DiskTrouble } from "../../rpc/protocol/types/workers.ts";
 import { newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import { bytesText } from "../../lib/bytes-text.ts";
 

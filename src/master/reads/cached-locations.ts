@@ -2,7 +2,7 @@
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { blockInodeOf, stripeBytes, stripesIn, stripeStart } from "../../blocks/pages.ts";
 import type { WriteId } from "../../lib/ids.ts";
-import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout, Segment } from "../../rpc/protocol/types/layouts.ts";
 import type { CachedObject, CacheLookup } from "../workers/cache-lookup.ts";
 
 const segmentsPerTurn = 500;

@@ -9,7 +9,7 @@ import {
   layoutPageExtents,
   type Segment,
   type UfsObject,
-} from "../../rpc/protocol/namespace.ts";
+} from "../../rpc/protocol/types/layouts.ts";
 import { type ByteRange, endOf, wholeBlocks, withSource } from "../state/extents/extents.ts";
 import { statusForOpen } from "../state/context/immutable.ts";
 import { writebackOpKey } from "../state/core/keys.ts";

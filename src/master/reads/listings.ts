@@ -12,13 +12,9 @@ import type {
 import { decode } from "../../lib/codec/schema.ts";
 import { pagesUntilShort } from "../../lib/collections/pages.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
-import {
-  hasLabels,
-  type Extent,
-  type FileKind,
-  type FileStatus,
-  type LineageInfo,
-} from "../../rpc/protocol/namespace.ts";
+import { hasLabels, type LineageInfo } from "../../rpc/protocol/lineage/jobs.ts";
+import type { Extent } from "../../rpc/protocol/types/layouts.ts";
+import type { FileKind, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { maxXattrs } from "../../rpc/inode-rules/xattr.ts";
 import { type PathPolicy, pathPolicy } from "../../rpc/protocol/path-policy.ts";
 import { isInodeUnused, type BlockFileName } from "../state/extents/block-files.ts";

@@ -13,7 +13,7 @@ import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { spread } from "../../rpc/failure-domains.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
-import type { Medium } from "../../rpc/protocol/namespace.ts";
+import type { Medium } from "../../rpc/protocol/types/workers.ts";
 import { clusterOf, inodeOf, workerOf, workersOf } from "../state/core/queries.ts";
 import { acceptsNewReplicas } from "../state/core/block-file-queries.ts";
 import type { CachedObject, CacheLookup } from "../workers/cache-lookup.ts";

@@ -12,7 +12,7 @@
  */
 import { pageBytes } from "../../blocks/pages.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { type FileLayout, unchangedRanges } from "../../rpc/protocol/namespace.ts";
+import { type FileLayout, unchangedRanges } from "../../rpc/protocol/types/layouts.ts";
 import type { CarryOver } from "../../rpc/protocol/worker/heartbeats.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { StateEvent } from "../state/context/context.ts";

@@ -6,8 +6,9 @@
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
-import type { Medium, UfsObject } from "../../rpc/protocol/namespace.ts";
-import type { TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { Medium } from "../../rpc/protocol/types/workers.ts";
+import type { UfsObject } from "../../rpc/protocol/types/layouts.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import { clusterOf, workerOf } from "../state/core/queries.ts";
 import { blockFileOf } from "../state/core/block-file-queries.ts";
 import type { Locations } from "../workers/locations.ts";

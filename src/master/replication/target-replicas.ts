@@ -6,7 +6,8 @@
  * cached replicas, unless it is pinned.
  */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
-import type { FileReplicas, Medium, Timestamp } from "../../rpc/protocol/namespace.ts";
+import type { FileReplicas, Timestamp } from "../../rpc/protocol/namespace.ts";
+import type { Medium } from "../../rpc/protocol/types/workers.ts";
 import type { Pin } from "../../rpc/protocol/path-policy.ts";
 import type { Inode } from "../state/core/model.ts";
 import { nearest } from "../state/core/path-policies.ts";

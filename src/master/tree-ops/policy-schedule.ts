@@ -3,7 +3,7 @@
  * Runs on the leader. The schedule is in the replicated state, so it survives a leader change.
  */
 import type { DataPolicyId } from "../../lib/ids.ts";
-import type { DataPolicyInfo } from "../../rpc/protocol/namespace.ts";
+import type { DataPolicyInfo } from "../../rpc/protocol/types/tree-ops.ts";
 import { dataPoliciesOf } from "../state/core/queries.ts";
 import { whyPolicyCannotRun } from "../state/tree-ops/data-policies.ts";
 import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";

@@ -8,7 +8,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
-import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../rpc/protocol/commands/leader-ufs.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";

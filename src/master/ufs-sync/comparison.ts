@@ -4,7 +4,7 @@
  * An outside chmod keeps an object's ETag. A sync therefore reads the attributes of each file whose
  * listed time is not the recorded one.
  */
-import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../rpc/protocol/commands/leader-ufs.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Inode, Link } from "../state/core/model.ts";
 import { clusterOf, isPrimaryLink, isRefreshable, mountOf } from "../state/core/queries.ts";

@@ -11,7 +11,7 @@ import { lru } from "../../lib/collections/lru.ts";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../rpc/protocol/commands/leader-ufs.ts";
 import type { Inode } from "../state/core/model.ts";
 import { Account } from "./prices.ts";
 import { existsInUfs } from "../state/core/file-states.ts";

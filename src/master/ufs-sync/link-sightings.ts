@@ -4,7 +4,7 @@
  */
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../rpc/protocol/commands/leader-ufs.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { StateEvent } from "../state/context/context.ts";
 import type { Link } from "../state/core/model.ts";

@@ -9,7 +9,7 @@
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
-import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../rpc/protocol/commands/leader-ufs.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { sourceOf } from "../state/core/file-states.ts";

@@ -46,7 +46,8 @@ import { loadPaths, type LoadPathsOptions, type PathToLoad } from "./paths/load.
 import { pageLength } from "./prices.ts";
 import { Properties } from "./properties.ts";
 import { RangeRefresh, type Use } from "./range-refresh.ts";
-import { type NameEnd, Reconciler } from "./reconciler.ts";
+import type { NameEnd } from "./reconciler/sync-run.ts";
+import { Reconciler } from "./reconciler.ts";
 import { type NameSources, type NamesRequest, observeNames } from "./replaced-names.ts";
 import { ResponseOrder } from "./response-order.ts";
 import { TreeLoad } from "./tree-load.ts";

@@ -12,99 +12,41 @@
  *    (response-order.ts).
  */
 import pMap from "p-map";
-import { assert } from "../../lib/assert.ts";
-import type { Clock } from "../../lib/clock.ts";
-import { knownCode, WeirError } from "../../lib/errors.ts";
+import { WeirError } from "../../lib/errors.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
-import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
-import type { StateReader } from "../metastore/types.ts";
+import type { UfsEntry } from "../../rpc/protocol/commands/leader-ufs.ts";
 import { namesBelow } from "../reads/listings.ts";
-import type { Propose } from "../runtime/leader-loop.ts";
 import { abortable } from "../runtime/signals.ts";
 import { arrivalKey, baseKey, inodeKey } from "../state/core/keys.ts";
 import type { Inode, Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf, isDataSetRoot, mountOf, primaryLinkOf } from "../state/core/queries.ts";
 import { hasPendingAttributes } from "../state/writeback/pending-attributes.ts";
 import { showsOtherRights } from "../state/writeback/ufs-rights.ts";
-import { layerOf } from "../state/mounts/fingerprints.ts";
 import { isValidName } from "../state/namespace/links.ts";
-import { unlistedMoveOf } from "../state/tree-ops/migrations.ts";
 import { isUnpersisted } from "../state/core/usage.ts";
-import { hasUnrecordedTime } from "../state/writeback/base-versions.ts";
-import type { ChangedNames } from "./changed-names.ts";
-import type { LinkSightings } from "./link-sightings.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
-import { type Flights, nameKey, noCounts, type SyncCounts, type SyncEnd } from "./flights.ts";
-import type { FirstReads, WillRead } from "./first-reads.ts";
-import type { LookupBatcher } from "./lookup-batcher.ts";
-import type { Freshness } from "./freshness.ts";
+import { nameKey, noCounts, type SyncEnd } from "./flights.ts";
 import { pageLength } from "./prices.ts";
-import type { Fact, ResponseOrder, Run } from "./response-order.ts";
-import type { Listing, ListRequest, UfsLister } from "./ufs-lister.ts";
+import type { Listing, ListRequest } from "./ufs-lister.ts";
 import { stoppedWaiting } from "./wait-policy.ts";
-import { pickRights } from "../../rpc/inode-rules/rights.ts";
-import { existsInUfs, sourceOf } from "../state/core/file-states.ts";
+import { sourceOf } from "../state/core/file-states.ts";
+import {
+  lookups,
+  type SyncRun,
+  type LookupOptions,
+  type NameEnd,
+  type ReconcilerOptions,
+  type Difference,
+} from "./reconciler/sync-run.ts";
+import { SyncProposals } from "./reconciler/proposals.ts";
 
-/** Entries added or removed per command. Applying them takes a few milliseconds. */
-const namesPerCommand = 250;
-/** Concurrent lookups of changed entries. */
-const lookups = { concurrency: 16 };
 /** A page that is rejected as stale is listed again, for about 15 s. */
 const stalePages: RetryPolicy = { firstMs: 20, maxMs: 1000, attempts: 21 };
-
-/** Parameters and progress of one directory sync. */
-export interface SyncRun extends Pick<ListRequest, "hint" | "withSelf"> {
-  readonly directory: InodeId;
-  /** Start of the sync, in cluster time. */
-  readonly startedAtMs: number;
-  readonly counts: SyncCounts;
-  /** To resume an interrupted sync: the last name that it loaded. */
-  readonly after?: string | undefined;
-  /** The names up to `after` may not be loaded, so the last page does not complete the directory. */
-  readonly isPartial?: boolean;
-  /** For single-name syncs: retain the entry even if it is missing from the UFS. */
-  readonly keepsMissing?: boolean | undefined;
-  /** Leaves the loaded entries as they are, except for a file that hides a directory. */
-  readonly addsOnly?: boolean | undefined;
-  /** Marks a reader's lookup of an unknown name, which shares its log entry and may fetch bytes. */
-  readonly first?: { readonly willRead: WillRead } | undefined;
-  /** Called when all entries up to this name are loaded. Returning false stops the sync. */
-  onPage?(upTo: string): boolean;
-  /**
-   * Set by the sync if some entry did not equal the UFS's. The next sync must then compare the page
-   * again, even if the UFS has not changed, so its digest is not kept.
-   */
-  isUnsettled?: boolean;
-}
-
-type LookupOptions = Partial<
-  Pick<SyncRun, "counts" | "hint" | "withSelf" | "addsOnly" | "keepsMissing" | "first">
->;
-
-/** Result of a single-name sync. `unsure` means that the directory was moved meanwhile. */
-export type NameEnd = "known" | "unsure";
-
-interface ReconcilerOptions {
-  readonly reader: StateReader;
-  readonly lister: UfsLister;
-  readonly changed: ChangedNames;
-  readonly sightings: LinkSightings;
-  readonly freshness: Freshness;
-  readonly order: ResponseOrder;
-  readonly flights: Flights;
-  readonly firstReads: FirstReads;
-  readonly batcher: LookupBatcher;
-  readonly propose: Propose;
-  readonly leaderTerm: { readonly signal: AbortSignal };
-  readonly clock: Clock;
-  readonly clusterTimeMs: () => number;
-}
 
 /** A directory entry in the metastore. */
 interface Known {
@@ -112,18 +54,13 @@ interface Known {
   readonly child: InodeId;
 }
 
-/** The differences between a UFS listing and the metastore. */
-interface Difference {
-  readonly entries: UfsEntry[];
-  readonly missing: { name: string; inode: InodeId }[];
-  readonly omitsChanged?: true;
-}
-
 export class Reconciler {
   readonly #options: ReconcilerOptions;
+  readonly #proposals: SyncProposals;
 
   constructor(options: ReconcilerOptions) {
     this.#options = options;
+    this.#proposals = new SyncProposals(options, (...args) => this.syncName(...args));
   }
 
   /**
@@ -203,7 +140,13 @@ export class Reconciler {
     if (isSame && inode && !changed.isUntouched(inode, listing.listedAtIndex))
       return this.syncRange(run, { ...page, digest: "" }, signal);
     const isStale = await (isSame
-      ? this.#propose(run, listing, { entries: [], missing: [] }, { isLast: false }, signal)
+      ? this.#proposals.propose(
+          run,
+          listing,
+          { entries: [], missing: [] },
+          { isLast: false },
+          signal,
+        )
       : this.#applyListing(run, listing, after, signal));
     if (isStale) return undefined;
     if (withSelf) freshness.noteRights(directory, startedAtMs, listing.self);
@@ -282,47 +225,10 @@ export class Reconciler {
       const current = all.filter(
         ({ facts }) => !facts.some((fact) => order.isOvertaken(fact, startedAtMs)),
       );
-      await this.#proposeAttributes(run, current, signal);
+      await this.#proposals.proposeAttributes(run, current, signal);
     } finally {
       order.end(run);
     }
-  }
-
-  async #proposeAttributes(
-    run: Run,
-    seen: readonly { inode: Inode; entry: UfsEntry | undefined; facts: Fact[] }[],
-    signal: AbortSignal,
-  ): Promise<void> {
-    const { reader, freshness } = this.#options;
-    const inodes = seen.map(({ inode, entry }) => {
-      const { mtime } = entry === undefined || entry.lacksMtime === true ? inode : entry;
-      const rights = pickRights({ ...(entry ?? inode), directoryId: undefined });
-      const now = inodeOf(reader, inode.id) ?? inode;
-      // Another request may have loaded different rights meanwhile. The state machine then ignores
-      // this command, so its time must not vouch for those rights.
-      if (entry?.kind === "directory" && !showsOtherRights(reader, now, now.link, entry)) {
-        // A lookup that began later may have recorded its time, although it had only placeholders to
-        // compare with. The rights that are stored now are only as recent as this request.
-        if (now.attributesPending === true) freshness.rights.delete(inode.id);
-        freshness.noteRights(inode.id, run.startedAtMs, entry);
-      }
-      const { version } = sourceOf(now)?.fingerprint === entry?.fingerprint ? now : inode;
-      const { hasMarker, hasDefaultRights } = entry ?? {};
-      const layer = (entry?.kind === "directory" && layerOf(entry.fingerprint)) || undefined;
-      return { inode: inode.id, version, rights, mtime, hasMarker, hasDefaultRights, layer };
-    });
-    const facts = seen.flatMap((each) => each.facts);
-    await this.#commit(run, { kind: "loadAttributes", inodes }, facts, signal);
-  }
-
-  /**
-   * Proposes a command. A caller that stops waiting cannot take it back, so later responses must
-   * still wait for it. It is therefore tracked under the term's signal, and not the caller's.
-   */
-  #commit(run: Run, command: Command, facts: readonly Fact[], signal: AbortSignal) {
-    const { order, propose, leaderTerm } = this.#options;
-    const proposal = order.track(run, facts, propose([command], leaderTerm.signal));
-    return signal === leaderTerm.signal ? proposal : abortable(proposal, signal, stoppedWaiting);
   }
 
   async #runNameSync(run: SyncRun, name: string, signal: AbortSignal): Promise<NameEnd> {
@@ -345,7 +251,13 @@ export class Reconciler {
       const difference = await this.#compare(run, known, listed, signal, { isLookup: true });
       difference.entries.push(...listed.values());
       if (run.keepsMissing === true) difference.missing.length = 0;
-      const isStale = await this.#propose(run, listing, difference, { isLast: false }, signal);
+      const isStale = await this.#proposals.propose(
+        run,
+        listing,
+        difference,
+        { isLast: false },
+        signal,
+      );
       if (!isStale) {
         const isCompared = listing.isSteady && run.keepsMissing !== true && run.addsOnly !== true;
         if (isCompared) {
@@ -455,9 +367,10 @@ export class Reconciler {
           missing: [...difference.missing, ...further.missing],
         };
         const isLast = upTo === undefined && run.isPartial !== true;
-        return this.#propose(run, listing, whole, { isLast }, signal);
+        return this.#proposals.propose(run, listing, whole, { isLast }, signal);
       }
-      if (await this.#propose(run, listing, difference, { isLast: false }, signal)) return true;
+      if (await this.#proposals.propose(run, listing, difference, { isLast: false }, signal))
+        return true;
       from = page[page.length - 1]!.name;
     }
   }
@@ -554,149 +467,5 @@ export class Reconciler {
     const names = counts.names;
     await this.syncDirectory({ directory, startedAtMs, counts }, signal);
     counts.names = names;
-  }
-
-  /** Proposes the differences in batches. Returns true if the listing is stale. */
-  async #propose(
-    run: SyncRun,
-    listing: Listing,
-    { entries, missing }: Difference,
-    { isLast }: { readonly isLast: boolean },
-    signal: AbortSignal,
-  ): Promise<boolean> {
-    const max = namesPerCommand;
-    for (let at = 0; ; at += max) {
-      const part = { entries: entries.slice(at, at + max), missing: missing.slice(at, at + max) };
-      const isEnd = at + max >= Math.max(entries.length, missing.length);
-      let isStale = await this.#proposePart(run, listing, part, isLast && isEnd, signal);
-      const rest = isStale ? this.#withoutChanged(run, listing, part) : undefined;
-      if (rest) isStale = await this.#proposePart(run, listing, rest, isLast && isEnd, signal);
-      if (isStale || isEnd) return isStale;
-    }
-  }
-
-  /**
-   * Syncs the names for which a later request has shown something else, and returns the other
-   * differences. The later request cannot simply win: it began later, but the UFS may have served
-   * it first. Only a third request settles that.
-   */
-  async #resyncOvertaken(
-    run: SyncRun,
-    overtaken: readonly Fact[],
-    { entries, missing }: Difference,
-    signal: AbortSignal,
-  ): Promise<Difference> {
-    const { directory: parent, counts, addsOnly, keepsMissing } = run;
-    const options = { counts, addsOnly, keepsMissing };
-    const names = new Set(overtaken.map(({ name }) => name));
-    run.isUnsettled = true;
-    await pMap(names, (name) => this.syncName({ parent, name }, options, signal), lookups);
-    const isLeft = ({ name }: { name: string }) => !names.has(name);
-    return { entries: entries.filter(isLeft), missing: missing.filter(isLeft) };
-  }
-
-  /**
-   * Salvages a stale listing by leaving out the names that write-back has changed since it was
-   * taken. Returns undefined if the leader cannot tell which names those are.
-   */
-  #withoutChanged(
-    { directory }: SyncRun,
-    { listedAtIndex }: Listing,
-    { entries, missing }: Difference,
-  ): Difference | undefined {
-    const { changed } = this.#options;
-    if (!changed.covers(directory, listedAtIndex)) return undefined;
-    const contains = ({ name }: { name: string }) =>
-      changed.isUnchanged(directory, name, listedAtIndex);
-    return {
-      entries: entries.filter(contains),
-      missing: missing.filter(contains),
-      omitsChanged: true,
-    };
-  }
-
-  /** Returns whether the state machine must learn of a complete listing that shows no change. */
-  #needsEndRecorded(id: InodeId, { isSteady }: Listing): boolean {
-    const { reader } = this.#options;
-    const directory = inodeOf(reader, id);
-    if (directory?.loaded !== true || !isSteady) return true;
-    if (!existsInUfs(directory)) return true;
-    return unlistedMoveOf(reader, directory) !== undefined;
-  }
-
-  async #proposePart(
-    run: SyncRun,
-    listing: Listing,
-    { entries, missing, omitsChanged }: Difference,
-    isLast: boolean,
-    signal: AbortSignal,
-  ): Promise<boolean> {
-    const { reader, order } = this.#options;
-    const { directory, startedAtMs, counts } = run;
-    const { hasMarker } = listing;
-    assert(!isLast || listing.upTo === undefined, "a page before the last completes its directory");
-    const known = inodeOf(reader, directory);
-    const { self } = listing;
-    const hasSameMarker = hasMarker === undefined || hasMarker === known?.hasMarker;
-    const isSame =
-      hasSameMarker && !(known && self && showsOtherRights(reader, known, known.link, self));
-    const isNews = isLast && this.#needsEndRecorded(directory, listing);
-    if (entries.length === 0 && missing.length === 0 && isSame && !isNews) return false;
-    const facts: Fact[] = [
-      ...order.ownStatus(directory, listing),
-      ...entries.map((entry) => ({ parent: directory, name: entry.name, entry })),
-      ...missing.map(({ name }) => ({ parent: directory, name, entry: undefined })),
-    ];
-    const overtaken = facts.filter((fact) => order.isOvertaken(fact, listing.requestedAtMs));
-    if (overtaken.length > 0) {
-      // In two cases, the whole page is listed again instead of only the overtaken names.
-      // - The directory's own rights are in doubt. Its new entries could otherwise become visible
-      //   under rights that the UFS no longer grants.
-      // - `omitsChanged` turns off the state machine's check for stale pages, because the names that
-      //   write-back has changed were removed a moment ago. During the lookups it could change
-      //   another name, and nothing would keep this page from undoing that.
-      if (omitsChanged || overtaken.some((fact) => fact.self !== undefined)) return true;
-      const rest = await this.#resyncOvertaken(run, overtaken, { entries, missing }, signal);
-      return this.#proposePart(run, listing, rest, isLast, signal);
-    }
-    const exists = (name: string) => edgeOf(reader, directory, name) !== undefined;
-    const present = entries.filter(({ name }) => exists(name)).length;
-    const retimed = entries.filter((entry) => {
-      const link = { parent: directory, name: entry.name };
-      const edge = edgeOf(reader, directory, entry.name);
-      const inode = edge && inodeOf(reader, edge.child);
-      if (inode === undefined) return false;
-      return (
-        hasUnrecordedTime(reader, link, entry) && !showsOtherRights(reader, inode, link, entry)
-      );
-    });
-    const command: Command = {
-      kind: "loadPage",
-      directory,
-      entries: entries.map((entry) => this.#options.sightings.note(directory, entry)),
-      listedAtIndex: listing.listedAtIndex,
-      last: isLast,
-      missing,
-      startedAtMs,
-      omitsChanged,
-      hasMarker,
-      self,
-      ids: listing.reservedId && [listing.reservedId],
-    };
-    const [result] = await this.#commit(run, command, facts, signal);
-    if (result?.ok === true) {
-      const kept = missing.filter(({ name }) => exists(name)).length;
-      counts.added += entries.length - present;
-      counts.changed += present - retimed.length;
-      counts.removed += missing.length - kept;
-      counts.kept += kept;
-      return false;
-    }
-    // If the directory was deleted meanwhile, the retry detects that and stops.
-    if (result?.code === "Stale" || result?.code === "NotFound") return true;
-    throw new WeirError(
-      knownCode(result?.code ?? "Internal"),
-      `Cannot load directory ${directory}: ${result?.detail ?? "no answer"}`,
-    );
   }
 }

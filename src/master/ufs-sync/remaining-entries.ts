@@ -2,7 +2,7 @@
  * Completes the listing of a renamed directory with the entries that are still at its old path,
  * because the UFS refuses to copy them (see `remaining` in a queued rename).
  */
-import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../rpc/protocol/commands/leader-ufs.ts";
 import type { WritebackOp } from "../state/core/records/writeback.ts";
 import { pathInUfs, remainingPathsOf } from "../state/core/op-queries.ts";
 

@@ -18,7 +18,7 @@ import {
   type ObjectVersion,
   type Observation,
 } from "../../rpc/protocol/conflicts.ts";
-import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../rpc/protocol/commands/leader-ufs.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Link, Mount } from "../state/core/model.ts";

@@ -22,7 +22,7 @@ import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { areSameRights } from "../../rpc/inode-rules/rights.ts";
-import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../rpc/protocol/commands/leader-ufs.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Inode, Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf, mountOf } from "../state/core/queries.ts";

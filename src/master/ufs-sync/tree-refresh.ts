@@ -18,7 +18,7 @@ import { lru } from "../../lib/collections/lru.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
-import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../rpc/protocol/commands/leader-ufs.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { directoriesBelow, namesBelow, yieldBeforeListing } from "../reads/listings.ts";

@@ -11,7 +11,7 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import { stripeStart } from "../../blocks/pages.ts";
 import type { Clock } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import type { CachedData } from "../../rpc/protocol/tasks.ts";
+import type { CachedData } from "../../rpc/protocol/worker/task-results.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { BlockFileName } from "../state/extents/block-files.ts";
 import type { ByteRange } from "../state/extents/extents.ts";

@@ -18,7 +18,7 @@ import {
   type DiskTrouble,
   type MisplacedPins,
   neverHeardMs,
-} from "../../rpc/protocol/namespace.ts";
+} from "../../rpc/protocol/types/workers.ts";
 import type { Task } from "../../rpc/protocol/tasks.ts";
 import type { heartbeat, UnhealthyMount } from "../../rpc/protocol/worker/heartbeats.ts";
 import type { CallContext } from "../../rpc/tcp/calls.ts";

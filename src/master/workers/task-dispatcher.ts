@@ -21,13 +21,8 @@ import { WeirError } from "../../lib/errors.ts";
 import { oncePerIteration } from "../../lib/event-loop.ts";
 import type { MountId, WorkerId, WritebackOpId } from "../../lib/ids.ts";
 import { scopedWait } from "../../lib/scoped-wait.ts";
-import {
-  isLookup,
-  mountUsedBy,
-  opsOf,
-  type Task,
-  type TaskResult,
-} from "../../rpc/protocol/tasks.ts";
+import { isLookup, mountUsedBy, opsOf, type Task } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import { batchConcurrency } from "../../rpc/protocol/worker/ufs-actions.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import { notLeader } from "../../rpc/tcp/wire.ts";

@@ -9,7 +9,7 @@ import { isDeepStrictEqual } from "node:util";
 import type { Clock } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { ListVersion, WorkerChanges } from "../../rpc/protocol/master/storage.ts";
-import { neverHeardMs, type WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import { neverHeardMs, type WorkerInfo } from "../../rpc/protocol/types/workers.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 
 /** How long the rows are reused, unless a worker's record or silence has changed. */

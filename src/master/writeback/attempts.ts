@@ -2,26 +2,17 @@
  * Runs the write-back operations that queue.ts has started. Each attempt ends with a committed
  * result, or with its operation back in the queue for a retry after a backoff.
  */
-import { sleepOn } from "../../lib/clock.ts";
-import { hasCode, knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
-import type { InodeId, LineageId, MountId, WritebackOpId } from "../../lib/ids.ts";
+import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import { refusedNameCodes, type UfsObstacle } from "../../rpc/protocol/conflicts.ts";
-import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
-import type { TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { UfsObstacle } from "../../rpc/protocol/conflicts.ts";
+import { replacedSource } from "../../rpc/protocol/types/layouts.ts";
 import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
-import { writebackOpKey } from "../state/core/keys.ts";
 import type { Mount } from "../state/core/model.ts";
-import {
-  type WritebackOp,
-  type WritebackOpAction,
-  writebackOp,
-} from "../state/core/records/writeback.ts";
-import { baseOf, targetNameOf, targetPathOf } from "../state/writeback/base-versions.ts";
-import { isSuperseded, takesLaterVersion } from "../state/writeback/superseded.ts";
-import { createsPrivateMarker } from "../state/writeback/markers.ts";
+import type { WritebackOp, WritebackOpAction } from "../state/core/records/writeback.ts";
+import { targetPathOf } from "../state/writeback/base-versions.ts";
+import { isSuperseded } from "../state/writeback/superseded.ts";
 import { inodeOf, mountOf, mountTargetOf, workersOf } from "../state/core/queries.ts";
-import { writebackOpOf } from "../state/core/op-queries.ts";
 import type { PointReader, StateReader } from "../metastore/types.ts";
 import { uploadOpOf } from "../state/core/file-states.ts";
 import { conflictCommand, scanFor } from "./conflicts.ts";
@@ -38,79 +29,21 @@ import {
   parentRightsOf,
 } from "./task-builder.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
-import type { WritebackPacer } from "./pacer.ts";
 import type { EarlyDelete } from "./early-deletes.ts";
 import { completeWorkOf } from "./host-work.ts";
 import { findUpload } from "./lost-uploads.ts";
 import { handoverOf, maxSaveOps } from "./next-save.ts";
 import { executeBatch } from "./small-batch.ts";
-import { type MountQueue, pathsOf, stuckAttempts } from "./mount-queue.ts";
-import { isRefusedByStore, type PendingWriteback } from "./pending-op.ts";
-import { givesWay, type UfsSpace } from "./ufs-space.ts";
-import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
-import type { LeaderContext } from "../runtime/leader-loop.ts";
+import { pathsOf } from "./mount-queue/op-paths.ts";
+import type { PendingWriteback } from "./pending-op.ts";
+import { givesWay } from "./ufs-space.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
-import type { Lru } from "../../lib/collections/lru.ts";
-import { failureClassOf } from "../../lib/ufs-failures.ts";
 import { policies } from "../../lib/retry/policies.ts";
-import { backoffMs } from "../../lib/retry/retry.ts";
-import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
-import type { CarryOvers } from "../replication/carry-overs.ts";
+import type { MountProgress, AttemptOptions } from "./attempts/context.ts";
+import { AttemptOutcomes } from "./attempts/outcomes.ts";
 
 /** Maximum write-back results per log entry. Kept small, because applying blocks the event loop. */
 const resultsPerEntry = 64;
-/** Attempts before a refused operation is marked as failed. Another worker may have more rights. */
-const permanentErrorAttempts = 5;
-/** Delay before recomputing a lost file, since a restarting worker may still have its data. */
-const recomputeDelayMs = 5000;
-/**
- * After this many failed attempts to move a file between union layers, give up until the data
- * policy runs again.
- */
-const migrationAttempts = 3;
-/** A conditional write is given up early, because its client waits and its name is reserved. */
-const conditionalAttempts = 3;
-
-/** The part of a mount's state that attempts update. */
-export interface MountProgress {
-  readonly writeback: MountQueue;
-  readonly space: UfsSpace;
-  /** False if the metastore may have operations that are not loaded yet. */
-  complete: boolean;
-  isUfsUnreachable: boolean;
-  /** Time of the last successful operation, or the start of the leader term. */
-  endedMs: number;
-  /** The same for uploads alone. */
-  uploadedMs: number;
-  /**
-   * The files and paths whose upload was cancelled by a newer change, and that have not been persisted
-   * since. An upload that is queued before the given cluster time is not cancelled again.
-   */
-  readonly interrupted: Lru<InodeId | string, number>;
-}
-
-export interface AttemptOptions extends LeaderContext {
-  readonly dispatcher: TaskDispatcher;
-  /**
-   * Postpones and batches write-back during bursts of client activity. Without it, operations are
-   * not postponed, and only file deletions are batched.
-   */
-  readonly pacer?: WritebackPacer | undefined;
-  /**
-   * Returns the layout to persist, or undefined if the file is gone. Throws `Lost` for lost data.
-   */
-  readonly layoutOf: (op: WritebackOp) => Promise<FileLayout | undefined>;
-  readonly carryOvers?: Pick<CarryOvers, "around"> | undefined;
-  /** Called with the layout of an upload that ran on its own, once its result is applied. */
-  readonly onUploaded?: ((layout: FileLayout) => void) | undefined;
-  /** Recomputes a lost file from lineage. Rejects if that is impossible. */
-  readonly recompute: (inode: InodeId) => Promise<unknown>;
-  /** Whether recorded jobs need the content of a deleted file. */
-  readonly isNeeded: (inode: InodeId) => boolean;
-  /** Starts a background sync of one path with the UFS. */
-  readonly resync: (mount: MountId, path: string) => void;
-  readonly clusterTimeMs: () => number;
-}
 
 /** Verbs for error messages. */
 const verbs: Readonly<Record<WritebackOpAction["kind"], string>> = {
@@ -127,8 +60,7 @@ export class WritebackAttempts {
   readonly #options: AttemptOptions;
   readonly #queues: ReadonlyMap<MountId, MountProgress>;
   readonly #planRound: () => void;
-  /** Files being recomputed. */
-  readonly #recomputing = new Set<InodeId>();
+  readonly #outcomes: AttemptOutcomes;
 
   /** Calls `planRound` whenever further operations may have become ready. */
   constructor(
@@ -139,6 +71,7 @@ export class WritebackAttempts {
     this.#options = options;
     this.#queues = queues;
     this.#planRound = planRound;
+    this.#outcomes = new AttemptOutcomes(options, queues, planRound);
   }
 
   /** Runs a batch of small operations. Never rejects. */
@@ -152,12 +85,12 @@ export class WritebackAttempts {
       separate,
       commit: async (ended, commands) => {
         await this.#untilCommit(batch);
-        await this.#commit(ended, commands);
+        await this.#outcomes.commit(ended, commands);
         for (const { op } of ended) this.#forgetInterruption(op);
       },
-      onResponse: () => this.#setReachable(batch[0]!.op, true),
+      onResponse: () => this.#outcomes.setReachable(batch[0]!.op, true),
       onFailure: (pending, error) => {
-        if (writeback.isCurrent(pending)) this.#handleFailure(pending, error);
+        if (writeback.isCurrent(pending)) this.#outcomes.handleFailure(pending, error);
       },
     });
   }
@@ -184,17 +117,17 @@ export class WritebackAttempts {
     pending.beganMs = this.#options.clock.monotonicMs();
     try {
       const queue = this.#queues.get(op.mountId);
-      const dataPlace = queue?.writeback.placeBehindCommitMarker(op);
+      const dataPlace = queue?.writeback.markers.placeBehindCommitMarker(op);
       const isInTheWay =
         queue !== undefined && (dataPlace !== undefined || givesWay(reader, queue, pending));
       if (isInTheWay && !isSuperseded(reader, op)) {
-        if (dataPlace !== undefined && !queue.writeback.isPlainCommitMarker(op)) {
+        if (dataPlace !== undefined && !queue.writeback.markers.isPlainCommitMarker(op)) {
           await this.#deferMarker(pending, dataPlace);
           return;
         }
         // A retry queues the operation again under its current path, and with its place.
         const { error = "it must follow its data", attempts, errorCode: code } = pending;
-        await this.#commit(
+        await this.#outcomes.commit(
           [pending],
           [
             { kind: "ufsFailed", op: op.id, error, attempts, code },
@@ -205,9 +138,9 @@ export class WritebackAttempts {
       }
       const handover = queue && this.#handoverOf(queue, pending);
       if (handover !== undefined) {
-        await this.#commit([pending], [handover]);
+        await this.#outcomes.commit([pending], [handover]);
         // If the command was refused, the delete looks ahead again.
-        this.#stop(pending);
+        this.#outcomes.stop(pending);
         return;
       }
       const work = isSuperseded(reader, op)
@@ -219,7 +152,7 @@ export class WritebackAttempts {
         // A logger opens, appends and closes for each line, and each close supersedes an upload.
         // Dropping that at once would cost a log entry per line, so it joins the logger's next one.
         if (isQueuedAgain(reader, op)) await this.#untilCommit([pending]);
-        await this.#commit([pending], [done(op, {})]);
+        await this.#outcomes.commit([pending], [done(op, {})]);
         return;
       }
       const attempt = attemptOf(op, work);
@@ -252,11 +185,11 @@ export class WritebackAttempts {
       if (result.kind !== "ufsDone") {
         throw failureOf(result, `Cannot ${verbs[op.action.kind]} "${pathsOf(op)[0] ?? ""}"`);
       }
-      this.#setReachable(op, true);
-      this.#noteSpace(op, work.action, result);
+      this.#outcomes.setReachable(op, true);
+      this.#outcomes.noteSpace(op, work.action, result);
       if (result.obstacle !== undefined && op.isConditional === true) {
-        await this.#commit([pending], [done(op, { skipped: true })]);
-        this.#resync(op);
+        await this.#outcomes.commit([pending], [done(op, { skipped: true })]);
+        this.#outcomes.resync(op);
         return;
       }
       if (result.obstacle !== undefined) {
@@ -266,7 +199,7 @@ export class WritebackAttempts {
       // A file that was removed meanwhile shows that the next upload of its path must finish too.
       this.#forgetInterruption(op, { isStored: !isFileDeleted(reader, op) });
       const command = done(op, { ...result, ...laterVersion(op, work) });
-      const commit = () => this.#commit([pending], [command]);
+      const commit = () => this.#outcomes.commit([pending], [command]);
       const [{ action }, { carryOvers }] = [work, this.#options];
       // A salvaged file lacks bytes that a worker may still cache.
       const isExact = action.kind === "persist" && action.salvage !== true;
@@ -275,11 +208,11 @@ export class WritebackAttempts {
       else await commit();
       this.#forgetReplaced(op, mount, work);
       if (work.action.kind === "persist") this.#options.onUploaded?.(work.action.layout);
-      if (result.skipped === true) this.#resync(op);
+      if (result.skipped === true) this.#outcomes.resync(op);
     } catch (thrown) {
       const error = toWeirError(thrown, "Cannot write back to the UFS");
       if (error.code === "Lost" && (await this.#completeIfUploaded(pending, cancel.signal))) return;
-      if (!leaderTerm.signal.aborted) this.#handleFailure(pending, error);
+      if (!leaderTerm.signal.aborted) this.#outcomes.handleFailure(pending, error);
     } finally {
       pending.cancel = undefined;
     }
@@ -289,11 +222,11 @@ export class WritebackAttempts {
     const { op } = pending;
     const { reader, clock } = this.#options;
     const scan = await scanFor(reader, op, targetPathOf(op), { from: op.id });
-    await this.#commit([pending], [{ kind: "deferMarker", op: op.id, ...scan, freeId }]);
+    await this.#outcomes.commit([pending], [{ kind: "deferMarker", op: op.id, ...scan, freeId }]);
     // The record is still current only if the command was refused.
     const untilMs = clock.monotonicMs() + policies.background.firstMs;
     pending.pause = { reason: "backoff", untilMs };
-    this.#stop(pending);
+    this.#outcomes.stop(pending);
   }
 
   /** An earlier attempt, or one for a file that is still read, may move the object to its unlinked path. */
@@ -315,10 +248,10 @@ export class WritebackAttempts {
     try {
       const command = await findUpload(this.#options, pending.op, cancel);
       if (command === undefined) return false;
-      await this.#commit([pending], [command]);
+      await this.#outcomes.commit([pending], [command]);
       this.#forgetInterruption(pending.op);
       // The object's attributes may have been changed outside Weir since.
-      this.#resync(pending.op);
+      this.#outcomes.resync(pending.op);
       return true;
     } catch {
       // The next attempt searches again.
@@ -339,21 +272,17 @@ export class WritebackAttempts {
       if (remaining.length === op.action.remaining?.length)
         throw new WeirError("PermissionDenied", message);
       const narrowed = { op: op.id, obstacle, affected: [], scannedUpTo: op.id };
-      await this.#commit([pending], [{ kind: "ufsConflict", ...narrowed }]);
-      this.#stop(pending);
+      await this.#outcomes.commit([pending], [{ kind: "ufsConflict", ...narrowed }]);
+      this.#outcomes.stop(pending);
       return;
     }
     logger.warn(
       { op: op.id, reason: obstacle.reason, path: obstacle.path },
       "write-back conflicts with a change in the UFS",
     );
-    await this.#commit([pending], [await conflictCommand(reader, op, obstacle)]);
-    this.#stop(pending);
+    await this.#outcomes.commit([pending], [await conflictCommand(reader, op, obstacle)]);
+    this.#outcomes.stop(pending);
     resync(op.mountId, obstacle.path);
-  }
-
-  #resync(op: WritebackOp): void {
-    this.#options.resync(op.mountId, pathsOf(op)[0]!);
   }
 
   /** Deletes a batch of files with one task and records each operation's own result. */
@@ -383,8 +312,8 @@ export class WritebackAttempts {
       );
       if (result.kind !== "ufsDone")
         throw failureOf(result, `Cannot delete "${objects[0]!.path}" and others`);
-      this.#setReachable(first!.op, true);
-      this.#noteSpace(first!.op, action, result);
+      this.#outcomes.setReachable(first!.op, true);
+      this.#outcomes.noteSpace(first!.op, action, result);
       const { movedToUnlinkedPath = [], failed = [], skipped = [] } = result.files ?? {};
       const errors = new Map(failed.map((each) => [each.op, each]));
       const gone = files.filter(({ op }) => !errors.has(op.id));
@@ -395,19 +324,22 @@ export class WritebackAttempts {
           movedToUnlinkedPath: movedToUnlinkedPath.includes(id),
           skipped: skipped.includes(id),
         }));
-        await this.#commit(batch, [{ kind: "filesRemoved", files: removed }]);
+        await this.#outcomes.commit(batch, [{ kind: "filesRemoved", files: removed }]);
       }
       for (const pending of files) {
         const error = errors.get(pending.op.id);
         if (error)
-          this.#handleFailure(pending, new WeirError(knownCode(error.code), error.message));
-        if (skipped.includes(pending.op.id)) this.#resync(pending.op);
+          this.#outcomes.handleFailure(
+            pending,
+            new WeirError(knownCode(error.code), error.message),
+          );
+        if (skipped.includes(pending.op.id)) this.#outcomes.resync(pending.op);
       }
     } catch (thrown) {
       if (leaderTerm.signal.aborted) return;
       const error = toWeirError(thrown, "Cannot write back to the UFS");
       for (const pending of files) {
-        if (queue.writeback.isCurrent(pending)) this.#handleFailure(pending, error);
+        if (queue.writeback.isCurrent(pending)) this.#outcomes.handleFailure(pending, error);
       }
     }
   }
@@ -425,142 +357,13 @@ export class WritebackAttempts {
     const result = await dispatcher
       .run({ kind: "writebackOp", op: op.id, mount, action }, { urgent: false }, leaderTerm.signal)
       .catch(() => undefined);
-    if (result?.kind === "ufsDone") this.#noteSpace(op, action, result);
+    if (result?.kind === "ufsDone") this.#outcomes.noteSpace(op, action, result);
     for (const { pending } of batch) {
       if (!writeback.isCurrent(pending)) continue;
       // The refusal of a single file is left to its operation, which reports it.
       if (result?.kind !== "ufsDone") writeback.untriedDeletes.add(pending);
       pending.pause = undefined;
       writeback.wake(pending.op.id);
-    }
-  }
-
-  /** Records whether the UFS served a request. An outage or throttling lowers the concurrency. */
-  #setReachable({ mountId }: WritebackOp, isReachable: boolean): void {
-    const queue = this.#queues.get(mountId);
-    if (queue === undefined) return;
-    queue.isUfsUnreachable = !isReachable;
-    if (!isReachable) return;
-    queue.endedMs = this.#options.clock.monotonicMs();
-    queue.writeback.releaseRefused();
-  }
-
-  #noteSpace({ mountId }: WritebackOp, action: UfsAction, result: UfsDone): void {
-    const space = this.#queues.get(mountId)?.space;
-    const nowMs = this.#options.clock.monotonicMs();
-    if (result.isNearlyFull === true) space?.ranOut(nowMs);
-    space?.succeeded(nowMs, { hasFreed: freesSpace(action, result) });
-  }
-
-  /** Decides what follows a failed attempt: a retry, the end of the operation, or a permanent failure. */
-  #handleFailure(pending: PendingWriteback, error: WeirError): void {
-    const { op } = pending;
-    const { reader, logger, clock } = this.#options;
-    const failure = failureClassOf(error);
-    if (failure === "outage" || failure === "throttled") this.#setReachable(op, false);
-    if (error.code === "NoSpace") this.#queues.get(op.mountId)?.space.ranOut(clock.monotonicMs());
-    if (isSuperseded(reader, op)) {
-      this.#stop(pending);
-      return;
-    }
-    // If a heavily fragmented file is being written, it can change before the worker has fetched
-    // its whole layout, so the upload would never succeed. Drop the upload, which lets compaction
-    // defragment the file. open-file-writeback.ts queues a new upload later.
-    const isTooQuick = error.code === "Stale" && hasMovedOn(reader, op);
-    if (isTooQuick || (error.code === "NameTooLong" && isObjectDelete(reader, op))) {
-      this.#commit([pending], [done(op, {})]).catch(() => this.#stop(pending));
-      return;
-    }
-    pending.attempts++;
-    pending.error = error.message;
-    pending.errorCode = error.code;
-    pending.refusal = failure === "refused" ? error.code : undefined;
-    pending.isLost = error.code === "Lost";
-    if (pending.isLost) void this.#recompute(pending);
-    // Retry outside the batch to isolate the cause of the failure.
-    if (error.code !== "Cancelled") pending.isBatchable = false;
-    const { attempts } = pending;
-    // Do not increase the backoff after `Cancelled`, which a worker also reports when it merely
-    // loses contact with the leader.
-    if (error.code !== "Cancelled" || pending.backoffs === 0) pending.backoffs++;
-    const untilMs = clock.monotonicMs() + backoffMs(policies.background, pending.backoffs - 1);
-    pending.pause = { reason: "backoff", untilMs };
-    if (op.isConditional === true && attempts >= conditionalAttempts) {
-      this.#commit([pending], [done(op, { error: error.message })]).then(
-        () => this.#resync(op),
-        () => this.#stop(pending),
-      );
-      return;
-    }
-    if (op.action.kind === "migrate" && attempts >= migrationAttempts) {
-      const { message } = error;
-      this.#commit([pending], [done(op, { error: message })]).catch(() => this.#stop(pending));
-      return;
-    }
-    // Retrying refused tags would delay the uploads that are queued behind them.
-    const isTagging = op.action.kind === "setAttributes" && op.action.properties !== undefined;
-    const precedesReplacement = writebackOpOf(reader, op.id)?.precedesReplacement === true;
-    // A file is written under a temporary name that the UFS refuses, and renamed over another file.
-    // No user can correct the old name any more, and the rename waits for an object that will never
-    // exist. So the upload fails for good, and is at once queued again under the new name.
-    const needsNewName =
-      precedesReplacement &&
-      hasCode(error, ...refusedNameCodes) &&
-      baseOf(reader, targetNameOf(op)).object === undefined;
-    // An operation that has failed for good waits for an operator, and most later ones pass it. These
-    // are retried indefinitely instead:
-    // - A denial, because it often ends without Weir's operator, when a policy or a key is repaired.
-    // - A chmod or mkdir that makes a directory private. Later uploads would land in a public one.
-    // - An upload that a rename over another file follows. The rename would replace that file with
-    //   whatever outdated object is at its source.
-    const mustGoOn =
-      error.code === "PermissionDenied" ||
-      op.revokes === true ||
-      (createsPrivateMarker(reader, op) && error.code !== "NameTooLong") ||
-      (precedesReplacement && !needsNewName);
-    const isPermanent =
-      failure === "refused" && (isTagging || (attempts >= permanentErrorAttempts && !mustGoOn));
-    if (isPermanent) {
-      logger.error({ op: op.id, error: error.message }, "write-back operation failed permanently");
-      const { message, code } = error;
-      const failed = { kind: "ufsFailed" as const, op: op.id, error: message, attempts, code };
-      // A retry uploads the file under its current name.
-      const retry = needsNewName ? [{ kind: "retryWriteback" as const, op: op.id }] : [];
-      this.#commit([pending], [failed, ...retry]).catch(() => this.#stop(pending));
-      return;
-    }
-    // A bucket's policy denies all uploads for a weekend, or a disk is full. Each queued file would
-    // find that out again every minute. One at a time is enough, and any success releases the rest.
-    if (attempts >= stuckAttempts && isRefusedByStore(pending))
-      pending.pause = { reason: "storeRefuses", untilMs: Infinity, next: pending.pause };
-    logger.warn(
-      { op: op.id, attempts, error: error.message },
-      "write-back operation failed; retrying",
-    );
-    this.#stop(pending);
-  }
-
-  /**
-   * Recomputes a file that was lost before write-back. Recomputation is normally triggered by a
-   * read, so a file that nobody reads would otherwise never reach the UFS.
-   */
-  async #recompute(pending: PendingWriteback): Promise<void> {
-    const { op } = pending;
-    const { reader, recompute, clock, leaderTerm } = this.#options;
-    if (op.action.kind !== "persist" || producerOf(reader, op) === undefined) return;
-    const { inode } = op.action;
-    if (this.#recomputing.has(inode)) return;
-    this.#recomputing.add(inode);
-    try {
-      await sleepOn(clock, recomputeDelayMs, leaderTerm.signal);
-      await recompute(inode);
-      pending.isLost = false;
-      this.#queues.get(op.mountId)?.writeback.resetBackoff([pending]);
-      this.#planRound();
-    } catch (thrown) {
-      pending.error = toWeirError(thrown, "Cannot recompute a lost file").message;
-    } finally {
-      this.#recomputing.delete(inode);
     }
   }
 
@@ -588,35 +391,6 @@ export class WritebackAttempts {
         );
       });
   }
-
-  #stop(pending: PendingWriteback): void {
-    this.#queues.get(pending.op.mountId)?.writeback.stop(pending);
-    this.#planRound();
-  }
-
-  /** Commits the results. Applying them removes or updates the queued operations. */
-  async #commit(ended: readonly PendingWriteback[], commands: readonly Command[]): Promise<void> {
-    const { propose, leaderTerm, reader, clock } = this.#options;
-    for (const pending of ended) this.#queues.get(pending.op.mountId)?.writeback.commit(pending);
-    await propose(commands, leaderTerm.signal).catch((thrown: unknown) => {
-      // Back off, because a Raft log that is full or busy would reject an immediate retry too.
-      const untilMs = clock.monotonicMs() + policies.background.firstMs;
-      for (const pending of ended)
-        if ((pending.pause?.untilMs ?? 0) < untilMs) pending.pause = { reason: "backoff", untilMs };
-      throw thrown;
-    });
-    const stored = new Set(
-      commands.map((each) => each.kind === "ufsDone" && each.fingerprint !== undefined && each.op),
-    );
-    for (const { op } of ended) {
-      const queue = this.#queues.get(op.mountId);
-      if (queue !== undefined && op.action.kind === "persist" && stored.has(op.id))
-        queue.uploadedMs = clock.monotonicMs();
-      if (reader.read(writebackOp, writebackOpKey(op.mountId, op.id)) !== undefined) continue;
-      queue?.writeback.delete(op.id);
-    }
-    this.#planRound();
-  }
 }
 
 /** Returns whether a later upload of an upload's file is queued. */
@@ -625,38 +399,6 @@ function isQueuedAgain(reader: PointReader, { id, action }: WritebackOp): boolea
   return file !== undefined && (uploadOpOf(file) ?? 0) > id;
 }
 
-type UfsDone = Extract<TaskResult, { kind: "ufsDone" }>;
-
-/** Returns whether a finished action has removed data from the UFS, and not only hidden it. */
-function freesSpace(action: UfsAction, { movedToUnlinkedPath, files }: UfsDone): boolean {
-  if (movedToUnlinkedPath === true) return false;
-  if (action.kind === "persist")
-    return action.layout.status.size < (action.base?.object?.size ?? 0);
-  if (action.kind === "rename") return action.targetBase?.object !== undefined;
-  if (action.kind !== "deleteFiles") return action.kind === "delete";
-  return (files?.movedToUnlinkedPath.length ?? 0) < action.files.length;
-}
-
-/** Returns whether a file that is open for writing has changed since its upload was queued. */
-function hasMovedOn(reader: StateReader, op: WritebackOp): boolean {
-  if (op.action.kind !== "persist" || !takesLaterVersion(reader, op)) return false;
-  return inodeOf(reader, op.action.inode)?.version !== op.action.version;
-}
-
-/** Returns the recorded job that produces the file being persisted, if any. */
-export function producerOf(reader: StateReader, { action }: WritebackOp): LineageId | undefined {
-  return action.kind === "persist" ? inodeOf(reader, action.inode)?.lineage?.producer : undefined;
-}
-
 function isFileDeleted(reader: StateReader, { action }: WritebackOp): boolean {
   return action.kind === "persist" && !((inodeOf(reader, action.inode)?.nlink ?? 0) > 0);
-}
-
-/**
- * Returns whether the operation deletes an object. If such a deletion fails with `NameTooLong`,
- * it counts as done, because no object can have that key. A local UFS differs: renaming a parent
- * directory can give an existing file an overlong path.
- */
-function isObjectDelete(reader: StateReader, { action, mountId }: WritebackOp): boolean {
-  return action.kind === "delete" && capabilitiesOf(mountOf(reader, mountId)).hasS3Limits;
 }

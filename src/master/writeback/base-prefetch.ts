@@ -4,7 +4,7 @@
  * file, as a conflict copy, if someone replaces the object outside Weir before the upload.
  */
 import type { InodeId } from "../../lib/ids.ts";
-import { layoutPageExtents } from "../../rpc/protocol/namespace.ts";
+import { layoutPageExtents } from "../../rpc/protocol/types/layouts.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { LayoutBuilder } from "../reads/layouts.ts";

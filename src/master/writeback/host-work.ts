@@ -2,7 +2,7 @@
 import { xattrBytesOf } from "../../rpc/inode-rules/xattr.ts";
 import { isMirroredXattr, maxMirroredBytes } from "../../lib/mirrored-xattrs.ts";
 import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
 import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
 import type { PointReader, StateReader } from "../metastore/types.ts";
 import { xattrNames } from "../reads/listings.ts";

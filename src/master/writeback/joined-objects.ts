@@ -8,7 +8,7 @@ import pMap from "p-map";
 import { stripeBytes } from "../../blocks/pages.ts";
 import { timeoutSignal } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout, Segment } from "../../rpc/protocol/types/layouts.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { LayoutBuilder } from "../reads/layouts.ts";
 import { type CachePlan, storedObjectOf } from "../replication/cache-plan.ts";

@@ -17,17 +17,12 @@
  */
 import { getHeapStatistics } from "node:v8";
 import type { WritebackOpId } from "../../lib/ids.ts";
-import { treeOfCommitMarker } from "../../lib/commit-markers.ts";
-import { maxExamples } from "../../rpc/protocol/problems.ts";
-import { nameOf } from "../state/conflicts/conflicts.ts";
 import type { WritebackOp } from "../state/core/records/writeback.ts";
-import { remainingPathsOf } from "../state/core/op-queries.ts";
 import { targetPathOf } from "../state/writeback/base-versions.ts";
 import { minGainIds, placeOf } from "../state/writeback/places.ts";
 import { PathOrder } from "./path-order.ts";
 import {
   enter,
-  isRefusedByStore,
   type Lane,
   laneOf,
   type Pause,
@@ -37,45 +32,28 @@ import {
 import { ReadyLane } from "./ready-lane.ts";
 import { RunningPaths } from "./running-paths.ts";
 import { type Start, type StartLane, isDelay, stopsLane } from "./start-decision.ts";
+import { pathsOf, blocksOthers, contentPathOf, sidePathOf } from "./mount-queue/op-paths.ts";
+import { type Namespace, CommitMarkers } from "./mount-queue/commit-markers.ts";
+import {
+  stuckAttempts,
+  type StuckOps,
+  summaryOf,
+  firstRefusedOf,
+  hasDenialBelow,
+} from "./mount-queue/stuck.ts";
+import { Pauses } from "./mount-queue/pauses.ts";
 
 const lookAhead = 256;
 const checksPerCount = 8;
 /** Up to this many operations are kept in memory without checking heap usage. */
 const alwaysLoaded = 4096;
-/**
- * Finding the delayed operations that are due requires scanning them all. To limit that cost, the
- * pause between scans is 1 ms for every this many delayed operations.
- */
-const pausedPerRestMs = 500;
 /** When deciding whether enough work is loaded, this many batched operations count as one. */
 const batchedPerOp = 8;
 /** The rank of a conditional write, whose client waits. */
 const firstRank = 0;
-/** Consecutive failures after which an operation counts as stuck. */
-export const stuckAttempts = 3;
-/** While nothing succeeds, one of the operations that the UFS keeps refusing is retried this often. */
-const probeEveryMs = 2000;
-
-export interface StuckOps {
-  readonly count: number;
-  readonly examples: readonly {
-    readonly op: WritebackOp;
-    readonly attempts: number;
-    readonly error: string;
-  }[];
-}
 
 /** Asks `decideStart` about an operation, with the facts of the current round. */
 export type Decide = (pending: PendingWriteback, lane: StartLane) => Start;
-
-/** The facts that the queue takes from the replicated state. */
-interface Namespace {
-  /** Returns the path that an operation's file has after all queued renames. */
-  readonly currentPathOf: (op: WritebackOp) => string | undefined;
-  /** The same for the name that it writes, whichever file has that now. */
-  readonly currentTargetOf: (op: WritebackOp) => string | undefined;
-  readonly isDeferrable: (commitMarker: WritebackOp) => boolean;
-}
 
 const unchanged: Namespace = {
   currentPathOf: targetPathOf,
@@ -110,12 +88,7 @@ export class MountQueue {
    * `#detachAttributeChanges`.
    */
   readonly #attributeChanges = new Set<PendingWriteback>();
-  readonly #paused = new Set<PendingWriteback>();
-  /** No delayed operation is due before this monotonic time. */
-  #pausedUntilMs = Infinity;
-  /** The operations that are paused by `storeRefuses`, in the order of their turns. */
-  readonly #refused = new Set<PendingWriteback>();
-  #nextProbeMs = 0;
+  readonly #pauses = new Pauses();
   readonly #started = new Set<PendingWriteback>();
   readonly #startedInBatches = new Set<PendingWriteback>();
   /** The `failed` operations that block no others. */
@@ -125,15 +98,19 @@ export class MountQueue {
   readonly #places = new Map<WritebackOpId, WritebackOpId>();
   /** The file deletes that have not run ahead of their turn (early-deletes.ts). */
   readonly untriedDeletes = new Set<PendingWriteback>();
-  readonly #commitMarkers = new Set<PendingWriteback>();
+  readonly markers: CommitMarkers;
   readonly #currentPathOf: Namespace["currentPathOf"];
-  readonly #namespace: Namespace;
   readonly #hasFreeMemory: typeof hasFreeHeap;
   #lastId: WritebackOpId | undefined;
 
   constructor(namespace = unchanged, hasFreeMemory = hasFreeHeap) {
     this.#hasFreeMemory = hasFreeMemory;
-    this.#namespace = namespace;
+    this.markers = new CommitMarkers(namespace, {
+      pending: this.#pending,
+      order: this.#order,
+      failed: this.#failed,
+      places: this.#places,
+    });
     this.#currentPathOf = namespace.currentPathOf;
   }
 
@@ -227,40 +204,17 @@ export class MountQueue {
 
   /** Counts the operations that failed permanently or keep failing. */
   stuck(): StuckOps {
-    const examples: StuckOps["examples"][number][] = [];
-    for (const pending of this.#stuck) {
-      const { attempts, error = "" } = pending.op.failed ?? pending;
-      if (examples.push({ op: pending.op, attempts, error }) === maxExamples) break;
-    }
-    return { count: this.#stuck.size, examples };
+    return summaryOf(this.#stuck);
   }
 
   /** Returns an operation that the UFS keeps refusing or throttling. Checks only a sample. */
   firstRefused(): PendingWriteback | undefined {
-    let left = alwaysLoaded;
-    for (const pending of this.#stuck) {
-      if (left-- === 0) break;
-      if (isRefusedByStore(pending)) return pending;
-    }
-    // A throttled attempt lasts 40 s, and few run at a time. In a long queue, many minutes pass
-    // before any operation counts as stuck.
-    left = alwaysLoaded;
-    for (const pending of this.#pending.values()) {
-      if (left-- === 0) break;
-      if (pending.errorCode === "Busy") return pending;
-    }
-    return undefined;
+    return firstRefusedOf(this.#stuck, this.#pending.values());
   }
 
   /** Returns whether the UFS keeps denying an operation below `directory`. Checks only a sample. */
   isDeniedBelow(directory: string): boolean {
-    let left = alwaysLoaded;
-    for (const { op, refusal } of this.#stuck) {
-      if (left-- === 0) break;
-      const isBelow = pathsOf(op).some((path) => path.startsWith(`${directory}/`));
-      if (isBelow && refusal === "PermissionDenied") return true;
-    }
-    return false;
+    return hasDenialBelow(this.#stuck, directory);
   }
 
   /** Whether another scheduling round may find more ready operations. */
@@ -270,7 +224,7 @@ export class MountQueue {
 
   /** Whether any stuck operation can hold up others. */
   get #isBlocked(): boolean {
-    return this.#stuck.size > (this.#commitMarkers.size > 0 ? 0 : this.#failed.size);
+    return this.#stuck.size > (this.markers.size > 0 ? 0 : this.#failed.size);
   }
 
   get hasStuck(): boolean {
@@ -328,9 +282,9 @@ export class MountQueue {
     if (isFileDelete(op) && op.isConditional !== true) this.untriedDeletes.add(pending);
     this.inheritPlace(op);
     if (op.markerDepth === undefined) return;
-    this.#commitMarkers.add(pending);
+    this.markers.add(pending);
     if (op.isConditional !== true) return;
-    for (const id of [op.id, ...this.#predecessorsOf(op)]) this.#promote(id, firstRank);
+    for (const id of [op.id, ...this.markers.predecessorsOf(op)]) this.#promote(id, firstRank);
   }
 
   /** Gives a loaded operation the place that `op`, its current row, has. */
@@ -371,121 +325,6 @@ export class MountQueue {
     }
   }
 
-  /** Returns an operation for which a commit marker must wait, besides those on its own paths. */
-  predecessorOf(commitMarker: WritebackOp): PendingWriteback | undefined {
-    const [id] = this.#predecessorsOf(commitMarker);
-    return id && this.#pending.get(id);
-  }
-
-  /**
-   * Yields the operations that hold up a commit marker. Failed ones come first.
-   * `withCycles` includes later markers that may wait for this one.
-   */
-  *#predecessorsOf(
-    commitMarker: WritebackOp,
-    { withCycles = false } = {},
-  ): Generator<WritebackOpId> {
-    const tree = treeOfCommitMarker(targetPathOf(commitMarker), commitMarker.markerDepth!);
-    const place = placeOf(commitMarker);
-    // A failed upload lets the rename of its directory pass, which may have moved it into the tree.
-    for (const { op } of this.#failed) {
-      if (!bringsData(op) || (this.#places.get(op.id) ?? op.id) >= place) continue;
-      if (isIn(tree, targetPathOf(op)) || isIn(tree, this.#currentPathOf(op))) yield op.id;
-    }
-    for (const id of this.#order.below(tree, place)) {
-      if (bringsData(this.#pending.get(id)!.op)) yield id;
-    }
-    // Markers wait only for those with earlier places, or for those that get their turn regardless.
-    for (const { head } of this.#headsOfHeirs(commitMarker)) {
-      if (withCycles || placeOf(head) < place || this.#advancesWithout(head, commitMarker))
-        yield head.id;
-    }
-  }
-
-  /** Returns whether `first`, or the next step toward it, can run while `commitMarker` waits. */
-  #advancesWithout(first: WritebackOp, commitMarker: WritebackOp): boolean {
-    const seen = new Set([commitMarker.id]);
-    for (let op = first; op.markerDepth !== undefined && !this.commitMarkerGivesWay(op);) {
-      if (seen.has(op.id)) return false;
-      seen.add(op.id);
-      const [id] = this.#predecessorsOf(op, { withCycles: true });
-      if (id === undefined) break;
-      op = this.#pending.get(this.#order.headOf(id, Infinity)!)!.op;
-    }
-    return true;
-  }
-
-  /** Yields the next step toward each operation in a marker's tree that has inherited an earlier place. */
-  *#headsOfHeirs(
-    commitMarker: WritebackOp,
-  ): Generator<{ head: WritebackOp; place: WritebackOpId }> {
-    if (this.#places.size === 0) return;
-    const own = placeOf(commitMarker);
-    const { tree, treeNow } = this.#treesOf(commitMarker);
-    for (const [id, place] of this.#places) {
-      if (id < own || place >= own) continue;
-      const { op } = this.#pending.get(id)!;
-      const hasMovedAlong = treeNow !== tree && isIn(treeNow, this.#currentPathOf(op));
-      if (
-        id !== commitMarker.id &&
-        bringsData(op) &&
-        (hasMovedAlong || isIn(tree, targetPathOf(op)))
-      )
-        yield { head: this.#pending.get(this.#order.headOf(id, Infinity)!)!.op, place };
-    }
-  }
-
-  /** Returns the path of a marker's tree at its turn, and after all queued renames. */
-  #treesOf(commitMarker: WritebackOp): { tree: string; treeNow: string } {
-    const [path, depth] = [targetPathOf(commitMarker), commitMarker.markerDepth!];
-    const pathNow = this.#namespace.currentTargetOf(commitMarker) ?? path;
-    return { tree: treeOfCommitMarker(path, depth), treeNow: treeOfCommitMarker(pathNow, depth) };
-  }
-
-  /**
-   * Returns whether a commit marker must be queued again instead of being stored. A job writes d/f and
-   * d/_SUCCESS, renames d, and rewrites f. The new upload follows the rename, which follows the marker.
-   */
-  commitMarkerGivesWay(op: WritebackOp): boolean {
-    return this.placeBehindCommitMarker(op) !== undefined;
-  }
-
-  /** If a commit marker gives way, returns the place of the data that waits for it. */
-  placeBehindCommitMarker(op: WritebackOp): WritebackOpId | undefined {
-    if (op.markerDepth === undefined || this.#places.size === 0 || !this.#canGiveWay(op))
-      return undefined;
-    for (const { head, place } of this.#headsOfHeirs(op)) if (head.id === op.id) return place;
-    return undefined;
-  }
-
-  #canGiveWay(commitMarker: WritebackOp): boolean {
-    return this.isPlainCommitMarker(commitMarker) || this.#namespace.isDeferrable(commitMarker);
-  }
-
-  /**
-   * Returns whether a commit marker gives way by a retry, and needs no `deferMarker`. Later operations
-   * rely on a rename, and on the upload of a file that has another name by now.
-   */
-  isPlainCommitMarker(op: WritebackOp): boolean {
-    const { action, markerDepth, isConditional, failed } = op;
-    if (markerDepth === undefined || action.kind !== "persist" || !action.primary) return false;
-    if (isConditional === true || failed !== undefined) return false;
-    return nameOf(this.#currentPathOf(op) ?? "") === nameOf(action.path);
-  }
-
-  /** Returns whether a commit marker would lose sight of an upload that is queued again elsewhere. */
-  precedesCommitMarker(upload: WritebackOp): boolean {
-    for (const { op } of this.#commitMarkers) {
-      if (op.id === upload.id || placeOf(op) < placeOf(upload)) continue;
-      const { tree, treeNow } = this.#treesOf(op);
-      if (!isIn(tree, targetPathOf(upload))) continue;
-      const hasMoved = this.#namespace.currentTargetOf(op) !== targetPathOf(op);
-      if (!isIn(treeNow, this.#currentPathOf(upload)) || (hasMoved && !this.#canGiveWay(op)))
-        return true;
-    }
-    return false;
-  }
-
   /** Decides again about a waiting commit marker, which a later operation may have superseded. */
   recheck(id: WritebackOpId): void {
     if (this.#pending.get(id)?.phase === "blocked") this.#order.recheck(id);
@@ -502,10 +341,7 @@ export class MountQueue {
 
   /** Starts the operations that run alone, as far as `decide` allows. Retries go first. */
   startReady(now: number, decide: Decide): PendingWriteback[] {
-    if (this.#refused.size > 0 && now >= this.#nextProbeMs) {
-      this.#nextProbeMs = now + probeEveryMs;
-      this.releaseRefused(1);
-    }
+    this.#pauses.probe(now);
     if (this.#isBlocked) this.#detachAttributeChanges();
     return [...this.startLane("retry", now, decide), ...this.startLane("single", now, decide)];
   }
@@ -513,7 +349,7 @@ export class MountQueue {
   /** Starts up to `max` operations of a lane, as far as `decide` allows. */
   startLane(lane: Lane, now: number, decide: Decide, max = Infinity): PendingWriteback[] {
     this.#takeFree();
-    this.#endPauses(now);
+    this.#pauses.takeDue(now, (pending) => this.#moveTo(pending, "ready"));
     const started: PendingWriteback[] = [];
     // A delay covers all mergeable operations from some id on. A round follows every log entry, and must
     // not decide again on each of the files that a busy program has just written.
@@ -567,18 +403,12 @@ export class MountQueue {
 
   /** No delayed operation is due before this monotonic time. */
   get pausedUntilMs(): number {
-    return Math.min(this.#pausedUntilMs, this.#refused.size > 0 ? this.#nextProbeMs : Infinity);
+    return this.#pauses.untilMs;
   }
 
   /** Returns up to `max` of the operations that wait for their turn to their own backoff. */
   releaseRefused(max = Infinity): void {
-    let left = max;
-    for (const pending of this.#refused) {
-      if (left-- === 0) break;
-      this.#refused.delete(pending);
-      pending.pause = pending.pause?.next;
-      this.#pausedUntilMs = Math.min(this.#pausedUntilMs, pending.pause?.untilMs ?? 0);
-    }
+    this.#pauses.releaseRefused(max);
   }
 
   /** See `StartFacts.inFlight`. */
@@ -597,7 +427,7 @@ export class MountQueue {
     const headId = this.#order.headOf(id);
     const head = headId && this.#pending.get(headId);
     if (head?.op.markerDepth === undefined) return head;
-    const predecessor = this.predecessorOf(head.op)?.op.id;
+    const predecessor = this.markers.predecessorOf(head.op)?.op.id;
     const next = predecessor && this.#order.headOf(predecessor);
     return next === undefined ? head : this.#pending.get(next);
   }
@@ -630,7 +460,7 @@ export class MountQueue {
     const pending = this.#pending.get(id);
     if (pending?.phase !== "paused") return;
     pending.pause = undefined;
-    this.#pausedUntilMs = 0;
+    this.#pauses.rescan();
   }
 
   /** Retries the failing operations immediately and resets their backoff. */
@@ -640,7 +470,7 @@ export class MountQueue {
       pending.pause = undefined;
       pending.backoffs = 0;
     }
-    this.#pausedUntilMs = 0;
+    this.#pauses.rescan();
   }
 
   /** Counts the operations that are in flight or ready. */
@@ -657,18 +487,6 @@ export class MountQueue {
       const pending = this.#pending.get(id);
       if (pending?.phase === "blocked") this.#moveTo(pending, pending.pause ? "paused" : "ready");
     }
-  }
-
-  #endPauses(now: number): void {
-    if (now < this.#pausedUntilMs) return;
-    this.#pausedUntilMs = Infinity;
-    for (const pending of this.#paused) {
-      const untilMs = pending.pause?.untilMs ?? 0;
-      if (untilMs > now) this.#pausedUntilMs = Math.min(this.#pausedUntilMs, untilMs);
-      else this.#moveTo(pending, "ready");
-    }
-    const restMs = Math.floor(this.#paused.size / pausedPerRestMs);
-    this.#pausedUntilMs = Math.max(this.#pausedUntilMs, now + restMs);
   }
 
   /**
@@ -697,10 +515,7 @@ export class MountQueue {
     this.#unfile(pending, from);
     if (phase === "ready") this.#lanes[laneOf(pending)].add(pending);
     if (phase === "failed" && !blocksOthers(pending.op)) this.#failed.add(pending);
-    if (phase !== "paused") return;
-    this.#paused.add(pending);
-    if (pending.pause?.reason === "storeRefuses") this.#refused.add(pending);
-    this.#pausedUntilMs = Math.min(this.#pausedUntilMs, pending.pause?.untilMs ?? 0);
+    if (phase === "paused") this.#pauses.add(pending);
   }
 
   /** Removes an operation from every collection except `#pending` and `#order`. */
@@ -708,7 +523,7 @@ export class MountQueue {
     this.#unfile(pending);
     this.#stuck.delete(pending);
     this.#attributeChanges.delete(pending);
-    this.#commitMarkers.delete(pending);
+    this.markers.delete(pending);
     this.untriedDeletes.delete(pending);
   }
 
@@ -717,8 +532,7 @@ export class MountQueue {
     if (phase === "ready") this.#lanes[laneOf(pending)].delete(pending);
     if (this.#started.delete(pending) || this.#startedInBatches.delete(pending))
       this.#runningPaths.delete(pending.op);
-    this.#paused.delete(pending);
-    this.#refused.delete(pending);
+    this.#pauses.delete(pending);
     this.#failed.delete(pending);
     pending.isExpedited = false;
   }
@@ -744,38 +558,4 @@ function hasFreeHeap(loadedOps: number): boolean {
 
 export function isFileDelete({ action }: WritebackOp): boolean {
   return action.kind === "delete" && action.of === "file";
-}
-
-function isIn(tree: string, path: string | undefined): boolean {
-  return tree === "" || path?.startsWith(`${tree}/`) === true;
-}
-
-/** Whether commit markers wait for an operation. A queued conditional write is not committed yet. */
-function bringsData({ action: { kind }, isConditional }: WritebackOp): boolean {
-  return (kind === "persist" || kind === "rename" || kind === "symlink") && isConditional !== true;
-}
-
-/** Whether a permanently failed operation still blocks later ones on its paths. */
-function blocksOthers({ action, failed }: WritebackOp): boolean {
-  return action.kind === "delete" || action.kind === "rename" || failed?.keepsPlace === true;
-}
-
-/**
- * Returns a synthetic path derived from the inode id. Operations on the same path run in order, so
- * this serializes the uploads of one file even if they use different names.
- */
-function contentPathOf({ action }: WritebackOp): readonly string[] {
-  return action.kind === "persist" ? [`\0${action.inode}`] : [];
-}
-
-/** Returns a synthetic path inside a directory, which overlaps none of its entries. */
-function sidePathOf(path: string): string {
-  return `${path}/\0`;
-}
-
-export function pathsOf(op: WritebackOp): readonly string[] {
-  const { action } = op;
-  const reads = action.kind === "persist" && action.reads !== undefined ? [action.reads] : [];
-  if (action.kind !== "rename") return [action.path, ...reads, ...(op.formerPaths ?? [])];
-  return [action.from, ...(remainingPathsOf(op) ?? [action.to]), ...(op.formerPaths ?? [])];
 }

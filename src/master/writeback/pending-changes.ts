@@ -7,7 +7,7 @@ import type { WritebackOp } from "../state/core/records/writeback.ts";
 import { inodeOf, nextId } from "../state/core/queries.ts";
 import { isQueuedBy, touchesPath } from "../state/core/op-queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
-import { pathsOf } from "./mount-queue.ts";
+import { pathsOf } from "./mount-queue/op-paths.ts";
 import type { WritebackQueue } from "./queue.ts";
 
 /** Every later operation is compared with each of the failing ones that are remembered. */

@@ -6,7 +6,6 @@
  * Invariant: an attempt starts only when no earlier attempt of the same operation is running,
  * whether for this leader or an earlier one.
  */
-import { assert } from "../../lib/assert.ts";
 import type {
   InodeId,
   LineageId,
@@ -16,75 +15,43 @@ import type {
   WritebackOpId,
 } from "../../lib/ids.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
-import {
-  type WritebackOp,
-  type WritebackOpAction,
-  writebackOp,
-} from "../state/core/records/writeback.ts";
+import { type WritebackOp, writebackOp } from "../state/core/records/writeback.ts";
 import type { StateEvent } from "../state/context/context.ts";
-import { isDeferrable } from "../state/commands/writeback/defer-marker.ts";
-import { targetNameOf, targetPathOf } from "../state/writeback/base-versions.ts";
 import { nearIds } from "../state/writeback/places.ts";
-import { conditionalWritesOf } from "../state/writeback/reserved-entries.ts";
-import { ufsPathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import { isSuperseded } from "../state/writeback/superseded.ts";
 import { inodeOf, mountOf, mountsOf } from "../state/core/queries.ts";
-import { fileRemovedBy, touchesPath } from "../state/core/op-queries.ts";
-import {
-  type AttemptOptions,
-  type MountProgress,
-  producerOf,
-  WritebackAttempts,
-} from "./attempts.ts";
+import { producerOf } from "./attempts/outcomes.ts";
+import { WritebackAttempts } from "./attempts.ts";
 import { Backpressure } from "./backpressure.ts";
-import { nextEarlyDeletes } from "./early-deletes.ts";
-import { ExpeditedOps } from "./expedited.ts";
-import { givesWay, UfsSpace } from "./ufs-space.ts";
 import { untilSearched } from "./lost-uploads.ts";
-import { awaitsNextSave, deletesRenamed, isStaged } from "./next-save.ts";
+import { awaitsNextSave } from "./next-save.ts";
 import { behindSinceMs } from "./status/backlog-age.ts";
-import { isStillRead } from "./task-builder.ts";
 import { isSmall, opsPerBatch } from "./small-batch.ts";
-import { pendingWritebackOpsPage } from "../reads/listings.ts";
-import { batchesOf } from "../../lib/collections/batches.ts";
-import { lru } from "../../lib/collections/lru.ts";
-import { capabilitiesOf, writeCapabilitiesOf } from "../../lib/ufs-capabilities.ts";
-import { deletesPerTask, DeleteWindow } from "./delete-window.ts";
-import { type Decide, isFileDelete, MountQueue, type StuckOps } from "./mount-queue.ts";
-import { type BatchLane, laneOf, type Pause, type PendingWriteback } from "./pending-op.ts";
+import type { Decide } from "./mount-queue.ts";
+import type { StuckOps } from "./mount-queue/stuck.ts";
+import { laneOf, type PendingWriteback } from "./pending-op.ts";
 import {
   decideStart,
   gainsFromWaiting,
-  hasSlot,
-  inFlightPerMount,
   recheckMs,
   type Start,
   type StartFacts,
 } from "./start-decision.ts";
+import {
+  type MountState,
+  type WritebackQueueOptions,
+  newMountState,
+  isProgressing,
+  waitsForSpace,
+} from "./queue/mount-state.ts";
+import { cancelSuperseded } from "./queue/superseded-uploads.ts";
+import { conditionalWaitMs, QueueLoader } from "./queue/loader.ts";
+import { stuckCheckIntervalMs, BatchStarter } from "./queue/batch-starter.ts";
 
 /** Delay at the start of a leader term, so that waiting clients are served first. */
 const startupDelayMs = 100;
-/** Interval and batch size for checking whether stuck operations have been superseded. */
-const stuckCheckIntervalMs = 1000;
-const stuckPerCheck = 500;
-/**
- * Delay before deleting an object from a non-local UFS. It gives clients time to report that they
- * have the file open, in which case the object is kept at a hidden path for them.
- */
-const deleteDelayMs = 2000;
-const reloadDelayMs = 1000;
-/** For how long a conditional write waits for the operations before it. */
-const conditionalWaitMs = 30_000;
-/** A file that is written within this time of the removal of its path counts as its next save. */
-const savedAgainMs = 600_000;
-const maxInterrupted = 20_000;
 /** How much further the queue is loaded each time that a delete misses the next save of its file. */
 const laterSaveIds = 2048;
-/**
- * A UFS that has finished no operation for this long is stuck, and clients do not wait for it. One
- * without failures gets longer, because batches behind a rate limit may end minutes apart.
- */
-const stalledMs = { failing: 10_000, slow: 300_000 };
 /** Backpressure comes and goes at the limit, so it is reported for this long, and logged this often. */
 const slowedReportMs = 60_000;
 export const backpressureHint =
@@ -108,41 +75,14 @@ interface Refusal {
   readonly forMs: number;
 }
 
-interface MountState extends MountProgress {
-  /**
-   * Operations that were queued while a page of the queue was being loaded from the metastore.
-   * Undefined when no page is loading.
-   */
-  late: WritebackOpId[] | undefined;
-  /** The queue is loaded up to this id even if enough operations can run. See also `#isLoaded`. */
-  wantedId: number;
-  /** The loaded conditional uploads, each with the monotonic time at which it stops waiting. */
-  readonly deadlines: Map<WritebackOpId, number>;
-  readonly expedited: ExpeditedOps;
-  /** Only for a bucket, where a batch saves requests. */
-  readonly deletes: DeleteWindow | undefined;
-  /** When to check next whether later changes have made any failing operations obsolete. */
-  stuckCheckMs: number;
-  /** When a response was last delayed by backpressure, and when that was last logged. */
-  slowedMs: number;
-  slowedLoggedMs: number;
-}
-
-export interface WritebackQueueOptions
-  extends AttemptOptions,
-    Pick<StartFacts, "isCoalescing" | "replacesJobInput"> {
-  /** Returns the operations still running for earlier leaders, or undefined if not known yet. */
-  readonly endingElsewhere: () => ReadonlySet<WritebackOpId> | undefined;
-  /** Returns whether a mount may load more operations. Default: by the use of the heap. */
-  readonly hasFreeMemory?: (loadedOps: number) => boolean;
-}
-
 export class WritebackQueue {
   readonly #options: WritebackQueueOptions;
   readonly #queues = new Map<MountId, MountState>();
   /** Only for the mounts whose queues do not fit in memory while their UFS makes progress. */
   readonly #backpressure = new Map<MountId, Backpressure>();
   readonly #attempts: WritebackAttempts;
+  readonly #loader: QueueLoader;
+  readonly #batches: BatchStarter;
   /**
    * Whether a scheduling round is pending. It starts as true, so that no round is scheduled during
    * the startup delay.
@@ -155,6 +95,12 @@ export class WritebackQueue {
   constructor(options: WritebackQueueOptions) {
     this.#options = options;
     this.#attempts = new WritebackAttempts(options, this.#queues, () => this.#planRound());
+    this.#batches = new BatchStarter(options, this.#attempts, () => this.#planRound());
+    this.#loader = new QueueLoader(options, {
+      queueOf: (mount) => this.#queueOf(mount),
+      expedite: (op) => this.expedite(op),
+      planRound: () => this.#planRound(),
+    });
     for (const mount of mountsOf(options.reader)) this.#queueOf(mount.id);
     options.leaderTerm.signal.addEventListener("abort", () => {
       this.#cancelTimer?.();
@@ -408,9 +354,8 @@ export class WritebackQueue {
       pacer?.hurry();
       queue.wantedId = Math.max(queue.wantedId, id);
     }
-    if (op !== undefined) this.#cancelSuperseded(queue, op);
-    if (queue.late === undefined) this.#append(queue, op);
-    else queue.late.push(id);
+    if (op !== undefined) cancelSuperseded(this.#options, queue, op);
+    this.#loader.queued(queue, id, op);
     this.#planRoundFor(mount, id);
   }
 
@@ -427,15 +372,6 @@ export class WritebackQueue {
       this.#planRound();
   }
 
-  /**
-   * Adds a newly queued operation to the in-memory queue. If that is full, or earlier operations
-   * are not loaded yet, leaves it in the metastore to be loaded later.
-   */
-  #append(queue: MountState, op: WritebackOp | undefined): void {
-    if (!queue.complete || queue.writeback.isFull) queue.complete = false;
-    else if (op !== undefined) this.#add(queue, op);
-  }
-
   /** Reloads an operation that changed, for example by failing or being retried by an operator. */
   #changed(mount: MountId, id: WritebackOpId): void {
     const { writeback } = this.#queueOf(mount);
@@ -445,110 +381,18 @@ export class WritebackQueue {
     // that hides the old object can take over its id, and thus its place (`hideOldObject`).
     if (op !== undefined && id <= (writeback.lastId ?? 0)) {
       const staysBatched = former?.isBatchable === true && isSmall(this.#options.reader, op);
-      writeback.put(op, this.#pauseForReaders(op), staysBatched);
+      writeback.put(op, this.#loader.pauseForReaders(op), staysBatched);
     }
     this.#planRoundFor(mount, id);
-  }
-
-  /**
-   * Cancels the running uploads that a new operation makes obsolete, with four exceptions. In each, a file
-   * changes faster than it can be uploaded, and would never reach the UFS.
-   *
-   * - A program rewrites the file in place. Once that has cancelled an upload, the next may finish.
-   * - A program removes the file or its directory, and writes a new one. The same then applies to the
-   *   path, but not for long, because a scratch file may have the name of an earlier one.
-   * - A program saves by rename or by HTTP upload, so that each save is a new inode. An upload that
-   *   stands for an earlier one is cancelled only by a delete, and not by the next save.
-   * - A program saves in a directory that it renames into place. That rename waits for the upload.
-   */
-  #cancelSuperseded({ writeback, interrupted }: MountState, later: WritebackOp): void {
-    const { reader, clusterTimeMs } = this.#options;
-    for (const { op, cancel } of writeback.started) {
-      if (cancel === undefined || op.action.kind !== "persist") continue;
-      const { inode, path } = op.action;
-      const isAffected = touchesPath(later, path) || deletesRenamed(writeback, later, op);
-      if (!isAffected || !isSuperseded(reader, op)) continue;
-      if (isChangeOf(inode, later.action)) {
-        if (interrupted.has(inode)) continue;
-        interrupted.set(inode, Infinity);
-      } else {
-        if (later.action.kind !== "delete" && isStaged(writeback, op)) continue;
-        if ((op.queuedMs ?? 0) < (interrupted.get(path) ?? 0)) continue;
-        const isDelete = later.action.kind === "delete";
-        const now = reader.read(writebackOp, writebackOpKey(op.mountId, op.id));
-        if (!isDelete && now?.formerId !== undefined) continue;
-        // A file that takes the name directly inherits the place instead.
-        if (isDelete || targetPathOf(later) !== path)
-          interrupted.set(path, clusterTimeMs() + savedAgainMs);
-      }
-      cancel.abort();
-    }
   }
 
   #queueOf(mount: MountId): MountState {
     let queue = this.#queues.get(mount);
     if (queue === undefined) {
-      const { reader } = this.#options;
-      const writeback = new MountQueue(
-        {
-          currentPathOf: ({ action }) => {
-            const file = action.inode && inodeOf(reader, action.inode);
-            return file && ufsPathOf(reader, file);
-          },
-          currentTargetOf: (op) => ufsPathOfLink(reader, targetNameOf(op)),
-          isDeferrable: ({ id }) =>
-            isDeferrable(reader, reader.read(writebackOp, writebackOpKey(mount, id))),
-        },
-        this.#options.hasFreeMemory,
-      );
-      const writes = conditionalWritesOf(reader).map(({ op }) => op);
-      queue = {
-        writeback,
-        expedited: new ExpeditedOps(writeback),
-        complete: false,
-        late: undefined,
-        space: new UfsSpace(),
-        wantedId: Math.max(0, ...writes),
-        deadlines: new Map(),
-        isUfsUnreachable: false,
-        deletes: writeCapabilitiesOf(mountOf(this.#options.reader, mount)).deletesInBatches
-          ? new DeleteWindow()
-          : undefined,
-        stuckCheckMs: 0,
-        slowedMs: -Infinity,
-        slowedLoggedMs: -Infinity,
-        endedMs: this.#options.clock.monotonicMs(),
-        uploadedMs: this.#options.clock.monotonicMs(),
-        interrupted: lru(maxInterrupted),
-      };
+      queue = newMountState(this.#options, mount);
       this.#queues.set(mount, queue);
     }
     return queue;
-  }
-
-  #add({ writeback, deletes, deadlines }: MountState, op: WritebackOp): void {
-    if (writeback.get(op.id) !== undefined) return;
-    assert(op.id > (writeback.lastId ?? 0), "a write-back operation is loaded after a later one");
-    const { pacer, reader, clock, clusterTimeMs } = this.#options;
-    const isBusy =
-      pacer !== undefined &&
-      (pacer.isInBurst || (mountOf(reader, op.mountId)?.pendingOps ?? 0) > inFlightPerMount);
-    const pause = this.#pauseForReaders(op);
-    if (op.action.kind === "delete") deletes?.expect(pause?.untilMs ?? 0);
-    // A program saves a file twice a second, by renaming a new one over it. A batch waits for up to 2 s, so
-    // each upload would be superseded before it starts. An operation that follows another save of its
-    // path, or an attribute change that runs alone, therefore runs alone too.
-    const previous = writeback.latestAt(targetPathOf(op));
-    const isSavedAgain =
-      previous !== undefined &&
-      ([previous, op].some(standsForRename) ||
-        (previous.action.kind === "setAttributes" && !writeback.get(previous.id)!.isBatchable));
-    writeback.put(op, pause, isBusy && !isSavedAgain && isSmall(reader, op));
-    if (previous?.markerDepth !== undefined) writeback.recheck(previous.id);
-    if (op.isConditional !== true) return;
-    this.expedite(op);
-    const leftMs = (op.queuedMs ?? 0) + conditionalWaitMs - clusterTimeMs();
-    if (op.markerDepth !== undefined) deadlines.set(op.id, clock.monotonicMs() + leftMs);
   }
 
   /**
@@ -572,28 +416,6 @@ export class WritebackQueue {
       }
     }
     return nextMs;
-  }
-
-  /** Returns whether all operations up to `id` are loaded, and all that run far ahead of their ids. */
-  #isLoaded(mount: MountId, id: number): boolean {
-    const { complete, writeback } = this.#queueOf(mount);
-    if (complete) return true;
-    const aheadOp = mountOf(this.#options.reader, mount)?.aheadOp ?? 0;
-    return (writeback.lastId ?? 0) >= Math.max(id, aheadOp);
-  }
-
-  /** Returns the `openReaders` pause of an operation that deletes or replaces a file's object. */
-  #pauseForReaders(op: WritebackOp): Pause | undefined {
-    const { queuedMs, mountId, isConditional } = op;
-    const { reader, clock, clusterTimeMs } = this.#options;
-    const takesObject = fileRemovedBy(op) !== undefined;
-    if (!takesObject || queuedMs === undefined || isConditional === true) return undefined;
-    // A local UFS needs no delay. It always moves a deleted file to a hidden path, where clients
-    // that have it open can still read it. But a full disk may have no space for that name.
-    const { retainsDeleted } = capabilitiesOf(mountOf(reader, mountId));
-    if (retainsDeleted && !this.#queueOf(mountId).space.isFull) return undefined;
-    const leftMs = Math.max(0, queuedMs + deleteDelayMs - clusterTimeMs());
-    return { reason: "openReaders", untilMs: clock.monotonicMs() + leftMs };
   }
 
   #planRound(): void {
@@ -620,9 +442,9 @@ export class WritebackQueue {
       };
       for (const pending of [...expedited.start(decide), ...writeback.startReady(now, decide)])
         void this.#attempts.execute(pending);
-      this.#startDeletes(queue, facts, decide);
-      this.#startSmall(queue, facts, decide);
-      const stuckCheckMs = this.#dropSuperseded(queue, facts, decide);
+      this.#batches.startDeletes(queue, facts, decide);
+      this.#batches.startSmall(queue, facts, decide);
+      const stuckCheckMs = this.#batches.dropSuperseded(queue, facts, decide);
       // While `rm -r` runs, each delete ends its pause at its own time, and then yields to the
       // program. A round for each of them would start nothing.
       const { busyProgram } = facts;
@@ -636,10 +458,12 @@ export class WritebackQueue {
       if (writeback.hasUnchecked) this.#planRound();
       // The deletes that would make space may be far behind the uploads that wait for it.
       const looksAhead =
-        expedited.hasUnloaded || waitsForSpace(queue) || !this.#isLoaded(mount, queue.wantedId);
+        expedited.hasUnloaded ||
+        waitsForSpace(queue) ||
+        !this.#loader.isLoaded(mount, queue.wantedId);
       this.#updateBackpressure(mount, queue, looksAhead, now);
       if (!queue.complete && (writeback.isLow || (looksAhead && writeback.space > 0)))
-        void this.#refill(mount, queue);
+        void this.#loader.refill(mount, queue);
     }
     this.#cancelTimer?.();
     this.#nextRoundMs = nextMs;
@@ -659,10 +483,11 @@ export class WritebackQueue {
       moreChanges: pacer?.delay,
       blockerOf: (id) => writeback.blockerOf(id),
       predecessorOf: (commitMarker) => {
-        if (writeback.commitMarkerGivesWay(commitMarker)) return undefined;
-        const found = writeback.predecessorOf(commitMarker)?.op;
+        if (writeback.markers.commitMarkerGivesWay(commitMarker)) return undefined;
+        const found = writeback.markers.predecessorOf(commitMarker)?.op;
         // An upload behind the marker may have inherited a place before it.
-        if (found !== undefined || this.#isLoaded(mount, commitMarker.id + nearIds)) return found;
+        if (found !== undefined || this.#loader.isLoaded(mount, commitMarker.id + nearIds))
+          return found;
         queue.wantedId = Math.max(queue.wantedId, commitMarker.id + nearIds);
         return "notLoaded";
       },
@@ -679,140 +504,4 @@ export class WritebackQueue {
       },
     };
   }
-
-  #startSmall(queue: MountState, { nowMs }: StartFacts, decide: Decide): void {
-    for (;;) {
-      const batch = queue.writeback.startLane("small", nowMs, decide, opsPerBatch);
-      if (batch.length === 0) return;
-      this.#runSmall(queue, batch, "small");
-    }
-  }
-
-  #runSmall(queue: MountState, batch: readonly PendingWriteback[], lane: BatchLane): void {
-    // Alone, the operations fall under the low limit of concurrency for an unreachable UFS.
-    // A marker can give way only alone.
-    if (
-      queue.isUfsUnreachable ||
-      batch.some(({ op }) => queue.writeback.commitMarkerGivesWay(op))
-    ) {
-      for (const pending of batch) queue.writeback.separate(pending);
-      this.#planRound();
-      return;
-    }
-    for (const pending of batch) pending.beganMs = this.#options.clock.monotonicMs();
-    this.#countBatch(queue, lane, this.#attempts.executeSmall(queue, batch));
-  }
-
-  /** Takes one of the lane's slots until `batch` has ended. */
-  #countBatch({ writeback }: MountState, lane: BatchLane, batch: Promise<void>): void {
-    writeback.batches[lane]++;
-    void batch.finally(() => {
-      writeback.batches[lane]--;
-      this.#planRound();
-    });
-  }
-
-  #startDeletes(queue: MountState, facts: StartFacts, decide: Decide): void {
-    const { writeback, deletes } = queue;
-    for (;;) {
-      const { count, oldest } = writeback.readyDeletes;
-      const maxWaitMs = (oldest && this.#options.pacer?.deleteWindowMs(oldest)) ?? 0;
-      // The window's time limit must not run while the deletes could not start anyway.
-      if (hasSlot("deletes", facts))
-        deletes?.delays(facts.nowMs, { count, maxWaitMs }, writeback.batches.deletes > 0);
-      const started = writeback.startLane("deletes", facts.nowMs, decide, deletesPerTask);
-      if (started.length === 0) return;
-      const directories = started.filter(({ op }) => !isFileDelete(op));
-      for (const batch of batchesOf(directories, opsPerBatch))
-        this.#runSmall(queue, batch, "deletes");
-      // Do not batch the deletion of a file that is still open. Its object may first have to be
-      // copied to its unlinked path for the readers, which is slow.
-      const isOpen = ({ op }: PendingWriteback) =>
-        isFileDelete(op) && isStillRead(this.#options, op);
-      for (const pending of started.filter(isOpen)) writeback.separate(pending);
-      const files = started.filter(({ op, isBatchable }) => isBatchable && isFileDelete(op));
-      this.#countBatch(queue, "deletes", this.#attempts.executeDeletes(queue, files));
-    }
-  }
-
-  /**
-   * Removes failing operations that later changes have made obsolete, frees space for the others, and
-   * then retries them. Returns when to check again.
-   */
-  #dropSuperseded(queue: MountState, facts: StartFacts, decide: Decide): number {
-    const { reader } = this.#options;
-    const now = facts.nowMs;
-    const { writeback, stuckCheckMs } = queue;
-    if (!writeback.hasStuck) return Infinity;
-    if (now < stuckCheckMs) return stuckCheckMs;
-    queue.stuckCheckMs = now + stuckCheckIntervalMs;
-    if (queue.space.takeRetry(now)) {
-      for (const { op, pause } of writeback.all())
-        if ((pause?.next ?? pause)?.reason === "backoff") writeback.wake(op.id);
-      this.#planRound();
-    }
-    if (queue.space.isFull && !queue.isUfsUnreachable && hasSlot("deletes", facts)) {
-      const queuedByMs = this.#options.clusterTimeMs() - deleteDelayMs;
-      const early = nextEarlyDeletes(this.#options, writeback, queuedByMs);
-      if (early.length > 0)
-        this.#countBatch(queue, "deletes", this.#attempts.executeEarly(queue, early));
-    }
-    for (const pending of writeback.nextStuck(stuckPerCheck)) {
-      if (pending.phase === "failed") {
-        if (writeback.offer(pending, "retry", decide) === "now")
-          void this.#attempts.execute(pending);
-      } else if (isSuperseded(reader, pending.op) || givesWay(reader, queue, pending)) {
-        writeback.resetBackoff([pending]);
-        this.#planRound();
-      }
-    }
-    return queue.stuckCheckMs;
-  }
-
-  async #refill(mount: MountId, queue: MountState): Promise<void> {
-    if (queue.late !== undefined) return;
-    const { reader, logger, clock } = this.#options;
-    const late: WritebackOpId[] = [];
-    queue.late = late;
-    try {
-      const { lastId: after, space: limit } = queue.writeback;
-      const page = await pendingWritebackOpsPage(reader, mount, { after, limit });
-      queue.complete = page.length < limit;
-      for (const op of page) {
-        // Re-read: the operation may have finished or changed while the page was loading.
-        const now = reader.read(writebackOp, writebackOpKey(mount, op.id));
-        if (now !== undefined) this.#add(queue, now);
-      }
-      for (const id of late)
-        this.#append(queue, reader.read(writebackOp, writebackOpKey(mount, id)));
-    } catch (thrown) {
-      queue.complete = false;
-      logger.error({ mount, error: String(thrown) }, "cannot read queued operations");
-      clock.after(reloadDelayMs, () => this.#planRound());
-      return;
-    } finally {
-      queue.late = undefined;
-    }
-    this.#planRound();
-  }
-}
-
-/** A full UFS does not count, because the deletes that free it must not be slowed. */
-function isProgressing(queue: MountState, now: number): boolean {
-  if (queue.isUfsUnreachable || waitsForSpace(queue)) return false;
-  return now - queue.endedMs < stalledMs[queue.writeback.hasStuck ? "failing" : "slow"];
-}
-
-function waitsForSpace({ space, writeback }: MountState): boolean {
-  return space.isFull && writeback.hasStuck;
-}
-
-/** Whether an operation uploads a file that was written under another name. */
-function standsForRename({ formerPaths = [] }: WritebackOp): boolean {
-  return formerPaths.length > 0;
-}
-
-/** Whether an operation updates the file's content or attributes. */
-function isChangeOf(inode: InodeId, action: WritebackOpAction): boolean {
-  return (action.kind === "persist" || action.kind === "setAttributes") && action.inode === inode;
 }

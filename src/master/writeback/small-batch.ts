@@ -6,7 +6,7 @@
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { WritebackOp } from "../state/core/records/writeback.ts";

@@ -11,7 +11,7 @@
  */
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
-import type { SpaceOutlook } from "../../rpc/protocol/namespace.ts";
+import type { SpaceOutlook } from "../../rpc/protocol/types/layouts.ts";
 import { type BlockFileName, isInodeUnused } from "../state/extents/block-files.ts";
 import { blockFileKey, blockFileOfKey, inodeKey, holderIndexRange } from "../state/core/keys.ts";
 import type { BlockFile, Inode } from "../state/core/model.ts";

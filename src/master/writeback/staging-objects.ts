@@ -18,7 +18,7 @@ import { policies } from "../../lib/retry/policies.ts";
 import { withRetries } from "../../lib/retry/retry.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import type { Extent, FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { Extent, FileLayout } from "../../rpc/protocol/types/layouts.ts";
 import { type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
 import { writebackLeaseMsOf } from "../../rpc/protocol/worker/heartbeats.ts";
 import { wholeBlocks } from "../state/extents/extents.ts";

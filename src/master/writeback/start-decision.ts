@@ -26,11 +26,11 @@ export const recheckMs = { fence: 50, deleteBatch: 100, upload: 500 };
  * - `notLoaded`: the leader has not read this far into the replicated queue (queue.ts).
  * - `failed`: the UFS has refused it for good. An operator must retry or discard it.
  * - `earlierOp`: `op` has an overlapping path, and has not ended (path-order.ts).
- * - `markerAfterData`: it is a commit marker, and follows `op` in its tree (mount-queue.ts).
+ * - `markerAfterData`: it is a commit marker, and follows `op` in its tree (commit-markers.ts).
  * - `markerHeld`: the same, but `op` has failed for good. An operator must retry or discard that.
  * - `openReaders`: it destroys an object, and clients may yet report that they have the file open.
  * - `backoff`: its last attempt has failed (attempts.ts).
- * - `storeRefuses`: the UFS keeps denying it or is full, and such retries take turns (mount-queue.ts).
+ * - `storeRefuses`: the UFS keeps denying it or is full, and such retries take turns (pauses.ts).
  * - `unreportedWorkers`: a new leader does not know yet what the workers are running (fence.ts).
  * - `earlierLeader`: a worker is still running it for an earlier leader (fence.ts).
  * - `deleteBatch`: further deletes will join its batch (delete-window.ts).

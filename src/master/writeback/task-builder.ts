@@ -7,7 +7,8 @@ import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import { isExchangePath, isUnlinkedPath, isKeptPath } from "../../lib/reserved-names.ts";
 import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
-import type { FileLayout, Timestamp } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
+import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
 import {
   baseOf,

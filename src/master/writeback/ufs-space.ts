@@ -73,7 +73,7 @@ export function givesWay(
   const reads = action.kind === "persist" ? action.reads : undefined;
   if (paths.includes(action.path) && (reads === undefined || reads === ufsPathOf(reader, inode)))
     return false;
-  if (action.kind === "persist") return !writeback.precedesCommitMarker(op);
+  if (action.kind === "persist") return !writeback.markers.precedesCommitMarker(op);
   // An upload that passes the mkdir creates the directory itself, with the rights that it has now.
   return !createsPrivateMarker(reader, op) && areSameRights(action.rights, rightsOf(reader, inode));
 }

@@ -4,7 +4,7 @@
  * snapshots of a model share most files, and those stay pinned until neither snapshot is.
  */
 import type { InodeId } from "../../lib/ids.ts";
-import type { Medium } from "../protocol/namespace.ts";
+import type { Medium } from "../protocol/types/workers.ts";
 import { noPolicy, type Pin } from "../protocol/path-policy.ts";
 
 export function pinSourcesOf(inode: InodeId, pin: Pin | undefined): readonly InodeId[] {

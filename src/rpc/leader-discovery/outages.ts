@@ -16,7 +16,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import type { WorkerInfo } from "../protocol/namespace.ts";
+import type { WorkerInfo } from "../protocol/types/workers.ts";
 import { isSilent } from "../protocol/worker-silence.ts";
 import type { TokenLapse } from "./token-lapse.ts";
 

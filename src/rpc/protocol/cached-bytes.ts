@@ -1,6 +1,6 @@
 /** How much of a verified layout's segment is cached. */
 import type { WorkerId } from "../../lib/ids.ts";
-import type { Segment } from "./namespace.ts";
+import type { Segment } from "./types/layouts.ts";
 
 /** Returns the bytes that each worker has of a segment, the most first. */
 export function cachedByWorker({ length, locations, partial = [] }: Segment) {

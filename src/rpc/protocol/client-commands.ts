@@ -2,8 +2,8 @@
  * The commands that clients send. They identify entries by parent inode and name, so they need no
  * path walk and are unaffected by concurrent renames of ancestors.
  */
-import type { MountId, Position, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
-import { fieldSince, variantSince } from "../../lib/codec/additions.ts";
+import type { TreeOpId, WritebackOpId } from "../../lib/ids.ts";
+import { fieldSince } from "../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -19,55 +19,24 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
-import { localDisks } from "./disks.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
 import { leaseMode, leaseRelease } from "./directory-leases.ts";
-import { fileLock, lockRange, requestedLock } from "../inode-rules/locks.ts";
 import { jobMove } from "./lineage/job-location.ts";
 import { jobPlace } from "./lineage/saved-files.ts";
 import { multipartCommands, uploadCompletion } from "./multipart.ts";
-import {
-  dataJob,
-  extent,
-  fileKind,
-  job,
-  existingOutput,
-  lineageInput,
-  migration,
-  mountLayer,
-  timestamp,
-  treeChange,
-  writeType,
-} from "./namespace.ts";
+import { dataJob, treeChange } from "./types/tree-ops.ts";
+import { fileKind, timestamp, writeType } from "./namespace.ts";
+import { job, existingOutput, lineageInput } from "./lineage/jobs.ts";
 import { pathPolicy, policyKey } from "./path-policy.ts";
 import { user } from "./users.ts";
 import { reservedId, reservedInodeCommands } from "./reserved-inodes.ts";
 import { clientProperties } from "../../lib/object-properties.ts";
-import { observation } from "./conflicts.ts";
-import { rights } from "./acls.ts";
 import { returning } from "./command-result.ts";
 import { trashCommands } from "./trash.ts";
 import { build } from "../../lib/codec/format-version.ts";
-import { indexSource } from "./data-sets.ts";
-
-/**
- * The inode and version that a name must still refer to, or the command fails with
- * `VersionConflict`. Clients set it on commands that they queued under a directory lease, since the
- * lease may be lost, and the file replaced, before the command arrives.
- */
-const expectedFile = appended(struct({ inode, version: unsigned() }));
-
-/** Also removes ancestor directories that become empty, if they are implicit (see `publish`). */
-const prune = appended(boolean);
-
-/**
- * The time of a deferred change, which the client may already have shown to a program. The affected
- * inodes get this timestamp, unless it is `maxTimeGapMs` or more from the log entry's time.
- */
-const seenAt = appended(timestamp);
-
-/** The UFS object that write-back may replace or delete, as returned by `observeNames`. */
-const observed = appended(observation);
+import { expectedFile, prune, seenAt, observed } from "./commands/client-fields.ts";
+import { contentCommands } from "./commands/client-content.ts";
+import { mountCommands } from "./commands/client-mounts.ts";
 
 /** Maximum number of reads in one `touchAtimes`. */
 export const maxAtimes = 500;
@@ -296,130 +265,7 @@ export const clientCommands = {
   setTtlClock: { accept: boolean },
 
   // Content
-  /** Sets the size. Fails with `LeaseConflict` if another session holds the write lease. */
-  truncate: returning(["status"], {
-    inode,
-    size: unsigned(),
-    /** With size 0, marks the file as being rewritten, which delays write-back (see `endDraft`). */
-    draft: appended(boolean),
-    /**
-     * With `draft`: the file's `movedIndex` as the caller knows it, or 0 for none. Fails with `Stale`
-     * if a rollback has since taken the name from the inode.
-     */
-    movedIndex: appended(unsigned()),
-    /** For fallocate(2): the added range counts as used space, not as a hole. Nothing is stored. */
-    allocates: appended(boolean),
-  }),
-  /**
-   * Punches a hole at [from, to), keeping the size. `Busy` means partly done: resend to continue.
-   * `NotSupported` means that too much of the file is backed by a UFS object: write zeros instead.
-   */
-  punch: returning(["status"], { inode, from: unsigned(), to: unsigned() }),
-  /** Acquires the write lease, or returns the one that this session already holds. */
-  lease: returning(["status", "writeId"], {
-    inode,
-    /** The writer appends, so the leader first revalidates the file against the UFS. */
-    append: appended(boolean),
-  }),
-  /**
-   * Makes the data written under a lease visible as the file's next version. `extents` replace the
-   * ranges that they overlap. `holders` are the workers that must keep the new data, which is in
-   * the block file (inode, writeId), until this version is persisted.
-   */
-  commit: returning(["status", "writeId?"], {
-    inode,
-    writeId,
-    baseVersion: unsigned(),
-    size: unsigned(),
-    extents: list(extent),
-    holders: list(workerId),
-    mtime: optional(timestamp),
-    /** Releases the lease and, depending on the write type, queues write-back. */
-    release: boolean,
-    /**
-     * The number of workers that should hold the unpersisted data. If `holders` lists fewer, the
-     * leader creates more replicas.
-     */
-    wanted: appended(unsigned()),
-    /** The time of the last write in `extents`. */
-    seenAt,
-    /**
-     * Only records the block file as complete, and leaves the content and the lease as they are.
-     * The block file can then spill to the UFS before a second commit makes it part of the file.
-     */
-    sealOnly: appended(boolean),
-    /** Also completes the session's draft, as `endDraft` would. */
-    endsDraft: appended(boolean),
-    /**
-     * Acquires the next lease unless somebody waits for it, and returns its id. Without `release`, it
-     * replaces the present lease, and no write-back is queued.
-     */
-    leasesAgain: appended(boolean),
-    /**
-     * With `release`: a program has closed a descriptor of the file that it is overwriting. If the
-     * session ends before the next write, the overwrite is complete instead of interrupted.
-     */
-    closes: fieldSince(18, boolean),
-  }),
-  releaseLease: returning(["status"], {
-    inode,
-    writeId,
-    /** Skips write-back, because the writer acquires a new lease in the same request. */
-    continues: appended(boolean),
-  }),
-  /**
-   * Ends this session's unfinished create or overwrite of a file (a "draft"), if it began at
-   * `version` or earlier. `complete` lets the new content be written back. The other outcomes
-   * restore an overwritten file from the UFS; `interrupted` also saves the partial content under
-   * another name.
-   */
-  endDraft: returning(["status"], {
-    inode,
-    version: unsigned(),
-    outcome: word("complete", "interrupted", "discarded"),
-  }),
-  /**
-   * Keeps the data of an old file version for a client that still has it open. The client sends
-   * this when it learns that the file was overwritten, truncated or unlinked. Until then, only the
-   * grace period `retiredGraceMs` prevents the data from being deleted.
-   */
-  retain: returning(["status"], { inode, version: unsigned() }),
-  /**
-   * Stops keeping a file's old or unlinked data for this session (see `retain` and `unlink`). With
-   * `version`, releases only that version.
-   */
-  release: { inode, version: appended(unsigned()) },
-  /** Queues an upload of the current version. Fails with `Busy` during an unfinished overwrite. */
-  persist: returning(["status"], { inode }),
-  /**
-   * Acquires a flock(2) or fcntl(2) lock, replacing the owner's locks in that range. On conflict,
-   * it fails with `Locked`. With `waits`, it queues the request instead, or fails with `Deadlock`.
-   * It then also queues behind conflicting waiters, unless the owner has a lock on the file.
-   * A queued request gets a `wait`, which the change feed reports when the wait ends.
-   */
-  lock: returning(["status", "wait?"], { inode, ...requestedLock, waits: boolean }),
-  /** Unlocks a range. Unlocking the whole file also cancels the owner's waits on it. */
-  unlock: { inode, ...lockRange },
-  /**
-   * Cancels a blocking lock request. `hasEnded` means that it was no longer waiting. A lock that
-   * was already granted is not released.
-   */
-  endLockWait: returning(["hasEnded"], { inode, wait: unsigned<Position>() }),
-  /**
-   * Lets this session grant the file's locks itself, and makes `lock` fail with `Busy` meanwhile. Fails
-   * with `Busy` if anybody waits, or unless the file's locks are this session's and equal `locks`. A
-   * recall ends the `wait`.
-   */
-  delegateLocks: returning(["wait"], { inode, locks: list(fileLock) }),
-  /** Asks the holder of the file's lock delegation, if any, to return it. */
-  recallLocks: { inode },
-  /** Ends this session's lock delegation, if it has one. `locks` then replace the file's locks. */
-  returnLocks: returning(["isRecalled"], { inode, locks: list(fileLock) }),
-  /**
-   * Leaves the queue for a file's write lease, which a command that fails with `LeaseConflict`
-   * joins. The leader sends it for a waiter that does not use its turn.
-   */
-  endLeaseWait: { inode, wait: unsigned<Position>() },
+  ...contentCommands,
 
   // Write-back
   /** Retries a failed write-back operation. Superuser only. */
@@ -447,103 +293,7 @@ export const clientCommands = {
   forgetWorker: { worker: workerId },
 
   // Mounts
-  mount: returning(["status", "mount"], {
-    parent: inode,
-    name,
-    uri: text,
-    readOnly: boolean,
-    options: textMap,
-    /** If false, only the owner and the superuser have access. By default file modes decide. */
-    shared: appended(boolean),
-    /** Owner of an unshared mount. Default: the superuser. */
-    owner: appended(struct({ uid: unsigned(), gid: unsigned() })),
-    /** Allows overlap with another mount's UFS. Neither mount sees the other's changes. */
-    overlap: appended(boolean),
-    /** Layers of a union mount, in priority order. If set, `uri` and `options` are ignored. */
-    layers: appended(list(mountLayer)),
-    /** Name of the layer that receives writes. If absent, no layer is writable. */
-    writeLayer: appended(text),
-    /** Set by the leader: the rights of the UFS's root, if it stores any. */
-    rootRights: appended(rights),
-    /** The new local disks that the check of the UFS found. Set by the leader. */
-    disks: appended(localDisks),
-    /** Makes the mount a data set, which only an explicit sync changes. Needs `readOnly`. */
-    immutable: appended(boolean),
-    /** Where a data set's objects are named. Default: the whole UFS is listed. */
-    source: appended(indexSource),
-    /** Shows the generation with this `first` of another data set. The UFS fields are then ignored. */
-    generation: appended(unsigned()),
-  }),
-  /**
-   * Removes a mount. Fails if it has unpersisted data, unless `force` lists the write-back
-   * operations to discard (at most 1,000). If operations remain, the mount stays and the result's
-   * `count` is their number.
-   */
-  unmount: returning(["count"], {
-    parent: inode,
-    name,
-    force: appended(list(unsigned<WritebackOpId>())),
-  }),
-  /** Builds the next generation of a data set. Without `source` and `listsAll`, its source stays. */
-  syncDataSet: { mount: unsigned<MountId>(), source: optional(indexSource), listsAll: boolean },
-  /** Gives a generation a name, which keeps it, or removes its name. */
-  nameGeneration: { mount: unsigned<MountId>(), number: unsigned(), name: optional(text) },
-  /** Makes an earlier generation the current one again. */
-  rollBackDataSet: variantSince(18, { mount: unsigned<MountId>(), number: unsigned() }),
-  /** Leaves a replaced generation to the data set's creator and administrators. */
-  closeGeneration: variantSince(18, { mount: unsigned<MountId>(), number: unsigned() }),
-  /** Updates a mount's settings, also for queued write-back. `unset` removes options. */
-  updateMount: returning(["status", "treeOp?"], {
-    mount: unsigned<MountId>(),
-    set: textMap,
-    unset: list(text),
-    readOnly: optional(boolean),
-    shared: optional(boolean),
-    overlap: optional(boolean),
-    /** Forgets the recorded local disks, in favor of those that are there now. */
-    acceptDisks: appended(boolean),
-    /** The new local disks that the check of the UFS found. Set by the leader. */
-    disks: appended(localDisks),
-    /** All layers in their new order. An existing layer keeps the fields that are omitted. */
-    layers: appended(
-      list(
-        struct({
-          name: text,
-          uri: optional(text),
-          readOnly: optional(boolean),
-          set: textMap,
-          unset: list(text),
-        }),
-      ),
-    ),
-    immutable: appended(boolean),
-    /** The user for whom the mount becomes a private data set. Default: the superuser. */
-    owner: appended(struct({ uid: unsigned(), gid: unsigned() })),
-  }),
-  /** Creates or updates a data policy and restarts its schedule. */
-  setDataPolicy: returning(["policy"], {
-    name: text,
-    inode,
-    migration,
-    everyMs: optional(unsigned()),
-  }),
-  /** Deletes a data policy and cancels its current run. */
-  deleteDataPolicy: { name: text },
-  /**
-   * Runs a data policy now, optionally as a dry run. `bytesPerSecond` overrides the policy's rate
-   * limit.
-   */
-  runDataPolicy: returning(["treeOp"], {
-    name: text,
-    isDryRun: boolean,
-    bytesPerSecond: appended(unsigned()),
-  }),
-
-  /**
-   * Recomputes the stored height of a directory (the depth of the tree below it) from its
-   * subdirectories. Fails with `Stale` unless `below` lists all of them.
-   */
-  lowerHeight: returning(["isLower"], { directory: inode, below: list(inode) }),
+  ...mountCommands,
 
   // Lineage
   /** Records a job and atomically creates empty placeholders for its outputs. */

@@ -9,7 +9,7 @@ import { decode, encode } from "../../lib/codec/schema.ts";
 import { isSealed, openWithAny, sealText } from "../../lib/encrypted-text.ts";
 import { type Command, entryPayload } from "./commands.ts";
 import { queueOption } from "../../lib/s3-limits.ts";
-import { type MountLayer, syncIntervalOption } from "./namespace.ts";
+import { type MountLayer, syncIntervalOption } from "./types/mounts.ts";
 import { encryptHiddenOption } from "../../lib/reserved-names.ts";
 import { redactUri } from "../../lib/redact-uri.ts";
 import { defaultRightsOptions } from "../../lib/default-rights.ts";

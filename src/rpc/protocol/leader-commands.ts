@@ -8,76 +8,24 @@ import {
   list,
   name,
   optional,
-  signed,
   struct,
   text,
   textMap,
   unsigned,
-  word,
 } from "../../lib/codec/schema.ts";
-import { encodedAcls, rights, xattrChanges } from "./acls.ts";
-import { localDisks } from "./disks.ts";
-import { objectVersion, ufsObstacle } from "./conflicts.ts";
-import { inodeId as inode, lineageId, workerId, writeId, mountId } from "./ids.ts";
+import { inodeId as inode, workerId, writeId } from "./ids.ts";
 import { skippedLinks } from "./links.ts";
-import { extent, fileKind, medium, natsServer, timestamp } from "./namespace.ts";
-import { inputFile } from "./lineage/inputs.ts";
+import { extent } from "./types/layouts.ts";
+import { medium, natsServer } from "./types/workers.ts";
 import { login, sessionHold, storedToken, tokenInfo, user } from "./users.ts";
 import { leaseMode, leaseRecall } from "./directory-leases.ts";
 import { returning } from "./command-result.ts";
 import { trashItemName } from "./trash.ts";
 import { hostKey, storedJoinToken } from "./hosts.ts";
 import { resealing, revocations } from "./revocations.ts";
-import { bucketVersion } from "./lineage/bucket-versions.ts";
 import { build } from "../../lib/codec/format-version.ts";
-import { indexedFields } from "./data-sets.ts";
-import { jobRuntime } from "./lineage/job-runtime.ts";
-
-/** One entry of a UFS directory listing. */
-export const ufsEntry = struct({
-  name,
-  kind: fileKind,
-  size: unsigned(),
-  mode: unsigned(),
-  uid: unsigned(),
-  gid: unsigned(),
-  mtime: timestamp,
-  fingerprint: text,
-  target: optional(name),
-  /** Mode, owner and mtime are placeholders, because the UFS listing does not include them. */
-  attributesPending: appended(boolean),
-  /** Absent if the UFS cannot store ACLs. */
-  acls: appended(encodedAcls),
-  /** Bytes of a sparse file that take no space. */
-  holes: appended(unsigned()),
-  /** For a directory of an object store: whether it has a marker, if that is known. */
-  hasMarker: appended(boolean),
-  /** The UFS stores no mode or owner for this entry, so it shows the mount's defaults. */
-  hasDefaultRights: appended(boolean),
-  /** Tells a directory from an earlier one at its path. Absent if the UFS cannot. */
-  directoryId: appended(text),
-  /** The UFS refused to show the mode and owner, so they admit only the superuser. */
-  hasGuessedRights: appended(boolean),
-  /** If a lookup named a `known` fingerprint, and this is Weir's copy of it: that fingerprint. */
-  copyOf: appended(text),
-  /** Set for the objects of an object store. `UfsStat` describes these four fields. */
-  writtenSec: appended(unsigned()),
-  isWriteTime: appended(boolean),
-  isCopiedTime: appended(boolean),
-  markerSec: appended(unsigned()),
-  /** The UFS shows no time for the entry, so `mtime` is 0. */
-  lacksMtime: appended(boolean),
-  /** The `user` attributes of a local entry, if it has any. */
-  xattrs: fieldSince(18, xattrChanges),
-  /** The device and inode number of a local file that has other hard links. */
-  hostFile: fieldSince(18, text),
-  /** Other names under which the leader has seen `hostFile`. */
-  otherNames: fieldSince(18, list(struct({ parent: inode, name }))),
-  /** The number of hard links of `hostFile`. */
-  linkCount: fieldSince(18, unsigned()),
-  storageClass: fieldSince(18, text),
-});
-export type UfsEntry = Infer<typeof ufsEntry>;
+import { ufsCommands } from "./commands/leader-ufs.ts";
+import { lineageCommands } from "./commands/leader-lineage.ts";
 
 export const idsPerLookupRange = 4096;
 
@@ -89,52 +37,6 @@ export const maxHolderBatch = 500;
 
 /** Maximum number of names in one `stepTreeOp`. */
 export const maxTreeStep = 200;
-
-/**
- * An output file of a job attempt. Its extents refer to the block file whose write id is the
- * attempt's `epoch`.
- */
-export const attemptOutput = struct({
-  inode,
-  size: unsigned(),
-  hash: text,
-  extents: list(extent),
-  /**
-   * If the output did not fit on the worker: the fingerprint of the temporary UFS object holding
-   * it.
-   */
-  staged: appended(text),
-  /** For a declared output: the mode that the job gave it. */
-  mode: appended(unsigned()),
-});
-
-/** A file, directory or symbolic link that a job has created. */
-export const outputEntry = struct({
-  /** Relative to the declared output. Empty if that output is this file. */
-  path: name,
-  kind: word("file", "directory", "symlink"),
-  /** For a symbolic link: a relative path within the output, or to the job's declared files. */
-  target: appended(name),
-  /** The mode that the job gave a file or directory. */
-  mode: appended(unsigned()),
-});
-
-/** Directory outputs that contained only their job's files as of log index `index`. */
-const checkedTrees = appended(list(struct({ root: inode, index: unsigned() })));
-
-/** An entry that a job may replace without having produced it, as the leader found it. */
-const checkedEntry = struct({
-  inode,
-  version: unsigned(),
-  ctime: timestamp,
-  childCount: unsigned(),
-  /** The index of the output that it is in. */
-  output: unsigned(),
-  /** Its name, if the inode has several. */
-  link: optional(struct({ parent: inode, name })),
-  /** The new entry that takes over its UFS object. */
-  heir: optional(inode),
-});
 
 /** Maximum number of failures that one step reports individually. */
 export const maxFailures = 8;
@@ -280,266 +182,10 @@ export const leaderCommands = {
   forgetStaging: { inode, writeId, path: name },
 
   // UFS
-  /**
-   * Applies one page of a UFS listing taken at `listedAtIndex`, skipping names changed since.
-   * `last` marks the directory as fully loaded.
-   */
-  loadPage: {
-    directory: inode,
-    entries: list(ufsEntry),
-    listedAtIndex: unsigned(),
-    last: boolean,
-    /** Known entries that the UFS no longer has. Entries awaiting write-back are preserved. */
-    missing: appended(list(struct({ name, inode }))),
-    /** Cluster time when the listing began. With `last`, it becomes the directory's sync time. */
-    startedAtMs: appended(unsigned()),
-    /**
-     * Normally a page is rejected as stale if write-back changed the directory after it was listed.
-     * This flag skips that check, because the leader has left the affected names out of the page.
-     */
-    omitsChanged: appended(boolean),
-    /** In the first page from an object store: whether the directory has a marker. */
-    hasMarker: appended(boolean),
-    /** The status of the directory itself, taken after the listing. */
-    self: appended(ufsEntry),
-    /** For each of `entries`, the id of its inode if the name is new. See `reserveLookupIds`. */
-    ids: appended(list(inode)),
-  },
-  /** Reserves `idsPerLookupRange` inode ids from `inode` on. The leader must use each only once. */
-  reserveLookupIds: returning(["inode"], {}),
-  /**
-   * Stores the mode, owner and mtime fetched from the UFS for inodes that had only placeholders.
-   */
-  loadAttributes: {
-    inodes: list(
-      struct({
-        inode,
-        rights,
-        mtime: timestamp,
-        hasMarker: appended(boolean),
-        /** The file's version that the attributes belong to. Any other version ignores them. */
-        version: appended(unsigned()),
-        hasDefaultRights: appended(boolean),
-        /** For a directory of a union: the layer that it was found in. */
-        layer: appended(text),
-      }),
-    ),
-  },
-  /** Stores the rights of directories that have no marker, before their parent's change. */
-  markPrefixes: { inodes: list(inode) },
-  /**
-   * Gives a restored cluster its own id, skips the inode ids below `firstInode`, and marks all cached
-   * UFS metadata as stale.
-   */
-  markRestored: { restoredId: text, restoredAt: unsigned(), firstInode: unsigned() },
-  /** The first command of each leader. `startedMs` is its wall-clock time. */
-  beginTerm: { term: unsigned(), startedMs: unsigned() },
-  /** Completes a write-back operation. With `error`, the operation failed and is dropped. */
-  ufsDone: {
-    op: unsigned<WritebackOpId>(),
-    fingerprint: optional(text),
-    error: optional(text),
-    /**
-     * The removed or replaced object was moved to a hidden UFS path instead of being deleted,
-     * because clients may still be reading it.
-     */
-    movedToUnlinkedPath: appended(boolean),
-    /** The version and size that were persisted, if newer than the queued version. */
-    written: appended(struct({ version: unsigned(), size: unsigned() })),
-    /**
-     * The object version that was written, and whether the operation was skipped because of an
-     * external change. Both come from the worker's task result.
-     */
-    stored: appended(objectVersion),
-    skipped: appended(boolean),
-    /** The rights that the operation left on the entry, if it set any. */
-    rights: appended(rights),
-    /** The uploaded object was not seen to have the client's tags. */
-    lacksTags: appended(boolean),
-    /** The store's time of the directory marker that the operation wrote. */
-    markerSec: appended(unsigned()),
-    /** The leader skips a failed operation. Fails with `Stale` if that was retried or replaced since. */
-    hadFailed: appended(boolean),
-  },
-  /** Adds local disks to those on which a mount must stay. */
-  recordDisks: { mount: mountId, disks: localDisks },
-  /** Makes all metadata of a mount due for a comparison with the UFS on its next access. */
-  expireMount: { mount: mountId },
-  /** Records the result of a build's task. `work` is a `workKey`. */
-  addIndexPart: { mount: mountId, build: unsigned(), work: name, ...indexedFields },
-  /** Ends a build that cannot succeed. The current generation stays. */
-  failIndexBuild: { mount: mountId, build: unsigned(), error: text },
-  /** Records that a part of this revision of an index is unreadable, and starts its repair. */
-  markIndexDamaged: { mount: mountId, revision: unsigned(), reason: text },
-  /** Removes a generation that has been replaced, unless it is named or mounted. */
-  dropGeneration: { mount: mountId, number: unsigned() },
-  /** Removes entries from before a mount became a data set. */
-  dropHiddenEntries: { mount: mountId, names: list(name) },
-  /**
-   * Records the size and mtime of an upload before it starts, so that a retry can recognize the
-   * object as Weir's own rather than as an external change. Also ends the merging of changes into
-   * an operation of any kind. `revision` is the operation's when its task was built.
-   */
-  ufsAttempt: {
-    op: unsigned<WritebackOpId>(),
-    size: appended(unsigned()),
-    mtime: appended(timestamp),
-    revision: appended(unsigned()),
-    version: appended(unsigned()),
-    uid: appended(unsigned()),
-  },
-  /**
-   * Reports that a write-back operation conflicts with an external change. `affected` lists the
-   * queued operations, up to id `scannedUpTo`, that use the conflicting path.
-   */
-  ufsConflict: {
-    op: unsigned<WritebackOpId>(),
-    obstacle: ufsObstacle,
-    affected: list(unsigned<WritebackOpId>()),
-    scannedUpTo: unsigned<WritebackOpId>(),
-  },
-  /** Batched `ufsDone` for file removals. Ignores operations that are no longer queued. */
-  filesRemoved: {
-    files: list(
-      struct({
-        op: unsigned<WritebackOpId>(),
-        movedToUnlinkedPath: boolean,
-        skipped: appended(boolean),
-      }),
-    ),
-  },
-  /**
-   * Drops the delete `op`, and leaves its object to the last of the operations that follow on its path
-   * and its ancestors. None of those may have changed since the leader saw this revision.
-   */
-  handOverObject: {
-    op: unsigned<WritebackOpId>(),
-    later: list(struct({ op: unsigned<WritebackOpId>(), revision: unsigned() })),
-  },
-  /** Marks a write-back operation as failed because the UFS rejects it permanently. */
-  ufsFailed: {
-    op: unsigned<WritebackOpId>(),
-    error: text,
-    attempts: unsigned(),
-    /** The `ErrorCode` of the last attempt. */
-    code: appended(text),
-  },
+  ...ufsCommands,
 
   // Lineage
-  /**
-   * Appends a page of files to a job's input manifest. Without `manifest`, replaces the manifest
-   * with a new one.
-   */
-  expandInputs: returning(["manifest"], {
-    lineage: lineageId,
-    manifest: optional(unsigned()),
-    files: list(inputFile),
-    isLast: boolean,
-  }),
-  /** Deletes one page of an input manifest that no job uses, or releases an archived run's. */
-  dropInputs: { manifest: unsigned() },
-  /**
-   * Stores the hex BLAKE3 of file versions, skipping files that have changed. Then copies the known
-   * hashes of the file inputs of `lineage` into its record, unless the job has started.
-   */
-  recordHashes: {
-    files: list(struct({ inode, version: unsigned(), hash: text })),
-    lineage: optional(lineageId),
-  },
-  /**
-   * Stores the bucket's versions of files, skipping files that have changed. Then gives the stored
-   * versions of `files` to the inputs on one page of `lineage`.
-   */
-  recordVersions: {
-    lineage: lineageId,
-    page: unsigned(),
-    files: list(struct({ inode, version: unsigned(), found: optional(bucketVersion) })),
-  },
-  /**
-   * Starts an attempt to run a job, unless one is running. The result's `writeId` identifies the
-   * attempt and is passed as `epoch` to `commitAttempt` or `failAttempt`.
-   */
-  startAttempt: returning(["writeId"], {
-    lineage: lineageId,
-    worker: workerId,
-    logPath: appended(name),
-    /** For a job that has not succeeded yet. See `versionHistory`. */
-    inputDigests: appended(list(text)),
-    source: appended(lineageId),
-    isRerun: appended(boolean),
-    /** For a resumable job. See `keptAttempt`. */
-    resumeKey: appended(text),
-  }),
-  /** Makes a running attempt's checkpoint directory the one that later attempts restore. */
-  keepCheckpoint: { lineage: lineageId, epoch: writeId },
-  /**
-   * Creates hidden inodes for the entries of a declared output, starting at manifest index `from`.
-   * Paths are relative, and parents come first. For a file, `entries` is ignored. Idempotent.
-   */
-  stageOutputs: {
-    lineage: lineageId,
-    epoch: writeId,
-    output: unsigned(),
-    from: unsigned(),
-    entries: list(outputEntry),
-  },
-  /** Sets the content of staged files, or restores files of a published directory. Idempotent. */
-  fillOutputs: {
-    lineage: lineageId,
-    epoch: writeId,
-    files: list(attemptOutput),
-    wanted: appended(unsigned()),
-  },
-  /** Publishes the differing outputs of rerun `epoch` in place of the recorded ones. */
-  acceptOutputs: { lineage: lineageId, epoch: writeId, checked: checkedTrees },
-  /** Does a bounded part of the background work on a directory output. */
-  stepOutputs: { root: inode },
-  /** Gives unpublished entries the owner, mode and ACLs of those that they will replace. */
-  inheritOutputRights: { lineage: lineageId, entries: list(struct({ inode, replaces: inode })) },
-  /** Ends an attempt successfully. `outputs` has one element per declared output. */
-  commitAttempt: {
-    lineage: lineageId,
-    epoch: writeId,
-    worker: workerId,
-    outputs: list(attemptOutput),
-    durationMs: unsigned(),
-    /**
-     * Number of workers that should keep a replica of the outputs. Default: only the one that ran
-     * the job.
-     */
-    wanted: appended(unsigned()),
-    checked: checkedTrees,
-    /** Modules from outside the job's code snapshot whose edits cannot be noticed. At most 10. */
-    unrecordedCode: appended(list(text)),
-    existing: appended(list(checkedEntry)),
-    /** The values in the job's metrics file, as JSON. */
-    metrics: appended(text),
-    /** Keep the replaced outputs even if their run has no tag. */
-    keeps: appended(boolean),
-    runtime: appended(jobRuntime),
-  },
-  failAttempt: {
-    lineage: lineageId,
-    epoch: writeId,
-    exitCode: optional(signed),
-    error: text,
-    durationMs: unsigned(),
-    /**
-     * True if the worker or leader failed rather than the job. The retry limit ignores such
-     * attempts.
-     */
-    blameless: boolean,
-    /** Stops retries: the lineage stays `failed` until it is reset. */
-    final: optional(boolean),
-    /** An input was gone. The attempt is kept like a failed one, although it is `blameless`. */
-    lostInput: appended(boolean),
-  },
-  /** Allows a job that has used up its attempts to run again. */
-  resetLineage: { lineage: lineageId },
-  /** Deletes the kept outputs of a run. */
-  expireRun: { lineage: lineageId },
-  /** Reduces a replaced run without kept outputs to its description. */
-  archiveRun: { lineage: lineageId },
+  ...lineageCommands,
 
   // Mounts
   /**

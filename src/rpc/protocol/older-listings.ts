@@ -1,7 +1,7 @@
 /** Removes from listings the fields that format 17 lacks, for the time of an upgrade. */
 import { hasCode } from "../../lib/errors.ts";
-import type { UfsEntry } from "./leader-commands.ts";
-import type { TaskResult } from "./tasks.ts";
+import type { UfsEntry } from "./commands/leader-ufs.ts";
+import type { TaskResult } from "./worker/task-results.ts";
 
 export function inFormat17(result: TaskResult): TaskResult {
   if (result.kind !== "listed") return result;

@@ -14,7 +14,8 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
-import { medium, quota, writeType } from "./namespace.ts";
+import { medium } from "./types/workers.ts";
+import { quota, writeType } from "./namespace.ts";
 
 /** Action on TTL expiry: `free` evicts cached replicas; `delete` also removes the UFS file. */
 export const ttlAction = word("free", "delete");

@@ -15,7 +15,7 @@ import {
   unsigned,
 } from "../../lib/codec/schema.ts";
 import { method, streamMethod } from "../tcp/method.ts";
-import { diskTrouble, tierUsage, unclaimedData } from "./namespace.ts";
+import { diskTrouble, tierUsage, unclaimedData } from "./types/workers.ts";
 import { blockFileId as blockFile } from "./ids.ts";
 import { processApi } from "./process-api.ts";
 import { blockToken } from "../../security/block-tokens.ts";

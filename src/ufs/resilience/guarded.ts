@@ -13,11 +13,8 @@
  */
 import { joinSignals, linkAbort, raced, withTimeout } from "../../lib/abort.ts";
 import type { Clock } from "../../lib/clock.ts";
-import { removeItem } from "../../lib/collections/lists.ts";
 import { rethrowAs, toWeirError, WeirError } from "../../lib/errors.ts";
-import { scopedWait } from "../../lib/scoped-wait.ts";
-import { cancellation, isAnnouncedLimit, refuseIfAborted } from "../errors.ts";
-import { failureClassOf } from "../../lib/ufs-failures.ts";
+import { cancellation } from "../errors.ts";
 import { cannot } from "../paths.ts";
 import { CircuitBreaker } from "./circuit-breaker.ts";
 import { withProgress } from "./progress.ts";
@@ -31,9 +28,9 @@ import type {
   WriteOptions,
 } from "../types.ts";
 import { durationText } from "../../lib/units.ts";
-import type { RetryPolicy } from "../../lib/retry/policies.ts";
-import { Retry } from "../../lib/retry/retry.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
+import { WriteTimeout } from "./write-timeout.ts";
+import { throttledLimitMs, ConcurrencyLimit } from "./concurrency-limit.ts";
 
 export interface GuardLimits {
   /** Timeout for a short call, such as a stat, a mkdir or one page of a listing. */
@@ -54,14 +51,11 @@ export const defaultLimits: Omit<GuardLimits, "inFlight"> = {
 
 /** A call that is cancelled after waiting this long counts as a UFS failure. */
 const slowCancelMs = 5000;
-/** A throttled read or lookup is not repeated once it has taken this long. */
-const throttledLimitMs = 40_000;
-/** The same for a read, if the UFS has said when its limit ends. The Hugging Face Hub's lasts 5 minutes. */
+/**
+ * Replaces `throttledLimitMs` for a read, if the UFS has said when its limit ends.
+ * The Hugging Face Hub's lasts 5 minutes.
+ */
 const announcedLimitMs = 11 * 60_000;
-/** The pause does not grow, because its requests have already backed off (retries.ts). */
-const throttled: RetryPolicy = { firstMs: 1000, maxMs: 1000 };
-/** Throttling lowers the concurrency limit to no less than this share. */
-const minConcurrencyShare = 1 / 8;
 
 /** Aborts a call. Creating a signal is costly, so it exists only once it has been accessed. */
 type LazySignal = Pick<AbortController, "signal">;
@@ -105,22 +99,19 @@ class Guard {
   readonly #limits: GuardLimits;
   readonly #onWritten: ((bytes: number) => void) | undefined;
   #ufs: Promise<UnderFileSystem> | undefined;
-  #inFlight = 0;
-  /** The current concurrency limit, at most `limits.inFlight`. */
-  #maxInFlight: number;
+  readonly #slots: ConcurrencyLimit;
   /** Number of unfinished calls. */
   #calls = 0;
   #isRetired = false;
-  readonly #waiting: (() => void)[] = [];
 
   constructor(options: GuardOptions) {
     this.uri = options.uri;
     this.#open = options.open;
     this.#clock = options.clock;
     this.#limits = options.limits;
-    this.#maxInFlight = options.limits.inFlight;
     this.#onWritten = options.onWritten;
     this.health = new CircuitBreaker(options.clock, () => this.#probe());
+    this.#slots = new ConcurrencyLimit(options.clock, options.limits, this.health);
   }
 
   /** Runs any call but a read or an upload, whose timeouts follow the content. */
@@ -148,7 +139,7 @@ class Guard {
     this.#calls++;
     try {
       // Only the first step can be repeated, because an iterator that has thrown is finished.
-      let next = await this.#whileThrottled(operation, options.signal, announcedLimitMs, () =>
+      let next = await this.#slots.whileThrottled(operation, options.signal, announcedLimitMs, () =>
         step(async () => {
           source = (await this.#opened())
             .read(path, { ...options, signal })
@@ -160,7 +151,9 @@ class Guard {
         state = "yielding";
         yield next.value;
         state = "reading";
-        next = await this.#withSlot(operation, options.signal, () => step(() => source!.next()));
+        next = await this.#slots.withSlot(operation, options.signal, () =>
+          step(() => source!.next()),
+        );
       }
       state = "done";
     } finally {
@@ -176,7 +169,7 @@ class Guard {
   }
 
   #readBuffered(operation: string, path: string, options: ReadOptions): Promise<Uint8Array[]> {
-    return this.#whileThrottled(operation, options.signal, announcedLimitMs, () =>
+    return this.#slots.whileThrottled(operation, options.signal, announcedLimitMs, () =>
       this.#step(operation, this.#limits.stepMs, options.signal, async ({ signal }) => {
         const ufs = await this.#opened();
         const chunks: Uint8Array[] = [];
@@ -299,7 +292,7 @@ class Guard {
       const listener = { onPage: onProgress, onRequest: onProgress };
       return withProgress(listener, () => call.run(ufs, { onProgress, ...paced }));
     };
-    return this.#whileThrottled(operation, signal, throttledLimitMs, () =>
+    return this.#slots.whileThrottled(operation, signal, throttledLimitMs, () =>
       this.#step(operation, this.#limits.callMs, signal, lookUp),
     );
   }
@@ -439,166 +432,6 @@ class Guard {
       }
     };
     return { promise: guard(), settled };
-  }
-
-  /** Like `#withSlot`, but adapts the concurrency limit, and repeats a throttled call. */
-  async #whileThrottled<T>(
-    operation: string,
-    signal: AbortSignal | undefined,
-    ifAnnouncedMs: number,
-    step: () => { promise: Promise<T>; settled: Promise<unknown> },
-  ): Promise<T> {
-    const { inFlight } = this.#limits;
-    const retry = new Retry(throttled, { clock: this.#clock, signal });
-    const startMs = this.#clock.monotonicMs();
-    for (;;) {
-      let hasStarted = false;
-      try {
-        const value = await this.#withSlot(operation, signal, () => {
-          hasStarted = true;
-          return step();
-        });
-        this.#maxInFlight = Math.min(this.#maxInFlight + 1, inFlight);
-        this.#admitWaiting();
-        return value;
-      } catch (thrown) {
-        // A call that found no slot was throttled only if the limit had been lowered.
-        const isThrottled =
-          failureClassOf(thrown) === "throttled" && (hasStarted || this.#maxInFlight < inFlight);
-        if (!isThrottled) throw thrown;
-        this.#maxInFlight = Math.ceil(
-          Math.max(this.#maxInFlight / 2, inFlight * minConcurrencyShare),
-        );
-        const limitMs = isAnnouncedLimit(thrown) ? ifAnnouncedMs : throttledLimitMs;
-        if (this.#clock.monotonicMs() - startMs >= limitMs) throw thrown;
-      }
-      await retry.pause();
-      refuseIfAborted(signal, operation);
-    }
-  }
-
-  /** Runs one UFS call once the concurrency limit allows it. */
-  async #withSlot<T>(
-    operation: string,
-    signal: AbortSignal | undefined,
-    step: () => { promise: Promise<T>; settled: Promise<unknown> },
-  ): Promise<T> {
-    this.health.refuseIfUnhealthy(operation);
-    if (this.#inFlight >= this.#maxInFlight) await this.#waitForSlot(operation, signal);
-    else this.#inFlight++;
-    let running: ReturnType<typeof step>;
-    try {
-      running = step();
-    } catch (thrown) {
-      this.#releaseSlot();
-      throw thrown;
-    }
-    void running.settled.then(() => this.#releaseSlot());
-    return running.promise;
-  }
-
-  #releaseSlot(): void {
-    this.#inFlight--;
-    this.#admitWaiting();
-  }
-
-  #admitWaiting(): void {
-    while (this.#waiting.length > 0 && this.#inFlight < this.#maxInFlight) {
-      this.#inFlight++;
-      this.#waiting.shift()!();
-    }
-  }
-
-  /** Waits until a running call ends, so that this one fits within the concurrency limit. */
-  #waitForSlot(operation: string, signal: AbortSignal | undefined): Promise<void> {
-    return scopedWait(({ resolve, reject, onEnd, onAbort }) => {
-      this.#waiting.push(resolve);
-      onEnd(() => removeItem(this.#waiting, resolve));
-      const giveUp = () => {
-        const detail = `${this.#inFlight} other requests are waiting for the UFS`;
-        reject(new WeirError("Busy", `${operation}: ${detail}`));
-      };
-      onEnd(this.#clock.after(this.#limits.callMs, giveUp));
-      onEnd(this.health.onUnhealthy(reject));
-      onAbort(signal, () => reject(cancellation(signal!, operation)));
-    });
-  }
-}
-
-/**
- * A timeout for a UFS write. It does not run while the write waits for input data or buffer memory.
- */
-class WriteTimeout {
-  readonly #clock: Clock;
-  readonly #limitMs: number;
-  readonly #onLate: () => void;
-  /** Cancels the timeout, if it is running. */
-  #timer: (() => void) | undefined;
-  #ended = false;
-  sourceFailed = false;
-
-  constructor(clock: Clock, limitMs: number, onLate: () => void) {
-    this.#clock = clock;
-    this.#limitMs = limitMs;
-    this.#onLate = onLate;
-    this.#start();
-  }
-
-  /**
-   * Wraps the stream of data to write, so that the timeout runs only while the UFS processes a
-   * chunk.
-   */
-  async *over(
-    source: AsyncIterable<Uint8Array>,
-    onChunk?: (bytes: number) => void,
-  ): AsyncIterable<Uint8Array> {
-    this.#cancel();
-    const chunks = source[Symbol.asyncIterator]();
-    try {
-      for (;;) {
-        const next = await chunks.next().catch((thrown: unknown) => {
-          this.sourceFailed = true;
-          throw thrown;
-        });
-        if (next.done === true) return;
-        this.#start();
-        onChunk?.(next.value.length);
-        yield next.value;
-        this.#cancel();
-      }
-    } finally {
-      this.#start();
-      await chunks.return?.();
-    }
-  }
-
-  async untimed<T>(waiting: Promise<T>): Promise<T> {
-    this.#cancel();
-    try {
-      return await waiting;
-    } finally {
-      this.#start();
-    }
-  }
-
-  /** Restarts the timeout, unless it is stopped. */
-  extend(): void {
-    if (this.#timer !== undefined) this.#start();
-  }
-
-  end(): void {
-    this.#cancel();
-    this.#ended = true;
-  }
-
-  #start(): void {
-    this.#cancel();
-    if (!this.#ended) this.#timer = this.#clock.after(this.#limitMs, this.#onLate);
-  }
-
-  #cancel(): void {
-    this.#timer?.();
-    this.#timer = undefined;
   }
 }
 

@@ -13,12 +13,10 @@
  * 4. A write needs only the write layer, if that has the parent directory. It assumes that
  *    unreachable layers have the same path.
  */
-import { commitsSiblings } from "../../lib/commit-markers.ts";
-import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
+import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isLogPath, isStagingPath, isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { patchRights } from "../../rpc/inode-rules/rights.ts";
 import { deleteEach } from "../batch-delete.ts";
-import { isTouchedSince, mayLoseRewrite, withoutRecords } from "../local/stat.ts";
 import {
   cannot,
   cannotRename,
@@ -27,7 +25,6 @@ import {
   quoteUfsPath,
   joinPath,
 } from "../paths.ts";
-import { rightsOf } from "../permissions.ts";
 import type {
   Conditional,
   DirectoryAttributes,
@@ -48,47 +45,36 @@ import type {
   WriteOptions,
 } from "../types.ts";
 import type { ListOptions, UfsPage, UfsStat } from "../entries.ts";
-import { copyUpTree, movedAtOnce } from "./copy-up.ts";
 import {
   inUnion,
   parseUnionFingerprint,
   unionFingerprint,
   type UnionLayer,
 } from "./fingerprints.ts";
-import {
-  checkPath,
-  type VisibleEntry,
-  isRewritten,
-  withLayerName,
-  requireVisibleVersion,
-  UnionLayers,
-} from "./layers.ts";
+import { checkPath, withLayerName, requireVisibleVersion, UnionLayers } from "./layers.ts";
 import { mergedNames } from "./list.ts";
-import {
-  changeAttributes,
-  dropMarksIn,
-  dropProvenance,
-  dropReplacedVersions,
-  previousFingerprints,
-  whiteoutsIn,
-  putProvenance,
-} from "./whiteouts.ts";
+import { changeAttributes, whiteoutsIn } from "./whiteouts.ts";
 import { relocate, type Relocation } from "./relocate.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import { conflictError } from "../conditions.ts";
-
-type FileRemoval = Extract<Removal, { of: "file" }> & OperationControl;
+import { controlOf } from "./control.ts";
+import { UnionDeletes } from "./delete.ts";
+import { UnionRenames } from "./rename.ts";
 
 export class UnionFileSystem implements UnderFileSystem {
   readonly uri: string;
   readonly readOnly: boolean;
   readonly #layers: UnionLayers;
+  readonly #deletes: UnionDeletes;
+  readonly #renames: UnionRenames;
 
   /** `layers` are in priority order. The union is read-only if `writeLayer` is. */
   constructor(options: { uri: string; layers: readonly UnionLayer[]; writeLayer: string }) {
     this.uri = options.uri;
     this.#layers = new UnionLayers(options.uri, options.layers, options.writeLayer);
     this.readOnly = this.#layers.write.ufs.readOnly;
+    this.#deletes = new UnionDeletes(this, this.#layers);
+    this.#renames = new UnionRenames(this, this.#layers, this.#deletes);
   }
 
   async list(path: string, options: ListOptions): Promise<UfsPage> {
@@ -296,13 +282,13 @@ export class UnionFileSystem implements UnderFileSystem {
     }
     this.#requireTarget(path, operation);
     const found = await this.#layers.find(path, operation);
-    if (options.of === "file") return await this.#deleteFile(path, found, options);
+    if (options.of === "file") return await this.#deletes.deleteFile(path, found, options);
     // The directory is not visible, but an earlier attempt may have hidden it with a whiteout and
     // then stopped. Finish deleting it from the other layers.
     if (found === undefined)
       await this.#layers.hidden.dropEmptyDirectories(path, controlOf(options));
     if (found?.stat.kind !== "directory") return { movedToUnlinkedPath: false };
-    await this.#deleteEmpty(path, options);
+    await this.#deletes.deleteEmpty(path, options);
     return { movedToUnlinkedPath: false };
   }
 
@@ -326,8 +312,9 @@ export class UnionFileSystem implements UnderFileSystem {
     requireVisibleVersion(options.source, found, operation);
     if (found !== undefined) {
       await this.#layers.makeParents(to, controlOf(options));
-      if (found.stat.kind !== "directory") return await this.#moveFile(found, from, to, options);
-      await this.#moveTree(found, from, to, options);
+      if (found.stat.kind !== "directory")
+        return await this.#renames.moveFile(found, from, to, options);
+      await this.#renames.moveTree(found, from, to, options);
       return { movedToUnlinkedPath: false };
     }
     if ((await this.#layers.find(to, operation)) === undefined) {
@@ -338,7 +325,7 @@ export class UnionFileSystem implements UnderFileSystem {
       .rename(from, to, options)
       .catch(undefinedOn("NotFound"));
     if (moved === undefined) return { movedToUnlinkedPath: false };
-    await this.#endMove(from, to, options);
+    await this.#renames.endMove(from, to, options);
     return moved;
   }
 
@@ -463,274 +450,10 @@ export class UnionFileSystem implements UnderFileSystem {
     return relocate(this.#layers, path, options);
   }
 
-  async #deleteFile(
-    path: string,
-    shownNow: VisibleEntry | undefined,
-    options: FileRemoval,
-  ): Promise<FileDeleteResult> {
-    const { fingerprint, unlinked } = options;
-    const control = controlOf(options);
-    const layers = this.#layers;
-    let found = shownNow;
-    if (found?.stat.kind === "directory") return { movedToUnlinkedPath: false };
-    if (found === undefined) {
-      await this.#deleteMasked(path, options);
-      return { movedToUnlinkedPath: await this.#isRetained(unlinked?.path) };
-    }
-    if (fingerprint !== undefined) {
-      await layers.repairProvenance(path, found.layer, found.stat, control);
-      const isKnown = await layers.isKnownAs(path, fingerprint, found.layer, found.stat);
-      const isTouched = await mayHideRewrite(found, path, options);
-      if (!isKnown || isTouched || (await isRewritten(found, path, options.isExpectedTime)))
-        return { movedToUnlinkedPath: false, isChanged: true };
-    }
-    if (unlinked?.must === true && found.layer.ufs.readOnly && found.stat.kind === "file") {
-      // Clients that have the file open need a hidden copy of it, which a read-only layer cannot
-      // store. Copy the file to the write layer first.
-      await layers.copyUp(path, found, control);
-      found = (await layers.find(path, cannot(this, "delete", path))) ?? found;
-    }
-    const shown = { path, layer: found.layer, stat: found.stat };
-    // Whiteouts do not hide files in the write layer, so one that the deleted file hides must go
-    // first. Otherwise it would become visible.
-    const hidden =
-      found.layer === layers.write ? undefined : await layers.statIn(layers.write, path);
-    if (hidden !== undefined) {
-      const entry = { path, layer: layers.write, stat: hidden };
-      const left = await layers.hidden.rescue(entry, shown, control);
-      if (left) await layers.write.ufs.delete(path, { of: "file", fingerprint: left, ...control });
-    }
-    const having = await layers.having(layers.others, path);
-    const how = { ...control, isUnconditional: fingerprint === undefined };
-    const obsolete = new Map<UnionLayer, Partial<FileRemoval>>();
-    for (const layer of having.filter((each) => each !== shown.layer && !each.ufs.readOnly)) {
-      const stat = await layers.statIn(layer, path);
-      if (stat && (await layers.hidden.isObsolete({ path, layer, stat }, shown, how)))
-        obsolete.set(layer, { fingerprint: stat.fingerprint });
-    }
-    if (!shown.layer.ufs.readOnly)
-      obsolete.set(shown.layer, { unlinked, fingerprint: shown.stat.fingerprint });
-    if (having.some((layer) => !obsolete.has(layer))) await layers.addWhiteout(path, control);
-    // Delete from the lowest priority up, so that no shadowed file becomes visible.
-    let movedToUnlinkedPath = false;
-    for (const layer of layers.all.toReversed()) {
-      const removal = obsolete.get(layer);
-      if (removal !== undefined) {
-        const done = await layer.ufs.delete(path, { ...removal, of: "file", ...control });
-        movedToUnlinkedPath ||= done.movedToUnlinkedPath;
-      } else if (layer.ufs.readOnly || having.includes(layer)) continue;
-      await dropProvenance(layer.ufs, path, control);
-    }
-    if (having.some((layer) => layer !== shown.layer))
-      await dropReplacedVersions(layers.write.ufs, path, control);
-    return { movedToUnlinkedPath };
-  }
-
-  /**
-   * Finishes an interrupted delete that created the whiteout but did not remove the file. If
-   * clients still have the file open, it is moved to a hidden path instead.
-   */
-  async #deleteMasked(path: string, options: FileRemoval): Promise<void> {
-    const layers = this.#layers;
-    if (options.fingerprint === undefined) return;
-    for (const layer of layers.others) {
-      const stat = layer.ufs.readOnly ? undefined : await layers.statIn(layer, path);
-      if (stat?.kind !== "file") continue;
-      if (!(await layers.isKnownAs(path, options.fingerprint, layer, stat))) continue;
-      await layer.ufs.delete(path, { ...options, fingerprint: stat.fingerprint });
-      await dropProvenance(layer.ufs, path, controlOf(options));
-    }
-  }
-
-  async #isRetained(path: string | undefined): Promise<boolean> {
-    if (path === undefined) return false;
-    return (await this.#layers.having(this.#layers.all, path)).length > 0;
-  }
-
-  /**
-   * Deletes a directory that appears empty. The directory gets a whiteout first, so that removing
-   * the whiteouts inside it does not expose deleted files.
-   */
-  async #deleteEmpty(path: string, options: OperationControl): Promise<void> {
-    const control = controlOf(options);
-    const layers = this.#layers;
-    const { entries } = await this.list(path, { limit: 1 });
-    if (entries.length > 0) return;
-    await layers.hideOthers(path, control);
-    for (const { ufs } of [...layers.all].reverse()) {
-      if (ufs.readOnly) continue;
-      if (ufs === layers.write.ufs) await dropMarksIn(ufs, path, control);
-      await ufs.delete(path, { of: "emptyDirectory", ...control });
-    }
-  }
-
-  /** Renames a visible file. The target's parent must exist in the write layer. */
-  async #moveFile(
-    found: VisibleEntry,
-    from: string,
-    to: string,
-    options: Move & OperationControl,
-  ): Promise<{ movedToUnlinkedPath: boolean }> {
-    const layers = this.#layers;
-    const { write } = layers;
-    const control = controlOf(options);
-    const isWriteLayers = found.layer === write;
-    const keepsSource = await isRewritten(found, from, options.isSourceTime);
-    let own = found.stat.fingerprint;
-    if (!isWriteLayers) {
-      await layers.copyUp(from, found, control);
-      own = (await write.ufs.stat(from))?.fingerprint ?? own;
-    }
-    // Create the whiteout first, or the rename would expose other layers' entries.
-    if (!keepsSource) await layers.hideOthers(from, control);
-    if (isWriteLayers) await layers.repairProvenance(from, write, found.stat, control);
-    const former = await previousFingerprints(write.ufs, from, own);
-    if (former.length > 0) await putProvenance(write.ufs, to, { former, now: own }, control);
-    const operation = cannotRename(this, from, to);
-    const target = await layers.findToReplace(to, operation);
-    const expected = await layers.prepareWrite(
-      to,
-      { ...target, incoming: found.stat },
-      options,
-      operation,
-    );
-    await layers.hidden.recordReplaced(target.found, control);
-    const moved = await write.ufs.rename(from, to, {
-      ...options,
-      expected,
-      source: options.source && own,
-      isSourceTime: isWriteLayers ? options.isSourceTime : undefined,
-      replacedProperties:
-        options.replacedProperties ?? (await layers.inheritedProperties(to, target)),
-    });
-    await (keepsSource ? layers.exposeWriteLayer(to, control) : this.#endMove(from, to, options));
-    return moved;
-  }
-
-  /** Makes the target visible and cleans up the source after a rename in the write layer. */
-  async #endMove(from: string, to: string, options: Move & OperationControl): Promise<void> {
-    const layers = this.#layers;
-    const control = controlOf(options);
-    await layers.exposeWriteLayer(to, control);
-    if (options.of === "directory") return;
-    await dropProvenance(layers.write.ufs, from, control);
-    const stat = await layers.statIn(layers.write, to);
-    if (stat) await layers.hidden.dropFiles(from, { path: to, layer: layers.write, stat }, control);
-  }
-
-  /**
-   * Makes way for a directory rename by deleting the target if it appears empty. Returns false if
-   * it has entries, as it may after an interrupted rename.
-   */
-  async #clearTarget(to: string, control: OperationControl): Promise<boolean> {
-    const layers = this.#layers;
-    const { ufs } = layers.write;
-    // Hide the target path in the other layers, or their entries would be merged into the renamed
-    // directory.
-    await layers.hideOthers(to, control);
-    if ((await ufs.stat(to)) === undefined) return true;
-    if ((await this.list(to, { limit: 1 })).entries.length > 0) return false;
-    await dropMarksIn(ufs, to, control);
-    await ufs.delete(to, { of: "emptyDirectory", ...control });
-    return true;
-  }
-
-  /**
-   * Copies a directory tree into the write layer, then renames it there. The rename comes last,
-   * because readers use the old path until the operation completes.
-   */
-  async #moveTree(
-    found: VisibleEntry,
-    from: string,
-    to: string,
-    options: Move & OperationControl,
-  ): Promise<void> {
-    const layers = this.#layers;
-    const control = controlOf(options);
-    const operation = cannotRename(this, from, to);
-    const { expected, onDenied, keepsEqualTargets, commitMarkers } = options;
-    const context = { union: this, layers, control, operation, onDenied };
-    const isCopiedUp = await copyUpTree(context, from, found);
-    if (isCopiedUp) await layers.hideOthers(from, control);
-    const isClear = await this.#clearTarget(to, control);
-    const { ufs } = layers.write;
-    if (isClear && isCopiedUp) {
-      const move = {
-        of: "directory",
-        expected,
-        onDenied,
-        keepsEqualTargets,
-        commitMarkers,
-      } as const;
-      await ufs.rename(from, to, { ...move, ...control });
-      return;
-    }
-    const { stat } = found;
-    if (isClear) await ufs.mkdir(to, { ...rightsOf(stat), hasMarker: stat.hasMarker }, control);
-    await this.#mergeTree(found, from, to, options);
-  }
-
-  /**
-   * Moves entries one by one into a non-empty directory. If this is interrupted, every entry is
-   * still visible at its old or its new path.
-   */
-  async #mergeTree(
-    found: VisibleEntry,
-    from: string,
-    to: string,
-    options: Move & OperationControl,
-  ): Promise<void> {
-    const control = controlOf(options);
-    await this.#layers.write.ufs.setAttributes(to, rightsOf(found.stat), control);
-    const { keepsEqualTargets, commitMarkers } = options;
-    const staying = new Set<string>();
-    const moveEntry = async (name: string, kind: string) => {
-      const of = kind === "directory" ? "directory" : "file";
-      const onDenied: Move["onDenied"] =
-        options.onDenied &&
-        ((path, error) => {
-          options.onDenied!(path, error);
-          staying.add(name);
-        });
-      try {
-        const move = { of, onDenied, keepsEqualTargets, commitMarkers, ...control } as const;
-        await this.rename(`${from}/${name}`, `${to}/${name}`, move);
-      } catch (thrown) {
-        if (!onDenied || of !== "file" || !hasCode(thrown, "PermissionDenied")) throw thrown;
-        onDenied(`${from}/${name}`, thrown);
-      }
-    };
-    /** The commit markers, which move after everything else, with their kinds. */
-    const last = new Map<string, string>();
-    for (let after: string | undefined; ;) {
-      // Moved entries disappear from the listing, so repeat a page until only staying ones are left.
-      const page = await this.list(from, { after, limit: movedAtOnce });
-      const left = page.entries.filter(({ name }) => !staying.has(name) && !last.has(name));
-      if (left.length === 0 && page.last) break;
-      if (left.length === 0) after = page.after;
-      for (const { name, kind } of left) {
-        if (commitsSiblings(name, commitMarkers)) last.set(name, kind);
-        else await moveEntry(name, kind);
-      }
-    }
-    for (const [name, kind] of last) await moveEntry(name, kind);
-    await this.#deleteEmpty(from, control);
-  }
-
   #requireTarget(path: string, operation: string): void {
     checkPath(path, operation);
     requireBelowRoot(path, operation);
   }
-}
-
-/** Returns whether a file in a local layer fails the removal's `CtimeCondition`. */
-async function mayHideRewrite({ layer, stat }: VisibleEntry, path: string, removal: FileRemoval) {
-  const { fingerprint = "", isExact } = removal;
-  const now = unionFingerprint(layer, stat.fingerprint);
-  if (isExact !== true || !isTouchedSince(fingerprint, now)) return false;
-  const [known, marks] = [parseUnionFingerprint(fingerprint).own, stat.hostFile !== undefined];
-  const verdict = await layer.ufs.examineCtime?.(path, { known, marks });
-  return mayLoseRewrite(verdict ?? withoutRecords(stat), removal);
 }
 
 async function* followedBy(
@@ -743,13 +466,4 @@ async function* followedBy(
 
 function isInLayer(layer: UnionLayer, shown: UfsStat | undefined): boolean {
   return shown !== undefined && parseUnionFingerprint(shown.fingerprint).layer === layer.name;
-}
-
-/**
- * Extracts the options that cancel an operation or withdraw its permission to change the UFS, so
- * that they can be passed on to each of its steps.
- */
-function controlOf(control: OperationControl): OperationControl {
-  const { signal, permit, onStillRunning, onProgress } = control;
-  return { signal, permit, onStillRunning, onProgress };
 }

@@ -27,7 +27,7 @@ import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { type PackRecord, Packs } from "./packs/pack.ts";
 import { BlockTable } from "./block-table.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
-import type { Medium } from "../../rpc/protocol/namespace.ts";
+import type { Medium } from "../../rpc/protocol/types/workers.ts";
 
 /** The `stripe` in the id of a filling file. No stripe starts at this offset. */
 export const fillingStripe = 1;

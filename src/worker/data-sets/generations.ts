@@ -21,7 +21,8 @@ import type { MasterConnection } from "../../rpc/leader-discovery/master-connect
 import type { IndexPart } from "../../rpc/protocol/data-sets.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
-import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { Task } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import { locationDigest } from "../../security/block-tokens.ts";
 import { blockFileOfObject } from "../../security/object-ids.ts";
 import { publicCopyOf } from "../../security/public-copies.ts";

@@ -1,6 +1,6 @@
 /** The pinned files that a worker knows, each with the medium that its pin requests. */
 import { type InodeId, isDataSetId } from "../../lib/ids.ts";
-import type { Medium } from "../../rpc/protocol/namespace.ts";
+import type { Medium } from "../../rpc/protocol/types/workers.ts";
 import { tagOfBlockFile } from "../../security/object-ids.ts";
 
 /** Only `has` and `get` cover the objects of data sets, which are pinned as a whole. */

@@ -10,7 +10,8 @@ import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { sendResults } from "../../rpc/protocol/older-listings.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { Task } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import type { RpcClient } from "../../rpc/tcp/client.ts";
 import type { WorkerTasks } from "../tasks/task-table.ts";
 

@@ -9,7 +9,8 @@ import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { isRefusal } from "../../lib/ufs-failures.ts";
 import { pickRights } from "../../rpc/inode-rules/rights.ts";
 import type { PinnedObject } from "../../rpc/protocol/lineage/bucket-versions.ts";
-import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { Task } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import { textOf } from "../../ufs/paths.ts";
 import type { UfsMounts } from "../mounts/ufs-mounts.ts";
 

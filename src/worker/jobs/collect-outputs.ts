@@ -13,7 +13,7 @@ import { createOutputHash } from "../../lib/codec/output-hash.ts";
 import type { JobAttempt } from "../../lineage/runner.ts";
 import type { OutputEntry, StoredFile } from "../../rpc/protocol/lineage/job-files.ts";
 import { maxOutputBatch } from "../../rpc/protocol/lineage/job-outputs.ts";
-import type { LineageOutput } from "../../rpc/protocol/namespace.ts";
+import type { LineageOutput } from "../../rpc/protocol/lineage/jobs.ts";
 import { textOf } from "../../ufs/paths.ts";
 import type { AttemptLeader } from "./attempt-leader.ts";
 import { inLanes } from "./lanes.ts";

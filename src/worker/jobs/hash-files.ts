@@ -1,7 +1,8 @@
 /** Hashes the files that jobs read, so that the leader can compare them by content. */
 import { createOutputHash } from "../../lib/codec/output-hash.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { Task } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import { inLanes } from "./lanes.ts";
 import { type FileSources, readAll } from "./inputs/input-reader.ts";
 

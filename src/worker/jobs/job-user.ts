@@ -1,6 +1,6 @@
 /** Chooses the user that a job runs as. */
 import { WeirError } from "../../lib/errors.ts";
-import type { JobOwner } from "../../rpc/protocol/namespace.ts";
+import type { JobOwner } from "../../rpc/protocol/lineage/jobs.ts";
 import type { JobUser } from "../../lineage/runner.ts";
 
 export interface JobUsers {

@@ -17,7 +17,8 @@ import { timeoutSignal } from "../../lib/clock.ts";
 import { moduleHashLength, readImportReport } from "../../lineage/import-report.ts";
 import type { JobAttempt, JobRunner, OpenHostFile } from "../../lineage/runner.ts";
 import { pythonOf } from "../../rpc/protocol/lineage/job-python.ts";
-import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { Task } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import { type JobUsers, userFor } from "./job-user.ts";
 
 /** Every master stores the list with the run, at about 16 bytes for each module. */

@@ -5,7 +5,7 @@ import type { BlockFileId } from "../../blocks/types.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { StoredFile } from "../../rpc/protocol/lineage/job-files.ts";
-import type { Extent } from "../../rpc/protocol/namespace.ts";
+import type { Extent } from "../../rpc/protocol/types/layouts.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockFileWriters } from "../storage/sink.ts";
 import { type OpenOutput, unusableOutput } from "./output-files.ts";

@@ -11,7 +11,8 @@
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WriteId } from "../../lib/ids.ts";
-import type { RunJobTask, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { RunJobTask } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 
 /**
  * How long to keep an attempt that no leader is waiting for. This leaves time for an election and

@@ -7,7 +7,8 @@ import {
 } from "../../rpc/protocol/lineage/job-resources.ts";
 import { pythonOf } from "../../rpc/protocol/lineage/job-python.ts";
 import type { JobRuntime } from "../../rpc/protocol/lineage/job-runtime.ts";
-import type { RunJobTask, Task, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { RunJobTask, Task } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import { type JobUsers, userFor } from "./job-user.ts";
 
 interface RuntimeOptions extends JobUsers {

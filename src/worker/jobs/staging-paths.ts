@@ -9,7 +9,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { treeOf } from "../../lineage/sandbox/mount-tree.ts";
 import type { JobAttempt, JobFile } from "../../lineage/runner.ts";
 import { splitGlob } from "../../rpc/protocol/lineage/inputs.ts";
-import type { Job } from "../../rpc/protocol/namespace.ts";
+import type { Job } from "../../rpc/protocol/lineage/jobs.ts";
 import { latin1Of, validTextOf } from "../../ufs/paths.ts";
 
 /** A declared input or output. */

@@ -12,7 +12,7 @@ import { mountTreeOf } from "../../lineage/sandbox/mount-tree.ts";
 import type { JobAttempt, JobFile, JobOutcome, JobRunner } from "../../lineage/runner.ts";
 import { differsFromRecord, verifyRerun } from "../../lineage/trace/rerun.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { JobOwner } from "../../rpc/protocol/namespace.ts";
+import type { JobOwner } from "../../rpc/protocol/lineage/jobs.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { inputTime } from "./stage-inputs.ts";
 import { requireNoLinks } from "./staging-paths.ts";

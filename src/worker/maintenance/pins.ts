@@ -17,7 +17,7 @@ import { batchesOf } from "../../lib/collections/batches.ts";
 import { type InodeId, isDataSetId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { FailureLog } from "../../lib/retry/failure-log.ts";
-import type { Medium, MisplacedPins } from "../../rpc/protocol/namespace.ts";
+import type { Medium, MisplacedPins } from "../../rpc/protocol/types/workers.ts";
 import type { PinChangeList } from "../../rpc/protocol/worker/heartbeats.ts";
 import type { Summary } from "../block-files/block-file-index.ts";
 import type { BlockStore } from "../storage/block-store.ts";

@@ -5,7 +5,8 @@
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError, hasCode } from "../../lib/errors.ts";
 import { type MountId, rootMountId } from "../../lib/ids.ts";
-import type { MountTarget, WrongClock } from "../../rpc/protocol/tasks.ts";
+import type { MountTarget } from "../../rpc/protocol/tasks.ts";
+import type { WrongClock } from "../../rpc/protocol/worker/task-results.ts";
 import type { UnhealthyMount } from "../../rpc/protocol/worker/heartbeats.ts";
 import {
   defaultLimits,

@@ -10,7 +10,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { type FileLayout, layoutPageExtents } from "../../rpc/protocol/namespace.ts";
+import { type FileLayout, layoutPageExtents } from "../../rpc/protocol/types/layouts.ts";
 
 const layoutDeadlineMs = 30_000;
 

@@ -8,7 +8,7 @@ import { lru } from "../../lib/collections/lru.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId, WriteId } from "../../lib/ids.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
-import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout, Segment } from "../../rpc/protocol/types/layouts.ts";
 import { type AskForLayout, laterPage, layoutPages } from "./layout-pages.ts";
 import { ObjectPieces, type Outcome, pieceBytes } from "./object-pieces.ts";
 import { type OwnRead, PieceMemory } from "./piece-memory.ts";

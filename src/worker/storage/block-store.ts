@@ -15,7 +15,7 @@ import { assert } from "../../lib/assert.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { DiskTrouble, TierUsage } from "../../rpc/protocol/namespace.ts";
+import type { DiskTrouble, TierUsage } from "../../rpc/protocol/types/workers.ts";
 import type { BlockFileReport } from "../../rpc/protocol/worker/heartbeats.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
 import {

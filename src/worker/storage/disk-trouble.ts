@@ -1,5 +1,5 @@
 /** Sums up the problems of a worker's disks for its heartbeats and its status. */
-import type { DiskTrouble } from "../../rpc/protocol/namespace.ts";
+import type { DiskTrouble } from "../../rpc/protocol/types/workers.ts";
 import type { Tier } from "../block-files/block-file.ts";
 import type { TrackedReplicas } from "./tracked-replicas.ts";
 import type { ReplicaChecks } from "../block-files/replica-checks.ts";

@@ -3,7 +3,7 @@
  * or cold. Files move whole, and open readers continue on the old file.
  */
 import { hasCode } from "../../lib/errors.ts";
-import type { Medium } from "../../rpc/protocol/namespace.ts";
+import type { Medium } from "../../rpc/protocol/types/workers.ts";
 import type { BlockFile, Tier } from "../block-files/block-file.ts";
 import type { BlockFileMoves, MoveOptions, Rewrite } from "./moves.ts";
 import type { ReplicaChecks } from "../block-files/replica-checks.ts";

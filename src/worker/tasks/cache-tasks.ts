@@ -3,7 +3,8 @@ import { pageBytes, stripeBytes, stripesIn, stripeStart } from "../../blocks/pag
 import { waitAtMost } from "../../lib/clock.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import { maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
-import type { CachedData, Task, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { CachedData, TaskResult } from "../../rpc/protocol/worker/task-results.ts";
+import type { Task } from "../../rpc/protocol/tasks.ts";
 import { markSecondCopy } from "../block-files/second-copies.ts";
 import { type BlockFile, fillingIdOf, fillingStripe } from "../block-files/block-file.ts";
 import type { BlockStore } from "../storage/block-store.ts";

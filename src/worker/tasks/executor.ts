@@ -6,12 +6,11 @@ import type { BlockClient } from "../../blocks/types.ts";
 import { hasCode, partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { OutputSink } from "../../lineage/runner.ts";
+import type { EarlyProperties, TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import {
-  type EarlyProperties,
   type EarlyRead,
   type RunJobTask,
   type Task,
-  type TaskResult,
   unmountedId,
 } from "../../rpc/protocol/tasks.ts";
 import { requestConcurrency } from "../../ufs/resilience/retries.ts";
@@ -38,7 +37,7 @@ import type { EarlyReads } from "../ufs-load/early-reads.ts";
 import type { UfsMounts } from "../mounts/ufs-mounts.ts";
 import type { FileSources } from "../writeback/actions.ts";
 import { WritebackExecutor } from "../writeback/executor.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
 import type { Attempt } from "../mounts/attempt.ts";
 import { parseUfsUri } from "../../lib/ufs-uri.ts";
 import { joinPath } from "../../ufs/paths.ts";

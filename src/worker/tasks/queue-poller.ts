@@ -9,7 +9,8 @@ import { withTimeout } from "../../lib/abort.ts";
 import { sleep } from "../../lib/clock.ts";
 import { parseBucketEvents, sendBucketEvents } from "../../rpc/bucket-events.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
-import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { Task } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import type { Queue } from "../../ufs/s3/queue.ts";
 
 type PollTask = Extract<Task, { kind: "pollQueues" }>;

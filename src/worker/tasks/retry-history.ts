@@ -8,7 +8,7 @@ import { lru } from "../../lib/collections/lru.ts";
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import { shortened } from "../../lib/truncate-text.ts";
 import type { RetriedOp } from "../../rpc/protocol/problems.ts";
-import type { TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 
 const maxRemembered = 1024;
 /** Keeps heartbeats small. */

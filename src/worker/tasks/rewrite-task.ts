@@ -5,8 +5,9 @@
 import type { BlockClient } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { syncedToDiskBytes } from "../../rpc/protocol/durability.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
-import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
+import type { Task } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import type { BlockFileWriters } from "../storage/sink.ts";
 
 export type CompactTask = Extract<Task, { kind: "compact" }>;

@@ -14,13 +14,8 @@ import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
-import {
-  mountUsedBy,
-  opsOf,
-  type RunJobTask,
-  type Task,
-  type TaskResult,
-} from "../../rpc/protocol/tasks.ts";
+import { mountUsedBy, opsOf, type RunJobTask, type Task } from "../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import type { HeartbeatReply } from "../../rpc/protocol/worker/heartbeats.ts";
 import { obsolete } from "../../ufs/errors.ts";
 import { RetryHistory } from "./retry-history.ts";

@@ -24,7 +24,7 @@ import {
 import { dirname, join } from "node:path";
 import { fileFormatVersion } from "../../lib/codec/format-version.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import type { Medium } from "../../rpc/protocol/namespace.ts";
+import type { Medium } from "../../rpc/protocol/types/workers.ts";
 import { DiskCalls, type DiskLimits, defaultDiskLimits } from "../../lib/os/disk-calls.ts";
 import { isDiskError, isFullDisk } from "./disk-errors.ts";
 import { batched } from "./group-commit.ts";

@@ -15,7 +15,7 @@ import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import { hasCode, redirectOf } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { StripeAt } from "../../rpc/placement.ts";
-import { neverHeardMs } from "../../rpc/protocol/namespace.ts";
+import { neverHeardMs } from "../../rpc/protocol/types/workers.ts";
 import { isSilent } from "../../rpc/protocol/worker-silence.ts";
 import type { WorkerList } from "../../rpc/worker-list.ts";
 import type { Receiver } from "./miss.ts";

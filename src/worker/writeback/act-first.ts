@@ -2,7 +2,7 @@
 import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
-import { replacedSource } from "../../rpc/protocol/namespace.ts";
+import { replacedSource } from "../../rpc/protocol/types/layouts.ts";
 import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 

@@ -2,8 +2,8 @@
 import { pickVersion } from "../../rpc/inode-rules/object-versions.ts";
 import type { WriteId } from "../../lib/ids.ts";
 import type { ObjectVersion } from "../../rpc/protocol/conflicts.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
-import type { TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
+import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
 import type { ByteRange, OperationControl, UnderFileSystem } from "../../ufs/types.ts";
 import type { ReadObject } from "../read/layout-source.ts";

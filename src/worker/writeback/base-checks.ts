@@ -14,7 +14,7 @@ import {
   substitutePrefix,
   type ObjectVersion,
 } from "../../rpc/protocol/conflicts.ts";
-import type { UfsObject } from "../../rpc/protocol/namespace.ts";
+import type { UfsObject } from "../../rpc/protocol/types/layouts.ts";
 import { areSameBytes, requireMetadata } from "../../ufs/conditions.ts";
 import type {
   OperationControl,

@@ -3,7 +3,11 @@ import { hasCode } from "../../lib/errors.ts";
 import { hasGivenTime } from "../../rpc/inode-rules/object-versions.ts";
 import type { WriteId } from "../../lib/ids.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
-import { type FileLayout, replacedSource, unchangedRanges } from "../../rpc/protocol/namespace.ts";
+import {
+  type FileLayout,
+  replacedSource,
+  unchangedRanges,
+} from "../../rpc/protocol/types/layouts.ts";
 import { contentPart, withChangeTimeOf } from "../../ufs/local/stat.ts";
 import type { ByteRange, Expected } from "../../ufs/types.ts";
 import type { UfsStat } from "../../ufs/entries.ts";

@@ -6,7 +6,7 @@ import { Jobs } from "../../../src/client/lineage/incremental-runs/jobs.ts";
 import type { Paths } from "../../../src/client/paths.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId, LineageId } from "../../../src/lib/ids.ts";
-import type { LineageInfo } from "../../../src/rpc/protocol/namespace.ts";
+import type { LineageInfo } from "../../../src/rpc/protocol/lineage/jobs.ts";
 
 const parse = (text: string) => parsePipeline(text, "p.yaml");
 const refusal = (text: string): string => {

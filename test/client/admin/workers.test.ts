@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { findNamedWorker } from "../../../src/client/admin/workers.ts";
-import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../../src/rpc/protocol/types/workers.ts";
 
 describe("findNamedWorker", () => {
   const workers = ["w-1.w.svc:29999", "w-10.w.svc:29999", "10.0.0.1:29999"].map(

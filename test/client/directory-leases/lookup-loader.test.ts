@@ -10,7 +10,8 @@ import {
   type LeaseGrant,
   maxLeasesPerSession,
 } from "../../../src/rpc/protocol/directory-leases.ts";
-import type { FileLayout, FileStatus } from "../../../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../../src/rpc/protocol/types/layouts.ts";
+import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
 import { statusOfFile } from "../../fuse/status.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 

@@ -9,7 +9,7 @@ import { lineageInfoOf, lineageOf } from "../../../src/master/state/core/lineage
 import { unwrap } from "../../../src/rpc/protocol/command-result.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import type { Job } from "../../../src/rpc/protocol/namespace.ts";
+import type { Job } from "../../../src/rpc/protocol/lineage/jobs.ts";
 import { extentsOver, Machine } from "../../master/state/machine-fixture.ts";
 import { persistenceOf } from "../../../src/master/state/core/file-states.ts";
 

@@ -3,7 +3,7 @@ import { setImmediate } from "node:timers/promises";
 import { Partitions } from "../../../src/client/prefetch/partitions.ts";
 import type { FetchQueue } from "../../../src/client/prefetch/queue.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
-import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../../src/rpc/protocol/types/layouts.ts";
 
 describe("Prefetching partitions", () => {
   it("asks rarely during a long cached scan, but soon enough to notice a cold data set", async () => {

@@ -1,7 +1,7 @@
 /** Tests assembling a layout from several pages while the file may change. */
 import assert from "node:assert/strict";
 import { inPages } from "../../../src/client/read/layouts.ts";
-import type { FileLayout, Segment } from "../../../src/rpc/protocol/namespace.ts";
+import type { FileLayout, Segment } from "../../../src/rpc/protocol/types/layouts.ts";
 
 /** Fakes a master whose pages cover `max` bytes, with a separate hole for each byte. */
 function answering(versionOf: (asked: number) => number) {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { FileReader, type ReadSources } from "../../../src/client/files/file-reader.ts";
-import { type FileLayout, layoutWindowBytes } from "../../../src/rpc/protocol/namespace.ts";
+import { type FileLayout, layoutWindowBytes } from "../../../src/rpc/protocol/types/layouts.ts";
 import type { BlockRead } from "../../../src/blocks/types.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { layoutInStore, readerOf } from "../reader-of.ts";

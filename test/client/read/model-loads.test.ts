@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { ReadRange } from "../../../src/client/file-system.ts";
 import { ModelLoads, type ShardSource } from "../../../src/client/read/model-loads.ts";
-import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../../src/rpc/protocol/types/layouts.ts";
 
 const MiB = 1024 * 1024;
 const shardName = (number: number) => `m/model-0000${number}-of-00003.safetensors`;

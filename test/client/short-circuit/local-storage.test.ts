@@ -8,7 +8,7 @@ import { sleep, systemClock } from "../../../src/lib/clock.ts";
 import type { InodeId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { RpcClient } from "../../../src/rpc/tcp/client.ts";
-import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../../src/rpc/protocol/types/workers.ts";
 import { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
 import { eventually } from "../../support/eventually.ts";

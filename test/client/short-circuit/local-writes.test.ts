@@ -23,7 +23,7 @@ import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { currentBootId } from "../../../src/lib/os/boot-id.ts";
 import { RpcClient } from "../../../src/rpc/tcp/client.ts";
-import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../../src/rpc/protocol/types/workers.ts";
 import { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
 import {

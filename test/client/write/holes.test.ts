@@ -6,7 +6,7 @@ import { MetadataCache } from "../../../src/client/metadata/cache.ts";
 import { ReadBudget } from "../../../src/client/read/read-budget.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import type { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
-import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../../src/rpc/protocol/types/layouts.ts";
 import { layoutInStore } from "../reader-of.ts";
 
 /** Returns a layout of three 10-byte blocks, omitting the blocks listed in `holes`. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { text } from "node:stream/consumers";
-import type { Job } from "../../../src/rpc/protocol/namespace.ts";
+import type { Job } from "../../../src/rpc/protocol/lineage/jobs.ts";
 import { AdminApi } from "../../gateway/http/routes/admin-api.ts";
 import { shellJob } from "../../support/shell-job.ts";
 

@@ -10,7 +10,7 @@ import type { LogEntry } from "../../../src/client/lineage/logs/job-logs.ts";
 import type { LineageId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { logsDirectory } from "../../../src/lib/reserved-names.ts";
-import type { Job } from "../../../src/rpc/protocol/namespace.ts";
+import type { Job } from "../../../src/rpc/protocol/lineage/jobs.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { shellJob } from "../../support/shell-job.ts";

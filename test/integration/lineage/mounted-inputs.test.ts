@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { mountTable } from "../../../src/lib/os/mount-table.ts";
-import { layoutPageExtents } from "../../../src/rpc/protocol/namespace.ts";
+import { layoutPageExtents } from "../../../src/rpc/protocol/types/layouts.ts";
 import { minMountedBytes } from "../../../src/worker/jobs/inputs/input-mounts.ts";
 import { eventually } from "../../support/eventually.ts";
 import { contentOf } from "../../support/servers/synthetic-bucket.ts";

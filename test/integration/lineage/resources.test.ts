@@ -9,7 +9,7 @@ import { text } from "node:stream/consumers";
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { packagesOf } from "../../../src/rpc/protocol/lineage/job-runtime.ts";
-import type { Job } from "../../../src/rpc/protocol/namespace.ts";
+import type { Job } from "../../../src/rpc/protocol/lineage/jobs.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { writeFiles } from "../../support/local-files.ts";

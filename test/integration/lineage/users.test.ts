@@ -9,7 +9,7 @@ import { bytesOf } from "../../../src/client/by-path/file-streams.ts";
 import { type Config, loadConfig } from "../../../src/lib/config/config.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import type { Job } from "../../../src/rpc/protocol/namespace.ts";
+import type { Job } from "../../../src/rpc/protocol/lineage/jobs.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { shellJob } from "../../support/shell-job.ts";
 import { configOfUser } from "../../support/users.ts";

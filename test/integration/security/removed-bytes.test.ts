@@ -12,7 +12,7 @@ import { encodeRecord } from "../../../src/gateway/s3/objects/record.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import { layoutPageExtents, layoutWindowBytes } from "../../../src/rpc/protocol/namespace.ts";
+import { layoutPageExtents, layoutWindowBytes } from "../../../src/rpc/protocol/types/layouts.ts";
 import type { BlockToken } from "../../../src/security/block-tokens.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";

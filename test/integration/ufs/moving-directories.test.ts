@@ -10,7 +10,7 @@ import { WeirClient } from "../../../src/client/client.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import { syncIntervalOption } from "../../../src/rpc/protocol/namespace.ts";
+import { syncIntervalOption } from "../../../src/rpc/protocol/types/mounts.ts";
 import { clientOf } from "../../../src/ufs/s3/client.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";

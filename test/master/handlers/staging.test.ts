@@ -5,7 +5,7 @@ import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 import { maxJoinedExtents } from "../../../src/rpc/protocol/multipart.ts";
-import { layoutPageExtents } from "../../../src/rpc/protocol/namespace.ts";
+import { layoutPageExtents } from "../../../src/rpc/protocol/types/layouts.ts";
 import { blockSizeBytes, Machine } from "../state/machine-fixture.ts";
 import { Upload } from "../state/upload-fixture.ts";
 

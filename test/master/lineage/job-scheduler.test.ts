@@ -8,7 +8,7 @@ import {
   type JobSlotRequest,
 } from "../../../src/master/lineage/job-scheduler.ts";
 import { noResources } from "../../../src/rpc/protocol/lineage/job-resources.ts";
-import type { Job } from "../../../src/rpc/protocol/namespace.ts";
+import type { Job } from "../../../src/rpc/protocol/lineage/jobs.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
 
 const [one, two, three] = [1, 2, 3] as WorkerId[] as [WorkerId, WorkerId, WorkerId];

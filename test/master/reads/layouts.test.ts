@@ -4,7 +4,7 @@ import { hasCode } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import type { WritebackOp } from "../../../src/master/state/core/records/writeback.ts";
-import type { FileLayout, Segment } from "../../../src/rpc/protocol/namespace.ts";
+import type { FileLayout, Segment } from "../../../src/rpc/protocol/types/layouts.ts";
 import { commitCommand, entryOf, extentsOver, pageOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey, ObservedMachine } from "../support/leader-fixture.ts";
 import { sourceOf } from "../../../src/master/state/core/file-states.ts";

@@ -12,9 +12,10 @@ import {
   blockFileOf,
   acceptsNewReplicas,
 } from "../../../src/master/state/core/block-file-queries.ts";
-import type { Medium } from "../../../src/rpc/protocol/namespace.ts";
+import type { Medium } from "../../../src/rpc/protocol/types/workers.ts";
 import { noPolicy, type PathPolicy } from "../../../src/rpc/protocol/path-policy.ts";
-import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import type { Task } from "../../../src/rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../../src/rpc/protocol/worker/task-results.ts";
 import { blockSizeBytes, createCommand, entryOf, pageOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey, renameCommand } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";

@@ -7,7 +7,8 @@ import {
   acceptsNewReplicas,
   blockFileOf,
 } from "../../../src/master/state/core/block-file-queries.ts";
-import type { Medium, WriteType } from "../../../src/rpc/protocol/namespace.ts";
+import type { Medium } from "../../../src/rpc/protocol/types/workers.ts";
+import type { WriteType } from "../../../src/rpc/protocol/namespace.ts";
 import type { Task } from "../../../src/rpc/protocol/tasks.ts";
 import { turn } from "../../support/manual-clock.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";

@@ -17,7 +17,7 @@ import {
   lineageOf,
 } from "../../../src/master/state/core/lineage-queries.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
-import type { Job } from "../../../src/rpc/protocol/namespace.ts";
+import type { Job } from "../../../src/rpc/protocol/lineage/jobs.ts";
 import {
   commitCommand,
   createCommand,

@@ -36,8 +36,9 @@ import {
   entryPayload,
   type Request,
 } from "../../../src/rpc/protocol/commands.ts";
-import type { UfsEntry } from "../../../src/rpc/protocol/leader-commands.ts";
-import type { Actor, Extent, FileStatus } from "../../../src/rpc/protocol/namespace.ts";
+import type { UfsEntry } from "../../../src/rpc/protocol/commands/leader-ufs.ts";
+import type { Actor, FileStatus } from "../../../src/rpc/protocol/namespace.ts";
+import type { Extent } from "../../../src/rpc/protocol/types/layouts.ts";
 import { UsageLedger } from "../../../src/master/state/context/usage-ledger.ts";
 import { checkInvariants } from "./invariants.ts";
 import { InspectableState } from "./inspectable-state.ts";

@@ -3,7 +3,7 @@ import type { InodeId, SessionId, WorkerId, WriteId } from "../../../src/lib/ids
 import { extentsOf } from "../../../src/master/reads/listings.ts";
 import { sparseKey } from "../../../src/master/state/core/keys.ts";
 import { blockFileOf } from "../../../src/master/state/core/block-file-queries.ts";
-import type { Extent } from "../../../src/rpc/protocol/namespace.ts";
+import type { Extent } from "../../../src/rpc/protocol/types/layouts.ts";
 import { blockSizeBytes, commitCommand, type Machine } from "./machine-fixture.ts";
 
 interface Writing {

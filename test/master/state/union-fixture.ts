@@ -1,6 +1,7 @@
 /** A union mount with files of several ages in its layers. */
 import { rootInodeId } from "../../../src/lib/ids.ts";
-import type { Migration, MountLayer } from "../../../src/rpc/protocol/namespace.ts";
+import type { Migration } from "../../../src/rpc/protocol/types/tree-ops.ts";
+import type { MountLayer } from "../../../src/rpc/protocol/types/mounts.ts";
 import { entryOf, Machine, pageOf } from "./machine-fixture.ts";
 
 const layer = (name: string, readOnly = false): MountLayer => ({

@@ -1,7 +1,8 @@
 /** The caches of scripted workers, which the leader can learn about only through tasks. */
 import { stripesIn } from "../../../src/blocks/pages.ts";
 import type { InodeId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
-import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import type { Task } from "../../../src/rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../../src/rpc/protocol/worker/task-results.ts";
 import { blockSizeBytes } from "../state/machine-fixture.ts";
 
 interface Name {

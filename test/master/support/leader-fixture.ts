@@ -17,7 +17,8 @@ import { mount } from "../../../src/master/state/core/model.ts";
 import { mountOf, workerOf } from "../../../src/master/state/core/queries.ts";
 import type { CommandResult } from "../../../src/rpc/protocol/command-result.ts";
 import type { Command, EntryPayload } from "../../../src/rpc/protocol/commands.ts";
-import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import type { Task } from "../../../src/rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../../src/rpc/protocol/worker/task-results.ts";
 import { bootstrapCommand, Machine, pageOf, requestOf } from "../state/machine-fixture.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 

@@ -5,7 +5,7 @@ import { scheduleDataPolicies } from "../../../src/master/tree-ops/policy-schedu
 import { TreeOps } from "../../../src/master/tree-ops/runner.ts";
 import { dataPoliciesOf, treeOpOf } from "../../../src/master/state/core/queries.ts";
 import { treeOpInfoOf } from "../../../src/master/state/tree-ops/info.ts";
-import type { Migration } from "../../../src/rpc/protocol/namespace.ts";
+import type { Migration } from "../../../src/rpc/protocol/types/tree-ops.ts";
 import { eventually } from "../../support/eventually.ts";
 import { entryOf, pageOf } from "../state/machine-fixture.ts";
 import { day, migrationOf, union } from "../state/union-fixture.ts";

@@ -3,7 +3,8 @@ import { type ErrorCode, WeirError } from "../../../src/lib/errors.ts";
 import { type MountId, rootInodeId } from "../../../src/lib/ids.ts";
 import { checkUfs, ufsToCheck } from "../../../src/master/ufs-sync/mount-check.ts";
 import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts";
-import { type Task, type TaskResult, unmountedId } from "../../../src/rpc/protocol/tasks.ts";
+import { type Task, unmountedId } from "../../../src/rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../../src/rpc/protocol/worker/task-results.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 
 const never = new AbortController().signal;

@@ -13,8 +13,9 @@ import { isSuperseded } from "../../../src/master/state/writeback/superseded.ts"
 import { MoveIndex } from "../../../src/master/reads/move-index.ts";
 import { isPrimaryLink } from "../../../src/master/state/core/queries.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
-import type { UfsEntry } from "../../../src/rpc/protocol/leader-commands.ts";
-import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import type { UfsEntry } from "../../../src/rpc/protocol/commands/leader-ufs.ts";
+import type { Task } from "../../../src/rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../../src/rpc/protocol/worker/task-results.ts";
 import { createCommand, entryOf, nameOf, parentOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
 import { syncDefaults } from "../support/sync-options.ts";

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
-import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import type { Task } from "../../../src/rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../../src/rpc/protocol/worker/task-results.ts";
 import { entryOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
 import { syncDefaults } from "../support/sync-options.ts";

@@ -12,7 +12,7 @@ import type {
 import { Locations } from "../../../src/master/workers/locations.ts";
 import { type Placement, TaskDispatcher } from "../../../src/master/workers/task-dispatcher.ts";
 import { WorkerRegistry } from "../../../src/master/workers/registry.ts";
-import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../../src/rpc/protocol/types/layouts.ts";
 import type { Task } from "../../../src/rpc/protocol/tasks.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
 

@@ -4,7 +4,7 @@ import { VersionedList } from "../../../src/master/workers/versioned-list.ts";
 import type { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { ListVersion } from "../../../src/rpc/protocol/master/storage.ts";
-import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../../src/rpc/protocol/types/workers.ts";
 import { isSilent } from "../../../src/rpc/protocol/worker-silence.ts";
 import { encodeBody } from "../../../src/rpc/tcp/wire.ts";
 import { WorkerList } from "../../../src/rpc/worker-list.ts";

@@ -4,7 +4,7 @@ import { seededRandom } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { minBacklog } from "../../../src/master/state/writeback/merging.ts";
-import { pathsOf } from "../../../src/master/writeback/mount-queue.ts";
+import { pathsOf } from "../../../src/master/writeback/mount-queue/op-paths.ts";
 import { pendingChangesAt } from "../../../src/master/writeback/pending-changes.ts";
 import type { CommandOf } from "../../../src/rpc/protocol/commands.ts";
 import { isHidden } from "../../support/fakes/memory-ufs.ts";

@@ -16,7 +16,7 @@ import {
 } from "../../../src/master/state/core/keys.ts";
 import { inodeOf } from "../../../src/master/state/core/queries.ts";
 import { minBacklog } from "../../../src/master/state/writeback/merging.ts";
-import type { Migration } from "../../../src/rpc/protocol/namespace.ts";
+import type { Migration } from "../../../src/rpc/protocol/types/tree-ops.ts";
 import { isHidden, type MemoryUfs } from "../../support/fakes/memory-ufs.ts";
 import { checkInvariants } from "../state/invariants.ts";
 import { createCommand, pageOf } from "../state/machine-fixture.ts";

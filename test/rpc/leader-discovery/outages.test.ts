@@ -5,7 +5,7 @@ import { loadConfig } from "../../../src/lib/config/config.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { type Outages, OutageWait } from "../../../src/rpc/leader-discovery/outages.ts";
-import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../../src/rpc/protocol/types/workers.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { struct } from "../../../src/lib/codec/schema.ts";
 import { undefinedOn, WeirError } from "../../../src/lib/errors.ts";

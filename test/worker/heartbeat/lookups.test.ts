@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import type { MountId, WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
-import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import type { Task } from "../../../src/rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../../src/rpc/protocol/worker/task-results.ts";
 import { type LookupSource, runLookups } from "../../../src/worker/heartbeat/lookups.ts";
 import { WorkerTasks } from "../../../src/worker/tasks/task-table.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";

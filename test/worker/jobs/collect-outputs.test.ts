@@ -6,7 +6,7 @@ import { createOutputHash } from "../../../src/lib/codec/output-hash.ts";
 import type { InodeId, WriteId } from "../../../src/lib/ids.ts";
 import type { OutputPage, StoredFile } from "../../../src/rpc/protocol/lineage/job-files.ts";
 import { maxOutputBatch } from "../../../src/rpc/protocol/lineage/job-outputs.ts";
-import type { LineageOutput } from "../../../src/rpc/protocol/namespace.ts";
+import type { LineageOutput } from "../../../src/rpc/protocol/lineage/jobs.ts";
 import { collectOutputs } from "../../../src/worker/jobs/collect-outputs.ts";
 import { openOutput } from "../../../src/worker/jobs/output-files.ts";
 import { OutputStore, type StageOutput } from "../../../src/worker/jobs/output-store.ts";

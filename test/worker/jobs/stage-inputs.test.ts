@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { atMountPoint } from "../../../src/client/lineage/lineages.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { LocalRunner } from "../../../src/lineage/local-runner.ts";
-import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../../src/rpc/protocol/types/layouts.ts";
 import { OutputDirectory } from "../../../src/worker/jobs/output-files.ts";
 import { stageInputs } from "../../../src/worker/jobs/stage-inputs.ts";
 import { createJobDirectories } from "../../../src/worker/jobs/staging-paths.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import type { Medium } from "../../../src/rpc/protocol/namespace.ts";
+import type { Medium } from "../../../src/rpc/protocol/types/workers.ts";
 import { Pins } from "../../../src/worker/maintenance/pins.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import { blockFileOf, openStore, temporaryDirectory, twoTiers, until } from "../tools.ts";

@@ -18,7 +18,7 @@ import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { MountCounters } from "../../../src/rpc/mount-counters.ts";
 import { Placement } from "../../../src/rpc/placement.ts";
-import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../../src/rpc/protocol/types/layouts.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { WorkerBlockService } from "../../../src/worker/block-service.ts";

@@ -4,7 +4,7 @@ import { buffer } from "node:stream/consumers";
 import assert from "node:assert/strict";
 import { hasCode } from "../../../src/lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
-import type { FileLayout, Segment } from "../../../src/rpc/protocol/namespace.ts";
+import type { FileLayout, Segment } from "../../../src/rpc/protocol/types/layouts.ts";
 import { holeBytesOf, layoutPages } from "../../../src/worker/read/layout-pages.ts";
 import {
   type LayoutSourceOptions,

@@ -13,7 +13,7 @@ import { WeirError } from "../../../src/lib/errors.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { RpcClient } from "../../../src/rpc/tcp/client.ts";
-import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../../src/rpc/protocol/types/workers.ts";
 import { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";

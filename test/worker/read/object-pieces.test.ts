@@ -4,7 +4,7 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import type { BlockRead } from "../../../src/blocks/types.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { WriteId } from "../../../src/lib/ids.ts";
-import type { Segment } from "../../../src/rpc/protocol/namespace.ts";
+import type { Segment } from "../../../src/rpc/protocol/types/layouts.ts";
 import { type LayoutSourceOptions, readRangeOf } from "../../../src/worker/read/layout-source.ts";
 import { layoutInStore } from "../../client/reader-of.ts";
 import { collect, never } from "../tools.ts";

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { LineageId, MountId, WritebackOpId, WriteId } from "../../../src/lib/ids.ts";
-import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import type { Task } from "../../../src/rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../../src/rpc/protocol/worker/task-results.ts";
 import type { Attempt } from "../../../src/worker/mounts/attempt.ts";
 import { WorkerTasks } from "../../../src/worker/tasks/task-table.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";

@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { stripeBytes } from "../../../src/blocks/pages.ts";
 import { checksummedBytes } from "../../../src/lib/codec/crc32.ts";
-import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../../src/rpc/protocol/types/layouts.ts";
 import { clientOf } from "../../../src/ufs/s3/client.ts";
 import { sendWhole } from "../../../src/ufs/object-store/parts.ts";
 import { UploadMemory } from "../../../src/ufs/object-store/upload-memory.ts";

@@ -10,7 +10,7 @@ import { WeirError } from "../../../src/lib/errors.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { Placement } from "../../../src/rpc/placement.ts";
-import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../../src/rpc/protocol/types/workers.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";

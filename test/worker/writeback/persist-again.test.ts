@@ -7,7 +7,7 @@ import { type InodeId, rootInodeId, type WritebackOpId } from "../../../src/lib/
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import { MoveIndex } from "../../../src/master/reads/move-index.ts";
-import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../../src/rpc/protocol/types/layouts.ts";
 import type { UfsAction } from "../../../src/rpc/protocol/worker/ufs-actions.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";

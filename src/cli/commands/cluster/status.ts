@@ -12,7 +12,7 @@ import {
   connectMasters,
   slowMasterMs,
 } from "../../../client/monitoring/cluster-view.ts";
-import type { MisplacedPins } from "../../../rpc/protocol/namespace.ts";
+import type { MisplacedPins } from "../../../rpc/protocol/types/workers.ts";
 import {
   type CliContext,
   type CommonOptions,

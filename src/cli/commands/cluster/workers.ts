@@ -7,7 +7,7 @@ import type { Unpersisted } from "../../../client/admin/replicas.ts";
 import { findNamedWorker, forgetWorker, soleReplicaText } from "../../../client/admin/workers.ts";
 import { sleep } from "../../../lib/clock.ts";
 import { WeirError } from "../../../lib/errors.ts";
-import type { WorkerInfo } from "../../../rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../../rpc/protocol/types/workers.ts";
 import { withPaths } from "../../attempt.ts";
 import {
   type CliContext,

@@ -6,12 +6,8 @@ import type { FileInfo, FileLocations } from "../../../api/schemas/files.ts";
 import type { DirectoryEntry } from "../../../client/file-system.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { undefinedOn } from "../../../lib/errors.ts";
-import type {
-  FileReplicas,
-  FileStatus,
-  Timestamp,
-  WorkerInfo,
-} from "../../../rpc/protocol/namespace.ts";
+import type { FileReplicas, FileStatus, Timestamp } from "../../../rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../../rpc/protocol/types/workers.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { type Output, sheet, table, joinParts, jsonText } from "../../format/output.ts";
 import { joinPath, lastPart, showPath } from "../../paths.ts";

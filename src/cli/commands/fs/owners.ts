@@ -1,7 +1,7 @@
 /** `weir fs chmod|chown`: change permissions and ownership. */
 import type { WeirClient } from "../../../client/client.ts";
 import { changedMode, parseModeChange } from "../../../rpc/inode-rules/mode-change.ts";
-import type { TreeChange } from "../../../rpc/protocol/namespace.ts";
+import type { TreeChange } from "../../../rpc/protocol/types/tree-ops.ts";
 import {
   type CliContext,
   type CommonOptions,

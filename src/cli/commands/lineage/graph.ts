@@ -1,7 +1,7 @@
 /** Shows the dependencies between jobs (`weir lineage graph`) and recovery plans. */
 import { Option } from "commander";
 import { estimateOf, graphOf, planOf } from "../../../api/lineage.ts";
-import type { LineageNode } from "../../../rpc/protocol/namespace.ts";
+import type { LineageNode } from "../../../rpc/protocol/lineage/jobs.ts";
 import { withPaths } from "../../attempt.ts";
 import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
 import { printResult, countOf, type Output, table, jsonText } from "../../format/output.ts";

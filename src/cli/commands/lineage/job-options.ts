@@ -4,7 +4,7 @@ import { withMetrics } from "../../../client/lineage/incremental-runs/definition
 import { atMountPoint, type LineageDefinition } from "../../../client/lineage/lineages.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { maxJobGpus, maxJobTimeoutMs } from "../../../lib/job-limits.ts";
-import type { Job } from "../../../rpc/protocol/namespace.ts";
+import type { Job } from "../../../rpc/protocol/lineage/jobs.ts";
 import { type CliContext, type CommonOptions, configOf } from "../../context.ts";
 import { parsePath } from "../../paths.ts";
 import { parseDuration, parseSize, integerUpTo } from "../../format/units.ts";

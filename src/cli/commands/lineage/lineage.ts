@@ -4,7 +4,7 @@ import { attemptsOf, jobOf } from "../../../api/lineage.ts";
 import { type RunSummary, summaryOf } from "../../../client/lineage/history/summaries.ts";
 import { declaredPath, warningsOf } from "../../../client/lineage/incremental-runs/definition.ts";
 import { undefinedOn, WeirError } from "../../../lib/errors.ts";
-import type { Job, LineageInfo, RecoveryBound } from "../../../rpc/protocol/namespace.ts";
+import type { Job, LineageInfo, RecoveryBound } from "../../../rpc/protocol/lineage/jobs.ts";
 import { packagesOf } from "../../../rpc/protocol/lineage/job-runtime.ts";
 import {
   type CliContext,

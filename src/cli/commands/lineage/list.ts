@@ -4,7 +4,7 @@ import type { WeirClient } from "../../../client/client.ts";
 import { declaredPath } from "../../../client/lineage/incremental-runs/definition.ts";
 import { batchesFrom } from "../../../lib/collections/batches.ts";
 import { quoteName } from "../../../lib/printable.ts";
-import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
+import type { LineageInfo } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { Connected } from "../../context.ts";
 import { printTable } from "../../format/listing.ts";
 import { countText } from "../../format/output.ts";

@@ -9,7 +9,7 @@ import type { Config } from "../../../lib/config/config.ts";
 import { isWeirMount, mountAt, pathInTable } from "../../../lib/os/mount-table.ts";
 import { pathBelow } from "../../../lineage/sandbox/mount-tree.ts";
 import { pathWord } from "../../../rpc/protocol/lineage/job-code.ts";
-import type { Job } from "../../../rpc/protocol/namespace.ts";
+import type { Job } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { CliContext } from "../../context.ts";
 import { isWithin, showPath } from "../../paths.ts";
 

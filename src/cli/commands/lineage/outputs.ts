@@ -8,7 +8,7 @@ import type { WeirClient } from "../../../client/client.ts";
 import { bytesOf } from "../../../client/by-path/file-streams.ts";
 import { fromText } from "../../../client/path-names.ts";
 import type { LineageId } from "../../../lib/ids.ts";
-import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
+import type { LineageOutput } from "../../../rpc/protocol/lineage/jobs.ts";
 import { attempt } from "../../attempt.ts";
 import {
   type AddCommand,

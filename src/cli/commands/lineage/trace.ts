@@ -18,7 +18,7 @@ import type { TouchedFiles } from "../../../lineage/trace/touched-files.ts";
 import { traceJob } from "../../../lineage/trace/traced-run.ts";
 import { validateJob } from "../../../rpc/protocol/lineage/job-validation.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import { type Job, type LineageInfo, ownsJob } from "../../../rpc/protocol/namespace.ts";
+import { type Job, type LineageInfo, ownsJob } from "../../../rpc/protocol/lineage/jobs.ts";
 import { type CliContext, configOf } from "../../context.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";

@@ -1,7 +1,7 @@
 /** Builds the layers of a union mount from `--layer` and `--option LAYER.KEY=VALUE` flags. */
 import { WeirError } from "../../../lib/errors.ts";
 import type { Layer, LayerChange } from "../../../client/admin/mount-options.ts";
-import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
+import type { MountInfo } from "../../../rpc/protocol/types/mounts.ts";
 
 type Options = Readonly<Record<string, string>>;
 

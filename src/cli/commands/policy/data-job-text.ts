@@ -1,5 +1,6 @@
 /** Formats the status of data jobs, and of migration policy runs. */
-import type { Timestamp, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
+import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
+import type { TreeOpInfo } from "../../../rpc/protocol/types/tree-ops.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { durationText } from "../../../lib/units.ts";
 import { countOf, countText, joinParts, linesText } from "../../format/output.ts";

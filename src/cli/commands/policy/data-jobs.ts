@@ -6,7 +6,7 @@ import { WeirError } from "../../../lib/errors.ts";
 import type { TreeOpId } from "../../../lib/ids.ts";
 import { policies } from "../../../lib/retry/policies.ts";
 import { Retry } from "../../../lib/retry/retry.ts";
-import type { TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
+import type { TreeOpInfo } from "../../../rpc/protocol/types/tree-ops.ts";
 import { withPaths } from "../../attempt.ts";
 import {
   type CliContext,

@@ -4,7 +4,7 @@
  */
 import { type Command, Option } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
-import type { DataJob } from "../../../rpc/protocol/namespace.ts";
+import type { DataJob } from "../../../rpc/protocol/types/tree-ops.ts";
 import { withPaths, ignoreMissing } from "../../attempt.ts";
 import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
 import { printResult, countOf } from "../../format/output.ts";

@@ -1,7 +1,7 @@
 /** `weir policy migration`: rules that move files between the layers of a union mount. */
 import type { Command } from "commander";
 import { dataPolicyOf } from "../../../api/policies.ts";
-import type { DataPolicyInfo, Migration } from "../../../rpc/protocol/namespace.ts";
+import type { DataPolicyInfo, Migration } from "../../../rpc/protocol/types/tree-ops.ts";
 import { withPaths } from "../../attempt.ts";
 import {
   type CliContext,

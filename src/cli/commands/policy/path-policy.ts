@@ -4,7 +4,7 @@ import { toApiPath, toApiMessage } from "../../../api/paths.ts";
 import { shownPolicy } from "../../../api/policies.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { WeirError } from "../../../lib/errors.ts";
-import type { Medium } from "../../../rpc/protocol/namespace.ts";
+import type { Medium } from "../../../rpc/protocol/types/workers.ts";
 import { type PathPolicy, type PolicyKey, policyKeys } from "../../../rpc/protocol/path-policy.ts";
 import { withPaths } from "../../attempt.ts";
 import {

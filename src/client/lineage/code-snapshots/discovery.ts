@@ -1,7 +1,7 @@
 /** Finds the local files that a job's command refers to. */
 import { dirname, isAbsolute, join, resolve } from "node:path";
 import { pathWord } from "../../../rpc/protocol/lineage/job-code.ts";
-import type { Job } from "../../../rpc/protocol/namespace.ts";
+import type { Job } from "../../../rpc/protocol/lineage/jobs.ts";
 import { pythonImports, pythonModule } from "./imports.ts";
 import { isEnvironment, isScript, kindAt } from "./local-files.ts";
 

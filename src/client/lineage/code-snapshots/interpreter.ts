@@ -1,7 +1,7 @@
 /** Makes a job run in the user's Python virtual environment or conda environment. */
 import { dirname, join, resolve } from "node:path";
 import { defaultJobPath } from "../../../rpc/protocol/lineage/job-validation.ts";
-import type { Job } from "../../../rpc/protocol/namespace.ts";
+import type { Job } from "../../../rpc/protocol/lineage/jobs.ts";
 import { isEnvironment, kindAt } from "./local-files.ts";
 
 /**

@@ -11,7 +11,7 @@ import {
   type JobCode,
   validateCode,
 } from "../../../rpc/protocol/lineage/job-code.ts";
-import type { Job } from "../../../rpc/protocol/namespace.ts";
+import type { Job } from "../../../rpc/protocol/lineage/jobs.ts";
 import { type Approval, approvalsIn, approve } from "./approvals.ts";
 import { importRoots, namedFiles } from "./discovery.ts";
 import { importedFiles } from "./imports.ts";

@@ -7,7 +7,7 @@ import type { Metrics, RunInfo } from "../../../rpc/protocol/lineage/history.ts"
 import { changedCode, type CodeFile } from "../../../rpc/protocol/lineage/job-code.ts";
 import { moveBetween, movedJob } from "../../../rpc/protocol/lineage/job-location.ts";
 import { packagesOf } from "../../../rpc/protocol/lineage/job-runtime.ts";
-import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
+import type { LineageInfo } from "../../../rpc/protocol/lineage/jobs.ts";
 import { declaredParameters, qualified } from "./parameters.ts";
 import { labelOf, type TracedRun } from "./upstream.ts";
 

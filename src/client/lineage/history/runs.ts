@@ -9,7 +9,7 @@ import type { LineageId } from "../../../lib/ids.ts";
 import { holderOf, type RunInfo } from "../../../rpc/protocol/lineage/history.ts";
 import { forceHint } from "../../../rpc/protocol/lineage/job-outputs.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
+import type { LineageInfo } from "../../../rpc/protocol/lineage/jobs.ts";
 import { fromText, toText } from "../../path-names.ts";
 import type { Paths } from "../../paths.ts";
 import { definitionOf } from "../incremental-runs/definition.ts";

@@ -9,7 +9,7 @@ import { hasCode, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import { holdOf, type RunInfo, validateTag } from "../../../rpc/protocol/lineage/history.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
+import type { LineageInfo } from "../../../rpc/protocol/lineage/jobs.ts";
 import { fromText } from "../../path-names.ts";
 import type { Paths } from "../../paths.ts";
 import type { Lineages } from "../lineages.ts";

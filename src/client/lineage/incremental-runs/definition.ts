@@ -9,7 +9,7 @@ import {
   movedJob,
   withoutLocation,
 } from "../../../rpc/protocol/lineage/job-location.ts";
-import type { Job, LineageInfo } from "../../../rpc/protocol/namespace.ts";
+import type { Job, LineageInfo } from "../../../rpc/protocol/lineage/jobs.ts";
 import { plainPath } from "./producers.ts";
 
 export interface JobDefinition {

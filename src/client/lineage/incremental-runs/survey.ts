@@ -3,7 +3,7 @@ import pMap from "p-map";
 import { undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import { type Job, type LineageInfo, ownsJob } from "../../../rpc/protocol/namespace.ts";
+import { type Job, type LineageInfo, ownsJob } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { Lineages } from "../lineages.ts";
 import type { Paths } from "../../paths.ts";
 import { definitionOf, type JobDefinition, type StaleReason } from "./definition.ts";

@@ -4,7 +4,7 @@ import { hasCode, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import { moveBetween } from "../../../rpc/protocol/lineage/job-location.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
+import type { LineageInfo } from "../../../rpc/protocol/lineage/jobs.ts";
 import { jobsTimeoutMs, type LineageDefinition, type Lineages } from "../lineages.ts";
 import type { Watch } from "../logs/watch.ts";
 import { requireRecordable } from "../outputs.ts";

@@ -7,7 +7,7 @@ import { plainText } from "../../../lib/job-output.ts";
 import type { OutputStream, WatchPosition } from "../../../rpc/protocol/lineage/job-logs.ts";
 import type { JobPlace } from "../../../rpc/protocol/lineage/saved-files.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
+import type { LineageInfo } from "../../../rpc/protocol/lineage/jobs.ts";
 import { toText } from "../../path-names.ts";
 import { PathOperations } from "../../paths.ts";
 

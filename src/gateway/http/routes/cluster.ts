@@ -5,7 +5,7 @@ import { checkHealth } from "../../../client/monitoring/problems.ts";
 import { findNamedWorker, forgetWorker } from "../../../client/admin/workers.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import type { WorkerInfo } from "../../../rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../../rpc/protocol/types/workers.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
 import type { Gateway } from "../../context.ts";
 import type { Api } from "../api.ts";

@@ -6,7 +6,7 @@ import { WeirError } from "../../../lib/errors.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import { queueOption } from "../../../lib/s3-limits.ts";
 import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
-import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
+import type { MountInfo } from "../../../rpc/protocol/types/mounts.ts";
 import { secretText, undefinedIfNotFound } from "../../client.ts";
 import { type Identity, identityOf, isDataSet, pathOf } from "./identity.ts";
 import { cancelLoads, runningJobs } from "./preload.ts";

@@ -5,7 +5,7 @@
  * Datasets that do not fit in the cache would evict and load each other forever.
  */
 import type { WeirClient } from "../../../client/client.ts";
-import type { DataJob, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
+import type { DataJob, TreeOpInfo } from "../../../rpc/protocol/types/tree-ops.ts";
 import type { Pin } from "../../../rpc/protocol/path-policy.ts";
 import { identityOf, pathOf } from "./identity.ts";
 import { type DatasetPass, refreshMs, warn } from "./resource.ts";

@@ -3,7 +3,7 @@ import { createHash } from "node:crypto";
 import type { V1Pod } from "@kubernetes/client-node";
 import { shortNameOf } from "../../../client/admin/workers.ts";
 import type { WeirClient } from "../../../client/client.ts";
-import type { WorkerInfo } from "../../../rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../../rpc/protocol/types/workers.ts";
 import type { ClusterName } from "../admin.ts";
 import { selectorOf } from "../cluster/observe.ts";
 import type { OperatorContext } from "../resource.ts";

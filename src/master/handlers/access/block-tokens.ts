@@ -10,13 +10,12 @@ import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Request } from "../../../rpc/protocol/commands.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
+import type { Actor, FileStatus } from "../../../rpc/protocol/namespace.ts";
 import {
-  type Actor,
   type FileLayout,
-  type FileStatus,
   layoutWindowBytes,
   type StagedObject,
-} from "../../../rpc/protocol/namespace.ts";
+} from "../../../rpc/protocol/types/layouts.ts";
 import type { CallContext } from "../../../rpc/tcp/calls.ts";
 import type { BlockToken, Grant } from "../../../security/block-tokens.ts";
 import {

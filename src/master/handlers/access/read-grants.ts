@@ -9,7 +9,7 @@
  */
 import { batchesOf } from "../../../lib/collections/batches.ts";
 import type { WriteId } from "../../../lib/ids.ts";
-import type { FileLayout } from "../../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../../rpc/protocol/types/layouts.ts";
 import { type Grant, locationDigest } from "../../../security/block-tokens.ts";
 import { ordinaryUserOf, type Principal } from "../../../security/principal.ts";
 

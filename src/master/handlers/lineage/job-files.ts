@@ -3,7 +3,7 @@ import { WeirError } from "../../../lib/errors.ts";
 import type { LineageId, WriteId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import { layoutPageExtents } from "../../../rpc/protocol/namespace.ts";
+import { layoutPageExtents } from "../../../rpc/protocol/types/layouts.ts";
 import { unwrap } from "../../../rpc/protocol/command-result.ts";
 import type { RpcServer } from "../../../rpc/tcp/server.ts";
 import { shownPath } from "../../lineage/attempt-verdict.ts";

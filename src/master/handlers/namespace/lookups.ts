@@ -7,13 +7,8 @@ import { permission } from "../../../rpc/inode-rules/access.ts";
 import { isHeld, firstConflictingLock } from "../../../rpc/inode-rules/locks.ts";
 import { partsXattr } from "../../../rpc/inode-rules/xattr.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import {
-  type Actor,
-  type FileKind,
-  layoutWindowBytes,
-  maxNameBytes,
-  uidOf,
-} from "../../../rpc/protocol/namespace.ts";
+import { type Actor, type FileKind, maxNameBytes, uidOf } from "../../../rpc/protocol/namespace.ts";
+import { layoutWindowBytes } from "../../../rpc/protocol/types/layouts.ts";
 import { statusForOpen } from "../../state/context/immutable.ts";
 import { locksOf } from "../../state/content/locks.ts";
 import {

@@ -4,7 +4,7 @@
  * again and skips those that are persisted.
  */
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
-import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
+import type { LineageOutput } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../../state/core/model.ts";
 import { inodeOf, isReachable, isRetained } from "../../state/core/queries.ts";

@@ -20,7 +20,7 @@ import {
   nearestPersistable,
 } from "../../../lineage/graph-algorithms/checkpoint.ts";
 import { recoveryOf, recoveryTimeMs } from "../../../lineage/graph-algorithms/recovery-time.ts";
-import type { RecoveryBound } from "../../../rpc/protocol/namespace.ts";
+import type { RecoveryBound } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { StateEvent } from "../../state/context/context.ts";
 import { lineageOfKey, lineageRange } from "../../state/core/keys.ts";
 import type { WritebackOp } from "../../state/core/records/writeback.ts";

@@ -8,7 +8,7 @@ import { posix } from "node:path";
 import { compileGlob } from "../../../lib/glob.ts";
 import { splitStablePath } from "../../../lib/stable-paths.ts";
 import { splitGlob } from "../../../rpc/protocol/lineage/inputs.ts";
-import type { LineageInput } from "../../../rpc/protocol/namespace.ts";
+import type { LineageInput } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { Inode } from "../../state/core/model.ts";
 import { type Found, isDataSetRoot } from "../../state/core/queries.ts";
 import type { NamespaceView } from "./namespace-view.ts";

@@ -13,7 +13,7 @@ import { toWeirError, undefinedOn } from "../../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../../lib/ids.ts";
 import { cachedByWorker } from "../../../rpc/protocol/cached-bytes.ts";
 import { inputPageFiles } from "../../../rpc/protocol/lineage/inputs.ts";
-import { type FileLayout, layoutPageExtents } from "../../../rpc/protocol/namespace.ts";
+import { type FileLayout, layoutPageExtents } from "../../../rpc/protocol/types/layouts.ts";
 import type { LayoutBuilder } from "../../reads/layouts.ts";
 import type { LeaderContext } from "../../runtime/leader-loop.ts";
 import type { Inode } from "../../state/core/model.ts";

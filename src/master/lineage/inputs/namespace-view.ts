@@ -5,7 +5,8 @@
 import { toWeirError } from "../../../lib/errors.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import { currentName, generationNamed, splitStablePath } from "../../../lib/stable-paths.ts";
-import type { Actor, LineageInput } from "../../../rpc/protocol/namespace.ts";
+import type { Actor } from "../../../rpc/protocol/namespace.ts";
+import type { LineageInput } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { LeaseRecalls } from "../../directory-leases/recalls.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import { abortable } from "../../runtime/signals.ts";

@@ -18,7 +18,7 @@ import type { InodeId, LineageId, MountId, WorkerId } from "../../../lib/ids.ts"
 import { unpinFingerprint } from "../../../lib/pinned-fingerprints.ts";
 import type { BucketVersion, PinnedObject } from "../../../rpc/protocol/lineage/bucket-versions.ts";
 import { inputPageFiles, maxInputFiles } from "../../../rpc/protocol/lineage/inputs.ts";
-import type { UfsObject } from "../../../rpc/protocol/namespace.ts";
+import type { UfsObject } from "../../../rpc/protocol/types/layouts.ts";
 import type { LayoutBuilder } from "../../reads/layouts.ts";
 import { type LeaderContext, repeatWhileLeading } from "../../runtime/leader-loop.ts";
 import { TimeSlice } from "../../runtime/time-slice.ts";

@@ -12,7 +12,7 @@ import { WeirError } from "../../../lib/errors.ts";
 import type { LineageId, WriteId } from "../../../lib/ids.ts";
 import { maxWatchLength } from "../../../lib/job-limits.ts";
 import type { WatchPosition } from "../../../rpc/protocol/lineage/job-logs.ts";
-import type { LineageAttempt } from "../../../rpc/protocol/namespace.ts";
+import type { LineageAttempt } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Lineage } from "../../state/core/records/lineage.ts";
 import { lineageOf } from "../../state/core/lineage-queries.ts";

@@ -3,7 +3,7 @@ import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
 import type { LineageId, WorkerId } from "../../../lib/ids.ts";
 import { policies } from "../../../lib/retry/policies.ts";
 import { Retry } from "../../../lib/retry/retry.ts";
-import type { Job } from "../../../rpc/protocol/namespace.ts";
+import type { Job } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import type { Lineage } from "../../state/core/records/lineage.ts";
 import { lineageOf } from "../../state/core/lineage-queries.ts";

@@ -5,7 +5,7 @@
 import { undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId } from "../../../lib/ids.ts";
 import type { LossImpact } from "../../../rpc/protocol/lineage/status.ts";
-import type { LineageNode } from "../../../rpc/protocol/namespace.ts";
+import type { LineageNode } from "../../../rpc/protocol/lineage/jobs.ts";
 import { filesHeldBy } from "../../reads/listings.ts";
 import type { Lineage } from "../../state/core/records/lineage.ts";
 import { inodeOf, pathOf } from "../../state/core/queries.ts";

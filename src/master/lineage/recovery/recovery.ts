@@ -23,7 +23,7 @@ import { Retry, withRetries } from "../../../lib/retry/retry.ts";
 import type { PlanStep } from "../../../lineage/graph-algorithms/plan.ts";
 import { type CommandResult, unwrap } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
-import type { FileLayout } from "../../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../../rpc/protocol/types/layouts.ts";
 import type { StateEvent } from "../../state/context/context.ts";
 import type { Lineage } from "../../state/core/records/lineage.ts";
 import { inodeOf } from "../../state/core/queries.ts";

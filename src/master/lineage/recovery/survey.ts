@@ -8,12 +8,9 @@ import { buildGraph, type LineageNode } from "../../../lineage/graph-algorithms/
 import { type Plan, planRecovery, type PlanStep } from "../../../lineage/graph-algorithms/plan.ts";
 import type { InputFile } from "../../../rpc/protocol/lineage/inputs.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
-import {
-  type Actor,
-  type FileLayout,
-  layoutPageExtents,
-  type LineageInput,
-} from "../../../rpc/protocol/namespace.ts";
+import type { Actor } from "../../../rpc/protocol/namespace.ts";
+import { type FileLayout, layoutPageExtents } from "../../../rpc/protocol/types/layouts.ts";
+import type { LineageInput } from "../../../rpc/protocol/lineage/jobs.ts";
 import { inodeOf, isDeleted, may, pathOf } from "../../state/core/queries.ts";
 import {
   canBeRecomputed,

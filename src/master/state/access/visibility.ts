@@ -5,7 +5,8 @@
  */
 import { type InodeId, rootInodeId, type SessionId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
-import { type Caller, ownsJob } from "../../../rpc/protocol/namespace.ts";
+import type { Caller } from "../../../rpc/protocol/namespace.ts";
+import { ownsJob } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
 import { inodeOf, linksOf, may, primaryLinkOf, sessionOf } from "../core/queries.ts";

@@ -20,7 +20,8 @@ import { isOwner, permission } from "../../../rpc/inode-rules/access.ts";
 import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import { maxTreeStep } from "../../../rpc/protocol/leader-commands.ts";
 import { changedMode, validateModeChange } from "../../../rpc/inode-rules/mode-change.ts";
-import { type TreeChange, type TreeWork, uidOf } from "../../../rpc/protocol/namespace.ts";
+import type { TreeChange, TreeWork } from "../../../rpc/protocol/types/tree-ops.ts";
+import { uidOf } from "../../../rpc/protocol/namespace.ts";
 import {
   type Context,
   Refusal,

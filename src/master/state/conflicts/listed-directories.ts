@@ -3,7 +3,7 @@
  * may have been created, replaced or restricted outside Weir.
  */
 import { areSameRights } from "../../../rpc/inode-rules/rights.ts";
-import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../../rpc/protocol/commands/leader-ufs.ts";
 import { type Context, refuse } from "../context/context.ts";
 import type { Inode } from "../core/model.ts";
 import { renameAfterConflict } from "./conflicts.ts";

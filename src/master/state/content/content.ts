@@ -12,7 +12,7 @@
 import { assert } from "../../../lib/assert.ts";
 import type { WriteId } from "../../../lib/ids.ts";
 import type { ObjectVersion } from "../../../rpc/protocol/conflicts.ts";
-import type { Extent } from "../../../rpc/protocol/namespace.ts";
+import type { Extent } from "../../../rpc/protocol/types/layouts.ts";
 import { startClearing } from "../extents/clearing.ts";
 import { clearExtents } from "../extents/truncation.ts";
 import { compactionAfter, withoutRunning } from "../extents/compaction.ts";

@@ -1,6 +1,6 @@
 /** Point queries on the recorded jobs, and on which files they can recompute. */
 import type { LineageId } from "../../../lib/ids.ts";
-import type { LineageInfo, LineageInput } from "../../../rpc/protocol/namespace.ts";
+import type { LineageInfo, LineageInput } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import * as keys from "./keys.ts";
 import type { Inode } from "./model.ts";

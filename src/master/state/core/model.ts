@@ -25,18 +25,10 @@ import {
 } from "../../../lib/codec/schema.ts";
 import { rights } from "../../../rpc/protocol/acls.ts";
 import { localDisks } from "../../../rpc/protocol/disks.ts";
-import {
-  editRun,
-  fileKind,
-  medium,
-  mountLayer,
-  natsServer,
-  stagedObject,
-  timestamp,
-  usage,
-  workerState,
-  writeType,
-} from "../../../rpc/protocol/namespace.ts";
+import { editRun, fileKind, timestamp, usage, writeType } from "../../../rpc/protocol/namespace.ts";
+import { medium, natsServer, workerState } from "../../../rpc/protocol/types/workers.ts";
+import { mountLayer } from "../../../rpc/protocol/types/mounts.ts";
+import { stagedObject } from "../../../rpc/protocol/types/layouts.ts";
 import { conditionalOutcome } from "../../../rpc/protocol/conflicts.ts";
 import { inodeId, mountId, sessionId, workerId, writeId } from "../../../rpc/protocol/ids.ts";
 import { mountTarget } from "../../../rpc/protocol/tasks.ts";

@@ -22,13 +22,13 @@ import {
 import {
   type Actor,
   type Caller,
-  type DataPolicyInfo,
   type FileStatus,
   type InodeUsage,
-  type MountInfo,
   type KeptUsage,
   keptUsage,
 } from "../../../rpc/protocol/namespace.ts";
+import type { DataPolicyInfo } from "../../../rpc/protocol/types/tree-ops.ts";
+import type { MountInfo } from "../../../rpc/protocol/types/mounts.ts";
 import type { Rights } from "../../../rpc/inode-rules/rights.ts";
 import type { MountTarget } from "../../../rpc/protocol/tasks.ts";
 import { withoutCredentials } from "../../../rpc/protocol/credentials.ts";

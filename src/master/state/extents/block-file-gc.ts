@@ -14,7 +14,7 @@
 import { assert } from "../../../lib/assert.ts";
 import type { WriteId } from "../../../lib/ids.ts";
 import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
-import type { Extent } from "../../../rpc/protocol/namespace.ts";
+import type { Extent } from "../../../rpc/protocol/types/layouts.ts";
 import { requireHolders, requireActiveHolders, setHolders } from "./block-files.ts";
 import {
   type Context,

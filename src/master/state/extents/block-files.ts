@@ -23,7 +23,7 @@ import {
 import { type BlockFile, blockFile, type Inode, presence } from "../core/model.ts";
 import { inodeOf, workerOf } from "../core/queries.ts";
 import { blockFileOf, readingsOf, writerLeaseOf } from "../core/block-file-queries.ts";
-import type { StagedObject } from "../../../rpc/protocol/namespace.ts";
+import type { StagedObject } from "../../../rpc/protocol/types/layouts.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { startClearing } from "./clearing.ts";
 import { draftOf } from "../core/file-states.ts";

@@ -9,7 +9,7 @@
  */
 import type { WriteId } from "../../../lib/ids.ts";
 import { decode } from "../../../lib/codec/schema.ts";
-import type { Extent } from "../../../rpc/protocol/namespace.ts";
+import type { Extent } from "../../../rpc/protocol/types/layouts.ts";
 import type { KeyRange, KeyValue, PointReader, ScanRange } from "../../metastore/types.ts";
 import { addReferences } from "./block-files.ts";
 import type { Context } from "../context/context.ts";

@@ -1,6 +1,6 @@
 /** Extent arithmetic. All extent lists are sorted by file offset and do not overlap. */
 import type { WriteId } from "../../../lib/ids.ts";
-import type { Extent } from "../../../rpc/protocol/namespace.ts";
+import type { Extent } from "../../../rpc/protocol/types/layouts.ts";
 
 /** Bytes [from, to) of a file. */
 export interface ByteRange {

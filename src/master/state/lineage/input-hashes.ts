@@ -9,7 +9,7 @@
  *    job has started. It is absent if no worker could read the file before the first attempt.
  */
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import type { JobOwner, LineageInput } from "../../../rpc/protocol/namespace.ts";
+import type { JobOwner, LineageInput } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInternal } from "../context/context.ts";
 import { lineageKey } from "../core/keys.ts";

@@ -21,7 +21,8 @@ import {
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { PinnedObject } from "../../../rpc/protocol/lineage/bucket-versions.ts";
 import type { InputFile } from "../../../rpc/protocol/lineage/inputs.ts";
-import type { Caller, LineageInput } from "../../../rpc/protocol/namespace.ts";
+import type { Caller } from "../../../rpc/protocol/namespace.ts";
+import type { LineageInput } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { mayTraverse } from "../access/visibility.ts";
 import { type Context, patchInternal } from "../context/context.ts";

@@ -12,7 +12,7 @@
  */
 import { bytes, struct, unsigned } from "../../../lib/codec/schema.ts";
 import { type CodeFile, codeLimits, codeSizeHint } from "../../../rpc/protocol/lineage/job-code.ts";
-import type { Job, JobOwner } from "../../../rpc/protocol/namespace.ts";
+import type { Job, JobOwner } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../context/context.ts";
 import { codeKey, codeReferencesKey } from "../core/keys.ts";

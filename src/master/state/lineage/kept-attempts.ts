@@ -14,7 +14,7 @@ import {
   type KeptAttempt,
   keptAttempts,
 } from "../../../rpc/protocol/lineage/saved-files.ts";
-import { ownsJob } from "../../../rpc/protocol/namespace.ts";
+import { ownsJob } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../context/context.ts";
 import { keptAttemptsKey } from "../core/keys.ts";

@@ -8,7 +8,7 @@
  * even if its future path is moved or removed.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import type { StagedResult } from "../../../rpc/protocol/namespace.ts";
+import type { StagedResult } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../context/context.ts";
 import { outputChargeKey, outputUsageKey } from "../core/keys.ts";

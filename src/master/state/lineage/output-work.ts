@@ -4,7 +4,7 @@
  */
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
+import type { LineageOutput } from "../../../rpc/protocol/lineage/jobs.ts";
 import { withoutLineage } from "../content/content.ts";
 import { type Context, patchInode } from "../context/context.ts";
 import { outputEntryKey, outputTreeKey, outputWorkKey } from "../core/keys.ts";

@@ -2,7 +2,7 @@
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { hiddenOutputPrefix } from "../../../lib/reserved-names.ts";
 import { forceHint } from "../../../rpc/protocol/lineage/job-outputs.ts";
-import type { JobOwner, LineageOutput, StagedResult } from "../../../rpc/protocol/namespace.ts";
+import type { JobOwner, LineageOutput, StagedResult } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { jobNameKey, jobVersionsKey, outputEntryKey, outputTreeKey } from "../core/keys.ts";
 import { type Inode, type Link, storedId, removedInodeId } from "../core/model.ts";

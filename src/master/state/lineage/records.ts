@@ -12,7 +12,7 @@ import {
   type KeptAttempt,
   keptAttempts,
 } from "../../../rpc/protocol/lineage/saved-files.ts";
-import { type LineageAttempt, ownsJob } from "../../../rpc/protocol/namespace.ts";
+import { type LineageAttempt, ownsJob } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../context/context.ts";
 import {

@@ -1,7 +1,7 @@
 /** Queries on the history of a job: its runs, their tags and their kept outputs. */
 import type { LineageId } from "../../../lib/ids.ts";
 import { noHistory } from "../../../rpc/protocol/lineage/history.ts";
-import type { JobOwner, LineageOutput } from "../../../rpc/protocol/namespace.ts";
+import type { JobOwner, LineageOutput } from "../../../rpc/protocol/lineage/jobs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { runTagKey } from "../core/keys.ts";
 import { type Inode, storedId } from "../core/model.ts";

@@ -4,7 +4,7 @@
  */
 import { idOf } from "../../../lib/default-rights.ts";
 import type { MountId } from "../../../lib/ids.ts";
-import { syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
+import { syncIntervalOption } from "../../../rpc/protocol/types/mounts.ts";
 import { type PathPolicy, type PolicyKey, policyKeys } from "../../../rpc/protocol/path-policy.ts";
 import { type Context, refuse } from "../context/context.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";

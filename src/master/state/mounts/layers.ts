@@ -5,7 +5,7 @@
 import { isAsOf } from "../../../lib/as-of.ts";
 import { encryptHiddenOption } from "../../../lib/reserved-names.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import { type MountLayer, syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
+import { type MountLayer, syncIntervalOption } from "../../../rpc/protocol/types/mounts.ts";
 import type { Mount } from "../core/model.ts";
 import { tryParseUfsUri } from "../../../lib/ufs-uri.ts";
 import { validateRateLimits } from "../../../lib/ufs-rate-limits.ts";

@@ -9,7 +9,7 @@
  */
 import { parseIntervalMs } from "../../../lib/units.ts";
 import type { InodeId } from "../../../lib/ids.ts";
-import { syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
+import { syncIntervalOption } from "../../../rpc/protocol/types/mounts.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchMount, refuse, type TransactionalState } from "../context/context.ts";
 import { clockStopsKey, syncIntervalsKey } from "../core/keys.ts";

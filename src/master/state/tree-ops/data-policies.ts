@@ -8,7 +8,8 @@
  */
 import type { DataPolicyId, InodeId } from "../../../lib/ids.ts";
 import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
-import type { Migration, Timestamp } from "../../../rpc/protocol/namespace.ts";
+import type { Migration } from "../../../rpc/protocol/types/tree-ops.ts";
+import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import {
   allocateId,
   type Context,

@@ -3,7 +3,8 @@
  * estimate of the remaining time.
  */
 import type { TreeOpId } from "../../../lib/ids.ts";
-import { type TreeOpInfo, wholeUsage } from "../../../rpc/protocol/namespace.ts";
+import type { TreeOpInfo } from "../../../rpc/protocol/types/tree-ops.ts";
+import { wholeUsage } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { TreeOp } from "../core/records/tree-ops.ts";
 import { clockOf, inodeUsageOf, pathOf } from "../core/queries.ts";

@@ -10,7 +10,8 @@
  *    deferred.
  */
 import type { TreeOpId } from "../../../lib/ids.ts";
-import type { Timestamp, TreeWork } from "../../../rpc/protocol/namespace.ts";
+import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
+import type { TreeWork } from "../../../rpc/protocol/types/tree-ops.ts";
 import { isLater } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Context } from "../context/context.ts";

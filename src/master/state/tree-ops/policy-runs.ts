@@ -1,6 +1,7 @@
 /** Records the past runs of data policies, the rules that copy or move files between UFS layers. */
 import type { TreeOpId } from "../../../lib/ids.ts";
-import type { Migration, Timestamp } from "../../../rpc/protocol/namespace.ts";
+import type { Migration } from "../../../rpc/protocol/types/tree-ops.ts";
+import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { isLater } from "../../../rpc/inode-rules/relatime.ts";
 import type { Context } from "../context/context.ts";
 import { dataPolicyKey } from "../core/keys.ts";

@@ -14,7 +14,8 @@ import {
   maxFailures,
 } from "../../../rpc/protocol/leader-commands.ts";
 import { sumSkipped } from "../../../rpc/protocol/links.ts";
-import type { Timestamp, TreeWork } from "../../../rpc/protocol/namespace.ts";
+import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
+import type { TreeWork } from "../../../rpc/protocol/types/tree-ops.ts";
 import { isLater } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse, allocateId } from "../context/context.ts";

@@ -20,7 +20,7 @@ import {
   baseVersion,
   type ObjectVersion,
 } from "../../../rpc/protocol/conflicts.ts";
-import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../../rpc/protocol/commands/leader-ufs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../context/context.ts";
 import { baseKey, conflictKey, tombstoneKey, writebackOpKey } from "../core/keys.ts";

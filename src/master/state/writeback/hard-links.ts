@@ -13,7 +13,7 @@
  */
 import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
 import type { BaseVersion, ObjectVersion } from "../../../rpc/protocol/conflicts.ts";
-import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../../rpc/protocol/commands/leader-ufs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { baseOf } from "./base-versions.ts";
 import { type Context, patchMount, refuse } from "../context/context.ts";

@@ -11,7 +11,7 @@
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { BaseVersion } from "../../../rpc/protocol/conflicts.ts";
-import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../../rpc/protocol/commands/leader-ufs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInternal, transition } from "../context/context.ts";
 import { oldObjectIn, sourceOf } from "../core/file-states.ts";

@@ -6,7 +6,7 @@
 import { crc32 } from "../../../lib/codec/crc32.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import { isMirroredXattr, type XattrChange } from "../../../lib/mirrored-xattrs.ts";
-import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../../rpc/protocol/commands/leader-ufs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { putXattr } from "../access/xattrs.ts";
 import { type Context, patchInode, patchInternal, Refusal } from "../context/context.ts";

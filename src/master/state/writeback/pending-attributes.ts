@@ -10,7 +10,7 @@
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../../rpc/protocol/commands/leader-ufs.ts";
 import { isSameTime, type Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { laterOf } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";

@@ -31,7 +31,7 @@ import {
   type Rights,
   withMode,
 } from "../../../rpc/inode-rules/rights.ts";
-import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../../rpc/protocol/commands/leader-ufs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { putXattr } from "../access/xattrs.ts";
 import {

@@ -12,7 +12,7 @@ import { assert } from "../../../lib/assert.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
-import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../../rpc/protocol/commands/leader-ufs.ts";
 import type { Actor } from "../../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import type { Propose } from "../../runtime/leader-loop.ts";

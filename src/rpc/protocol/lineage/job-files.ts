@@ -16,8 +16,8 @@ import {
 } from "../../../lib/codec/schema.ts";
 import { method } from "../../tcp/method.ts";
 import { inodeId, lineageId, writeId } from "../ids.ts";
-import { attemptOutput, outputEntry } from "../leader-commands.ts";
-import { fileLayout } from "../namespace.ts";
+import { attemptOutput, outputEntry } from "../commands/leader-lineage.ts";
+import { fileLayout } from "../types/layouts.ts";
 import { pinnedObject } from "./bucket-versions.ts";
 
 const attempt = { lineage: lineageId, epoch: writeId };

@@ -9,7 +9,7 @@
  */
 import { posix } from "node:path";
 import { boolean, type Infer, struct, text } from "../../../lib/codec/schema.ts";
-import type { Job } from "../namespace.ts";
+import type { Job } from "./jobs.ts";
 import { type JobCode, pathWord } from "./job-code.ts";
 import { pythonPrefixOf } from "./job-runtime.ts";
 

@@ -1,6 +1,6 @@
 /** Finds out from a job's definition where its Python packages are. Pure. */
 import { type Infer, list, optional, struct, text } from "../../../lib/codec/schema.ts";
-import type { Job } from "../namespace.ts";
+import type { Job } from "./jobs.ts";
 import { pathWord } from "./job-code.ts";
 import { pythonPrefixOf } from "./job-runtime.ts";
 import { defaultJobPath } from "./job-validation.ts";

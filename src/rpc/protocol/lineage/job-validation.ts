@@ -3,7 +3,7 @@ import { quoted } from "../../../lib/truncate-text.ts";
 import { maxRuns } from "./history.ts";
 import { validateCode } from "./job-code.ts";
 import { validateResources } from "./job-resources.ts";
-import type { Job } from "../namespace.ts";
+import type { Job } from "./jobs.ts";
 
 /** PATH of jobs that do not set their own. */
 export const defaultJobPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

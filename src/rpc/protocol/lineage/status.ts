@@ -11,7 +11,7 @@ import {
   word,
 } from "../../../lib/codec/schema.ts";
 import { lineageId, workerId } from "../ids.ts";
-import { lineageInput, lineageNode } from "../namespace.ts";
+import { lineageInput, lineageNode } from "./jobs.ts";
 
 export const jobStatus = struct({
   node: lineageNode,

@@ -15,7 +15,8 @@ import { blockToken } from "../../../security/block-tokens.ts";
 import { method } from "../../tcp/method.ts";
 import { generation, indexParts, storedEntry } from "../data-sets.ts";
 import { inodeId, lineageId, mountId } from "../ids.ts";
-import { fileLayout, fileStatus } from "../namespace.ts";
+import { fileLayout } from "../types/layouts.ts";
+import { fileStatus } from "../namespace.ts";
 import { appliedIndex, holder, optionalCaller } from "./fields.ts";
 
 const useReport = struct({

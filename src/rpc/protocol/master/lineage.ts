@@ -19,7 +19,8 @@ import { runInfo, runLink } from "../lineage/history.ts";
 import { inputChanges, inputFile } from "../lineage/inputs.ts";
 import { jobStatus, lossImpact, outputChanges, recoveryInfo } from "../lineage/status.ts";
 import { method } from "../../tcp/method.ts";
-import { actor, lineageInfo, lineageNode, lineageOutput, recoveryBound } from "../namespace.ts";
+import { actor } from "../namespace.ts";
+import { lineageInfo, lineageNode, lineageOutput, recoveryBound } from "../lineage/jobs.ts";
 import { codeFile } from "../lineage/job-code.ts";
 import { appliedIndex, nothing, optionalCaller } from "./fields.ts";
 

@@ -15,15 +15,10 @@ import { conflictInfo } from "../conflicts.ts";
 import { inodeId as inode, workerId } from "../ids.ts";
 import { problem } from "../problems.ts";
 import { method } from "../../tcp/method.ts";
-import {
-  cacheState,
-  dataPolicyInfo,
-  fileLayout,
-  fileReplicas,
-  inodeUsage,
-  medium,
-  treeOpInfo,
-} from "../namespace.ts";
+import { cacheState, fileReplicas, inodeUsage } from "../namespace.ts";
+import { dataPolicyInfo, treeOpInfo } from "../types/tree-ops.ts";
+import { fileLayout } from "../types/layouts.ts";
+import { medium } from "../types/workers.ts";
 import { blockToken } from "../../../security/block-tokens.ts";
 import { effectivePolicy, pathPolicy } from "../path-policy.ts";
 import { consistency, appliedIndex, holder, nothing, optionalCaller } from "./fields.ts";

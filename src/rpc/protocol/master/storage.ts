@@ -17,7 +17,10 @@ import {
 import { stagingProgress } from "../durability.ts";
 import { inodeId as inode } from "../ids.ts";
 import { method } from "../../tcp/method.ts";
-import { fileStatus, mountInfo, spaceOutlook, workerInfo, writeType } from "../namespace.ts";
+import { fileStatus, writeType } from "../namespace.ts";
+import { mountInfo } from "../types/mounts.ts";
+import { spaceOutlook } from "../types/layouts.ts";
+import { workerInfo } from "../types/workers.ts";
 import { consistency, appliedIndex, nothing, optionalCaller } from "./fields.ts";
 import { writebackWait } from "../writeback-waits.ts";
 import { conditionalOutcome, observation } from "../conflicts.ts";

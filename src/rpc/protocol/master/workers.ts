@@ -13,8 +13,10 @@ import {
 } from "../../../lib/codec/schema.ts";
 import { blockFileId, inodeId as inode } from "../ids.ts";
 import { method } from "../../tcp/method.ts";
-import { medium, natsServer, stagedObject } from "../namespace.ts";
-import { mountTarget, task, taskResult } from "../tasks.ts";
+import { medium, natsServer } from "../types/workers.ts";
+import { stagedObject } from "../types/layouts.ts";
+import { mountTarget, task } from "../tasks.ts";
+import { taskResult } from "../worker/task-results.ts";
 import { heartbeat, heartbeatReply, limitId } from "../worker/heartbeats.ts";
 import { dirtyFiles, flushProgress } from "../durability.ts";
 import { callerBuild, nothing } from "./fields.ts";

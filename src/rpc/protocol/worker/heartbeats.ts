@@ -12,7 +12,7 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
-import { diskTrouble, misplacedPins } from "../namespace.ts";
+import { diskTrouble, misplacedPins } from "../types/workers.ts";
 import { cpuStarvation, retriedOp } from "../problems.ts";
 import { blockFileId, inodeId, mountId, workerId, writeId } from "../ids.ts";
 import { resourceOffer } from "../lineage/job-resources.ts";

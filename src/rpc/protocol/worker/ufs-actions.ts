@@ -15,7 +15,8 @@ import {
 } from "../../../lib/codec/schema.ts";
 import { rights, rightsPatch } from "../acls.ts";
 import { baseVersion, knownDirectory, objectVersion, ufsObstacle } from "../conflicts.ts";
-import { fileLayout, timestamp } from "../namespace.ts";
+import { fileLayout } from "../types/layouts.ts";
+import { timestamp } from "../namespace.ts";
 import { clientProperties } from "../../../lib/object-properties.ts";
 
 /** A hidden UFS path to which a deleted file's object is moved while clients may still read it. */

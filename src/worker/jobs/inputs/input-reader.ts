@@ -11,7 +11,7 @@ import type { InodeId } from "../../../lib/ids.ts";
 import { policies } from "../../../lib/retry/policies.ts";
 import { withRetries } from "../../../lib/retry/retry.ts";
 import type { InputLayout } from "../../../rpc/protocol/lineage/job-files.ts";
-import type { FileLayout } from "../../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../../rpc/protocol/types/layouts.ts";
 import type { RunJobTask } from "../../../rpc/protocol/tasks.ts";
 import { textOf } from "../../../ufs/paths.ts";
 import type { Generations, OpenGeneration, StoredObject } from "../../data-sets/generations.ts";

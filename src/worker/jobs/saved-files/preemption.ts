@@ -4,7 +4,8 @@
  */
 import { joinSignals, raced, withTimeout } from "../../../lib/abort.ts";
 import { WeirError } from "../../../lib/errors.ts";
-import type { RunJobTask, TaskResult } from "../../../rpc/protocol/tasks.ts";
+import type { RunJobTask } from "../../../rpc/protocol/tasks.ts";
+import type { TaskResult } from "../../../rpc/protocol/worker/task-results.ts";
 
 export class Preemption {
   readonly #stopping = new AbortController();

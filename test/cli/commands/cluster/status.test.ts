@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { statusText } from "../../../../src/cli/commands/cluster/status.ts";
 import type { WorkerId } from "../../../../src/lib/ids.ts";
-import type { DiskTrouble } from "../../../../src/rpc/protocol/namespace.ts";
+import type { DiskTrouble } from "../../../../src/rpc/protocol/types/workers.ts";
 
 describe("weir status", () => {
   const linesOf = (disks: DiskTrouble | undefined) => {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { estimateOf } from "../../../../src/api/lineage.ts";
 import { dotOf } from "../../../../src/cli/commands/lineage/graph.ts";
-import type { LineageNode } from "../../../../src/rpc/protocol/namespace.ts";
+import type { LineageNode } from "../../../../src/rpc/protocol/lineage/jobs.ts";
 
 describe("a lineage graph", () => {
   const node = (id: number, parents: number[], durationMs?: number) =>

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { attemptsOf } from "../../../../src/api/lineage.ts";
 import { lineageSheet } from "../../../../src/cli/commands/lineage/lineage.ts";
-import type { LineageInfo } from "../../../../src/rpc/protocol/namespace.ts";
+import type { LineageInfo } from "../../../../src/rpc/protocol/lineage/jobs.ts";
 
 describe("a lineage", () => {
   const lineage = {

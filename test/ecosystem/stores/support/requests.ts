@@ -1,7 +1,7 @@
 /** Write-back operations on a real store, without a cluster. */
 import assert from "node:assert/strict";
 import type { ObjectVersion } from "../../../../src/rpc/protocol/conflicts.ts";
-import type { FileLayout } from "../../../../src/rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../../../src/rpc/protocol/types/layouts.ts";
 import type { UfsAction } from "../../../../src/rpc/protocol/worker/ufs-actions.ts";
 import { openUfs } from "../../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../../src/ufs/types.ts";

@@ -11,7 +11,7 @@ import { isStillRead } from "../../../../src/master/writeback/task-builder.ts";
 import { LayoutBuilder } from "../../../../src/master/reads/layouts.ts";
 import type { WritebackOp } from "../../../../src/master/state/core/records/writeback.ts";
 import type { StateReader } from "../../../../src/master/metastore/types.ts";
-import type { Job } from "../../../../src/rpc/protocol/namespace.ts";
+import type { Job } from "../../../../src/rpc/protocol/lineage/jobs.ts";
 import {
   commitCommand,
   extentsOver,

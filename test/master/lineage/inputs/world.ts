@@ -14,7 +14,8 @@ import { type CommandResult, unwrap } from "../../../../src/rpc/protocol/command
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import { maxOutputBatch } from "../../../../src/rpc/protocol/lineage/job-outputs.ts";
 import { inputPageFiles, splitGlob } from "../../../../src/rpc/protocol/lineage/inputs.ts";
-import type { Caller, LineageInput } from "../../../../src/rpc/protocol/namespace.ts";
+import type { Caller } from "../../../../src/rpc/protocol/namespace.ts";
+import type { LineageInput } from "../../../../src/rpc/protocol/lineage/jobs.ts";
 import { shellJob } from "../../../support/shell-job.ts";
 import { extentsOver, Machine, nameOf, parentOf } from "../../state/machine-fixture.ts";
 

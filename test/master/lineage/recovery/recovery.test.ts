@@ -17,12 +17,9 @@ import { isBlockFileLost } from "../../../../src/master/state/core/block-file-qu
 import { hasFormer, lineageOf } from "../../../../src/master/state/core/lineage-queries.ts";
 import { decode } from "../../../../src/lib/codec/schema.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
-import {
-  type FileLayout,
-  type Job,
-  layoutPageExtents,
-} from "../../../../src/rpc/protocol/namespace.ts";
-import type { TaskResult } from "../../../../src/rpc/protocol/tasks.ts";
+import { type FileLayout, layoutPageExtents } from "../../../../src/rpc/protocol/types/layouts.ts";
+import type { Job } from "../../../../src/rpc/protocol/lineage/jobs.ts";
+import type { TaskResult } from "../../../../src/rpc/protocol/worker/task-results.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { commitCommand, extentsOver, Machine } from "../../state/machine-fixture.ts";
 import { formerOf, sourceOf } from "../../../../src/master/state/core/file-states.ts";

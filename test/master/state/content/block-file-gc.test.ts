@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { rootInodeId, type WorkerId, type WriteId } from "../../../../src/lib/ids.ts";
 import { moveLimit } from "../../../../src/master/state/extents/block-file-gc.ts";
 import { blockFileUse } from "../../../../src/master/state/core/block-file-queries.ts";
-import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";
+import type { Extent } from "../../../../src/rpc/protocol/types/layouts.ts";
 import { Machine } from "../machine-fixture.ts";
 import { OverwrittenFile } from "../overwritten-file.ts";
 

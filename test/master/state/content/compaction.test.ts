@@ -12,7 +12,7 @@ import { replaceLimit } from "../../../../src/master/state/extents/extent-rows.t
 import { compactKey, blockFileKey } from "../../../../src/master/state/core/keys.ts";
 import { blockFileOf, blockFileUse } from "../../../../src/master/state/core/block-file-queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
-import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";
+import type { Extent } from "../../../../src/rpc/protocol/types/layouts.ts";
 import {
   blockSizeBytes,
   commitCommand,

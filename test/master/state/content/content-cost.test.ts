@@ -10,7 +10,7 @@ import {
 import { clearStepLimit } from "../../../../src/master/state/extents/extent-rows.ts";
 import { clearingOfKey } from "../../../../src/master/state/core/keys.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
-import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";
+import type { Extent } from "../../../../src/rpc/protocol/types/layouts.ts";
 import {
   blockSizeBytes,
   commitCommand,

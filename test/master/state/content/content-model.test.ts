@@ -20,7 +20,7 @@ import {
   visibleSource,
 } from "../../../../src/master/state/core/block-file-queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
-import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";
+import type { Extent } from "../../../../src/rpc/protocol/types/layouts.ts";
 import { followInMemory } from "../history/another-master.ts";
 import { blockSizeBytes, commitCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
 import { persistenceOf, sourceOf } from "../../../../src/master/state/core/file-states.ts";

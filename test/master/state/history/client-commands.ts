@@ -15,12 +15,9 @@ import {
 } from "../../../../src/rpc/inode-rules/acl.ts";
 import type { ClientCommand } from "../../../../src/rpc/protocol/client-commands.ts";
 import { endless } from "../../../../src/rpc/inode-rules/locks.ts";
-import type {
-  Extent,
-  FileKind,
-  MountLayer,
-  WriteType,
-} from "../../../../src/rpc/protocol/namespace.ts";
+import type { Extent } from "../../../../src/rpc/protocol/types/layouts.ts";
+import type { FileKind, WriteType } from "../../../../src/rpc/protocol/namespace.ts";
+import type { MountLayer } from "../../../../src/rpc/protocol/types/mounts.ts";
 import { inodeOf, sessionOf } from "../../../../src/master/state/core/queries.ts";
 import { reservationOf } from "../../../../src/master/state/core/block-file-queries.ts";
 import { noPolicy, type PathPolicy, policyKeys } from "../../../../src/rpc/protocol/path-policy.ts";

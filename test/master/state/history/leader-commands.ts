@@ -21,7 +21,8 @@ import { blockFileOf } from "../../../../src/master/state/core/block-file-querie
 import type { ClientCommand } from "../../../../src/rpc/protocol/client-commands.ts";
 import { uploadOf } from "../../../../src/master/state/multipart/rows.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
-import type { FilesDone, UfsEntry } from "../../../../src/rpc/protocol/leader-commands.ts";
+import type { FilesDone } from "../../../../src/rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../../../src/rpc/protocol/commands/leader-ufs.ts";
 import { bootstrapCommand, entryOf, extentsOver } from "../machine-fixture.ts";
 import { type Makers, names, type Present } from "./present.ts";
 import { stagingPath } from "../../../../src/lib/reserved-names.ts";

@@ -5,7 +5,7 @@ import { withDefaultOwner } from "../../../../src/master/handlers/default-owner.
 import { edgeRange, nameOfEdge } from "../../../../src/master/state/core/keys.ts";
 import { mountOf, treeOpOf } from "../../../../src/master/state/core/queries.ts";
 import type { CommandOf } from "../../../../src/rpc/protocol/commands.ts";
-import type { UfsEntry } from "../../../../src/rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../../../src/rpc/protocol/commands/leader-ufs.ts";
 import { entryOf, Machine, pageOf } from "../machine-fixture.ts";
 
 type Options = Record<string, string>;

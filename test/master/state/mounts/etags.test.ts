@@ -5,7 +5,7 @@ import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
 import { withUfsEtag } from "../../../../src/master/reads/xattrs.ts";
 import { uploadOpOf } from "../../../../src/master/state/core/file-states.ts";
 import { statusOf } from "../../../../src/master/state/core/queries.ts";
-import type { UfsEntry } from "../../../../src/rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../../../src/rpc/protocol/commands/leader-ufs.ts";
 import { entryOf, Machine, pageOf } from "../machine-fixture.ts";
 
 describe("a file's ETag", () => {

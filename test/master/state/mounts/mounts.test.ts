@@ -10,7 +10,7 @@ import {
 import { may, mountInfoOf, mountOf, mountsOf } from "../../../../src/master/state/core/queries.ts";
 import { accessAclName, aclOfMode, encodeAcl } from "../../../../src/rpc/inode-rules/acl.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
-import type { MountLayer } from "../../../../src/rpc/protocol/namespace.ts";
+import type { MountLayer } from "../../../../src/rpc/protocol/types/mounts.ts";
 import {
   commitCommand,
   entryOf,

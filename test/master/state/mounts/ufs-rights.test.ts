@@ -4,7 +4,7 @@ import { systemClock } from "../../../../src/lib/clock.ts";
 import { rootInodeId, type SessionId } from "../../../../src/lib/ids.ts";
 import { beforeOverwrite } from "../../../../src/master/state/extents/previous-content.ts";
 import { workOf } from "../../../../src/master/writeback/task-builder.ts";
-import type { UfsEntry } from "../../../../src/rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../../../src/rpc/protocol/commands/leader-ufs.ts";
 import { checkInvariants } from "../invariants.ts";
 import { createCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
 import { readableXattrs } from "../../../../src/master/reads/xattrs.ts";

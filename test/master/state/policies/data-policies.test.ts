@@ -5,7 +5,8 @@ import { edgeRange, nameOfEdge } from "../../../../src/master/state/core/keys.ts
 import { dataPoliciesOf, treeOpOf } from "../../../../src/master/state/core/queries.ts";
 import { workOf } from "../../../../src/master/writeback/task-builder.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
-import type { Caller, Migration } from "../../../../src/rpc/protocol/namespace.ts";
+import type { Caller } from "../../../../src/rpc/protocol/namespace.ts";
+import type { Migration } from "../../../../src/rpc/protocol/types/tree-ops.ts";
 import { commitCommand, entryOf, type Machine, pageOf, requestOf } from "../machine-fixture.ts";
 import { day, migrationOf, union } from "../union-fixture.ts";
 import { sourceOf } from "../../../../src/master/state/core/file-states.ts";

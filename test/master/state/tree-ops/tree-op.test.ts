@@ -16,7 +16,7 @@ import {
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import { type FilesDone, maxTreeStep } from "../../../../src/rpc/protocol/leader-commands.ts";
 import { parseModeChange } from "../../../../src/rpc/inode-rules/mode-change.ts";
-import type { DataJob, TreeChange } from "../../../../src/rpc/protocol/namespace.ts";
+import type { DataJob, TreeChange } from "../../../../src/rpc/protocol/types/tree-ops.ts";
 import { Machine } from "../machine-fixture.ts";
 import { migrationOf } from "../union-fixture.ts";
 

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { codeFileOf } from "../../../../src/client/lineage/code-snapshots/snapshot.ts";
 import { codePathsOf } from "../../../../src/lineage/code-tree.ts";
 import { moveBetween, movedJob } from "../../../../src/rpc/protocol/lineage/job-location.ts";
-import type { Job } from "../../../../src/rpc/protocol/namespace.ts";
+import type { Job } from "../../../../src/rpc/protocol/lineage/jobs.ts";
 import { shellJob } from "../../../support/shell-job.ts";
 
 function jobIn(directory: string, command: string, paths: string[], rest: Partial<Job> = {}): Job {

@@ -11,7 +11,7 @@
 import type { InodeId, LineageId, WriteId } from "../../../../lib/ids.ts";
 import type { Failure } from "../../../../rpc/protocol/command-result.ts";
 import type { CommandOf, ResultOf } from "../../../../rpc/protocol/commands.ts";
-import type { LineageOutput } from "../../../../rpc/protocol/namespace.ts";
+import type { LineageOutput } from "../../../../rpc/protocol/lineage/jobs.ts";
 import { requireHolders } from "../../extents/block-files.ts";
 import { validationErrorOf } from "../../extents/extents.ts";
 import { requireNoOtherLease } from "../../content/leases.ts";

@@ -9,7 +9,7 @@
 import { type InodeId, type LineageId, rootInodeId } from "../../../../lib/ids.ts";
 import { hiddenOutputPrefix } from "../../../../lib/reserved-names.ts";
 import { setGroupId } from "../../../../rpc/inode-rules/access.ts";
-import type { JobOwner, LineageOutput } from "../../../../rpc/protocol/namespace.ts";
+import type { JobOwner, LineageOutput } from "../../../../rpc/protocol/lineage/jobs.ts";
 import type { PathPolicy } from "../../../../rpc/protocol/path-policy.ts";
 import { putNewRights, rightsOfNew } from "../../access/xattrs.ts";
 import { type Context, createInode, patchInode } from "../../context/context.ts";

@@ -16,7 +16,7 @@ import {
   validateDefinition,
   validateJob,
 } from "../../../../rpc/protocol/lineage/job-validation.ts";
-import type { JobOwner } from "../../../../rpc/protocol/namespace.ts";
+import type { JobOwner } from "../../../../rpc/protocol/lineage/jobs.ts";
 import { requireRemovable, requireWriteIn, requireWriteOrOwn } from "../../access/permissions.ts";
 import { accountOf } from "../../access/users.ts";
 import {

@@ -8,7 +8,7 @@
 import type { InodeId, LineageId, WorkerId, WriteId } from "../../../../lib/ids.ts";
 import type { CommandOf } from "../../../../rpc/protocol/commands.ts";
 import { maxOutputBatch, maxOutputFiles } from "../../../../rpc/protocol/lineage/job-outputs.ts";
-import type { LineageOutput } from "../../../../rpc/protocol/namespace.ts";
+import type { LineageOutput } from "../../../../rpc/protocol/lineage/jobs.ts";
 import { type BlockFileName, retireInode, setHolders } from "../../extents/block-files.ts";
 import { setContent } from "../../content/content.ts";
 import { reachOf, validationErrorOf } from "../../extents/extents.ts";

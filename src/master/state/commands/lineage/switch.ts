@@ -18,7 +18,7 @@ import type { WritebackOpId } from "../../../../lib/ids.ts";
 import { exchangePath } from "../../../../lib/reserved-names.ts";
 import { permission } from "../../../../rpc/inode-rules/access.ts";
 import type { CommandOf } from "../../../../rpc/protocol/commands.ts";
-import type { LineageOutput } from "../../../../rpc/protocol/namespace.ts";
+import type { LineageOutput } from "../../../../rpc/protocol/lineage/jobs.ts";
 import { requireRemovable, requireWriteIn, requireWriteOrOwn } from "../../access/permissions.ts";
 import { requireNoOtherLease } from "../../content/leases.ts";
 import { type Context, refuse, transition } from "../../context/context.ts";

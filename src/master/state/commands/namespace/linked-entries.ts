@@ -4,7 +4,7 @@
  */
 import type { MountId } from "../../../../lib/ids.ts";
 import { pickRights } from "../../../../rpc/inode-rules/rights.ts";
-import type { UfsEntry } from "../../../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../../../rpc/protocol/commands/leader-ufs.ts";
 import type { PointReader } from "../../../metastore/types.ts";
 import { type Context, patchInode, transition } from "../../context/context.ts";
 import { sourceOf } from "../../core/file-states.ts";

@@ -12,7 +12,8 @@ import { storageClassField } from "../../../../lib/object-properties.ts";
 import { writeCapabilitiesOf } from "../../../../lib/ufs-capabilities.ts";
 import { pickVersion } from "../../../../rpc/inode-rules/object-versions.ts";
 import type { CommandOf, ResultOf } from "../../../../rpc/protocol/commands.ts";
-import { idsPerLookupRange, type UfsEntry } from "../../../../rpc/protocol/leader-commands.ts";
+import { idsPerLookupRange } from "../../../../rpc/protocol/leader-commands.ts";
+import type { UfsEntry } from "../../../../rpc/protocol/commands/leader-ufs.ts";
 import type { Timestamp } from "../../../../rpc/protocol/namespace.ts";
 import {
   adoptBase,

@@ -12,7 +12,7 @@
 import type { InodeId, TreeOpId } from "../../../../lib/ids.ts";
 import { isDeniedBySticky, permission } from "../../../../rpc/inode-rules/access.ts";
 import type { CommandOf, ResultOf } from "../../../../rpc/protocol/commands.ts";
-import type { TreeWork } from "../../../../rpc/protocol/namespace.ts";
+import type { TreeWork } from "../../../../rpc/protocol/types/tree-ops.ts";
 import {
   type Context,
   patchInternal,

@@ -20,7 +20,7 @@ import {
   lineageState,
   lineageVersionFields,
   stagedResult,
-} from "../../../../rpc/protocol/namespace.ts";
+} from "../../../../rpc/protocol/lineage/jobs.ts";
 import { inodeId, workerId, writeId } from "../../../../rpc/protocol/ids.ts";
 import { versionHistory } from "../../../../rpc/protocol/lineage/history.ts";
 import { jobRuntime } from "../../../../rpc/protocol/lineage/job-runtime.ts";

@@ -12,15 +12,14 @@ import {
   text,
   unsigned,
 } from "../../../../lib/codec/schema.ts";
+import { actor, timestamp } from "../../../../rpc/protocol/namespace.ts";
 import {
-  actor,
   dataPolicyRun,
   migration,
-  timestamp,
   treeFailure,
   treeOpState,
   treeWork,
-} from "../../../../rpc/protocol/namespace.ts";
+} from "../../../../rpc/protocol/types/tree-ops.ts";
 import { inodeId } from "../../../../rpc/protocol/ids.ts";
 import { skippedLinks } from "../../../../rpc/protocol/links.ts";
 import { cacheShares } from "../../../../rpc/protocol/leader-commands.ts";

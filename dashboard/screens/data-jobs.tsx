@@ -41,14 +41,7 @@ const columns: Column<DataJob>[] = [
   {
     title: "Actions",
     kind: "actions",
-    cell: ({ id, state }) =>
-      state === "running" && (
-        <Action
-          label="Cancel"
-          run={() => api(`/data-jobs/${id}/cancel`, { method: "POST" })}
-          done={`Cancelled job ${id}`}
-        />
-      ),
+    cell: (job) => <Cancel {...job} />,
   },
 ];
 
@@ -88,6 +81,13 @@ export function DataJobs() {
   );
 }
 
+function Cancel({ id, kind, state }: DataJob) {
+  // A change of a mount's defaults can only be reverted.
+  if (useUser().role === "read-only" || state !== "running" || kind === "defaults") return null;
+  const run = () => api(`/data-jobs/${id}/cancel`, { method: "POST" });
+  return <Action label="Cancel" run={run} done={`Cancelled job ${id}`} />;
+}
+
 function Target({ path, pattern, failed, failures }: DataJob) {
   return (
     <>
@@ -113,21 +113,32 @@ function Target({ path, pattern, failed, failures }: DataJob) {
 }
 
 function Progress(job: DataJob) {
-  const { state, done, failed, matched, processedBytes, totalBytes, remainingMs } = job;
-  // `matched` grows while the tree is scanned, so scale by the share that has been scanned.
-  const scanned = totalBytes ? processedBytes / totalBytes : 1;
-  const share = state === "done" ? 1 : (scanned * (done + failed)) / matched;
+  const { state, done, totalFiles, remainingMs } = job;
+  const share = shareOf(job);
   return (
     <div class="stack tight">
       <span class="muted small">
-        {formatCount(done)} of {plural(matched, "file")}
+        {totalFiles === undefined
+          ? `${plural(done, "file")} ${state === "running" ? "so far" : "until it stopped"}`
+          : `${formatCount(done)} of ${plural(totalFiles, "file")}`}
         {state === "running" &&
           remainingMs !== undefined &&
           `, ${formatDuration(remainingMs)} left`}
       </span>
-      <Meter share={share} tone={stateTones[stateOf(job)]} label={`Progress of job ${job.id}`} />
+      {share !== undefined && (
+        <Meter share={share} tone={stateTones[stateOf(job)]} label={`Progress of job ${job.id}`} />
+      )}
     </div>
   );
+}
+
+/** Returns the finished share of the work, unless the size of the whole is unknown. */
+function shareOf(job: DataJob): number | undefined {
+  const { kind, state, done, failed, processedBytes, movedBytes, totalBytes, totalFiles } = job;
+  if (state === "done") return 1;
+  // A migration selects its files long before it has moved them.
+  if (totalBytes) return (kind === "migrate" ? movedBytes : processedBytes) / totalBytes;
+  return totalFiles && (done + failed) / totalFiles;
 }
 
 function JobFields() {

@@ -67,8 +67,9 @@ export function dataJobOf(treeOp: TreeOpInfo): DataJob {
   const { id, work, path, caller, totalBytes, leftMs } = treeOp;
   const job = work.kind === "data" ? work.job : undefined;
   const settings = work.kind === "migrate" ? work.migration : job;
+  const progress = progressOf(treeOp);
   return {
-    ...progressOf(treeOp),
+    ...progress,
     id,
     kind: work.kind === "data" ? work.job.what : work.kind,
     path: path && toApiPath(path),
@@ -78,6 +79,7 @@ export function dataJobOf(treeOp: TreeOpInfo): DataJob {
     dryRun: work.kind === "migrate" && work.isDryRun,
     uid: uidOf(caller),
     totalBytes,
+    totalFiles: treeOp.state === "done" ? progress.matched : treeOp.totalFiles,
     remainingMs: leftMs,
     skippedLinks: skippedLinksOf(treeOp.skippedLinks),
   };

@@ -21,7 +21,7 @@ export const jobProgress = z.object({
     .describe("`done` does not imply success: `failed` counts the files that failed"),
   startedAtMs: epochMs,
   scanned: count.describe("Directory entries examined"),
-  matched: count.describe("Files selected"),
+  matched: count.describe("Files selected so far"),
   done: count.describe("Files finished"),
   failed: count.describe("Files that failed"),
   processedBytes: totalBytes.describe("Size of the files selected so far"),
@@ -43,7 +43,10 @@ export const dataJob = jobProgress.extend({
   ...settings,
   dryRun: z.boolean(),
   uid: count.optional().describe("The user who started it; absent for an admin"),
-  totalBytes: totalBytes.optional().describe("The final value of `processedBytes`, if known"),
+  totalBytes: totalBytes.optional().describe("The size of all files to process, if known"),
+  totalFiles: count
+    .optional()
+    .describe("The number of all files to process, also after a cancellation, if known"),
   remainingMs: count.optional().describe("Estimated time until the job finishes"),
   skippedLinks: z
     .object({

@@ -33,8 +33,13 @@ export class TreeOps extends PathOperations {
       root: inode = status.inode,
       range,
       below,
+      rangeFiles,
     } = isIndexed(status) ? await rangeAt(this.paths, status.inode) : {};
-    const command = { kind: "startDataJob", inode, job: { ...job, range, below } } as const;
+    const command = {
+      kind: "startDataJob",
+      inode,
+      job: { ...job, range, below, rangeFiles },
+    } as const;
     const { treeOp } = await this.paths.execute(command, `Cannot ${job.what} "${path}"`);
     return await this.get(treeOp);
   }

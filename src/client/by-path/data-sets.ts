@@ -329,7 +329,7 @@ export function rangeAt({ grants, masters }: Paths, inode: InodeId) {
   return grants.with(masters, inode, async (snapshot) => {
     const { index, first, access } = snapshot;
     const entry = isDataSetId(inode) ? await snapshot.entryOf(inode) : undefined;
-    const { from, to, bytes } = await index.rangeOf(entry);
+    const { from, to, bytes, files } = await index.rangeOf(entry);
     const baseLength = entry?.key.length ?? 0;
     const range = {
       from: (first + from) as InodeId,
@@ -337,6 +337,7 @@ export function rangeAt({ grants, masters }: Paths, inode: InodeId) {
       baseLength,
       bytes,
     };
-    return { root: access.root.inode, range, below: entry?.key.replace(/\/$/, "") };
+    const rangeFiles = (access.clusterVersion ?? 0) >= 18 ? files : undefined;
+    return { root: access.root.inode, range, rangeFiles, below: entry?.key.replace(/\/$/, "") };
   });
 }

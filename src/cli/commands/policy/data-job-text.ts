@@ -53,7 +53,13 @@ const movedWords = {
 
 type LiveProgress = Pick<
   TreeOpInfo,
-  "work" | "openDirectories" | "pendingFiles" | "movedBytes" | "leftMs" | "totalBytes"
+  | "work"
+  | "openDirectories"
+  | "pendingFiles"
+  | "movedBytes"
+  | "leftMs"
+  | "totalBytes"
+  | "totalFiles"
 >;
 
 /** Formats an operation's progress as one line. */
@@ -78,9 +84,14 @@ function doneTexts(progress: Progress & Partial<LiveProgress>): readonly string[
   const scannedText = `${countOf(scanned, "entry", "entries")} scanned`;
   if (work?.kind === "data") {
     const all = totalBytes === undefined ? "" : ` of ${bytesText(totalBytes)}`;
+    const { totalFiles } = progress;
+    const files =
+      totalFiles === undefined
+        ? countOf(done, "file")
+        : `${countText(done)} of ${countOf(totalFiles, "file")}`;
     return [
       scannedText,
-      `${countOf(done, "file")} done`,
+      `${files} done`,
       `${bytesText(matchedBytes)}${all} processed`,
       `${bytesText(movedBytes)} ${movedWords[work.job.what]}`,
     ];

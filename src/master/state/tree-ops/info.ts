@@ -17,24 +17,29 @@ export function treeOpInfoOf(reader: PointReader, id: TreeOpId, treeOp: TreeOp):
   return { id, path, ...shown, ...estimateOf(reader, treeOp) };
 }
 
-type Estimate = Pick<TreeOpInfo, "leftMs" | "totalBytes">;
+type Estimate = Pick<TreeOpInfo, "leftMs" | "totalBytes" | "totalFiles">;
 
-/** Extrapolates the remaining time from the progress so far. */
+/** Returns the size of the whole work, and extrapolates the remaining time from the progress. */
 function estimateOf(reader: PointReader, treeOp: TreeOp): Estimate {
   const { work, state, startedAt } = treeOp;
-  if (work.kind === "change" || work.kind === "defaults" || state !== "running") return {};
-  const { part, totalBytes } = (work.kind === "data" ? partOfJob : partOfMigration)(reader, treeOp);
+  if (work.kind === "change" || work.kind === "defaults" || state === "done") return {};
+  if (state === "cancelled" && work.kind !== "data") return {};
+  const { part, ...totals } = (work.kind === "data" ? partOfJob : partOfMigration)(reader, treeOp);
+  const { totalBytes = Infinity, totalFiles = Infinity } = totals;
   // The targets of symbolic links are not in the totals of a tree.
-  if (treeOp.matchedBytes > (totalBytes ?? Infinity)) return {};
-  if (part === 0) return { totalBytes };
+  if (treeOp.matchedBytes > totalBytes || treeOp.matched > totalFiles) return {};
+  // The totals are today's. A cancelled job must not look complete once its other files are deleted.
+  if (state === "cancelled") return treeOp.matched < totalFiles ? totals : {};
+  if (part === 0) return totals;
   const tookMs = Math.max(0, clockOf(reader).wallTime.sec - startedAt.sec) * 1000;
-  return { totalBytes, leftMs: Math.max(0, Math.round(tookMs / part - tookMs)) };
+  return { ...totals, leftMs: Math.max(0, Math.round(tookMs / part - tookMs)) };
 }
 
 interface Completion {
   /** Completed fraction from 0 to 1. Zero also means unknown. */
   readonly part: number;
   readonly totalBytes?: number;
+  readonly totalFiles?: number | undefined;
 }
 
 /**
@@ -46,22 +51,23 @@ function partOfJob(reader: PointReader, { root, work, matchedBytes, scanned }: T
   if (work.kind === "data" && range !== undefined) {
     const { part } = partOf(scanned, range.to - range.from);
     const isAll = work.job.what !== "free" && work.job.pattern === undefined;
-    return isAll ? { part, totalBytes: range.bytes } : { part };
+    return isAll ? { part, totalBytes: range.bytes, totalFiles: work.job.rangeFiles } : { part };
   }
   const below = inodeUsageOf(reader, root);
   if (work.kind !== "data" || below?.complete !== true) return { part: 0 };
   const { what, pattern } = work.job;
   const { bytes, files, directories } = wholeUsage(below.usage);
   const totalBytes = Math.min(bytes, Number.MAX_SAFE_INTEGER);
-  if (what === "free" || pattern !== undefined) return partOf(scanned, files + directories);
-  return { ...partOf(matchedBytes, totalBytes), totalBytes };
+  if (pattern !== undefined) return partOf(scanned, files + directories);
+  if (what === "free") return { ...partOf(scanned, files + directories), totalFiles: files };
+  return { ...partOf(matchedBytes, totalBytes), totalBytes, totalFiles: files };
 }
 
 /** Estimates a migration's progress as the fraction of bytes moved times the fraction scanned. */
 function partOfMigration(reader: PointReader, treeOp: TreeOp): Completion {
-  const { root, openDirectories, scanned, matchedBytes, movedBytes = 0 } = treeOp;
+  const { root, openDirectories, scanned, matched, matchedBytes, movedBytes = 0 } = treeOp;
   const { part } = partOf(movedBytes, matchedBytes);
-  if (openDirectories === 0) return { part, totalBytes: matchedBytes };
+  if (openDirectories === 0) return { part, totalBytes: matchedBytes, totalFiles: matched };
   const below = inodeUsageOf(reader, root);
   if (below?.complete !== true) return { part: 0 };
   const { files, directories } = below.usage;

@@ -61,6 +61,8 @@ export const dataJob = struct({
   range: appended(indexRange),
   /** The path of that part, relative to the data set's root. It is only shown. */
   below: appended(name),
+  /** The number of files in that part. It is only shown. */
+  rangeFiles: fieldSince(18, unsigned()),
 });
 export type DataJob = Infer<typeof dataJob>;
 
@@ -133,9 +135,11 @@ export const treeOpInfo = struct({
   movedBytes,
   /** Estimated remaining time of a running data job or migration, if available. */
   leftMs: appended(unsigned()),
-  /** The final value of `matchedBytes`, if known. */
+  /** The value of `matchedBytes` at the end of the whole work, if known. */
   totalBytes: appended(unsigned()),
   skippedLinks: fieldSince(18, skippedLinks),
+  /** Likewise for `matched`. A data job counts a file there only once it has finished it. */
+  totalFiles: fieldSince(18, unsigned()),
 });
 export type TreeOpInfo = Infer<typeof treeOpInfo>;
 

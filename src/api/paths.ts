@@ -4,7 +4,8 @@
  * A byte that is not part of valid UTF-8 appears as U+FFFD and two upper-case hex digits. Unlike
  * lone surrogates (PEP 383), this survives every JSON parser and URL encoder.
  */
-import { fromText, toText, decodeMessage, utf8Character } from "../client/path-names.ts";
+import { fromText, toText } from "../client/path-names.ts";
+import { decodeMessage, utf8Character } from "../lib/codec/names-in-text.ts";
 import { withoutInodes } from "../lib/error-paths.ts";
 
 /** U+FFFD as UTF-8, followed by the hex digits of a byte above 0x7F. */

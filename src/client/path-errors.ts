@@ -1,6 +1,7 @@
 /** Makes the errors of the SDK name the caller's paths, as text. */
 import { reworded, withoutInodes } from "../lib/error-paths.ts";
-import { decodeMessage, fromText } from "./path-names.ts";
+import { decodeMessage } from "../lib/codec/names-in-text.ts";
+import { fromText } from "./path-names.ts";
 
 /** Returns an error message as users see it. `path` is text. */
 export function messageAt(message: string, path?: string): string {

@@ -1,5 +1,6 @@
 /** A small logging interface over pino, so that pure modules do not depend on pino. */
 import { pino } from "pino";
+import { decodeMessage } from "./codec/names-in-text.ts";
 import { jsonWithoutJobOutput } from "./job-output.ts";
 import { LineOutput } from "./os/output.ts";
 import { LogBuffer, type LogLevel } from "./log-buffer.ts";
@@ -52,7 +53,9 @@ export function createLogger(component: string, level = "info"): Logger {
     base: { component, pid: process.pid },
     timestamp: pino.stdTimeFunctions.isoTime,
   };
-  const write = (record: string) => processLog.append(printableJson(jsonWithoutJobOutput(record)));
+  // Any field or error can hold a name, so the whole line is decoded, and not by its caller.
+  const write = (record: string) =>
+    processLog.append(printableJson(decodeMessage(jsonWithoutJobOutput(record))));
   const logger = pino(options, { write });
   current = logger;
   const summary = new RepeatSummary(logger);

@@ -7,6 +7,7 @@ import { Card, Page } from "../../components/layout.tsx";
 import { Badge, Empty, Loaded, Notice } from "../../components/status.tsx";
 import { type Column, Table } from "../../components/table.tsx";
 import { formatTime, formatValue, plural } from "../../lib/format.ts";
+import { printable } from "../../lib/names.ts";
 import { useApi } from "../../lib/poll.ts";
 import { navigate, useRoute } from "../../lib/router.ts";
 
@@ -36,7 +37,11 @@ const columns: Column<AuditRecord>[] = [
     cell: ({ operation, dropped }) =>
       dropped === undefined ? <strong>{operation}</strong> : `${plural(dropped, "record")} omitted`,
   },
-  { title: "Target", kind: "text", cell: ({ target }) => <code>{formatValue(target)}</code> },
+  {
+    title: "Target",
+    kind: "text",
+    cell: ({ target }) => <code>{printable(formatValue(target))}</code>,
+  },
   {
     title: "Result",
     cell: ({ result }) => result && <Badge tone={result === "ok" ? "good" : "bad"}>{result}</Badge>,

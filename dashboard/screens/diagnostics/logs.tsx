@@ -9,6 +9,7 @@ import { Card } from "../../components/layout.tsx";
 import { Empty, Loaded, type Tone } from "../../components/status.tsx";
 import { api, ApiError } from "../../lib/api.ts";
 import { formatClock, formatTime, formatValue, plural } from "../../lib/format.ts";
+import { printable } from "../../lib/names.ts";
 import { refreshAll, usePoll } from "../../lib/poll.ts";
 import { ProcessPage } from "./process-page.tsx";
 
@@ -124,6 +125,6 @@ function Lines({ records }: { records: LogRecord[] }) {
 
 function fieldsOf({ fields }: LogRecord): string {
   return Object.entries(fields)
-    .map(([name, value]) => `${name}=${formatValue(value)}`)
+    .map(([name, value]) => `${name}=${printable(formatValue(value))}`)
     .join(" ");
 }

@@ -15,6 +15,7 @@ import { type Actor, type FileStatus, uidOf } from "../../rpc/protocol/namespace
 import type { CallOutcome } from "../../rpc/tcp/calls.ts";
 import { type AuditCategory, type AuditLog, isDenial } from "../../security/audit-log.ts";
 import type { PointReader } from "../metastore/types.ts";
+import { entryOfConflictId } from "../state/core/keys.ts";
 import { pathOf } from "../state/core/queries.ts";
 import type { Roles } from "../state/access/roles.ts";
 import { rolesOfMethod } from "./roles.ts";
@@ -154,15 +155,20 @@ function targetOf(reader: PointReader, fields: Fields): Fields {
   const entry = pathAt(parent, below ? [name as string, ...below].join("/") : name);
   const source = pathAt(inode ?? directory) ?? pathAt(fields["sourceParent"], fields["sourceName"]);
   const given = (options ?? set) as Fields | undefined;
+  const conflicts = fields["kind"] === "dismissConflicts" ? (fields["ids"] as string[]) : undefined;
+  const items = fields["item"] === undefined ? fields["items"] : [fields["item"]];
   return {
     ...Object.fromEntries(plainFields.map((key) => [key, fields[key]])),
+    // Beside an inode, a name is that of an extended attribute, in bytes. Other names are text.
+    ...(inode !== undefined && typeof name === "string" && { name: textOf(name) }),
     ...(entry === undefined ? {} : { name: undefined }),
+    ...(conflicts && { ids: undefined }),
     path: source ?? entry ?? (typeof path === "string" ? textOf(path) : undefined),
     newPath: source && (entry ?? pathAt(fields["targetParent"], fields["targetName"])),
     uri: typeof uri === "string" ? redactUri(uri) : undefined,
     optionNames: given && Object.keys(given),
     layers: each(layers),
     outputs: each(outputs),
-    items: each(fields["item"] === undefined ? fields["items"] : [fields["item"]]),
+    items: each(conflicts?.map(entryOfConflictId) ?? items),
   };
 }

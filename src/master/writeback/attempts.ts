@@ -277,7 +277,7 @@ export class WritebackAttempts {
       return;
     }
     logger.warn(
-      { op: op.id, reason: obstacle.reason, path: obstacle.path },
+      { op: op.id, mountId: op.mountId, reason: obstacle.reason, path: obstacle.path },
       "write-back conflicts with a change in the UFS",
     );
     await this.#outcomes.commit([pending], [await conflictCommand(reader, op, obstacle)]);

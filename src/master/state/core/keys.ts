@@ -227,6 +227,10 @@ export const baseKey = keyByName("base/");
 export const conflictPrefix = "conflict/";
 /** Key of the write-back conflict recorded for a directory entry. */
 export const conflictKey = keyByName(conflictPrefix);
+/** The entry that a conflict's id names. The id is its key without the prefix. */
+export function entryOfConflictId(conflict: string): { parent: InodeId; name: string } {
+  return { parent: idAt(conflict, 0) as InodeId, name: conflict.slice(idLength + 1) };
+}
 
 /**
  * The inode fields that determine the key prefix of its extents. Starting a new generation changes

@@ -10,12 +10,14 @@ import "./styles/table.css";
 import "./styles/inspector.css";
 import "./styles/shell.css";
 import { render } from "preact";
+import { useLayoutEffect, useRef } from "preact/hooks";
 import type { Whoami } from "../src/api/schemas/whoami.ts";
 import { Loading } from "./components/status.tsx";
 import { api } from "./lib/api.ts";
 import { usePoll } from "./lib/poll.ts";
-import { session, UserContext } from "./lib/session.ts";
-import { finishSignOn } from "./lib/sign-on.ts";
+import { clearQuery } from "./lib/router.ts";
+import { reloadPage, session, UserContext } from "./lib/session.ts";
+import { finishSignOn, whenRevoked } from "./lib/sign-on.ts";
 import { useStore } from "./lib/store.ts";
 import { Shell } from "./shell/shell.tsx";
 import { SignIn } from "./shell/sign-in.tsx";
@@ -28,6 +30,9 @@ function App() {
     (signal) => api<Whoami>("/whoami", { signal }),
     token === "" ? 0 : 2000,
   );
+  const served = useRef<string>(undefined);
+  if (user !== undefined) served.current ??= token;
+  if (token !== (served.current ?? token)) return <EndOfSession />;
   if (error?.status === 401) return <SignIn error={refusal} />;
   if (user === undefined) return error ? <SignIn error={error.message} /> : <Loading />;
   return (
@@ -35,6 +40,18 @@ function App() {
       <Shell />
     </UserContext.Provider>
   );
+}
+
+/**
+ * A page serves one session. Its toasts, stores and unfinished actions would otherwise show the
+ * next user private names and output, or go on with that user's token.
+ */
+function EndOfSession() {
+  useLayoutEffect(() => {
+    clearQuery();
+    void whenRevoked().then(reloadPage);
+  }, []);
+  return <Loading />;
 }
 
 const root = document.getElementById("app")!;

@@ -1,4 +1,5 @@
 /** Routes live in the URL fragment, such as `#/files?path=/data`, so every view can be linked. */
+import { createContext } from "preact";
 import { signIn } from "./session.ts";
 import { Store, useStore } from "./store.ts";
 
@@ -42,4 +43,23 @@ addEventListener("hashchange", () => (route.value = readLocation()));
 
 export function useRoute(): Route {
   return useStore(route);
+}
+
+/** The paths of the screens that the user may open. */
+export const OpenScreens = createContext<readonly string[]>([]);
+
+/** Removes the parameters, which can name private files, from the address. */
+export function clearQuery(): void {
+  history.replaceState(null, "", href(route.value.path));
+  route.value = readLocation();
+}
+
+/**
+ * Marks this entry of the tab's history as the user's, and returns false if it is another's. A page
+ * cannot delete entries, so the Back button leads to the files that the previous user has opened.
+ */
+export function claimEntry(user: string): boolean {
+  // Browsers limit the rate of changes, which the arrow keys in a graph would exceed.
+  if (history.state === null && route.value.query.has("path")) history.replaceState(user, "");
+  return (history.state ?? user) === user;
 }

@@ -8,9 +8,14 @@ import type { Whoami } from "../../src/api/schemas/whoami.ts";
 import { Store } from "./store.ts";
 
 const storageKey = "weir.token";
+const refusalKey = "weir.refusal";
 
 /** `token` is empty when signed out. `refusal` says why the gateway refused the last token. */
-export const session = new Store({ token: sessionStorage.getItem(storageKey) ?? "", refusal: "" });
+export const session = new Store({
+  token: sessionStorage.getItem(storageKey) ?? "",
+  refusal: sessionStorage.getItem(refusalKey) ?? "",
+});
+sessionStorage.removeItem(refusalKey);
 
 export function signIn(token: string): void {
   // fetch() throws on other characters in a header, which would look like a network failure.
@@ -25,6 +30,12 @@ export function signIn(token: string): void {
 export function signOut(refusal = ""): void {
   sessionStorage.removeItem(storageKey);
   session.value = { token: "", refusal };
+}
+
+/** Loads the page anew. Only the token and the refusal survive that. */
+export function reloadPage(): void {
+  if (session.value.refusal !== "") sessionStorage.setItem(refusalKey, session.value.refusal);
+  location.reload();
 }
 
 export const UserContext = createContext<Whoami | undefined>(undefined);

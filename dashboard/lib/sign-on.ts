@@ -8,9 +8,11 @@ import { session, signIn, signOut } from "./session.ts";
 const pendingKey = "weir.signOn";
 /** The token that this tab got. One from a link or the form may be in use elsewhere. */
 const ownTokenKey = "weir.signOnToken";
+const revocationTimeoutMs = 10_000;
+let revocation: Promise<unknown> = Promise.resolve();
 
-function post<T>(step: string, body: object): Promise<T> {
-  return api<T>(`/sign-on/${step}`, { method: "POST", body });
+function post<T>(step: string, body: object, signal?: AbortSignal): Promise<T> {
+  return api<T>(`/sign-on/${step}`, { method: "POST", body, ...(signal && { signal }) });
 }
 
 export async function hasSignOn(): Promise<boolean> {
@@ -54,8 +56,14 @@ export function endSession(): void {
   sessionStorage.removeItem(ownTokenKey);
   signOut();
   if (token === null) return;
-  post("end", { token }).catch((error: unknown) => {
+  const signal = AbortSignal.timeout(revocationTimeoutMs);
+  revocation = post("end", { token }, signal).catch((error: unknown) => {
     const { message } = ApiError.from(error);
     if (session.value.token === "") signOut(`The token was not revoked. ${message}`);
   });
+}
+
+/** Resolves once `endSession` has no request left that a reload would abort. */
+export function whenRevoked(): Promise<unknown> {
+  return revocation;
 }

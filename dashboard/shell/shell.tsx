@@ -7,20 +7,24 @@ import { Page } from "../components/layout.tsx";
 import { Empty, Notice } from "../components/status.tsx";
 import { HealthContext } from "../lib/health.ts";
 import { useApi } from "../lib/poll.ts";
-import { href, useRoute } from "../lib/router.ts";
+import { claimEntry, clearQuery, href, OpenScreens, useRoute } from "../lib/router.ts";
 import { useUser } from "../lib/session.ts";
 import { type Screen, screens } from "./screens.ts";
 import { Sidebar } from "./sidebar.tsx";
 
 export function Shell() {
   const { path } = useRoute();
-  const { clusterName } = useUser();
+  const { clusterName, name, role } = useUser();
   const cluster = useApi<Cluster>("/cluster");
   const problems = useApi<ProblemList>("/problems");
   const screen = screens.find((each) => each.path === path);
   const main = useRef<HTMLElement>(null);
   const focusContent = () => main.current!.focus({ preventScroll: true });
 
+  const open = screens.filter(({ adminOnly }) => !adminOnly || role === "admin");
+  const isOwnEntry = claimEntry(name);
+
+  useLayoutEffect(() => (isOwnEntry ? undefined : clearQuery()));
   useLayoutEffect(() => {
     document.title = `${screen?.title ?? "Not found"} · ${clusterName} · Weir`;
     scrollTo(0, 0);
@@ -38,7 +42,9 @@ export function Shell() {
               <a href={href("/")}>See what is wrong</a>
             </Notice>
           )}
-          <Content key={path} screen={screen} />
+          <OpenScreens.Provider value={open.map((each) => each.path)}>
+            {isOwnEntry && <Content key={path} screen={screen} />}
+          </OpenScreens.Provider>
           <Toast />
         </main>
       </div>

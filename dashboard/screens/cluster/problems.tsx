@@ -1,8 +1,9 @@
 /** The cluster's problems, each with its fix and a link to the screen that shows more. */
+import { useContext } from "preact/hooks";
 import type { ClusterProblem } from "../../../src/api/schemas/cluster.ts";
 import { Loaded, Notice } from "../../components/status.tsx";
 import { useHealth } from "../../lib/health.ts";
-import { href } from "../../lib/router.ts";
+import { href, OpenScreens } from "../../lib/router.ts";
 import { isSlowdown } from "../../lib/warnings.ts";
 import { Name } from "../../components/names.tsx";
 
@@ -33,6 +34,8 @@ const details = [
       "unreachableUfs",
       "ufsAccessDenied",
       "failingQueue",
+      "failingDataSet",
+      "failingSpill",
       "wrongUfsClock",
       "slowRevalidation",
     ],
@@ -69,7 +72,8 @@ export function Problems() {
 }
 
 function Problem({ kind, message, hint, examples }: ClusterProblem) {
-  const link = details.find(({ kinds }) => kinds.includes(kind));
+  const open = useContext(OpenScreens);
+  const link = details.find(({ path, kinds }) => kinds.includes(kind) && open.includes(path));
   return (
     <Notice tone={outages.has(kind) ? "bad" : "warn"} title={message}>
       {examples.map(({ path, detail }) => (

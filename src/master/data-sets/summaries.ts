@@ -1,4 +1,5 @@
 /** What the leader tells about whole data sets: their sizes, their pins, their caches and their problems. */
+import { decodeMessage } from "../../lib/codec/names-in-text.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { shellWord } from "../../lib/shell-word.ts";
 import type { CachedDataSet, DataSetShare } from "../../rpc/protocol/data-sets.ts";
@@ -28,7 +29,7 @@ export function withIndexedUsage(reader: PointReader, usages: readonly InodeUsag
       const sum = {
         bytes: Math.max(0, usage.bytes + bytes - hidden.bytes),
         files: usage.files + files - hidden.files,
-        directories: usage.directories + rows - files - (hidden.directories - 1),
+        directories: usage.directories + rows - files - hidden.directories,
       };
       sums.set(id, {
         ...found,
@@ -106,7 +107,7 @@ export function dataSetProblems(
   return dataSetsOf(reader).flatMap((mount) => {
     const { id: mountId, root, index } = mount;
     const path = pathOf(reader, root) ?? "/";
-    const sync = `weir fs sync ${shellWord(path)}`;
+    const sync = `weir fs sync ${shellWord(decodeMessage(path))}`;
     const problems: Problem[] = [];
     const add = (what: string, hint: string, detail: string | undefined) => {
       if (detail === undefined) return;

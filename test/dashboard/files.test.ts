@@ -95,12 +95,14 @@ describe("The dashboard's file browser [needs: browser]", function () {
     assert.deepEqual(await inspect(ui.page, "file-names"), []);
   });
 
-  it("offers a read-only user no changes, and explains a refused download", async () => {
+  it("offers a read-only user no changes, and no download of a private file", async () => {
     const { token } = (await configOfUser(ui.cluster, { uid: 4321, role: "read-only" })).security;
     const { page, visit } = await openDashboard(ui.browser, ui.gateway, token);
     await visit("/files?path=/data&name=secret");
-    await page.getByRole("button", { name: "Download" }).click();
-    await page.locator(".toast [role=alert]").waitFor();
+    await page.getByText("You may not read this file").waitFor();
+    assert.equal(await page.locator(".file-actions button").count(), 0);
+    await visit("/files?path=/data&name=page.html");
+    await page.getByRole("button", { name: "Download" }).waitFor();
     assert.deepEqual(await page.locator(".file-actions button").allTextContents(), ["Download"]);
     assert.equal(await page.getByRole("button", { name: "Upload" }).count(), 0);
     await page.close();

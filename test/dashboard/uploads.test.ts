@@ -157,15 +157,24 @@ describe("The dashboard's uploads [needs: browser]", function () {
 
   it("explains a refusal, and forgets the uploads of a user who signs out", async () => {
     await ui.client.mkdir("/closed", { mode: 0o755 });
+    await ui.client.setAttributes("/closed", { uid: 4321 });
+    await ui.client.mkdir("/closed/sub", { mode: 0o755 });
+    mkdirSync(local("sub"));
+    writeFileSync(local("sub/a"), "x");
     const { token } = (await configOfUser(ui.cluster, { uid: 4321 })).security;
     const { page, visit } = await openDashboard(ui.browser, ui.gateway, token);
     await visit("/files?path=/closed");
-    await page.locator("input[type=file]").setInputFiles(text("a", "x"));
+    const [chooser] = await Promise.all([
+      page.waitForEvent("filechooser"),
+      page.getByRole("button", { name: "Upload folder" }).click(),
+    ]);
+    await chooser.setFiles(local("sub"));
     await page.locator(".uploads [role=alert]", { hasText: "may not" }).waitFor();
     await page.getByRole("button", { name: "Sign out" }).click();
+    await page.getByLabel("Token").waitFor();
     await page.goto(`${ui.gateway.url}/#token=${ui.gateway.adminToken}`);
     await page.getByRole("heading", { name: "Overview" }).waitFor();
-    await visit("/files?path=/closed");
+    await visit("/files?path=/closed/sub");
     await page.getByText("This directory is empty").waitFor();
     assert.equal(await page.locator(".uploads").count(), 0);
     await page.close();

@@ -10,6 +10,7 @@ import { formatBytes, formatCount, formatTime } from "../../lib/format.ts";
 import { baseName, parentOf } from "../../lib/names.ts";
 import { useApi } from "../../lib/poll.ts";
 import { href } from "../../lib/router.ts";
+import { useAllowed } from "./allowed-actions.ts";
 import { cachedShare, persistenceBadge } from "./entries.tsx";
 import { FileActions } from "./file-actions.tsx";
 import { Preview } from "./preview.tsx";
@@ -18,13 +19,17 @@ export function Details({ path, onClose }: { path: string; onClose: (() => void)
   const status = useApi<FileInfo>("/files/stat", { query: { path, cache: true } });
   const hasData = status.data?.kind === "file" || status.data?.kind === "directory";
   const policy = useApi<PathPolicy>(hasData ? "/policy" : undefined, { query: { path } }).data;
+  const allowed = useAllowed(path);
+  const hasContent = status.data?.kind === "file" && status.data.size > 0;
+  const isReadable = allowed?.includes("read");
   return (
     <Inspector title={path === "/" ? "Root" : <Name text={baseName(path)} />} onClose={onClose}>
-      <Loaded resource={status}>
+      <Loaded<FileInfo> resource={allowed ? status : {}}>
         {(file) => (
           <>
-            {hasData && <FileActions file={file} policy={policy} />}
-            {file.kind === "file" && file.size > 0 && <Preview file={file} />}
+            {hasData && <FileActions file={file} policy={policy} allowed={allowed!} />}
+            {hasData && !isReadable && <p class="muted">You may not read this {file.kind}.</p>}
+            {hasContent && isReadable && <Preview file={file} />}
             <Facts
               facts={{
                 ...(file.kind === "directory" ? usageFacts(policy?.usage) : fileFacts(file)),
@@ -34,7 +39,7 @@ export function Details({ path, onClose }: { path: string; onClose: (() => void)
                 "Owner and mode": `${file.uid}:${file.gid} · ${file.mode}`,
               }}
             />
-            {file.kind === "file" && file.size > 0 && <Locations path={path} />}
+            {hasContent && isReadable && <Locations path={path} />}
           </>
         )}
       </Loaded>

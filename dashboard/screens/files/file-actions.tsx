@@ -11,7 +11,8 @@ import { api, ApiError, apiUrl, send } from "../../lib/api.ts";
 import { formatBytes, plural } from "../../lib/format.ts";
 import { printable } from "../../lib/names.ts";
 import { refreshAll, usePoll } from "../../lib/poll.ts";
-import { session, useUser } from "../../lib/session.ts";
+import { session } from "../../lib/session.ts";
+import type { Allowed } from "./allowed-actions.ts";
 
 const jobKinds = {
   load: {
@@ -38,10 +39,14 @@ const jobKinds = {
 };
 type JobKind = keyof typeof jobKinds;
 
-export function FileActions({ file, policy }: { file: FileInfo; policy: PathPolicy | undefined }) {
+export function FileActions(props: {
+  file: FileInfo;
+  policy: PathPolicy | undefined;
+  allowed: Allowed;
+}) {
+  const { file, policy, allowed } = props;
   const { path } = file;
   const [job, setJob] = useState<{ id: number; kind: JobKind }>();
-  const canChange = useUser().role !== "read-only";
   // One click on a directory could move terabytes.
   const askForTree = (label: string, effect: string) =>
     file.kind === "directory" && {
@@ -59,6 +64,7 @@ export function FileActions({ file, policy }: { file: FileInfo; policy: PathPoli
       },
     };
   const jobButton = (kind: JobKind) => {
+    if (!allowed.includes(kind)) return null;
     const { label, icon, effect } = jobKinds[kind];
     const body: NewDataJob = { kind, path };
     const run = async () => {
@@ -72,26 +78,23 @@ export function FileActions({ file, policy }: { file: FileInfo; policy: PathPoli
   return (
     <>
       <div class="file-actions">
-        {file.kind === "file" && (
+        {file.kind === "file" && allowed.includes("read") && (
           <Action label="Download" icon={Download} variant="primary" run={() => download(path)} />
         )}
-        {canChange && (
-          <>
-            {jobButton("load")}
-            {jobButton("free")}
-            {policy?.own.pin ? (
-              <Action label="Unpin" icon={PinOff} run={() => setPin(null)} />
-            ) : (
-              <Action
-                label="Pin"
-                icon={Pin}
-                run={() => setPin({})}
-                {...askForTree("Pin", "loaded, and never evicted")}
-              />
-            )}
-            {Boolean(policy?.usage.unpersistedBytes) && jobButton("persist")}
-          </>
+        {jobButton("load")}
+        {jobButton("free")}
+        {allowed.includes("unpin") && (
+          <Action label="Unpin" icon={PinOff} run={() => setPin(null)} />
         )}
+        {allowed.includes("pin") && (
+          <Action
+            label="Pin"
+            icon={Pin}
+            run={() => setPin({})}
+            {...askForTree("Pin", "loaded, and never evicted")}
+          />
+        )}
+        {Boolean(policy?.usage.unpersistedBytes) && jobButton("persist")}
       </div>
       {job && <JobProgress key={job.id} {...job} />}
     </>

@@ -16,7 +16,7 @@ import { useHealth } from "../../lib/health.ts";
 import { baseName, cursorBefore, namesOf, parentOf, pathOf } from "../../lib/names.ts";
 import { useApi, usePoll } from "../../lib/poll.ts";
 import { href, navigate, useRoute } from "../../lib/router.ts";
-import { useUser } from "../../lib/session.ts";
+import { useAllowed } from "./allowed-actions.ts";
 import { Details } from "./details.tsx";
 import { Entries } from "./entries.tsx";
 import { DropZone, UploadButtons, Uploads } from "./uploads.tsx";
@@ -26,7 +26,7 @@ const pageSize = 100;
 export function Files() {
   const { query } = useRoute();
   const path = pathOf(namesOf(query.get("path") ?? ""));
-  const canUpload = useUser().role !== "read-only";
+  const canUpload = useAllowed(path)?.includes("create");
   return (
     <Page
       title="Files"

@@ -131,6 +131,15 @@ export const mkdirRequest = z.strictObject({
   mode: mode.optional(),
 });
 
+/** Response of `GET /files/actions?path=`. */
+export const allowedActions = z.object({
+  actions: z
+    .array(z.enum(["read", "create", "load", "free", "persist", "pin", "unpin"]))
+    .readonly()
+    .describe("`create` adds a file to a directory. A data job on a tree may still skip files."),
+});
+export type AllowedActions = z.infer<typeof allowedActions>;
+
 /** Request body of `POST /files/rename`. */
 export const renameRequest = z.strictObject({
   from: apiPath,

@@ -1,8 +1,9 @@
 /** Directory usage and path policies. Paths are latin1 strings. */
-import { WeirError } from "../../lib/errors.ts";
+import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import { type InodeId, isDataSetId, rootInodeId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { type FileAction, fileActions } from "../../rpc/protocol/master/paths.ts";
 import { type FileReplicas, type InodeUsage, wholeUsage } from "../../rpc/protocol/namespace.ts";
 import {
   type EffectivePolicy,
@@ -84,6 +85,14 @@ export class PathPolicies extends PathOperations {
     const { inode } = await this.paths.stat(path);
     const request = { inode, consistency: "linearizable" } as const;
     return await this.paths.read(masterApi.policyOf, request);
+  }
+
+  /** Lists the actions on a path that can succeed now. Masters of format 17 exclude none. */
+  async allowedActions(path: string): Promise<readonly FileAction[]> {
+    const { inode } = await this.paths.stat(path);
+    const asked = this.paths.read(masterApi.allowedActions, { inode });
+    const { actions = fileActions } = (await asked.catch(undefinedOn("NotSupported"))) ?? {};
+    return fileActions.filter((each) => actions.includes(each));
   }
 
   /** Counts under-replicated files and lists up to 1,000 of them. Superuser only. */

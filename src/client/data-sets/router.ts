@@ -234,6 +234,13 @@ export class DataSetRouter implements CallRouter {
         own: noPolicy,
       })),
 
+    // Policies apply to a data set as a whole.
+    allowedActions: (masters, request, send) =>
+      this.#ifIndexed(masters, request.inode, async ({ access }) => {
+        const { actions } = await send({ ...request, inode: access.root.inode });
+        return { actions: actions.filter((each) => each !== "pin" && each !== "unpin") };
+      }),
+
     syncInterval: (masters, request, send) =>
       this.#ifIndexed(masters, request.directory, ({ access }) =>
         send({ ...request, directory: access.root.inode }),
@@ -474,9 +481,8 @@ async function statusOf(
 async function usageOf(snapshot: Snapshot, inode: InodeId): Promise<Usage> {
   const entry = await snapshot.entryOf(inode);
   const { rows, files, bytes } = await snapshot.index.rangeOf(entry);
-  const directories = entry.object ? 0 : rows - files + 1;
   const none = { unpersistedBytes: 0, unloadedDirectories: 0, unpersistedInodes: 0 };
-  return { bytes, files, directories, ...none };
+  return { bytes, files, directories: rows - files, ...none };
 }
 
 /** @throws WeirError `NotDirectory` */

@@ -82,6 +82,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
 
   problems: viewers,
   listTrash: viewers,
+  allowedActions: viewers,
   cacheStates: viewers,
   cacheUsage: admins,
   underReplicatedPaths: viewers,

@@ -18,6 +18,7 @@ import {
   withReadBarrier,
 } from "./context.ts";
 import { requireReachable, requireSuperuser } from "../auth/read-permissions.ts";
+import { serveAllowedActions } from "./namespace/allowed-actions.ts";
 import { CachePlan } from "../replication/cache-plan.ts";
 import { fileReplicas, pinOf } from "../replication/target-replicas.ts";
 import { cacheUsageOfDataSet, withIndexedUsage } from "../data-sets/summaries.ts";
@@ -33,6 +34,8 @@ export function servePaths(server: MasterServer, parts: MasterParts): void {
     const { caches } = await parts.leader(signal);
     return await fileReplicas({ ...caches, reader: metastore, locations }, node);
   };
+
+  serveAllowedActions(server, parts);
 
   server.handle(masterApi.usageOf, ({ inodes, consistency, caller }, call) =>
     withReadBarrier(parts, consistency, call, () => {

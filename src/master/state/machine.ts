@@ -124,6 +124,29 @@ export function applyEntry(
   };
 }
 
+/**
+ * Returns the result that a request's first command would have now, apart from directory leases,
+ * which only delay it. The command must not scan.
+ * @param scratch Receives the command's writes, and must be dropped afterwards.
+ */
+export function dryRun(
+  scratch: TransactionalState,
+  index: number,
+  request: Request,
+): CommandResult {
+  const scope: RequestScope = {
+    state: scratch,
+    index,
+    clock: clockOf(scratch),
+    notes: new ChangeNotes(),
+    usage: new UsageLedger(scratch),
+    depths: new Depths(scratch),
+    rank: 0,
+    meter: { budget: undefined },
+  };
+  return execute(contextOf(scope, request, 0), request.commands[0]!, undefined).result;
+}
+
 function advanceClock(state: TransactionalState, entry: EntryPayload): StateClock {
   const before = clockOf(state);
   const clock = {

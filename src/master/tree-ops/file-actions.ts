@@ -10,7 +10,7 @@ import { isWithheld } from "../state/writeback/superseded.ts";
 import { inodeOf, may } from "../state/core/queries.ts";
 import { isUncomputed } from "../state/core/lineage-queries.ts";
 import { isUnpersisted } from "../state/core/usage.ts";
-import type { StateReader } from "../metastore/types.ts";
+import type { PointReader, StateReader } from "../metastore/types.ts";
 import type { BulkLoader } from "../replication/bulk-loader.ts";
 import type { CachedReplica } from "../replication/cache-plan.ts";
 import {
@@ -151,10 +151,7 @@ export class FileActions {
     const { id: inode } = node;
     const { what } = this.#job;
     const isRead = what === "load" || what === "replicate";
-    const isAllowed =
-      (what === "persist" && isOwner(this.#caller, node)) ||
-      may(this.#options.reader, this.#caller, node, isRead ? permission.read : permission.write);
-    if (!isAllowed) {
+    if (!mayProcess(this.#options.reader, this.#caller, node, what)) {
       // Another user's directory is persisted with the first entry below it.
       if (node.kind === "directory") return;
       const reason = `the caller may not ${isRead ? "read" : "write"} it`;
@@ -259,4 +256,16 @@ export class FileActions {
     const waitMs = this.#rateLimit.take(bytes, bytesPerSecond);
     if (waitMs > 0) await sleep(waitMs, this.#signal);
   }
+}
+
+/** Returns whether a data job of the caller may work on a file. */
+export function mayProcess(
+  reader: PointReader,
+  caller: Actor,
+  file: Inode,
+  what: DataJob["what"],
+): boolean {
+  if (what === "persist" && isOwner(caller, file)) return true;
+  const isRead = what === "load" || what === "replicate";
+  return may(reader, caller, file, isRead ? permission.read : permission.write);
 }

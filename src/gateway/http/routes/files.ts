@@ -86,6 +86,16 @@ function addQueries(api: Api): void {
     },
   });
 
+  api.get("/files/actions", {
+    ...describe("listFileActions", "List the actions on a path that the caller may take now", {
+      querystring: pathQuery,
+      response: { 200: schemas.allowedActions },
+    }),
+    handler: async ({ client, query: { path } }) => ({
+      actions: await client.policies.allowedActions(fromApiPath(path)),
+    }),
+  });
+
   api.get("/files/locations", {
     ...describe("locateFile", "List the hosts that have each block of a file", {
       querystring: schemas.locationsQuery,

@@ -1,4 +1,5 @@
 /** The master's RPC methods for directory trees: usage, caching, policies and problems. */
+import { openWord } from "../../../lib/codec/additions.ts";
 import type { WorkerId } from "../../../lib/ids.ts";
 import {
   appended,
@@ -22,6 +23,10 @@ import { medium } from "../types/workers.ts";
 import { blockToken } from "../../../security/block-tokens.ts";
 import { effectivePolicy, pathPolicy } from "../path-policy.ts";
 import { consistency, appliedIndex, holder, nothing, optionalCaller } from "./fields.ts";
+
+/** `read` reads a file or lists a directory, and `create` adds a file to a directory. */
+export const fileActions = ["read", "create", "load", "free", "persist", "pin", "unpin"] as const;
+export type FileAction = (typeof fileActions)[number];
 
 export const pathMethods = {
   /**
@@ -122,6 +127,12 @@ export const pathMethods = {
       /** The reason why the UFS rejects the file, if it does. */
       refusal: appended(text),
     }),
+  ),
+  /** Lists the actions on a file or directory that the masters would accept from the caller now. */
+  allowedActions: method(
+    "allowedActions",
+    struct({ inode, caller: optionalCaller }),
+    struct({ actions: list(openWord(...fileActions)) }),
   ),
   /** Lists the conditions that need an operator. Only the leader answers. */
   problems: method(

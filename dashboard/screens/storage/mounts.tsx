@@ -1,11 +1,13 @@
-/** The mounted under file systems, and whether the workers can reach them. */
+/** The mounted under file systems, and their health. */
 import type { Mount, MountList } from "../../../src/api/schemas/mounts.ts";
 import { Card, Page } from "../../components/layout.tsx";
 import { Name, PathLink } from "../../components/names.tsx";
 import { Badge, Loaded, Notice } from "../../components/status.tsx";
 import { type Column, Table } from "../../components/table.tsx";
+import { GenerationsButton } from "./generations.tsx";
 import { Savings } from "./savings.tsx";
 import { formatDuration, formatTime, plural } from "../../lib/format.ts";
+import { useHealth } from "../../lib/health.ts";
 import { printable } from "../../lib/names.ts";
 import { useApi } from "../../lib/poll.ts";
 
@@ -25,14 +27,35 @@ const columns: Column<Mount>[] = [
     cell: ({ pendingWriteback: count }) =>
       count > 0 ? plural(count, "operation") : <span class="muted">Idle</span>,
   },
+  { title: "Health", kind: "text", cell: (mount) => <Health {...mount} /> },
   {
-    title: "Health",
-    cell: ({ unhealthy }) =>
-      unhealthy.length > 0 ? <Badge tone="bad">Failing</Badge> : <Badge tone="good">Healthy</Badge>,
+    title: "Actions",
+    kind: "actions",
+    cell: ({ immutable, path }) => immutable && <GenerationsButton path={path} />,
   },
 ];
 
-function accessOf({ asOf, immutable, readOnly }: Mount): string {
+/** A mount is healthy only if the leader reports no problem with it. Users get those without details. */
+function Health({ id, unhealthy }: Mount) {
+  const { data, error } = useHealth().problems;
+  const [problems = [], warnings = []] = [data?.problems, data?.warnings].map((all) =>
+    all?.filter(({ mountId }) => mountId === id),
+  );
+  const isFailing = unhealthy.length + problems.length > 0;
+  if (!isFailing && (data === undefined || error)) return <Badge>Unknown</Badge>;
+  if (!isFailing && warnings.length === 0) return <Badge tone="good">Healthy</Badge>;
+  return (
+    <>
+      {isFailing ? <Badge tone="bad">Failing</Badge> : <Badge tone="warn">Degraded</Badge>}
+      {[...problems, ...warnings].map(({ message, examples: [example] }) => (
+        <p class="muted small">{printable(example ? `${message}: ${example.detail}` : message)}</p>
+      ))}
+    </>
+  );
+}
+
+function accessOf({ asOf, immutable, readOnly, generationOf: of }: Mount): string {
+  if (of !== undefined) return `Generation ${of.number} of ${printable(of.path)}`;
   if (asOf !== undefined) return `As of ${formatTime(asOf)}`;
   return immutable ? "Immutable" : readOnly ? "Read-only" : "Read-write";
 }

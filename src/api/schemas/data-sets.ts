@@ -8,6 +8,11 @@ export const indexSource = z.strictObject({
   uri: z.string().describe("A list of relative paths, or the manifest.json of an S3 Inventory"),
 });
 
+export const dataSetQuery = z.strictObject({
+  path: apiPath,
+  jobs: queryFlag.describe("Add `readByJob`, which takes a scan of all recorded jobs"),
+});
+
 /** `GET /data-sets?path=` */
 export const dataSet = z.object({
   generations: z

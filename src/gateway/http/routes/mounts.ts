@@ -10,7 +10,7 @@ import { pathQuery } from "../../../api/schemas/common.ts";
 import * as schemas from "../../../api/schemas/mounts.ts";
 import { describeIn } from "./describe.ts";
 import { generationsOf } from "../../../api/data-sets.ts";
-import { dataSet, fileList, fileListQuery } from "../../../api/schemas/data-sets.ts";
+import { dataSet, dataSetQuery, fileList, fileListQuery } from "../../../api/schemas/data-sets.ts";
 
 const describe = describeIn("mounts");
 
@@ -55,11 +55,13 @@ export function mountRoutes(api: Api, { quorum }: Gateway): void {
   api.get(
     "/data-sets",
     describe("getDataSet", "List the generations of a data set, and its running build", {
-      querystring: pathQuery,
+      querystring: dataSetQuery,
       response: { 200: dataSet },
     }),
     async ({ client, query }) =>
-      generationsOf(await client.dataSets.generations(fromApiPath(query.path))),
+      generationsOf(
+        await client.dataSets.generations(fromApiPath(query.path), { withUsers: query.jobs }),
+      ),
   );
 
   api.get(

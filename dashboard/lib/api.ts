@@ -30,6 +30,8 @@ export interface ApiRequest {
   /** Sent as JSON. */
   readonly body?: unknown;
   readonly signal?: AbortSignal;
+  /** Lifts the timeout of a GET, which also covers its body. */
+  readonly isLong?: boolean;
 }
 
 /** The URL is relative, so that a reverse proxy can serve the dashboard under a prefix. */
@@ -49,9 +51,9 @@ export async function api<T = void>(path: string, request: ApiRequest = {}): Pro
 
 /** Like `api`, but leaves the body of a successful response unread. */
 export async function send(path: string, request: ApiRequest, retries = 0): Promise<Response> {
-  const { method = "GET", query, body, signal } = request;
+  const { method = "GET", query, body, signal, isLong } = request;
   const { token } = session.value;
-  const timeout = method === "GET" ? AbortSignal.timeout(readTimeoutMs) : undefined;
+  const timeout = method === "GET" && !isLong ? AbortSignal.timeout(readTimeoutMs) : undefined;
   const response = await fetch(apiUrl(path, query), {
     method,
     headers: {

@@ -128,6 +128,7 @@ export function graphOf({
       parents,
       state: condition,
       waitsFor: job.waitsFor,
+      otherId: job.otherId,
       command,
       worker,
       sources,
@@ -138,8 +139,16 @@ export function graphOf({
 }
 
 export function freshnessOf(job: runs.JobFreshness): LineageStatus["jobs"][number] {
-  const { state, stale, own, parents, code } = job;
-  return { ...summaryOf(job), state, stale, own, parents: [...parents], ...describeCode(code) };
+  const { state, stale, own, updates, parents, code } = job;
+  return {
+    ...summaryOf(job),
+    state,
+    stale,
+    own,
+    updates,
+    parents: [...parents],
+    ...describeCode(code),
+  };
 }
 
 export function reproStepOf(step: runs.ReproStep): ReproResult["steps"][number] {

@@ -161,9 +161,9 @@ describe("The dashboard's lineage screen [needs: browser]", function () {
       await ui.page.waitForResponse(/lineage\/graph/);
       await ui.page.waitForRequest(/lineage\/graph/);
       assert.equal(await layouts(), layoutsBefore + 1);
-      // The graph, the recoveries, the stale jobs, and the selected job with its attempts and runs.
+      // The graph, the failures, recoveries and stale jobs, and the job with its attempts and runs.
       const urls = ui.requests.map(String).filter((url) => url.includes("/lineage/"));
-      assert.equal(new Set(urls).size, 6);
+      assert.equal(new Set(urls).size, 7);
     });
   }
 });

@@ -19,6 +19,7 @@ import { printable } from "../../lib/names.ts";
 import { useApi } from "../../lib/poll.ts";
 import { useUser } from "../../lib/session.ts";
 import { Store, useStore } from "../../lib/store.ts";
+import { Attempts } from "./job-log.tsx";
 import { usePages } from "./lists.tsx";
 
 type Value = LineageRun["metrics"][string] | undefined;
@@ -56,6 +57,7 @@ export function History({ job, name }: { job: number; name: string }) {
   const order = chosen?.name === name ? chosen : newestFirst;
   const { rows, pager } = usePages(sorted(runs, order), 10);
   const [compared, setCompared] = useState<{ from: number; to: number }>();
+  const [logged, setLogged] = useState<number>();
   const outcome = useStore(lastOutcome);
   const canChange = useUser().role !== "read-only";
   if (runs.length === 0 && !history.error) return null;
@@ -91,6 +93,7 @@ export function History({ job, name }: { job: number; name: string }) {
     return (
       <>
         {canChange && !isInPlace && <Checkout run={run} />}
+        <button onClick={() => setLogged(run.id)}>Log</button>
         {from !== undefined && <button onClick={() => setCompared({ from, to })}>Compare</button>}
       </>
     );
@@ -142,6 +145,15 @@ export function History({ job, name }: { job: number; name: string }) {
           </div>
         )}
       </Loaded>
+      {logged && (
+        <Dialog wide title={`Log of run ${logged}`} onClose={() => setLogged(undefined)}>
+          <Attempts
+            job={logged}
+            name={name}
+            empty={<p class="muted">Its log is no longer kept.</p>}
+          />
+        </Dialog>
+      )}
       {compared && <Comparison {...compared} onClose={() => setCompared(undefined)} />}
     </Card>
   );

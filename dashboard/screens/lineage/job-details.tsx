@@ -14,20 +14,24 @@ import { useApi } from "../../lib/poll.ts";
 import { href } from "../../lib/router.ts";
 import { useUser } from "../../lib/session.ts";
 import { Attempts } from "./job-log.tsx";
+import { FailedRunDetails } from "./failed-runs.tsx";
 import { FileGroup, maxShown } from "./file-group.tsx";
 import { reasonsOf, Reproduce, type StaleJob } from "./stale.tsx";
-import { type JobState, StateBadge, states } from "./states.tsx";
+import { type Job, StateBadge, states } from "./states.tsx";
+import type { Failure } from "./use-jobs.ts";
 
 export function JobDetails({
   id,
-  state,
+  node,
   stale,
+  laterFailure,
   onSelect,
   onClose,
 }: {
   id: number;
-  state: JobState | undefined;
+  node: Job | undefined;
   stale: StaleJob | undefined;
+  laterFailure: Failure | undefined;
   onSelect: (id: number) => void;
   onClose: () => void;
 }) {
@@ -38,6 +42,10 @@ export function JobDetails({
   useEffect(() => {
     if (successor !== undefined) onSelect(successor);
   }, [successor]);
+  // A failed `weir run` removes its job, possibly while the user is watching it.
+  if (job.error?.code === "NotFound")
+    return <FailedRunDetails id={id} missing={job.error} onClose={onClose} />;
+  const { state, waitsFor } = node ?? {};
   return (
     <Inspector
       title={
@@ -50,7 +58,17 @@ export function JobDetails({
       <Loaded resource={job}>
         {({ argv, shell, inputs, outputs, labels, uid, timeoutMs, deterministic, ...rest }) => (
           <>
-            {state && state !== "stale" && <p class="muted">{states[state].meaning}</p>}
+            {waitsFor ? (
+              <Notice tone="info" title={`The job waits for ${printable(waitsFor)}`} />
+            ) : (
+              state && state !== "stale" && <p class="muted">{states[state].meaning}</p>
+            )}
+            {laterFailure && (
+              <Notice tone="bad" title="A later run has failed">
+                The outputs are those of this run.{" "}
+                <a href={href("/lineage", { job: laterFailure.job })}>See the failure</a>
+              </Notice>
+            )}
             {stale && (
               <Notice tone="warn" title="Stale">
                 {reasonsOf(stale)}
@@ -79,7 +97,7 @@ export function JobDetails({
                   run={() => runToEnd(id)}
                 />
               )}
-              {canRun && (state === "recorded" || state === "failed") && (
+              {canRun && (state === "recorded" || state === "failed") && !stale?.own && (
                 <Action label="Run" icon={Play} variant="primary" run={() => runToEnd(id)} />
               )}
               <a class="button" href={href("/lineage", { job: id, around: id })}>

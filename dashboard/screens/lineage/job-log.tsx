@@ -1,5 +1,7 @@
 /** A job's attempts, and the live log of the selected one. The log is only ever shown as text. */
+import type { JSX } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import type { FailedRunInfo } from "../../../src/api/schemas/failed-runs.ts";
 import type { JobLogEntry, JobLogPage } from "../../../src/api/schemas/job-logs.ts";
 import type { JobAttempts } from "../../../src/api/schemas/lineage.ts";
 import { Group } from "../../components/inspector.tsx";
@@ -7,6 +9,7 @@ import { Badge, Loaded } from "../../components/status.tsx";
 import { api } from "../../lib/api.ts";
 import { formatBytes, formatDuration, formatTime } from "../../lib/format.ts";
 import { useApi, usePoll } from "../../lib/poll.ts";
+import { KeptFiles } from "./kept-files.tsx";
 import "./job-log.css";
 
 const attemptStates = {
@@ -26,10 +29,11 @@ interface Shown extends Pick<JobLogPage, "entries" | "finished"> {
   readonly isCut: boolean;
 }
 
-export function Attempts({ job, name }: { job: number; name: string | undefined }) {
+export function Attempts(props: { job: number; name: string | undefined; empty?: JSX.Element }) {
+  const { job, name, empty = null } = props;
   const resource = useApi<JobAttempts>(`/lineage/jobs/${job}/attempts`);
   const [chosen, setChosen] = useState<number>();
-  if (resource.data?.attempts.length === 0) return null;
+  if (resource.data?.attempts.length === 0) return empty;
   return (
     <Group title="Attempts and logs, newest first">
       <Loaded resource={resource}>
@@ -49,7 +53,10 @@ export function Attempts({ job, name }: { job: number; name: string | undefined 
               </div>
               {error !== undefined && <p class="small">{error}</p>}
               {id === open.id ? (
-                <Log job={job} attempt={id} label={`Log of ${name ?? `job ${job}`}`} />
+                <>
+                  <Log job={job} attempt={id} name={name} />
+                  {state === "failed" && <FilesOfAttempt job={job} attempt={id} />}
+                </>
               ) : (
                 <button
                   type="button"
@@ -67,7 +74,25 @@ export function Attempts({ job, name }: { job: number; name: string | undefined 
   );
 }
 
-function Log({ job, attempt, label }: { job: number; attempt: number; label: string }) {
+/** Shows nothing once the files have expired. */
+function FilesOfAttempt({ job, attempt }: { job: number; attempt: number }) {
+  const run = useApi<FailedRunInfo>(`/lineage/jobs/${job}/failure`, {
+    query: { attempt },
+    intervalMs: 0,
+  });
+  if (run.error?.code === "NotFound") return null;
+  return <Loaded resource={run}>{(found) => <KeptFiles {...found} />}</Loaded>;
+}
+
+export function Log({
+  job,
+  attempt,
+  name,
+}: {
+  job: number;
+  attempt: number;
+  name: string | undefined;
+}) {
   const path = `/lineage/jobs/${job}/logs`;
   const load = async (signal: AbortSignal, previous: Shown | undefined) => {
     let shown = previous ?? { entries: [], finished: false, isCut: false };
@@ -97,7 +122,7 @@ function Log({ job, attempt, label }: { job: number; attempt: number; label: str
             ref={view}
             class="job-log"
             role="log"
-            aria-label={label}
+            aria-label={`Log of ${name ?? `job ${job}`}`}
             tabIndex={0}
             onScroll={onScroll}
           >

@@ -5,7 +5,7 @@
 import "./lineage.css";
 import { Workflow } from "lucide-preact";
 import { useMemo, useState } from "preact/hooks";
-import type { GraphNode, LineageGraph, WorkerImpact } from "../../../src/api/schemas/lineage.ts";
+import type { WorkerImpact } from "../../../src/api/schemas/lineage.ts";
 import { matches, Search } from "../../components/inputs.tsx";
 import { Card, Page } from "../../components/layout.tsx";
 import { Empty, Loaded, Notice } from "../../components/status.tsx";
@@ -13,6 +13,7 @@ import { plural } from "../../lib/format.ts";
 import { useApi } from "../../lib/poll.ts";
 import { href, type Query, useRoute } from "../../lib/router.ts";
 import { useUser } from "../../lib/session.ts";
+import { FailedRuns } from "./failed-runs.tsx";
 import { Graph } from "./graph.tsx";
 import { History } from "./history.tsx";
 import { Impact, WorkerChoice } from "./impact.tsx";
@@ -20,10 +21,11 @@ import { JobDetails } from "./job-details.tsx";
 import { JobList, Recoveries } from "./lists.tsx";
 import { StaleJobs, staleJobsOf, useStatus, withStaleness } from "./stale.tsx";
 import { type JobState, Legend, nameOf } from "./states.tsx";
+import { type Jobs, useJobs } from "./use-jobs.ts";
 
 export function Lineage() {
   const around = useRoute().query.get("around") ?? undefined;
-  const graph = useApi<LineageGraph>("/lineage/graph", { query: { job: around } });
+  const graph = useJobs(around);
   return (
     <Page
       title="Lineage"
@@ -37,15 +39,15 @@ export function Lineage() {
       }
     >
       <Loaded resource={graph}>
-        {({ nodes, truncated }) => (
+        {(jobs) => (
           <>
-            {truncated && (
-              <Notice tone="info" title={`Showing the newest ${plural(nodes.length, "job")}`}>
+            {jobs.truncated && (
+              <Notice tone="info" title={`Showing the newest ${plural(jobs.nodes.length, "job")}`}>
                 To see an older job, open one of its outputs in Files.
               </Notice>
             )}
-            {nodes.length > 0 ? (
-              <Explorer graph={nodes} />
+            {jobs.nodes.length > 0 ? (
+              <Explorer {...jobs} />
             ) : (
               <Card>
                 <Empty icon={Workflow} title="No jobs are recorded">
@@ -61,10 +63,10 @@ export function Lineage() {
   );
 }
 
-function Explorer({ graph }: { graph: readonly GraphNode[] }) {
+function Explorer({ nodes: graph, failures, hasMoreFailures }: Jobs) {
   const { query } = useRoute();
   const isAdmin = useUser().role === "admin";
-  const [job, worker] = ["job", "worker"].map((name) => Number(query.get(name)) || undefined);
+  const [chosen, worker] = ["job", "worker"].map((name) => Number(query.get(name)) || undefined);
   const linkTo = (changes: Query) => href("/lineage", { ...Object.fromEntries(query), ...changes });
   // Walking through the graph should not fill the browser's history.
   const change = (changes: Query) => location.replace(linkTo(changes));
@@ -78,11 +80,15 @@ function Explorer({ graph }: { graph: readonly GraphNode[] }) {
   const status = useStatus(graph);
   const stale = useMemo(() => staleJobsOf(status.data), [status.data]);
   const nodes = useMemo(() => withStaleness(graph, stale), [graph, stale]);
-  const current = nodes.find(({ id }) => id === job);
+  // An update has an id of its own, and the selection follows whichever version is shown.
+  const current = nodes.find(({ id, otherId }) => chosen === id || chosen === (otherId ?? id));
+  const job = current?.id ?? chosen;
+  const failure = failures.find((each) => each.job === job);
   const found = useMemo(() => {
     const affected = impact.data && new Set(impact.data.jobs.map(({ id }) => id));
     return nodes
-      .filter((node) => (state ?? node.state) === node.state && (affected?.has(node.id) ?? true))
+      .filter((node) => (state ?? node.state) === node.state)
+      .filter(({ id, otherId = id }) => !affected || affected.has(id) || affected.has(otherId))
       .filter((node) =>
         matches(`#${node.id} ${node.name ?? ""} ${node.path} ${node.command}`, search),
       );
@@ -111,8 +117,18 @@ function Explorer({ graph }: { graph: readonly GraphNode[] }) {
           <Graph nodes={nodes} highlighted={highlighted} selected={job} onSelect={select} />
           <Legend nodes={nodes} chosen={state} onChange={setState} />
         </Card>
-        {current && <History key={current.id} job={current.id} name={nameOf(current)} />}
+        {current && !failure && (
+          <History key={current.id} job={current.id} name={nameOf(current)} />
+        )}
         <Recoveries nodes={nodes} linkTo={linkTo} />
+        <FailedRuns
+          key={search}
+          failures={failures.filter(({ job: id, name = "", path }) =>
+            matches(`#${id} ${name} ${path}`, search),
+          )}
+          hasMore={hasMoreFailures}
+          linkTo={linkTo}
+        />
         <StaleJobs status={status} linkTo={linkTo} />
         <JobList
           key={`${search} ${state} ${worker}`}
@@ -126,8 +142,9 @@ function Explorer({ graph }: { graph: readonly GraphNode[] }) {
         <JobDetails
           key={job}
           id={job}
-          state={current?.state}
-          stale={stale.find(({ id }) => id === job)}
+          node={current}
+          stale={stale.find(({ id, updates }) => job === id || job === updates)}
+          laterFailure={failures.find(({ remainingJob }) => remainingJob === job)}
           onSelect={select}
           onClose={() => select(undefined)}
         />

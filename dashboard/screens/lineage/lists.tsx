@@ -107,7 +107,16 @@ export function JobList(props: {
             ),
           },
           { title: "Output", kind: "text", cell: ({ path }) => <Name text={path} /> },
-          { title: "State", cell: ({ state }) => <StateBadge state={state} /> },
+          {
+            title: "State",
+            kind: "text",
+            cell: ({ state, waitsFor }) => (
+              <>
+                <StateBadge state={state} />
+                {waitsFor && <p class="muted small">Waits for {printable(waitsFor)}</p>}
+              </>
+            ),
+          },
           {
             title: "Command",
             kind: "text",

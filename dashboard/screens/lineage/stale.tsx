@@ -40,7 +40,10 @@ export function useStatus(nodes: readonly GraphNode[]): Resource<LineageStatus> 
 
 /** Gives each job the state that the command line shows for it. */
 export function withStaleness(nodes: readonly GraphNode[], stale: readonly StaleJob[]): Job[] {
-  const reasons = new Map(stale.map((job) => [job.id, job.reasons]));
+  // The graph may not know of an update yet, or no longer.
+  const reasons = new Map(
+    stale.flatMap(({ id, updates = id, reasons }) => [id, updates].map((each) => [each, reasons])),
+  );
   return nodes.map((node) => ({
     ...node,
     state: jobStateOf(node.state, reasons.get(node.id) ?? []),
@@ -49,7 +52,9 @@ export function withStaleness(nodes: readonly GraphNode[], stale: readonly Stale
 
 /** Omits jobs that have never run, because their state says so already. */
 export function staleJobsOf(status: LineageStatus | undefined): StaleJob[] {
-  const hasRun = ({ reasons }: StaleJob) => reasons.every(({ kind }) => kind !== "new");
+  // After a failed update, the outputs of the earlier version are still there, and still stale.
+  const hasRun = ({ reasons, state, updates }: StaleJob) =>
+    (state === "failed" && updates !== undefined) || reasons.every(({ kind }) => kind !== "new");
   return status?.jobs.filter((job) => job.stale && hasRun(job)) ?? [];
 }
 

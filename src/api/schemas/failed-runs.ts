@@ -1,6 +1,6 @@
 /** Schemas for what is kept of a failed attempt. */
 import * as z from "zod";
-import { count, epochMs, idText } from "./fields.ts";
+import { count, epochMs, idText, shownPath } from "./fields.ts";
 
 /** `GET /lineage/jobs/{id}/failure` */
 export const failureQuery = z.strictObject({
@@ -28,3 +28,26 @@ export type FailedRunInfo = z.infer<typeof failedRun>;
 
 /** `GET /lineage/jobs/{id}/failure/content` */
 export const failedFileQuery = failureQuery.extend({ path: z.string().min(1).max(8192) });
+
+/** `GET /lineage/failures`: the jobs whose last run has failed and left no record, as `weir run` does */
+export const failureList = z.object({
+  failures: z
+    .array(
+      failedRun
+        .pick({
+          job: true,
+          name: true,
+          attempt: true,
+          startedMs: true,
+          durationMs: true,
+          exitCode: true,
+        })
+        .extend({
+          path: shownPath.describe("The job's first output"),
+          remainingJob: count.optional().describe("The job's earlier version, if it has one"),
+        }),
+    )
+    .describe("Newest first. `/lineage/jobs/{job}/failure` and `/logs` tell more."),
+  truncated: z.boolean().describe("Older ones were left out"),
+});
+export type FailureList = z.infer<typeof failureList>;

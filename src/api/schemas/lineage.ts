@@ -256,6 +256,9 @@ const node = step.extend({
     .describe("The first eight inputs that none of the caller's jobs produces"),
   sourceCount: count.describe("The number of all such inputs"),
   waitsFor: z.string().optional().describe("Why a queued job is not running"),
+  otherId: count
+    .optional()
+    .describe("Until an update has succeeded: the job's other version, which has no node"),
 });
 export type GraphNode = z.infer<typeof node>;
 

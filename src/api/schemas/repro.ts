@@ -55,6 +55,9 @@ export const lineageStatus = z.object({
           .describe("As in `GET /lineage/graph`, but `stale` if an idle job is out of date"),
         stale: z.boolean(),
         own: z.boolean().describe("False for another user's job, which `repro` does not run"),
+        updates: count
+          .optional()
+          .describe("Until this version has succeeded: the one whose outputs are in place"),
         parents: z.array(count).describe("The jobs that produce its inputs"),
         ...recordedCode,
       }),

@@ -108,6 +108,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   jobStatuses: viewers,
   jobLog: viewers,
   keptAttempts: viewers,
+  withdrawnRuns: viewers,
   readSaved: viewers,
   watchedAttempts: viewers,
   recoveries: viewers,

@@ -191,7 +191,7 @@ function isReplaced(reader: PointReader, { inode }: LineageInput): boolean {
 }
 
 /** Returns the job whose output is at or above `path`. */
-function producerAt(reader: PointReader, path: string): LineageId | undefined {
+export function producerAt(reader: PointReader, path: string): LineageId | undefined {
   let at: InodeId | undefined = rootInodeId;
   for (const name of path.split("/").filter((each) => each !== "")) {
     at = edgeOf(reader, at, name)?.child;

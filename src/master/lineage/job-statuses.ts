@@ -8,7 +8,7 @@ import { lineageOfKey, lineageRange } from "../state/core/keys.ts";
 import type { Lineage } from "../state/core/records/lineage.ts";
 import { inodeOf, nextId, isDeleted } from "../state/core/queries.ts";
 import { lineageOf } from "../state/core/lineage-queries.ts";
-import { outputTreeOf } from "../state/lineage/outputs.ts";
+import { outputTreeOf, versionsOf } from "../state/lineage/outputs.ts";
 import { sampleOf } from "./checkpoints/unpersisted-jobs.ts";
 import { inDependencyOrder, nodeOf, sourcesOf } from "./graph.ts";
 import type { RecoveryService } from "./recovery/recovery.ts";
@@ -40,42 +40,96 @@ export async function* newestJobs(reader: StateReader): AsyncGenerator<LineageId
   }
 }
 
+interface Selection {
+  readonly viewer: Viewer;
+  readonly limit: number;
+  /** Describes each version by itself. Otherwise a job with a pending update has one status. */
+  readonly byVersion: boolean;
+}
+
 /** Describes the first `limit` visible jobs of `newestFirst`, in dependency order. */
 export async function jobStatuses(
   inspection: Inspection,
   newestFirst: AsyncIterable<LineageId> | Iterable<LineageId>,
-  { viewer, limit }: { readonly viewer: Viewer; readonly limit: number },
+  { viewer, limit, byVersion }: Selection,
 ): Promise<{ jobs: JobStatus[]; more: boolean }> {
   const { reader, rest } = inspection;
   const jobs: JobStatus[] = [];
+  /** The version that stands for each version of the jobs so far. */
+  const shownAs = new Map<LineageId, LineageId>();
+  const result = (more: boolean) => ({ jobs: sorted(jobs, shownAs), more });
   let examined = 0;
   for await (const id of newestFirst) {
     await rest();
-    if (++examined > maxExamined) return { jobs: sorted(jobs), more: true };
+    if (++examined > maxExamined) return result(true);
     const record = lineageOf(reader, id);
     if (record === undefined || record.isSuperseded || !maySee(viewer, record)) continue;
-    if (jobs.length === limit) return { jobs: sorted(jobs), more: true };
-    const node = nodeOf(reader, viewer, id, record);
-    const sources = sourcesOf(reader, record, node.parents);
-    const condition = await conditionOf(inspection, id, record);
-    jobs.push({
-      node,
-      sources: sources.slice(0, maxSources),
-      sourceCount: sources.length,
-      condition,
-      waitsFor: condition === "queued" ? inspection.recovery.waitOf(id) : undefined,
-      // Truncation may split a surrogate pair. Converting to UTF-8 and back makes the string valid.
-      command: Buffer.from(record.job.argv.join(" ").slice(0, maxCommandLength)).toString(),
-      worker: (record.running ?? record.attempts.at(-1))?.worker,
-    });
+    if (shownAs.has(id)) continue;
+    if (jobs.length === limit) return result(true);
+    const { current, pending } = (byVersion ? undefined : versionsOf(reader, id, record)) ?? {};
+    const status =
+      current === undefined || pending === undefined
+        ? await statusOf(inspection, viewer, id, record)
+        : await statusOfUpdated(inspection, viewer, { current, pending });
+    jobs.push(status);
+    for (const each of [status.node.id, status.otherId ?? id]) shownAs.set(each, status.node.id);
   }
-  return { jobs: sorted(jobs), more: false };
+  return result(false);
 }
 
-function sorted(jobs: readonly JobStatus[]): JobStatus[] {
+/**
+ * Describes a job whose update has not succeeded yet. The update says what has become of the job,
+ * unless it is idle while the outputs of the current version are missing.
+ */
+async function statusOfUpdated(
+  inspection: Inspection,
+  viewer: Viewer,
+  { current, pending }: { readonly current: LineageId; readonly pending: LineageId },
+): Promise<JobStatus> {
+  const { reader } = inspection;
+  const [old, update] = [lineageOf(reader, current)!, lineageOf(reader, pending)!];
+  const before = await statusOf(inspection, viewer, current, old);
+  // Only an attempt finds out which jobs produce the files of a directory or glob.
+  const isUnexpanded = !update.expansion && update.inputs.some(({ kind }) => kind !== undefined);
+  const assumed = isUnexpanded ? before.node.parents : [];
+  const after = await statusOf(inspection, viewer, pending, update, assumed);
+  const isMissing = ["lost", "queued", "recovering", "diverged"].includes(before.condition);
+  const isActive = ["queued", "running"].includes(after.condition);
+  return isMissing && !isActive ? { ...before, otherId: pending } : { ...after, otherId: current };
+}
+
+async function statusOf(
+  inspection: Inspection,
+  viewer: Viewer,
+  id: LineageId,
+  record: Lineage,
+  furtherParents: readonly LineageId[] = [],
+): Promise<JobStatus> {
+  const { reader, recovery } = inspection;
+  const own = nodeOf(reader, viewer, id, record);
+  const node = { ...own, parents: [...own.parents, ...furtherParents] };
+  const sources = sourcesOf(reader, record, node.parents);
+  const condition = await conditionOf(inspection, id, record);
+  return {
+    node,
+    sources: sources.slice(0, maxSources),
+    sourceCount: sources.length,
+    condition,
+    waitsFor: condition === "queued" ? recovery.waitOf(id) : undefined,
+    // Truncation may split a surrogate pair. Converting to UTF-8 and back makes the string valid.
+    command: Buffer.from(record.job.argv.join(" ").slice(0, maxCommandLength)).toString(),
+    worker: (record.running ?? record.attempts.at(-1))?.worker,
+  };
+}
+
+function sorted(jobs: readonly JobStatus[], shownAs: ReadonlyMap<LineageId, LineageId>) {
   const byId = new Map(jobs.map((job) => [job.node.id, job]));
-  const nodes = inDependencyOrder(jobs.map(({ node }) => node));
-  return nodes.map((node) => ({ ...byId.get(node.id)!, node }));
+  const nodes = jobs.map(({ node }) => {
+    const parents = new Set(node.parents.map((id) => shownAs.get(id) ?? id));
+    parents.delete(node.id);
+    return { ...node, parents: [...parents] };
+  });
+  return inDependencyOrder(nodes).map((node): JobStatus => ({ ...byId.get(node.id)!, node }));
 }
 
 async function conditionOf(

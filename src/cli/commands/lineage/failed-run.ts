@@ -1,6 +1,6 @@
-/** `weir lineage show --failed`: describes a failed attempt, and copies its log and files. */
+/** `weir lineage ls|show --failed`: lists failed runs, describes one, and copies its log and files. */
 import { resolve } from "node:path";
-import { failedRunOf } from "../../../api/failed-runs.ts";
+import { failedRunOf, failureListOf } from "../../../api/failed-runs.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import { shellWord } from "../../../lib/shell-word.ts";
@@ -24,6 +24,20 @@ export async function withFailureHint(
     "NotFound",
     `Cannot find lineage "${job}": it has only failed runs. ${hint}`,
   );
+}
+
+export async function listFailedRuns({ client, output }: Connected): Promise<void> {
+  printResult(output, failureListOf(await client.failedRuns.withdrawn()), (list) => {
+    const rows = list.failures.map(({ job, name, startedMs, exitCode, path }) => [
+      job,
+      name ?? "-",
+      new Date(startedMs).toISOString(),
+      exitCode ?? "-",
+      path,
+    ]);
+    const rest = list.truncated ? "Older failures are left out" : "";
+    return table(["LINEAGE", "NAME", "STARTED", "EXIT", "OUTPUT"], rows) + rest;
+  });
 }
 
 export async function showFailedRun(

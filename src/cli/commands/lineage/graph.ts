@@ -27,12 +27,11 @@ export function registerLineageGraph(command: AddCommand, context: CliContext): 
     .action((path: string, options: GraphOptions) => {
       const operation = ["show the graph of", path] as const;
       return withPaths(context, options, operation, async (client, output) => {
-        const at = parsePath(path);
+        const statuses = await client.lineages.statuses({ path: parsePath(path), limit: 10_000 });
         if (output.json || options.format === "json") {
-          const statuses = await client.lineages.statuses({ path: at, limit: 10_000 });
           output.write(`${jsonText(graphOf(statuses))}\n`);
         } else {
-          const graph = await client.lineages.graph(at);
+          const graph = statuses.jobs.map(({ node }) => node);
           const states = await client.jobs.states(graph.map(({ id }) => id));
           const nodes = graph.map((node) => ({
             ...node,

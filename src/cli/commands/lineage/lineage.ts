@@ -29,7 +29,7 @@ import { withProgress } from "../../progress/progress.ts";
 import { persistingTask } from "../../progress/tasks.ts";
 import { jobsTask } from "./job-progress.ts";
 import { parseEpoch, registerJobLogs } from "./logs.ts";
-import { showFailedRun, withFailureHint } from "./failed-run.ts";
+import { listFailedRuns, showFailedRun, withFailureHint } from "./failed-run.ts";
 import { quoteName } from "../../../lib/printable.ts";
 import { errorLines } from "../../format/error-text.ts";
 import { listJobs } from "./list.ts";
@@ -44,11 +44,19 @@ export function registerLineage(program: Command, context: CliContext): void {
   );
   const command = commandsBelow(lineage);
 
-  command("ls", "List the recorded jobs", ["ls", "ls --label stage=map"])
+  command("ls", "List the recorded jobs", ["ls", "ls --label stage=map", "ls --failed"])
     .option("--label <key=value>", "List only jobs with this label (repeatable)", collectPairs)
-    .action((options: CommonOptions & { readonly label?: Record<string, string> }) =>
+    .addOption(
+      new Option(
+        "--failed",
+        "List the failures of weir run, which leave no recorded job",
+      ).conflicts("label"),
+    )
+    .action((options: CommonOptions & { label?: Record<string, string>; failed?: true }) =>
       withClient(context, options, (client, output) =>
-        listJobs({ client, context, output }, options.label),
+        options.failed
+          ? listFailedRuns({ client, context, output })
+          : listJobs({ client, context, output }, options.label),
       ),
     );
   command(

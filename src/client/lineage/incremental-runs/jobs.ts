@@ -36,6 +36,8 @@ export interface JobFreshness extends JobSummary {
   readonly state: JobState;
   /** False for another user's job, which only admins see. */
   readonly own: boolean;
+  /** Until this version has succeeded: the one that it is to replace. */
+  readonly updates: LineageId | undefined;
   readonly parents: readonly LineageId[];
   /** The recorded code. */
   readonly code: JobCode | undefined;
@@ -157,6 +159,7 @@ export class Jobs {
         stale: stale.has(job),
         state: jobStateOf((job.record && conditions.get(job.record.id)) ?? "recorded", reasons),
         own: job.own,
+        updates: job.record?.committed === true ? undefined : job.record?.replaces,
         parents,
         code: job.record?.job.code,
       };
@@ -171,7 +174,11 @@ export class Jobs {
     const job = ids.length === 1 ? ids[0] : undefined;
     const jobs = await this.status({ job }).catch(undefinedOn("NotFound"));
     const states = new Map<LineageId, JobState>(await this.#context.lineages.conditions(ids));
-    for (const { id, state } of jobs ?? []) if (id && states.has(id)) states.set(id, state);
+    for (const { id, state, updates } of jobs ?? []) {
+      if (id && states.has(id)) states.set(id, state);
+      const old = updates && states.get(updates);
+      if (old) states.set(updates, jobStateOf(old, [{ kind: "updated" }]));
+    }
     return states;
   }
 

@@ -14,6 +14,7 @@ import {
   type SavedEntry,
   savedIndex,
   savedPageBytes,
+  type WithdrawnRun,
 } from "../../../rpc/protocol/lineage/saved-files.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { fromText, toText } from "../../path-names.ts";
@@ -100,6 +101,11 @@ export class FailedRuns {
     const files = [...own.files, ...(saved ? saved.files : [])];
     files.sort((one, other) => (one.path < other.path ? -1 : 1));
     return { ...found, failure: found.failure!, files, omitted: own.omitted };
+  }
+
+  /** Lists the newest failures that no job's record shows, as after `weir run`, newest first. */
+  async withdrawn(): Promise<{ runs: readonly WithdrawnRun[]; more: boolean }> {
+    return await this.#paths.read(masterApi.withdrawnRuns, {});
   }
 
   /** Yields a file's content. @throws WeirError `NotFound`; `Corrupt` after the last chunk */

@@ -3,9 +3,14 @@
  * gateway can continue it.
  */
 import { Readable } from "node:stream";
-import { failedRunOf } from "../../../api/failed-runs.ts";
+import { failedRunOf, failureListOf } from "../../../api/failed-runs.ts";
 import { fromApiPath } from "../../../api/paths.ts";
-import { failedFileQuery, failedRun, failureQuery } from "../../../api/schemas/failed-runs.ts";
+import {
+  failedFileQuery,
+  failedRun,
+  failureList,
+  failureQuery,
+} from "../../../api/schemas/failed-runs.ts";
 import { fileBytes } from "../../../api/schemas/files.ts";
 import * as schemas from "../../../api/schemas/job-logs.ts";
 import { affectedJobs, jobParams } from "../../../api/schemas/lineage.ts";
@@ -41,6 +46,14 @@ export function jobLogRoutes(api: Api): void {
       const { entries, next, more, isFinished } = page;
       return { entries, next: `${epoch}.${next.offset}`, more, finished: isFinished };
     },
+  );
+
+  api.get(
+    "/lineage/failures",
+    describe("listFailures", "List the jobs whose last run has failed and left no record", {
+      response: { 200: failureList },
+    }),
+    async ({ client }) => failureListOf(await client.failedRuns.withdrawn()),
   );
 
   api.get(

@@ -8,6 +8,7 @@ import type { Actor } from "../../../rpc/protocol/namespace.ts";
 import type { LineageInfo } from "../../../rpc/protocol/lineage/jobs.ts";
 import { inodeOf, may } from "../../state/core/queries.ts";
 import { lineageInfoOf, lineageOf } from "../../state/core/lineage-queries.ts";
+import { versionsOf } from "../../state/lineage/outputs.ts";
 import { surplusRunsOf } from "../../state/lineage/surplus-runs.ts";
 import { graphOf, maxNodes, nodeOf } from "../../lineage/graph.ts";
 import { type Inspection, jobStatuses, newestJobs } from "../../lineage/job-statuses.ts";
@@ -117,16 +118,27 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
     return { reader: metastore, layouts, recovery, versions, rest: () => time.rest(signal) };
   };
 
+  /** Other jobs read the outputs of the current version, but its update may have other inputs. */
+  const liveVersionsOf = (id: LineageId, viewer: Viewer) => {
+    const versions = versionsOf(metastore, id, visibleLineage(metastore, viewer, id));
+    return [versions?.current, versions?.pending].flatMap((lineage) =>
+      lineage ? { lineage } : [],
+    );
+  };
+
   server.handle(masterApi.jobStatuses, async (request, { signal, principal }) => {
     const { inode, lineage, limit, caller } = request;
     const viewer = viewerOf(principal, caller);
     const inspection = await inspect(signal);
-    if (lineage !== undefined) infoOf(lineage, viewer);
-    const file = inode === undefined ? undefined : { inode };
-    const start = lineage === undefined ? file : { lineage };
-    const related = start && (await graphOf(metastore, start, viewer, inspection.rest));
-    const ids = request.ids ?? related?.map(({ id }) => id).reverse() ?? newestJobs(metastore);
-    return jobStatuses(inspection, ids, { viewer, limit: Math.min(limit, maxNodes) });
+    const starts = lineage === undefined ? inode && [{ inode }] : liveVersionsOf(lineage, viewer);
+    const related: LineageId[] = [];
+    for (const start of starts ?? []) {
+      const nodes = await graphOf(metastore, start, viewer, inspection.rest);
+      related.push(...nodes.map(({ id }) => id).reverse());
+    }
+    const ids = request.ids ?? (starts ? related : newestJobs(metastore));
+    const byVersion = request.ids !== undefined;
+    return jobStatuses(inspection, ids, { viewer, limit: Math.min(limit, maxNodes), byVersion });
   });
 
   server.handle(masterApi.inputChanges, async (request, { signal, principal }) => {

@@ -10,8 +10,9 @@ import {
   keptAttempts,
 } from "../../../rpc/protocol/lineage/saved-files.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import { uidOf } from "../../../rpc/protocol/namespace.ts";
+import { type Actor, uidOf } from "../../../rpc/protocol/namespace.ts";
 import { maySee, type Viewer, viewerOf } from "../../lineage/visibility.ts";
+import { withdrawnRunsOf } from "../../lineage/withdrawn-runs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { keysOf } from "../../reads/listings.ts";
 import { allKeptAttemptsRange, keptAttemptsKey, keptAttemptsRange } from "../../state/core/keys.ts";
@@ -24,18 +25,29 @@ const maxRows = 100;
 export function serveSavedFiles(server: MasterServer, parts: MasterParts): void {
   const { metastore, proposer } = parts;
 
+  /** Yields the caller's own rows or, with `isOfAll`, all that the viewer may see. */
+  async function* rowsOf(viewer: Viewer, caller: Actor, isOfAll: boolean) {
+    const own = keptAttemptsRange({ uid: uidOf(caller) ?? 0, isAdmin: caller === "superuser" });
+    const range = viewer === "admin" && isOfAll ? allKeptAttemptsRange : own;
+    for await (const [key, value] of keysOf(metastore, range)) {
+      const row = decode(keptAttempts, value, key);
+      if (maySee(viewer, { owner: row.place })) yield row;
+    }
+  }
+
+  server.handle(masterApi.withdrawnRuns, async ({ caller }, call) => {
+    await readBarrier(parts, "linearizable", call);
+    return withdrawnRunsOf(metastore, rowsOf(viewerOf(call.principal, caller), caller, true));
+  });
+
   server.handle(masterApi.keptAttempts, async ({ name, lineage, caller }, call) => {
     const viewer = viewerOf(call.principal, caller);
     await readBarrier(parts, "linearizable", call);
-    const own = keptAttemptsRange({ uid: uidOf(caller) ?? 0, isAdmin: caller === "superuser" });
-    const range = viewer === "admin" && name === undefined ? allKeptAttemptsRange : own;
     const matches = (each: KeptAttempt) =>
       name === undefined ? each.lineage === lineage : each.name === name;
     const jobs: KeptAttempts[] = [];
-    for await (const [key, value] of keysOf(metastore, range)) {
-      const row = decode(keptAttempts, value, key);
-      if (maySee(viewer, { owner: row.place }) && row.attempts.some(matches)) jobs.push(row);
-    }
+    for await (const row of rowsOf(viewer, caller, name === undefined))
+      if (row.attempts.some(matches)) jobs.push(row);
     jobs.sort((one, other) => one.attempts.at(-1)!.epoch - other.attempts.at(-1)!.epoch);
     return { jobs: jobs.slice(-maxRows) };
   });

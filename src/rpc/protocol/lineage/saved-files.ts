@@ -86,6 +86,21 @@ export type JobPlace = Infer<typeof jobPlace>;
 export const keptAttempts = struct({ place: jobPlace, attempts: list(keptAttempt) });
 export type KeptAttempts = Infer<typeof keptAttempts>;
 
+/** The last run of a job, which has failed, and whose version was then removed. */
+export const withdrawnRun = struct({
+  lineage: lineageId,
+  epoch: writeId,
+  name: optional(text),
+  /** The job's first output. */
+  path: name,
+  exitCode: optional(signed),
+  durationMs: unsigned(),
+  startedWallMs: unsigned(),
+  /** The job's earlier version, if it has one. */
+  remaining: optional(lineageId),
+});
+export type WithdrawnRun = Infer<typeof withdrawnRun>;
+
 /** Tells a worker what an attempt may save, and where it continues. */
 export const savingOrder = struct({
   failureBytes: unsigned(),
@@ -107,6 +122,12 @@ export const savedFileMethods = {
     "keptAttempts",
     struct({ name: optional(text), lineage: optional(lineageId), caller: optionalCaller }),
     struct({ jobs: list(keptAttempts) }),
+  ),
+  /** Lists the newest failures that no job's record shows, newest first. */
+  withdrawnRuns: method(
+    "withdrawnRuns",
+    struct({ caller: optionalCaller }),
+    struct({ runs: list(withdrawnRun), more: boolean }),
   ),
   /** Reads `savedPageBytes` of an object of a kept attempt or, without `object`, of its index. */
   readSaved: method(

@@ -1,4 +1,5 @@
 /** Wire types for watching recorded jobs: their live state, reruns, and the risk of a loss. */
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import {
   boolean,
   type Infer,
@@ -40,6 +41,8 @@ export const jobStatus = struct({
   /** The first few of the `sourceCount` inputs that no visible job produces. */
   sources: list(lineageInput),
   sourceCount: unsigned(),
+  /** While an update is pending: the job's other version, for which this status stands too. */
+  otherId: fieldSince(18, lineageId),
 });
 export type JobStatus = Infer<typeof jobStatus>;
 

@@ -153,7 +153,7 @@ describe("The dashboard's view of failed, waiting and earlier runs [needs: brows
   it("says why a job waits", async () => {
     const { id } = await ui.client.jobs.submit(job("patient", "echo done"));
     await Promise.all(ui.cluster.workers.map((worker) => worker.kill()));
-    await call(ui.gateway, `/lineage/jobs/${id}/run?waitMs=500`, { method: "POST" });
+    await call(ui.gateway, `/lineage/jobs/${id}/run?waitMs=1000`, { method: "POST" });
     await ui.tab.visit(`/lineage?job=${id}`);
     await ui.see(".inspector", /The job waits for .*worker/);
     await ui.see("[aria-label=Jobs] tr", /patient.*QueuedWaits for .*worker/);

@@ -4,6 +4,7 @@ import { dirname, join } from "node:path";
 import { fromText } from "../../src/client/path-names.ts";
 import { type DashboardTab, openDashboard } from "../support/browser.ts";
 import { eventually } from "../support/eventually.ts";
+import { Azurite } from "../support/servers/azurite.ts";
 import { shellJob } from "../support/shell-job.ts";
 import { configOfUser } from "../support/users.ts";
 import { DashboardFixture } from "./fixture.ts";
@@ -60,10 +61,6 @@ describe("The dashboard's view of data sets, data jobs and rights [needs: browse
       await ui.client.writeFile(path, Buffer.from("x"), file);
     await ui.client.setAttributes("/home/own", { uid: 4321 });
     const offered = async ({ page, visit }: DashboardTab, query: string) => {
-      const answered = page.waitForResponse(/files\/actions/);
-      await visit(`/files?${query}`);
-      await answered;
-      await page.locator(".file-actions").waitFor();
       await visit(`/files?${query}`);
       const labels = await page
         .locator(".page-header button, .file-actions button")
@@ -88,6 +85,34 @@ describe("The dashboard's view of data sets, data jobs and rights [needs: browse
     assert.deepEqual(await ui.client.treeOps.all(), []);
     assert.equal((await ui.client.policies.get("/images")).own.pin, undefined);
     assert.equal((await ui.client.policies.usage("/common")).usage.files, 1);
+  });
+
+  it("offers nothing for a private file of a shared data set", async () => {
+    const azurite = await Azurite.start();
+    try {
+      await azurite.container("labels").create();
+      await ui.client.mounts.add("/labels", "az://labels", { options: azurite.options });
+      for (const [name, mode] of [
+        ["open", 0o644],
+        ["private", 0o600],
+      ] as const)
+        await ui.client.writeFile(`/labels/${name}`, Buffer.from("x"), {
+          mode,
+          writeType: "THROUGH",
+        });
+      await ui.client.mounts.update("/labels", { immutable: true });
+      await ui.client.dataSets.wait("/labels");
+      await ui.client.mounts.update("/labels", { shared: true });
+      await user.visit("/files?path=/labels&name=open");
+      await user.page.getByRole("button", { name: "Download" }).waitFor();
+      await user.visit("/files?path=/labels&name=private");
+      await user.page.getByText("You may not read this file").waitFor();
+      assert.equal(await user.page.locator(".file-actions button").count(), 0);
+      await user.visit("/");
+      await ui.client.mounts.remove("/labels");
+    } finally {
+      await azurite.close();
+    }
   });
 
   for (const path of ["/five", "/images/five"]) {

@@ -26,12 +26,15 @@ const pageSize = 100;
 export function Files() {
   const { query } = useRoute();
   const path = pathOf(namesOf(query.get("path") ?? ""));
-  const canUpload = useAllowed(path)?.includes("create");
+  const allowed = useAllowed(path);
+  const canUpload = allowed?.includes("create");
   return (
     <Page
       title="Files"
       description="Browse, preview and upload files, and choose which data stays cached."
-      actions={canUpload && <UploadButtons directory={path} />}
+      actions={
+        allowed ? canUpload && <UploadButtons directory={path} /> : <span aria-busy="true" />
+      }
     >
       {canUpload && <DropZone directory={path} />}
       <Uploads />

@@ -1,4 +1,5 @@
 /** The mounted under file systems, and their health. */
+import type { ClusterProblem } from "../../../src/api/schemas/cluster.ts";
 import type { Mount, MountList } from "../../../src/api/schemas/mounts.ts";
 import { Card, Page } from "../../components/layout.tsx";
 import { Name, PathLink } from "../../components/names.tsx";
@@ -11,7 +12,10 @@ import { useHealth } from "../../lib/health.ts";
 import { printable } from "../../lib/names.ts";
 import { useApi } from "../../lib/poll.ts";
 
-const columns: Column<Mount>[] = [
+/** `origin` is the id of the data set through which a mounted generation reads. */
+type Row = Mount & { readonly origin: number | undefined };
+
+const columns: Column<Row>[] = [
   { title: "Path", kind: "text", cell: ({ path }) => <PathLink path={path} /> },
   {
     title: "Storage",
@@ -36,10 +40,13 @@ const columns: Column<Mount>[] = [
 ];
 
 /** A mount is healthy only if the leader reports no problem with it. Users get those without details. */
-function Health({ id, unhealthy }: Mount) {
+function Health({ id, origin, unhealthy }: Row) {
   const { data, error } = useHealth().problems;
+  // A data set's failed sync does no harm to a mounted generation, but its unreachable UFS does.
+  const isOwn = ({ mountId, kind }: ClusterProblem) =>
+    mountId === id || (mountId === (origin ?? id) && kind !== "failingDataSet");
   const [problems = [], warnings = []] = [data?.problems, data?.warnings].map((all) =>
-    all?.filter(({ mountId }) => mountId === id),
+    all?.filter(isOwn),
   );
   const isFailing = unhealthy.length + problems.length > 0;
   if (!isFailing && (data === undefined || error)) return <Badge>Unknown</Badge>;
@@ -71,7 +78,15 @@ export function Mounts() {
               (mount) => mount.unhealthy.length > 0 && <Failures key={mount.id} {...mount} />,
             )}
             <Card>
-              <Table label="Mounts" columns={columns} rows={mounts} rowKey={({ id }) => id} />
+              <Table
+                label="Mounts"
+                columns={columns}
+                rows={mounts.map((mount) => ({
+                  ...mount,
+                  origin: mounts.find(({ path }) => path === mount.generationOf?.path)?.id,
+                }))}
+                rowKey={({ id }) => id}
+              />
             </Card>
             <Savings />
             <p class="muted small">

@@ -234,10 +234,14 @@ export class DataSetRouter implements CallRouter {
         own: noPolicy,
       })),
 
-    // Policies apply to a data set as a whole.
     allowedActions: (masters, request, send) =>
-      this.#ifIndexed(masters, request.inode, async ({ access }) => {
-        const { actions } = await send({ ...request, inode: access.root.inode });
+      this.#ifIndexed(masters, request.inode, async (snapshot) => {
+        const entry = await snapshot.entryOf(request.inode);
+        // Cached files stay readable while the UFS is down, so only a clear refusal counts.
+        if (isFile(entry) && (await snapshot.isDenied(entry).catch(() => false)))
+          return { actions: [] };
+        const { actions } = await send({ ...request, inode: snapshot.access.root.inode });
+        // Policies apply to a data set as a whole.
         return { actions: actions.filter((each) => each !== "pin" && each !== "unpin") };
       }),
 

@@ -252,6 +252,14 @@ export class Snapshot {
     this.#admitted.set(position, { token });
   }
 
+  /** Returns whether a file's stored rights keep this user out. Unlike `admit`, it changes no layout. */
+  async isDenied(entry: Entry): Promise<boolean> {
+    const { hasPublicCopies, seesPrivate, masters } = this.access;
+    if (hasPublicCopies !== true || seesPrivate) return false;
+    const { inode } = this.plainCopyOf(entry).blockFile;
+    return !(await this.stored.fetch(masters, [entry.position], inode)).mayRead;
+  }
+
   /** Returns whether a file's row names a version of a versioned bucket. */
   isPinned({ object }: Entry): boolean {
     return this.access.hasEtags && unpinFingerprint(object!.fingerprint).versionId !== undefined;

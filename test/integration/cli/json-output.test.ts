@@ -6,6 +6,7 @@ import { join } from "node:path";
 import * as z from "zod";
 import * as clusters from "../../../src/api/schemas/cluster.ts";
 import { dataJob } from "../../../src/api/schemas/data-jobs.ts";
+import { failureList } from "../../../src/api/schemas/failed-runs.ts";
 import { fileInfo, fileLocations } from "../../../src/api/schemas/files.ts";
 import { lineageRun } from "../../../src/api/schemas/history.ts";
 import * as lineage from "../../../src/api/schemas/lineage.ts";
@@ -18,6 +19,7 @@ import { whoami } from "../../../src/api/schemas/whoami.ts";
 import * as writeback from "../../../src/api/schemas/writeback.ts";
 import { AdminApi } from "../../gateway/http/routes/admin-api.ts";
 import { eventually } from "../../support/eventually.ts";
+import { shellJob } from "../../support/shell-job.ts";
 import { weirIn } from "../support/weir-command.ts";
 
 describe("The output of --json", function () {
@@ -130,6 +132,13 @@ describe("The output of --json", function () {
     const { attempts, environment } = await printed(inFull, `lineage show ${id}`);
     assert.deepEqual([attempts.length, environment["A"]], [1, "b"]);
     await printed(lineage.lineageJob.array(), "lineage ls");
+    const failing = { name: "fit", inputs: [], outputs: ["/fit"], job: shellJob("exit 3") };
+    await assert.rejects(api.client.jobs.run(failing));
+    const { failures } = await printed(failureList, "lineage ls --failed");
+    assert.deepEqual(
+      failures.map(({ name, exitCode }) => [name, exitCode]),
+      [["fit", 3]],
+    );
     await printed(lineage.manifestPage.shape.files, `lineage show --files ${id}`);
     await printed(lineage.lineageGraph, "lineage graph /out");
     await printed(lineage.recoverResult, "lineage recover /out");

@@ -369,6 +369,24 @@ describe("a data job", () => {
     assert.equal(leftMs(), undefined);
   });
 
+  it("counts the files that a cancelled job has left, and never calls it complete", () => {
+    const machine = Machine.make();
+    const inode = machine.mkdir("/t").inode;
+    const writer = { holders: [machine.worker("w")], session: machine.openSession() };
+    for (const name of ["a", "b"]) machine.write(`/t/${name}`, 100, writer);
+    const treeOp = machine.done({ kind: "startDataJob", inode, job: jobOf() }).treeOp!;
+    const files = { ...nothing, matched: 1, matchedBytes: 100, done: 1 };
+    machine.done({ ...stepOf(machine, treeOp, 1), names: [], files });
+    machine.done({ kind: "cancelTreeOp", treeOp });
+    const totals = () => {
+      const info = treeOpInfoOf(machine.state, treeOp, treeOpOf(machine.state, treeOp)!);
+      return [info.totalFiles, info.totalBytes, info.leftMs];
+    };
+    assert.deepEqual(totals(), [2, 200, undefined]);
+    machine.done({ kind: "unlink", parent: inode, name: "b", held: false });
+    assert.deepEqual(totals(), [undefined, undefined, undefined]);
+  });
+
   it("estimates a migration's remaining time from unmoved bytes", () => {
     const machine = Machine.make();
     const inode = machine.mkdir("/t").inode;

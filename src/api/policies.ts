@@ -1,13 +1,14 @@
 /** Converts path policies, migration policies and data jobs to their JSON form. */
 import type { WeirClient } from "../client/client.ts";
 import type { DataPolicyInfo, DataPolicyRun, TreeOpInfo } from "../rpc/protocol/types/tree-ops.ts";
+import type { ShareInfo } from "../rpc/protocol/types/cache-shares.ts";
 import { uidOf } from "../rpc/protocol/namespace.ts";
 import type { SkippedLinks } from "../rpc/protocol/links.ts";
 import type { PathPolicy as StoredPolicy } from "../rpc/protocol/path-policy.ts";
 import { epochMsOf, pick } from "./fields.ts";
 import { toApiMessage, toApiPath } from "./paths.ts";
 import type { DataJob } from "./schemas/data-jobs.ts";
-import type { DataPolicy, PathPolicy } from "./schemas/policies.ts";
+import type { CacheShare, DataPolicy, PathPolicy } from "./schemas/policies.ts";
 
 /** Reads the policies and the usage of a namespace path. */
 export async function policyAt({ policies }: WeirClient, path: string): Promise<PathPolicy> {
@@ -27,9 +28,18 @@ export async function policyAt({ policies }: WeirClient, path: string): Promise<
   };
 }
 
-/** Leaves out a pin's sources, so that the result can be set again. */
+/** Leaves out the fields that only Weir sets, so that the result can be set again. */
 export function shownPolicy(policy: StoredPolicy): StoredPolicy {
-  return policy.pin ? { ...policy, pin: { medium: policy.pin.medium } } : policy;
+  const { pin, replication } = policy;
+  return {
+    ...policy,
+    pin: pin && { medium: pin.medium },
+    replication: replication && { min: replication.min, max: replication.max },
+  };
+}
+
+export function cacheShareOf({ path, limits, isOvercommitted, ...use }: ShareInfo): CacheShare {
+  return { path: path && toApiPath(path), ...limits, overcommitted: isOvercommitted, ...use };
 }
 
 export function skippedLinksOf(skipped: SkippedLinks | undefined): DataJob["skippedLinks"] {

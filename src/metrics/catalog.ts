@@ -157,6 +157,14 @@ const worker = {
   weir_worker_failing_directories: gauge("Tier directories on a failed or hung disk."),
   weir_worker_damaged_blocks_total: counter("Blocks found to be corrupt or unreadable."),
   weir_worker_evictions_total: counter("Block files evicted from the cache."),
+  weir_worker_share_used_bytes: gauge(
+    "Bytes stored in each share of the cache, without nested shares. The id 0 stands for all other data.",
+    "share_id",
+  ),
+  weir_worker_share_evicted_bytes_total: counter(
+    "Bytes evicted from each share of the cache.",
+    "share_id",
+  ),
   weir_worker_refused_bytes_total: counter(
     "Bytes that were read but not admitted to a full cache.",
   ),

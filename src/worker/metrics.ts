@@ -2,6 +2,7 @@
 import { checksummedBytes } from "../lib/codec/crc32.ts";
 import { toWeirError } from "../lib/errors.ts";
 import type { Metrics } from "../metrics/registry.ts";
+import type { ShareReport } from "../rpc/protocol/types/cache-shares.ts";
 import type { UfsObserver } from "../ufs/timed.ts";
 import type { WorkerBlockService } from "./block-service.ts";
 import type { HotStripes } from "./read/hot-stripes.ts";
@@ -66,6 +67,16 @@ export function collectWorker(metrics: Metrics, parts: WorkerParts): void {
   );
   metrics.collect("weir_worker_damaged_blocks_total", () => blockStore.checks.damagedBlocks);
   metrics.collect("weir_worker_evictions_total", () => blockStore.space.evictions);
+  const byShare = (valueOf: (report: ShareReport) => number) => () =>
+    Object.fromEntries(blockStore.space.shares.reports.map((each) => [each.id, valueOf(each)]));
+  metrics.collect(
+    "weir_worker_share_used_bytes",
+    byShare((each) => each.bytes + each.copyBytes),
+  );
+  metrics.collect(
+    "weir_worker_share_evicted_bytes_total",
+    byShare((each) => each.evictedBytes),
+  );
   metrics.collect("weir_worker_refused_bytes_total", () => blockStore.uses.refusedBytes);
   metrics.collect("weir_worker_jobs_total", () => executor.jobsRun);
   metrics.collect("weir_ufs_limit_wait_seconds_total", () => throttles.waitedSeconds);

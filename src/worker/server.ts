@@ -380,12 +380,15 @@ export async function startWorker(
     ask: async (request, signal) => {
       const limits = { deadlineMs: pinsDeadlineMs, idempotent: true, signal };
       const options = request.hasChanged ? limits : ({ ...limits, from: "any" } as const);
-      const { pinned, media } = await masters.call(
-        masterApi.pinned,
-        { ...request, worker: id! },
-        options,
-      );
-      return new Map(pinned.map((inode, i) => [inode, media[i]]));
+      const {
+        pinned,
+        media,
+        shares: ids,
+      } = await masters.call(masterApi.pinned, { ...request, worker: id! }, options);
+      return {
+        pins: new Map(pinned.map((inode, i) => [inode, media[i]])),
+        shares: ids && new Map(ids.map((share, i) => [request.inodes[i]!, share])),
+      };
     },
     logger,
   });

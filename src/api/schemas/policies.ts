@@ -36,6 +36,9 @@ function compoundKeys<T extends z.ZodType>(field: T) {
   return {
     replication: z.strictObject({ min: field, max: field }).describe("Cached replicas per file"),
     quota: z.strictObject({ bytes: field, inodes: field }).describe("Limits for the whole tree"),
+    cacheShare: z
+      .strictObject({ minBytes: field, maxBytes: field })
+      .describe("The least and the most that the tree keeps cached, with all replicas"),
     owner: z
       .strictObject({ uid: field, gid: field, mode: field, umask: field })
       .describe("The owner of new files, and mode bits to set and to clear"),
@@ -89,6 +92,23 @@ export const policyList = z.object({
   policies: z.array(z.object({ path: shownPath, policy })),
   next: nextCursor,
 });
+
+const cacheShare = z.object({
+  id: count.describe("The label `share_id` of the metrics"),
+  path: shownPath.optional().describe("Absent if the directory is in the trash or being removed"),
+  minBytes: totalBytes.optional(),
+  maxBytes: totalBytes.optional(),
+  reservedBytes: totalBytes.describe("The minimum in effect, which covers those of nested shares"),
+  overcommitted: z.boolean().describe("The minimums do not fit, so `reservedBytes` is lower"),
+  usedBytes: totalBytes.describe("All replicas on live workers, including nested shares"),
+  pinnedBytes: totalBytes,
+  dirtyBytes: totalBytes,
+  evictedBytes: totalBytes.describe("Since the workers started"),
+});
+export type CacheShare = z.infer<typeof cacheShare>;
+
+/** Response of `GET /cache-shares`. */
+export const cacheShareList = z.object({ shares: z.array(cacheShare) });
 
 const rule = {
   from: z.string().describe("The source layer of the union mount"),

@@ -11,6 +11,7 @@ import {
   type PathPolicy,
   type PolicyKey,
 } from "../../rpc/protocol/path-policy.ts";
+import type { ShareInfo } from "../../rpc/protocol/types/cache-shares.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
 import { pinFor, pinSourcesOf, setPinSources } from "../../rpc/inode-rules/pin-sources.ts";
 import {
@@ -84,7 +85,16 @@ export class PathPolicies extends PathOperations {
   ): Promise<{ own: PathPolicy; effective: EffectivePolicy; replicas?: FileReplicas | undefined }> {
     const { inode } = await this.paths.stat(path);
     const request = { inode, consistency: "linearizable" } as const;
-    return await this.paths.read(masterApi.policyOf, request);
+    const { shareSource, effective, ...found } = await this.paths.read(masterApi.policyOf, request);
+    const share = shareSource === undefined ? [] : [{ ...shareSource, key: "cacheShare" as const }];
+    return { ...found, effective: { ...effective, sources: [...effective.sources, ...share] } };
+  }
+
+  /** Returns the shares of the cache whose directories the caller may reach, sorted by path. */
+  async shares(): Promise<ShareInfo[]> {
+    const { shares } = await this.paths.read(masterApi.cacheShares, {});
+    // Deleted directories come last, because paths start with a slash.
+    return shares.toSorted(({ path: a = "~" }, { path: b = "~" }) => (a < b ? -1 : Number(a > b)));
   }
 
   /** Lists the actions on a path that can succeed now. Masters of format 17 exclude none. */
@@ -133,7 +143,8 @@ export class PathPolicies extends PathOperations {
       return undefined;
     const found = await this.linkTargets(path, pinWalk);
     const links = await pinTargets(this.paths, { source: inode, pin }, found);
-    if (before !== undefined && found.complete) {
+    // An owner may not list policies. The old targets stay pinned until the tree is unpinned.
+    if (before !== undefined && before.needsShare !== true && found.complete) {
       const kept = new Set([inode, ...found.targets.map(({ status }) => status.inode)]);
       await unpinTargets(this.paths, inode, this.all(), kept);
     }
@@ -152,7 +163,9 @@ export class PathPolicies extends PathOperations {
     const others = sources.filter((each) => each !== inode);
     if (others.length > 0)
       await this.paths.execute(setPinSources(inode, pin?.medium, others), operation);
-    if (kind === "directory") await unpinTargets(this.paths, inode, this.all());
+    // An owner may not list policies, so the leader unpins the targets (master/gc/link-pins.ts).
+    if (kind === "directory" && pin?.needsShare !== true)
+      await unpinTargets(this.paths, inode, this.all());
   }
 
   /** Yields all explicitly set policies, in inode order, starting after the inode `start`. */

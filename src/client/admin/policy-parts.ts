@@ -1,4 +1,4 @@
-/** Partial updates of the policies that have several fields: quota, replication and owner. */
+/** Partial updates of the policies that have several fields: quota, replication, owner and share. */
 import type { PathPolicy, PolicyKey } from "../../rpc/protocol/path-policy.ts";
 import type { PinnedLinks } from "./link-pins.ts";
 import type { PathPolicies } from "./path-policies.ts";
@@ -10,6 +10,7 @@ export interface PolicyParts {
   readonly quota?: PartsOf<NonNullable<PathPolicy["quota"]>> | undefined;
   readonly replication?: PartsOf<NonNullable<PathPolicy["replication"]>> | undefined;
   readonly owner?: PartsOf<NonNullable<PathPolicy["owner"]>> | undefined;
+  readonly cacheShare?: PartsOf<NonNullable<PathPolicy["cacheShare"]>> | undefined;
 }
 
 /** Returns whether any field is defined. */
@@ -20,7 +21,7 @@ export function hasAnyField(parts: Readonly<Record<string, unknown>> | undefined
 /** Merges updates into a path's own policy. Returns the values to set and the keys to clear. */
 export function merged(
   own: PathPolicy,
-  { quota, replication, owner }: PolicyParts,
+  { quota, replication, owner, cacheShare }: PolicyParts,
 ): { readonly values: Partial<PathPolicy>; readonly gone: readonly PolicyKey[] } {
   const values: { -readonly [K in PolicyKey]?: PathPolicy[K] } = {};
   const gone: PolicyKey[] = [];
@@ -38,6 +39,11 @@ export function merged(
     const { uid, gid, mode, umask } = { ...own.owner, ...givenFields(owner) };
     if ([uid, gid, mode, umask].every((part) => part === undefined)) gone.push("owner");
     else values.owner = { uid, gid, mode, umask };
+  }
+  if (hasAnyField(cacheShare)) {
+    const { minBytes, maxBytes } = { ...own.cacheShare, ...givenFields(cacheShare) };
+    if (minBytes === undefined && maxBytes === undefined) gone.push("cacheShare");
+    else values.cacheShare = { minBytes, maxBytes };
   }
   return { values, gone };
 }

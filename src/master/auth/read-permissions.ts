@@ -84,13 +84,23 @@ export function requireReachable(
   inode: InodeId,
   by: "first" | "any",
 ): void {
-  if (caller === "superuser" || inode === rootInodeId) return;
-  const links = linksOf(reader, inode).slice(0, by === "first" ? 1 : undefined);
-  if (links.length === 0 || links.some((link) => mayReach(reader, link, caller))) return;
+  if (mayReachInode(reader, caller, inode, by)) return;
   throw new WeirError(
     "PermissionDenied",
     `Cannot reach inode ${inode}: ${describeCaller(caller)} may not search a directory on its path`,
   );
+}
+
+/** Returns whether `requireReachable` passes. */
+export function mayReachInode(
+  reader: PointReader,
+  caller: Actor,
+  inode: InodeId,
+  by: "first" | "any",
+): boolean {
+  if (caller === "superuser" || inode === rootInodeId) return true;
+  const links = linksOf(reader, inode).slice(0, by === "first" ? 1 : undefined);
+  return links.length === 0 || links.some((link) => mayReach(reader, link, caller));
 }
 
 /** Throws `NotPermitted` unless the caller is the superuser. */

@@ -67,6 +67,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   treeOps: readers,
   usageOf: readers,
   policyOf: readers,
+  cacheShares: readers,
   recover: readers,
   subscribe: readers,
   confirmFeed: readers,

@@ -4,7 +4,7 @@
  */
 import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
-import type { InodeId, TreeOpId, WorkerId } from "../../lib/ids.ts";
+import type { InodeId, TreeOpId } from "../../lib/ids.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
@@ -20,10 +20,17 @@ import {
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import type { DataJob } from "../../rpc/protocol/types/tree-ops.ts";
 import { execute, type LeaderContext } from "../runtime/leader-loop.ts";
-import { buildOf, generationWith, isDataSet, seesGeneration } from "../state/core/data-sets.ts";
+import {
+  buildOf,
+  generationWith,
+  isDataSet,
+  originOf,
+  seesGeneration,
+} from "../state/core/data-sets.ts";
 import { inodeOf, mountOf, pathOf, treeOpOf, workersOf } from "../state/core/queries.ts";
 import { saturatingAdd, sumShares } from "../state/tree-ops/progress.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
+import type { LoadLimits } from "../replication/load-budget.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { checkDigests } from "./digest-check.ts";
 
@@ -33,9 +40,10 @@ const buildPollMs = 200;
 /** A slice is repeated this often before the job gives up. Workers come and go meanwhile. */
 const maxAttempts = 8;
 
-export interface ShareJobOptions extends Pick<LeaderContext, "reader" | "propose" | "clock"> {
+export interface ShareJobOptions
+  extends Pick<LeaderContext, "reader" | "propose" | "clock">,
+    LoadLimits {
   readonly run: TaskDispatcher["run"];
-  readonly roomOn: (worker: WorkerId) => number;
 }
 
 export interface ShareJob {
@@ -210,13 +218,16 @@ async function doSlice(
 }
 
 async function trySlice(
-  { reader, run, roomOn }: ShareJobOptions,
+  { reader, run, roomOn, shares }: ShareJobOptions,
   { id, job, directory, above }: ShareJob,
   { range, links }: Slice,
   signal: AbortSignal,
 ): Promise<SliceDone> {
   const live = workersOf(reader).filter(({ state }) => state === "live");
   const cached = new Map(treeOpOf(reader, id)?.cached?.map(({ worker, bytes }) => [worker, bytes]));
+  // A mounted generation is cached under the ids of its data set, and so in that one's share.
+  const generation = generationWith(reader, range.from);
+  const originRoot = generation === undefined ? directory : originOf(reader, generation).mount.root;
   const task = {
     kind: "share",
     job: id,
@@ -229,7 +240,9 @@ async function trySlice(
   } as const;
   const results = await Promise.all(
     live.map(async ({ id: worker }) => {
-      const roomBytes = Math.max(0, Math.floor(roomOn(worker)) - (cached.get(worker) ?? 0));
+      const inShare = shares?.loadRoomOn(worker, shares.of(originRoot)) ?? Infinity;
+      const limitBytes = Math.floor(Math.min(roomOn(worker), inShare));
+      const roomBytes = Math.max(0, limitBytes - (cached.get(worker) ?? 0));
       const result = await run({ ...task, roomBytes }, { only: worker, urgent: false }, signal);
       if (result.kind !== "shareDone") throw failureOf(result, "Cannot process a data set");
       return { ...result, worker };

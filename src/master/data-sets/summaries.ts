@@ -7,7 +7,7 @@ import type { InodeUsage } from "../../rpc/protocol/namespace.ts";
 import { newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { buildOf, type DataSet, dataSetsOf, hasPublicCopies } from "../state/core/data-sets.ts";
-import { nearestValue } from "../state/core/path-policies.ts";
+import { nearestValue, shareOf } from "../state/core/path-policies.ts";
 import { ancestorsOf, inodeUsageOf, pathOf, workersOf } from "../state/core/queries.ts";
 import type { IndexBuilder } from "./index-builder.ts";
 
@@ -43,9 +43,15 @@ export function withIndexedUsage(reader: PointReader, usages: readonly InodeUsag
 
 /** Returns what workers must know about the data sets. A pinned generation that is mounted pins it. */
 export function cachedDataSets(reader: PointReader): CachedDataSet[] {
-  const pinOf = ({ root, index }: DataSet) => {
-    const pin = nearestValue(reader, root, "pin");
-    const replicas = Math.max(pin ? 1 : 0, nearestValue(reader, root, "replication")?.min ?? 0);
+  const pinOf = ({ root, index }: DataSet, origin: DataSet) => {
+    // The origin's share is charged, and an owner's pin must not take space in any other than its own.
+    const applying = <T extends { needsShare?: boolean | undefined }>(policy: T | undefined) =>
+      policy?.needsShare && shareOf(reader, root) !== shareOf(reader, origin.root)
+        ? undefined
+        : policy;
+    const pin = applying(nearestValue(reader, root, "pin"));
+    const min = applying(nearestValue(reader, root, "replication"))?.min ?? 0;
+    const replicas = Math.max(pin ? 1 : 0, min);
     const first = index.generations.at(-1)?.first;
     return replicas === 0 || first === undefined ? [] : [{ first, replicas, medium: pin?.medium }];
   };
@@ -55,7 +61,7 @@ export function cachedDataSets(reader: PointReader): CachedDataSet[] {
     .filter(({ index }) => index.origin === undefined)
     .map((mount) => {
       const views = shown.filter(({ index }) => index.origin!.mount === mount.id);
-      const pins = [mount, ...views].flatMap(pinOf);
+      const pins = [mount, ...views].flatMap((each) => pinOf(each, mount));
       return {
         id: mount.id,
         pins,

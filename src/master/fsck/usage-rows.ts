@@ -20,6 +20,8 @@ export class UsageRows {
   #policy: PathPolicy | undefined;
   readonly #counts: Record<keyof PolicyCounts, number> = { ...countsOf(undefined) };
 
+  readonly #shares: InodeId[] = [];
+
   constructor(context: CheckContext) {
     this.#context = context;
   }
@@ -48,6 +50,7 @@ export class UsageRows {
       problems.push(["usage", "has usage totals but is not a directory", "none"]);
     }
     if (mode !== "check") return problems;
+    if (policy?.cacheShare !== undefined) this.#shares.push(inode.id);
     const counts = countsOf(policy);
     for (const name of Object.keys(counts) as (keyof PolicyCounts)[]) {
       this.#counts[name] += counts[name];
@@ -78,6 +81,13 @@ export class UsageRows {
   /** Checks the global policy counts after all rows are read. */
   counts(): void {
     const recorded = this.#context.tables.tree;
+    const [is, wanted] = [recorded?.shares ?? [], this.#shares].map(
+      (ids) => ids.join(", ") || "empty",
+    );
+    if (is !== wanted) {
+      const subject = `the list of shares of the cache (${treeKey})`;
+      this.#context.report({ check: "policies", subject, is: `is ${is}`, wanted: wanted! });
+    }
     for (const name of Object.keys(this.#counts) as (keyof PolicyCounts)[]) {
       if ((recorded?.[name] ?? 0) === this.#counts[name]) continue;
       this.#context.report({

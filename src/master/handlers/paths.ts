@@ -1,10 +1,17 @@
 /** RPC handlers for subtree usage and path policies. */
 import { WeirError } from "../../lib/errors.ts";
+import type { InodeId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { noPolicy } from "../../rpc/protocol/path-policy.ts";
 import { inodeKey, ttlClockKey } from "../state/core/keys.ts";
 import { type Inode, stateClock } from "../state/core/model.ts";
-import { effectiveOf, nearestValue, ownPolicy } from "../state/core/path-policies.ts";
+import {
+  effectiveOf,
+  nearestValue,
+  ownPolicy,
+  shareOf,
+  sharesIn,
+} from "../state/core/path-policies.ts";
 import { clockDriftMs, clockToleranceMs, isClockTrusted } from "../state/policies/ttl.ts";
 import { clockOf, inodeOf, inodeUsageOf, pathOf } from "../state/core/queries.ts";
 import { writebackErrorOf } from "../state/core/op-queries.ts";
@@ -17,7 +24,7 @@ import {
   readBarrier,
   withReadBarrier,
 } from "./context.ts";
-import { requireReachable, requireSuperuser } from "../auth/read-permissions.ts";
+import { mayReachInode, requireReachable, requireSuperuser } from "../auth/read-permissions.ts";
 import { serveAllowedActions } from "./namespace/allowed-actions.ts";
 import { CachePlan } from "../replication/cache-plan.ts";
 import { fileReplicas, pinOf } from "../replication/target-replicas.ts";
@@ -50,10 +57,12 @@ export function servePaths(server: MasterServer, parts: MasterParts): void {
     withReadBarrier(parts, consistency, call, async () => {
       const node = existingInode(metastore, inode);
       requireReachable(metastore, caller, inode, "first");
+      const { policy, sources } = effectiveOf(metastore, inode);
       const response = {
         appliedIndex: metastore.appliedIndex,
         own: ownPolicy(metastore, node) ?? noPolicy,
-        effective: effectiveOf(metastore, inode),
+        effective: { policy, sources: sources.filter(({ key }) => key !== "cacheShare") },
+        shareSource: sources.find(({ key }) => key === "cacheShare"),
       };
       const refusal = writebackErrorOf(metastore, node);
       return { ...response, replicas: await replicasOf(node, call.signal), refusal };
@@ -111,9 +120,20 @@ export function servePaths(server: MasterServer, parts: MasterParts): void {
       if (leader && (pin !== undefined || hasMax())) leader.replicas.recheck(inode);
       return pin === undefined ? [] : [{ inode, medium: pin.medium }];
     });
+    const hasShares = sharesIn(metastore).length > 0;
+    const shares = hasShares ? inodes.map((inode) => shareOf(metastore, inode)) : undefined;
     // Sweeps visit every cached file, which would displace the rows that clients use.
     metastore.evictReadAhead(keys);
-    return { pinned: found.map(({ inode }) => inode), media: found.map(({ medium }) => medium) };
+    const [pinned, media] = [found.map(({ inode }) => inode), found.map(({ medium }) => medium)];
+    return { pinned, media, shares };
+  });
+
+  server.handle(masterApi.cacheShares, async ({ caller }, { signal }) => {
+    const all = (await parts.leader(signal)).shares.list();
+    const isShown = ({ id, path }: (typeof all)[number]) =>
+      caller === "superuser" ||
+      (path !== undefined && mayReachInode(metastore, caller, id as InodeId, "first"));
+    return { shares: all.filter(isShown) };
   });
 
   server.handle(masterApi.policies, async ({ after, limit, caller }, { signal }) => {

@@ -99,7 +99,8 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       throw new WeirError("NotLeader", `Cannot register worker "${request.uuid}": ${reason}`);
     }
     const { clusterVersion } = parts.machine;
-    return { worker, clusterId, clusterVersion, blockSizeBytes, term };
+    const cacheShares = parts.leading()?.shares.tableFor(worker, { isDue: true });
+    return { worker, clusterId, clusterVersion, blockSizeBytes, term, cacheShares };
   });
 
   const mounts = mountSummary(parts);
@@ -171,6 +172,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       carryOvers: carryOvers(),
       obsolete: parts.leading()?.obsolete.since(beat.obsoleteAfter),
       pins: parts.leading()?.pinChanges.since(beat.pinsAfter),
+      cacheShares: parts.leading()?.shares.tableFor(beat.worker),
       // Whether the worker may send its full block report now; only a few may do so at once. Check
       // again here, because another worker may have finished during the long poll.
       slot: hasSlot || registry.takeSlot(beat),

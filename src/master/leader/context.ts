@@ -2,6 +2,7 @@
 import { joinSignals } from "../../lib/abort.ts";
 import { type Clock, timeoutSignal } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
+import type { MountId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { rateLimitsOf } from "../../lib/ufs-rate-limits.ts";
 import type { RecallTimers } from "../directory-leases/recall-timers.ts";
@@ -10,6 +11,7 @@ import { UfsRateLimits } from "../rate-limits/ufs-rate-limits.ts";
 import { LayoutBuilder } from "../reads/layouts.ts";
 import type { PendingMoves } from "../reads/pending-moves.ts";
 import { CacheLookup } from "../workers/cache-lookup.ts";
+import { CacheShares } from "../workers/cache-shares.ts";
 import { type CachedReplica, CachePlan } from "../replication/cache-plan.ts";
 import { type Caches, dropReplicas } from "../replication/cached-replicas.ts";
 import { mountOf } from "../state/core/queries.ts";
@@ -71,10 +73,13 @@ export function serviceContext(options: LeaderServicesOptions) {
     return planned.plan;
   };
   const caches: Caches = { reader, lookup, plan };
+  const hasQueuedMoves = (mount: MountId) => moves.of(mount).hasRenames;
+  const shares = new CacheShares({ reader, registry, clock, hasQueuedMoves });
   let changeCount = 0;
   const shared = {
     ...caches,
     ...options,
+    shares,
     propose: proposer.propose.bind(proposer),
     dispatcher,
     rateLimits,

@@ -11,6 +11,7 @@ import type { UfsRateLimits } from "../rate-limits/ufs-rate-limits.ts";
 import type { LayoutBuilder } from "../reads/layouts.ts";
 import type { Caches } from "../replication/cached-replicas.ts";
 import { PinChanges } from "../replication/pin-changes.ts";
+import type { CacheShares } from "../workers/cache-shares.ts";
 import { Releases } from "../workers/releases.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { prefetchBase } from "../writeback/base-prefetch.ts";
@@ -41,6 +42,7 @@ export interface LeaderServices
   readonly releases: Releases;
   readonly obsolete: ObsoleteObjects;
   readonly pinChanges: PinChanges;
+  readonly shares: CacheShares;
   readonly leftovers: LeftoverSweeper;
   readonly indexBuilder: IndexBuilder;
   readonly generations: GenerationCollector;
@@ -79,6 +81,7 @@ export function startLeaderServices(options: LeaderServicesOptions): LeaderServi
     releases: new Releases(),
     obsolete: new ObsoleteObjects(options.appliedIndex()),
     pinChanges: new PinChanges(options),
+    shares: shared.shares,
     applied: (event) => {
       const { events = [], changes } = event.applied ?? {};
       if (events.length > 0 || changes?.size) context.noteChange();
@@ -108,6 +111,7 @@ function deliver(
   services.leftovers.applied(events);
   services.indexBuilder.applied(events);
   services.releases.applied(events);
+  services.shares.applied(events);
   services.carryOvers.applied(events, index);
   services.obsolete.applied(events, index);
   services.checkpoints.applied(events);

@@ -4,6 +4,7 @@ import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Worker } from "../state/core/model.ts";
 import { workerOf, workersOf } from "../state/core/queries.ts";
+import { evictionWatermark } from "../workers/cache-shares.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 
@@ -12,8 +13,6 @@ import type { LeaderTerm } from "../runtime/leadership.ts";
  * UFS to free space.
  */
 const spillWatermark = 0.75;
-/** Workers evict cached data above this fraction of their capacity (worker/storage/capacity.ts). */
-const evictionWatermark = 0.95;
 
 export class WorkerView {
   readonly #reader: StateReader;

@@ -24,6 +24,7 @@ import {
   type Shortfall,
   type StoredObject,
 } from "./cache-plan.ts";
+import { type PinRoomOptions, pinRoomTest } from "./pin-room.ts";
 import { type Part, wholeReplicas } from "./target-replicas.ts";
 import type { BlockFileName } from "../state/extents/block-files.ts";
 import type { Repetition } from "../runtime/repetition.ts";
@@ -64,7 +65,7 @@ export interface CopyTarget {
   readonly media: readonly Medium[];
 }
 
-export interface CopierOptions extends CopyTaskOptions {
+export interface CopierOptions extends CopyTaskOptions, PinRoomOptions {
   readonly plan: () => CachePlan;
   readonly lookup: Pick<CacheLookup, "find">;
   readonly targets: () => readonly CopyTarget[];
@@ -200,11 +201,11 @@ export class BlockFileCopier {
    * that was too full the least space with which it could have taken some, as `neededBytes`.
    */
   async cache(object: StoredObject, cached: CachedObject, wanted: Minimum) {
-    const { plan, lookup } = this.#options;
+    const { plan, lookup, shares } = this.#options;
     const neededBytes = new Map<WorkerId, number>();
-    const hasPinRoom = this.pinRoom();
+    const [hasPinRoom, share] = [pinRoomTest(this.#options), shares?.of(object.inode)];
     const admits = (worker: WorkerId, bytes: number) => {
-      if (hasPinRoom(worker, bytes)) return true;
+      if (hasPinRoom(worker, bytes, share)) return true;
       neededBytes.set(worker, Math.min(bytes, neededBytes.get(worker) ?? Infinity));
       return false;
     };
@@ -227,15 +228,6 @@ export class BlockFileCopier {
 
   #isArriving({ inode, writeId }: StoredObject): boolean {
     return this.isInFlight(inode, writeId) || this.#loading.has(nameOf(inode, writeId));
-  }
-
-  /** Returns a test of whether a worker has room for pinned bytes, as of its first use. */
-  pinRoom(): (worker: WorkerId, bytes: number) => boolean {
-    let rooms: Map<WorkerId, number | undefined> | undefined;
-    return (worker, bytes) => {
-      rooms ??= new Map(this.#options.targets().map((each) => [each.id, each.pinRoomBytes]));
-      return rooms.has(worker) && bytes <= (rooms.get(worker) ?? Infinity);
-    };
   }
 
   /** Starts the copies to these workers. Returns why they must be tried again, if that is known. */
@@ -291,7 +283,7 @@ export class BlockFileCopier {
     cached: CachedObject,
     { replicas, admits }: Pick<Demand, "replicas" | "admits">,
   ) {
-    const { reader, plan } = this.#options;
+    const { reader, plan, shares } = this.#options;
     const responding = [...this.available()].filter((id) => !cached.unanswered.includes(id));
     const expected = workersOf(reader).filter(
       ({ id, state, draining }) => state === "live" && !draining && !this.#tasks.isExcluded(id),
@@ -299,9 +291,9 @@ export class BlockFileCopier {
     if (responding.length < Math.min(replicas, expected.length)) return undefined;
     const available = new Set(expected.flatMap(({ id, isSuspect }) => (isSuspect ? [] : id)));
     for (const id of responding) available.add(id);
-    const hasPinRoom = this.pinRoom();
+    const [hasPinRoom, share] = [pinRoomTest(this.#options), shares?.of(object.inode)];
     const mayPin = (id: WorkerId, bytes: number) =>
-      hasPinRoom(id, bytes) || !responding.includes(id);
+      hasPinRoom(id, bytes, share) || !responding.includes(id);
     const demand = { replicas, available, admits: admits ?? mayPin };
     const shortfall = await plan().missing(object, cached, demand);
     const isTight = shortfall.overflows || shortfall.lacks.length > 0;

@@ -166,7 +166,8 @@ async function piecesOf(
   }
   // The failures come last, so that the other copies start first.
   for (const { worker, bytes } of shortfall.lacks) {
-    const limit = budget?.limitText(worker) ?? "pinned and dirty data fill the cache";
+    const limit =
+      budget?.limitText(worker, inode) ?? "pinned and dirty data fill the cache or its share";
     const message = `Cannot load inode ${inode}: worker ${worker} has no space for it; ${limit}`;
     const addReplica = () => Promise.reject(new WeirError("NoSpace", message));
     pieces.push({ bytes, missing: 1, isLacking: true, addReplica });

@@ -1,7 +1,7 @@
 /**
  * Lists the files whose pin may have changed, so that heartbeat responses can tell the workers to
- * ask about them again (worker/maintenance/pins.ts). A minimum replica count counts as a pin. Runs for
- * one leader term.
+ * ask about them again (worker/maintenance/pins.ts). A minimum replica count and a share of the cache
+ * count as a pin. Runs for one leader term.
  *
  * Invariant: if a file's pin changes, the file is listed afterwards, or the list restarts. A worker
  * that misses the start of the list checks its whole cache.
@@ -11,7 +11,7 @@ import type { PinChangeList } from "../../rpc/protocol/worker/heartbeats.ts";
 import { TreeWalk } from "../reads/tree-walk.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { Changes, StateEvent } from "../state/context/context.ts";
-import { nearest } from "../state/core/path-policies.ts";
+import { crossesShares, nearest, sharesIn } from "../state/core/path-policies.ts";
 import { inodeOf, treeOf } from "../state/core/queries.ts";
 
 const maxRemembered = 100_000;
@@ -53,7 +53,9 @@ export class PinChanges {
       if (event.kind === "pinChanged") this.#note(event.inode);
       else if (changesHomes.has(event.kind) && treeOf(reader)?.replications) this.#restart();
     }
-    const crossing = moves.filter(({ from, to }) => this.#pinAt(from) !== this.#pinAt(to));
+    const crossing = moves.filter(
+      (move) => this.#pinAt(move.from) !== this.#pinAt(move.to) || crossesShares(reader, move),
+    );
     // The comparison sees the state after the whole entry. If that has also changed a directory's
     // pin, a file may have left the directory before.
     const isUncertain =
@@ -64,17 +66,23 @@ export class PinChanges {
 
   /** Returns the next files after a position that an earlier call has returned. */
   since(after: PinChangeList["upTo"] | undefined): PinChangeList {
-    const [{ term }, any] = [this.#options.leaderTerm, this.#any];
+    const { term } = this.#options.leaderTerm;
+    const kinds = { any: this.#any, ...(this.#any && !this.#hasPins() && { hasOnlyShares: true }) };
     if (after?.term !== term || after.sequence < this.#first) {
       const upTo = { term, sequence: this.#first + this.#inodes.length };
-      return { any, inodes: [], upTo, hasGap: true };
+      return { ...kinds, inodes: [], upTo, hasGap: true };
     }
     const from = after.sequence - this.#first;
     const inodes = this.#inodes.slice(from, from + perHeartbeat);
-    return { any, inodes, upTo: { term, sequence: after.sequence + inodes.length }, hasGap: false };
+    const upTo = { term, sequence: after.sequence + inodes.length };
+    return { ...kinds, inodes, upTo, hasGap: false };
   }
 
   #hasPolicies(): boolean {
+    return this.#hasPins() || sharesIn(this.#options.reader).length > 0;
+  }
+
+  #hasPins(): boolean {
     const { pins = 0, replications = 0 } = treeOf(this.#options.reader) ?? {};
     return pins + replications > 0;
   }

@@ -29,6 +29,9 @@ import { maxBulkFileBytes } from "../../rpc/protocol/bulk-reads.ts";
 import { allOf, type CachedReplica, type Lack, storedObjectOf } from "./cache-plan.ts";
 import { BlockFileCopier, type CopierOptions, tooFewWorkers } from "./block-file-copier.ts";
 import { changesHomes } from "./pin-changes.ts";
+import { pinRoomTest } from "./pin-room.ts";
+import type { ShareId } from "../../rpc/protocol/types/cache-shares.ts";
+import { crossesShares, isLimited } from "../state/core/path-policies.ts";
 import { type ChangeCounter, repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { runRateLimitedDrains } from "./rate-limited-drains.ts";
 import {
@@ -106,8 +109,8 @@ export class Replicator {
   #available = "";
   /** The inodes to check in the next step. The value is true if that includes their subtree. */
   #changed = new Map<InodeId, boolean>();
-  /** For each full worker, the least space with which a waiting copy could advance. */
-  readonly #neededBytes = new Map<WorkerId, number>();
+  /** For each share and each full worker, the least space with which a waiting copy could advance. */
+  readonly #neededBytes = new Map<ShareId | undefined, Map<WorkerId, number>>();
   #resting = new AbortController();
   /** The most recently queued copies of `replicateNow`, by source. */
   readonly #awaited = new Map<WorkerId | undefined, Promise<void>[]>();
@@ -151,6 +154,7 @@ export class Replicator {
 
   /** Handles an applied log entry. */
   applied(events: readonly StateEvent[], changes: Pick<Changes, "inodes" | "links">): void {
+    const { reader } = this.#options;
     const followsFiles = this.#short.size > 0 || this.#scans.hasPolicies();
     if (followsFiles) {
       for (const inode of changes.inodes) this.recheck(inode);
@@ -160,6 +164,10 @@ export class Replicator {
       if (followsFiles && (event.kind === "holdersReleased" || event.kind === "objectDropped"))
         this.recheck(event.inode);
       this.#isRoundDue ||= changesHomes.has(event.kind);
+      // Owners' pins somewhere below a directory take effect when that moves into a share.
+      if (followsFiles && event.kind === "parentChanged" && crossesShares(reader, event))
+        this.#isRoundDue ||=
+          inodeOf(reader, event.inode)?.kind === "directory" && isLimited(reader, event.inode);
       if (event.kind === "policyChanged")
         this.#urgent.push(() => this.#lookedUp(this.#scans.below(event.inode)));
       else if (
@@ -257,10 +265,12 @@ export class Replicator {
 
   #startsRound(): boolean {
     const available = [...this.copier.available()].join();
-    const hasPinRoom = this.copier.pinRoom();
+    const hasPinRoom = pinRoomTest(this.#options);
     this.#isRoundDue ||=
       available !== this.#available ||
-      [...this.#neededBytes].some(([worker, bytes]) => hasPinRoom(worker, bytes)) ||
+      [...this.#neededBytes].some(([share, needs]) =>
+        needs.entries().some(([worker, bytes]) => hasPinRoom(worker, bytes, share)),
+      ) ||
       (this.#isListIncomplete && this.#short.size < maxShort / 2);
     this.#available = available;
     if (!this.#isRoundDue || !this.#options.isInformed()) return false;
@@ -408,8 +418,7 @@ export class Replicator {
         const result = await this.copier.cache(object, cached, wanted);
         reason ??= result.failure ?? (result.isShort ? tooFewWorkers : undefined);
         lacks = result.lacks;
-        for (const [worker, bytes] of lacks.length > 0 ? result.neededBytes : [])
-          this.#neededBytes.set(worker, Math.min(bytes, this.#neededBytes.get(worker) ?? Infinity));
+        if (lacks.length > 0) this.#noteNeeds(id, result.neededBytes);
         const isJoined = !policies.has("pin") || this.copier.joinSoon(object, cached);
         isSettled &&= isJoined && !result.hasTried;
       }
@@ -424,6 +433,12 @@ export class Replicator {
     const keep = Math.max(target.max, target.stored);
     const surplus = await plan().surplus(stored.object, stored.cached, keep);
     if (surplus.length > 0) await drop(surplus, leaderTerm.signal);
+  }
+
+  #noteNeeds(inode: InodeId, needs: ReadonlyMap<WorkerId, number>): void {
+    const known = this.#neededBytes.getOrInsert(this.#options.shares?.of(inode), new Map());
+    for (const [worker, bytes] of needs)
+      known.set(worker, Math.min(bytes, known.get(worker) ?? Infinity));
   }
 
   #noteShort(file: UnderReplicatedFile): void {

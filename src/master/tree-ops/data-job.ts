@@ -100,7 +100,7 @@ export async function runDataJob(
   if (treeOp?.work.kind !== "data") return;
   setMaxListeners(0, signal);
   const { root, caller, work, cached = [] } = treeOp;
-  const budget = new LoadBudget(options.roomOn, cached);
+  const budget = new LoadBudget(options, root, cached);
   await new Run({ id, root, job: work.job, caller, budget }, options, signal).runToCompletion();
 }
 

@@ -385,6 +385,10 @@ export class WorkerRegistry {
     return this.#reports.get(worker)?.latest.isFull === true;
   }
 
+  shareReports(worker: WorkerId): NonNullable<Heartbeat["cacheShares"]> {
+    return this.#reports.get(worker)?.latest.cacheShares ?? [];
+  }
+
   dataSetShares(worker: WorkerId): readonly DataSetShare[] {
     return this.#reports.get(worker)?.latest.dataSetShares ?? [];
   }

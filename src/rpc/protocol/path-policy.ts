@@ -1,5 +1,5 @@
 /** Policies for a file or subtree, as set by `weir policy`. */
-import { fieldSince } from "../../lib/codec/additions.ts";
+import { fieldSince, wordsSince } from "../../lib/codec/additions.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import {
   appended,
@@ -14,6 +14,7 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
+import { cacheShare } from "./types/cache-shares.ts";
 import { medium } from "./types/workers.ts";
 import { quota, writeType } from "./namespace.ts";
 
@@ -24,16 +25,23 @@ export const ttlAction = word("free", "delete");
 export const readType = word("CACHE", "NO_CACHE", "CACHE_PROMOTE");
 export type ReadType = Infer<typeof readType>;
 
+/**
+ * Set if an owner who is not the superuser has set the policy. It then applies only within a share of the
+ * cache that has a maximum. The masters ignore the value in a command.
+ */
+const needsShare = fieldSince(18, boolean);
+
 export const pin = struct({
   medium: appended(medium),
   /** Set if symbolic links in pinned trees lead here; see inode-rules/pin-sources.ts. */
   sources: fieldSince(18, list(unsigned<InodeId>())),
+  needsShare,
 });
 export type Pin = Infer<typeof pin>;
 
 /**
- * The policy set on one inode. A quota limits the whole subtree. Every other key is inherited, and
- * the nearest value wins.
+ * The policy set on one inode. A quota or a share limits the whole subtree. Every other key is
+ * inherited, and the nearest value wins.
  */
 export const pathPolicy = struct({
   /** Keeps at least one replica and prevents eviction, optionally in a given medium. */
@@ -41,7 +49,7 @@ export const pathPolicy = struct({
   /** Time to live, counted from the last change or move. Backdating mtime does not shorten it. */
   ttl: optional(struct({ seconds: unsigned(), action: ttlAction })),
   /** Bounds on the number of workers that cache a file. */
-  replication: optional(struct({ min: unsigned(), max: optional(unsigned()) })),
+  replication: optional(struct({ min: unsigned(), max: optional(unsigned()), needsShare })),
   /** Default write type for new files. */
   writeType: optional(writeType),
   /** Default read type. */
@@ -71,14 +79,11 @@ export const pathPolicy = struct({
   trashSeconds: appended(unsigned()),
   /** Globs for further file names that are commit markers (lib/commit-markers.ts). */
   commitMarkers: appended(list(text)),
+  cacheShare: fieldSince(18, cacheShare),
 });
 export type PathPolicy = Infer<typeof pathPolicy>;
 
-/**
- * All policy keys. Inodes store a bit mask in which each key's bit is its index in this list, so
- * add new keys only at the end.
- */
-export const policyKeys = [
+const keysOf17 = [
   "pin",
   "ttl",
   "replication",
@@ -93,7 +98,13 @@ export const policyKeys = [
   "trashSeconds",
   "commitMarkers",
 ] as const satisfies readonly (keyof PathPolicy)[];
-export const policyKey = word(...policyKeys);
+
+/**
+ * All policy keys. Inodes store a bit mask in which each key's bit is its index in this list, so
+ * add new keys only at the end.
+ */
+export const policyKeys = [...keysOf17, "cacheShare"] as const;
+export const policyKey = wordsSince(18, word(...keysOf17), "cacheShare");
 export type PolicyKey = Infer<typeof policyKey>;
 
 export const noPolicy: PathPolicy = {

@@ -6,8 +6,8 @@
  * 1. A block file never has two objects. The index refers weakly to the object of an idle record, so
  *    code that holds it across an await sees every move and drop.
  * 2. A block file calls `onChange` after each change to state that its row stores.
- * 3. Each row is in one heap of its tier: `held` if it is dirty or known to be pinned, else `free`.
- *    So a search for victims does not have to pass over those.
+ * 3. Each row is in one heap of its share and tier: `held` if it is dirty or known to be pinned, else
+ *    `free`. So a search for victims does not have to pass over those.
  * 4. `charged` is called for each change of a block file's size, so `heldIn` needs no scan.
  */
 import type { BlockFileId } from "../../blocks/types.ts";
@@ -21,6 +21,9 @@ import type { Pack } from "./packs/pack.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import { BlockFile, type Tier } from "./block-file.ts";
 import { IdRows } from "./id-rows.ts";
+import { ShareGroups } from "./share-groups.ts";
+import { noShare, type ShareId, type ShareUse } from "../../rpc/protocol/types/cache-shares.ts";
+import { noUse } from "../../rpc/share-tree.ts";
 import { addCount } from "../../lib/collections/counts.ts";
 import { tagOfBlockFile } from "../../security/object-ids.ts";
 
@@ -65,16 +68,14 @@ export class BlockFileIndex {
   readonly #levels = new Column(Uint8Array);
   readonly #flags = new Column(Uint8Array);
   readonly #usedMs = new Column(Float64Array);
-  readonly #heaps: readonly { readonly free: RowHeap; readonly held: RowHeap }[];
+  readonly #groups: ShareGroups;
   readonly #heldBytes: readonly HeldBytes[];
   #pinnedCount = 0;
 
   constructor(options: BlockFileIndexOptions) {
     this.#options = options;
     this.#idle = new IdleRecords(options.blockSizeBytes);
-    const positions = new Column(Int32Array);
-    const heap = () => new RowHeap((row) => this.#rankAt(row), positions);
-    this.#heaps = options.tiers.map(() => ({ free: heap(), held: heap() }));
+    this.#groups = new ShareGroups(options.tiers.length, (row) => this.#rankAt(row));
     this.#heldBytes = options.tiers.map(() => ({ pinnedBytes: 0, dirtyBytes: 0 }));
   }
 
@@ -88,8 +89,35 @@ export class BlockFileIndex {
   }
 
   countIn({ level }: Tier): number {
-    const { free, held } = this.#heaps[level]!;
-    return free.size + held.size;
+    const all = this.#groups.byShare.values().map(({ heaps }) => heaps[level]!);
+    return all.reduce((sum, { free, held }) => sum + free.size + held.size, 0);
+  }
+
+  /** The shares of the cache that have block files here. */
+  get shares(): ShareId[] {
+    return [...this.#groups.byShare.keys()];
+  }
+
+  /** Returns what this worker stores of a share, without the nested ones. */
+  useOf(share: ShareId): ShareUse {
+    return this.#groups.byShare.get(share)?.use ?? noUse;
+  }
+
+  /** Returns the share of a block file in the index. */
+  shareOf({ row }: BlockFile): ShareId {
+    return this.#groups.of(row!).share;
+  }
+
+  setShare(id: BlockFileId, share: ShareId): void {
+    const row = this.#ids.find(id);
+    if (row === undefined || this.#groups.of(row).share === share) return;
+    const { bytes } = this.at(row)!;
+    this.#count(row, -bytes);
+    this.#heapOf(row).delete(row);
+    this.#groups.leave(row);
+    this.#groups.join(row, share);
+    this.#heapOf(row).add(row);
+    this.#count(row, bytes);
   }
 
   heldIn({ level }: Tier): Readonly<HeldBytes> {
@@ -131,8 +159,14 @@ export class BlockFileIndex {
    * Adds a block file and returns its row. If it is an idle record, the index keeps no reference to
    * this object, and the caller must not use it again.
    */
-  add(blockFile: BlockFile, { usedMs, isReused }: Usage, isPinned = false): number {
+  add(
+    blockFile: BlockFile,
+    { usedMs, isReused }: Usage,
+    isPinned = false,
+    share = noShare,
+  ): number {
     const row = this.#ids.add(blockFile.id);
+    this.#groups.join(row, share);
     this.#levels.set(row, blockFile.tier.level);
     this.#flags.set(row, (isReused ? flag.reused : 0) | flagsOf(blockFile));
     this.#usedMs.set(row, usedMs);
@@ -150,6 +184,7 @@ export class BlockFileIndex {
     this.#setPinned(row, false, blockFile.bytes);
     this.#count(row, -blockFile.bytes);
     this.#heapOf(row).delete(row);
+    this.#groups.leave(row);
     this.#homes.set(row, undefined);
     this.#idleObjects.delete(row);
     this.#ids.delete(row);
@@ -196,12 +231,33 @@ export class BlockFileIndex {
    * Yields the block files in some of a tier's heaps, except those of the inodes to `skip` that are
    * not second copies. The index must not change during the iteration.
    */
-  *coldestFirst(
+  coldestFirst(
     { level }: Tier,
     heaps: readonly ("free" | "held")[],
     skip?: (inode: InodeId) => boolean,
   ): Generator<BlockFile, undefined> {
-    for (const row of RowHeap.ascending(heaps.map((name) => this.#heaps[level]![name]))) {
+    const groups = [...this.#groups.byShare.values()];
+    const all = groups.flatMap((group) => heaps.map((name) => group.heaps[level]![name]));
+    return this.#ascending(all, skip);
+  }
+
+  /** Like `coldestFirst`, for some shares in several tiers. */
+  coldestOf(
+    shares: readonly ShareId[],
+    tiers: readonly Tier[],
+    heap: "free" | "held",
+    skip?: (inode: InodeId) => boolean,
+  ): Generator<BlockFile, undefined> {
+    const groups = shares.flatMap((share) => this.#groups.byShare.get(share) ?? []);
+    const all = groups.flatMap(({ heaps }) => tiers.map(({ level }) => heaps[level]![heap]));
+    return this.#ascending(all, skip);
+  }
+
+  *#ascending(
+    heaps: readonly RowHeap[],
+    skip: ((inode: InodeId) => boolean) | undefined,
+  ): Generator<BlockFile, undefined> {
+    for (const row of RowHeap.ascending(heaps)) {
       if (this.#isSecondCopy(row) || skip?.(this.#ids.idAt(row).inode) !== true)
         yield this.at(row)!;
     }
@@ -279,8 +335,14 @@ export class BlockFileIndex {
 
   #count(row: number, bytes: number): void {
     const [held, flags] = [this.#heldBytes[this.#levels.get(row)]!, this.#flags.get(row)];
-    if ((flags & flag.dirty) !== 0) held.dirtyBytes += bytes;
-    else if ((flags & (flag.pinned | flag.secondCopy)) === flag.pinned) held.pinnedBytes += bytes;
+    const { use } = this.#groups.of(row);
+    use[(flags & flag.secondCopy) === 0 ? "bytes" : "copyBytes"] += bytes;
+    const isPinned = (flags & (flag.pinned | flag.secondCopy)) === flag.pinned;
+    const kind = (flags & flag.dirty) !== 0 ? "dirtyBytes" : isPinned ? "pinnedBytes" : undefined;
+    if (kind !== undefined) {
+      held[kind] += bytes;
+      use[kind] += bytes;
+    }
     const tag = (flags & flag.secondCopy) === 0 ? tagOfBlockFile(this.#ids.inodeAt(row)) : 0;
     if (tag !== 0) addCount(this.bytesByTag, tag, bytes);
   }
@@ -290,7 +352,7 @@ export class BlockFileIndex {
   }
 
   #heapOf(row: number): RowHeap {
-    const { free, held } = this.#heaps[this.#levels.get(row)]!;
+    const { free, held } = this.#groups.of(row).heaps[this.#levels.get(row)]!;
     const isHeld = (this.#flags.get(row) & (flag.dirty | flag.pinned)) !== 0;
     return isHeld && !this.#isSecondCopy(row) ? held : free;
   }

@@ -158,7 +158,7 @@ export class WorkerHeartbeat {
       signal.throwIfAborted();
       const secretFingerprints = this.#options.secretFingerprints?.();
       try {
-        const response = await masters.call(
+        const { cacheShares, ...response } = await masters.call(
           masterApi.registerWorker,
           {
             ...identity,
@@ -179,6 +179,7 @@ export class WorkerHeartbeat {
         }
         this.#registration ??= response;
         blockStore.fillings.noteClusterVersion(response.clusterVersion);
+        if (cacheShares !== undefined) blockStore.space.shares.take(cacheShares);
         this.#leaderAnsweredMs = performance.now();
         this.#tasks.follow(response.term ?? 0);
         logger.info(response, "registered");
@@ -329,6 +330,7 @@ export class WorkerHeartbeat {
             taskIds: this.#tasks.ids,
             retried: this.#tasks.retries.report(),
             dataSetShares: this.#options.shares?.reports,
+            cacheShares: blockStore.space.shares.any ? blockStore.space.shares.reports : undefined,
             starvation: cpuStarvation(),
             ...this.#options.status(),
           },
@@ -381,6 +383,7 @@ export class WorkerHeartbeat {
     this.#options.throttles?.apply(reply.rateLimits ?? []);
     const tasks = reply.tasks.filter((task) => !isLookup(task));
     if (!reply.leader || !this.#tasks.take({ ...reply, tasks }, sentMs)) return;
+    if (reply.cacheShares !== undefined) blockStore.space.shares.take(reply.cacheShares);
     if (reply.pins !== undefined) this.#options.pins.take(reply.pins);
     if (reply.dataSets !== undefined) this.#options.shares?.take(reply.dataSets);
     const source = {

@@ -2,7 +2,7 @@
  * Moves block files between tiers in the background. Above its high watermark, a tier demotes its
  * coldest block files; the last tier evicts them. Block files that are re-read or explicitly
  * requested are promoted, displacing colder ones. A disk that is short of inodes sheds its coldest
- * block files in the same way.
+ * block files in the same way. A share of the cache that exceeds its maximum is trimmed by eviction.
  *
  * Invariant: balancing uses at most a tenth of the process's time and half of the disks' time.
  */
@@ -59,6 +59,7 @@ export class Balancer {
   /** Runs one round of demotions, followed by promotions. */
   async round(signal: AbortSignal): Promise<void> {
     const { blockStore, clock } = this.#options;
+    await this.#trimShares(signal);
     for (const tier of blockStore.tiers) {
       for (const directory of tier.directories) await this.#freeInodes(tier, directory, signal);
       await this.#trim(tier, signal);
@@ -72,6 +73,21 @@ export class Balancer {
       await this.#awaitMove(blockFile, blockStore.placement.promote(blockFile, { isAsked }));
       // Pause for as long as the move took, so that readers get at least half of the disk's time.
       await sleepOn(clock, clock.monotonicMs() - beganMs, signal);
+    }
+  }
+
+  async #trimShares(signal: AbortSignal): Promise<void> {
+    const { blockStore, clock } = this.#options;
+    const { space } = blockStore;
+    while (!signal.aborted) {
+      const beganMs = clock.monotonicMs();
+      const victims = space.shares.excess(batchSize);
+      if (victims.length === 0) return;
+      for (const victim of victims) space.evict(victim);
+      const tookMs = clock.monotonicMs() - beganMs;
+      // The rest waits for the next round, because writers may keep a share above its maximum.
+      await sleepOn(clock, 10 * tookMs, signal);
+      if (victims.length < batchSize) return;
     }
   }
 
@@ -137,10 +153,8 @@ export class Balancer {
   }
 
   #coldestFirst(tier: Tier): Iterable<BlockFile> {
-    const { index, space, tiers } = this.#options.blockStore;
-    return tier.level === tiers.length - 1
-      ? index.coldestFirst(tier, ["free"], (inode) => space.pinned.has(inode))
-      : space.demotable(tier);
+    const { space, tiers } = this.#options.blockStore;
+    return tier.level === tiers.length - 1 ? space.evictable(tier) : space.demotable(tier);
   }
 
   #leaversOf(tier: Tier, watermarks: Watermarks, goalBytes: number): readonly BlockFile[] {

@@ -9,6 +9,9 @@
  *   which then restores missing replicas and drops surplus ones.
  * - The worker may have missed an announcement. It then sweeps: it asks about every file once.
  *
+ * The answers also name each file's share of the cache. The worker knows that of the files that it fetches
+ * (eviction/share-sources.ts), so in a cluster without pins, only written files cause requests.
+ *
  * Invariant: a file stays queued until the masters have answered for it.
  */
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
@@ -17,6 +20,7 @@ import { batchesOf } from "../../lib/collections/batches.ts";
 import { type InodeId, isDataSetId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { FailureLog } from "../../lib/retry/failure-log.ts";
+import { noShare, type ShareId } from "../../rpc/protocol/types/cache-shares.ts";
 import type { Medium, MisplacedPins } from "../../rpc/protocol/types/workers.ts";
 import type { PinChangeList } from "../../rpc/protocol/worker/heartbeats.ts";
 import type { Summary } from "../block-files/block-file-index.ts";
@@ -30,13 +34,20 @@ const roundPauseMs = 1000;
 const pausePerScanMs = 10;
 const maxScanPauseMs = 5000;
 
+export interface PinAnswer {
+  /** The pinned inodes and their media. */
+  readonly pins: ReadonlyMap<InodeId, Medium | undefined>;
+  /** Absent if the cluster has no shares. */
+  readonly shares?: ReadonlyMap<InodeId, ShareId> | undefined;
+}
+
 export interface PinsOptions {
   readonly blockStore: BlockStore;
-  /** Returns the pinned inodes and their media. `hasChanged` reports changes of their replicas. */
+  /** `hasChanged` reports changes of the inodes' replicas. */
   readonly ask: (
     request: { readonly inodes: readonly InodeId[]; readonly hasChanged: boolean },
     signal: AbortSignal,
-  ) => Promise<ReadonlyMap<InodeId, Medium | undefined>>;
+  ) => Promise<PinAnswer>;
   readonly logger: Logger;
 }
 
@@ -45,8 +56,11 @@ export class Pins {
   after: PinChangeList["upTo"] | undefined;
   readonly #options: PinsOptions;
   readonly #moveFailures: FailureLog;
-  /** Whether the cluster has any pin or replication policy. */
+  /** Whether the cluster has any pin, replication policy or share. */
   #any = false;
+  #hasOnlyShares = false;
+  /** Data sets may have changed their share. */
+  #haveSharesMoved = false;
   #isSweepDue = false;
   #announced = new Set<InodeId>();
   readonly #changed = new Map<string, BlockFileId>();
@@ -62,8 +76,15 @@ export class Pins {
       hint: "Check the disks of this worker's tiers",
     });
     options.blockStore.listeners.add((id) => {
-      if (this.#any && !isDataSetId(id.inode)) this.#changed.set(blockFileName(id), id);
+      if (this.#any && this.#isWorthAsking(id)) this.#changed.set(blockFileName(id), id);
     });
+    const { shares } = options.blockStore.space;
+    shares.onMoved = ({ hadNone }) => {
+      this.#haveSharesMoved = true;
+      this.#isSweepDue ||= hadNone;
+      // A share that was renamed a moment ago may have been read under its new name.
+      for (const inode of shares.sources.recent) this.#announced.add(inode);
+    };
   }
 
   /** Pinned data that could not be moved to the storage medium that its pin requests. */
@@ -77,7 +98,8 @@ export class Pins {
   }
 
   /** Handles the leader's announcement. */
-  take({ any, inodes, upTo, hasGap }: PinChangeList): void {
+  take({ any, inodes, upTo, hasGap, hasOnlyShares = false }: PinChangeList): void {
+    this.#hasOnlyShares = hasOnlyShares;
     this.after = upTo;
     this.#any = any;
     this.#isSweepDue ||= hasGap;
@@ -118,10 +140,20 @@ export class Pins {
     await this.#checkChanged(signal);
     const beganMs = performance.now();
     if (beganMs < this.#scanAtMs) return;
-    if (this.#isSweepDue || this.#announced.size > 0) await this.#checkAnnounced(signal);
+    if (this.#isSweepDue || this.#haveSharesMoved || this.#announced.size > 0)
+      await this.#checkAnnounced(signal);
     if (this.#isPlacingDue || this.#hasRoomForLeft()) await this.#place(signal);
     const nowMs = performance.now();
     this.#scanAtMs = nowMs + Math.min(maxScanPauseMs, pausePerScanMs * (nowMs - beganMs));
+  }
+
+  #isWorthAsking(id: BlockFileId): boolean {
+    if (isDataSetId(id.inode)) return false;
+    if (!this.#hasOnlyShares) return true;
+    const { blockStore } = this.#options;
+    const blockFile = blockStore.peek(id);
+    if (blockFile === undefined) return false;
+    return !blockFile.loaded || !blockStore.space.shares.sources.isCertain(id.inode);
   }
 
   async #unpinAll(signal: AbortSignal): Promise<void> {
@@ -151,6 +183,8 @@ export class Pins {
     const { index, space } = this.#options.blockStore;
     const [isSweep, announced] = [this.#isSweepDue, this.#announced];
     [this.#isSweepDue, this.#announced] = [false, new Set()];
+    const areDataSetsDue = (isSweep || this.#haveSharesMoved) && space.shares.any;
+    this.#haveSharesMoved = false;
     const isDue = (inode: InodeId) => (isSweep && !isDataSetId(inode)) || announced.has(inode);
     // Pins of files that have no replica here, because it was evicted or is about to be loaded.
     const unseen = new Set(isSweep ? space.pinned.keys() : announced);
@@ -158,12 +192,15 @@ export class Pins {
     const inodes = new Set<InodeId>();
     try {
       for await (const { id } of index.summaries(signal)) {
+        if (areDataSetsDue && isDataSetId(id.inode)) index.setShare(id, space.shares.of(id.inode));
         if (!isDue(id.inode)) continue;
         unseen.delete(id.inode);
         page.push(id);
         if (inodes.add(id.inode).size < pageSize) continue;
         inodes.clear();
         await this.#check(page.splice(0), [], false, signal);
+        // A sweep can take minutes, and reads cannot displace new files until their share is known.
+        if (space.shares.any) await this.#checkChanged(signal);
         await sleep(pagePauseMs, signal);
       }
       await this.#check(page, [], false, signal);
@@ -172,6 +209,7 @@ export class Pins {
       this.#isPlacingDue ||= this.#left.size > 0;
     } catch (error) {
       this.#isSweepDue ||= isSweep;
+      this.#haveSharesMoved ||= areDataSetsDue;
       for (const inode of announced) this.#announced.add(inode);
       throw error;
     }
@@ -188,13 +226,16 @@ export class Pins {
     const { index, space, placement } = blockStore;
     const inodes = [...new Set([...ids.map(({ inode }) => inode), ...others])];
     if (inodes.length === 0) return;
-    const answer = await ask({ inodes, hasChanged }, signal);
+    const { pins: answer, shares } = await ask({ inodes, hasChanged }, signal);
+    const shareOf = (inode: InodeId) => shares?.get(inode) ?? noShare;
     for (const inode of inodes) {
+      space.shares.sources.told(inode, shareOf(inode));
       if (answer.has(inode)) space.pinned.set(inode, answer.get(inode));
       else space.pinned.delete(inode);
     }
     for (const id of ids) {
       index.setPinned(id, answer.has(id.inode));
+      index.setShare(id, shareOf(id.inode));
       const blockFile = answer.get(id.inode) === undefined ? undefined : blockStore.peek(id);
       this.#isPlacingDue ||=
         blockFile !== undefined && placement.mediumFor(blockFile) !== undefined;

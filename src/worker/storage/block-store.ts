@@ -15,6 +15,7 @@ import { assert } from "../../lib/assert.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { type ShareId, unknownShare } from "../../rpc/protocol/types/cache-shares.ts";
 import type { DiskTrouble, TierUsage } from "../../rpc/protocol/types/workers.ts";
 import type { BlockFileReport } from "../../rpc/protocol/worker/heartbeats.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
@@ -161,7 +162,7 @@ export class BlockStore {
     const blockStore = new BlockStore(options);
     const found = (blockFile: BlockFile, ageMs: number) => {
       blockFile.directory.found(blockFile.bytes);
-      const row = blockStore.#add(blockFile, blockStore.uses.recovered(ageMs));
+      const row = blockStore.#add(blockFile, blockStore.uses.recovered(ageMs), unknownShare);
       if (blockStore.tracked.has(blockFile)) blockStore.tracked.changes.note(row);
     };
     const takeBack = (id: BlockFileId) => {
@@ -367,7 +368,7 @@ export class BlockStore {
     // same name may reappear when a hung disk recovers, and recovery keeps the higher revision.
     blockFile.revision = 1000 * Math.floor(this.#options.clock.wallMs());
     this.#charge(blockFile, bytes);
-    this.#add(blockFile, this.uses.created(blockFile));
+    this.#add(blockFile, this.uses.created(blockFile), this.space.shares.of(id.inode));
     this.#notify(blockFile);
     return blockFile;
   }
@@ -548,10 +549,10 @@ export class BlockStore {
   }
 
   /** Returns the block file's row in the index. */
-  #add(blockFile: BlockFile, usage: Usage): number {
+  #add(blockFile: BlockFile, usage: Usage, share: ShareId): number {
     this.tracked.add(blockFile);
     this.stripes.add(blockFile);
-    return this.index.add(blockFile, usage, this.space.pinned.has(blockFile.id.inode));
+    return this.index.add(blockFile, usage, this.space.pinned.has(blockFile.id.inode), share);
   }
 
   #delete(blockFile: BlockFile): void {

@@ -9,6 +9,7 @@
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
+import type { ShareId } from "../../rpc/protocol/types/cache-shares.ts";
 import { type BlockFile, fillingStripe, type Tier } from "../block-files/block-file.ts";
 import type { BlockFileIndex } from "../block-files/block-file-index.ts";
 import { hashOf } from "../block-files/id-rows.ts";
@@ -25,6 +26,15 @@ export interface CacheUsesOptions {
   readonly space: Capacity;
   readonly protectMs: number;
   readonly clock: Clock;
+}
+
+/** Admitted bytes of a block file that are not stored yet. */
+interface Expected {
+  bytes: number;
+  readonly isReused: boolean;
+  readonly untilMs: number;
+  /** The shares against whose maximum they count. */
+  readonly limiters: readonly ShareId[];
 }
 
 /** Maximum number of queued promotion candidates. */
@@ -46,7 +56,7 @@ export class CacheUses {
   readonly #startMs: number;
   #lastMs: number;
   /** Admitted misses that are not stored yet, by block file name, the oldest first. */
-  readonly #expected = new Map<string, { bytes: number; isReused: boolean; untilMs: number }>();
+  readonly #expected = new Map<string, Expected>();
   #expectedBytes = 0;
   #refusedBytes = 0;
   /** Block files that may move to a faster tier. The value is true if a reader asked for that. */
@@ -99,19 +109,30 @@ export class CacheUses {
     const isSecondCopy = reason === "secondCopy";
     const isPinned = space.pinned.has(id.inode) && !isSecondCopy;
     const needed = this.#expectedBytes + bytes;
-    const hasRoom = this.hasRoomFor(bytes);
-    const coldest = hasRoom ? undefined : space.coldestFor(bytes);
-    const fits = hasRoom || coldest !== undefined || space.fitsWithoutEviction(needed);
+    const { shares } = space;
+    const share = shares.of(id.inode);
+    if (isSecondCopy && !shares.hasRoomFor(id.inode, bytes, true)) return false;
+    if (isPinned && bytes > shares.pinRoomOf(share, this.pinRoomBytes)) return false;
+    // A share at its maximum replaces its own data, however much of the cache is free.
+    const replaced = isSecondCopy ? [] : shares.replacedBy(share, bytes);
+    const isOwed = !isSecondCopy && shares.isOwed(share, bytes);
+    const hasRoom = replaced?.length === 0 && this.hasRoomFor(bytes);
+    const coldest = hasRoom ? undefined : (replaced?.[0] ?? space.coldestFor(bytes));
+    const hasSpace = hasRoom || coldest !== undefined || space.fitsWithoutEviction(needed);
+    const fits = replaced !== undefined && (hasSpace || (isOwed && space.reclaimPins(bytes)));
     if (reason === "load" || isPinned) {
       // Refuse before the download, which the leader would otherwise repeat with every retry.
-      const canStore = fits || space.fitsWithoutEviction(bytes);
-      if (!canStore || (isPinned && bytes > this.pinRoomBytes)) return false;
+      // Pins have a limit of their own, which may allow more here than the share has now.
+      if (replaced === undefined && !isPinned) return false;
+      if (!fits && !hasSpace && !space.fitsWithoutEviction(bytes)) return false;
+      for (const victim of replaced ?? []) space.evict(victim);
       this.#expect(id, { bytes, isReused: true }, nowMs);
       return true;
     }
     if (isSecondCopy && !hasRoom && coldest?.isSecondCopy !== true) return false;
-    // To a sole copy, the space of a second copy is as good as free.
-    const rival = coldest?.isSecondCopy === isSecondCopy ? coldest : undefined;
+    // To a sole copy, the space of a second copy is as good as free. So is all that a minimum promises.
+    const isFree = coldest?.isSecondCopy !== isSecondCopy || (isOwed && replaced?.length === 0);
+    const rival = isFree ? undefined : coldest;
     const victim = rival && index.usageOf(rival);
     const isEarly = rival?.loaded && rival.readBlocks === 0 && this.#isFresh(victim!, nowMs);
     // The history is lost at a restart, so it is incomplete while recovered data is the coldest.
@@ -127,7 +148,11 @@ export class CacheUses {
       this.#refusedBytes += bytes;
     for (let i = 0; i < pageCount; i++) this.#admission.note(missOf(i));
     if (verdict === "refused") return false;
-    if (coldest !== undefined) this.#evict(coldest.tier, bytes, isSecondCopy);
+    for (const each of replaced!) space.evict(each);
+    const isRoomDue = coldest !== undefined && replaced!.length === 0;
+    this.#noteEvicted(
+      isRoomDue ? space.evictColdest(coldest.tier, bytes, isSecondCopy) : replaced!,
+    );
     this.#expect(id, { bytes, isReused: verdict === "reused" }, nowMs);
     return true;
   }
@@ -247,8 +272,8 @@ export class CacheUses {
     return this.#promotion.note(miss) === "reused" || !victim.isReused;
   }
 
-  #evict(tier: Tier, bytes: number, isSecondCopy: boolean): void {
-    for (const { id, blocks } of this.#options.space.evictColdest(tier, bytes, isSecondCopy)) {
+  #noteEvicted(victims: readonly BlockFile[]): void {
+    for (const { id, blocks } of victims) {
       if (id.stripe === fillingStripe) continue;
       const pages = id.stripe === undefined ? firstPagesOf(blocks.get(0)?.length ?? 0) : blocks;
       for (const [page, { length }] of pages) this.#admission.noteEvicted(keyOf(id, page), length);
@@ -262,8 +287,12 @@ export class CacheUses {
   #expect(id: BlockFileId, miss: { bytes: number; isReused: boolean }, nowMs: number): void {
     const key = blockFileName(id);
     const earlier = this.#expected.get(key);
+    const { shares } = this.#options.space;
+    const limiters = earlier?.limiters ?? shares.limitersOf(shares.of(id.inode));
+    shares.expect(limiters, miss.bytes);
     this.#expected.delete(key);
     this.#expected.set(key, {
+      limiters,
       bytes: miss.bytes + (earlier?.bytes ?? 0),
       isReused: miss.isReused || earlier?.isReused === true,
       untilMs: nowMs + patienceMs,
@@ -278,6 +307,7 @@ export class CacheUses {
     const arrived = Math.min(bytes, expected.bytes);
     expected.bytes -= arrived;
     this.#expectedBytes -= arrived;
+    this.#options.space.shares.expect(expected.limiters, -arrived);
     if (expected.bytes === 0) this.#expected.delete(key);
     return expected.isReused;
   }

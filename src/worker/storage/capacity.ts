@@ -4,7 +4,8 @@
  * Invariants
  * 1. An allocation never waits for data to move to another tier; it evicts clean replicas instead.
  *    The balancer does such moves in the background.
- * 2. Pinned replicas are evicted only to make space for dirty data.
+ * 2. Pinned replicas are evicted only to make space for dirty data, or to enforce a share of the cache.
+ * 3. If there are shares, they decide the order of eviction (cache-shares.ts).
  */
 import { assert } from "../../lib/assert.ts";
 import type { Clock } from "../../lib/clock.ts";
@@ -14,6 +15,7 @@ import type { BlockFile, NewBlockFile, Tier } from "../block-files/block-file.ts
 import type { BlockFileIndex } from "../block-files/block-file-index.ts";
 import { chooseVictims, isEvictable, isMovable, type Watermarks } from "../eviction/eviction.ts";
 import { PinTable } from "../eviction/pin-table.ts";
+import { CacheShares } from "./cache-shares.ts";
 
 /**
  * Background eviction starts at the fraction `high` of a tier's quota. Data moves to slower tiers
@@ -45,6 +47,7 @@ export interface CapacityOptions {
 export class Capacity {
   /** The files pinned in the cache, each with the storage medium that it is pinned to, if any. */
   readonly pinned = new PinTable();
+  readonly shares: CacheShares;
   readonly #options: CapacityOptions;
   /** Per tier, the size of the last failed allocation and when eviction may be tried again. */
   readonly #backoff = {
@@ -55,6 +58,7 @@ export class Capacity {
 
   constructor(options: CapacityOptions) {
     this.#options = options;
+    this.shares = new CacheShares({ ...options, isPinned: (inode) => this.pinned.has(inode) });
   }
 
   /** Number of replicas evicted since startup. */
@@ -112,7 +116,8 @@ export class Capacity {
   /** Returns the replica to evict first for `bytes` of new cached data, if any may be evicted. */
   coldestFor(bytes: number, among = this.#options.tiers): BlockFile | undefined {
     const tiers = among.filter((tier) => bytes <= tier.limitBytes);
-    return this.#coldestOf(tiers, (tier) => this.#evictable(tier));
+    if (!this.shares.any) return this.#coldestOf(tiers, (tier) => this.evictable(tier));
+    return this.shares.victims(tiers.filter(({ isInService }) => isInService)).next().value;
   }
 
   /** Returns the replica to demote first from any of these tiers. */
@@ -127,7 +132,7 @@ export class Capacity {
   evictColdest(tier: Tier, bytes: number, isSecondCopy = false): readonly BlockFile[] {
     const victims: BlockFile[] = [];
     let left = bytes;
-    for (const victim of this.#evictable(tier)) {
+    for (const victim of this.evictable(tier)) {
       if (isSecondCopy && !victim.isSecondCopy) break;
       victims.push(victim);
       left -= victim.bytes;
@@ -135,6 +140,23 @@ export class Capacity {
     }
     for (const victim of victims) this.evict(victim);
     return victims;
+  }
+
+  /** Yields the replicas that other cached data may displace from a tier, in that order. */
+  evictable(tier: Tier): Iterable<BlockFile> {
+    if (this.shares.any) return this.shares.victims([tier]);
+    const isPinned = (inode: InodeId) => this.pinned.has(inode);
+    return this.#options.index.coldestFirst(tier, ["free"], isPinned).filter(isEvictable);
+  }
+
+  /** Evicts `bytes` of the pins that are over their share's minimum. Returns whether there were enough. */
+  reclaimPins(bytes: number): boolean {
+    const tiers = this.#options.tiers.filter(({ isInService }) => isInService);
+    return tiers.some((tier) => {
+      const victims = chooseVictims(this.shares.surplusPins([tier]), bytes);
+      for (const victim of victims ?? []) this.evict(victim);
+      return victims !== undefined;
+    });
   }
 
   /** Yields the replicas that may leave a tier for a slower one, the coldest first. */
@@ -162,6 +184,10 @@ export class Capacity {
       tiers.find((tier) => tier.medium === medium && canHave(tier)) ??
       tiers.find((tier) => this.fitsBelowWatermark(tier, bytesIn(tier))) ??
       (dirty ? undefined : this.#cheapestFor(bytesIn, canHave)) ??
+      // A write takes unprotected data in a slower tier rather than a share's minimum in a faster one.
+      (dirty && this.shares.any
+        ? tiers.find((tier) => this.make(tier, bytesIn(tier), false))
+        : undefined) ??
       tiers.find(canHave)
     );
   }
@@ -207,19 +233,26 @@ export class Capacity {
   }
 
   /**
-   * Tries to make room for a block file by evicting only colder ones. Examines at most
-   * `longSearchCount` of them, and returns whether it succeeded.
+   * Tries to make room for a block file by evicting only colder ones, or those of a share that is
+   * further over its minimum. Examines at most `longSearchCount`, and returns whether it succeeded.
    */
   makeOfColder(tier: Tier, blockFile: BlockFile): boolean {
-    const colder = this.colderThan(blockFile, this.#candidates(tier, false));
+    const { index } = this.#options;
+    const isRival = (other: BlockFile) =>
+      this.shares.any && index.shareOf(other) !== index.shareOf(blockFile);
+    const colder = this.colderThan(blockFile, this.#candidates(tier, false), isRival);
     return this.#make(tier, blockFile.bytes, firstOf(colder, longSearchCount), false);
   }
 
-  /** Yields the start of `coldestFirst` that is colder than `blockFile`. */
-  *colderThan(blockFile: BlockFile, coldestFirst: Iterable<BlockFile>): Iterable<BlockFile> {
+  /** Yields the start of `coldestFirst` that is colder than `blockFile`, or gives way anyway. */
+  *colderThan(
+    blockFile: BlockFile,
+    coldestFirst: Iterable<BlockFile>,
+    givesWay: (other: BlockFile) => boolean = () => false,
+  ): Iterable<BlockFile> {
     const { index } = this.#options;
     for (const other of coldestFirst) {
-      if (index.rankOf(other) >= index.rankOf(blockFile)) return;
+      if (index.rankOf(other) >= index.rankOf(blockFile) && !givesWay(other)) return;
       yield other;
     }
   }
@@ -227,6 +260,7 @@ export class Capacity {
   evict(blockFile: BlockFile): void {
     assert(blockFile.leases === 0 && blockFile.writers === 0, "a block file in use is evicted");
     this.#evictions += 1;
+    this.shares.evicting(blockFile);
     this.#options.logger.debug({ blockFile: blockFile.key, bytes: blockFile.bytes }, "evicted");
     this.#options.dropClean(blockFile);
   }
@@ -243,15 +277,18 @@ export class Capacity {
     return firsts.sort((a, b) => index.rankOf(a) - index.rankOf(b))[0];
   }
 
-  *#evictable(tier: Tier): Iterable<BlockFile> {
-    const isPinned = (inode: InodeId) => this.pinned.has(inode);
-    for (const each of this.#options.index.coldestFirst(tier, ["free"], isPinned)) {
-      if (isEvictable(each)) yield each;
-    }
+  /** Yields possible victims in order. Only dirty data may displace pins, or the minimums of shares. */
+  *#candidates(tier: Tier, dirty: boolean): Iterable<BlockFile> {
+    const { shares } = this;
+    if (!shares.any) return yield* this.#byRank(tier, dirty);
+    if (!dirty) return yield* shares.victims([tier]);
+    const seen = new Set<BlockFile>();
+    const lists = [shares.victims([tier]), shares.surplusPins([tier]), shares.forced([tier])];
+    for (const list of [...lists, this.#byRank(tier, dirty)])
+      for (const each of list) if (seen.size < seen.add(each).size) yield each;
   }
 
-  /** Yields possible victims in order. Only dirty data may displace pinned replicas. */
-  *#candidates(tier: Tier, dirty: boolean): Iterable<BlockFile> {
+  *#byRank(tier: Tier, dirty: boolean): Iterable<BlockFile> {
     const { index } = this.#options;
     yield* index.coldestFirst(tier, ["free"]);
     if (dirty && index.pinnedCount > 0) yield* index.coldestFirst(tier, ["held"]);

@@ -222,6 +222,9 @@ export class FillingFiles {
     for (const [name, { untilMs }] of this.#growing)
       if (untilMs <= this.#clock.monotonicMs()) this.#growing.delete(name);
     if (object.isLoad !== true && this.#growing.size >= maxGrowing) return undefined;
+    // In a full share, the file would be evicted whole to make room for its own next pages.
+    const missingBytes = object.size - this.#store.stripes.bytesOf(object.id);
+    if (!space.shares.hasRoomFor(object.id.inode, missingBytes, isSecondCopy)) return undefined;
     const roomIn = (tier: Tier) => Math.max(0, space.roomIn(tier) - this.#claimsIn(tier).restBytes);
     const tiers = this.tiersFor(object, isSecondCopy);
     const free = tiers.find(

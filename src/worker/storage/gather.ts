@@ -140,7 +140,9 @@ function victimsFor(
 ) {
   const victims: BlockFile[] = [];
   let missing = bytes - space.roomIn(tier);
-  for (const each of index.coldestFirst(tier, ["free"])) {
+  for (const each of space.shares.any
+    ? space.evictable(tier)
+    : index.coldestFirst(tier, ["free"])) {
     const isSpare = each.isSecondCopy && (isLoad || !index.usageOf(each).isReused);
     if (missing <= 0 || !(isSpare || (isLoad && !uses.isProtected(each)))) break;
     if (!isEvictable(each) || space.isPinned(each)) continue;

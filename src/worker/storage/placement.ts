@@ -250,6 +250,7 @@ export class Placement {
     const { space } = this.#options;
     if (await this.demote(blockFile)) return true;
     if (!isEvictable(blockFile) || space.isPinned(blockFile)) return false;
+    if (space.shares.protects(blockFile)) return false;
     if (!blockFile.dropped) space.evict(blockFile);
     return true;
   }

@@ -5,12 +5,16 @@
  */
 import { LRUCache } from "lru-cache";
 import { type BlockRange, blockFileName } from "../../blocks/types.ts";
+import { addCount } from "../../lib/collections/counts.ts";
+import { noShare, type ShareId } from "../../rpc/protocol/types/cache-shares.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 
 interface Load {
   bytes: number;
   /** The counted ranges, because a list may name a file again. The cache's size bounds them. */
   readonly ranges: Set<string>;
+  /** `bytes` by share of the cache. */
+  readonly inShares: Map<ShareId, number>;
   /** Returns what the worker's own share of a data set leaves of the leader's budget. */
   limitBytes?: () => number;
 }
@@ -23,7 +27,7 @@ export class LoadCounts {
     ttl: 600_000,
     ttlAutopurge: true,
     updateAgeOnGet: true,
-    memoMethod: () => ({ bytes: 0, ranges: new Set() }),
+    memoMethod: () => ({ bytes: 0, ranges: new Set(), inShares: new Map() }),
   });
 
   constructor(blockStore: BlockStore) {
@@ -42,7 +46,7 @@ export class LoadCounts {
   }
 
   /** Counts a range, unless loading it would evict other data of the load. Then returns false. */
-  claim(loadId: string, { blockFile, blockIndex, offset, length }: BlockRange): boolean {
+  claim(loadId: string, { blockFile, blockIndex, offset, length, ufs }: BlockRange): boolean {
     const [load, key] = [
       this.#loads.memo(loadId),
       `${blockFileName(blockFile)}/${blockIndex}/${offset}`,
@@ -52,6 +56,11 @@ export class LoadCounts {
     // A range that is cached already is no exception. The ranges before it fill the cache, so those that
     // are still loading will evict it, or another that has been reported as loaded.
     if (length > this.roomFor(loadId)) return false;
+    const { shares, capacityBytes } = this.#blockStore.space;
+    const share = ufs === undefined ? noShare : shares.ofSource(blockFile.inode, ufs);
+    if ((load.inShares.get(share) ?? 0) + length > shares.loadRoomOf(share, capacityBytes))
+      return false;
+    addCount(load.inShares, share, length);
     load.bytes += length;
     load.ranges.add(key);
     return true;

@@ -27,7 +27,8 @@ describe("pins", () => {
       ask: async ({ inodes, hasChanged }) => {
         if (isDown) throw new WeirError("Unavailable", "No master answers");
         asked.push(`${hasChanged ? "changed " : ""}${inodes.join()}`);
-        return new Map(inodes.filter((id) => truth.has(id)).map((id) => [id, truth.get(id)]));
+        const pinned = inodes.filter((id) => truth.has(id));
+        return { pins: new Map(pinned.map((id) => [id, truth.get(id)])) };
       },
     });
     for (const inode of [1, 2, 3]) await put(inode);

@@ -23,6 +23,7 @@ import { parsePath } from "../../paths.ts";
 import { parseReplicas, parseSize, writeTypes } from "../../format/units.ts";
 import { registerAcls, registerXattrs } from "./attributes.ts";
 import { registerCaching } from "../policy/load-free-persist.ts";
+import { registerCacheShares } from "../policy/cache-shares.ts";
 import { registerQuota } from "../policy/quota.ts";
 import { registerFiles } from "./files.ts";
 import { registerUsage } from "./usage.ts";
@@ -80,6 +81,7 @@ export function registerFs(program: Command, context: CliContext): void {
   fs.commandsGroup("Space usage:");
   registerUsage(command, context);
   registerQuota(command, context);
+  registerCacheShares(command, context);
 }
 
 function registerReading(command: AddCommand, context: CliContext): void {

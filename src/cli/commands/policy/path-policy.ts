@@ -37,6 +37,8 @@ import { sortedByPath } from "../../../lib/collections/scratch-database.ts";
 const media = ["MEM", "SSD", "HDD"] as const;
 const unsearchedHint =
   "Not all of this tree was searched for symbolic links; if any lead out of it, pin their targets too";
+const overcommittedHint =
+  "The minimums do not fit in the cache, or in a share around them, so they are reduced in proportion; see weir fs shares";
 const ttlActions = ["free", "delete"] as const;
 
 export function registerPolicy(program: Command, context: CliContext): void {
@@ -136,6 +138,8 @@ interface SetOptions extends CommonOptions, NonNullable<PolicyParts["owner"]> {
   readonly trash?: number;
   readonly commitMarkers?: string[];
   readonly syncInterval?: number;
+  readonly cacheMin?: number | "none";
+  readonly cacheMax?: number | "none";
   readonly quotaBytes?: number | "none";
   readonly quotaInodes?: number | "none";
 }
@@ -145,6 +149,7 @@ function registerSetting(command: AddCommand, context: CliContext): void {
   command("set <path>", "Set the given policies on a path, leaving the others unchanged", [
     "set /models --pin MEM",
     "set /data --trash 7d",
+    "set /teams/vision --cache-min 200GiB --cache-max 1TiB",
     "set /data --replication-min 2 --replication-max 3",
     "set /scratch --write-type MUST_CACHE --ttl 7d --ttl-action delete",
     "set /projects --quota-bytes 10GiB --quota-inodes 1M --gid 100 --umask 007",
@@ -197,6 +202,16 @@ function registerSetting(command: AddCommand, context: CliContext): void {
     .optionsGroup("Limits (none removes one):")
     .option("--replication-min <count>", "Minimum number of replicas", number)
     .option("--replication-max <count>", "Maximum number of replicas", number)
+    .option(
+      "--cache-min <size>",
+      "Share of the cache that other data does not displace",
+      orNone(parseSize),
+    )
+    .option(
+      "--cache-max <size>",
+      "Maximum share of the cache, within which owners may pin",
+      orNone(parseSize),
+    )
     .option("--quota-bytes <size>", "Maximum total file size", orNone(parseSize))
     .option("--quota-inodes <count>", "Maximum number of files and directories", number)
     .optionsGroup("Owner and mode of new files (none removes one):")
@@ -208,12 +223,17 @@ function registerSetting(command: AddCommand, context: CliContext): void {
     .action((path: string, options: SetOptions) =>
       withPaths(context, options, ["set", path], async (client, output) => {
         const [policy, parts] = [policyOf(options), partsOf(options)];
-        if (![policy, parts.quota, parts.replication, parts.owner].some(hasAnyField)) {
+        if (
+          ![policy, parts.quota, parts.replication, parts.owner, parts.cacheShare].some(hasAnyField)
+        ) {
           throw new WeirError("InvalidArgument", "expected a policy, such as --pin or --ttl 7d");
         }
         const links = await setPolicy(client, parsePath(path), policy, parts);
         for (const line of skippedLinkLines(links?.skipped)) printNotice(context.stderr, line);
         if (links?.complete === false) printNotice(context.stderr, unsearchedHint);
+        const shares = hasAnyField(parts.cacheShare) ? await client.policies.shares() : [];
+        if (shares.some((each) => each.isOvercommitted))
+          printNotice(context.stderr, overcommittedHint);
         const warning = policy.pin === undefined ? "" : await pinWarning(client, policy.pin.medium);
         await printPathPolicy(output, client, parsePath(path), warning);
       }),
@@ -269,6 +289,7 @@ function partsOf(options: SetOptions): PolicyParts {
     replication: { min: options.replicationMin, max: options.replicationMax },
     quota: { bytes: options.quotaBytes, inodes: options.quotaInodes },
     owner: { uid, gid, mode, umask },
+    cacheShare: { minBytes: options.cacheMin, maxBytes: options.cacheMax },
   };
 }
 

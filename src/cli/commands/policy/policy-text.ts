@@ -31,19 +31,22 @@ export const keyNames: Readonly<Record<PolicyKey, string>> = {
   immutable: "immutable",
   trashSeconds: "trash",
   commitMarkers: "commit-markers",
+  cacheShare: "cache-share",
 };
 
 const texts: { readonly [K in PolicyKey]: (value: NonNullable<PathPolicy[K]>) => string } = {
-  pin: ({ medium, sources }) =>
+  pin: ({ medium, sources, needsShare }) =>
     joinParts([
       medium === undefined ? "yes" : `in ${medium}`,
       sources && "linked from a pinned tree",
+      needsShare && "within a share",
     ]),
   ttl: ({ seconds, action }) => `${action} after ${spanText(seconds * 1000)}`,
-  replication: ({ min, max }) =>
+  replication: ({ min, max, needsShare }) =>
     joinParts([
       min === 0 && max !== undefined ? "" : `at least ${min}`,
       max === undefined ? "" : `at most ${max}`,
+      needsShare && "within a share",
     ]),
   writeType: (value) => value,
   readType: (value) => value,
@@ -65,6 +68,11 @@ const texts: { readonly [K in PolicyKey]: (value: NonNullable<PathPolicy[K]>) =>
   immutable: () => "yes",
   trashSeconds: (seconds) => (seconds === 0 ? "off" : spanText(seconds * 1000)),
   commitMarkers: (names) => names.join(", ") || "none",
+  cacheShare: ({ minBytes, maxBytes }) =>
+    joinParts([
+      minBytes !== undefined && `at least ${bytesText(minBytes)}`,
+      maxBytes !== undefined && `at most ${bytesText(maxBytes)}`,
+    ]),
 };
 
 function valueText<K extends PolicyKey>(key: K, value: NonNullable<PathPolicy[K]>): string {

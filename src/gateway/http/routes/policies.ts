@@ -10,7 +10,13 @@ import { fromApiPath, toApiPath } from "../../../api/paths.ts";
 import { noContent, pathQuery } from "../../../api/schemas/common.ts";
 import { dataJob } from "../../../api/schemas/data-jobs.ts";
 import * as schemas from "../../../api/schemas/policies.ts";
-import { dataJobOf, dataPolicyOf, policyAt, shownPolicy } from "../../../api/policies.ts";
+import {
+  cacheShareOf,
+  dataJobOf,
+  dataPolicyOf,
+  policyAt,
+  shownPolicy,
+} from "../../../api/policies.ts";
 import { describeIn } from "./describe.ts";
 
 const describe = describeIn("policies");
@@ -40,6 +46,14 @@ function pathPolicyRoutes(api: Api): void {
   );
 
   api.get(
+    "/cache-shares",
+    describe("listCacheShares", "List the shares of the cache and their use", {
+      response: { 200: schemas.cacheShareList },
+    }),
+    async ({ client }) => ({ shares: (await client.policies.shares()).map(cacheShareOf) }),
+  );
+
+  api.get(
     "/policy",
     describe("getPolicy", "Show a path's policies and usage", aboutPath),
     ({ client, query }) => policyAt(client, fromApiPath(query.path)),
@@ -54,11 +68,12 @@ function pathPolicyRoutes(api: Api): void {
     async ({ client, query, body }) => {
       const path = fromApiPath(query.path);
       const changes = body.immutable === false ? { ...body, immutable: null } : body;
-      const { quota, replication, owner, ...whole } = changes;
+      const { quota, replication, owner, cacheShare, ...whole } = changes;
       const parts = {
         quota: nullAs("none", quota),
         replication: nullAs("none", replication),
         owner: nullAs("none", owner),
+        cacheShare: nullAs("none", cacheShare),
       };
       const removed = policyKeys.filter((key) => changes[key] === null);
       await setPolicy(client, path, nullAs(undefined, whole), parts, removed);

@@ -20,13 +20,19 @@ import type { Inode } from "../core/model.ts";
 import { statusResult } from "./namespace/entries.ts";
 import { bitsOf, ownPolicy } from "../core/path-policies.ts";
 import { requireOwner, requireSuperuser } from "../access/permissions.ts";
+import { isSuperusers, permittedHolds, requireValidShare } from "../policies/cache-shares.ts";
 import { putPolicy } from "../policies/policy-rows.ts";
 import { maxTrashSeconds } from "../../../rpc/protocol/trash.ts";
 import { isDataSetRoot } from "../core/queries.ts";
 import { requireEffectivePolicy } from "../mounts/data-set-settings.ts";
 
 /** Policy keys that only the superuser may set, because they affect other users. */
-const superuserKeys: ReadonlySet<PolicyKey> = new Set(["quota", "owner", "pin", "immutable"]);
+const superuserKeys: ReadonlySet<PolicyKey> = new Set([
+  "quota",
+  "owner",
+  "immutable",
+  "cacheShare",
+]);
 
 /** Maximum number of cache replicas or write replicas that may be requested. */
 export const maxReplicas = 8;
@@ -40,12 +46,19 @@ export function setPathPolicy(context: Context, command: CommandOf<"setPathPolic
   if (policyKeys.some((key) => superuserKeys.has(key) && requested[key] !== undefined)) {
     requireSuperuser(context);
   }
+  const hasShares = context.clusterVersion >= 18;
+  if (!hasShares && requested.pin !== undefined) requireSuperuser(context);
   requireValid(validationErrorOf(inode, command.policy));
   if (requested.ttl?.action === "delete") requireWritableMount(context, inode);
   if (isDataSetRoot(context.state, inode)) requireEffectivePolicy(requested);
-  const policy: Record<string, unknown> = { ...(ownPolicy(context.state, inode) ?? noPolicy) };
+  if (requested.cacheShare !== undefined) requireValidShare(context, inode, requested.cacheShare);
+  const before = ownPolicy(context.state, inode) ?? noPolicy;
+  const given = hasShares
+    ? { ...requested, ...permittedHolds(context, inode, { before, requested }) }
+    : requested;
+  const policy: Record<string, unknown> = { ...before };
   for (const key of policyKeys) {
-    if (command.policy[key] !== undefined) policy[key] = command.policy[key];
+    if (given[key] !== undefined) policy[key] = given[key];
   }
   putPolicy(context, inode, policy as PathPolicy);
   return statusResult(context, inode.id);
@@ -63,6 +76,7 @@ export function clearPathPolicy(
   if (keys.some((key) => superuserKeys.has(key) && before[key] !== undefined)) {
     requireSuperuser(context);
   }
+  if (keys.includes("pin") && isSuperusers(before.pin)) requireSuperuser(context);
   if (keys.includes("ttl") && before.ttl !== undefined) requireTtlOverridable(context, inode);
   putPolicy(context, inode, {
     ...before,

@@ -114,7 +114,7 @@ export type StateEvent =
   | { readonly kind: "objectDropped"; readonly inode: InodeId; readonly writeId: WriteId }
   /** The inode's path policy changed. */
   | { readonly kind: "policyChanged"; readonly inode: InodeId }
-  /** That change concerns its pin or its minimum replica count. */
+  /** That change concerns its pin, its minimum replica count or its share of the cache. */
   | { readonly kind: "pinChanged"; readonly inode: InodeId }
   /** The inode inherits its policies from another directory. Undefined means that it has no link. */
   | {
@@ -425,6 +425,7 @@ function trackSource(context: Context, before: Inode, now: Inode | undefined): v
 /** Updates the cluster-wide count of each kind of path policy after an inode's policy changed. */
 export function countPolicy(
   context: Context,
+  id: InodeId,
   before: PathPolicy | undefined,
   after: PathPolicy | undefined,
 ): void {
@@ -435,6 +436,10 @@ export function countPolicy(
     if (more[name] !== less[name]) counts[name] = (known[name] ?? 0) + more[name] - less[name];
   }
   if (Object.keys(counts).length > 0) context.usage.setTree(counts);
+  if ((before?.cacheShare === undefined) === (after?.cacheShare === undefined)) return;
+  const others = (known.shares ?? []).filter((each) => each !== id);
+  const shares = after?.cacheShare === undefined ? others : [...others, id].sort((a, b) => a - b);
+  context.usage.setTree({ shares: shares.length === 0 ? undefined : shares });
 }
 
 /** Updates fields of an existing mount. */
@@ -508,7 +513,7 @@ export function deleteInode(context: Context, id: InodeId): void {
   const policy = ownPolicy(context.state, current);
   if (policy !== undefined) {
     context.state.delete(policyRowKey(id));
-    countPolicy(context, policy, undefined);
+    countPolicy(context, id, policy, undefined);
   }
   context.state.delete(inodeKey(id));
   context.notes.changes.inode(id);

@@ -104,6 +104,8 @@ export const tree = struct({
   trashes: appended(unsigned()),
   /** Number of policies that name commit markers. Absent means 0. */
   commitMarkers: appended(unsigned()),
+  /** The directories that have a share of the cache, in ascending order. Absent if there are none. */
+  shares: fieldSince(18, list(inodeId)),
 });
 export type Tree = Infer<typeof tree>;
 

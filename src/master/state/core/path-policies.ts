@@ -15,10 +15,11 @@ import {
   type PolicyKey,
   policyKeys,
 } from "../../../rpc/protocol/path-policy.ts";
+import { noShare, type ShareId } from "../../../rpc/protocol/types/cache-shares.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { policyRowKey } from "./keys.ts";
 import type { Inode, Tree } from "./model.ts";
-import { primaryLinkOf, inodeOf, pathOf, statusOf, treeOf } from "./queries.ts";
+import { ancestorsOf, primaryLinkOf, inodeOf, pathOf, statusOf, treeOf } from "./queries.ts";
 
 export type Ttl = NonNullable<PathPolicy["ttl"]>;
 
@@ -38,7 +39,7 @@ export function bitsOf(policy: PathPolicy): number | undefined {
  * Number of policies of each kind in the namespace. If a count is zero, callers need not search an
  * inode's ancestors for that kind.
  */
-export type PolicyCounts = Readonly<Record<keyof Tree, number>>;
+export type PolicyCounts = Readonly<Record<Exclude<keyof Tree, "shares">, number>>;
 
 /** Returns one policy's contribution to the counts. */
 export function countsOf(policy: PathPolicy | undefined): PolicyCounts {
@@ -62,7 +63,10 @@ export function ownPolicy(reader: PointReader, inode: Inode): PathPolicy | undef
   return inode.policies === undefined ? undefined : reader.read(pathPolicy, policyRowKey(inode.id));
 }
 
-/** For each key, finds the policy that sets it on the inode itself or on its nearest ancestor. */
+/**
+ * For each key, finds the policy that sets it on the inode itself or on its nearest ancestor. Skips those
+ * that need a share of the cache and have none.
+ */
 export function nearest<K extends PolicyKey>(
   reader: PointReader,
   from: InodeId,
@@ -78,6 +82,7 @@ export function nearest<K extends PolicyKey>(
       const policy = ownPolicy(reader, inode)!;
       for (const key of keys) {
         if (policy[key] === undefined || found.has(key)) continue;
+        if (needsShare(policy, key) && !isLimited(reader, at)) continue;
         found.set(key, { policy, inode: at });
         wanted -= bitOf(key);
       }
@@ -85,6 +90,42 @@ export function nearest<K extends PolicyKey>(
     at = primaryLinkOf(reader, at)?.parent;
   }
   return found;
+}
+
+function needsShare({ pin, replication }: PathPolicy, key: PolicyKey): boolean {
+  return (
+    (key === "pin" ? pin : key === "replication" ? replication : undefined)?.needsShare === true
+  );
+}
+
+/** Returns the directories that have a share of the cache. */
+export function sharesIn(reader: PointReader): readonly InodeId[] {
+  return treeOf(reader)?.shares ?? [];
+}
+
+/** Returns the nearest share of the cache at or above an inode. A hard link's is that of its primary link. */
+export function shareOf(reader: PointReader, id: InodeId): ShareId {
+  if (sharesIn(reader).length === 0) return noShare;
+  const from = inodeOf(reader, id)?.unpublished?.parent ?? id;
+  return nearest(reader, from, ["cacheShare"]).get("cacheShare")?.inode ?? noShare;
+}
+
+/** Returns whether a move between two directories leads into another share. A deletion does not. */
+export function crossesShares(
+  reader: PointReader,
+  { from, to }: { readonly from: InodeId | undefined; readonly to: InodeId | undefined },
+): boolean {
+  return from !== undefined && to !== undefined && shareOf(reader, from) !== shareOf(reader, to);
+}
+
+/** Returns whether a share at or above an inode has a maximum. */
+export function isLimited(reader: PointReader, id: InodeId): boolean {
+  if (sharesIn(reader).length === 0) return false;
+  for (const at of ancestorsOf(reader, id)) {
+    const inode = inodeOf(reader, at);
+    if (inode && ownPolicy(reader, inode)?.cacheShare?.maxBytes !== undefined) return true;
+  }
+  return false;
 }
 
 /** Returns the value of a policy key from the inode or its nearest ancestor that sets it. */
@@ -138,7 +179,7 @@ export function ttlAppliesTo({ action }: Ttl, at: Inode, below: Inode): boolean 
 
 /**
  * Returns an inode's effective policy, and the inode that each setting comes from. If several
- * ancestors set quotas, only the nearest is included.
+ * ancestors set quotas or shares, only the nearest is included.
  */
 export function effectiveOf(reader: PointReader, id: InodeId): EffectivePolicy {
   const found = nearest(reader, id, policyKeys);

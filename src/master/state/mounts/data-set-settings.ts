@@ -22,6 +22,7 @@ const policyRefusals: Readonly<Record<PolicyKey, string | undefined>> = {
   replication: undefined,
   readType: undefined,
   immutable: undefined,
+  cacheShare: undefined,
   ttl: "the files of a data set have no TTL; evict them with weir fs free",
   syncIntervalMs: noSyncInterval,
   quota: noWrites,

@@ -14,11 +14,15 @@ export function putPolicy(context: Context, inode: Inode, policy: PathPolicy): v
   else context.state.write(pathPolicy, policyRowKey(inode.id), policy);
   patchInode(context, inode.id, { policies });
   if (policy.syncIntervalMs !== undefined) noteIntervals(context);
-  countPolicy(context, before, policies === undefined ? undefined : policy);
+  countPolicy(context, inode.id, before, policies === undefined ? undefined : policy);
   context.notes.events.push({ kind: "policyChanged", inode: inode.id });
   const isSamePin =
     (before?.pin === undefined) === (policy.pin === undefined) &&
     before?.pin?.medium === policy.pin?.medium &&
-    before?.replication?.min === policy.replication?.min;
+    before?.pin?.needsShare === policy.pin?.needsShare &&
+    before?.replication?.min === policy.replication?.min &&
+    before?.replication?.needsShare === policy.replication?.needsShare &&
+    (before?.cacheShare === undefined) === (policy.cacheShare === undefined) &&
+    (before?.cacheShare?.maxBytes === undefined) === (policy.cacheShare?.maxBytes === undefined);
   if (!isSamePin) context.notes.events.push({ kind: "pinChanged", inode: inode.id });
 }

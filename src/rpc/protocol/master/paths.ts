@@ -1,5 +1,6 @@
 /** The master's RPC methods for directory trees: usage, caching, policies and problems. */
 import { openWord } from "../../../lib/codec/additions.ts";
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import type { WorkerId } from "../../../lib/ids.ts";
 import {
   appended,
@@ -18,6 +19,7 @@ import { problem } from "../problems.ts";
 import { method } from "../../tcp/method.ts";
 import { cacheState, fileReplicas, inodeUsage } from "../namespace.ts";
 import { dataPolicyInfo, treeOpInfo } from "../types/tree-ops.ts";
+import { shareInfo } from "../types/cache-shares.ts";
 import { fileLayout } from "../types/layouts.ts";
 import { medium } from "../types/workers.ts";
 import { blockToken } from "../../../security/block-tokens.ts";
@@ -126,6 +128,8 @@ export const pathMethods = {
       replicas: appended(fileReplicas),
       /** The reason why the UFS rejects the file, if it does. */
       refusal: appended(text),
+      /** Where `cacheShare` is set. Older clients would fail on that key in `effective.sources`. */
+      shareSource: fieldSince(18, struct({ inode, path: name })),
     }),
   ),
   /** Lists the actions on a file or directory that the masters would accept from the caller now. */
@@ -182,7 +186,15 @@ export const pathMethods = {
       pinned: list(inode),
       /** The required medium, if any, for each entry of `pinned`. */
       media: list(optional(medium)),
+      /** The share of the cache of each of `inodes`. Absent if there are no shares. */
+      shares: fieldSince(18, list(unsigned())),
     }),
+  ),
+  /** Lists the shares of the cache whose directories the caller may reach. Only the leader answers. */
+  cacheShares: method(
+    "cacheShares",
+    struct({ caller: optionalCaller }),
+    struct({ shares: list(shareInfo) }),
   ),
   /** Inodes that have a policy of their own, in the order of their ids. */
   policies: method(

@@ -1,4 +1,5 @@
 /** The master's RPC methods that workers call, and those that flush their unpersisted data. */
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import type { WorkerId, WriteId } from "../../../lib/ids.ts";
 import {
   appended,
@@ -13,6 +14,7 @@ import {
 } from "../../../lib/codec/schema.ts";
 import { blockFileId, inodeId as inode } from "../ids.ts";
 import { method } from "../../tcp/method.ts";
+import { shareTable } from "../types/cache-shares.ts";
 import { medium, natsServer } from "../types/workers.ts";
 import { stagedObject } from "../types/layouts.ts";
 import { mountTarget, task } from "../tasks.ts";
@@ -55,6 +57,8 @@ export const workerMethods = {
       /** The leader's term. The worker must ignore tasks from earlier terms. */
       term: appended(unsigned()),
       clusterVersion: appended(unsigned()),
+      /** So that they hold from the first read on. */
+      cacheShares: fieldSince(18, shareTable),
     }),
   ),
   /** Long poll served by every master. Responds when there are tasks, or after `waitMs`. */

@@ -12,6 +12,7 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
+import { shareReport, shareTable } from "../types/cache-shares.ts";
 import { diskTrouble, misplacedPins } from "../types/workers.ts";
 import { cpuStarvation, retriedOp } from "../problems.ts";
 import { blockFileId, inodeId, mountId, workerId, writeId } from "../ids.ts";
@@ -51,14 +52,16 @@ export type UnhealthyMount = Infer<typeof unhealthyMount>;
 /** A position in a leader's list of pin changes. */
 const pinPosition = struct({ term: unsigned(), sequence: unsigned() });
 
-/** The files whose pin or minimum replica count may have changed. */
+/** The files whose pin, minimum replica count or share of the cache may have changed. */
 const pinChangeList = struct({
-  /** False if the cluster has no pin or replication policy. */
+  /** False if the cluster has no pin, replication policy or share. */
   any: boolean,
   inodes: list(inodeId),
   upTo: pinPosition,
   /** The list does not reach back to `pinsAfter`, so the worker must check all of its files. */
   hasGap: boolean,
+  /** There are shares, but no pins or replication policies. */
+  hasOnlyShares: fieldSince(18, boolean),
 });
 export type PinChangeList = Infer<typeof pinChangeList>;
 
@@ -149,6 +152,8 @@ export const heartbeat = struct({
   /** The error code with which the audit log cannot be written. */
   auditFailure: appended(text),
   jobResources: appended(resourceOffer),
+  /** Absent unless the cluster has shares of the cache. */
+  cacheShares: fieldSince(18, list(shareReport)),
 });
 
 /** The fields that name a rate limit. */
@@ -224,6 +229,8 @@ export const heartbeatReply = struct({
   carryOvers: appended(list(carryOver)),
   /** It may have risen since the worker has registered. */
   clusterVersion: fieldSince(18, unsigned()),
+  /** Only the leader sets this, and not in every response. */
+  cacheShares: fieldSince(18, shareTable),
 });
 export type HeartbeatReply = Infer<typeof heartbeatReply>;
 

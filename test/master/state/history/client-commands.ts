@@ -95,6 +95,7 @@ function policy(present: Present): PathPolicy {
     readType: "NO_CACHE",
     trashSeconds: present.below(30),
     commitMarkers: ["a*"],
+    cacheShare: { minBytes: present.perhaps(present.below(100)), maxBytes: present.perhaps(50) },
     writeReplicas: present.below(4),
     syncIntervalMs: present.below(100),
     owner: { uid: 7, gid: undefined, mode: undefined, umask: 0o22 },

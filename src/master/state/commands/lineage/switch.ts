@@ -162,6 +162,9 @@ function inheritPolicy(context: Context, { inode, path }: LineageOutput, old: In
   const usage = context.usage.totalOf(node);
   if (policy.quota !== undefined) requireWithinQuota(path, policy.quota, usage);
   putPolicy(context, node, policy);
+  // The old output may be kept, but there must not be one more share with each run.
+  if (policy.cacheShare !== undefined)
+    putPolicy(context, old, { ...policy, cacheShare: undefined });
 }
 
 function remove(context: Context, old: Inode, link: Link): void {

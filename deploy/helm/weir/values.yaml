@@ -173,6 +173,7 @@ datasets:
   #     allowPrivateFiles: false # lets those, and file:// ones, be data sets, which read all files
   #     allowShared: false
   #     allowPin: false
+  #     allowedCache: 1Ti # limits its Datasets together, which may pin and reserve space within it
   namespaces: {}
   # The remaining lists apply to the cluster's own namespace, which may use the workers' identity.
   # The storage that Datasets may mount, with everything below it. `s3://` allows all buckets.

@@ -51,6 +51,7 @@ describe("The policy for Datasets", () => {
     team: { ...lists, allowedOwners: ["7:8"] },
     trusted: { ...lists, allowWorkerIdentity: true, allowShared: true, allowPin: true },
     archive: { ...lists, allowWorkerIdentity: true, allowAsOf: true, allowPrivateFiles: true },
+    limited: { ...lists, allowedCache: "10Gi" },
     other: { allowedUris: ["s3://other"] },
     models: { allowedUris: ["hf://acme", "hf://lab/tiny", "hf://lab/large@v1"] },
     removed: null,
@@ -174,6 +175,15 @@ describe("The policy for Datasets", () => {
     refuses("team", { options, shared: true }, /allowShared/);
     refuses("team", { options, pin: {} }, /allowPin/);
     for (const namespace of ["weir", "trusted"]) allows(namespace, { shared: true, pin: {} });
+  });
+
+  it("allows a share of the cache, and pins, only within the namespace's limit", () => {
+    for (const cacheShare of [{ min: 1 }, { max: "1Gi" }])
+      refuses("trusted", { options, cacheShare }, /allowedCache/);
+    allows("limited", { options, cacheShare: { min: "1.5Gi", max: "10Gi" }, pin: {} });
+    refuses("limited", { options, cacheShare: { min: "11Gi" } }, /allowedCache/);
+    refuses("limited", { options, pin: { medium: "MEM" } }, /allowPin/);
+    allows("weir", { cacheShare: { min: "1Ti" } });
   });
 
   it("allows old versions with the team's own credentials, and otherwise on request", () => {

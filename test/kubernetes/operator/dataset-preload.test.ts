@@ -6,6 +6,11 @@ import { join } from "node:path";
 import type { V1Pod } from "@kubernetes/client-node";
 import { WeirClient } from "../../../src/client/client.ts";
 import { measureCache } from "../../../src/kubernetes/operator/dataset/cache.ts";
+import {
+  ensureNamespaceShare,
+  ensureShare,
+} from "../../../src/kubernetes/operator/dataset/cache-share.ts";
+import { datasetPolicyOf } from "../../../src/kubernetes/operator/dataset/policy.ts";
 import { identityOf } from "../../../src/kubernetes/operator/dataset/identity.ts";
 import { ensurePin, ensurePreload } from "../../../src/kubernetes/operator/dataset/preload.ts";
 import type { Dataset, DatasetPass } from "../../../src/kubernetes/operator/dataset/resource.ts";
@@ -90,6 +95,21 @@ describe("A Dataset on a real cluster", () => {
     await ensurePin(client, "/datasets/team/linking", {});
     assert.equal((await client.policies.get("/datasets/other")).own.pin, undefined);
     await ensurePin(client, "/datasets/team/linking", undefined);
+  });
+
+  it("reserves no more of the cache than its namespace may, together with the others", async () => {
+    const dataset = identityOf(passFor("small").resource);
+    const team = { ...dataset, cluster: { ...dataset.cluster, namespace: "weir" } };
+    const apply = async (rules: object, minBytes?: number) => {
+      const policy = { "datasets.json": JSON.stringify({ namespaces: { team: rules } }) };
+      await ensureNamespaceShare(client, datasetPolicyOf(policy), team);
+      const share = minBytes === undefined ? undefined : { minBytes, maxBytes: undefined };
+      for (const name of ["small", "large"])
+        await ensureShare(client, `/datasets/team/${name}`, share);
+      return (await client.policies.shares()).map((each) => each.reservedBytes / MiB);
+    };
+    assert.deepEqual(await apply({ allowedCache: "8Mi" }, 8 * MiB), [8, 4, 4]);
+    assert.deepEqual(await apply({}), []);
   });
 
   it("is preloaded again once a worker's new pod is ready", async () => {

@@ -11,6 +11,7 @@ import { kubernetesError } from "../../client.ts";
 import { type Admin, withAdmin } from "../admin.ts";
 import { pollMs, runController } from "../controller.ts";
 import type { OperatorContext } from "../resource.ts";
+import { ensureNamespaceShare, ensureShare } from "./cache-share.ts";
 import { labelNodes, measureCache } from "./cache.ts";
 import { identityOf, pathOf } from "./identity.ts";
 import { listDatasets, readPolicy } from "./lookup.ts";
@@ -18,6 +19,7 @@ import { ensureMount, findMount, readOptions, reportWriteback, requireHealthy } 
 import {
   type Access,
   accessOf,
+  cacheShareOf,
   type DatasetPolicy,
   refusalOf,
   requireAllowed,
@@ -96,6 +98,8 @@ async function applySpec(pass: DatasetPass, admin: Admin, policy: DatasetPolicy)
     await ensureUser(client, dataset);
     const mount = await ensureMount(pass, client, chosen);
     await updateVolume(pass, volume, access);
+    await ensureNamespaceShare(client, policy, dataset);
+    await ensureShare(client, mount.path, cacheShareOf(resource.spec));
     await ensurePin(client, mount.path, resource.spec.pin);
     requireHealthy(mount);
     return volume;

@@ -8,6 +8,8 @@ import { WeirError } from "../../../lib/errors.ts";
 import { queueOption } from "../../../lib/s3-limits.ts";
 import { isUriWithin } from "../../../lib/ufs-uri.ts";
 import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
+import type { CacheShare } from "../../../rpc/protocol/types/cache-shares.ts";
+import { bytesOf } from "../provisioner/volume.ts";
 import { type Identity, isDataSet, uidOf } from "./identity.ts";
 import type { DatasetSpec } from "./resource.ts";
 
@@ -37,6 +39,8 @@ const rulesSchema = z.object({
   allowPrivateFiles: flag,
   allowShared: flag,
   allowPin: flag,
+  /** A quantity: the most that all Datasets of the namespace keep cached. */
+  allowedCache: z.union([z.string(), z.number()]).optional(),
 });
 type Rules = z.infer<typeof rulesSchema>;
 type Check = readonly [setting: keyof Rules, action: string, isAllowed: boolean];
@@ -62,6 +66,9 @@ export interface Access {
   readonly skipsRights?: boolean;
   readonly isShared?: boolean;
   readonly isPinned?: boolean;
+  readonly isPinnedToMedium?: boolean;
+  /** The higher limit of the Dataset's share of the cache. */
+  readonly cacheBytes?: number;
 }
 
 interface RoleAccess {
@@ -94,6 +101,7 @@ export function datasetPolicyOf(data: Options): DatasetPolicy {
  */
 export function accessOf(spec: DatasetSpec, options: Options): Access {
   const { uri, asOf, shared, pin } = spec;
+  const share = cacheShareOf(spec);
   const { account, region = "", roleArn, externalId, stsEndpoint } = options;
   // The region becomes a part of the host name.
   const refused = /^[\w-]*$/.test(region)
@@ -115,7 +123,26 @@ export function accessOf(spec: DatasetSpec, options: Options): Access {
     skipsRights: skipsRights({ immutable: isDataSet(spec), options }),
     isShared: shared,
     isPinned: pin !== undefined,
+    ...(pin?.medium !== undefined && { isPinnedToMedium: true }),
+    ...(share && { cacheBytes: Math.max(share.minBytes ?? 0, share.maxBytes ?? 0) }),
   };
+}
+
+/** @throws WeirError `InvalidArgument` */
+export function cacheShareOf({
+  cacheShare: { min, max } = {},
+}: DatasetSpec): CacheShare | undefined {
+  if (min === undefined && max === undefined) return undefined;
+  return { minBytes: sizeOf(min), maxBytes: sizeOf(max) };
+}
+
+/** Returns the maximum of the share that has all Datasets of a team's namespace, if there is one. */
+export function allowedCacheOf(policy: DatasetPolicy, namespace: string): number | undefined {
+  return sizeOf(teamRulesOf(policy, namespace)?.allowedCache);
+}
+
+function sizeOf(quantity: string | number | undefined): number | undefined {
+  return quantity === undefined ? undefined : bytesOf(String(quantity));
 }
 
 /** The owner of a data set reads all of it. A mount without attributes gives all files to its owner. */
@@ -161,6 +188,10 @@ export function refusalOf(
   // A team with its own credentials can read any object in the storage itself. The workers' can reach
   // other users' files, and only Weir's checks keep the team from those.
   const needsChecks = ownership !== "none" && (isHostDirectory || usesWorkerIdentity === true);
+  // Even a maximum needs permission, because the Dataset's owner may pin within it.
+  const allowedBytes = isTeam ? sizeOf(rules.allowedCache) : Infinity;
+  const isPinLimited = allowedBytes !== undefined && access.isPinnedToMedium !== true;
+  const { cacheBytes } = access;
   const serverChecks: Check[] =
     role === undefined
       ? [
@@ -196,7 +227,12 @@ export function refusalOf(
       rules.allowPrivateFiles || access.skipsRights !== true || !needsChecks,
     ],
     ["allowShared", "share the Dataset", rules.allowShared || isShared !== true],
-    ["allowPin", "pin the Dataset", rules.allowPin || isPinned !== true],
+    ["allowPin", "pin the Dataset", rules.allowPin || isPinned !== true || isPinLimited],
+    [
+      "allowedCache",
+      "give the Dataset this share of the cache",
+      cacheBytes === undefined || cacheBytes <= (allowedBytes ?? -1),
+    ],
   ];
   const failed = checks.find(([, , isAllowed]) => !isAllowed);
   return failed && refuse(failed[1], `${section}.${failed[0]}`);

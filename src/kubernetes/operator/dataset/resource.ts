@@ -23,6 +23,8 @@ export interface DatasetSpec {
   readonly owner?: Owner;
   readonly preload?: { readonly pattern?: string; readonly bytesPerSecond?: number };
   readonly pin?: Pin;
+  /** Quantities, such as `200Gi`. */
+  readonly cacheShare?: { readonly min?: string | number; readonly max?: string | number };
   readonly mountOptions?: readonly string[];
 }
 

@@ -10,6 +10,7 @@ import { undefinedIfNotFound } from "../../client.ts";
 import { withAdmin } from "../admin.ts";
 import { runTasks, type Task } from "../controller.ts";
 import { finalizer, isWatched, type OperatorContext, weirApi } from "../resource.ts";
+import { ensureNamespaceShare, ensureShare } from "./cache-share.ts";
 import { type Identity, identityOf, volumeNameOf } from "./identity.ts";
 import { readPolicy } from "./lookup.ts";
 import { findMount } from "./mount.ts";
@@ -47,8 +48,14 @@ async function sweep(context: OperatorContext, record: DatasetRecord, settings: 
 async function enforcePolicy(context: OperatorContext, { dataset, access = {} }: DatasetRecord) {
   const { cluster } = dataset;
   if (!(await isInstalled(context, cluster))) return;
-  if (refusalOf(await readPolicy(context, cluster), dataset, access) === undefined) return;
-  await withAdmin(context, cluster, ({ client }) => suspend(client, dataset));
+  const policy = await readPolicy(context, cluster);
+  const isRefused = refusalOf(policy, dataset, access) !== undefined;
+  if (!isRefused && access.cacheBytes === undefined && access.isPinned !== true) return;
+  await withAdmin(context, cluster, async ({ client }) => {
+    if (isRefused) await suspend(client, dataset);
+    // A team that stops its reconciliation must not keep a maximum that was lowered since.
+    else await ensureNamespaceShare(client, policy, dataset);
+  });
 }
 
 /** Ends all use of a Dataset. The mount stays, so that write-back finishes and nothing is lost. */
@@ -58,6 +65,7 @@ export async function suspend(client: WeirClient, dataset: Identity): Promise<vo
   if (mount === undefined) return;
   await cancelLoads(client, mount.path);
   await ensurePin(client, mount.path, undefined);
+  await ensureShare(client, mount.path, undefined);
   if (mount.shared === true) await client.mounts.update(mount.path, { shared: false });
   // Polling would use the mount's credentials or role for ever. This comes last, because the masters
   // test changed options, which fails if the storage no longer accepts them.

@@ -133,6 +133,20 @@ spec:
                   type: object
                   properties:
                     medium: { type: string, enum: [MEM, SSD, HDD] }
+                cacheShare:
+                  description: The Dataset's share of the cache, as quantities such as 200Gi.
+                  type: object
+                  properties:
+                    min:
+                      description: Other data does not displace this much of the Dataset.
+                      x-kubernetes-int-or-string: true
+                      anyOf: [{ type: integer }, { type: string }]
+                      pattern: '^[0-9]+(\.[0-9]+)?([kMGTP]|[KMGTP]i)?$'
+                    max:
+                      description: The most that the Dataset keeps cached.
+                      x-kubernetes-int-or-string: true
+                      anyOf: [{ type: integer }, { type: string }]
+                      pattern: '^[0-9]+(\.[0-9]+)?([kMGTP]|[KMGTP]i)?$'
                 mountOptions:
                   description: The volume's FUSE options, such as defer_commits.
                   type: array

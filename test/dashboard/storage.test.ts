@@ -49,6 +49,16 @@ describe("The dashboard's mounts and write-back screens [needs: browser]", funct
     assert.deepEqual(await inspect(ui.page, "mounts-union"), []);
   });
 
+  it("lists the shares of the cache, with a minimum that does not fit", async () => {
+    await ui.client.mkdir("/team");
+    await ui.client.policies.set("/team", { cacheShare: { minBytes: 2 ** 50, maxBytes: 2 ** 51 } });
+    await ui.client.writeFile("/team/file", Buffer.alloc(2048), { writeReplicas: 1 });
+    await ui.tab.visit("/");
+    await ui.see("table[aria-label='Shares of the cache']", /\/team.*reduced to.*2(\.0+)?\sKiB/);
+    assert.deepEqual(await inspect(ui.page, "overview-shares"), []);
+    await ui.client.policies.clear("/team");
+  });
+
   it("discards and retries failed operations", async () => {
     await ui.tab.visit("/writeback");
     await ui.press("Failed");

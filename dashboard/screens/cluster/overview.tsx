@@ -17,6 +17,7 @@ import {
 import { useHealth } from "../../lib/health.ts";
 import { usePoll } from "../../lib/poll.ts";
 import { useUser } from "../../lib/session.ts";
+import { CacheShares } from "./cache-shares.tsx";
 import { Problems } from "./problems.tsx";
 import { TierUsage } from "./tier-usage.tsx";
 import { VersionLink } from "./upgrade.tsx";
@@ -61,6 +62,7 @@ export function Overview() {
       ) : (
         <Loaded resource={stats}>{({ samples }) => <Traffic samples={samples} />}</Loaded>
       )}
+      <CacheShares />
     </Page>
   );
 }

@@ -24,6 +24,7 @@ const benches: Readonly<Record<string, Bench>> = {
   security: { load: async () => ({ run: (await import("./metadata.ts")).runSecurity }) },
   failover: { load: () => import("./failover.ts"), needs: () => ["etcd"] },
   fairness: { load: () => import("./fairness/fairness.ts") },
+  shares: { load: () => import("./reads/shares.ts") },
   scale: { load: () => import("./scale/scale.ts") },
   "scale-out": {
     load: () => import("./scale-out/scale-out.ts"),
@@ -105,7 +106,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                   mounted by user), release (the last one), seaweedfs, rclone (default: all)
   --users LIST  workday: root, user (default: both)
   --small       workday: use a few dozen files in place of pandas, to try the benchmark itself
-  --runs N      reads, data-set, loader, workday, throughput, node, models: median of N runs
+  --runs N      reads, data-set, loader, workday, throughput, node, models, shares: median of N runs
                 (default: 3)
   --fresh       reads: start each cached pass at once, instead of a minute after the cold one
                 throughput: skip the local read that follows a pause
